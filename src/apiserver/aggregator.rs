@@ -120,6 +120,9 @@ fn identity_headers(user: &UserInfo, flags: &Flags) -> HeaderMap {
         }
     };
     add(flags.requestheader_username_headers.first().cloned(), &user.name);
+    if !user.uid.is_empty() {
+        add(flags.requestheader_uid_headers.first().cloned(), &user.uid);
+    }
     for group in &user.groups {
         add(flags.requestheader_group_headers.first().cloned(), group);
     }

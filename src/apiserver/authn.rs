@@ -14,15 +14,19 @@ mod front_proxy;
 mod jwt;
 pub(crate) mod keys;
 pub(crate) mod openid;
+mod token_file;
+mod token_webhook;
 
 use std::sync::OnceLock;
 use std::sync::{Arc, Weak};
 
 use api::meta::status::Status;
-use http::{HeaderMap, header::AUTHORIZATION, request::Parts};
+use http::{HeaderMap, request::Parts};
 use serve::Peer;
 
 pub(crate) use keys::Keys;
+use token_file::TokenFile;
+use token_webhook::TokenWebhook;
 
 use crate::{flags::Config, server::Server, user::UserInfo};
 
@@ -48,6 +52,22 @@ pub enum Error {
         "--requestheader-client-ca-file and --client-ca-file must not hold the same CA: give the front proxies a CA of their own"
     )]
     SameCa,
+    /// The static token file is malformed.
+    #[error("{path}, line {line}: expected a token, a user name and a UID, separated by commas")]
+    TokenFile {
+        /// The file.
+        path: String,
+        /// The number of the line.
+        line: usize,
+    },
+    /// The kubeconfig of the token webhook is unusable.
+    #[error("cannot read {path}, the kubeconfig of the token webhook")]
+    TokenWebhook {
+        /// The file.
+        path: String,
+        /// The reason.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
     /// The configuration of external JWT issuers is invalid.
     #[error(transparent)]
     Issuers(#[from] jwt::Error),
@@ -68,6 +88,8 @@ pub(crate) struct Authenticator {
     clients: Option<certificate::Ca>,
     proxies: Option<front_proxy::FrontProxy>,
     tokens: account::Accounts,
+    token_file: Option<TokenFile>,
+    token_webhook: Option<TokenWebhook>,
     audiences: Vec<String>,
     bootstrap_tokens: bool,
     anonymous: jwt::Anonymous,
@@ -86,7 +108,7 @@ impl Authenticator {
     }
 
     /// Reads the CA and key files named by the configuration.
-    pub(crate) fn new(config: &Config, server: &Arc<Server>) -> Result<Self, Error> {
+    pub(crate) async fn new(config: &Config, server: &Arc<Server>) -> Result<Self, Error> {
         let flags = &config.flags;
         let clients = flags.client_ca_file.as_deref().map(certificate::Ca::new).transpose()?;
         let proxies = front_proxy::FrontProxy::new(flags)?;
@@ -100,6 +122,8 @@ impl Authenticator {
             clients,
             proxies,
             tokens: account::Accounts::new(Arc::new(Keys::new(flags)?), flags.service_account_issuer.clone()),
+            token_file: flags.token.token_auth_file.as_deref().map(TokenFile::read).transpose()?,
+            token_webhook: TokenWebhook::open(&flags.token).await?,
             audiences: config.audiences.clone(),
             bootstrap_tokens: flags.enable_bootstrap_token_auth,
             anonymous: jwt::Anonymous::for_all_paths(flags.anonymous_auth),
@@ -125,23 +149,24 @@ impl Authenticator {
         if let Some(user) = self.by_certificate(peer) {
             return Ok(user.into());
         }
-        match bearer::token(&parts.headers) {
-            bearer::Header::Token(token) => {
-                let accepted = self.review(token, &self.audiences).await;
-                accepted.map(|accepted| accepted.user).map_err(|_| Status::unauthorized())
+        let offered = bearer::in_subprotocols(&parts.headers);
+        let mut has_credential = !peer.certificates.is_empty() || offered.is_err();
+        let tokens = [bearer::in_header(&parts.headers), offered.as_ref().ok().and_then(Option::as_deref)];
+        for token in tokens.into_iter().flatten() {
+            has_credential = true;
+            if let Ok(accepted) = self.review(token, &self.audiences).await {
+                return Ok(accepted.user);
             }
-            bearer::Header::Absent
-                if peer.certificates.is_empty() && self.may_be_anonymous(parts.uri.path()) =>
-            {
-                Ok(UserInfo::anonymous().into())
-            }
-            bearer::Header::Absent | bearer::Header::Unusable => Err(Status::unauthorized()),
         }
+        if has_credential || !self.may_be_anonymous(parts.uri.path()) {
+            return Err(Status::unauthorized());
+        }
+        Ok(UserInfo::anonymous().into())
     }
 
     /// Removes credentials and front proxy headers, trusted or not, so that later steps cannot see them.
     pub(crate) fn strip_credentials(&self, headers: &mut HeaderMap) {
-        headers.remove(AUTHORIZATION);
+        bearer::strip(headers);
         if let Some(proxies) = &self.proxies {
             proxies.strip(headers);
         }
@@ -150,7 +175,19 @@ impl Authenticator {
     /// Authenticates a bearer token for at least one of `audiences`. The error is the reason for a
     /// TokenReview and never contains the token.
     pub(crate) async fn review(&self, token: &str, audiences: &[String]) -> Result<Accepted, String> {
+        match (self.review_locally(token, audiences).await, &self.token_webhook) {
+            (Err(why), Some(webhook)) => {
+                Box::pin(webhook.review(token, audiences, &self.audiences)).await?.ok_or(why)
+            }
+            (reviewed, _) => reviewed,
+        }
+    }
+
+    async fn review_locally(&self, token: &str, audiences: &[String]) -> Result<Accepted, String> {
         let server = self.server.upgrade().ok_or("the server is stopping")?;
+        if let Some(user) = self.token_file.as_ref().and_then(|file| file.user(token)) {
+            return Ok(Accepted { user, audiences: account::for_api_server(audiences, &self.audiences)? });
+        }
         if bootstrap::is_bootstrap_token(token) {
             if !self.bootstrap_tokens {
                 return Err("bootstrap tokens are not enabled".into());

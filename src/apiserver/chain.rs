@@ -10,9 +10,10 @@
 //! 8. priority and fairness (429), except for watches and streams;
 //! 9. authorization (403);
 //! 10. the request timeout (504), except for watches and streams;
-//! 11. dispatch to a non-resource path, a subresource handler or a verb.
+//! 11. dispatch to a non-resource path, a subresource handler or a verb;
+//! 12. the encoding that the client asked for: the format of an error, indentation, gzip.
 //!
-//! A rejected request never reaches later steps; `unread` discards its body.
+//! A rejected request skips the later steps except the last; `unread` discards its body.
 
 mod dispatch;
 mod gate;
@@ -24,7 +25,7 @@ use crate::{
     authz,
     flow::{self, FlowControl, Ids, Seats},
     metrics::requests,
-    protocol::{request::RequestInfo, request_info, respond},
+    protocol::{encoding::Encoding, request::RequestInfo, request_info, respond},
     server::Server,
     user::{MASTERS, UserInfo},
     verbs,
@@ -85,6 +86,7 @@ async fn catch_panics(chain: Chain, peer: Peer, mut request: Request) -> Respons
     }
     let info = Arc::new(info);
     let verb = requests::verb_label(&info, verbs::patch::is_apply(request.headers()));
+    let encoding = Encoding::of(&info, request.headers());
     let work = AssertUnwindSafe(handle_when_ready(&chain, &peer, &info, verb, request)).catch_unwind();
     let work = pin!(work);
     let (answer, waited) = requests::with_excluded_time(work).await;
@@ -109,6 +111,7 @@ async fn catch_panics(chain: Chain, peer: Peer, mut request: Request) -> Respons
     tracing::debug!(verb = info.verb, path = info.path, code = response.status().as_u16(), took = ?begun.elapsed());
     response.headers_mut().insert(AUDIT_ID, id);
     unread.discard(&mut response).await;
+    let response = encoding.apply(response).await;
     if is_head { respond::head(response) } else { response }
 }
 
@@ -174,10 +177,10 @@ async fn handle(
     } else {
         user
     };
-    let request = Request::from_parts(parts, body);
+    let (request, client) = (Request::from_parts(parts, body), peer.address.ip().to_canonical());
     if is_long_running(info) {
         authz::authorize(server, &user, info).await?;
-        return Box::pin(dispatch::dispatch(server.clone(), user, info.clone(), request)).await;
+        return Box::pin(dispatch::dispatch(server.clone(), user, info.clone(), client, request)).await;
     }
     let (ids, slot) = requests::exclude_from_sli(flight.enter(server, info, &user)).await;
     let served = async {
@@ -192,7 +195,7 @@ async fn handle(
             terminated(504);
             Status::timeout("request did not complete within the allotted timeout", 0)
         };
-        let work = dispatch::dispatch(server.clone(), user, info.clone(), request);
+        let work = dispatch::dispatch(server.clone(), user, info.clone(), client, request);
         tokio::time::timeout(limit, work).await.unwrap_or_else(|_| Err(late()))
     };
     let mut response = served.await.unwrap_or_else(|status| respond::error(&status));

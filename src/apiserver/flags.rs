@@ -8,6 +8,7 @@ pub(crate) mod authorization;
 pub(crate) mod oidc;
 mod overrides;
 pub(crate) mod reload;
+pub(crate) mod token;
 
 use authorization::AuthorizationFlags;
 use clap::ArgAction;
@@ -110,6 +111,10 @@ pub struct Flags {
     /// all are accepted.
     #[arg(long, default_value = "https://kubernetes.default.svc.cluster.local")]
     pub service_account_issuer: Vec<String>,
+    /// The URI of the public keys in /.well-known/openid-configuration. Defaults to /openid/v1/jwks at the
+    /// advertised address.
+    #[arg(long)]
+    pub service_account_jwks_uri: Option<String>,
     /// Extend the expiration of projected service account tokens from one hour to one year, for clients that
     /// do not reload their token.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = clap::ArgAction::Set)]
@@ -146,6 +151,9 @@ pub struct Flags {
     /// Request headers in which a front proxy passes the user name.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-User")]
     pub requestheader_username_headers: Vec<String>,
+    /// Request headers in which a front proxy passes the user's UID. X-Remote-Uid is suggested.
+    #[arg(long, value_delimiter = ',')]
+    pub requestheader_uid_headers: Vec<String>,
     /// Request headers in which a front proxy passes the user's groups.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-Group")]
     pub requestheader_group_headers: Vec<String>,
@@ -220,6 +228,9 @@ pub struct Flags {
     /// OpenID Connect authentication.
     #[command(flatten)]
     pub oidc: oidc::OidcFlags,
+    /// Static tokens and the token webhook.
+    #[command(flatten)]
+    pub token: token::TokenFlags,
 }
 
 /// A validated configuration.

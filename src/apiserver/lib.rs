@@ -36,6 +36,7 @@ mod side_effects;
 pub mod store;
 mod subresource;
 mod system;
+mod ttl_cache;
 mod tunnel;
 mod user;
 mod verbs;

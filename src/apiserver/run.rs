@@ -101,7 +101,7 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     let events = Some(&config.event_servers).filter(|servers| !servers.is_empty());
     let events = events.map(|servers| connect(&config.flags, servers, InProcess::default())).transpose()?;
     let server = Server::new(config, kv, events, stopping)?;
-    let authenticator = Authenticator::new(server.config(), &server)?;
+    let authenticator = Authenticator::new(server.config(), &server).await?;
     let issuers = authenticator.issuers().clone();
     let authorizer = Authorizer::new(&server).await?;
     let authorizers = authorizer.chain().clone();

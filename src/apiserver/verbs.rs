@@ -31,12 +31,16 @@ mod watch;
 
 use crate::{
     blocking,
-    protocol::{body, request::RequestInfo, respond},
+    protocol::{body, request::RequestInfo, respond, upgrade::is_websocket},
     server::Server,
+    tunnel::websocket,
     user::UserInfo,
 };
 use api::{catalog::Resource, meta::status::Status};
-use axum::{extract::Request, response::Response};
+use axum::{
+    extract::{Request, ws::WebSocketUpgrade},
+    response::Response,
+};
 use bytes::Bytes;
 use std::{pin::pin, sync::Arc};
 
@@ -54,12 +58,18 @@ pub(crate) async fn serve(
     resource: Arc<Resource>,
     request: Request,
 ) -> api::Result<Response> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    let socket = if info.verb == "watch" && is_websocket(&parts.headers) {
+        // The subprotocol means nothing to a watch, but a browser needs one next to its token.
+        Some(Box::new(websocket::accept(&mut parts, |_| true).await?))
+    } else {
+        None
+    };
     let ctx = Context::new(server, user, info, resource, parts.headers)?;
     let bytes = if ctx.info.read_only() { Bytes::new() } else { body::read(body).await? };
     ctx.resource.deprecation.iter().for_each(|text| ctx.warn(text.clone()));
     let is_large = bytes.len().max(changed_size(&ctx)) > BLOCKING_THRESHOLD_BYTES;
-    let response = blocking::poll(is_large, pin!(dispatch(&ctx, bytes))).await;
+    let response = blocking::poll(is_large, pin!(dispatch(&ctx, bytes, socket))).await;
     // Error responses carry the warnings too.
     let response = response.unwrap_or_else(|status| respond::error(&status));
     Ok(ctx.with_warnings(response))
@@ -74,12 +84,16 @@ fn changed_size(ctx: &Context) -> usize {
         .map_or(0, |entry| entry.len())
 }
 
-async fn dispatch(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
+async fn dispatch(
+    ctx: &Context,
+    bytes: Bytes,
+    socket: Option<Box<WebSocketUpgrade>>,
+) -> api::Result<Response> {
     match ctx.info.verb {
         "get" => get::get(ctx).await,
         // Boxed, or every request would hold and copy a future as large as the largest of these.
         "list" => Box::pin(list::list(ctx)).await,
-        "watch" => Box::pin(watch::watch(ctx)).await,
+        "watch" => Box::pin(watch::watch(ctx, socket)).await,
         "create" => Box::pin(create::create(ctx, bytes)).await,
         "update" => Box::pin(update::update(ctx, bytes)).await,
         "patch" => Box::pin(patch::patch(ctx, bytes)).await,

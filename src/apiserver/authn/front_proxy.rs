@@ -19,6 +19,7 @@ pub(crate) struct FrontProxy {
 /// The configured header names, in lower case.
 struct Headers {
     user: Vec<String>,
+    uid: Vec<String>,
     groups: Vec<String>,
     extra_prefixes: Vec<String>,
 }
@@ -32,6 +33,7 @@ impl FrontProxy {
             names: flags.requestheader_allowed_names.clone(),
             headers: Headers::new([
                 &flags.requestheader_username_headers,
+                &flags.requestheader_uid_headers,
                 &flags.requestheader_group_headers,
                 &flags.requestheader_extra_headers_prefix,
             ]),
@@ -54,8 +56,8 @@ impl FrontProxy {
     /// Removes the headers that a front proxy may set.
     pub(crate) fn strip(&self, headers: &mut HeaderMap) {
         let own = |name: &str| {
-            let Headers { user, groups, extra_prefixes } = &self.headers;
-            user.iter().chain(groups).any(|own| own == name)
+            let Headers { user, uid, groups, extra_prefixes } = &self.headers;
+            user.iter().chain(uid).chain(groups).any(|own| own == name)
                 || extra_prefixes.iter().any(|prefix| name.starts_with(prefix))
         };
         let names: Vec<_> = headers.keys().filter(|name| own(name.as_str())).cloned().collect();
@@ -66,10 +68,10 @@ impl FrontProxy {
 }
 
 impl Headers {
-    fn new(names: [&[String]; 3]) -> Self {
-        let [user, groups, extra_prefixes] =
+    fn new(names: [&[String]; 4]) -> Self {
+        let [user, uid, groups, extra_prefixes] =
             names.map(|names| names.iter().map(|name| name.to_lowercase()).collect());
-        Self { user, groups, extra_prefixes }
+        Self { user, uid, groups, extra_prefixes }
     }
 
     fn first(&self, headers: &HeaderMap, names: &[String]) -> Option<String> {
@@ -79,6 +81,7 @@ impl Headers {
     fn user(&self, name: String, headers: &HeaderMap) -> UserInfo {
         let groups = self.groups.iter().flat_map(|name| values(headers, name)).collect();
         let mut user = UserInfo::authenticated(name, groups);
+        user.uid = self.first(headers, &self.uid).unwrap_or_default();
         user.extra = self.extra(headers);
         user
     }
@@ -100,7 +103,9 @@ impl Headers {
 
 fn values<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = String> + use<'a> {
     let texts = headers.get_all(name).into_iter();
-    texts.filter_map(|value| value.to_str().ok()).filter(|text| !text.is_empty()).map(str::to_owned)
+    // `to_str` accepts only ASCII.
+    let texts = texts.filter_map(|value| str::from_utf8(value.as_bytes()).ok());
+    texts.filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -111,12 +116,14 @@ mod tests {
     fn users_in_headers() {
         let names = Headers::new([
             &["X-Remote-User".into()],
+            &["X-Remote-Uid".into()],
             &["X-Remote-Group".into()],
             &["X-Remote-Extra-".into()],
         ]);
         let mut headers = HeaderMap::new();
         for (name, value) in [
-            ("x-remote-user", "alice"),
+            ("x-remote-user", "zoë"),
+            ("x-remote-uid", "7"),
             ("x-remote-group", "dev"),
             ("x-remote-group", "ops"),
             ("x-remote-extra-example.org%2fteam", "blue"),
@@ -125,7 +132,7 @@ mod tests {
         }
         let name = names.first(&headers, &names.user).unwrap();
         let user = names.user(name, &headers);
-        assert_eq!(user.name, "alice");
+        assert_eq!((user.name.as_str(), user.uid.as_str()), ("zoë", "7"));
         assert_eq!(user.groups, ["dev", "ops", "system:authenticated"]);
         assert_eq!(user.extra["example.org/team"], ["blue"]);
     }

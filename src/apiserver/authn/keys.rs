@@ -132,10 +132,20 @@ impl Keys {
         Ok(keys)
     }
 
-    /// Adds a key, public or private, that verifies tokens.
+    /// Adds the keys of a file, public or private, that verify tokens.
     fn verify_with(&mut self, pem: &[u8]) -> jsonwebtoken::errors::Result<()> {
-        let own = private(pem).and_then(|(key, algorithm)| Jwk::from_encoding_key(&key, algorithm));
-        self.add(own.or_else(|_| public(pem))?)
+        let starts = memchr::memmem::find_iter(pem, "-----BEGIN ").skip(1);
+        // The parsers read only the first block of their input.
+        for (at, block) in std::iter::once(0).chain(starts).map(|at| (at, &pem[at..])) {
+            let own = private(block).and_then(|(key, algorithm)| Jwk::from_encoding_key(&key, algorithm));
+            match own.or_else(|_| public(block)) {
+                Ok(jwk) => self.add(jwk)?,
+                // A key may be followed by something else, such as its certificate.
+                Err(_) if at > 0 => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Sets the key that signs; it also verifies.
@@ -143,9 +153,7 @@ impl Keys {
         let (key, algorithm) = private(pem)?;
         let jwk = Jwk::from_encoding_key(&key, algorithm)?;
         let id = jwk.thumbprint(ThumbprintHash::SHA256)?;
-        if !self.public.iter().any(|known| known.id == id) {
-            self.add(jwk)?;
-        }
+        self.add(jwk)?;
         self.signer = Some((id, algorithm, key));
         Ok(())
     }
@@ -153,6 +161,9 @@ impl Keys {
     fn add(&mut self, mut jwk: Jwk) -> jsonwebtoken::errors::Result<()> {
         let algorithm = algorithm_of(&jwk);
         let id = jwk.thumbprint(ThumbprintHash::SHA256)?;
+        if self.public.iter().any(|known| known.id == id) {
+            return Ok(());
+        }
         jwk.common.public_key_use = Some(PublicKeyUse::Signature);
         jwk.common.key_algorithm = Some(algorithm.into());
         jwk.common.key_id = Some(id.clone());

@@ -5,13 +5,11 @@
 //! - If the call fails in any way, failurePolicy decides.
 //! - Failures are not cached.
 
-mod cache;
 mod review;
 
 use super::verdict::{Decision, Verdict};
-use crate::{cel::Conditions, metrics::authorization::Counts, webhook::remote::Remote};
+use crate::{cel::Conditions, metrics::authorization::Counts, ttl_cache::Cache, webhook::remote::Remote};
 use bytes::Bytes;
-use cache::Cache;
 use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -23,6 +21,8 @@ use std::{
 
 /// Size limit of a response, bytes.
 const MAX_RESPONSE_BYTES: usize = 3 << 20;
+/// A response with a longer reason is not cached.
+const MAX_CACHED_REASON_BYTES: usize = 1024;
 /// Delay before the single retry, which covers a restart of the service.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -48,7 +48,7 @@ pub(super) struct Webhook {
     name: String,
     settings: Settings,
     remote: Remote,
-    cache: Cache,
+    cache: Cache<Verdict>,
     counts: Counts,
 }
 
@@ -87,7 +87,9 @@ impl Webhook {
             Ok(verdict) => {
                 let Settings { authorized, unauthorized, .. } = self.settings;
                 let time = if verdict.is_allowed() { authorized } else { unauthorized };
-                self.cache.insert(key, &verdict, Instant::now(), time);
+                if verdict.reason.len() <= MAX_CACHED_REASON_BYTES {
+                    self.cache.insert(key, &verdict, Instant::now(), time);
+                }
                 verdict
             }
             Err(why) => self.failure_verdict(&why),

@@ -97,6 +97,10 @@ pub(super) fn authentication(config: &Config) -> Object {
         ] {
             data.insert(key.to_owned(), json!(json!(list).to_string()));
         }
+        if !flags.requestheader_uid_headers.is_empty() {
+            let list = json!(flags.requestheader_uid_headers).to_string();
+            data.insert("requestheader-uid-headers".to_owned(), json!(list));
+        }
     }
     object(json!({
         "apiVersion": "v1",

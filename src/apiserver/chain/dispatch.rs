@@ -13,17 +13,22 @@ use crate::{
 };
 use api::meta::status::Status;
 use axum::{extract::Request, response::Response};
-use http::HeaderMap;
-use std::sync::Arc;
+use http::{HeaderMap, Method};
+use std::{net::IpAddr, sync::Arc};
 
 pub(super) async fn dispatch(
     server: Arc<Server>,
     user: Arc<UserInfo>,
     info: Arc<RequestInfo>,
-    request: Request,
+    client: IpAddr,
+    mut request: Request,
 ) -> api::Result<Response> {
     if !info.is_resource {
         return Box::pin(non_resource(&server, &user, &info, request)).await;
+    }
+    // The deprecated /watch/ paths are authorized as a watch, whatever the method.
+    if info.verb == "watch" && !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return Err(Status::method_not_allowed());
     }
     let find = || {
         let resource = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
@@ -33,6 +38,9 @@ pub(super) async fn dispatch(
         (None, None) => Box::pin(gate::wait_for_kinds(&server)).await.map(|()| find())?,
         found => found,
     };
+    if service.is_some() || info.subresource == "proxy" {
+        tunnel::forward::add_client(request.headers_mut(), client);
+    }
     if let Some(service) = service {
         return Box::pin(aggregator::forward(&server, &service, &user, request)).await;
     }
@@ -49,13 +57,16 @@ pub(super) async fn dispatch(
     if !resource.namespaced && !info.namespace.is_empty() && info.resource != "namespaces" {
         return Err(Status::not_found_path());
     }
+    if info.verb == "watch" && !info.subresource.is_empty() {
+        return Err(Status::not_found_path());
+    }
     if info.name.is_empty() && matches!(info.verb, "update" | "patch") {
         return Err(Status::method_not_allowed());
     }
     if let Some(handler) = subresource::handler(&info, &resource) {
         return Ok(handler(server, user, info, request).await);
     }
-    if request.method() == http::Method::HEAD && !resource.custom {
+    if request.method() == Method::HEAD && !resource.custom {
         return Err(Status::method_not_allowed());
     }
     verbs::serve(server, user, info, resource, request).await

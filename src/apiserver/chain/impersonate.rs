@@ -7,7 +7,7 @@ use crate::{
     user::{ANONYMOUS, UNAUTHENTICATED, UserInfo},
 };
 use api::meta::status::Status;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use std::sync::Arc;
 
 const EXTRA: &str = "impersonate-extra-";
@@ -24,16 +24,15 @@ pub(super) async fn user(
     request: &RequestInfo,
     headers: &HeaderMap,
 ) -> api::Result<Arc<UserInfo>> {
-    let all = |name: &str| -> Vec<String> {
-        headers.get_all(name).iter().filter_map(|v| v.to_str().ok()).map(str::to_string).collect()
-    };
-    let (names, groups, uids) = (all("impersonate-user"), all("impersonate-group"), all("impersonate-uid"));
-    let extras: Vec<(String, String)> = headers
+    let all = |name: &str| headers.get_all(name).iter().map(text).collect::<api::Result<Vec<String>>>();
+    let (names, groups, uids) =
+        (all("impersonate-user")?, all("impersonate-group")?, all("impersonate-uid")?);
+    let extras = headers
         .iter()
-        .filter_map(|(name, value)| Some((name.as_str().strip_prefix(EXTRA)?, value.to_str().ok()?)))
-        .map(|(key, value)| (decode(key, false).into_owned(), value.to_string()))
-        .collect();
-    let Some(name) = names.first() else {
+        .filter_map(|(name, value)| Some((name.as_str().strip_prefix(EXTRA)?, value)))
+        .map(|(key, value)| Ok((decode(key, false).into_owned(), text(value)?)))
+        .collect::<api::Result<Vec<(String, String)>>>()?;
+    let Some(name) = names.first().filter(|name| !name.is_empty()) else {
         if groups.is_empty() && uids.is_empty() && extras.is_empty() {
             return Ok(user);
         }
@@ -58,6 +57,13 @@ pub(super) async fn user(
     other.mark_authenticated();
     request.audit.impersonated(&other);
     Ok(other.into())
+}
+
+/// The value of a header. An unreadable one must not be skipped: the request would then run with the
+/// permissions of the impersonator.
+fn text(value: &HeaderValue) -> api::Result<String> {
+    String::from_utf8(value.as_bytes().to_vec())
+        .map_err(|_| Status::bad_request("the value of an Impersonate header is not UTF-8"))
 }
 
 /// Authorizes impersonating the user name. A service account gets its default groups if the request names

@@ -61,7 +61,7 @@ fn resource(info: RequestInfo, method: &Method, group: &str, version: &str, part
 
 fn verb(method: &Method, watching: bool, info: &RequestInfo) -> &'static str {
     match *method {
-        Method::GET | Method::HEAD if watching => "watch",
+        _ if watching => "watch",
         Method::GET | Method::HEAD if info.name.is_empty() => {
             if info.query.flag("watch") {
                 "watch"

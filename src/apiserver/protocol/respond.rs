@@ -1,8 +1,8 @@
 //! Content negotiation, and encoding of objects, lists and errors as responses.
 //!
 //! JSON that the watch cache has already encoded is sent as it is. Only tables, metadata-only responses,
-//! YAML, protobuf and non-storage versions are encoded per request. Errors are always JSON; clients decode
-//! them by their content type.
+//! YAML, protobuf and non-storage versions are encoded per request. Errors are JSON here; `encoding`
+//! converts them.
 
 use api::{
     Object,
@@ -49,33 +49,38 @@ pub(crate) struct Accept {
     pub(crate) format: Format,
 }
 
-/// Picks the best supported alternative of the Accept header, by quality and then by order. Custom resources
-/// support protobuf only for metadata-only responses.
+/// Picks the best supported alternative of the Accept header, or returns 406.
 pub(crate) fn negotiate(headers: &HeaderMap, custom: bool) -> api::Result<Accept> {
     let available = if custom { &MEDIA_TYPES[..2] } else { MEDIA_TYPES };
-    let mut wanted: Vec<(u32, Accept)> = Vec::new();
     let values: Vec<&str> = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok()).collect();
     let text = values.join(",");
     if text.trim().is_empty() {
         return Ok(Accept::default());
     }
-    for alternative in text.split(',') {
-        if let Some((quality, accept)) = alternative_of(alternative)
-            && !(custom && accept == Accept { shape: Shape::Plain, format: Format::Protobuf })
-        {
-            wanted.push((quality, accept));
-        }
-    }
-    wanted.sort_by_key(|(quality, _)| std::cmp::Reverse(*quality));
-    wanted.first().map(|(_, accept)| *accept).ok_or_else(|| Status::not_acceptable(available))
+    best(&text, custom).ok_or_else(|| Status::not_acceptable(available))
 }
 
-fn alternative_of(text: &str) -> Option<(u32, Accept)> {
+/// The first supported alternative of the highest rank. Custom resources support protobuf only for
+/// metadata-only responses.
+pub(super) fn best(header: &str, custom: bool) -> Option<Accept> {
+    let unsupported = custom.then_some(Accept { shape: Shape::Plain, format: Format::Protobuf });
+    let alternatives = header.split(',').filter_map(alternative_of);
+    let supported = alternatives.filter(|(_, accept)| Some(*accept) != unsupported);
+    supported.min_by_key(|(rank, _)| std::cmp::Reverse(*rank)).map(|(_, accept)| accept)
+}
+
+/// Parses one alternative. Returns it with its rank: the quality, and whether it names its type exactly.
+fn alternative_of(text: &str) -> Option<((u32, bool), Accept)> {
     let mut parts = text.split(';').map(str::trim);
     let media = parts.next()?.to_ascii_lowercase();
     let parameters: Vec<(&str, &str)> = parts.filter_map(|p| p.split_once('=')).collect();
     let get = |name: &str| parameters.iter().find(|(n, _)| *n == name).map(|(_, v)| *v);
-    let quality = get("q").and_then(|q| q.parse::<f32>().ok()).unwrap_or(1.0);
+    let quality = get("q").map_or(1.0, |q| q.parse::<f32>().unwrap_or(0.0));
+    if get("g").is_some_and(|group| group != "meta.k8s.io")
+        || get("stream").is_some_and(|kind| kind != "watch")
+    {
+        return None;
+    }
     let format = match media.as_str() {
         "application/json" | "*/*" | "application/*" => Format::Json,
         "application/yaml" => Format::Yaml,
@@ -98,10 +103,10 @@ fn alternative_of(text: &str) -> Option<(u32, Accept)> {
         Some("PartialObjectMetadata" | "PartialObjectMetadataList") => Shape::Partial(version),
         Some(_) => return None,
     };
-    Some(((quality * 1000.0) as u32, Accept { shape, format }))
+    Some((((quality * 1000.0) as u32, !media.ends_with('*')), Accept { shape, format }))
 }
 
-/// An error, always as JSON.
+/// An error, as JSON.
 pub(crate) fn error(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = raw(code, JSON, line(&serde_json::to_value(status).unwrap_or_default()));
@@ -182,6 +187,11 @@ mod tests {
             "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1beta1;g=meta.k8s.io",
             None,
         );
+        check("*/*,application/yaml", Some((Shape::Plain, Format::Yaml)));
+        check("application/json;q=x,application/yaml", Some((Shape::Plain, Format::Yaml)));
+        check("application/cbor,application/json;stream=watch", Some((Shape::Plain, Format::Json)));
+        check("application/json;stream=x", None);
+        check("application/json;as=Table;g=x;v=v1", None);
         check("text/html", None);
         check("*/*", Some((Shape::Plain, Format::Json)));
         check("application/json;q=0.5, application/yaml", Some((Shape::Plain, Format::Yaml)));

@@ -1,6 +1,6 @@
 //! Proxies one request to a target: filters the headers, streams the bodies and relays upgraded connections.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use api::meta::status::{Reason, Status};
 use axum::{body::Body, extract::Request, response::Response};
@@ -12,6 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial::{Io, Target};
 use crate::audit::body::Session;
+use crate::protocol::{
+    encoding::Relayed,
+    upgrade::{elements, is_upgrade},
+};
 
 /// Grace period for open sessions after shutdown starts.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
@@ -32,19 +36,15 @@ const HOP_BY_HOP: [&str; 8] = [
 /// Headers that prove or claim the client's identity. They are never forwarded.
 const CREDENTIALS: [&str; 2] = ["authorization", api::meta::epoch::EPOCH_HEADER];
 const CREDENTIAL_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-"];
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Whether the request asks for a protocol upgrade.
-pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
-    let tokens = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let wanted =
-        tokens.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
-    wanted && headers.contains_key(header::UPGRADE)
-}
-
-/// Whether the request asks for an upgrade to WebSocket.
-pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
-    let upgrade = headers.get(header::UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    is_upgrade(headers) && upgrade.eq_ignore_ascii_case("websocket")
+/// Appends the client's address to `X-Forwarded-For`.
+pub(crate) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
+    let client = client.to_string();
+    let all: Vec<&str> = elements(headers, FORWARDED_FOR).chain([client.as_str()]).collect();
+    if let Ok(value) = HeaderValue::from_str(&all.join(", ")) {
+        headers.insert(FORWARDED_FOR, value);
+    }
 }
 
 /// An error status without a reason, as upstream returns when a node does not respond.
@@ -54,13 +54,7 @@ pub(crate) fn backend_error(message: String) -> Status {
 
 /// Returns the headers to forward.
 pub(crate) fn forwarded_headers(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
-    let named: Vec<String> = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .map(|token| token.trim().to_ascii_lowercase())
-        .collect();
+    let named: Vec<String> = elements(headers, header::CONNECTION).map(str::to_ascii_lowercase).collect();
     let keep = |name: &HeaderName| {
         let name = name.as_str();
         let private = CREDENTIALS.contains(&name) || CREDENTIAL_PREFIXES.iter().any(|p| name.starts_with(p));
@@ -232,6 +226,7 @@ pub(crate) fn incoming(answer: http::Response<Incoming>) -> Response {
     let mut response = Response::new(Body::new(body));
     *response.status_mut() = parts.status;
     *response.headers_mut() = forwarded_headers(&parts.headers, false);
+    response.extensions_mut().insert(Relayed);
     response
 }
 
@@ -376,17 +371,5 @@ mod tests {
         };
         assert_eq!(names(false), "accept x-stream-protocol-version");
         assert_eq!(names(true), "accept connection upgrade x-stream-protocol-version");
-    }
-
-    #[test]
-    fn upgrades() {
-        let check = |pairs: &[(&'static str, &'static str)], upgrade: bool, websocket: bool| {
-            let given = headers(pairs);
-            assert_eq!((is_upgrade(&given), is_websocket(&given)), (upgrade, websocket), "{pairs:?}");
-        };
-        check(&[("connection", "Upgrade"), ("upgrade", "SPDY/3.1")], true, false);
-        check(&[("connection", "keep-alive, upgrade"), ("upgrade", "WebSocket")], true, true);
-        check(&[("connection", "Upgrade")], false, false);
-        check(&[("upgrade", "websocket")], false, false);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! - `v5.channel.k8s.io` (exec and attach: one channel per stream, and a close signal) becomes SPDY streams.
 //! - `SPDY/3.1+portforward.k8s.io` wraps SPDY bytes in messages, which are unwrapped.
-//! - A log is sent as messages.
+//! - A log is sent as messages. So is a watch.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use axum::response::Response;
 use base64::Engine;
 use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, Stream, StreamExt};
-use http::request::Parts;
+use futures::{SinkExt, Stream, StreamExt, stream};
+use http::{HeaderValue, request::Parts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::Mutex;
 use tokio_util::codec::FramedRead;
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::dial::Io;
 use super::forward::grace_period_over;
 use super::spdy::{self, Frame, Frames, Opener};
-use crate::audit;
+use crate::{audit, protocol::upgrade::subprotocols};
 
 /// The protocol of exec and attach in which a client can close its standard input.
 pub(crate) const V5: &str = "v5.channel.k8s.io";
@@ -44,20 +44,34 @@ const CLOSE: u8 = 255;
 
 /// Maximum bytes of port-forward data in one message.
 const MAX_MESSAGE_BYTES: usize = 32 << 10;
-/// How long to wait for the client's close frame.
+/// Maximum bytes of a message from a client that only has to listen, and the size of the buffer for it.
+const LISTENER_LIMITS: (usize, usize) = (64 << 10, 1 << 10);
+/// How long the closing handshake may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Sender = SplitSink<WebSocket, Message>;
 type Receiver = SplitStream<WebSocket>;
 
-/// Accepts the request as a WebSocket handshake for one of these protocols.
+/// Accepts the request as a WebSocket handshake, with the client's first subprotocol that `is_supported`.
+pub(crate) async fn accept(
+    parts: &mut Parts,
+    is_supported: impl Fn(&str) -> bool,
+) -> api::Result<WebSocketUpgrade> {
+    let refused = |why: String| Status::bad_request(format!("unable to upgrade: {why}"));
+    let upgrade = WebSocketUpgrade::from_request_parts(parts, &()).await;
+    let mut upgrade = upgrade.map_err(|why| refused(why.to_string()))?;
+    let offers: Vec<&str> = subprotocols(&parts.headers).collect();
+    match offers.iter().find(|name| is_supported(name)).and_then(|name| HeaderValue::from_str(name).ok()) {
+        Some(name) => upgrade.set_selected_protocol(name),
+        None if offers.is_empty() => {}
+        None => return Err(refused(format!("none of the WebSocket protocols {offers:?} is supported"))),
+    }
+    Ok(upgrade)
+}
+
+/// Like [`accept`], for one of these protocols.
 pub(crate) async fn upgrade(request: Request, protocols: &[&'static str]) -> api::Result<WebSocketUpgrade> {
-    let mut parts: Parts = request.into_parts().0;
-    let refused = |why: axum::extract::ws::rejection::WebSocketUpgradeRejection| {
-        Status::bad_request(format!("unable to upgrade: {why}"))
-    };
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await.map_err(refused)?;
-    Ok(upgrade.protocols(protocols.iter().copied()))
+    accept(&mut request.into_parts().0, |name| protocols.contains(&name)).await
 }
 
 /// The streams of exec or attach that a kubelet's query asks for.
@@ -190,10 +204,12 @@ impl Session<'_> {
 /// Sends a close frame and waits briefly for the client's, so that no data in transit is lost.
 async fn close(mut client: Sender, mut from_client: Receiver) {
     let normal = CloseFrame { code: close_code::NORMAL, reason: "".into() };
-    if client.send(Message::Close(Some(normal))).await.is_ok() {
-        let answer = async { while let Some(Ok(_)) = from_client.next().await {} };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, answer).await;
-    }
+    let handshake = async {
+        if client.send(Message::Close(Some(normal))).await.is_ok() {
+            while let Some(Ok(_)) = from_client.next().await {}
+        }
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, handshake).await;
 }
 
 /// Sends bytes to the kubelet and flushes. If the socket is full, TLS buffers the rest until the next write
@@ -278,24 +294,33 @@ pub(crate) async fn log(request: Request, log: Body, stopping: CancellationToken
             Message::Binary(bytes)
         }
     };
-    Ok(upgraded(upgrade, async move |socket| {
+    let pieces = log.into_data_stream().scan((), |_, piece| std::future::ready(piece.ok()));
+    // An empty message tells the client that the log has started.
+    let messages = stream::iter([Bytes::new()]).chain(pieces).map(pack);
+    Ok(send_all(upgrade, messages, grace_period_over(stopping)))
+}
+
+/// Completes the handshake and sends messages until they end, the client disconnects or `limit` completes.
+/// The client's pings are answered, and its messages are ignored.
+pub(crate) fn send_all(
+    upgrade: WebSocketUpgrade,
+    messages: impl Stream<Item = Message> + Send + 'static,
+    limit: impl Future<Output = ()> + Send + 'static,
+) -> Response {
+    let (largest, buffer) = LISTENER_LIMITS;
+    let upgrade = upgrade.max_message_size(largest).max_frame_size(largest).read_buffer_size(buffer);
+    let mut messages = messages.map(Ok::<_, axum::Error>).boxed();
+    upgraded(upgrade, async move |socket| {
         let (mut client, mut from_client) = socket.split();
-        let mut pieces = log.into_data_stream();
-        let down = async {
-            while let Some(Ok(bytes)) = pieces.next().await {
-                if client.send(pack(bytes)).await.is_err() {
-                    return;
-                }
-            }
-        };
         let gone = async { while let Some(Ok(_)) = from_client.next().await {} };
         tokio::select! {
-            () = down => {}
+            _ = client.send_all(&mut messages) => {}
             () = gone => {}
-            () = grace_period_over(stopping) => {}
+            () = limit => {}
         }
+        drop(messages);
         close(client, from_client).await;
-    }))
+    })
 }
 
 #[cfg(test)]

@@ -15,6 +15,9 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
+/// The fields that name an object's type.
+pub(super) const TYPE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
+
 /// The expected type of a request's body: the kind of the resource or of its subresource.
 struct ExpectedType {
     gvk: GroupVersionKind,
@@ -34,6 +37,11 @@ impl ExpectedType {
             None => ExpectedType { gvk: own, schema: r.schema.clone(), custom: r.custom },
         }
     }
+}
+
+/// The schema of the request's kind.
+pub(super) fn schema(ctx: &Context) -> Option<Arc<Schema>> {
+    ExpectedType::of(ctx).schema
 }
 
 /// Decodes an object of the request's kind. Checks apiVersion and kind; drops and reports unknown fields.
@@ -142,6 +150,11 @@ fn undecodable(kind: &str, version: &str, expected_type: &ExpectedType, why: &st
 /// Fills in a missing apiVersion and kind, and rejects wrong ones.
 fn check_type(expected_type: &ExpectedType, object: &mut Object) -> api::Result<()> {
     let (version, kind) = (expected_type.gvk.api_version(), expected_type.gvk.kind.as_str());
+    let is_malformed =
+        |field: &&str| object.get(field).is_some_and(|value| !value.is_string() && !value.is_null());
+    if let Some(field) = TYPE_FIELDS.into_iter().find(is_malformed) {
+        return Err(Status::bad_request(format!("{field} must be a string")));
+    }
     if expected_type.custom && object.kind().is_empty() {
         return Err(missing_kind(&object.to_bytes()));
     }

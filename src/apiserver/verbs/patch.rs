@@ -4,7 +4,8 @@
 use super::{
     context::Context,
     create::{self, ensure_namespace},
-    decode, encode, managed_fields, options,
+    decode::{self, TYPE_FIELDS},
+    encode, managed_fields, options,
     target::{Change, Plan},
     update,
 };
@@ -80,21 +81,34 @@ impl<'a> Patch<'a> {
         Ok(Self { ctx, kind, patch, duplicates: Duplicates::Patch(duplicates) })
     }
 
-    /// The patched object. A Scale has no schema: a strategic merge patch of it is a merge patch.
     fn patched(&self, current: Value) -> api::Result<Value> {
         match self.kind {
             JSON => api::patch::json(current, &self.patch),
-            STRATEGIC if self.ctx.info.subresource != "scale" => {
-                api::patch::strategic(current, &self.patch, self.ctx.resource.schema.as_deref())
-            }
+            STRATEGIC => api::patch::strategic(current, &self.patch, decode::schema(self.ctx).as_deref()),
             _ => api::patch::merge(current, &self.patch),
         }
     }
 
-    /// Applies the patch and checks that the result is an object of the request's kind.
+    /// Whether a new `kind` or `apiVersion` has no effect, instead of being refused. Ansible relies on this:
+    /// its patch of a Scale has the kind of the scaled object.
+    fn ignores_type(&self) -> bool {
+        self.kind == STRATEGIC || (self.ctx.resource.custom && self.ctx.info.subresource == "status")
+    }
+
+    /// Applies the patch and checks that the result is still the object that the request names.
     pub(crate) fn apply(&self, current: Value) -> api::Result<Object> {
-        let after = Object::try_from(self.patched(current)?)?;
-        decode::check(self.ctx, after, &self.duplicates).map_err(|status| self.invalid_result(status))
+        let ctx = self.ctx;
+        let kept = self.ignores_type().then(|| TYPE_FIELDS.map(|field| (field, current[field].clone())));
+        let mut after = Object::try_from(self.patched(current)?)?;
+        for (field, value) in kept.into_iter().flatten() {
+            if after.get(field).is_some_and(Value::is_string) {
+                after.set(field, value);
+            }
+        }
+        let after =
+            decode::check(ctx, after, &self.duplicates).map_err(|status| self.invalid_result(status))?;
+        update::check_name(&after, &ctx.info.name, &ctx.namespace)?;
+        Ok(after)
     }
 
     /// Reports a result that is not a valid object of this kind as an error in the patch.
@@ -119,7 +133,6 @@ impl Change for Patch<'_> {
         let ctx = self.ctx;
         let before = ctx.to_requested_version(current.clone())?.into_value();
         let mut new = ctx.to_storage_version(self.apply(before)?)?;
-        update::check_name(&new, current.name(), &ctx.namespace)?;
         let scope = ctx.scope();
         ensure_namespace(&scope, &mut new)?;
         update::replace(&scope, new, current).await

@@ -4,7 +4,10 @@ use super::context::Context;
 use crate::{blocking, conversion, watchcache::Entry};
 use api::{
     catalog::Resource,
-    meta::selector::{FieldSelector, LabelSelector},
+    meta::{
+        selector::{FieldSelector, LabelSelector},
+        status::Status,
+    },
 };
 use std::sync::Arc;
 
@@ -26,9 +29,17 @@ impl Selection {
         let mut fields =
             api::selectable_fields::selector(&ctx.resource, &ctx.stored, query("fieldSelector"))?;
         // The deprecated /watch/ path names its object in the path.
-        if ctx.info.verb == "watch" && !ctx.info.name.is_empty() && fields.required("metadata.name").is_none()
-        {
-            fields = fields.and("metadata.name", &ctx.info.name);
+        if ctx.info.verb == "watch" && !ctx.info.name.is_empty() {
+            match fields.required("metadata.name") {
+                None => fields = fields.and("metadata.name", &ctx.info.name),
+                Some(name) if name == ctx.info.name => {}
+                // Only the name in the path was authorized.
+                Some(_) => {
+                    return Err(Status::bad_request(
+                        "fieldSelector metadata.name doesn't match requested name",
+                    ));
+                }
+            }
         }
         Ok(Selection { labels, fields })
     }

@@ -4,33 +4,27 @@
 //! stops matching is DELETED, whatever happened to it in the store. A change that cannot be decrypted
 //! ends the watch as expired: skipping it would lose it, and the object was not deleted.
 
-use super::{context::Context, encode, list, options::ListOptions, select::Selection};
+mod view;
+
+use super::{context::Context, list, options::ListOptions};
 use crate::{
-    conversion,
-    protocol::{
-        respond::{self, Accept, Format, Shape},
-        table,
-    },
+    protocol::respond::{self, Format},
+    tunnel::{forward::grace_period_over, websocket},
     watchcache::{Cursor, Entry, Event, EventType, TooOld, WatchCache},
 };
-use api::{Object, catalog::Resource, codec::protobuf, meta::status::Status};
-use axum::{body::Body, response::Response};
+use api::{codec::protobuf, meta::status::Status};
+use axum::{
+    body::Body,
+    extract::ws::{Message, Utf8Bytes, WebSocketUpgrade},
+    response::Response,
+};
 use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http::StatusCode;
-use serde_json::{Value, json};
-use std::{
-    cell::RefCell,
-    collections::VecDeque,
-    pin::Pin,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::VecDeque, convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use view::{PendingEvent, View};
 
 /// Maximum number of changes read at once.
 const BATCH_SIZE: usize = 256;
@@ -40,72 +34,43 @@ const CHUNK_BYTES: usize = 64 << 10;
 const MAX_TIMEOUT_SECONDS: u64 = 365 * 24 * 3600;
 /// Interval between bookmarks, for watchers that allow them.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
-/// The number of encoded events that each thread caches, and the maximum bytes of each.
-const ENCODED_CACHE_LIMITS: (usize, usize) = (32, 64 << 10);
+/// How long after the timeout a WebSocket client may take to read the last events.
+const READ_GRACE: Duration = Duration::from_secs(10);
+/// Size in bytes of the length that precedes a protobuf event in a body.
+const LENGTH_BYTES: usize = 4;
 
-thread_local! {
-    /// Recently encoded events. The watchers of a change run one after another, and most need the same bytes.
-    static ENCODED: RefCell<VecDeque<Encoded>> = const { RefCell::new(VecDeque::new()) };
-}
-
-/// An encoded event, with the entry, resource and format that it was encoded from. The entry and resource are
-/// compared by address; the weak pointers keep the addresses from being reused without keeping the data
-/// alive.
-struct Encoded {
-    entry: Weak<Entry>,
-    resource: Weak<Resource>,
-    form: (EventType, Accept),
-    line: Bytes,
-}
-
-pub(super) async fn watch(ctx: &Context) -> api::Result<Response> {
+/// Starts a watch, over WebSocket if the request is a handshake.
+pub(super) async fn watch(ctx: &Context, socket: Option<Box<WebSocketUpgrade>>) -> api::Result<Response> {
+    let content_type = match ctx.accept.format {
+        Format::Json => respond::JSON,
+        Format::Protobuf => protobuf::STREAM_TYPE,
+        Format::Yaml => {
+            return Err(Status::not_acceptable(&["application/json;stream=watch", protobuf::STREAM_TYPE]));
+        }
+    };
     // Boxed, because the stream moves its state for every chunk.
     let watcher = Box::new(Watcher::start(ctx).await?);
-    let kind = match ctx.accept.format {
-        Format::Protobuf => protobuf::STREAM_TYPE,
-        Format::Json | Format::Yaml => "application/json",
-    };
-    let mut response = respond::raw(StatusCode::OK, kind, Bytes::new());
-    let server = ctx.server.clone();
-    server.metrics().watchers.inc();
-    let count = scopeguard(move || {
-        server.metrics().watchers.dec();
+    if let Some(socket) = socket {
+        return Ok(over_websocket(*socket, watcher));
+    }
+    let chunks = stream::unfold(watcher, |mut watcher| async move {
+        watcher.next_chunk().await.map(|chunk| (Ok::<Bytes, Infallible>(chunk), watcher))
     });
-    let lines = stream::unfold((watcher, count), |(mut watcher, count)| async move {
-        watcher.next().await.map(|bytes| (Ok::<Bytes, std::convert::Infallible>(bytes), (watcher, count)))
-    });
-    *response.body_mut() = Body::from_stream(lines);
+    let mut response = respond::raw(StatusCode::OK, content_type, Bytes::new());
+    *response.body_mut() = Body::from_stream(chunks);
     Ok(response)
 }
 
-struct Guard<F: FnMut()>(F);
-
-impl<F: FnMut()> Drop for Guard<F> {
-    fn drop(&mut self) {
-        self.0();
-    }
-}
-
-fn scopeguard<F: FnMut()>(f: F) -> Guard<F> {
-    Guard(f)
-}
-
-/// Filters and encodes the events of one watcher.
-struct View {
-    selection: Selection,
-    /// Keys must start with this.
-    prefix: String,
-    /// The encoder, if the client accepts protobuf.
-    encoder: Option<protobuf::Encoder>,
-    /// Whether a table with column definitions has been sent. Later tables omit them.
-    has_columns: AtomicBool,
-    ctx: Context,
-}
-
-/// A pending event. Objects are encoded only when they are sent, so a slow watcher holds no copies.
-enum PendingEvent {
-    Encoded(Bytes),
-    Object(EventType, Arc<Entry>),
+fn over_websocket(socket: WebSocketUpgrade, watcher: Box<Watcher>) -> Response {
+    // A client that does not read would otherwise hold its watch for ever.
+    let (end_at, stop) = (watcher.end_at + READ_GRACE, watcher.stop.clone());
+    let limit = async move {
+        let _ = tokio::time::timeout_at(end_at, grace_period_over(stop)).await;
+    };
+    let messages = stream::unfold(watcher, |mut watcher| async move {
+        watcher.next_message().await.map(|message| (message, watcher))
+    });
+    websocket::send_all(socket, messages, limit)
 }
 
 /// The initial objects, which a watcher gets before any change.
@@ -134,6 +99,12 @@ struct Watcher {
     stop: CancellationToken,
 }
 
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.view.ctx.server.metrics().watchers.dec();
+    }
+}
+
 impl Watcher {
     async fn start(ctx: &Context) -> api::Result<Self> {
         let query = &ctx.info.query;
@@ -142,13 +113,7 @@ impl Watcher {
         let revision = options.version.map(list::revision).transpose()?;
         let bookmarks = query.flag("allowWatchBookmarks");
         let cache = ctx.cache().clone();
-        let view = View {
-            selection: Selection::read(ctx)?,
-            prefix: crate::store::keys::namespace_prefix(&ctx.stored, &ctx.namespace),
-            encoder: encode::encoder(ctx),
-            has_columns: AtomicBool::new(false),
-            ctx: ctx.detached(),
-        };
+        let view = View::new(ctx)?;
         let shard = cache.shard(&ctx.stored).ok_or_else(Status::not_found_path)?;
         let is_foreign = !catch_up(&cache, revision, initial == Some(true)).await?;
         let reported = cache.applied();
@@ -190,6 +155,7 @@ impl Watcher {
         }
         let stop = ctx.server.draining().child_token();
         let end_at = Instant::now() + timeout(ctx, options.timeout_seconds);
+        ctx.server.metrics().watchers.inc();
         Ok(Watcher {
             view,
             cursor,
@@ -206,16 +172,39 @@ impl Watcher {
         })
     }
 
-    /// Returns the next chunk of events; `None` ends the watch.
-    async fn next(&mut self) -> Option<Bytes> {
+    /// Returns the next chunk of a response body; `None` ends the watch.
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        self.wait_for_events().await?;
+        let mut chunk = BytesMut::new();
+        while chunk.len() < CHUNK_BYTES && !self.ready.is_empty() {
+            self.encode_next(&mut chunk);
+        }
+        if !self.ready.is_empty() {
+            // Other requests take their turn between the chunks of a long list.
+            tokio::task::yield_now().await;
+        }
+        Some(chunk.freeze())
+    }
+
+    /// Returns the next event as a WebSocket message: JSON as text, and protobuf as bytes without their length.
+    async fn next_message(&mut self) -> Option<Message> {
+        self.wait_for_events().await?;
+        if self.ready.len().is_multiple_of(BATCH_SIZE) {
+            tokio::task::yield_now().await;
+        }
+        let mut event = BytesMut::new();
+        self.encode_next(&mut event);
+        if self.view.ctx.accept.format == Format::Protobuf {
+            return Some(Message::Binary(event.split_off(LENGTH_BYTES).freeze()));
+        }
+        Utf8Bytes::try_from(event.freeze()).ok().map(Message::Text)
+    }
+
+    /// Waits until an event is ready; `None` ends the watch.
+    async fn wait_for_events(&mut self) -> Option<()> {
         loop {
             if !self.ready.is_empty() {
-                let piece = self.encode_chunk();
-                if !self.ready.is_empty() {
-                    // Other requests take their turn between the chunks of a long list.
-                    tokio::task::yield_now().await;
-                }
-                return Some(piece);
+                return Some(());
             }
             if self.ended {
                 return None;
@@ -292,22 +281,17 @@ impl Watcher {
         self.alarm.as_mut().reset(next_deadline(self.bookmarks, self.end_at));
     }
 
-    /// Encodes pending events into one chunk.
-    fn encode_chunk(&mut self) -> Bytes {
-        let mut out = BytesMut::new();
-        while out.len() < CHUNK_BYTES
-            && let Some(line) = self.ready.pop_front()
-        {
-            match line {
-                PendingEvent::Encoded(line) => out.extend_from_slice(&line),
-                PendingEvent::Object(kind, entry) => self.view.write(kind, &entry, &mut out),
-            }
+    /// Encodes the first pending event.
+    fn encode_next(&mut self, out: &mut BytesMut) {
+        match self.ready.pop_front() {
+            Some(PendingEvent::Encoded(line)) => out.extend_from_slice(&line),
+            Some(PendingEvent::Object(kind, entry)) => self.view.write(kind, &entry, out),
+            None => {}
         }
         if self.ready.is_empty() {
             // The initial events may have made the queue large.
             self.ready.shrink_to(BATCH_SIZE);
         }
-        out.freeze()
     }
 }
 
@@ -344,135 +328,4 @@ fn timeout(ctx: &Context, requested: Option<i64>) -> Duration {
     // Add jitter, so that watches that started together do not end together.
     let least = ctx.server.config().flags.min_request_timeout as f64;
     Duration::from_secs_f64(least * (1.0 + rand::random::<f64>()))
-}
-
-impl View {
-    /// Converts the objects of events to the requested version with the conversion webhook.
-    async fn converted(&self, events: Vec<Arc<Event>>) -> api::Result<Vec<Arc<Event>>> {
-        let ctx = &self.ctx;
-        let own =
-            |entry: &&Arc<Entry>| entry.key.starts_with(&self.prefix) && self.selection.matches_name(entry);
-        let states = events.iter().flat_map(|event| [&event.old, &event.new]).flatten().filter(own);
-        let images = conversion::entries(&ctx.server, &ctx.resource, states.cloned().collect()).await?;
-        let mut images = images.into_iter();
-        let mut image = |state: &Option<Arc<Entry>>| state.as_ref().filter(own).and_then(|_| images.next());
-        let convert = |event: &Arc<Event>| {
-            let old = image(&event.old);
-            Arc::new(Event::new(event.revision, old, image(&event.new)))
-        };
-        Ok(events.iter().map(convert).collect())
-    }
-
-    fn event(&self, event: &Event) -> Option<PendingEvent> {
-        let sees = |entry: &Option<Arc<Entry>>| entry.as_ref().is_some_and(|entry| self.matches(entry));
-        let kind = match (sees(&event.old), sees(&event.new)) {
-            (false, false) => return None,
-            (false, true) => EventType::Added,
-            (true, true) => EventType::Modified,
-            (true, false) => EventType::Deleted,
-        };
-        event.object_for(kind).map(|entry| PendingEvent::Object(kind, entry))
-    }
-
-    /// Whether a change may concern the watcher, and its value cannot be decrypted.
-    fn cannot_decrypt(&self, event: &Event) -> bool {
-        let encrypted = event.new.as_ref().filter(|entry| entry.is_encrypted());
-        encrypted.is_some_and(|entry| {
-            entry.key.starts_with(&self.prefix) && self.selection.matches_key(&entry.key)
-        })
-    }
-
-    fn matches(&self, entry: &Entry) -> bool {
-        entry.key.starts_with(&self.prefix) && !entry.is_damaged() && self.selection.matches(entry)
-    }
-
-    fn write(&self, kind: EventType, entry: &Arc<Entry>, out: &mut BytesMut) {
-        let Context { resource, accept, .. } = &self.ctx;
-        if self.ctx.can_send_cached_json() {
-            return entry.write_line(kind, out);
-        }
-        // Fast path: the garbage collector watches every resource as JSON metadata.
-        if let (Shape::Partial(version), Format::Json) = (accept.shape, accept.format) {
-            return entry.write_partial_line(kind, version, out);
-        }
-        let form = (kind, *accept);
-        let is_same = |known: &&Encoded| {
-            known.entry.as_ptr() == Arc::as_ptr(entry)
-                && known.resource.as_ptr() == Arc::as_ptr(resource)
-                && known.form == form
-        };
-        if let Some(line) =
-            ENCODED.with_borrow(|all| all.iter().find(is_same).map(|known| known.line.clone()))
-        {
-            return out.extend_from_slice(&line);
-        }
-        let line = match &self.encoder {
-            Some(encoder) => encode::message(&self.ctx, encoder, entry)
-                .map(|message| protobuf::event(kind.name(), &encoder.object(&message)).into()),
-            None => self.render(entry.parse()).map(|value| self.line(kind.name(), &value)),
-        };
-        let line = line.unwrap_or_else(|status| self.failure(&status));
-        out.extend_from_slice(&line);
-        // Tables are not cached, because they depend on the query and the time.
-        if line.len() <= ENCODED_CACHE_LIMITS.1 && !matches!(accept.shape, Shape::Table(_)) {
-            let (entry, resource) = (Arc::downgrade(entry), Arc::downgrade(resource));
-            ENCODED.with_borrow_mut(|all| {
-                all.truncate(ENCODED_CACHE_LIMITS.0 - 1);
-                all.push_front(Encoded { entry, resource, form, line });
-            });
-        }
-    }
-
-    /// An event in the client's format.
-    fn line(&self, kind: &str, object: &Value) -> Bytes {
-        match self.ctx.accept.format {
-            Format::Protobuf if let Some(object) = protobuf::write(object) => {
-                protobuf::event(kind, &object).into()
-            }
-            _ => crate::watchcache::line(kind, object.to_string().as_bytes()),
-        }
-    }
-
-    fn failure(&self, status: &Status) -> Bytes {
-        self.line("ERROR", &serde_json::to_value(status).unwrap_or_default())
-    }
-
-    fn render(&self, object: Object) -> api::Result<Value> {
-        let ctx = &self.ctx;
-        let object = ctx.to_requested_version(object)?;
-        match ctx.accept.shape {
-            Shape::Plain => Ok(object.into_value()),
-            Shape::Partial(version) => Ok(respond::partial(&object, version)),
-            Shape::Table(version) => {
-                let metadata = json!({"resourceVersion": object.resource_version()});
-                let mut table =
-                    table::render(&ctx.resource, &ctx.info.query, &[Arc::new(object)], version, metadata)?;
-                if self.has_columns.swap(true, Ordering::Relaxed) {
-                    table["columnDefinitions"] = Value::Null;
-                }
-                Ok(table)
-            }
-        }
-    }
-
-    fn bookmark(&self, revision: u64, initial: bool) -> Bytes {
-        let ctx = &self.ctx;
-        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if initial {
-            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
-        }
-        let (version, kind) = match ctx.accept.shape {
-            Shape::Partial(version) => {
-                (format!("meta.k8s.io/{version}"), "PartialObjectMetadata".to_string())
-            }
-            Shape::Table(version) => (format!("meta.k8s.io/{version}"), "Table".to_string()),
-            Shape::Plain => (ctx.resource.group_version(), ctx.resource.kind.clone()),
-        };
-        let mut object = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
-        if matches!(ctx.accept.shape, Shape::Table(_)) {
-            object["columnDefinitions"] = Value::Null;
-            object["rows"] = json!([]);
-        }
-        self.line("BOOKMARK", &object)
-    }
 }

@@ -13,7 +13,10 @@ use super::{admit, options};
 use crate::{
     authz::authorize,
     kubelet,
-    protocol::request::RequestInfo,
+    protocol::{
+        request::RequestInfo,
+        upgrade::{is_upgrade, is_websocket},
+    },
     registry::Reads,
     server::Server,
     tunnel::{forward, websocket},
@@ -45,8 +48,8 @@ pub(super) async fn log(
     }
     let target = kubelet::target(&server, node).await?;
     let path = path("containerLogs", &pod, Some(&container), &query);
-    let websocket = forward::is_websocket(request.headers())
-        .then(|| std::mem::replace(&mut request, Request::new(Body::empty())));
+    let websocket =
+        is_websocket(request.headers()).then(|| std::mem::replace(&mut request, Request::new(Body::empty())));
     request.headers_mut().remove(header::ACCEPT_ENCODING);
     *request.body_mut() = Body::empty();
     *request.method_mut() = Method::GET;
@@ -149,10 +152,10 @@ enum Transport {
 
 /// Rejects upgrades that cannot be relayed, and offers the kubelet only protocols that it supports.
 fn negotiate(request: &mut Request, subresource: &str) -> api::Result<Transport> {
-    if !forward::is_upgrade(request.headers()) {
+    if !is_upgrade(request.headers()) {
         return Err(Status::bad_request("Upgrade request required"));
     }
-    if !forward::is_websocket(request.headers()) {
+    if !is_websocket(request.headers()) {
         return Ok(Transport::Bytes);
     }
     let offers = request.headers().get_all(header::SEC_WEBSOCKET_PROTOCOL);

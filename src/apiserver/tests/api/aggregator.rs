@@ -4,11 +4,17 @@ use crate::common::{
     Api, call,
     custom::until,
     kubelet::{ADDRESS, Pki, in_a_namespace},
+    socket::{Socket, TOKEN_PROTOCOL},
     wait::eventually,
 };
 use apiserver::store::memory::Memory;
-use axum::{Router, extract::Request};
-use http::header;
+use axum::{
+    Router,
+    extract::{Request, WebSocketUpgrade},
+    response::Response,
+    routing,
+};
+use http::{HeaderMap, header};
 use serde_json::{Value, json};
 use serve::Peer;
 use std::{sync::Arc, time::Duration};
@@ -17,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 const JSON: &str = "application/json";
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const CUPS: &str = "/apis/tea.example.com/v1/namespaces/default/cups";
+const WATCH: &str = "/apis/tea.example.com/v1/watch/cups";
 
 #[test]
 fn other_servers_answer_for_their_groups() {
@@ -55,6 +62,13 @@ async fn behind(request: Request) -> String {
     answer.to_string()
 }
 
+/// A watch of the extension API server, whose one message is the headers that it has received.
+async fn watch_behind(headers: HeaderMap, upgrade: WebSocketUpgrade) -> Response {
+    let names = ["x-remote-user", "x-forwarded-for", "sec-websocket-protocol"];
+    let text = names.map(|name| headers[name].to_str().unwrap()).join(" ");
+    upgrade.protocols(["x"]).on_upgrade(async move |mut socket| socket.send(text.into()).await.unwrap())
+}
+
 async fn get(api: &Api, path: &str) -> (u16, Value) {
     let (code, text) = api.call("GET", path, JSON, "").await;
     (code, serde_json::from_str(&text).unwrap_or(Value::String(text)))
@@ -88,7 +102,9 @@ async fn inside() {
     let flags = pki.flags();
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let api = Api::start(Arc::new(Memory::new()), &flags).await;
-    let port = pki.kubelet("behind", Router::new().fallback(behind), &stop).await;
+    let port = pki
+        .kubelet("behind", Router::new().route(WATCH, routing::get(watch_behind)).fallback(behind), &stop)
+        .await;
     let bundle = pki.bundle();
 
     assert_eq!(available(&api, "v1.apps", "Local").await["status"], "True");
@@ -123,11 +139,19 @@ async fn inside() {
         index["paths"]["apis/tea.example.com/v1"].is_object() && index["paths"]["apis/apps/v1"].is_object()
     );
 
+    a_websocket_is_relayed_without_its_token(&api).await;
     discovery_is_not_behind_routing(&api, &bundle).await;
     openapi_v2_has_the_usable_parts(&api, &bundle).await;
     a_metrics_server_takes_over(&api, &bundle).await;
     stop.cancel();
     api.stop().await;
+}
+
+async fn a_websocket_is_relayed_without_its_token(api: &Api) {
+    let offers = format!("{TOKEN_PROTOCOL}YQ,x");
+    let headers = [("sec-websocket-protocol", offers.as_str()), ("x-forwarded-for", "10.1.1.1")];
+    let mut socket = Socket::open(api, Some("admin"), WATCH, &headers).await.unwrap();
+    assert_eq!(socket.next().await.unwrap().to_text().unwrap(), "kubernetes-admin 10.1.1.1, 127.0.0.1 x");
 }
 
 /// Another API server may set Available before this one has made its own check.

@@ -1,13 +1,13 @@
 //! Details of answers, as recorded from Kubernetes' API server.
 
-use crate::common::{Api, call};
+use crate::common::{Api, call, custom::until};
 use apiserver::store::memory::Memory;
 use serde_json::Value;
 use std::sync::Arc;
 
 /// One request per line: `METHOD PATH [HEADER:VALUE] [BODY] => CODE [POINTER=JSON …]`. `~` is the namespace
-/// `default`, and a pointer without a value must find nothing. The body of a PATCH is a merge patch. These details
-/// are the same for all kinds.
+/// `default`, and a pointer without a value must find nothing. The body of a PATCH is a merge patch, STRATEGIC
+/// sends a strategic merge patch, and ESTABLISHED waits until a GET succeeds. These details are the same for all kinds.
 const STEPS: &str = r#"
 POST /api/v1/~/configmaps {"metadata":{"name":"a"},"data":{"k":"v"},"data":{"l":"w"}} => 201 /data={"k":"v","l":"w"}
 POST /api/v1/~/configmaps null => 422
@@ -50,6 +50,11 @@ async fn admission_and_reviews_answer_as_in_kubernetes() {
     replay(include_str!("testdata/answers.txt")).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn patch_types_paths_and_media_types_answer_as_in_kubernetes() {
+    replay(&include_str!("testdata/requests.txt").replace('~', "namespaces/default")).await;
+}
+
 /// Sends requests in the format of [`STEPS`] to a new server, and checks the answers.
 async fn replay(steps: &str) {
     let api = Api::start(Arc::new(Memory::new()), &[]).await;
@@ -58,12 +63,20 @@ async fn replay(steps: &str) {
         let (request, expect) = step.split_once(" => ").unwrap();
         let words: Vec<&str> = request.split(' ').collect();
         let rest = words.get(2).copied().unwrap_or_default();
-        let media = if words[0] == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let (method, media) = match words[0] {
+            "PATCH" => ("PATCH", "application/merge-patch+json"),
+            "STRATEGIC" => ("PATCH", "application/strategic-merge-patch+json"),
+            "ESTABLISHED" => {
+                until(&api, words[1], |code, _| code == 200).await;
+                continue;
+            }
+            method => (method, "application/json"),
+        };
         let (header, body) = match rest.split_once(':').filter(|_| !rest.starts_with('{')) {
             Some(header) => (header, ""),
             None => (("content-type", media), rest),
         };
-        let (code, text) = call(&api.admin, words[0], words[1], &[header], body).await;
+        let (code, text) = call(&api.admin, method, words[1], &[header], body).await;
         let mut expect = expect.split(" /");
         assert_eq!(Some(code.to_string().as_str()), expect.next(), "{step}: {text}");
         let answer: Value = serde_json::from_str(&text).unwrap_or_default();

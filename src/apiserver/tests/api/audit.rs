@@ -1,6 +1,6 @@
 //! The audit log: its configuration and its events.
 
-use crate::common::{Api, call, nobody};
+use crate::common::{Api, call, nobody, socket::Socket};
 use apiserver::store::memory::Memory;
 use serde_json::{Value, json};
 use std::{
@@ -50,6 +50,24 @@ async fn about(folder: &Path, uri: &str, count: usize) -> Vec<Value> {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_over_websocket_is_complete_when_it_ends() {
+    let folder = tempfile::tempdir().unwrap();
+    let api = audited(folder.path(), RULES, &[]).await;
+    let uri = "/api/v1/configmaps?watch=1";
+    let mut socket = Socket::open(&api, Some("admin"), uri, &[]).await.unwrap();
+    socket.next().await.unwrap();
+    let started = about(folder.path(), uri, 1).await.remove(0);
+    assert_eq!([&started["stage"], &started["verb"]], ["ResponseStarted", "watch"]);
+    drop(socket);
+    let complete = about(folder.path(), uri, 2).await.remove(1);
+    assert_eq!(
+        (&complete["stage"], &complete["responseStatus"]["code"]),
+        (&json!("ResponseComplete"), &json!(101))
+    );
+    api.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,6 +20,7 @@ pub mod pods;
 pub(crate) use support::port;
 pub mod reads;
 pub mod slow;
+pub mod socket;
 pub mod wait;
 
 use apiserver::{Flags, run_on, store::Kv};

@@ -28,13 +28,26 @@ fn parse(text: &str) -> Value {
 }
 
 /// The status code and user of a SelfSubjectReview, or the reason of its failure.
-async fn who(client: &Client, headers: &[(&str, &str)]) -> (u16, Value) {
+pub(crate) async fn who(client: &Client, headers: &[(&str, &str)]) -> (u16, Value) {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let headers = [headers, &[("content-type", JSON)]].concat();
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let (code, text) = call(client, "POST", path, &headers, &review).await;
     let answer = parse(&text);
     if code == 201 { (code, answer["status"]["userInfo"].clone()) } else { (code, answer["reason"].clone()) }
+}
+
+#[tokio::test]
+async fn impersonation_headers_are_never_ignored() {
+    let api = api(&[]).await;
+    let headers = [("impersonate-user", "zoë"), ("impersonate-group", "é"), ("impersonate-extra-k", "ö")];
+    let user = json!({"username": "zoë", "groups": ["é", "system:authenticated"], "extra": {"k": ["ö"]}});
+    assert_eq!(who(&api.admin, &headers).await, (201, user));
+    assert_eq!(who(&api.admin, &[("impersonate-user", "")]).await.1["username"], "kubernetes-admin");
+    assert_eq!(who(&api.admin, &[("impersonate-user", ""), ("impersonate-group", "a")]).await.0, 400);
+    let request = http::Request::get("/api/v1/secrets").header("impersonate-user", &b"zo\xeb"[..]);
+    assert_eq!(crate::common::send(&api.admin, request.body(Vec::new().into()).unwrap()).await.status(), 400);
+    api.stop().await;
 }
 
 const FRONT_PROXY: [&str; 2] = [

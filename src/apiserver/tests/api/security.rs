@@ -64,9 +64,12 @@ async fn anonymous_sees_health_and_nothing_else() {
         parse(&text)["message"],
         "secrets is forbidden: User \"system:anonymous\" cannot list resource \"secrets\" in API group \"\" at the cluster scope"
     );
-    for header in ["Bearer x.y.z", "Basic YTpi", "Bearer ", "Bearer  x"] {
-        let (code, text) = call(&nobody, "GET", "/healthz", &[("authorization", header)], "").await;
-        assert_eq!((code, parse(&text)["message"].clone()), (401, json!("Unauthorized")), "{header}");
+    let (code, text) = call(&nobody, "GET", "/healthz", &[("authorization", "Bearer x.y.z")], "").await;
+    assert_eq!((code, parse(&text)["message"].clone()), (401, json!("Unauthorized")));
+    // A header without a bearer token is no credential, as in Kubernetes.
+    for header in ["Basic YTpi", "Bearer ", "Bearer  x"] {
+        let (code, text) = call(&nobody, "GET", "/api/v1/secrets", &[("authorization", header)], "").await;
+        assert!(code == 403 && text.contains("system:anonymous"), "{header}: {text}");
     }
     let faked = [("x-remote-user", "root"), ("x-remote-group", "system:masters")];
     let (code, _) = call(&nobody, "GET", "/api/v1/secrets", &faked, "").await;

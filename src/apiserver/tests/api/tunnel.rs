@@ -3,18 +3,19 @@
 use crate::common::{
     Api, call,
     kubelet::{ADDRESS, Pki, in_a_namespace, point_node},
+    socket::Socket,
     tls,
 };
 use apiserver::store::memory::Memory;
 use axum::{Router, body::Body, extract::Request, response::Response};
-use futures::{SinkExt, StreamExt};
+use futures::SinkExt;
 use http::{HeaderValue, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
 use serve::Peer;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest};
+use tokio_tungstenite::tungstenite::Message;
 use tokio_util::sync::CancellationToken;
 
 const POD: &str = "/api/v1/namespaces/default/pods/p";
@@ -168,33 +169,24 @@ async fn websockets(api: &Api) {
     assert_eq!(said, ["\u{1}", "\u{1}gnip", status]);
     let said = talk(api, &format!("{POD}/portforward"), "SPDY/3.1+portforward.k8s.io", &[b"pi", b"ng"]).await;
     assert_eq!(said, ["gnip"]);
-    let said = talk(api, &format!("{POD}/log?container=c"), "binary.k8s.io", &[]).await;
-    assert_eq!(said, ["GET /containerLogs/default/p/c"]);
-    let said = talk(api, &format!("{POD}/log?container=c"), "base64.binary.k8s.io", &[]).await;
-    assert_eq!(said, ["R0VUIC9jb250YWluZXJMb2dzL2RlZmF1bHQvcC9j"]);
+    let log = format!("{POD}/log?container=c");
+    assert_eq!(talk(api, &log, "binary.k8s.io", &[]).await, ["", "GET /containerLogs/default/p/c"]);
+    let said = talk(api, &log, "base64.binary.k8s.io,binary.k8s.io", &[]).await;
+    assert_eq!(said, ["", "R0VUIC9jb250YWluZXJMb2dzL2RlZmF1bHQvcC9j"]);
+    let unknown = Socket::open(api, Some("admin"), &log, &[("sec-websocket-protocol", "x")]).await;
+    assert_eq!(unknown.err(), Some(400));
 }
 
-/// Sends these messages over a WebSocket with this protocol. Returns all messages until the server closes it.
-async fn talk(api: &Api, path: &str, protocol: &'static str, say: &[&'static [u8]]) -> Vec<String> {
-    let mut request = format!("wss://localhost{path}").into_client_request().unwrap();
-    request.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
-    let (mut socket, answer) =
-        tokio_tungstenite::client_async(request, tls(api, Some("admin"), &[]).await).await.unwrap();
-    assert_eq!(answer.headers()[header::SEC_WEBSOCKET_PROTOCOL], protocol);
+/// Sends these messages over a WebSocket. Returns all messages until the server closes it. The server must
+/// select the first of the protocols.
+async fn talk(api: &Api, path: &str, protocols: &str, say: &[&'static [u8]]) -> Vec<String> {
+    let headers = [("sec-websocket-protocol", protocols)];
+    let mut socket = Socket::open(api, Some("admin"), path, &headers).await.unwrap();
+    assert_eq!(socket.protocol.as_deref(), protocols.split(',').next());
     for message in say {
-        socket.send(Message::binary(*message)).await.unwrap();
+        socket.stream.send(Message::binary(*message)).await.unwrap();
     }
-    let mut said = Vec::new();
-    while let Some(message) = socket.next().await {
-        match message.unwrap() {
-            Message::Close(frame) => {
-                assert_eq!(u16::from(frame.unwrap().code), 1000);
-                return said;
-            }
-            message => said.push(message.to_text().unwrap().to_owned()),
-        }
-    }
-    panic!("{path}: no close frame after {said:?}");
+    socket.rest().await.iter().map(|message| message.to_text().unwrap().to_owned()).collect()
 }
 
 async fn check(api: &Api, path: &str, code: u16, part: &str) {
