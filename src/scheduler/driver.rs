@@ -8,6 +8,7 @@
 
 mod error;
 mod extenders;
+mod status;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -15,25 +16,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{
-    Change, Client, Decode, EventType, RawObject, Recorder, RequestError, Store, SyncState, inform, raw_api,
-    reference,
+    Change, Client, Decode, EventType, RawObject, Recorder, Store, SyncState, inform, raw_api, reference,
 };
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Binding, Namespace, Node, ObjectReference, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::PostParams;
 use kube::runtime::watcher;
 use parking_lot::{Mutex, MutexGuard};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::extender::Extender;
 use crate::metrics::Metrics;
 use crate::pod::{PendingPod, PodInfo};
-use crate::preempt::Plan;
 use crate::state::{Action, Settings, State};
 use error::BindError;
 pub(crate) use extenders::Extenders;
@@ -135,6 +133,7 @@ impl Driver {
         let csi_nodes = self.start_storage_informer(&kube, tasks, State::csi_node);
         let csi_drivers = self.start_storage_informer(&kube, tasks, State::csi_driver);
         let capacities = self.start_storage_informer(&kube, tasks, State::capacity);
+        let attachments = self.start_storage_informer(&kube, tasks, State::attachment);
         let budgets = inform_all(&kube, tasks, move |c: Change<PodDisruptionBudget>| {
             me.change(|state, _| budget(state, &c));
         });
@@ -150,6 +149,7 @@ impl Driver {
             csi_nodes,
             csi_drivers,
             capacities,
+            attachments,
         ]
     }
 
@@ -219,19 +219,22 @@ impl Driver {
                 let Ok(_permit) = self.0.requests.acquire().await else { return };
                 let seconds = started.elapsed().as_secs_f64();
                 self.0.metrics.attempt("unschedulable", pod.scheduler_name(), seconds);
-                self.report_unschedulable(client, &pod, &message, plan.as_ref()).await;
+                self.report_unschedulable(client, &pod, &message).await;
+                if let Some(plan) = plan {
+                    self.preempt(client, &pod, &plan).await;
+                }
             }
             Action::Preempt { pod, message, candidates } => {
                 let candidates = self.0.extenders.process_preemption(&pod, candidates).await;
                 let mut next = None;
-                self.change(|state, _| next = state.on_preemption_results(pod, message, candidates));
+                self.change(|state, now| next = state.on_preemption_results(pod, message, candidates, now));
                 if let Some(next) = next {
                     Box::pin(self.perform(next, client, started)).await;
                 }
             }
-            Action::Wait => {}
+            Action::Wait { pod, node } => self.report_expected_node(client, &pod, &node).await,
             Action::Consult { pod, nodes } => {
-                if let Some(next) = self.call_extenders(pod, nodes, started).await {
+                if let Some(next) = self.call_extenders(client, pod, nodes, started).await {
                     Box::pin(self.perform(next, client, started)).await;
                 }
             }
@@ -254,9 +257,9 @@ impl Driver {
 
     async fn bind(&self, client: &Client, pod: &PendingPod, node: &str, started: Instant) {
         let history = self.state().queue.history(pod.uid());
-        let result = match self.0.extenders.bind(client, pod, node).await {
-            Some(result) => result.map_err(BindError::from),
-            None => self.create_binding(client, pod, node).await,
+        let (result, stage) = match self.0.extenders.bind(client, pod, node).await {
+            Some(result) => (result.map_err(BindError::from), "binding rejected: "),
+            None => (self.create_binding(client, pod, node).await, "running Bind plugin \"DefaultBinder\": "),
         };
         let seconds = started.elapsed().as_secs_f64();
         match result {
@@ -272,8 +275,7 @@ impl Driver {
                 let why = self.requeue(pod, error);
                 tracing::warn!(pod = pod.name(), namespace = pod.namespace(), node, why, "binding failed");
                 self.0.metrics.attempt("error", pod.scheduler_name(), seconds);
-                let message = format!("binding rejected: {why}");
-                self.record_event(pod, pod, EventType::Warning, "FailedScheduling", message);
+                self.report_error(client, pod, &format!("{stage}{why}")).await;
             }
         }
     }
@@ -291,53 +293,6 @@ impl Driver {
         let parameters = PostParams::default();
         let created = api.create_subresource::<_, Value>("binding", pod.name(), &parameters, &binding).await;
         created.map(drop).map_err(BindError::from)
-    }
-
-    async fn report_unschedulable(
-        &self,
-        client: &Client,
-        pod: &PendingPod,
-        message: &str,
-        plan: Option<&Plan>,
-    ) {
-        self.record_event(pod, pod, EventType::Warning, "FailedScheduling", message);
-        let nominated = plan.map(|p| p.node.as_str());
-        if let Some(patch) = unschedulable_patch(pod.pod(), message, nominated)
-            && !patch_status(client, pod, &patch).await
-        {
-            self.change(|state, now| state.queue.retry(pod.uid(), now));
-        }
-        if let Some(plan) = plan {
-            self.0.metrics.preempted(plan.victims.len());
-            for victim in &plan.victims {
-                self.preempt(client, pod, victim, &plan.node).await;
-            }
-        }
-    }
-
-    async fn preempt(&self, client: &Client, pod: &PendingPod, victim: &PodInfo, node: &str) {
-        if victim.terminating() {
-            return;
-        }
-        let text = format!("{}: preempting to accommodate a higher priority pod", pod.scheduler_name());
-        let condition = condition("DisruptionTarget", "True", "PreemptionByScheduler", &text);
-        patch_status(client, victim, &json!({"status": {"conditions": [condition]}})).await;
-        let uid = Some(victim.uid().to_owned());
-        let preconditions = Some(Preconditions { uid, ..Preconditions::default() });
-        let api = pods_api(client, victim);
-        let deleted =
-            api.delete(victim.name(), &DeleteParams { preconditions, ..DeleteParams::default() }).await;
-        match deleted {
-            Ok(_) => {
-                let message = format!("Preempted by pod {} on node {node}", pod.uid());
-                self.record_event(pod, victim, EventType::Normal, "Preempted", message);
-            }
-            Err(error) => {
-                let error = RequestError::from(error);
-                tracing::warn!(victim = victim.name(), %error, "could not preempt");
-                self.change(|state, now| state.queue.retry(pod.uid(), now));
-            }
-        }
     }
 }
 
@@ -391,39 +346,6 @@ fn binding(pod: &PendingPod, node: &str) -> Binding {
     }
 }
 
-fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
-    json!({
-        "type": kind,
-        "status": status,
-        "reason": reason,
-        "message": message,
-        "lastProbeTime": null,
-        "lastTransitionTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-    })
-}
-
-/// The status patch for an unschedulable pod; `None` if the status is already up to date.
-fn unschedulable_patch(pod: &Pod, message: &str, nominated: Option<&str>) -> Option<Value> {
-    let status = pod.status.as_ref();
-    let current = status.and_then(|s| s.conditions.as_ref()?.iter().find(|c| c.type_ == "PodScheduled"));
-    let refused = current.filter(|c| c.status == "False");
-    let told = refused.is_some_and(|c| c.message.as_deref() == Some(message));
-    let nominated_now = status.and_then(|s| s.nominated_node_name.as_deref());
-    if told && (nominated.is_none() || nominated_now == nominated) {
-        return None;
-    }
-    let mut condition = condition("PodScheduled", "False", "Unschedulable", message);
-    if let (Some(fields), Some(_)) = (condition.as_object_mut(), refused) {
-        // The condition's status is unchanged, so `lastTransitionTime` must not change.
-        fields.remove("lastTransitionTime");
-    }
-    let mut status = json!({"conditions": [condition]});
-    if let Some(node) = nominated {
-        status["nominatedNodeName"] = node.into();
-    }
-    Some(json!({"status": status}))
-}
-
 /// Starts an informer for all objects of a kind.
 fn inform_all<K>(
     kube: &kube::Client,
@@ -439,34 +361,4 @@ where
 /// The pods of `pod`'s namespace. Responses are not decoded.
 fn pods_api(client: &Client, pod: &PodInfo) -> Api<RawObject> {
     raw_api(Api::<Pod>::namespaced(client.kube(), pod.namespace()))
-}
-
-/// Returns whether the status was written.
-async fn patch_status(client: &Client, pod: &PodInfo, patch: &Value) -> bool {
-    let api = pods_api(client, pod);
-    let written = api.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await;
-    let log =
-        |error: &RequestError| tracing::debug!(pod = pod.name(), %error, "could not write the pod's status");
-    written.map_err(RequestError::from).inspect_err(log).is_ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::unschedulable_patch;
-    use crate::testing::pod;
-
-    #[test]
-    fn the_condition_is_written_only_when_it_changes() {
-        let fresh = pod("p").build();
-        let patch = unschedulable_patch(&fresh, "why", Some("w1")).unwrap();
-        assert_eq!(patch["status"]["conditions"][0]["reason"], "Unschedulable");
-        assert_eq!(patch["status"]["nominatedNodeName"], "w1");
-        let told = json!([{"type": "PodScheduled", "status": "False", "message": "why"}]);
-        let told = pod("p").set("/status/conditions", told).build();
-        assert!(unschedulable_patch(&told, "why", None).is_none());
-        let other = unschedulable_patch(&told, "other", None).unwrap();
-        assert!(other["status"]["conditions"][0].get("lastTransitionTime").is_none());
-    }
 }

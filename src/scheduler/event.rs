@@ -17,9 +17,9 @@ pub enum Event {
     NodeChanged(Arc<NodeInfo>, Arc<NodeInfo>),
     /// A pod was assigned to a node.
     PodAssigned(Arc<PodInfo>),
-    /// The labels or requests of an assigned pod changed.
+    /// The labels or requests of an assigned pod changed, or it began to terminate.
     PodChanged(Arc<PodInfo>, Arc<PodInfo>),
-    /// A pod was removed from its node, or is no longer assumed.
+    /// A pod was removed from its node, or is no longer assumed or nominated there.
     PodRemoved(Arc<PodInfo>),
     /// This claim was added, updated or deleted.
     Claim(ClaimKey),

@@ -266,6 +266,10 @@ impl ExtenderResults {
             let nodes = snapshot.topology().nodes();
             return Decision::Unschedulable(Diagnosis { nodes, rejected, not_admitted: false });
         }
+        let nominated = snapshot.nomination(pod.uid());
+        if let Some(node) = search.fitting.iter().find(|node| Some(node.name()) == nominated) {
+            return Decision::Node { name: node.name().to_owned(), evaluated: search.evaluated };
+        }
         let mut scores = rules.score(&search.fitting);
         for (score, node) in scores.iter_mut().zip(&search.fitting) {
             *score += self.scores.get(node.name()).copied().unwrap_or(0);

@@ -12,6 +12,7 @@
 
 mod args;
 mod cycle;
+mod disk;
 mod driver;
 mod event;
 mod extender;

@@ -11,16 +11,22 @@ use std::sync::{Arc, LazyLock};
 use client::Decode;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, WeightedPodAffinityTerm, WorkloadReference,
+    Affinity, Pod, PodAffinityTerm, PodSpec, PodStatus, Toleration, WeightedPodAffinityTerm,
+    WorkloadReference,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use meta::rules::storage::{PodClaim, claims_of_pod};
 
+use crate::disk::Disk;
 use crate::resources::{self, Resources};
 use crate::selector::{Labels, Selector};
 
 /// The scheduler of pods without a `schedulerName`.
 pub(crate) const DEFAULT_SCHEDULER: &str = "default-scheduler";
+/// The type of the condition of a preempted pod.
+pub(crate) const DISRUPTION_TARGET: &str = "DisruptionTarget";
+/// The reason of that condition.
+pub(crate) const PREEMPTION: &str = "PreemptionByScheduler";
 
 static NO_LABELS: LazyLock<Labels> = LazyLock::new(Labels::new);
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
@@ -149,6 +155,8 @@ pub struct PodInfo {
     node: Option<String>,
     priority: i32,
     finished: bool,
+    /// Whether the pod has the `DisruptionTarget` condition of a preemption.
+    is_victim: bool,
     /// `status.startTime`.
     pub(crate) started: Option<Timestamp>,
     /// `spec.workloadRef`.
@@ -158,6 +166,7 @@ pub struct PodInfo {
     /// Requests for scoring, with defaults for containers that have none.
     pub(crate) scored: Resources,
     pub(crate) ports: Vec<HostPort>,
+    pub(crate) disks: Box<[Disk]>,
     /// Inter-pod affinity and anti-affinity terms.
     pub(crate) terms: AffinityTerms,
     /// The PersistentVolumeClaims that the pod uses.
@@ -195,6 +204,7 @@ impl PodInfo {
         Self {
             metadata: ObjectMeta {
                 deletion_timestamp: meta.deletion_timestamp.clone(),
+                generation: meta.generation,
                 labels: meta.labels.clone(),
                 name: meta.name.clone(),
                 namespace: meta.namespace.clone(),
@@ -206,11 +216,13 @@ impl PodInfo {
             node: spec.node_name.clone().filter(|name| !name.is_empty()),
             priority: spec.priority.unwrap_or(0),
             finished: matches!(status.and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed")),
+            is_victim: status.is_some_and(is_victim),
             started: status.and_then(|s| s.start_time.as_ref()).map(|time| time.0),
             workload: spec.workload_ref.clone().map(Box::new),
             requests,
             scored,
             ports: host_ports(spec),
+            disks: spec.volumes.iter().flatten().flat_map(Disk::of).collect(),
             terms: AffinityTerms::new(spec.affinity.as_ref(), namespace, labels),
             claims: claims_of_pod(&pod),
             pod: Some(pod),
@@ -283,6 +295,15 @@ impl PodInfo {
         self.metadata.deletion_timestamp.is_some()
     }
 
+    /// Whether the pod is terminating because it was preempted.
+    pub(crate) fn is_preempted(&self) -> bool {
+        self.is_victim && self.terminating()
+    }
+
+    pub(crate) fn generation(&self) -> Option<i64> {
+        self.metadata.generation
+    }
+
     /// Whether the pod is in a terminal phase, and so uses no node resources.
     pub(crate) fn finished(&self) -> bool {
         self.finished
@@ -331,7 +352,7 @@ impl PendingPod {
         self.pod.spec.as_ref().unwrap_or(&NO_SPEC)
     }
 
-    /// `status.nominatedNodeName`, which preemption sets.
+    /// `status.nominatedNodeName`, as last seen in the API.
     pub(crate) fn nominated(&self) -> Option<&str> {
         self.pod().status.as_ref()?.nominated_node_name.as_deref().filter(|n| !n.is_empty())
     }
@@ -357,6 +378,13 @@ impl PendingPod {
             || self.terminating() != newer.terminating()
             || self.requests != newer.requests
     }
+}
+
+fn is_victim(status: &PodStatus) -> bool {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|c| {
+        c.type_ == DISRUPTION_TARGET && c.status == "True" && c.reason.as_deref() == Some(PREEMPTION)
+    })
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {

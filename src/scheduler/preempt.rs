@@ -13,6 +13,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use crate::cycle::{Diagnosis, PreparedPlugins, tally};
+use crate::plugins::Reject;
 use crate::pod::{PendingPod, PodInfo};
 use crate::profile::Profile;
 use crate::snapshot::{NodeInfo, Snapshot};
@@ -44,7 +45,6 @@ pub(crate) fn candidates(
     profile: &Profile,
     diagnosis: &Diagnosis,
 ) -> Result<Vec<Candidate>, String> {
-    eligible(snapshot, pod)?;
     let enough = profile.args.preemption.candidates(diagnosis.nodes);
     let mut refusals: Vec<Cow<'static, str>> = Vec::new();
     let mut candidates = Vec::new();
@@ -60,8 +60,8 @@ pub(crate) fn candidates(
             break;
         }
         match select_victims(&mut trial, pod, profile, node) {
-            Some(candidate) => candidates.push(candidate),
-            None => refusals.push("No preemption victims found for incoming pod".into()),
+            Ok(candidate) => candidates.push(candidate),
+            Err(reject) => refusals.extend(reject.reasons),
         }
     }
     if candidates.is_empty() {
@@ -80,15 +80,23 @@ pub(crate) fn best(candidates: Vec<Candidate>) -> Result<Plan, String> {
     best.map(|c| c.plan).ok_or_else(|| "preemption: no candidate node for preemption.".to_owned())
 }
 
-fn eligible(snapshot: &Snapshot, pod: &PendingPod) -> Result<(), String> {
+/// Whether the pod may preempt now. It may not while it waits for victims on a node that can still take it.
+pub(crate) fn eligible(
+    snapshot: &Snapshot,
+    pod: &PendingPod,
+    diagnosis: &Diagnosis,
+) -> Result<(), &'static str> {
     if pod.spec().preemption_policy.as_deref() == Some("Never") {
-        return Err("preemption: not eligible due to preemptionPolicy=Never.".to_owned());
+        return Err("preemption: not eligible due to preemptionPolicy=Never.");
     }
-    let nominated = snapshot.nomination(pod.uid()).and_then(|n| snapshot.node(n));
+    let is_hopeless =
+        |name: &str| diagnosis.rejected.iter().any(|(node, r)| node == name && !r.reject.resolvable);
+    let nominated =
+        snapshot.nomination(pod.uid()).filter(|name| !is_hopeless(name)).and_then(|n| snapshot.node(n));
     let leaving =
-        |node: &NodeInfo| node.pods.values().any(|p| p.terminating() && p.priority() < pod.priority());
+        |node: &NodeInfo| node.pods.values().any(|p| p.is_preempted() && p.priority() < pod.priority());
     if nominated.is_some_and(leaving) {
-        return Err("preemption: not eligible due to a terminating pod on the nominated node.".to_owned());
+        return Err("preemption: not eligible due to a terminating pod on the nominated node.");
     }
     Ok(())
 }
@@ -100,8 +108,13 @@ fn cost(candidate: &Candidate) -> (usize, i32, i64, usize, Reverse<Option<Timest
     let highest = victims.iter().map(|v| v.priority()).max().unwrap_or(i32::MIN);
     // Priorities are offset so that every victim adds to the sum, even with a negative priority.
     let sum = victims.iter().map(|v| i64::from(v.priority()) - i64::from(i32::MIN)).sum();
-    let oldest = victims.iter().filter(|v| v.priority() == highest).map(|v| v.started).min().flatten();
+    let oldest = victims.iter().filter(|v| v.priority() == highest).map(|v| started(v)).min();
     (candidate.violations, highest, sum, victims.len(), Reverse(oldest))
+}
+
+/// A pod that has not started counts as the newest.
+fn started(pod: &PodInfo) -> Timestamp {
+    pod.started.unwrap_or(Timestamp::MAX)
 }
 
 /// Selects the victims on one node: removes all lower-priority pods, then adds back each one that still
@@ -111,44 +124,44 @@ fn select_victims(
     pod: &PendingPod,
     profile: &Profile,
     node: &NodeInfo,
-) -> Option<Candidate> {
-    let lesser: Vec<Arc<PodInfo>> =
+) -> Result<Candidate, Reject> {
+    let mut lesser: Vec<Arc<PodInfo>> =
         node.pods.values().filter(|p| p.priority() < pod.priority()).cloned().collect();
     if lesser.is_empty() {
-        return None;
+        Reject::new("No preemption victims found for incoming pod")?;
     }
+    lesser.sort_by_key(|p| (Reverse(p.priority()), started(p)));
     let trial = trial.to_mut();
     for victim in &lesser {
         trial.remove_pod(victim.uid());
     }
-    if !fits(trial, pod, profile, node.name()) {
+    if let Err(reject) = fit(trial, pod, profile, node.name()) {
         lesser.into_iter().for_each(|p| trial.set_pod(p));
-        return None;
+        return Err(reject);
     }
-    let (mut guarded, mut free) = partition(trial, lesser.clone());
-    for group in [&mut guarded, &mut free] {
-        group.sort_by_key(|p| (Reverse(p.priority()), p.started));
-    }
+    let (guarded, free) = partition(trial, lesser.clone());
     let violations_before = guarded.len();
     let mut victims = Vec::new();
     let mut violations = 0;
     for (i, candidate) in guarded.into_iter().chain(free).enumerate() {
         trial.set_pod(candidate.clone());
-        if !fits(trial, pod, profile, node.name()) {
+        if fit(trial, pod, profile, node.name()).is_err() {
             trial.remove_pod(candidate.uid());
             violations += usize::from(i < violations_before);
             victims.push(candidate);
         }
     }
     victims.iter().for_each(|victim| trial.set_pod(victim.clone()));
-    Some(Candidate { plan: Plan { node: node.name().to_owned(), victims }, violations, lesser })
+    Ok(Candidate { plan: Plan { node: node.name().to_owned(), victims }, violations, lesser })
 }
 
-fn fits(snapshot: &Snapshot, pod: &PendingPod, profile: &Profile, node: &str) -> bool {
-    snapshot.node(node).is_some_and(|node| PreparedPlugins::new(snapshot, pod, profile).filter(node).is_ok())
+fn fit(snapshot: &Snapshot, pod: &PendingPod, profile: &Profile, node: &str) -> Result<(), Reject> {
+    let Some(node) = snapshot.node(node) else { return Reject::unresolvable("node not found") };
+    PreparedPlugins::new(snapshot, pod, profile).filter(node).map_err(|rejection| rejection.reject)
 }
 
-/// Splits pods into those whose loss would violate a disruption budget and the others.
+/// Splits pods into those whose loss would violate a disruption budget and the others. The first pods use up
+/// the disruptions that a budget allows.
 fn partition(snapshot: &Snapshot, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
     let budgets: Vec<_> = snapshot.budgets().collect();
     let mut left: HashMap<usize, i32> = budgets.iter().enumerate().map(|(i, b)| (i, b.allowed)).collect();
@@ -223,8 +236,33 @@ mod tests {
             pod("huge").cpu("9").priority(10),
             Err("preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling."),
         );
-        let never = pod("never").cpu("1").priority(9).set("/spec/preemptionPolicy", "Never");
-        check(&snapshot, never, Err("preemption: not eligible due to preemptionPolicy=Never."));
+        let why = "preemption: 0/2 nodes are available: 2 Insufficient cpu.";
+        check(&snapshot, pod("middle").cpu("2").priority(4), Err(why));
+    }
+
+    #[test]
+    fn pods_that_have_not_started_go_first() {
+        let old = |name: &str| pod(name).set("/status/startTime", "2026-01-01T00:00:00Z");
+        let full = pod("full").cpu("2").priority(9).on("w2");
+        let one_node = cluster(&[old("a").cpu("1").on("w1"), pod("b").cpu("1").on("w1"), full]);
+        check(&one_node, pod("vip").cpu("1").priority(1), Ok(("w1", &["b"])));
+        let two_nodes = cluster(&[pod("a").cpu("2").on("w1"), old("b").cpu("2").on("w2")]);
+        check(&two_nodes, pod("vip").cpu("1").priority(1), Ok(("w1", &["a"])));
+    }
+
+    fn budget(snapshot: &mut Snapshot, allowed: i32) {
+        let budget = json!({"metadata": {"name": "db", "namespace": "default"},
+            "spec": {"selector": {"matchLabels": {"app": "db"}}},
+            "status": {"disruptionsAllowed": allowed, "currentHealthy": 1, "desiredHealthy": 1, "expectedPods": 1}});
+        snapshot.set_budget(&serde_json::from_value(budget).unwrap());
+    }
+
+    #[test]
+    fn the_allowed_disruption_goes_to_the_pod_with_the_highest_priority() {
+        let db = |name: &str, priority| pod(name).cpu("1").priority(priority).label("app", "db").on("w1");
+        let mut snapshot = cluster(&[db("a", 1), db("b", 5), pod("full").cpu("2").priority(20).on("w2")]);
+        budget(&mut snapshot, 1);
+        check(&snapshot, pod("vip").cpu("1").priority(10), Ok(("w1", &["b"])));
     }
 
     #[test]
@@ -233,10 +271,7 @@ mod tests {
             pod("a").cpu("2").priority(1).label("app", "db").on("w1"),
             pod("b").cpu("2").priority(2).on("w2"),
         ]);
-        let budget = json!({"metadata": {"name": "db", "namespace": "default"},
-            "spec": {"selector": {"matchLabels": {"app": "db"}}},
-            "status": {"disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 1, "expectedPods": 1}});
-        snapshot.set_budget(&serde_json::from_value(budget).unwrap());
+        budget(&mut snapshot, 0);
         check(&snapshot, pod("vip").cpu("1").priority(10), Ok(("w2", &["b"])));
     }
 }

@@ -249,6 +249,17 @@ impl Queue {
         }
     }
 
+    /// Retries an unschedulable pod without backoff.
+    pub(crate) fn retry_now(&mut self, uid: &str, now: Duration) {
+        self.shorten_backoff(uid, now, now);
+        self.retry(uid, now);
+    }
+
+    /// The newest version of a pod; `None` once it is bound or deleted.
+    pub(crate) fn pod(&self, uid: &str) -> Option<&Arc<PendingPod>> {
+        self.pods.get(uid).map(|entry| &entry.pod)
+    }
+
     /// Requeues the pods that are in flight, stalled or unschedulable, at the start of a leadership term. The previous
     /// term may have ended before it made their writes.
     pub fn recover(&mut self, now: Duration) {

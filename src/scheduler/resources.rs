@@ -126,15 +126,18 @@ pub(crate) fn of_pod(pod: &Pod) -> (Resources, Resources) {
     let Some(spec) = &pod.spec else { return Default::default() };
     let held = Allocated::new(pod);
     let real = total(spec, |c| held.request(c));
-    let scored = total(spec, |c| with_defaults(held.request(c)));
+    let scored = total(spec, |c| with_defaults(held.request(c), c));
     (real, scored)
 }
 
-fn with_defaults(mut request: Resources) -> Resources {
-    if request.milli_cpu == 0 {
+/// A request of zero is not a missing request.
+fn with_defaults(mut request: Resources, container: &Container) -> Resources {
+    let list = container.resources.as_ref().and_then(|r| r.requests.as_ref());
+    let lacks = |name: &str| list.is_none_or(|list| !list.contains_key(name));
+    if request.milli_cpu == 0 && lacks("cpu") {
         request.milli_cpu = DEFAULT_MILLI_CPU;
     }
-    if request.memory == 0 {
+    if request.memory == 0 && lacks("memory") {
         request.memory = DEFAULT_MEMORY;
     }
     request
@@ -159,6 +162,7 @@ fn override_with_pod_level(sum: &mut Resources, spec: &PodSpec) {
     if list.contains_key("memory") {
         sum.memory = level.memory;
     }
+    sum.other.extend(level.other);
 }
 
 /// The resources allocated to each container, which count until a downward resize has finished.
@@ -255,5 +259,7 @@ mod tests {
         let (real, scored) = of_pod(&pod);
         assert_eq!((real.milli_cpu, real.memory), (0, 0));
         assert_eq!((scored.milli_cpu, scored.memory), (100, 200 << 20));
+        let zero = serde_json::from_value(json!({"spec": {"containers": [container("a", "0")]}})).unwrap();
+        assert_eq!((of_pod(&zero).1.milli_cpu, of_pod(&zero).1.memory), (0, 200 << 20));
     }
 }

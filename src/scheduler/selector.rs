@@ -36,6 +36,11 @@ impl Selector {
         Self(self.0.and(key, operator, &[value.to_owned()]))
     }
 
+    /// Whether the selector has no requirements.
+    pub(crate) fn is_everything(&self) -> bool {
+        self.0 == LabelSelector::everything()
+    }
+
     /// Whether labels satisfy the selector.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
         self.0.matches_by(|key| labels.get(key).map(String::as_str))

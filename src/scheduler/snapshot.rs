@@ -208,11 +208,9 @@ impl Snapshot {
         others.map(|(_, (_, other))| other.clone()).collect()
     }
 
-    /// The pods nominated to `node` whose priority is lower than that of `pod`.
-    pub(crate) fn nominated_after(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
-        let others =
-            self.nominated.values().filter(|(name, other)| name == node && other.priority() < pod.priority());
-        others.map(|(_, other)| other.clone()).collect()
+    /// The nominated pods, each with its node.
+    pub(crate) fn nominated(&self) -> impl Iterator<Item = (&str, &Arc<PodInfo>)> {
+        self.nominated.values().map(|(node, pod)| (node.as_str(), pod))
     }
 
     /// Node for which `uid` is nominated.
@@ -220,16 +218,13 @@ impl Snapshot {
         self.nominated.get(uid).map(|(node, _)| node.as_str())
     }
 
-    /// Sets or clears (`None`) the nominated node of `pod`.
-    pub(crate) fn nominate(&mut self, pod: &Arc<PodInfo>, node: Option<&str>) {
-        match node {
-            Some(node) => {
-                self.nominated.insert(pod.uid().to_owned(), (node.to_owned(), pod.clone()));
-            }
-            None => {
-                self.nominated.remove(pod.uid());
-            }
-        }
+    pub(crate) fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str) {
+        self.nominated.insert(pod.uid().to_owned(), (node.to_owned(), pod.clone()));
+    }
+
+    /// Returns the pod if it was nominated.
+    pub(crate) fn clear_nomination(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+        self.nominated.remove(uid).map(|(_, pod)| pod)
     }
 
     /// Applies a change to a node's entry and to the topology counts.

@@ -5,6 +5,8 @@
 //! - An unbound pod of this scheduler is either waiting in the queue or assumed, never both.
 //! - The queue is notified of every change to the snapshot.
 
+mod nomination;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +14,15 @@ use std::time::Duration;
 use client::{Change, NamespacedName};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::scheduling::v1alpha1::Workload;
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::cycle::{Decision, Diagnosis, Options, PreparedPlugins, decide};
+use crate::cycle::{Decision, Options, PreparedPlugins, decide};
 use crate::event::Event;
-use crate::extender::{self, Extender, ExtenderResults};
+use crate::extender::{Extender, ExtenderResults};
 use crate::gang::{self, Gangs};
 use crate::pod::{PendingPod, PodInfo};
-use crate::preempt::{self, Candidate, Plan};
+use crate::preempt::{Candidate, Plan};
 use crate::profile::{Profile, Profiles};
 use crate::queue::{Backoff, Queue};
 use crate::snapshot::Snapshot;
@@ -42,8 +44,8 @@ pub(crate) enum Action {
     Consult { pod: Arc<PendingPod>, nodes: Vec<Arc<Node>> },
     /// Let the extenders review the preemption candidates, then report the pod as unschedulable.
     Preempt { pod: Arc<PendingPod>, message: String, candidates: Vec<Candidate> },
-    /// No action yet: the pod is assumed and waits for its gang.
-    Wait,
+    /// Publish the node of a pod that is assumed and waits for its gang.
+    Wait { pod: Arc<PendingPod>, node: String },
 }
 
 /// The scheduling settings of a configuration.
@@ -108,14 +110,11 @@ impl State {
         } else if info.node_name().is_some() {
             self.on_pod_bound(info, now);
         } else if info.terminating() {
-            self.queue.remove(info.uid());
+            self.on_pod_removed(info.uid(), now);
         } else if let Some(pod) = info.pending()
             && self.profile(&pod).is_some()
-            && !self.snapshot.is_assumed(pod.uid())
         {
-            if let Some(node) = pod.nominated() {
-                self.snapshot.nominate(&info, Some(node));
-            }
+            self.observe_nomination(&pod, now);
             self.queue.set(Arc::new(pod), now);
         }
     }
@@ -135,6 +134,7 @@ impl State {
 
     fn on_pod_removed(&mut self, uid: &str, now: Duration) {
         self.queue.remove(uid);
+        self.clear_nomination(uid, now);
         if let Some(pod) = self.snapshot.remove_pod(uid) {
             self.queue.event(&Event::PodRemoved(pod), now);
         }
@@ -142,11 +142,16 @@ impl State {
 
     fn on_pod_bound(&mut self, pod: Arc<PodInfo>, now: Duration) {
         self.queue.bound(pod.uid(), now);
+        self.clear_nomination(pod.uid(), now);
         let before = pod.node_name().and_then(|n| self.snapshot.node(n)?.pods.get(pod.uid()).cloned());
         self.snapshot.set_pod(pod.clone());
         match before {
             None => self.queue.event(&Event::PodAssigned(pod), now),
-            Some(before) if before.labels() != pod.labels() || before.requests != pod.requests => {
+            Some(before)
+                if before.labels() != pod.labels()
+                    || before.requests != pod.requests
+                    || before.terminating() != pod.terminating() =>
+            {
                 self.queue.event(&Event::PodChanged(before, pod), now);
             }
             Some(_) => {}
@@ -160,11 +165,13 @@ impl State {
                 self.snapshot.set_node(new.clone());
                 if let Some(event) = Event::of_node(old, new) {
                     self.queue.event(&event, now);
+                    self.retry_nominated(new.metadata.name.as_deref().unwrap_or_default(), now);
                 }
             }
             (Some(old), None) => {
                 let name = old.metadata.name.as_deref().unwrap_or_default();
                 self.snapshot.remove_node(name);
+                self.retry_nominated(name, now);
                 for binding in
                     self.gangs.withdraw(|act| matches!(act, Action::Bind { node, .. } if node == name))
                 {
@@ -215,6 +222,14 @@ impl State {
         let key = (change.latest().metadata.namespace.clone().unwrap_or_default(), name(change));
         put(&mut self.snapshot.storage_mut().csi.capacities, key, change);
         self.queue.event(&Event::Volumes, now);
+    }
+
+    /// Handles a VolumeAttachment event.
+    pub(crate) fn attachment(&mut self, change: &Change<VolumeAttachment>, now: Duration) {
+        self.snapshot.storage_mut().csi.set_attachment(change.latest(), change.new.is_some());
+        if change.new.is_none() {
+            self.queue.event(&Event::Volumes, now);
+        }
     }
 
     /// Handles a Workload event.
@@ -298,14 +313,15 @@ impl State {
                 self.start = self.start.wrapping_add(evaluated);
                 let volumes =
                     if profile.binds_volumes { self.snapshot.choose_volumes(&pod, &name) } else { None };
+                self.clear_nomination(pod.uid(), now);
                 self.snapshot.assume(&pod, &name);
                 self.on_pod_assumed(pod.info(), &name, now);
-                let binding = Action::Bind { pod: pod.clone(), node: name, volumes };
+                let binding = Action::Bind { pod: pod.clone(), node: name.clone(), volumes };
                 if !self.has_gangs(profile) {
                     return binding;
                 }
                 self.decided.extend(self.gangs.permit(&pod, binding, |uid| self.snapshot.has_node(uid), now));
-                self.decided.pop_front().unwrap_or(Action::Wait)
+                self.decided.pop_front().unwrap_or(Action::Wait { pod, node: name })
             }
             Decision::Unschedulable(diagnosis) => self.on_unschedulable(pod, profile, &diagnosis, now),
         }
@@ -336,6 +352,7 @@ impl State {
         let profile = self.profile(&pod)?.clone();
         self.queue.history(pod.uid())?;
         let Ok(results) = results else {
+            self.clear_nomination(pod.uid(), now);
             self.queue.failed(pod.uid(), now);
             return None;
         };
@@ -348,64 +365,6 @@ impl State {
     fn on_pod_assumed(&mut self, pod: &Arc<PodInfo>, node: &str, now: Duration) {
         let bound = self.snapshot.node(node).and_then(|n| n.pods.get(pod.uid())).cloned();
         self.queue.event(&Event::PodAssigned(bound.unwrap_or_else(|| pod.clone())), now);
-    }
-
-    fn on_unschedulable(
-        &mut self,
-        pod: Arc<PendingPod>,
-        profile: &Profile,
-        diagnosis: &Diagnosis,
-        now: Duration,
-    ) -> Action {
-        let mut rejected_by = diagnosis.plugins();
-        if rejected_by.contains(extender::NAME) || !profile.has_exact_hints() {
-            // No queueing hint is reliable here, so any event requeues the pod.
-            rejected_by.clear();
-        }
-        self.queue.unschedulable(pod.uid(), rejected_by, now);
-        let message = diagnosis.message();
-        if diagnosis.nodes == 0 || !profile.preempts {
-            return Action::Refuse { pod, message, plan: None };
-        }
-        let has_a_say = |one: &Extender| !one.file.preempt_verb.is_empty() && one.is_interested(&pod);
-        match preempt::candidates(&self.snapshot, &pod, profile, diagnosis) {
-            Ok(candidates) if self.settings.extenders.iter().any(has_a_say) => {
-                self.consulting = true;
-                Action::Preempt { pod, message, candidates }
-            }
-            candidates => self.nominate(pod, message, candidates),
-        }
-    }
-
-    /// Continues with the preemption candidates that the extenders kept. `None` if the pod was deleted or
-    /// bound.
-    pub(crate) fn on_preemption_results(
-        &mut self,
-        pod: Arc<PendingPod>,
-        message: String,
-        candidates: Result<Vec<Candidate>, String>,
-    ) -> Option<Action> {
-        self.consulting = false;
-        self.queue.history(pod.uid())?;
-        Some(self.nominate(pod, message, candidates))
-    }
-
-    /// Reports a pod as unschedulable, and nominates it to the best candidate node.
-    fn nominate(
-        &mut self,
-        pod: Arc<PendingPod>,
-        message: String,
-        candidates: Result<Vec<Candidate>, String>,
-    ) -> Action {
-        let plan = match candidates.and_then(preempt::best) {
-            Ok(plan) => plan,
-            Err(why) => return Action::Refuse { pod, message: format!("{message} {why}"), plan: None },
-        };
-        for other in self.snapshot.nominated_after(&pod, &plan.node) {
-            self.snapshot.nominate(&other, None);
-        }
-        self.snapshot.nominate(pod.info(), Some(&plan.node));
-        Action::Refuse { pod, message, plan: Some(plan) }
     }
 
     /// Handles a binding that failed because the API server was unavailable.

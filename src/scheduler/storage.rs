@@ -20,6 +20,7 @@ use meta::rules::storage::{
     LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, best_match, claim_of, class_of_claim,
     class_of_volume, fits_disk, has_claim_ref_to, is_bound, requested, volume_name, waits_for_consumer,
 };
+use smallvec::SmallVec;
 
 use crate::pod::PodInfo;
 use crate::selector::Labels;
@@ -28,7 +29,7 @@ use crate::selector::Labels;
 pub(crate) type ClaimKey = (String, String);
 
 /// The node does not match the node affinity of a bound volume.
-const AFFINITY_CONFLICT: &str = "node(s) had volume node affinity conflict";
+const AFFINITY_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
 /// No volume can be bound or provisioned on the node for a `WaitForFirstConsumer` claim.
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 /// The CSI driver's capacity for the node, or the node's disk, is too small for a new volume.
@@ -176,7 +177,10 @@ impl Storage {
             }
             let owners = claim.metadata.owner_references.iter().flatten();
             if claimed.ephemeral && !owners.into_iter().any(|owner| owner.uid == pod.uid()) {
-                return Err(format!("persistentvolumeclaim {name:?} was not created for the pod"));
+                let (namespace, pod) = (pod.namespace(), pod.name());
+                return Err(format!(
+                    "PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"
+                ));
             }
             needs.add(&key, claim)?;
         }
@@ -194,7 +198,7 @@ impl Storage {
         if !needs.is_missing
             && let Err(why) = needs.on(node, labels, None)
         {
-            return Progress::Failed(why.to_owned());
+            return Progress::Failed(why.join(", "));
         }
         if let Some(claim) = needs.open.first().and_then(|claim| claim.metadata.name.as_ref()) {
             return Progress::Failed(format!(
@@ -203,9 +207,7 @@ impl Storage {
         }
         let keys = || pod.claims.iter().map(|claim| pod.claim_key(claim));
         if let Some(name) = keys().find(|key| self.is_withdrawn(key)).map(|key| key.1) {
-            return Progress::Failed(format!(
-                "persistentvolumeclaim {name:?} could not get a volume on node {node:?}"
-            ));
+            return Progress::Failed(format!("provisioning failed for PVC {name:?}"));
         }
         let bound = |key: ClaimKey| self.claims.get(&key).is_some_and(|claim| is_bound(claim));
         if !needs.is_missing && keys().all(bound) { Progress::Bound } else { Progress::Waiting }
@@ -289,19 +291,28 @@ impl<'a> VolumeConstraints<'a> {
     }
 
     /// Selects volumes for the unbound claims on a node. `disk` is the size of the node's disk for local
-    /// volumes; `Err` is the reason to reject the node.
+    /// volumes; `Err` has the reasons to reject the node.
     pub(crate) fn on(
         &self,
         node: &str,
         labels: &Labels,
         disk: Option<Quantity>,
+    ) -> Result<Vec<(ClaimKey, Choice)>, SmallVec<[&'static str; 2]>> {
+        let is_elsewhere = || !self.has.iter().all(|volume| matches_node_affinity(volume, node, labels));
+        let conflict =
+            self.is_missing.then_some(MISSING_VOLUME).or_else(|| is_elsewhere().then_some(AFFINITY_CONFLICT));
+        match (conflict, self.choose_all(node, labels, disk)) {
+            (None, Ok(chosen)) => Ok(chosen),
+            (conflict, chosen) => Err(conflict.into_iter().chain(chosen.err()).collect()),
+        }
+    }
+
+    fn choose_all(
+        &self,
+        node: &str,
+        labels: &Labels,
+        disk: Option<Quantity>,
     ) -> Result<Vec<(ClaimKey, Choice)>, &'static str> {
-        if self.is_missing {
-            return Err(MISSING_VOLUME);
-        }
-        if !self.has.iter().all(|volume| matches_node_affinity(volume, node, labels)) {
-            return Err(AFFINITY_CONFLICT);
-        }
         if self.node.is_some_and(|other| other != node) {
             return Err(NO_VOLUME);
         }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::{Client, EventType};
+use client::Client;
 use futures::future::join_all;
 use http::{Request, header};
 use http_body_util::{BodyExt, Limited};
@@ -205,18 +205,19 @@ impl Driver {
     /// Calls the extenders for a pod and returns the next action.
     pub(super) async fn call_extenders(
         &self,
+        client: &Client,
         pod: Arc<PendingPod>,
         nodes: Vec<Arc<Node>>,
         started: Instant,
     ) -> Option<Action> {
         let results = self.0.extenders.filter_and_prioritize(&pod, nodes).await;
-        if let Err(why) = &results {
+        let (failure, mut act) = (results.as_ref().err().cloned(), None);
+        self.change(|state, now| act = state.on_extender_results(pod.clone(), results, rand::random(), now));
+        if let Some(why) = failure {
             tracing::warn!(pod = pod.name(), namespace = pod.namespace(), why, "an extender failed");
             self.0.metrics.attempt("error", pod.scheduler_name(), started.elapsed().as_secs_f64());
-            self.record_event(&pod, &pod, EventType::Warning, "FailedScheduling", why);
+            self.report_error(client, &pod, &why).await;
         }
-        let mut act = None;
-        self.change(|state, now| act = state.on_extender_results(pod, results, rand::random(), now));
         act
     }
 }

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use client::{Client, EventType, reference};
+use client::{Client, reference};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource as _};
@@ -32,6 +32,7 @@ impl Driver {
         node: &str,
         chosen: Vec<(ClaimKey, Choice)>,
     ) -> bool {
+        self.report_expected_node(client, pod, node).await;
         let outcome = match self.choose(client, chosen).await {
             Ok(()) => self.volumes_bound(pod, node).await.map_err(BindError::from),
             Err(error) => Err(error),
@@ -42,7 +43,7 @@ impl Driver {
         };
         let message = format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}");
         tracing::warn!(pod = pod.name(), namespace = pod.namespace(), node, why, "volumes are not bound");
-        self.record_event(pod, pod, EventType::Warning, "FailedScheduling", message);
+        self.report_error(client, pod, &message).await;
         false
     }
 

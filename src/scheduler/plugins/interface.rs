@@ -3,12 +3,14 @@
 //! A plug-in sees only the snapshot and the pod, and keeps no state between decisions.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
 use crate::args::Args;
 use crate::event::Event;
-use crate::pod::PendingPod;
+use crate::pod::{PendingPod, PodInfo};
 use crate::snapshot::{NodeInfo, Snapshot};
 
 /// The maximum normalized score of one plug-in.
@@ -52,6 +54,17 @@ pub(crate) trait Plugin {
     /// Checks that do not depend on a node (upstream's PreFilter). An error rejects all nodes.
     fn pre_filter(&self) -> Result<(), Reject> {
         Ok(())
+    }
+
+    /// The names of the only nodes that can pass the filter; `None` if the plug-in does not know them in advance.
+    fn node_names(&self) -> Option<&BTreeSet<&str>> {
+        None
+    }
+
+    /// Whether the pod may run on the node once the `nominated` pods do. `node` includes them, but the counts that
+    /// the plug-in has prepared do not.
+    fn filter_with(&self, node: &NodeInfo, _nominated: &[Arc<PodInfo>]) -> Result<(), Reject> {
+        self.filter(node)
     }
 
     /// Whether the pod may run on the node.

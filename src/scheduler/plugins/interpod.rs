@@ -1,11 +1,16 @@
 //! InterPodAffinity: affinity and anti-affinity between pods.
 
+use std::sync::Arc;
+
 use super::interface::{Context, MAX_SCORE, Plugin, Reject};
 use crate::args::InterPodArgs;
 use crate::event::Event;
 use crate::pod::{PendingPod, PodInfo, Term};
 use crate::snapshot::{NodeInfo, Snapshot};
 use crate::topology::{Class, Tally};
+
+const OWN_ANTI_AFFINITY: &str = "node(s) didn't match pod anti-affinity rules";
+const OTHERS_ANTI_AFFINITY: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
 
 /// Pod counts or weights, by topology key and domain.
 #[derive(Default)]
@@ -46,7 +51,9 @@ struct InterPod<'a> {
 
 pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>> {
     let Context { snapshot, pod, args } = *context;
-    if pod.terms.is_empty() && snapshot.topology().with_affinity().next().is_none() {
+    let others_have_terms = snapshot.topology().with_affinity().next().is_some()
+        || snapshot.nominated().any(|(_, other)| !other.terms.required_anti.is_empty());
+    if pod.terms.is_empty() && !others_have_terms {
         return None;
     }
     let [mut closed, mut near, mut far, weights]: [Pairs<'a>; 4] = Default::default();
@@ -103,7 +110,10 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
             !pod.terms.required.is_empty() || matches!(event, Event::PodChanged(..))
         }
         Event::PodRemoved(gone) => {
-            !gone.terms.required_anti.is_empty() || !pod.terms.required_anti.is_empty()
+            // Without any matching pod, one that matches its own affinity may run anywhere.
+            [&gone.terms.required_anti, &pod.terms.required_anti, &pod.terms.required]
+                .iter()
+                .any(|t| !t.is_empty())
         }
         Event::Claim(..) | Event::Volumes => false,
     }
@@ -115,10 +125,25 @@ impl<'a> Plugin for InterPod<'a> {
             return Reject::unresolvable("node(s) didn't match pod affinity rules");
         }
         if self.far.at(node).any(|pods| pods > 0) {
-            return Reject::new("node(s) didn't match pod anti-affinity rules");
+            return Reject::new(OWN_ANTI_AFFINITY);
         }
         if self.closed.at(node).any(|pods| pods > 0) {
-            return Reject::new("node(s) didn't satisfy existing pods anti-affinity rules");
+            return Reject::new(OTHERS_ANTI_AFFINITY);
+        }
+        Ok(())
+    }
+
+    fn filter_with(&self, node: &NodeInfo, nominated: &[Arc<PodInfo>]) -> Result<(), Reject> {
+        self.filter(node)?;
+        let repels = |one: &PodInfo, other: &PodInfo| {
+            let mut terms = one.terms.required_anti.iter();
+            terms.any(|term| node.domain(&term.topology_key).is_some() && matches(self.snapshot, term, other))
+        };
+        if nominated.iter().any(|other| repels(self.pod, other)) {
+            return Reject::new(OWN_ANTI_AFFINITY);
+        }
+        if nominated.iter().any(|other| repels(other, self.pod)) {
+            return Reject::new(OTHERS_ANTI_AFFINITY);
         }
         Ok(())
     }

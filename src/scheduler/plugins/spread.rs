@@ -5,6 +5,7 @@
 //! 5).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use foldhash::HashSet;
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
@@ -59,6 +60,10 @@ impl Constraint {
             if let Some(value) = labels.get(key) {
                 selector = selector.and(key, value, true);
             }
+        }
+        if selector.is_everything() {
+            // As in Kubernetes, an empty selector counts no pod.
+            selector = Selector::default();
         }
         Self {
             key: constraint.topology_key.clone(),
@@ -143,6 +148,8 @@ struct Hard<'a> {
     pods: Tally<'a>,
     /// The global minimum: the smallest number of matching pods in an eligible domain.
     least: i64,
+    /// The minimum over the other domains, which limits how far pods in the emptiest one can raise `least`.
+    next: i64,
     /// Whether the incoming pod matches the constraint's selector.
     itself: bool,
 }
@@ -152,9 +159,18 @@ impl<'a> Hard<'a> {
         let (constraint, pods) = (scope.constraint.clone(), scope.pods());
         let domains = scope.domains();
         let few = constraint.min_domains.is_some_and(|min| i64::try_from(domains.len()).unwrap_or(0) < min);
-        let least = domains.iter().map(|domain| pods.at(domain)).min().filter(|_| !few).unwrap_or(0);
+        let counts = domains.iter().map(|domain| pods.at(domain));
+        let smallest = counts.fold((i64::MAX, i64::MAX), |(a, b), count| (a.min(count), b.min(a.max(count))));
+        let (least, next) = if few || domains.is_empty() { (0, 0) } else { smallest };
         let itself = constraint.peers.contains(scope.pod);
-        Self { constraint, pods, least, itself }
+        Self { constraint, pods, least, next, itself }
+    }
+
+    /// The skew with the incoming pod and `more` matching pods in the domain.
+    fn skew(&self, domain: &str, more: i64) -> i64 {
+        let now = self.pods.at(domain);
+        let least = if now == self.least { self.next.min(now + more) } else { self.least };
+        now + more + i64::from(self.itself) - least
     }
 }
 
@@ -232,13 +248,22 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
 
 impl Plugin for Spread<'_> {
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
-        for Hard { constraint, pods, least, itself } in &self.hard {
+        self.filter_with(node, &[])
+    }
+
+    fn filter_with(&self, node: &NodeInfo, nominated: &[Arc<PodInfo>]) -> Result<(), Reject> {
+        for hard in &self.hard {
+            let constraint = &hard.constraint;
             let Some(domain) = node.domain(&constraint.key) else {
                 return Reject::unresolvable(
                     "node(s) didn't match pod topology spread constraints (missing required label)",
                 );
             };
-            if pods.at(domain) + i64::from(*itself) - least > constraint.skew {
+            let is_peer = |other: &PodInfo| {
+                other.namespace() == self.pod.namespace() && constraint.peers.contains(other)
+            };
+            let more = nominated.iter().map(|other| i64::from(is_peer(other))).sum();
+            if hard.skew(domain, more) > constraint.skew {
                 return Reject::new("node(s) didn't match pod topology spread constraints");
             }
         }

@@ -34,6 +34,9 @@ impl Plugin for Binding<'_> {
 
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         let Ok(needs) = &self.0 else { return self.pre_filter() };
-        needs.on(node.name(), node.labels(), node.disk()).map_or_else(Reject::unresolvable, |_| Ok(()))
+        let chosen = needs.on(node.name(), node.labels(), node.disk());
+        chosen
+            .map(drop)
+            .map_err(|why| Reject { reasons: why.into_iter().map(Into::into).collect(), resolvable: false })
     }
 }

@@ -1,4 +1,4 @@
-//! NodeVolumeLimits: enforces the per-driver volume limits in a node's CSINode.
+//! NodeVolumeLimits: enforces the per-driver volume limits in a node's CSINode. A volume counts until it is detached.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +49,10 @@ impl Plugin for Limits<'_> {
         if self.wanted.keys().all(|driver| limit(driver).is_none()) {
             return Ok(());
         }
-        let known = volumes(self.storage, node.pods.values().map(AsRef::as_ref));
+        let mut known = volumes(self.storage, node.pods.values().map(AsRef::as_ref));
+        for (driver, volume) in self.storage.attached(node.name()) {
+            known.entry(driver).or_default().insert(volume);
+        }
         let fits = |(driver, wanted): (&&str, &BTreeSet<String>)| {
             let known = known.get(driver);
             let new =

@@ -1,6 +1,7 @@
-//! VolumeRestrictions: only one pod at a time may use a ReadWriteOncePod claim.
+//! VolumeRestrictions: only one pod at a time may use a ReadWriteOncePod claim, and only one on a node may write to a disk.
 
 use super::interface::{Context, Plugin, Reject};
+use crate::disk::conflict;
 use crate::event::Event;
 use crate::pod::{PendingPod, PodInfo};
 use crate::snapshot::{NodeInfo, Snapshot};
@@ -25,28 +26,38 @@ fn exclusive(snapshot: &Snapshot, pod: &PodInfo) -> Vec<ClaimKey> {
 pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>> {
     let Context { snapshot, pod, .. } = *context;
     let exclusive = exclusive(snapshot, pod);
-    if exclusive.is_empty() {
+    if exclusive.is_empty() && pod.disks.is_empty() {
         return None;
     }
     let others = || snapshot.nodes().flat_map(|node| node.pods.values()).filter(|o| o.uid() != pod.uid());
-    let is_taken = others().any(|other| uses(other, &exclusive));
+    let is_taken = !exclusive.is_empty() && others().any(|other| uses(other, &exclusive));
     Some(Box::new(Restrictions { pod, exclusive, is_taken }))
 }
 
 pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
-    matches!(event, Event::PodRemoved(gone) if gone.claims.iter().any(|claim| pod.claims.contains(claim)))
+    match event {
+        Event::PodRemoved(gone) => {
+            gone.claims.iter().any(|claim| pod.claims.iter().any(|own| own.name == claim.name))
+                || conflict(&gone.disks, &pod.disks)
+        }
+        Event::NodeAdded(_) => !pod.disks.is_empty(),
+        _ => false,
+    }
 }
 
 impl Plugin for Restrictions<'_> {
-    /// Preemption can help only on the node that runs the other pod.
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
-        let why =
-            "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
-        let others = node.pods.values().filter(|other| other.uid() != self.pod.uid());
-        match others.into_iter().any(|other| uses(other, &self.exclusive)) {
-            true => Reject::new(why),
-            false if self.is_taken => Reject::unresolvable(why),
-            false => Ok(()),
+        let others = || node.pods.values().filter(|other| other.uid() != self.pod.uid());
+        if others().any(|other| conflict(&other.disks, &self.pod.disks)) {
+            return Reject::new("node(s) had no available disk");
         }
+        // `is_taken` misses the pods that are nominated to the node.
+        if self.is_taken || others().any(|other| uses(other, &self.exclusive)) {
+            return Reject::new(
+                "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
+                 another pod",
+            );
+        }
+        Ok(())
     }
 }

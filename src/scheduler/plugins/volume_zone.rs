@@ -35,7 +35,11 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     super::volume_binding::hint(event, pod)
 }
 
+/// A node without any zone or region label is taken for a part of a cluster with one zone.
 fn is_in_zone(volume: &PersistentVolume, node: &NodeInfo) -> bool {
+    if !LABELS.as_flattened().iter().any(|key| node.labels().contains_key(*key)) {
+        return true;
+    }
     let value = |key: &&str| volume.metadata.labels.as_ref()?.get(*key);
     LABELS.iter().all(|names| match names.iter().find_map(value) {
         Some(wanted) => {
@@ -75,5 +79,7 @@ mod tests {
         check(json!({"topology.kubernetes.io/zone": "a"}), "b", false);
         check(json!({"failure-domain.beta.kubernetes.io/zone": "a"}), "a", true);
         check(json!({"topology.kubernetes.io/region": "r"}), "a", false);
+        let volume = serde_json::from_value(json!({"metadata": {"labels": {LABELS[0][0]: "a"}}})).unwrap();
+        assert!(is_in_zone(&volume, &NodeInfo::from_node(node("n").build())), "a node without zone labels");
     }
 }

@@ -18,7 +18,7 @@ fn add(state: &mut State, pod: &MakePod) {
 fn bound(state: &mut State) -> Option<(String, String)> {
     match state.step(0, NOW)? {
         Action::Bind { pod, node, .. } => Some((pod.name().to_owned(), node)),
-        Action::Refuse { .. } | Action::Consult { .. } | Action::Preempt { .. } | Action::Wait => None,
+        Action::Refuse { .. } | Action::Consult { .. } | Action::Preempt { .. } | Action::Wait { .. } => None,
     }
 }
 

@@ -108,12 +108,21 @@ fn pods_go_where_their_volumes_are() {
     let lost = "0/2 nodes are available: 2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s).";
     check(&state, with("p", &["lost"]), Err(lost));
     let elsewhere = with("p", &["here"]).set("/spec/nodeSelector", json!({"kubernetes.io/hostname": "w1"}));
-    let conflict = "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, \
-                    1 node(s) had volume node affinity conflict.";
+    let conflict = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, \
+                    1 node(s) didn't match Pod's node affinity/selector.";
     check(&state, elsewhere, Err(conflict));
+    let both = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, \
+                2 node(s) didn't find available persistent volumes to bind.";
+    set_claim(&mut state, "block", &json!({"spec": {"storageClassName": "manual", "volumeMode": "Block"}}));
+    check(&state, with("p", &["here", "block"]), Err(both));
+    let foreign = pod("p").set("/spec/volumes", json!([{"name": "v", "ephemeral": {}}]));
+    set_claim(&mut state, "p-v", &of_class("later"));
+    let why =
+        "0/2 nodes are available: PVC default/p-v was not created for pod default/p (pod is not owner).";
+    check(&state, foreign, Err(why));
     state.pod(None, Some(&with("first", &["alone"]).on("w1").info()), Duration::ZERO);
-    let alone = "0/2 nodes are available: 2 node has pod using PersistentVolumeClaim with the same name and \
-                 ReadWriteOncePod access mode.";
+    let alone = "0/2 nodes are available: 2 node(s) unavailable due to PersistentVolumeClaim with \
+                 ReadWriteOncePod access mode already in-use by another pod.";
     check(&state, with("p", &["alone"]), Err(alone));
 }
 
@@ -170,14 +179,14 @@ fn a_pod_waits_for_its_volumes() {
     assert_eq!(progress(&state), Progress::Waiting);
     let before = state.snapshot.clone();
     set_claim(&mut state, "a", &at_version("7", json!({})));
-    assert!(matches!(progress(&state), Progress::Failed(_)), "the provisioner wants another node");
+    assert_eq!(progress(&state), Progress::Failed("provisioning failed for PVC \"a\"".to_owned()));
     state.snapshot = before;
     set_claim(&mut state, "a", &bound("made"));
     assert_eq!(progress(&state), Progress::Waiting, "its volume is not known yet");
     set_volume(&mut state, "made", &on(&node));
     assert_eq!(progress(&state), Progress::Bound);
     set_volume(&mut state, "made", &on("elsewhere"));
-    let conflict = "node(s) had volume node affinity conflict";
+    let conflict = "node(s) didn't match PersistentVolume's node affinity";
     assert_eq!(progress(&state), Progress::Failed(conflict.to_owned()));
 }
 
@@ -200,6 +209,13 @@ fn csi_limits_and_capacities_are_enforced() {
     check(&state, with("p", &["b"]), Ok("w2"));
     let many = "0/2 nodes are available: 2 node(s) exceed max volume count.";
     check(&state, with("p", &["a", "b", "c"]), Err(many));
+    set_volume(&mut state, "left", &json!({"spec": {"csi": {"driver": "d", "volumeHandle": "left"}}}));
+    let spec = json!({"attacher": "d", "nodeName": "w2", "source": {"persistentVolumeName": "left"}});
+    let attachment = serde_json::from_value(json!({"metadata": {"name": "x"}, "spec": spec})).unwrap();
+    for (exists, expect) in [(true, Err(many)), (false, Ok("w2"))] {
+        state.snapshot.storage_mut().csi.set_attachment(&attachment, exists);
+        check(&state, with("p", &["b", "c"]), expect);
+    }
 
     let driver = json!({"metadata": {"name": "d"}, "spec": {"storageCapacity": true}});
     let storage = state.snapshot.storage_mut();

@@ -82,6 +82,7 @@ async fn a_pod_is_bound_after_its_claim() {
     };
     assert_eq!(cluster.until("the selected node", selected).await, "w1");
     assert_eq!(cluster.api.pod("db")["spec"]["nodeName"], Value::Null, "its claim has no volume yet");
+    assert_eq!(cluster.api.pod("db")["status"]["nominatedNodeName"], "w1");
     cluster.api.create("persistentvolumes", "", json!({"metadata": {"name": "made"}, "spec": {}}));
     let mut claim = cluster.api.get(&key).unwrap();
     merge(
