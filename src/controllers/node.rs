@@ -4,6 +4,7 @@ pub(crate) mod eviction;
 pub(crate) mod fencing;
 pub(crate) mod ipam;
 pub(crate) mod lifecycle;
+mod pod_status;
 pub(crate) mod podgc;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
@@ -31,4 +32,8 @@ pub(crate) fn ready(node: &Node) -> &str {
 /// A node's taints.
 pub(crate) fn taints(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default()
+}
+
+fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.metadata.labels.as_ref()?.get(key).map(String::as_str)
 }

@@ -2,257 +2,165 @@
 //!
 //! Invariants:
 //! - Deletion is graceful: the kubelet completes it.
-//! - Removing the taint in time cancels the eviction.
-//! - Toleration time counts from when the taint was added, even after a leader change.
+//! - A pod's timer starts when the pod first has a toleration with a limit for a taint of its node. Edits of taints and
+//!   tolerations do not move it. They cancel it if no limit is left, and end it if a taint is not tolerated at all.
+//! - A new leader continues the timers of taints that have `timeAdded`.
 
-use std::{collections::HashMap, time::Duration};
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
-use k8s_openapi::{
-    api::core::v1::{Node, PodCondition, Taint, Toleration},
-    apimachinery::pkg::apis::meta::v1::Time,
-};
+use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use meta::rules::placement::tolerates;
 use parking_lot::Mutex;
-use serde_json::json;
 
-use super::{NO_EXECUTE, taints};
+use super::{
+    NO_EXECUTE,
+    pod_status::{disruption, set_condition},
+    taints,
+};
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
-        controller::{Action, Context, Controller, Key, Plan, Severity, Target, delete, elapsed, event},
+        controller::{Context, Controller, Key, Plan, Severity, delete, elapsed, event},
         store::{Change, Index, Stores},
     },
 };
 
-/// The condition of a pod that is about to be deleted because of a disruption.
-pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
+const EVENT_REASON: &str = "TaintManagerEviction";
+const CONDITION_REASON: &str = "DeletionByTaintManager";
+/// The longest requeue delay. `tolerationSeconds` can exceed what a clock represents.
+const MAX_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The taint eviction controller. For each pod (by UID) whose eviction is pending, it stores how old the
-/// taints were when it first saw them, and the uptime at that moment.
+/// The taint eviction controller.
 #[derive(Default)]
 pub(crate) struct Eviction {
-    pending: Mutex<HashMap<String, (Duration, Duration)>>,
+    timers: Mutex<HashMap<Key, Timer>>,
+}
+
+struct Timer {
+    pod: Arc<Pod>,
+    /// The uptime of the eviction; `None` until a new leader has reconciled a pod that it found on a tainted node.
+    deadline: Option<Duration>,
+}
+
+/// How long a pod may stay on its node.
+enum Stay {
+    Forever,
+    For(Duration),
+    Untolerated,
 }
 
 impl Controller for Eviction {
-    fn begin(&self, _: &Stores, _: Duration) {
-        self.pending.lock().clear();
+    fn begin(&self, stores: &Stores, _: Duration) {
+        let tainted = stores.nodes.all().into_iter().filter(|node| !no_execute(node).is_empty());
+        let found = tainted.flat_map(|node| on_node(stores, &node));
+        *self.timers.lock() =
+            found.map(|pod| (Key::of_meta(&pod.metadata), Timer { pod, deadline: None })).collect();
     }
 
-    fn keys(&self, stores: &Stores) -> Vec<Key> {
-        let tainted = stores.nodes.all().into_iter().filter(|n| no_execute(n).next().is_some());
-        tainted.flat_map(|n| on_node(stores, &n)).collect()
+    fn keys(&self, _: &Stores) -> Vec<Key> {
+        self.timers.lock().keys().cloned().collect()
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
         match change {
-            Change::Node(d) => {
-                let of = |n: Option<&Node>| n.map(|n| no_execute(n).cloned().collect::<Vec<_>>());
-                if of(d.old.as_deref()).unwrap_or_default() == of(d.new.as_deref()).unwrap_or_default() {
-                    return Vec::new();
-                }
-                on_node(stores, d.latest())
+            Change::Node(d) if d.differs(no_execute) => {
+                on_node(stores, d.latest()).iter().map(|pod| Key::of_meta(&pod.metadata)).collect()
             }
-            Change::Pod(d) => {
-                let view = |p: &Pod| p.spec.as_ref().map(|s| (s.node_name.clone(), s.tolerations.clone()));
-                let same = d.old.as_deref().and_then(view) == d.new.as_deref().and_then(view);
-                if same { Vec::new() } else { vec![d.key()] }
+            Change::Pod(d) if d.differs(|pod| (&pod.metadata.uid, pods::node(pod), tolerations(pod))) => {
+                vec![d.key()]
             }
             _ => Vec::new(),
         }
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
-        let Some(pod) = context.stores.pods.get(key) else { return Plan::none() };
-        let node = pods::node(&pod).and_then(|n| context.stores.nodes.named("", n));
-        let mut pending = self.pending.lock();
-        let uid = pod.metadata.uid.clone().unwrap_or_default();
-        let Some(node) = node.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
-            pending.remove(&uid);
-            return Plan::none();
+        let mut timers = self.timers.lock();
+        let pod = context.stores.pods.get(key);
+        let is_current =
+            |timer: &Timer| pod.as_ref().is_some_and(|pod| pod.metadata.uid == timer.pod.metadata.uid);
+        let (timer, mut plan) = match timers.remove(key) {
+            Some(timer) if !is_current(&timer) => (None, cancel(context, key, &timer)),
+            timer => (timer, Plan::none()),
         };
-        let bad: Vec<&Taint> = no_execute(&node).collect();
-        let Some(after) = toleration_time(&bad, tolerations(&pod)) else {
-            let was = pending.remove(&uid);
-            let text = format!("Cancelling deletion of Pod {key}");
-            let cancel = |_| event(&*pod, Severity::Normal, "TaintManagerEviction", text);
-            return Plan::of(was.map(cancel).into_iter().collect());
+        let Some(pod) = pod else { return plan };
+        let running = timer.as_ref().and_then(|timer| timer.deadline);
+        let node = pods::node(&pod).and_then(|name| context.stores.nodes.named("", name));
+        let deadline = match node.as_deref().map(no_execute) {
+            // The deletion of a Node stops no timer.
+            None => running,
+            Some(taints) => match stay(&taints, tolerations(&pod)) {
+                Stay::Forever => None,
+                Stay::Untolerated => Some(context.uptime),
+                Stay::For(time) => running.or_else(|| {
+                    let spent =
+                        if timer.is_some() { exposure(&pod, &taints, context.now) } else { Duration::ZERO };
+                    Some(context.uptime.saturating_add(time.saturating_sub(spent)))
+                }),
+            },
         };
-        let first = || (age(&bad, context.now), context.uptime);
-        let (age, since) = *pending.entry(uid.clone()).or_insert_with(first);
-        let left = after.saturating_sub(age + context.uptime.saturating_sub(since));
-        if !left.is_zero() {
-            return Plan { requeue: Some(left), ..Plan::none() };
+        let Some(deadline) = deadline else {
+            return timer.map_or(plan, |timer| cancel(context, key, &timer));
+        };
+        if deadline > context.uptime {
+            plan.requeue_in(deadline.saturating_sub(context.uptime).min(MAX_DELAY));
+        } else if !is_evicted(&pod) {
+            let condition = disruption(CONDITION_REASON, "Taint manager: deleting due to NoExecute taint");
+            plan.act(set_condition(&pod, condition, context.now));
+            plan.act(event(&*pod, Severity::Normal, EVENT_REASON, format!("Marking for deletion Pod {key}")));
+            plan.act(delete(&*pod));
         }
-        pending.remove(&uid);
-        Plan::of(evict(&pod, key, context.now))
+        // The timer stays after it has expired, so that a failed write is retried at once.
+        timers.insert(key.clone(), Timer { pod, deadline: Some(deadline) });
+        plan
     }
 }
 
-fn no_execute(node: &Node) -> impl Iterator<Item = &Taint> {
-    taints(node).iter().filter(|t| t.effect == NO_EXECUTE)
+/// Reports the end of a timer that was still running.
+fn cancel(context: &Context<'_>, key: &Key, timer: &Timer) -> Plan {
+    let report =
+        |_| event(&*timer.pod, Severity::Normal, EVENT_REASON, format!("Cancelling deletion of Pod {key}"));
+    Plan::of(timer.deadline.filter(|deadline| *deadline > context.uptime).map(report).into_iter().collect())
 }
 
-fn on_node(stores: &Stores, node: &Node) -> Vec<Key> {
-    let name = node.metadata.name.as_deref().unwrap_or_default();
-    stores.pods.by(Index::Node, name).iter().map(|p| Key::of_meta(&p.metadata)).collect()
+fn no_execute(node: &Node) -> Vec<&Taint> {
+    taints(node).iter().filter(|taint| taint.effect == NO_EXECUTE).collect()
+}
+
+fn on_node(stores: &Stores, node: &Node) -> Vec<Arc<Pod>> {
+    stores.pods.by(Index::Node, node.metadata.name.as_deref().unwrap_or_default())
 }
 
 fn tolerations(pod: &Pod) -> &[Toleration] {
     pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).map_or(&[], Vec::as_slice)
 }
 
-/// How long ago the newest of the taints was added.
-fn age(taints: &[&Taint], now: Timestamp) -> Duration {
-    let added = taints.iter().filter_map(|t| t.time_added.as_ref()).map(|t| t.0).max();
-    added.map(|added| elapsed(added, now)).unwrap_or_default()
+/// Whether this controller has deleted the pod, or only a finalizer keeps it.
+fn is_evicted(pod: &Pod) -> bool {
+    let is_marked = || pod.conditions().iter().any(|c| c.reason.as_deref() == Some(CONDITION_REASON));
+    pod.metadata.deletion_grace_period_seconds == Some(0)
+        || (pod.metadata.deletion_timestamp.is_some() && is_marked())
 }
 
-/// Returns how long a pod with `tolerations` may stay on a node with `taints`; `None` means forever.
-fn toleration_time(taints: &[&Taint], tolerations: &[Toleration]) -> Option<Duration> {
-    let mut least: Option<Duration> = None;
-    for taint in taints {
-        let mut borne = false;
-        for toleration in tolerations.iter().filter(|t| tolerates(t, taint)) {
-            borne = true;
-            if let Some(seconds) = toleration.toleration_seconds {
-                let time = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-                least = Some(least.map_or(time, |l| l.min(time)));
-            }
-        }
-        if !borne {
-            return Some(Duration::ZERO);
-        }
-    }
-    least
+/// How long the pod has been on its node with all of the taints; zero if a taint does not say when it was added.
+fn exposure(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Duration {
+    let scheduled = pod.conditions().into_iter().find(|c| c.type_ == "PodScheduled");
+    let arrived =
+        scheduled.and_then(|c| c.last_transition_time).or_else(|| pod.metadata.creation_timestamp.clone());
+    let times = taints.iter().map(|taint| &taint.time_added).chain([&arrived]);
+    times
+        .map(|time| time.as_ref().map_or(Duration::ZERO, |time| elapsed(time.0, now)))
+        .min()
+        .unwrap_or_default()
 }
 
-fn evict(pod: &Pod, key: &Key, now: Timestamp) -> Vec<Action> {
-    let message = format!("Marking for deletion Pod {key}");
-    vec![
-        event(pod, Severity::Normal, "TaintManagerEviction", message),
-        mark_disrupted(
-            pod,
-            "DeletionByTaintManager",
-            "Taint manager: deleting due to NoExecute taint",
-            None,
-            now,
-        ),
-        delete(pod),
-    ]
-}
-
-/// Sets a pod's DisruptionTarget condition. `phase` is given if no kubelet will report the pod's status
-/// again.
-pub(super) fn mark_disrupted(
-    pod: &Pod,
-    reason: &str,
-    message: &str,
-    phase: Option<&str>,
-    now: Timestamp,
-) -> Action {
-    let condition = PodCondition {
-        type_: DISRUPTION_TARGET.into(),
-        status: "True".into(),
-        reason: Some(reason.into()),
-        message: Some(message.into()),
-        ..Default::default()
-    };
-    condition_patch(pod, condition, phase, now)
-}
-
-/// A status patch that sets a condition, with `now` as its transition time.
-pub(super) fn condition_patch(
-    pod: &Pod,
-    mut condition: PodCondition,
-    phase: Option<&str>,
-    now: Timestamp,
-) -> Action {
-    condition.last_transition_time = Some(Time(now));
-    let mut conditions = pod.conditions();
-    conditions.retain(|c| c.type_ != condition.type_);
-    conditions.push(condition);
-    let meta = &pod.metadata;
-    let mut patch = json!({
-        "metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version},
-        "status": {"conditions": conditions},
-    });
-    if let Some(phase) = phase {
-        patch["status"]["phase"] = json!(phase);
-    }
-    Action::Patch { target: Target::of(pod), subresource: "status", patch }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-    use crate::framework::testing::{at, cluster_meta, context, load, meta};
-
-    fn world(taints: &Value, tolerations: &Value) -> Stores {
-        let stores = Stores::default();
-        load::<Node>(&stores, json!({"metadata": cluster_meta("n"), "spec": {"taints": taints}}));
-        let spec = json!({"nodeName": "n", "containers": [], "tolerations": tolerations});
-        load::<Pod>(&stores, json!({"metadata": meta("p"), "spec": spec}));
-        stores
-    }
-
-    fn run(controller: &Eviction, stores: &Stores, now: &str) -> Plan {
-        let answers = HashMap::new();
-        controller.reconcile(&context(stores, &answers, at(now)), &Key::new("ns", "p"))
-    }
-
-    fn unreachable() -> Value {
-        json!([{"key": super::super::UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T12:00:00Z"}])
-    }
-
-    fn tolerating(seconds: Option<i64>) -> Value {
-        json!([{"key": super::super::UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}])
-    }
-
-    #[test]
-    fn eviction_times() {
-        let check = |taints: Value, tolerations: Value, now: &str, goes: bool, again: Option<u64>| {
-            let plan = run(&Eviction::default(), &world(&taints, &tolerations), now);
-            let deletes = plan.actions.iter().any(|a| matches!(a, Action::Delete { .. }));
-            assert_eq!((deletes, plan.requeue.map(|d| d.as_secs())), (goes, again), "{taints} {tolerations}");
-        };
-        let noon = "2026-01-01T12:00:00Z";
-        check(json!([]), json!([]), noon, false, None);
-        check(unreachable(), json!([]), noon, true, None);
-        check(unreachable(), tolerating(None), noon, false, None);
-        check(unreachable(), tolerating(Some(5)), "2026-01-01T12:00:02Z", false, Some(3));
-        check(unreachable(), tolerating(Some(5)), "2026-01-01T12:00:05Z", true, None);
-        check(unreachable(), tolerating(Some(0)), noon, true, None);
-        check(unreachable(), json!([{"operator": "Exists"}]), noon, false, None);
-        check(
-            json!([{"key": "a", "value": "1", "effect": "NoExecute"}]),
-            json!([{"key": "a", "value": "2"}]),
-            noon,
-            true,
-            None,
-        );
-        check(
-            json!([{"key": "a", "value": "1", "effect": "NoExecute"}]),
-            json!([{"key": "a", "value": "1"}]),
-            noon,
-            false,
-            None,
-        );
-        check(json!([{"key": "a", "effect": "NoSchedule"}]), json!([]), noon, false, None);
-    }
-
-    #[test]
-    fn removing_the_taint_cancels_the_eviction() {
-        let controller = Eviction::default();
-        let stores = world(&unreachable(), &tolerating(Some(5)));
-        assert!(run(&controller, &stores, "2026-01-01T12:00:01Z").requeue.is_some());
-        load::<Node>(&stores, json!({"metadata": cluster_meta("n")}));
-        let plan = run(&controller, &stores, "2026-01-01T12:00:04Z");
-        let [Action::Event(e)] = &plan.actions[..] else { panic!("{plan:?}") };
-        assert_eq!(e.message, "Cancelling deletion of Pod ns/p");
-        assert_eq!(run(&controller, &stores, "2026-01-01T12:00:09Z"), Plan::none());
-    }
+/// For each taint, only the first matching toleration counts.
+fn stay(taints: &[&Taint], tolerations: &[Toleration]) -> Stay {
+    let first = |taint: &&Taint| tolerations.iter().find(|toleration| tolerates(toleration, taint));
+    let Some(used) = taints.iter().map(first).collect::<Option<Vec<_>>>() else { return Stay::Untolerated };
+    let seconds = used.iter().filter_map(|toleration| toleration.toleration_seconds).min();
+    seconds.map_or(Stay::Forever, |seconds| Stay::For(Duration::from_secs(seconds.try_into().unwrap_or(0))))
 }

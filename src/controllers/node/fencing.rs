@@ -13,7 +13,11 @@ use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v
 use meta::rules::fencing::{is_stateful, promise};
 use parking_lot::Mutex;
 
-use super::{LEASE_NAMESPACE, eviction::mark_disrupted, podgc::force_delete};
+use super::{
+    LEASE_NAMESPACE,
+    pod_status::{disruption, fail},
+    podgc::force_delete,
+};
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
@@ -140,7 +144,7 @@ fn remove(context: &Context<'_>, pod: &Pod, node: &str, promised: Duration) -> V
         promised.as_secs()
     );
     vec![
-        mark_disrupted(pod, "DeletionBySelfFencing", &message, Some("Failed"), context.now),
+        fail(pod, Some(disruption("DeletionBySelfFencing", &message)), context.now),
         event(pod, Severity::Warning, "SelfFenced", message),
         force_delete(pod),
     ]

@@ -1,4 +1,4 @@
-//! The node lifecycle controller: monitors heartbeats, taints unhealthy nodes, and marks their pods as not ready.
+//! The node lifecycle controller: monitors heartbeats, taints unhealthy nodes, and marks silent nodes' pods as not ready.
 //!
 //! Invariants: a node is Unknown only if this process has seen no heartbeat for the grace period; the clocks of other
 //! machines are not used. `rate_limit.rs` limits how fast nodes get the NoExecute taint, and `eviction.rs` deletes their pods.
@@ -6,23 +6,28 @@
 mod rate_limit;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     time::Duration,
 };
 
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Node, NodeCondition, PodCondition, Taint},
+    api::core::v1::{Node, NodeCondition, ObjectReference, Taint},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
-use super::{LEASE_NAMESPACE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, ready, taints};
+use super::{
+    LEASE_NAMESPACE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, label,
+    pod_status::set_not_ready, ready, taints,
+};
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
-        controller::{Action, Context, Controller, Key, Plan, Severity, Target, event, update},
+        controller::{
+            Action, Context, Controller, Event, Key, Plan, Severity, Target, event, reference, update,
+        },
         store::{Change, Delta, Index, Stores},
     },
 };
@@ -39,6 +44,9 @@ const CONDITION_TAINTS: &[(&str, &str, &str)] = &[
     ("Ready", "Unknown", UNREACHABLE),
 ];
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+/// Deprecated labels, each with the label that it must equal.
+const BETA_LABELS: [(&str, &str); 2] =
+    [("beta.kubernetes.io/os", "kubernetes.io/os"), ("beta.kubernetes.io/arch", "kubernetes.io/arch")];
 
 /// Grace periods of heartbeats, and rate limits of evictions.
 #[derive(Clone, Debug)]
@@ -64,7 +72,6 @@ struct Health {
     seen: Duration,
     renewed: Option<Timestamp>,
     heartbeat: Option<Timestamp>,
-    registered: bool,
     /// UIDs of the pods that became ready while the node was not ready.
     recovered: HashSet<String>,
 }
@@ -72,6 +79,8 @@ struct Health {
 #[derive(Default)]
 struct State {
     health: HashMap<String, Health>,
+    /// The nodes that this leader knows, for the event about their removal.
+    registered: HashMap<String, ObjectReference>,
     /// By zone, the uptime at which a node last got a NoExecute taint.
     evicted: HashMap<String, Duration>,
     /// The uptime at which the last total outage ended: a node became ready while no other node was.
@@ -111,6 +120,24 @@ impl State {
     fn of(&mut self, name: &str, uptime: Duration) -> &mut Health {
         let new = || Health { seen: uptime, ..Health::default() };
         self.health.entry(name.to_owned()).or_insert_with(new)
+    }
+
+    /// Notes whether a node exists, and returns the event if that has changed.
+    fn register(&mut self, name: &str, node: Option<&Node>) -> Option<Action> {
+        let (about, reason, what) = match node {
+            Some(_) if self.registered.contains_key(name) => return None,
+            Some(node) => {
+                self.registered.insert(name.to_owned(), reference(node));
+                (reference(node), "RegisteredNode", format!("Registered Node {name} in Controller"))
+            }
+            None => (
+                self.registered.remove(name)?,
+                "RemovingNode",
+                format!("Removing Node {name} from Controller"),
+            ),
+        };
+        let message = format!("Node {name} event: {what}");
+        Some(Action::Event(Event { about, severity: Severity::Normal, reason, message }))
     }
 }
 
@@ -167,10 +194,11 @@ impl Controller for Lifecycle {
     fn begin(&self, stores: &Stores, uptime: Duration) {
         let mut state = self.state();
         state.evicted.clear();
+        state.registered.clear();
         for node in stores.nodes.all() {
-            let health = state.of(&Key::of_meta(&node.metadata).name, uptime);
-            health.seen = uptime;
-            health.registered = true;
+            let name = Key::of_meta(&node.metadata).name;
+            state.of(&name, uptime).seen = uptime;
+            state.registered.insert(name, reference(&*node));
         }
     }
 
@@ -182,7 +210,8 @@ impl Controller for Lifecycle {
         match change {
             Change::Node(d) => {
                 // One node's readiness affects the eviction rate of all others.
-                if d.differs(ready) { stores.nodes.keys() } else { vec![d.key()] }
+                let others = if d.differs(ready) { stores.nodes.keys() } else { Vec::new() };
+                others.into_iter().chain([d.key()]).collect()
             }
             // A renewal needs a reconciliation only if the node is Unknown.
             Change::Lease(d) if d.key().namespace == LEASE_NAMESPACE => {
@@ -198,28 +227,28 @@ impl Controller for Lifecycle {
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
-        let Some(node) = context.stores.nodes.get(key) else { return Plan::none() };
+        let node = context.stores.nodes.get(key);
         let mut state = self.state();
-        let mut plan = Plan::none();
+        let mut plan = Plan::of(state.register(&key.name, node.as_deref()).into_iter().collect());
+        let Some(node) = node else { return plan };
         let health = state.of(&key.name, context.uptime);
-        if !std::mem::replace(&mut health.registered, true) {
-            let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
-            plan.act(event(&*node, Severity::Normal, "RegisteredNode", text));
-        }
         let left = self.time_until_unknown(&node, health, context.uptime);
         if left.is_zero() {
             health.recovered.clear();
             if let Some(unknown) = with_unknown_conditions(&node, context.now) {
                 plan.act(update(&unknown, "status"));
-                let text = format!("Node {} status is now: NodeNotReady", key.name);
-                plan.act(event(&*node, Severity::Normal, "NodeNotReady", text));
+                if ready(&node) == "True" {
+                    let text = format!("Node {} status is now: NodeNotReady", key.name);
+                    plan.act(event(&*node, Severity::Normal, "NodeNotReady", text));
+                }
                 mark_pods(context, &key.name, health, &mut plan);
                 return plan;
             }
         } else {
             plan.requeue_in(left);
         }
-        if condition(&node, "Ready").is_some_and(|c| c.status != "True") {
+        // A kubelet that reports its node as not ready still reports on its pods.
+        if condition(&node, "Ready").is_some_and(|c| c.status == "Unknown") {
             mark_pods(context, &key.name, health, &mut plan);
         }
         self.taint(context, &node, &mut state, &mut plan);
@@ -235,6 +264,7 @@ impl Lifecycle {
         grace.saturating_sub(uptime.saturating_sub(health.seen))
     }
 
+    /// Updates the taints and the beta labels.
     fn taint(&self, context: &Context<'_>, node: &Node, state: &mut State, plan: &mut Plan) {
         let mut wanted: Vec<Taint> =
             taints(node).iter().filter(|t| !is_managed_no_schedule(t)).cloned().collect();
@@ -248,10 +278,11 @@ impl Lifecycle {
             set.sort();
             set
         };
-        if as_set(&wanted) != as_set(taints(node)) {
+        let labels = outdated_labels(node);
+        if as_set(&wanted) != as_set(taints(node)) || !labels.is_empty() {
             let meta = &node.metadata;
             let patch = json!({
-                "metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version},
+                "metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version, "labels": labels},
                 "spec": {"taints": wanted},
             });
             plan.act(Action::Patch { target: Target::of(node), subresource: "", patch });
@@ -306,10 +337,6 @@ fn no_schedule(node: &Node) -> Vec<&'static str> {
         condition(node, kind).filter(|c| c.status == *status).map(|_| *key)
     };
     let mut keys: Vec<&'static str> = CONDITION_TAINTS.iter().filter_map(bad).collect();
-    if condition(node, "Ready").is_none() && taints(node).iter().any(|t| t.key == NOT_READY) {
-        // The node registered with this taint and has not reported its status yet.
-        keys.push(NOT_READY);
-    }
     if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) {
         keys.push(UNSCHEDULABLE);
     }
@@ -347,36 +374,28 @@ fn with_unknown_conditions(node: &Node, now: Timestamp) -> Option<Node> {
     changed.then_some(unknown)
 }
 
-/// Marks the pods of an unready node as not ready, so that Services stop using them at once. A pod that the kubelet
+/// Marks the pods of a silent node as not ready, so that Services stop using them at once. A pod that the kubelet
 /// later reports as ready stays ready while the node sends heartbeats. "Later" is the order in which this process saw
 /// the updates, because the conditions' timestamps come from different clocks.
 fn mark_pods(context: &Context<'_>, node: &str, health: &Health, plan: &mut Plan) {
     let on_it = context.stores.pods.by(Index::Node, node);
     let has_recovered = |p: &Pod| p.metadata.uid.as_ref().is_some_and(|uid| health.recovered.contains(uid));
-    let patches: Vec<Action> = on_it
-        .iter()
-        .filter(|p| pods::is_ready(p) && !has_recovered(p))
-        .map(|p| not_ready(p, context.now))
-        .collect();
+    let mark = |pod: &Pod| {
+        let report = event(pod, Severity::Warning, "NodeNotReady", "Node is not ready".to_owned());
+        set_not_ready(pod, context.now).map(|patch| (patch, report))
+    };
+    let (patches, events): (Vec<_>, Vec<_>) =
+        on_it.iter().filter(|p| !has_recovered(p)).filter_map(|p| mark(p)).unzip();
     if !patches.is_empty() {
         plan.act(Action::Batch(patches));
+        plan.actions.extend(events);
     }
 }
 
-fn not_ready(pod: &Pod, now: Timestamp) -> Action {
-    let turn = |c: PodCondition| {
-        if c.type_ != "Ready" {
-            return c;
-        }
-        PodCondition { status: "False".into(), last_transition_time: Some(Time(now)), ..c }
-    };
-    let conditions: Vec<PodCondition> = pod.conditions().into_iter().map(turn).collect();
-    let meta = &pod.metadata;
-    let patch = json!({
-        "metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version},
-        "status": {"conditions": conditions},
-    });
-    Action::Patch { target: Target::of(pod), subresource: "status", patch }
+/// The beta labels that differ from their successors, with the values that they should have.
+fn outdated_labels(node: &Node) -> BTreeMap<&'static str, &str> {
+    let pairs = BETA_LABELS.iter().filter_map(|(beta, stable)| Some((*beta, label(node, stable)?)));
+    pairs.filter(|(beta, value)| label(node, beta) != Some(value)).collect()
 }
 
 #[cfg(test)]

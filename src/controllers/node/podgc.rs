@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{
     OUT_OF_SERVICE,
-    eviction::{DISRUPTION_TARGET, condition_patch, mark_disrupted},
+    pod_status::{DISRUPTION_TARGET, disruption, fail, set_condition},
     ready, taints,
 };
 use crate::{
@@ -65,8 +65,8 @@ impl Controller for PodGc {
             Err(questions) => return Plan::ask(questions),
         };
         plan.actions.extend(terminated(&all, self.threshold));
-        plan.actions.extend(unscheduled(&all));
-        plan.actions.extend(out_of_service(context, &all));
+        let stuck = all.iter().filter(|pod| is_stuck(context.stores, pod));
+        plan.actions.extend(stuck.flat_map(|pod| fail_and_force_delete(pod, None, context.now)));
         plan.actions.extend(self.clear_stale_disruptions(context, &all));
         plan.requeue = Some(GC_INTERVAL);
         plan
@@ -85,14 +85,14 @@ pub(super) fn force_delete(pod: &Pod) -> Action {
     }
 }
 
-/// Marks the pod as failed with this message, then force-deletes it.
-fn fail_and_force_delete(pod: &Pod, message: &str, now: Timestamp) -> Vec<Action> {
-    let mut actions = Vec::new();
-    if !pods::is_finished(pod) {
-        actions.push(mark_disrupted(pod, "DeletionByPodGC", message, Some("Failed"), now));
-    }
-    actions.push(force_delete(pod));
-    actions
+/// Marks the pod as failed, with the condition if there is one, then force-deletes it.
+fn fail_and_force_delete(pod: &Pod, condition: Option<PodCondition>, now: Timestamp) -> Vec<Action> {
+    let meta = &pod.metadata;
+    // Repeating the deletion would not remove a pod that has a finalizer.
+    let is_held = meta.deletion_grace_period_seconds == Some(0)
+        && meta.finalizers.as_ref().is_some_and(|all| !all.is_empty());
+    let failure = (!pods::is_finished(pod)).then(|| fail(pod, condition, now));
+    failure.into_iter().chain((!is_held).then(|| force_delete(pod))).collect()
 }
 
 impl PodGc {
@@ -109,7 +109,7 @@ impl PodGc {
         };
         let clear =
             PodCondition { type_: DISRUPTION_TARGET.into(), status: "False".into(), ..Default::default() };
-        all.iter().filter(stale).map(|pod| condition_patch(pod, clear.clone(), None, context.now)).collect()
+        all.iter().filter(stale).map(|pod| set_condition(pod, clear.clone(), context.now)).collect()
     }
 
     fn orphans(&self, context: &Context<'_>, all: &[Arc<Pod>]) -> Result<Vec<Action>, Vec<Question>> {
@@ -131,7 +131,8 @@ impl PodGc {
                 None if questions.contains(&question) => {}
                 None => questions.push(question),
                 Some(Answer::Absent) => {
-                    actions.extend(fail_and_force_delete(pod, "PodGC: node no longer exists", context.now));
+                    let condition = disruption("DeletionByPodGC", "PodGC: node no longer exists");
+                    actions.extend(fail_and_force_delete(pod, Some(condition), context.now));
                 }
                 Some(_) => {}
             }
@@ -163,21 +164,13 @@ fn terminated(all: &[Arc<Pod>], threshold: usize) -> Vec<Action> {
     finished.into_iter().take(excess).map(|p| force_delete(p)).collect()
 }
 
-fn unscheduled(all: &[Arc<Pod>]) -> Vec<Action> {
-    let stuck = |p: &&Arc<Pod>| pods::node(p).is_none() && p.metadata.deletion_timestamp.is_some();
-    // Repeating the deletion would not remove a pod that has a finalizer.
-    let free = |p: &&Arc<Pod>| p.metadata.finalizers.as_ref().is_none_or(Vec::is_empty);
-    all.iter().filter(stuck).filter(free).map(|p| force_delete(p)).collect()
-}
-
-fn out_of_service(context: &Context<'_>, all: &[Arc<Pod>]) -> Vec<Action> {
-    let dead = |n: &Node| ready(n) != "True" && taints(n).iter().any(|t| t.key == OUT_OF_SERVICE);
-    let stuck = |p: &&Arc<Pod>| {
-        let node = pods::node(p).filter(|_| p.metadata.deletion_timestamp.is_some());
-        node.and_then(|n| context.stores.nodes.named("", n)).is_some_and(|n| dead(&n))
-    };
-    let text = "PodGC: node is out of service";
-    all.iter().filter(stuck).flat_map(|p| fail_and_force_delete(p, text, context.now)).collect()
+/// Whether a pod is terminating and has no kubelet to complete that: it was never scheduled, or its node is out of
+/// service.
+fn is_stuck(stores: &Stores, pod: &Pod) -> bool {
+    let is_dead =
+        |node: Arc<Node>| ready(&node) != "True" && taints(&node).iter().any(|t| t.key == OUT_OF_SERVICE);
+    pod.metadata.deletion_timestamp.is_some()
+        && pods::node(pod).is_none_or(|name| stores.nodes.named("", name).is_some_and(is_dead))
 }
 
 #[cfg(test)]
@@ -274,5 +267,23 @@ mod tests {
         let mut dead = pod("d", going);
         dead["spec"]["nodeName"] = json!("dead");
         check(0, &[dead], &["d"]);
+    }
+
+    #[test]
+    fn a_stuck_pod_that_a_finalizer_keeps_fails_once_and_gets_no_condition() {
+        let metadata =
+            json!({"deletionTimestamp": NOON, "deletionGracePeriodSeconds": 0, "finalizers": ["a.b/c"]});
+        for (phase, expect) in
+            [("Pending", vec![json!({"phase": "Failed", "observedGeneration": 1})]), ("Failed", vec![])]
+        {
+            let stores = Stores::default();
+            load::<Pod>(&stores, pod("p", json!({"metadata": metadata, "status": {"phase": phase}})));
+            let status = |action| match action {
+                Action::Patch { mut patch, .. } => patch["status"].take(),
+                other => panic!("{other:?}"),
+            };
+            let plan = run(&controller(0), &stores, NOON, &HashMap::new());
+            assert_eq!(plan.actions.into_iter().map(status).collect::<Vec<_>>(), expect);
+        }
     }
 }

@@ -16,7 +16,7 @@ use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
-use meta::rules::storage::{attachment_name, claim_of, csi_volume, requires_attach};
+use meta::rules::storage::{annotation, attachment_name, claim_of, csi_volume, requires_attach};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
@@ -34,6 +34,8 @@ use crate::{
 
 /// After this time, a volume is force-detached from a node that is not ready.
 const FORCE_DETACH_TIMEOUT: Duration = Duration::from_secs(6 * 60);
+/// The annotation by which a kubelet leaves attaching to this controller.
+const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const FAILED: &str = "FailedAttachVolume";
 
 /// The controller. Keys are volumes, so that one reconcile decides all attachments of a volume.
@@ -69,9 +71,17 @@ impl Controller for Attacher {
             }
             Change::PersistentVolume(d) => vec![d.key()],
             Change::VolumeAttachment(d) => volume_of(d.latest()).into_iter().collect(),
-            Change::Node(d) if d.differs(detach_inputs) => {
+            Change::Node(d) if d.differs(detach_inputs) || d.differs(is_managed) => {
                 let here = stores.volume_attachments.by(Index::Node, &d.key().name);
-                here.iter().filter_map(|one| volume_of(one)).collect()
+                let pods = if d.differs(is_managed) {
+                    stores.pods.by(Index::Node, &d.key().name)
+                } else {
+                    Vec::new()
+                };
+                here.iter()
+                    .filter_map(|one| volume_of(one))
+                    .chain(pods.iter().flat_map(|pod| volumes(stores, pod)))
+                    .collect()
             }
             Change::CSIDriver(d) => {
                 let (all, name) = (stores.pvs.all(), d.key().name);
@@ -99,7 +109,7 @@ impl Controller for Attacher {
             }
         }
         if let Some(disk) = &disk {
-            self.attach(key, disk, &known, &mut plan);
+            self.attach(context.stores, key, disk, &known, &mut plan);
         }
         plan
     }
@@ -149,6 +159,10 @@ fn detach_inputs(node: &Node) -> (Option<&[String]>, usize, bool, bool) {
         ready(node) == "True",
         is_out_of_service(node),
     )
+}
+
+fn is_managed(node: &Node) -> bool {
+    annotation(&node.metadata, MANAGED).is_some()
 }
 
 fn is_out_of_service(node: &Node) -> bool {
@@ -224,7 +238,7 @@ fn attached(
     let node = stores.nodes.named("", &attachment.spec.node_name).filter(|_| status.attached);
     let volume = csi_volume(&disk.source.driver, &disk.source.volume_handle);
     let Some(told) = node.and_then(|node| report_attached(&node, &volume, true)) else { return Vec::new() };
-    let text = format!("AttachVolume.Attach succeeded for volume {:?}", disk.name);
+    let text = format!("AttachVolume.Attach succeeded for volume {:?} ", disk.name);
     let events = report_all_attached(pods, Severity::Normal, "SuccessfulAttachVolume", &text);
     [told].into_iter().chain(events).collect()
 }
@@ -241,6 +255,7 @@ impl Attacher {
     /// Creates the missing VolumeAttachments, unless a single-node volume is attached elsewhere.
     fn attach(
         &self,
+        stores: &Stores,
         key: &Key,
         disk: &AttachableVolume<'_>,
         known: &[Arc<VolumeAttachment>],
@@ -252,7 +267,9 @@ impl Attacher {
             |uid: &String| disk.pods.values().flatten().any(|pod| pod.metadata.uid.as_ref() == Some(uid));
         told.retain(|uid, volume| volume != key || is_there(uid));
         for (node, pods) in &disk.pods {
-            if taken.contains(&node.as_str()) {
+            if taken.contains(&node.as_str())
+                || !stores.nodes.named("", node).is_some_and(|node| is_managed(&node))
+            {
                 continue;
             }
             if let Some(other) = taken.first().filter(|_| !disk.is_shared) {

@@ -8,6 +8,7 @@ use meta::rules::storage::{
 };
 
 use super::{claim, provision, reclaim, reclaim::is_silent};
+use crate::common::slim_pod::Pod;
 use crate::framework::{
     controller::{Context, Controller, Key, Plan},
     store::{Change, Delta, Index, Stores},
@@ -32,6 +33,15 @@ impl Controller for Binder {
                 waiting(stores, |claim| class_of_claim(claim).is_empty() || class_of_claim(claim) == name)
             }
             Change::Node(delta) if delta.differs(is_silent) => on_node(stores, delta),
+            Change::Pod(delta) if delta.differs(is_unschedulable) && is_unschedulable(delta.latest()) => {
+                let namespace = delta.key().namespace;
+                delta
+                    .latest()
+                    .claimed()
+                    .into_iter()
+                    .map(|claim| Key::new(namespace.as_str(), claim.name))
+                    .collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -44,6 +54,12 @@ impl Controller for Binder {
         let claim = context.stores.pvcs.get(key);
         claim.map_or_else(Plan::none, |claim| claim::reconcile(context, &claim, self.provisions))
     }
+}
+
+/// Whether the scheduler has found no node for the pod. The events of its unbound claims then name it.
+fn is_unschedulable(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|c| c.type_ == "PodScheduled" && c.status == "False")
 }
 
 /// Returns the keys to reconcile when a claim changes: the claim itself, the volume in its `volumeName`, and

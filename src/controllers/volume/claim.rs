@@ -10,13 +10,13 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use meta::rules::storage::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, SELECTED_NODE, annotation, best_match, capacity,
-    check_match, claim_of, class_of_claim, has_claim_ref_to, named_class, requested, volume_name,
-    waits_for_consumer,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, CLASS, DEFAULT_CLASS, SELECTED_NODE, annotation, best_match,
+    check_match, claim_of, class_of_claim, has_claim_ref_to, named_class, volume_name, waits_for_consumer,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{expand, plan_of, provision, set_phase};
+use crate::common::{pods, slim_pod::Pod};
 use crate::framework::{
     controller::{
         Answer, Context, Key, Plan, Question, Resource, Severity, Target, event, reference, update,
@@ -83,7 +83,8 @@ fn lost(claim: &PersistentVolumeClaim, reason: &'static str, text: &str) -> Plan
         return Plan::none();
     }
     let mut new = claim.clone();
-    new.status.get_or_insert_default().phase = Some("Lost".into());
+    let status = new.status.get_or_insert_default();
+    (status.phase, status.access_modes, status.capacity) = (Some("Lost".into()), None, None);
     Plan::of(vec![update(&new, "status"), event(claim, Severity::Warning, reason, text.into())])
 }
 
@@ -96,9 +97,9 @@ fn sync_prebound(stores: &Stores, claim: &PersistentVolumeClaim, name: &str) -> 
             let text = format!("volume {name:?} already bound to a different claim.");
             claim_event(claim, Severity::Warning, "FailedBinding", text)
         }
-        None => match check_match(&volume, claim) {
-            Ok(()) => bind(claim, &volume),
-            Err(mismatch) => {
+        None => match mismatch(&volume, claim) {
+            None => bind(claim, &volume),
+            Some(mismatch) => {
                 let text = format!("Cannot bind to requested volume {name:?}: {mismatch}");
                 claim_event(claim, Severity::Warning, "VolumeMismatch", text)
             }
@@ -106,26 +107,41 @@ fn sync_prebound(stores: &Stores, claim: &PersistentVolumeClaim, name: &str) -> 
     }
 }
 
+/// Why a volume cannot be bound to a claim.
+fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+    if volume.metadata.deletion_timestamp.is_some() {
+        let name = volume.metadata.name.as_deref().unwrap_or_default();
+        return Some(format!("the volume is marked for deletion {name:?}"));
+    }
+    check_match(volume, claim).err().map(|mismatch| mismatch.to_string())
+}
+
+/// Whether a volume is pre-bound to the claim and satisfies it. Its class does not matter.
+fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    let mut reclassified = volume.clone();
+    reclassified.metadata.annotations = Some([(CLASS.to_owned(), class_of_claim(claim).to_owned())].into());
+    has_claim_ref_to(volume, claim) && mismatch(&reclassified, claim).is_none()
+}
+
 fn class(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<StorageClass>> {
     stores.storage_classes.named("", class_of_claim(claim))
 }
 
-/// The volume that is pre-bound to the claim, or else the smallest matching one. With `WaitForFirstConsumer`,
+/// The volume that is pre-bound to the claim, or else the smallest of the matching ones with the fewest access modes. With `WaitForFirstConsumer`,
 /// only the scheduler selects a volume, by pre-binding it.
 fn find(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<PersistentVolume>> {
     let promised = stores.pvs.by(Index::Claim, &Key::of_meta(&claim.metadata).to_string());
-    let fits = |volume: &&Arc<PersistentVolume>| {
-        has_claim_ref_to(volume, claim)
-            && volume.metadata.deletion_timestamp.is_none()
-            && capacity(volume) >= requested(claim)
-    };
-    if let Some(volume) = promised.iter().find(fits) {
+    if let Some(volume) = promised.iter().find(|volume| is_reserved_for(volume, claim)) {
         return Some(volume.clone());
     }
     if class(stores, claim).is_some_and(|class| waits_for_consumer(&class)) {
         return None;
     }
-    best_match(stores.pvs.by(Index::Claim, "").iter(), claim).cloned()
+    let free = stores.pvs.by(Index::Claim, "");
+    let modes =
+        |volume: &PersistentVolume| volume.spec.iter().flat_map(|s| s.access_modes.iter().flatten()).count();
+    let counts: BTreeSet<usize> = free.iter().map(|volume| modes(volume)).collect();
+    counts.into_iter().find_map(|count| best_match(free.iter().filter(|v| modes(v) == count), claim)).cloned()
 }
 
 /// The next step in binding the claim and the volume to each other.
@@ -159,23 +175,21 @@ fn mark(meta: &mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta, k
     meta.annotations.get_or_insert_default().entry(key.into()).or_insert_with(|| value.into());
 }
 
-/// Returns the claim with its status set to Bound and filled in from `volume`; `None` if it is already bound.
+/// Returns the claim with its status set to Bound and filled in from `volume`; `None` if it is up to date.
 /// A bound claim's capacity is not reset, because resizers change it.
 fn with_bound_status(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
 ) -> Option<PersistentVolumeClaim> {
-    let old = claim.status.as_ref();
-    if old.is_some_and(|s| s.phase.as_deref() == Some("Bound") && s.capacity.is_some()) {
-        return None;
-    }
     let mut new = claim.clone();
     let (status, has) = (new.status.get_or_insert_default(), volume.spec.as_ref()?);
-    status.phase = Some("Bound".into());
     status.access_modes.clone_from(&has.access_modes);
-    status.capacity.clone_from(&has.capacity);
-    status.current_volume_attributes_class_name.clone_from(&has.volume_attributes_class_name);
-    Some(new)
+    if status.phase.as_deref() != Some("Bound") || status.capacity.is_none() {
+        status.phase = Some("Bound".into());
+        status.capacity.clone_from(&has.capacity);
+        status.current_volume_attributes_class_name.clone_from(&has.volume_attributes_class_name);
+    }
+    (new != *claim).then_some(new)
 }
 
 /// Handles a claim without a matching volume, according to its StorageClass.
@@ -189,10 +203,27 @@ fn sync_unmatched(context: &Context<'_>, claim: &PersistentVolumeClaim) -> Plan 
         return claim_event(claim, Severity::Warning, "ProvisioningFailed", text);
     };
     if waits_for_consumer(&class) && annotation(&claim.metadata, SELECTED_NODE).is_none() {
-        let text = provision::waiting_message(context.stores, &class);
-        return claim_event(claim, Severity::Normal, "WaitForFirstConsumer", text);
+        let (reason, text) = waiting_for(context.stores, claim);
+        let note = provision::note_on_nodes(context.stores, &class).unwrap_or_default();
+        return claim_event(claim, Severity::Normal, reason, text + &note);
     }
     provision::provision(context, claim, &class)
+}
+
+/// The reason and the message of the event for a claim that is bound only once a pod has a node.
+fn waiting_for(stores: &Stores, claim: &PersistentVolumeClaim) -> (&'static str, String) {
+    let users = stores.pods.by(Index::Claim, &Key::of_meta(&claim.metadata).to_string());
+    let is_pending = |pod: &&Arc<Pod>| pods::node(pod).is_none() && !pods::is_finished(pod);
+    let names: Vec<&str> =
+        users.iter().filter(is_pending).filter_map(|pod| pod.metadata.name.as_deref()).collect();
+    let noun = match names.len() {
+        0 => {
+            return ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".into());
+        }
+        1 => "pod",
+        _ => "pods",
+    };
+    ("WaitForPodScheduled", format!("waiting for {noun} {} to be scheduled", names.join(",")))
 }
 
 /// A claim without `storageClassName` gets the default class as soon as there is one.

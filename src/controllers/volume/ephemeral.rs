@@ -11,8 +11,7 @@ use crate::{
     common::slim_pod::Pod,
     framework::{
         controller::{
-            Action, Context, Controller, Key, OutcomeEvents, Plan, Resource, Severity, controller_of, event,
-            json, owned_by, reference,
+            Action, Context, Controller, Key, Plan, Resource, Severity, controller_of, event, json, owned_by,
         },
         store::{Change, Index, Stores},
     },
@@ -51,8 +50,8 @@ impl Controller for Ephemeral {
         if pod.metadata.deletion_timestamp.is_some() || crate::common::pods::is_finished(&pod) {
             return Plan::none();
         }
-        let one = |(volume, template)| create_claim(context.stores, &pod, volume, template);
-        Plan::of(wanted(&pod).filter_map(one).collect())
+        let one = |(volume, template)| create_claim(context, &pod, volume, template);
+        Plan::of(wanted(&pod).flat_map(one).collect())
     }
 }
 
@@ -70,20 +69,20 @@ fn has_ephemeral_volumes(pod: &Pod) -> bool {
 }
 
 fn create_claim(
-    stores: &Stores,
+    context: &Context<'_>,
     pod: &Pod,
     volume: &str,
     template: &PersistentVolumeClaimTemplate,
-) -> Option<Action> {
+) -> Vec<Action> {
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let own = pod.metadata.name.as_deref().unwrap_or_default();
     let name = format!("{own}-{volume}");
-    if let Some(claim) = stores.pvcs.named(&namespace, &name) {
+    if let Some(claim) = context.stores.pvcs.named(&namespace, &name) {
         let owned = controller_of(&claim.metadata).is_some_and(|r| Some(&r.uid) == pod.metadata.uid.as_ref());
         let text = format!(
             "ephemeral volume {volume}: PVC {namespace}/{name} was not created for pod {namespace}/{own} (pod is not owner)"
         );
-        return (!owned).then(|| event(pod, Severity::Warning, "FailedBinding", text));
+        return (!owned).then(|| event(pod, Severity::Warning, "FailedBinding", text)).into_iter().collect();
     }
     let meta = template.metadata.as_ref();
     let claim = PersistentVolumeClaim {
@@ -98,16 +97,15 @@ fn create_claim(
         spec: Some(template.spec.clone()),
         status: None,
     };
-    let outcome_events = OutcomeEvents {
-        about: reference(pod),
-        done: ("SuccessfulCreate", "Created PersistentVolumeClaim {}".into()),
-        failed: ("FailedBinding", format!("ephemeral volume {volume}: create PVC {name}: {{}}").into()),
+    let report = |why| {
+        event(
+            pod,
+            Severity::Warning,
+            "FailedBinding",
+            format!("ephemeral volume {volume}: create PVC {name}: {why}"),
+        )
     };
     let resource = Resource::of::<PersistentVolumeClaim>();
-    Some(Action::Create {
-        resource,
-        object: json(&claim),
-        outcome_events: Some(outcome_events),
-        exists_ok: false,
-    })
+    let create = Action::Create { resource, object: json(&claim), outcome_events: None, exists_ok: false };
+    context.failure.map(report).into_iter().chain([create]).collect()
 }

@@ -12,7 +12,10 @@ use meta::rules::storage::{
     LOCAL_PROVISIONER, PROVISIONED_BY, annotation, capacity, fits_disk, local_disk, requested,
 };
 
-use super::provision::{host_of, hostname};
+use super::{
+    plan_of,
+    provision::{host_of, hostname},
+};
 use crate::framework::{
     controller::{Plan, Severity, event, update},
     store::Stores,
@@ -24,7 +27,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The next step for a bound claim.
 pub(super) fn reconcile(stores: &Stores, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
     if annotation(&volume.metadata, PROVISIONED_BY) != Some(LOCAL_PROVISIONER) {
-        return Plan::none();
+        let text = "waiting for an external controller to expand this PVC";
+        let report = || event(claim, Severity::Normal, "ExternalExpanding", text.to_owned());
+        return plan_of((requested(claim) > capacity(volume)).then(report));
     }
     if requested(claim) > capacity(volume) {
         return grow(stores, claim, volume);

@@ -135,18 +135,17 @@ fn foreign(nodes: &str) -> String {
     format!("{nodes} cannot hold volumes of {LOCAL_PROVISIONER}, which need Trireme's kubelet")
 }
 
-/// The message for a claim that waits for its first pod. It names the nodes on which that pod cannot run.
-pub(super) fn waiting_message(stores: &Stores, class: &StorageClass) -> String {
-    let text = "waiting for first consumer to be created before binding";
+/// The end of the message for a claim that waits for its first pod. It names the nodes on which that pod cannot run.
+pub(super) fn note_on_nodes(stores: &Stores, class: &StorageClass) -> Option<String> {
     let nodes = if class.provisioner == LOCAL_PROVISIONER { stores.nodes.all() } else { Vec::new() };
     let mut names =
         nodes.iter().filter(|node| has_foreign_kubelet(node)).filter_map(|node| node.metadata.name.as_ref());
     let nodes = match (names.next(), names.count()) {
-        (None, _) => return text.to_owned(),
+        (None, _) => return None,
         (Some(first), 0) => format!("node {first}"),
         (Some(first), more) => format!("node {first} and {more} more"),
     };
-    format!("{text}; {}: run the pod on another node, or use another StorageClass", foreign(&nodes))
+    Some(format!("; {}: run the pod on another node, or use another StorageClass", foreign(&nodes)))
 }
 
 /// Handles a claim that its node cannot hold. The selected node is kept unless another node can; otherwise scheduler

@@ -126,16 +126,19 @@ fn sync_released(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
             mark_failed(volume, "VolumeFailedRecycle", "No recycler plugin found for the volume!")
         }
         ("Delete", Some(LOCAL_PROVISIONER)) => delete_local(context, volume),
-        ("Delete", None) if !is_csi => {
-            let name = volume.metadata.name.as_deref().unwrap_or_default();
-            let text = format!(
-                "error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched"
-            );
-            mark_failed(volume, FAILED, &text)
-        }
+        ("Delete", None) if !is_csi => mark_failed(volume, FAILED, &why_undeletable(volume)),
         // The volume is retained, or its external provisioner deletes it.
         _ => Plan::none(),
     }
+}
+
+fn why_undeletable(volume: &PersistentVolume) -> String {
+    let path = volume.spec.as_ref().and_then(|spec| spec.host_path.as_ref()).map(|source| &source.path);
+    if let Some(path) = path.filter(|path| !path.starts_with("/tmp/")) {
+        return format!("host_path deleter only supports /tmp/.+ but received provided {path}");
+    }
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    format!("error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched")
 }
 
 /// Marks the volume as Failed, with one event, because its reclaim policy cannot be carried out.

@@ -1,5 +1,6 @@
 //! Tests of the state that the volume controllers converge to, for given claims, volumes, classes and nodes.
 
+mod matching;
 mod world;
 
 use serde_json::{Value, json};
@@ -214,7 +215,12 @@ fn local_volumes_grow_up_to_their_disk() {
     let refused =
         "VolumeResizeFailed: cannot expand volume v: 11Gi requested, the disk of node host-1 has 10Gi";
     check("trireme.io/local", "11Gi", "1Gi", &[refused]);
-    check("csi.example.com", "2Gi", "1Gi", &[]);
+    check(
+        "csi.example.com",
+        "2Gi",
+        "1Gi",
+        &["ExternalExpanding: waiting for an external controller to expand this PVC"],
+    );
 }
 
 #[test]
@@ -294,9 +300,7 @@ fn volumes_without_their_claim() {
     check(
         &[left("Delete", false)],
         &["volume v Failed a"],
-        &[
-            "VolumeFailedDelete: error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched",
-        ],
+        &["VolumeFailedDelete: host_path deleter only supports /tmp/.+ but received provided /data"],
     );
     check(&[left("Delete", true), ("Node", "n", node())], &[], &["DELETE n local-volumes/v"]);
     check(&[left("Delete", true)], &[], &[]);
@@ -384,7 +388,7 @@ fn a_pods_own_claims() {
         ("Pod", "p", json!({"spec": {"containers": [], "volumes": volumes}}))
     };
     let nothing = "FailedBinding: no persistent volumes available";
-    let world = check(&[pod()], &["claim p-data Pending"], &[nothing, "SuccessfulCreate"]);
+    let world = check(&[pod()], &["claim p-data Pending"], &[nothing]);
     let meta = &world.server.stores.pvcs.named("ns", "p-data").unwrap().metadata;
     assert_eq!(meta.owner_references.as_ref().unwrap()[0].uid, "uid-p");
     assert_eq!(meta.labels.as_ref().unwrap()["a"], "b");

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use super::{State, Timing};
 use crate::{
     framework::{controller::Context, store::Stores},
-    node::ready,
+    node::{label, ready},
 };
 
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -22,10 +22,6 @@ const EXCLUDE_DISRUPTION_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(10);
 /// Retry delay while waiting for a recent heartbeat from any other node.
 const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
-    node.metadata.labels.as_ref()?.get(key).map(String::as_str)
-}
 
 fn zone(node: &Node) -> String {
     format!("{}:{}", label(node, REGION).unwrap_or_default(), label(node, ZONE).unwrap_or_default())

@@ -370,19 +370,60 @@ fn pods_of_a_dead_node_stop_being_ready_whatever_its_clock_said() {
 
 #[test]
 fn a_pod_reported_ready_again_stays_ready_for_the_grace_period() {
-    for (clock, status) in CLOCKS.into_iter().flat_map(|clock| [(clock, "False"), (clock, "Unknown")]) {
+    for clock in CLOCKS {
         let mut world = World::new();
         world.put::<Pod>(pod("True", clock));
-        world.put::<Node>(node("a", status));
-        assert!(marks(&world.step("a")), "{clock} {status}");
+        world.put::<Node>(node("a", "Unknown"));
+        assert!(marks(&world.step("a")), "{clock}");
         world.put::<Pod>(pod("False", NOON));
         world.pass(60);
         let change = world.stores.put(serde_json::from_value::<Pod>(pod("True", clock)).unwrap());
         world.controller.observe(&world.stores, &change, world.uptime);
         assert_eq!(world.controller.wake(&world.stores, &change), [Key::new("", "a")]);
         let plan = world.step("a");
-        assert_eq!((marks(&plan), plan.requeue), (false, Some(timing().grace)), "{clock} {status}");
+        assert_eq!((marks(&plan), plan.requeue), (false, Some(timing().grace)), "{clock}");
         world.pass(10);
-        assert!(marks(&world.step("a")), "{clock} {status}");
+        assert!(marks(&world.step("a")), "{clock}");
     }
+}
+
+fn reasons(plan: &Plan) -> Vec<String> {
+    let show = |action: &Action| match action {
+        Action::Event(event) => Some(format!("{} {}", event.about.name.as_deref()?, event.reason)),
+        _ => None,
+    };
+    plan.actions.iter().filter_map(show).collect()
+}
+
+#[test]
+fn only_silence_makes_pods_not_ready() {
+    for (node_status, pod_status, expect) in [
+        ("True", "True", &["a NodeNotReady", "p NodeNotReady"][..]),
+        ("True", "Unknown", &["a NodeNotReady", "p NodeNotReady"]),
+        ("True", "False", &["a NodeNotReady"]),
+        ("False", "True", &["p NodeNotReady"]),
+    ] {
+        let mut world = World::new();
+        world.put::<Pod>(pod(pod_status, NOON));
+        world.put::<Node>(node("a", node_status));
+        let first = world.step("a");
+        assert_eq!((marks(&first), reasons(&first)), (false, vec!["a RegisteredNode".to_owned()]));
+        world.pass(11);
+        assert_eq!(reasons(&world.step("a")), expect, "{node_status} {pod_status}");
+        world.stores.nodes.remove(&world.stores.nodes.all()[0]);
+        assert_eq!([reasons(&world.step("a")), reasons(&world.step("a"))].concat(), ["a RemovingNode"]);
+    }
+}
+
+#[test]
+fn a_node_without_conditions_has_no_taints_and_beta_labels_follow_their_successors() {
+    let world = World::new();
+    let mut value = json!({"metadata": cluster_meta("a"), "spec": {"taints": [{"key": NOT_READY, "effect": NO_SCHEDULE}]}});
+    value["metadata"]["labels"] =
+        json!({"kubernetes.io/os": "linux", "beta.kubernetes.io/os": "x", "beta.kubernetes.io/arch": "arm"});
+    world.put::<Node>(value);
+    world.step("a");
+    let node = world.stores.nodes.named("", "a").unwrap();
+    assert_eq!(BETA_LABELS.map(|(beta, _)| label(&node, beta)), [Some("linux"), Some("arm")]);
+    assert_eq!(world.taints("a"), [] as [&str; 0]);
 }

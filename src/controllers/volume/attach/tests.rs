@@ -28,7 +28,7 @@ impl World {
     /// Adds a healthy node, with `change` merged into it.
     fn node(&self, name: &str, change: Value) {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
-        let mut node = json!({"metadata": {"name": name, "resourceVersion": "7"}, "status": status});
+        let mut node = json!({"metadata": {"name": name, "resourceVersion": "7", "annotations": {MANAGED: "true"}}, "status": status});
         merge(&mut node, &change);
         load::<Node>(&self.stores, node);
     }
@@ -91,7 +91,7 @@ fn a_volume_follows_its_pod() {
     world.attachment("n1", json!({"status": {"attached": true}}));
     assert_eq!(
         world.plan(),
-        [TOLD, "a SuccessfulAttachVolume: AttachVolume.Attach succeeded for volume \"pv\""]
+        [TOLD, "a SuccessfulAttachVolume: AttachVolume.Attach succeeded for volume \"pv\" "]
     );
     world.node("n1", in_use(&["kubernetes.io/csi/d^h"]));
     assert!(world.plan().is_empty());
@@ -151,6 +151,9 @@ fn attachments_follow_access_modes_and_attach_required() {
     world.pod("a", "n1", "Running");
     world.pod("b", "n2", "Running");
     assert_eq!(world.plan(), ["attach to \"n1\"", "attach to \"n2\""]);
+    world.node("n2", json!({"metadata": {"annotations": null}}));
+    world.pod("c", "missing", "Running");
+    assert_eq!(world.plan(), ["attach to \"n1\""]);
     load::<CSIDriver>(&world.stores, json!({"metadata": {"name": "d"}, "spec": {"attachRequired": false}}));
     assert!(world.plan().is_empty());
     // An attachment that a user created is left alone.
