@@ -43,7 +43,7 @@ class Store:
 
     def __init__(self, mirror: "Mirror", start: str) -> None:
         self.names = Names(start)
-        self.created = 0
+        self.uids: set[str] = set()
         self.has_gap = False
         self._mirror = mirror
         self._changed = len(mirror.clock)
@@ -70,7 +70,7 @@ class Store:
         fields = (essence(kind, item), dig(item, "spec", "nodeName")) if exists else None
         with self._lock:
             self.names.learn(kind, item)
-            self.created += key not in self._objects
+            self.uids.add(item["metadata"]["uid"])
             if fields != self._essences.get(key):
                 self._seen.pop(key, None)
                 self._view = None

@@ -127,12 +127,12 @@ class Play:
     def _settle(self, quiet: float) -> None:
         """Waits until the sides agree and no timer is due, or until neither has changed for the longest timer."""
         stores = [actor.stage.store for actor in self._actors]
-        began, created = time.monotonic(), [store.created for store in stores]
+        began, created = time.monotonic(), [len(store.uids) for store in stores]
         while True:
             self._pause()
             is_late = time.monotonic() - began > RESTLESS
             settles = [True] * bool(self._recorded) + [
-                store.created - before <= RUNAWAY and not (is_late and store.idle() < timers.PATIENCE)
+                len(store.uids) - before <= RUNAWAY and not (is_late and store.idle() < timers.PATIENCE)
                 for store, before in zip(stores, created, strict=True)
             ]
             if not all(settles):

@@ -56,9 +56,17 @@ class Stage:
             method, path, body, {"Content-Type": patch} if method == "PATCH" else {}
         )
         self.store.touch()
+        if code == 201 and not name:
+            self._await(answer)
         if code > 500:
             raise Failure(f"{self.mirror.cluster.sandbox}: {method} {path}: {code} {answer}")
         return code, answer
+
+    def _await(self, item: Json) -> None:
+        """Gives the watch a moment to show a new object, which the next step may refer to."""
+        deadline = time.monotonic() + 10
+        while item["metadata"]["uid"] not in self.store.uids and time.monotonic() < deadline:
+            time.sleep(0.03)
 
     def find(self, target: str) -> tuple[str, list[Json]]:
         """Returns the kind and the objects of `KIND/NAME`, `KIND/APP#INDEX` or `KIND/APP#all`."""

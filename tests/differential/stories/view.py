@@ -42,7 +42,6 @@ UNSEEN: dict[str, Json] = {
     "Endpoints": TRIGGER_TIME,
     "EndpointSlice": TRIGGER_TIME,
     "ControllerRevision": {"data": None},
-    "ConfigMap": {"data": None},
 }
 
 # Reasons of events that report a lost race or a retry, and so depend on timing.
@@ -82,6 +81,8 @@ def essence(kind: str, item: Json) -> Json:
     if path := KINDS[kind].template:
         template = dig(seen, *path) or {}
         template["spec"] = {"images": [one["image"] for one in dig(template, "spec", "containers") or []]}
+    if kind in ("ConfigMap", "Secret"):
+        seen["data"] = dict.fromkeys(seen.get("data", {}), "DATA")
     if kind == "Pod":
         return _pod(seen, item["spec"].get("nodeName"))
     if kind == "Node":

@@ -31,10 +31,11 @@ def _owners(d: Draft, among: list[str]) -> list[Json]:
 
 
 def _graph(d: Draft) -> list[Step]:
-    steps: list[Step] = [{"create": MAPS[0]}]
-    for index, name in enumerate(MAPS[1:], 1):
-        steps.append({"create": name, "owners": _owners(d, MAPS[:index]), **d.some(0.3, metadata=[HOLD])})
-    return [*steps, {"create": "Pod/p1", "owners": _owners(d, MAPS), **d.some(image=["stuck"])}]
+    """Only a leaf has a finalizer, because Kubernetes takes an owner that has outlived its dependents for a cycle."""
+    steps: list[Step] = [{"create": name, "owners": _owners(d, MAPS[:index])} for index, name in enumerate(MAPS)]
+    steps.append({"create": "ConfigMap/held", "owners": _owners(d, MAPS), "metadata": HOLD})
+    pod = {"create": "Pod/p1", "owners": _owners(d, MAPS), **d.some(image=["stuck"])}
+    return [*({**step, "together": True} for step in steps), pod]
 
 
 def _reown(d: Draft) -> Step:
@@ -52,7 +53,7 @@ GARBAGE = Subject(
     _graph,
     [
         (6, lambda d: {"delete": d.pick(*MAPS), "propagationPolicy": d.pick(*POLICIES)}),
-        (2, lambda d: {"patch": d.pick(*MAPS), "metadata": {"finalizers": None}}),
+        (2, lambda d: {"patch": "ConfigMap/held", "metadata": {"finalizers": None}}),
         (2, _reown),
         (1, _dangling),
         (1, lambda d: {"create": f"ConfigMap/x{d.serial()}", "owners": [d.node()]}),

@@ -1,0 +1,13 @@
+# Service accounts, their token Secrets, and the CA's ConfigMap.
+- {create: ServiceAccount/robot}
+- {create: Secret/token, type: kubernetes.io/service-account-token, metadata: {annotations: {kubernetes.io/service-account.name: robot}}}
+- {patch: Secret/token, data: {token: null, namespace: null, extra: YQ==}}
+- {patch: ServiceAccount/robot, secrets: [{name: token}, {name: other}]}
+- {delete: Secret/token}
+- {create: Secret/nobody, type: kubernetes.io/service-account-token, metadata: {annotations: {kubernetes.io/service-account.name: nobody}}}
+- {create: Secret/stale, type: kubernetes.io/service-account-token, metadata: {annotations: {kubernetes.io/service-account.name: robot, kubernetes.io/service-account.uid: other}}}
+- {create: Secret/again, type: kubernetes.io/service-account-token, metadata: {annotations: {kubernetes.io/service-account.name: robot}}}
+- {delete: ServiceAccount/robot}
+- {patch: ConfigMap/kube-root-ca.crt, data: {extra: a}, metadata: {labels: {a: b}}}
+- {patch: ConfigMap/kube-root-ca.crt, metadata: {annotations: {kubernetes.io/description: mine}}}
+- {patch: ConfigMap/kube-root-ca.crt, metadata: {annotations: null}}

@@ -1,0 +1,15 @@
+# Dependents that bring their own policy, and owners that wait.
+- {create: ConfigMap/a, metadata: {finalizers: [example.com/hold]}}
+- {create: ConfigMap/b, owners: [ConfigMap/a], metadata: {finalizers: [orphan]}}
+- {create: ConfigMap/c, owners: [ConfigMap/b]}
+- {delete: ConfigMap/a}
+- {create: ConfigMap/late, owners: [ConfigMap/a]}
+- {patch: ConfigMap/a, metadata: {finalizers: null}}
+- {create: ConfigMap/d, metadata: {finalizers: [example.com/hold]}}
+- {create: ConfigMap/e, owners: [{of: ConfigMap/d, blockOwnerDeletion: true}], metadata: {finalizers: [example.com/hold]}}
+- {create: ConfigMap/f, owners: [ConfigMap/d, ConfigMap/c]}
+- {delete: ConfigMap/d, propagationPolicy: Foreground}
+- {create: ConfigMap/g, owners: [ConfigMap/d]}
+- {delete: ConfigMap/d, propagationPolicy: Orphan}
+- {create: ConfigMap/h, owners: [ConfigMap/d]}
+- {patch: ConfigMap/d, metadata: {finalizers: null}}

@@ -1,0 +1,14 @@
+# References that name no object, or not quite.
+- {create: ConfigMap/a}
+- {create: ConfigMap/kind, owners: [{of: ConfigMap/a, kind: Secret}]}
+- {create: ConfigMap/group, owners: [{of: ConfigMap/a, apiVersion: example.com/v1}]}
+- {create: ConfigMap/version, owners: [{of: ConfigMap/a, apiVersion: v2}]}
+- {create: ConfigMap/lower, owners: [{of: ConfigMap/a, kind: configmap}]}
+- {create: ConfigMap/name, owners: [{of: ConfigMap/a, name: other}]}
+- {create: ConfigMap/self}
+- {patch: ConfigMap/self, owners: [ConfigMap/self]}
+- {create: PriorityClass/$c, value: 1, owners: [ConfigMap/a]}
+- {create: ConfigMap/up, owners: [PriorityClass/$c]}
+- {delete: ConfigMap/a}
+- {delete: PriorityClass/$c}
+- {delete: ConfigMap/self, propagationPolicy: Foreground}

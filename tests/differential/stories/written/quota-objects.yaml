@@ -1,0 +1,12 @@
+# Quotas of everything but pods.
+- {create: ResourceQuota/q, spec: {hard: {count/widgets.example.com: 1, count/deployments.apps: 2, secrets: 2, resourcequotas: 3, replicationcontrollers: 1, services.nodeports: 3, services.loadbalancers: 0, count/serviceaccounts: 4, count/nodes: 1, count/events: 900, example.com/thing: 1, gold.storageclass.storage.k8s.io/requests.storage: 5Gi, gold.storageclass.storage.k8s.io/persistentvolumeclaims: 2, requests.storage: 10G, gold.deviceclass.resource.k8s.io/devices: 1}}}
+- {patch: ResourceQuota/q, spec: {hard: {count/events: null}}}
+- {create: Service/svc, spec: {type: NodePort, ports: [{name: a, port: 1}, {name: b, port: 2}]}}
+- {patch: Service/svc, spec: {type: ClusterIP, ports: [{name: a, port: 1}]}}
+- {create: Secret/s}
+- {create: Deployment/d, spec: {replicas: 0}}
+- {create: ResourceQuota/empty}
+- {delete: Secret/s}
+- {delete: Deployment/d}
+- {delete: ResourceQuota/empty}
+- {patch: ResourceQuota/q, spec: {hard: null}}

@@ -1,0 +1,14 @@
+# Quotas with scopes, and the resources of pods.
+- {create: Node/$n1, together: true}
+- {create: PriorityClass/$c, value: 1}
+- {create: Pod/a, container: {resources: {limits: {cpu: 1500m, memory: 1G, ephemeral-storage: 1Gi, hugepages-2Mi: 4Mi}}}, pod: {priorityClassName: $c}}
+- {create: Pod/b, pod: {resources: {limits: {cpu: 1, memory: 512Mi}}}, container: {resources: {limits: {cpu: 500m, memory: 256Mi}}}}
+- {create: ResourceQuota/all, spec: {hard: {cpu: 9, memory: 9Gi, limits.cpu: 9, ephemeral-storage: 9Gi, limits.ephemeral-storage: 9Gi, hugepages-2Mi: 1Gi, requests.hugepages-2Mi: 1Gi, count/pods: 9, pods: 9, limits.example.com/slot: 1}}}
+- {create: ResourceQuota/class, spec: {hard: {pods: 9, count/pods: 9}, scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: NotIn, values: [$c]}]}}}
+- {create: ResourceQuota/cross, spec: {hard: {pods: 9}, scopes: [CrossNamespacePodAffinity]}}
+- {create: ResourceQuota/ending, spec: {hard: {pods: 9}, scopes: [Terminating]}}
+- {create: ResourceQuota/lasting, spec: {hard: {pods: 9}, scopes: [NotTerminating]}}
+- {patch: Pod/b, pod: {activeDeadlineSeconds: 3600}}
+- {report: Pod/b, state: succeeded}
+- {delete: Pod/a}
+- {delete: Pod/b}

@@ -1,0 +1,16 @@
+# Edits of a Service, and of the objects that the controllers make for it.
+- {create: Node/$n1}
+- {create: Pod/a, image: stuck}
+- {create: Service/svc, spec: {selector: {app: a}}, metadata: {finalizers: [example.com/hold], labels: {endpointslice.kubernetes.io/x: y, kubernetes.io/service-name: z, service.kubernetes.io/headless: q}}}
+- {patch: Service/svc, metadata: {labels: {endpointslice.kubernetes.io/x: null, kubernetes.io/service-name: null, service.kubernetes.io/headless: null}}}
+- {patch: EndpointSlice/svc#0, metadata: {labels: {a: b}, annotations: {a: b}}}
+- {patch: Endpoints/svc, metadata: {annotations: {a: b}}}
+- {patch: Service/svc, spec: {trafficDistribution: PreferSameNode}}
+- {patch: Node/$n1, metadata: {labels: {topology.kubernetes.io/zone: null}}}
+- {patch: Service/svc, spec: {trafficDistribution: PreferClose}}
+- {patch: Node/$n1, metadata: {labels: {topology.kubernetes.io/zone: z2}}}
+- {patch: Service/svc, spec: {publishNotReadyAddresses: true}}
+- {delete: Pod/a}
+- {delete: Service/svc}
+- {create: Pod/b, metadata: {labels: {app: a}}}
+- {patch: Service/svc, metadata: {finalizers: null}}

@@ -1,0 +1,13 @@
+# Services without ports, and ports that a pod lacks.
+- {create: Node/$n1}
+- {create: Pod/a, container: {ports: [{name: http, containerPort: 8080}]}, pod: {hostname: a, subdomain: bare}}
+- {create: Pod/b, metadata: {labels: {app: a}}, pod: {initContainers: [{name: s, image: v1, restartPolicy: Always, ports: [{name: side, containerPort: 9}]}]}}
+- {create: Service/bare, spec: {selector: {app: a}, clusterIP: None, ports: null}}
+- {create: Service/named, spec: {selector: {app: a}, ports: [{name: a, port: 80, targetPort: http}, {name: b, port: 81, targetPort: side}]}}
+- {create: Service/udp, spec: {selector: {app: a}, ports: [{port: 80, targetPort: http, protocol: UDP}]}}
+- {create: Service/twice, spec: {selector: {app: a}, ports: [{name: a, port: 80, targetPort: 1}, {name: b, port: 81, targetPort: 1}]}}
+- {create: Service/none, spec: {selector: {app: none}}}
+- {report: Pod/a, state: unready}
+- {patch: Pod/b, status: {podIP: 'fd00::1', podIPs: [{ip: 'fd00::1'}]}}
+- {patch: Pod/a, status: {podIP: 'fd00::2', podIPs: [{ip: 'fd00::2'}, {ip: 198.18.0.9}]}}
+- {delete: Pod/a}

@@ -1,0 +1,13 @@
+# A Service that loses its selector, or becomes an ExternalName.
+- {create: Node/$n1}
+- {create: Pod/a}
+- {create: Service/one, spec: {selector: {app: a}}}
+- {create: Service/two, spec: {selector: {app: a}}}
+- {create: Service/three, spec: {selector: {app: a}, type: ExternalName, externalName: example.com}}
+- {patch: Service/one, spec: {selector: null}}
+- {patch: Service/two, spec: {type: ExternalName, externalName: example.com}}
+- {delete: Pod/a}
+- {patch: Service/one, spec: {selector: {app: a}}}
+- {delete: Service/two}
+- {delete: Service/one, propagationPolicy: Orphan}
+- {create: Service/one, spec: {selector: {app: a}}}
