@@ -6,3 +6,7 @@
   version: MaxUnavailableStatefulSet is on by default.
 - pattern: '/Node/.*/annotations/node\.alpha\.kubernetes\.io/ttl: Kubernetes "0", Trireme null'
   manual: Nodes do not get the annotation `node.alpha.kubernetes.io/ttl`
+- pattern: '/Pod/.*/status/nominatedNodeName: Kubernetes "NODE", Trireme null'
+  version: ClearingNominatedNodeNameAfterBinding is on by default.
+- pattern: '^volumes.*/Pod/.*/status/nominatedNodeName: Kubernetes null,'
+  version: NominatedNodeNameForExpectation is on by default, and names the node of a pod that waits for its volumes.

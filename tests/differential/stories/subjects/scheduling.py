@@ -10,10 +10,15 @@ from stories.story import Step
 from stories.subjects.draft import Draft, Subject
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
 def _term(d: Draft, app: str) -> Json:
     return {"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": d.pick("host", "rack")}
+
+
+def _either(d: Draft, required: Json, preferred: Json) -> Json:
+    return d.pick({REQUIRED: required}, {REQUIRED: required}, {PREFERRED: [{"weight": 100, **preferred}]})
 
 
 def _node_affinity(d: Draft, _: str) -> Step:
@@ -22,23 +27,45 @@ def _node_affinity(d: Draft, _: str) -> Step:
         {"key": "disk", "operator": d.pick("Exists", "DoesNotExist")},
         {"key": "disk", "operator": d.pick("Gt", "Lt"), "values": ["5"]},
     )
-    return {"pod": {"affinity": {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": [match]}]}}}}}
+    name = {"key": "metadata.name", "operator": d.pick("In", "NotIn"), "values": [d.pick(*d.nodes)]}
+    terms: list[Step] = [{"matchExpressions": [match]}, {"matchFields": [name]}]
+    chosen = d.pick(terms[:1], terms[:1], terms[1:], terms, [terms[0] | terms[1]])
+    return {"pod": {"affinity": {"nodeAffinity": _either(d, {"nodeSelectorTerms": chosen}, {"preference": chosen[0]})}}}
 
 
 def _pod_affinity(d: Draft, name: str) -> Step:
+    term = _term(d, d.pick(name, *d.apps))
+    if d.random.random() < 0.25:
+        term |= {"labelSelector": {}, d.pick("matchLabelKeys", "mismatchLabelKeys"): ["app"]}
+    term |= d.some(
+        0.15,
+        namespaces=[["$ns"], ["other"]],
+        namespaceSelector=[{"matchLabels": {"kubernetes.io/metadata.name": "$ns"}}],
+    )
     return {
-        "pod": {"affinity": {d.pick("podAffinity", "podAntiAffinity"): {REQUIRED: [_term(d, d.pick(name, *d.apps))]}}}
+        "pod": {"affinity": {d.pick("podAffinity", "podAntiAffinity"): _either(d, [term], {"podAffinityTerm": term})}}
     }
 
 
 def _spread(d: Draft, name: str) -> Step:
-    constraint = {**_term(d, name), "maxSkew": d.pick(1, 1, 2), "whenUnsatisfiable": "DoNotSchedule"}
-    options = d.some(0.3, minDomains=[3], nodeTaintsPolicy=["Honor"])
-    return {"pod": {"topologySpreadConstraints": [constraint | options]}}
+    hard = {"whenUnsatisfiable": "DoNotSchedule", **d.some(0.3, minDomains=[3])}
+    constraint: Step = {
+        **_term(d, name),
+        "maxSkew": d.pick(1, 1, 2),
+        **d.pick(hard, hard, {"whenUnsatisfiable": "ScheduleAnyway"}),
+    }
+    # Without either policy, the nodes of other stories would count.
+    policies: Step = d.pick(
+        {}, {"nodeTaintsPolicy": "Honor"}, {"nodeTaintsPolicy": "Honor", "nodeAffinityPolicy": "Ignore"}
+    )
+    selector: Step = d.pick({}, {}, {}, {"labelSelector": {}}, {"labelSelector": {}, "matchLabelKeys": ["app"]})
+    pod = {"topologySpreadConstraints": [constraint | policies | selector]}
+    return {"pod": pod | d.some(0.2, nodeSelector=[{"rack": "r1"}])}
 
 
 def _port(d: Draft, _: str) -> Step:
-    return {"container": {"ports": [{"containerPort": 80, "hostPort": 8000 + d.serial()}]}}
+    options = d.some(0.3, protocol=["UDP"], hostIP=["127.0.0.1"])
+    return {"container": {"ports": [{"containerPort": 80, "hostPort": 8000 + d.serial(), **options}]}}
 
 
 def _constrained(d: Draft) -> Step:
@@ -50,7 +77,12 @@ def _constrained(d: Draft) -> Step:
 def _gated(d: Draft) -> list[Step]:
     name = f"Pod/p{d.serial()}"
     gated = d.create(name, pod={"schedulingGates": [{"name": "example.com/gate"}]})
-    return [gated, {"patch": name, "pod": {"schedulingGates": None, **d.some(nodeSelector=[{"rack": "r2"}])}}]
+    nomination = {"patch": name, "status": {"nominatedNodeName": d.pick(*d.nodes)}}
+    return [
+        gated,
+        *d.pick([], [nomination]),
+        {"patch": name, "pod": {"schedulingGates": None, **d.some(nodeSelector=[{"rack": "r2"}])}},
+    ]
 
 
 def _scale(d: Draft) -> Step:
@@ -64,6 +96,7 @@ SCHEDULING = Subject(
         (4, _constrained),
         (2, _scale),
         (1, _gated),
+        (1, lambda d: d.create(f"Pod/p{d.serial()}", pod=d.pick({"schedulerName": "other"}, {"nodeName": "$n2"}))),
         (2, lambda d: {"patch": d.node(), "metadata": {"labels": {"disk": d.pick("1", "9", None)}}}),
         (1, lambda d: {"patch": d.node(), "spec": {"unschedulable": d.pick(True, False)}}),
         (1, lambda d: {"delete": d.pod()}),
@@ -71,12 +104,42 @@ SCHEDULING = Subject(
 )
 
 
+def _demand(d: Draft) -> Step:
+    """Returns the fields by which a pod competes. A node has 16 CPUs and 2 slots."""
+    cpu = {"resources": {"requests": {"cpu": d.pick("7", "10")}}}
+    init = {"name": "init", "image": "v1", **cpu, **d.some(0.5, restartPolicy=["Always"])}
+    port = {"containerPort": 80, "hostPort": 80, **d.some(protocol=["UDP"], hostIP=["127.0.0.1", "127.0.0.2"])}
+    anti = {"podAntiAffinity": {REQUIRED: [{"labelSelector": {}, "topologyKey": "host"}]}}
+    disk = {"name": "disk", "iscsi": {"targetPortal": "127.0.0.1", "iqn": "iqn.2001-04.com.example:a", "lun": 0}}
+    extra: Step = d.pick(
+        *[{}] * 6,
+        {"container": cpu},
+        {"container": {"ports": [port]}},
+        {"container": cpu, "pod": {"initContainers": [init]}},
+        {"pod": d.pick(cpu, {"affinity": anti}, {"volumes": [disk]})},
+    )
+    return {"slots": d.pick(1, 1, 2), **extra}
+
+
 def _prioritised(d: Draft) -> list[Step]:
     number = d.serial()
     policy = d.some(0.15, preemptionPolicy=["Never"])
-    priority = {"create": f"PriorityClass/$c{number}", "value": d.pick(100, 200, 300) + number, **policy}
-    pod = {"priorityClassName": f"$c{number}"} | d.some(0.2, nodeSelector=[{"rack": "r1"}])
-    return [priority, d.create(f"Pod/p{number}", slots=d.pick(1, 1, 2), pod=pod, **d.some(0.25, image=["stuck"]))]
+    priority = {"create": f"PriorityClass/$c{number}", "value": d.pick(-100, 100, 200, 300) + number, **policy}
+    fields = _demand(d) | d.some(0.4, image=["stuck"])
+    pod = {"priorityClassName": f"$c{number}", **fields.pop("pod", {})} | d.some(0.2, nodeSelector=[{"rack": "r1"}])
+    return [priority, d.create(f"Pod/p{number}", pod=pod, **fields)]
+
+
+def _disturb(d: Draft) -> list[Step]:
+    """Changes a node, to which a pod may be nominated. Kubernetes notices that only when some pod ends."""
+    change: Step = d.pick(
+        {"patch": d.node(), "spec": {"unschedulable": d.pick(True, True, False)}},
+        {"taint": d.node(), "key": "a", "effect": "NoSchedule"},
+        {"patch": d.node(), "slots": d.pick(1, 3)},
+    )
+    name = f"Pod/short{d.serial()}"
+    short: Step = {"create": name, "pod": {"nodeName": "$n1", "terminationGracePeriodSeconds": 0}}
+    return [{**change, "together": True}, {**short, "together": True}, {"delete": name}]
 
 
 def _crowd(d: Draft) -> list[Step]:
@@ -94,7 +157,7 @@ PREEMPTION = Subject(
     [
         (7, _prioritised),
         (1, _protect),
-        (1, lambda d: {"delete": d.pod(), "gracePeriodSeconds": 0}),
-        (1, lambda d: {"patch": d.node(), "spec": {"unschedulable": d.pick(True, False)}}),
+        (2, lambda d: {"delete": d.pod(), **d.some(0.6, gracePeriodSeconds=[0])}),
+        (2, _disturb),
     ],
 )

@@ -23,11 +23,24 @@ def _volume(d: Draft) -> Step:
         accessModes=[["ReadWriteOnce", "ReadWriteMany"], ["ReadWriteOncePod"]],
         nodeAffinity=[{"required": {"nodeSelectorTerms": [{"matchExpressions": [rack]}]}}],
     )
-    return {"create": f"PersistentVolume/$v{number}", "spec": spec}
+    spec |= d.some(
+        0.15,
+        volumeMode=["Block"],
+        persistentVolumeReclaimPolicy=["Delete"],
+        claimRef=[{"namespace": "$ns", "name": f"c{number + 1}"}],
+    )
+    labels = d.some(0.2, disk=["ssd"], **{"topology.kubernetes.io/zone": ["z1__z2", "z2"]})
+    source = d.pick(*[{}] * 4, {"csi": None, "nfs": {"server": "127.0.0.1", "path": "/none"}})
+    return {"create": f"PersistentVolume/$v{number}", "metadata": {"labels": labels}, "spec": spec | source}
 
 
 def _claim(d: Draft) -> Step:
-    options = d.some(0.3, accessModes=[["ReadWriteMany"], ["ReadWriteOncePod"]])
+    options = d.some(0.3, accessModes=[["ReadWriteMany"], ["ReadWriteOncePod"]]) | d.some(
+        0.15,
+        volumeMode=["Block"],
+        selector=[{"matchLabels": {"disk": "ssd"}}],
+        volumeName=_names(d, "PersistentVolume"),
+    )
     return {"create": f"PersistentVolumeClaim/c{d.serial()}", "spec": {"storageClassName": "$class", **options}}
 
 
@@ -38,14 +51,34 @@ def _user(d: Draft) -> Step:
     return d.create(f"Pod/p{d.serial()}", pod=pod | d.some(0.3, nodeSelector=[{"rack": "r2"}]))
 
 
+def _lose(d: Draft) -> list[Step]:
+    volume = _any(d, "PersistentVolume")
+    return [{"delete": volume}, {"patch": volume, "metadata": {"finalizers": None}}]
+
+
+def _expand(d: Draft) -> Step:
+    return {"patch": _any(d, "PersistentVolumeClaim"), "spec": {"resources": {"requests": {"storage": "100Gi"}}}}
+
+
+def _limit(d: Draft) -> Step:
+    driver = {"name": "$csi", "nodeID": "node", "allocatable": {"count": d.pick(0, 1)}}
+    return {"create": f"CSINode/{d.pick(*d.nodes)}", "spec": {"drivers": [driver]}}
+
+
 def _opening(d: Draft) -> list[Step]:
     storage = d.some(
         0.5,
         provisioner=["kubernetes.io/no-provisioner"],
         volumeBindingMode=["WaitForFirstConsumer"],
         reclaimPolicy=["Retain"],
-    )
-    d.steps += [{"create": "StorageClass/$class", **storage, "together": True}, _volume(d), _claim(d)]
+        allowVolumeExpansion=[True],
+    ) | d.some(0.2, allowedTopologies=[[{"matchLabelExpressions": [{"key": "rack", "values": ["r2"]}]}]])
+    if d.random.random() < 0.2:
+        d.steps.append(
+            {"create": "CSIDriver/$csi", "spec": d.some(0.7, attachRequired=[False], storageCapacity=[True])}
+        )
+    d.steps += [{"create": "StorageClass/$class", **storage, "together": True}, _volume(d)]
+    d.steps.append(_claim(d))
     return [_user(d)]
 
 
@@ -60,5 +93,8 @@ VOLUMES = Subject(
         (2, lambda d: {"delete": _any(d, "PersistentVolumeClaim")}),
         (1, lambda d: {"delete": _any(d, "PersistentVolume")}),
         (1, lambda d: {"patch": _any(d, "PersistentVolume"), "spec": {"claimRef": None}}),
+        (1, _lose),
+        (1, _expand),
+        (1, _limit),
     ],
 )
