@@ -13,8 +13,8 @@ SKIPPABLE = re.compile(
     r"|^phase Running|^Initialized (False ContainersNotInitialized|True)$|^(Containers)?Ready (True|False ContainersNotReady)"
     r"|^PodReadyToStartContainers (True|False)|^PodResizeInProgress True$"
 )
-# Kubernetes' kubelet records this when its own cache is slow.
-NOISE = re.compile(r"failed to sync \w+ cache")
+# Events by chance: a kubelet's cache is slow, or a probe meets a container that has just exited.
+NOISE = re.compile(r"failed to sync \w+ cache|probe errored .*(no running task|CONTAINER_EXITED|stopped|not found$)")
 
 
 def containers(pod: Json) -> list[Json]:
@@ -52,14 +52,15 @@ def events(all_events: list[Json]) -> Json:
     """Returns the messages by container, type and reason."""
     found: dict[str, set[str]] = {}
     for one in all_events:
-        if not NOISE.search(one.get("message", "")):
+        message = one.get("message", "").removeprefix("(combined from similar events): ")
+        if not NOISE.search(message):
             about = one["involvedObject"].get("fieldPath", "pod")
-            found.setdefault(f"{about} {one['type']} {one['reason']}", set()).add(one.get("message", ""))
+            found.setdefault(f"{about} {one['type']} {one['reason']}", set()).add(message)
     return {key: sorted(messages) for key, messages in found.items()}
 
 
 def timeline(history: list[Json]) -> dict[str, list[str]]:
-    """Returns the states of the phase and of each container, in the order of their first showing.
+    """Returns the states of the phase and of each container, in the order of their first showing, and the final one last.
 
     A condition comes and goes, so it has a sorted list of its states, and then the last one.
     """
@@ -72,7 +73,10 @@ def timeline(history: list[Json]) -> dict[str, list[str]]:
             tracks.setdefault(one["name"], []).append(_run(one))
         for one in status.get("conditions", []):
             conditions.setdefault(one["type"], []).append(f"{one['status']} {one.get('reason', '')}".strip())
-    found = {track: list(dict.fromkeys(states)) for track, states in tracks.items()}
+    found = {
+        track: [*dict.fromkeys(one for one in states if one != states[-1]), states[-1]]
+        for track, states in tracks.items()
+    }
     last = {one["type"] for one in history[-1]["status"].get("conditions", [])}
     return found | {
         kind: sorted({*states}) + [f"finally {states[-1]}"] * (kind in last) for kind, states in conditions.items()
@@ -93,8 +97,7 @@ def aligned(own: dict[str, list[str]], other: dict[str, list[str]]) -> dict[str,
 
 def _run(container: Json) -> str:
     kind, reason = _state(container)
-    # Kubernetes forgets the run before a terminated one whenever it removes dead containers.
-    last = container.get("lastState", {}).get("terminated") if kind != "terminated" else None
+    last = _container(container)["lastState"].get("terminated")
     flags = [flag for flag in ("started", "ready") if container.get(flag)]
     parts = [kind, reason, *flags, f"after {last['reason']}" if last else ""]
     return f"run {container['restartCount']}: {' '.join(filter(None, parts))}"
@@ -106,4 +109,6 @@ def _state(container: Json) -> tuple[str, str]:
 
 
 def _container(status: Json) -> Json:
+    # Kubernetes forgets the run before a terminated one whenever it removes dead containers.
+    status = status | {"lastState": {} if "terminated" in status["state"] else status.get("lastState", {})}
     return json.loads(json.dumps(status).replace(status.get("containerID", "\0"), "<the current ID>"))

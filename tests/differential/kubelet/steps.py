@@ -108,7 +108,7 @@ STEPS: dict[str, Callable[[Actor, Json], Observer | None]] = {
     "apply": lambda actor, given: actor.side.apply(given),
     "debug": _debug,
     "delete": _delete,
-    "events": lambda actor, _: lambda: statuses.events(actor.side.events()),
+    "events": lambda actor, _: lambda: statuses.events(actor.side.neutral(actor.side.events())),
     "exec": _exec,
     "exit": _exit,
     "host": _host,

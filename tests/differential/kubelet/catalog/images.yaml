@@ -13,13 +13,25 @@ missing-image:
     - nudge: main=ImagePullBackOff
     - patch: {spec: {containers: [{name: main, image: 'localhost:1/other:1'}]}}
     - nudge: generation=2 main=ErrImagePull
+    - nudge: main=ImagePullBackOff
 
 corrected-image:
   spec: {containers: [{image: 'localhost:1/missing:1'}]}
   steps:
-    - nudge: main=ErrImagePull
+    - nudge: main=ImagePullBackOff
     - patch: {spec: {containers: [{name: main, image: 'demo.local/web:1'}]}}
     - wait: Ready
+
+not-in-registry:
+  spec:
+    hostNetwork: true
+    initContainers:
+      - name: registry
+        restartPolicy: Always
+        script: httpd -p 127.0.0.1:<port> -h /www
+        startupProbe: {tcpSocket: {host: 127.0.0.1, port: <port>}, initialDelaySeconds: 5, periodSeconds: 1}
+    containers: [image: 'localhost:<port>/missing:1']
+  steps: [nudge: main=ImagePullBackOff]
 
 unusable-images:
   spec:
@@ -51,6 +63,13 @@ image-change-to-missing:
     - wait: Ready
     - patch: {spec: {containers: [{name: main, image: 'demo.local/missing:1'}]}}
     - nudge: main=ErrImageNeverPull
+
+image-change-in-crash-loop:
+  spec: {containers: [script: 'test $VERSION = 2 || exit 1']}
+  steps:
+    - nudge: main=CrashLoopBackOff main.restarts=1
+    - patch: {spec: {containers: [{name: main, image: 'demo.local/web:2'}]}}
+    - wait: Ready generation=2
 
 sidecar-image-change:
   spec: {initContainers: [{name: side, restartPolicy: Always}]}

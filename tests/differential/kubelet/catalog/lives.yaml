@@ -145,7 +145,7 @@ sidecar-crashes-first:
     - exit: {side: 1}
     - wait: side.started side.restarts=1
     - exit: {side: 1}
-    - nudge: side=CrashLoopBackOff
+    - wait: side.started side.restarts=2
     - exit: {init: 1}
     - wait: Failed !PodReadyToStartContainers
 
@@ -180,9 +180,7 @@ ignores-sigterm:
   spec: {terminationGracePeriodSeconds: 600, containers: [command: [sleep, '3600']]}
   steps:
     - wait: Ready
-    - delete:
-    - wait: Terminating event=Killing
-    - delete: 2
+    - delete: 3
     - wait: Failed !PodReadyToStartContainers
     - patch: {metadata: {finalizers: null}}
     - wait: gone
@@ -247,18 +245,27 @@ lost-sandbox-never:
     - killSandbox:
     - wait: main=terminated !Running
 
+lost-sandbox-on-failure:
+  spec: {restartPolicy: OnFailure}
+  steps:
+    - wait: Ready
+    - killSandbox:
+    - wait: Ready main.restarts=1
+
 readiness-gates:
   spec: {readinessGates: [{conditionType: example.test/a}, {conditionType: example.test/b}]}
   steps:
     - wait: ContainersReady
     - status: {status: {conditions: [{type: example.test/a, status: Unknown}]}}
+    - nudge: example.test/a=None
+    - sleep: 3
     - wait: example.test/a=None
     - status: {status: {conditions: [{type: example.test/a, status: 'True'}, {type: example.test/b, status: 'True'}]}}
     - wait: Ready
 
 ephemeral-containers:
   objects: [{kind: ConfigMap, metadata: {name: map}, data: {a: b}}]
-  spec: {volumes: [{name: data, emptyDir: {}}]}
+  spec: {volumes: [{name: data, emptyDir: {}}], initContainers: [{name: init, script: exit 0}]}
   steps:
     - wait: Ready
     - debug:
@@ -282,6 +289,6 @@ ephemeral-containers:
     - exit: {debug: 1}
     - wait: debug=Error
     - debug: {name: broken, command: [/missing]}
-    - wait: broken=terminated
+    - nudge: broken=RunContainerError
     - debug: {name: absent, image: demo.local/missing:1, imagePullPolicy: Never}
     - nudge: absent=ErrImageNeverPull

@@ -34,7 +34,10 @@ overridden-name:
   spec: {hostname: own, subdomain: sub, hostnameOverride: a-name-of-exactly-sixty-four-letters.which-is-the-most.that.fits}
 
 too-many-resolvers:
-  spec: {dnsConfig: {nameservers: [192.0.2.1, 192.0.2.2, 192.0.2.3]}}
+  spec:
+    dnsConfig:
+      nameservers: [192.0.2.1, 192.0.2.2, 192.0.2.3]
+      searches: [a, b, c, d, e, f, g, h, i, j, k, l, m, o, p, q, r, s, t, u, v, w, x, z, a2, b2, c2, d2, e2, f2]
 
 host-network:
   spec:

@@ -11,9 +11,12 @@ readiness:
   spec:
     containers:
       - script: touch /tmp/ok
-        env: [{name: FILE, value: /tmp/ok}]
+        env:
+          - {name: FILE, value: /tmp/ok}
+          - {name: NESTED, value: $(FILE)}
+          - {name: FROM, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         readinessProbe:
-          exec: {command: [sh, -c, 'test -e "$0" || { echo out; echo err >&2; exit 1; }', $(FILE)]}
+          exec: {command: [sh, -c, 'test -e "$0" || { echo $1; exit 1; }', $(FILE), '$(NESTED) [$(FROM)] $(NONE) $$']}
           initialDelaySeconds: 2
           periodSeconds: 1
           timeoutSeconds: 20
@@ -49,6 +52,18 @@ liveness-never:
     - wait: Ready
     - exec: touch /tmp/bad
     - wait: Failed !PodReadyToStartContainers
+
+liveness-of-one:
+  spec:
+    restartPolicy: Never
+    initContainers: [{name: side, restartPolicy: Always, livenessProbe: *fails-on-demand}]
+    containers: [{livenessProbe: *fails-on-demand}, {name: other}]
+  steps:
+    - wait: Ready
+    - exec: {side: touch /tmp/bad}
+    - wait: Ready side.restarts=1
+    - exec: touch /tmp/bad
+    - wait: main=terminated
 
 startup-fails:
   spec:
@@ -118,6 +133,7 @@ post-start:
           postStart: {httpGet: {port: 8080, path: /cgi-bin/record/hook, httpHeaders: [{name: Host, value: a.test}]}}
           preStop: {sleep: {seconds: 1}}
       - {name: third, lifecycle: {postStart: {sleep: {seconds: 0}}}}
+      - {name: plain, lifecycle: {postStart: {httpGet: {port: 8080, scheme: HTTPS, path: /cgi-bin/record/plain}}}}
   steps:
     - wait: Ready
     - inspect: [/tmp, /dev/shm]
@@ -130,13 +146,12 @@ post-start-fails:
         lifecycle:
           postStart: {exec: {command: [sh, -c, sleep 1; echo why; exit 1]}}
           preStop: {exec: {command: [sh, -c, echo hook >/dev/termination-log]}}
-      - {name: http, command: [sleep, '3600'], lifecycle: {postStart: {httpGet: {port: 1}}}}
       - {name: tcp, command: [sleep, '3600'], lifecycle: {postStart: {tcpSocket: {port: 1}}}}
   steps: [wait: Failed !PodReadyToStartContainers]
 
 post-start-fails-again:
   spec: {containers: [lifecycle: {postStart: {exec: {command: [sh, -c, sleep 1; echo why; exit 1]}}}]}
-  steps: [nudge: main=CrashLoopBackOff main.restarts=1]
+  steps: [nudge: main=PostStartHookError, nudge: main=CrashLoopBackOff main.restarts=1]
 
 pre-stop-fails:
   spec:

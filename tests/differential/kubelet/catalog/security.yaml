@@ -32,7 +32,7 @@ users:
           windowsOptions: {runAsUserName: other}
 
 group-without-user:
-  spec: {securityContext: {runAsGroup: 2000}}
+  spec: {containers: [securityContext: {runAsGroup: 2000}]}
 
 privileged:
   spec: {containers: [{securityContext: {privileged: true}}, {name: other}]}
@@ -52,7 +52,10 @@ apparmor:
   steps: [wait: Failed]
 
 forbidden-sysctl:
-  spec: {securityContext: {sysctls: [{name: kernel.msgmax, value: '10000'}]}}
+  spec:
+    nodeName: null
+    nodeSelector: {kubernetes.io/hostname: w1}
+    securityContext: {sysctls: [{name: kernel.msgmax, value: '10000'}]}
   steps: [wait: Failed]
 
 bad-sysctl:
