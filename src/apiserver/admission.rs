@@ -12,6 +12,7 @@ mod device_admin_access;
 mod effect;
 mod limit_ranger;
 mod matching;
+mod mutated;
 mod namespace_lifecycle;
 mod node_restriction;
 mod persistent_volume_claim_resize;
@@ -31,6 +32,7 @@ mod taint_nodes_by_condition;
 mod unreadable;
 mod webhook;
 
+use crate::heartbeat;
 use futures::future::BoxFuture;
 use review::Plugin;
 pub(crate) use review::{Operation, Review};
@@ -90,8 +92,8 @@ const fn disabled_by_default(
 }
 
 /// All plugins, in execution order. Policies and webhooks run after them; ResourceQuota is part of the
-/// write's transaction. CertificateRequester, DeviceAdminAccess and RBACEscalation are registry logic upstream;
-/// here they are plugins because only admission knows the user and other objects.
+/// write's transaction. CertificateRequester, which runs after all mutations, DeviceAdminAccess and RBACEscalation
+/// are registry logic upstream; here they are plugins because only admission knows the user and other objects.
 /// Effect has no upstream counterpart.
 const PLUGINS: &[Registration] = &[
     enabled_by_default("NamespaceLifecycle", ALL, &namespace_lifecycle::NamespaceLifecycle),
@@ -118,7 +120,6 @@ const PLUGINS: &[Registration] = &[
         &persistent_volume_claim_resize::PersistentVolumeClaimResize,
     ),
     enabled_by_default("RuntimeClass", PODS, &runtime_class::RuntimeClass),
-    enabled_by_default("CertificateRequester", SIGNING_REQUESTS, &certificates::Requester),
     enabled_by_default("CertificateApproval", SIGNING_REQUESTS, &certificates::Approval),
     enabled_by_default("CertificateSigning", SIGNING_REQUESTS, &certificates::Signing),
     enabled_by_default("CertificateSubjectRestriction", SIGNING_REQUESTS, &certificates::SubjectRestriction),
@@ -135,16 +136,17 @@ const PLUGINS: &[Registration] = &[
         &["services"],
         &deny_service_external_ips::DenyServiceExternalIps,
     ),
-    enabled_by_default("PodTopologyLabels", PODS, &pod_topology_labels::PodTopologyLabels),
+    enabled_by_default("PodTopologyLabels", &["pods", "bindings"], &pod_topology_labels::PodTopologyLabels),
 ];
 
 /// Plugins that cannot be disabled, because they prevent privilege escalation.
-const MANDATORY: &[&str] = &["CertificateRequester", "DeviceAdminAccess", "RBACEscalation"];
+const MANDATORY: &[&str] = &["DeviceAdminAccess", "RBACEscalation"];
 
 /// The names of this server's admission plug-ins, as in `--enable-admission-plugins`.
 #[must_use]
 pub fn admission_plugins() -> Vec<&'static str> {
     let without_row = [
+        "CertificateRequester",
         "MutatingAdmissionPolicy",
         "MutatingAdmissionWebhook",
         "ResourceQuota",
@@ -170,6 +172,8 @@ pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
     if server.encryption().is_some() {
         unreadable::check(review.scope.namespace, &server.catalog(), server.cache(), server.config())?;
     }
+    let new = review.object.as_deref();
+    review.begin_phase(new.is_some_and(|new| heartbeat::is_heartbeat(review.user, new, review.old)));
     run(review).await?;
     let policies = policy::Round::invoke(review).await?;
     let webhooks = webhook::Round::invoke(review).await?;
@@ -181,7 +185,7 @@ pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
         let changed = review.object.as_deref() != before.as_ref();
         webhooks.reinvoke(review, changed).await?;
     }
-    Ok(())
+    Plugin::admit(&certificates::Requester, review).await
 }
 
 async fn run(review: &mut Review<'_>) -> api::Result<()> {
@@ -193,6 +197,7 @@ async fn run(review: &mut Review<'_>) -> api::Result<()> {
 
 /// Runs the validating phase, after validation. Does not change the object.
 pub(crate) async fn validate(review: &mut Review<'_>) -> api::Result<()> {
+    review.begin_phase(review.deadline().is_some());
     for plugin in plugins_for(review.scope) {
         plugin.validate(review).await?;
     }

@@ -14,42 +14,50 @@ pub(crate) use api::cel::Program;
 /// Variables of matchConditions.
 pub(crate) const VARIABLES: &[&str] = &["object", "oldObject", "request", AUTHORIZER, REQUEST_RESOURCE];
 
-/// Compiled matchConditions.
+/// Compiled matchConditions, each with its text if errors quote it.
 #[derive(Debug, Default)]
-pub(crate) struct Conditions(Vec<Result<Program, String>>);
+pub(crate) struct Conditions(Vec<(Option<String>, Result<Program, String>)>);
 
 impl FromIterator<Program> for Conditions {
     fn from_iter<I: IntoIterator<Item = Program>>(programs: I) -> Self {
-        Self(programs.into_iter().map(Ok).collect())
+        Self(programs.into_iter().map(|program| (None, Ok(program))).collect())
     }
+}
+
+/// The message for an expression that failed to evaluate.
+pub(crate) fn evaluation_error(expression: &str, why: &str) -> String {
+    format!("expression '{expression}' resulted in error: {why}")
 }
 
 impl Conditions {
     /// Compiles `matchConditions`, whose expressions may use `variables`.
     pub(crate) fn new(conditions: Option<&Value>, variables: &[&str]) -> Self {
         let conditions = conditions.and_then(Value::as_array).into_iter().flatten();
-        let texts = conditions.map(|condition| condition.get("expression").and_then(Value::as_str));
-        Self(texts.map(|text| Program::compile(text.unwrap_or_default(), variables)).collect())
+        let texts = conditions.map(|condition| condition["expression"].as_str().unwrap_or_default());
+        Self(texts.map(|text| (Some(text.to_owned()), Program::compile(text, variables))).collect())
     }
 
     /// Whether all conditions are true.
     ///
     /// # Errors
-    /// When a condition fails to evaluate and no other condition is false.
-    pub(crate) fn matches(&self, variables: &[(&str, &dyn Input)]) -> Result<bool, String> {
-        let holds =
-            |condition: &Result<Program, String>| condition.as_ref().map_err(Clone::clone)?.holds(variables);
-        let verdicts: Vec<Result<bool, String>> = self.0.iter().map(holds).collect();
-        // A false condition takes precedence over errors in other conditions.
-        if verdicts.contains(&Ok(false)) {
-            return Ok(false);
+    /// The message of each condition that fails to evaluate, unless another condition is false.
+    pub(crate) fn verdict(&self, variables: &[(&str, &dyn Input)]) -> Result<bool, Vec<String>> {
+        let mut errors = Vec::new();
+        for (text, program) in &self.0 {
+            match (program.as_ref().map_err(Clone::clone).and_then(|program| program.holds(variables)), text)
+            {
+                (Ok(true), _) => {}
+                (Ok(false), _) => return Ok(false),
+                (Err(why), Some(text)) => errors.push(evaluation_error(text, &why)),
+                (Err(why), None) => errors.push(why),
+            }
         }
-        verdicts.into_iter().collect::<Result<Vec<_>, _>>().map(|_| true)
+        if errors.is_empty() { Ok(true) } else { Err(errors) }
     }
 
-    /// Whether a condition uses a variable.
-    pub(crate) fn uses(&self, variable: &str) -> bool {
-        self.0.iter().flatten().any(|program| program.uses(variable))
+    /// Like [`Conditions::verdict`], with one message.
+    pub(crate) fn matches(&self, variables: &[(&str, &dyn Input)]) -> Result<bool, String> {
+        self.verdict(variables).map_err(|errors| errors.join(", "))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -79,6 +87,9 @@ mod tests {
         check(&["object.metadata.name == 'a'", "request.operation == 'CREATE'"], Ok(true));
         check(&["object.metadata.name == 'a'", "oldObject != null"], Ok(false));
         check(&["object.spec == 'a'", "oldObject != null"], Ok(false));
-        check(&["object.spec == 'a'"], Err("no such key: spec"));
+        check(
+            &["object.spec == 'a'"],
+            Err("expression 'object.spec == 'a'' resulted in error: no such key: spec"),
+        );
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A FlowSchema assigns each request to a priority level and a flow. Each level has a share of the server's
 //! concurrency, counted in seats. Requests without a seat are queued, and a level serves its flows
-//! round-robin. Exempt requests never wait, and seats are released however a request ends.
+//! round-robin. Exempt requests never wait, and seats are released however a request ends. Each level has as many
+//! seats again for the Leases of leaders and nodes, which other requests cannot take.
 
 pub(crate) mod dangling;
 mod level;
@@ -18,8 +19,8 @@ use http::HeaderValue;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 
 use crate::{
-    bootstrap, metrics::flow::Counts, protocol::request::RequestInfo, server::Server, user::UserInfo,
-    watchcache::Derived,
+    bootstrap, heartbeat, metrics::flow::Counts, protocol::request::RequestInfo, server::Server,
+    user::UserInfo, watchcache::Derived,
 };
 pub(crate) use level::Seats;
 use level::{Level, Limits, Pool, RejectReason};
@@ -46,13 +47,32 @@ pub(crate) struct FlowControl {
 struct Plan {
     /// Sorted by precedence; the first match wins.
     schemas: Vec<Row>,
-    levels: BTreeMap<String, Arc<Level>>,
+    levels: BTreeMap<String, Seating>,
+}
+
+/// The seats of a limited priority level.
+#[derive(Clone)]
+struct Seating {
+    shared: Arc<Level>,
+    /// For heartbeats. These seats are outside the server's pool, so they are neither lent nor borrowed.
+    reserved: Arc<Level>,
+}
+
+impl Seating {
+    fn new(pool: &Arc<Pool>) -> Self {
+        Self { shared: Level::new(pool.clone()), reserved: Level::new(Arc::default()) }
+    }
+
+    fn set(&self, limits: Limits) {
+        self.shared.set(limits);
+        self.reserved.set(Limits { seats: limits.seats.max(1), borrowed: 0, ..limits });
+    }
 }
 
 struct Row {
     schema: Schema,
     /// `None` where requests are exempt.
-    level: Option<Arc<Level>>,
+    level: Option<Seating>,
     ids: Ids,
     dispatched: Counter,
     waiting: Gauge,
@@ -77,6 +97,7 @@ impl FlowControl {
             row.dispatched.inc();
             return (ids, Ok(None));
         };
+        let level = if heartbeat::is_own_lease(user, info) { &level.reserved } else { &level.shared };
         let max_wait = server.config().flags.request_timeout / QUEUE_TIMEOUT_DIVISOR;
         let width = width(info, || objects(server, info));
         let waiting = QueuedGuard::new(&row.waiting);
@@ -135,7 +156,7 @@ impl Plan {
             let (limits, lent) = limits(object, pool.total.load(Relaxed), all);
             lendable += lent;
             let level = before.and_then(|before| before.levels.get(&name).cloned());
-            let level = level.unwrap_or_else(|| Level::new(pool.clone()));
+            let level = level.unwrap_or_else(|| Seating::new(pool));
             counts.limit(&name, limits.seats);
             level.set(limits);
             (name, level)

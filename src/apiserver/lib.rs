@@ -23,6 +23,7 @@ mod crd;
 mod flags;
 mod flow;
 mod health;
+mod heartbeat;
 mod kubelet;
 mod metrics;
 mod planted;

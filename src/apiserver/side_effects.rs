@@ -1,8 +1,8 @@
-//! The side effects of a write in the store: the addresses and ports of a Service, the epoch of an
-//! election Lease, and the usage in ResourceQuotas. The operations join the object's own transaction.
+//! The side effects of a write in the store: the addresses and ports of a Service, and the epoch of an
+//! election Lease. The operations join the object's own transaction.
 
 use crate::{
-    admission::{resource_quota, scope::Scope},
+    admission::scope::Scope,
     alloc,
     store::{Extra, epoch},
 };
@@ -38,22 +38,15 @@ pub(crate) async fn of_write(
     old: Option<&Object>,
 ) -> api::Result<Extra> {
     let server = scope.server;
-    let mut extra = match of(scope.resource) {
+    match of(scope.resource) {
         Some(SideEffect::Allocation) if scope.subresource.is_empty() => {
-            alloc::prepare(server, new, old, scope.dry_run).await?
+            alloc::prepare(server, new, old, scope.dry_run).await
         }
         Some(SideEffect::Epoch) if scope.namespace != NODE_LEASES => {
-            epoch::advance(server.kv(), server.config(), new, old).await?
+            epoch::advance(server.kv(), server.config(), new, old).await
         }
-        _ => Extra::default(),
-    };
-    // Quotas apply neither to the server's own writes nor to status updates.
-    if scope.user.is_some() && matches!(scope.subresource, "" | "resize" | "scale") {
-        let charge = resource_quota::charge(server, scope.resource, new, old).await?;
-        extra.compare.extend(charge.compare);
-        extra.then.extend(charge.then);
+        _ => Ok(Extra::default()),
     }
-    Ok(extra)
 }
 
 /// The extra operations in the transaction of a delete.

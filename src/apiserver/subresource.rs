@@ -1,5 +1,5 @@
-//! The table of subresources that need their own handler. `status`, `approval`, and a pod's `resize` and
-//! `ephemeralcontainers` are plain updates and use the ordinary verbs.
+//! The table of subresources that need their own handler. `status`, `approval`, `finalize`, and a pod's
+//! `resize` and `ephemeralcontainers` are plain updates and use the ordinary verbs.
 //!
 //! A `Handler` handler gets the unparsed request after authentication and authorization, and writes the whole
 //! response. It calls admission itself where upstream does.
@@ -8,7 +8,6 @@ mod binding;
 mod call;
 mod connect;
 mod eviction;
-mod finalize;
 mod review;
 pub(crate) mod scale;
 mod token;
@@ -23,7 +22,6 @@ const ROWS: &[Row] = &[
     row("", "bindings", "", answers!(binding::run)),
     row("", "pods", "binding", answers!(binding::run)),
     row("", "pods", "eviction", answers!(eviction::run)),
-    row("", "namespaces", "finalize", answers!(finalize::run)),
     row("apps", "deployments", "scale", SCALE),
     row("apps", "replicasets", "scale", SCALE),
     row("apps", "statefulsets", "scale", SCALE),

@@ -114,7 +114,7 @@ impl Endpoint {
             .body(Full::new(body));
         let request = request.map_err(|error| Failure::Transport(error.to_string()))?;
         let (status, body) = send(connecting, &self.tls, &self.host, request, limit).await?;
-        if status.is_success() { Ok(body) } else { Err(status_failure(status, &body)) }
+        if status.is_success() { Ok(body) } else { Err(Failure::Refused(status_message(status, &body))) }
     }
 }
 
@@ -174,15 +174,25 @@ impl From<String> for Failure {
     }
 }
 
-fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
+/// The message for an error response, in the words of Kubernetes' client.
+fn status_message(status: StatusCode, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]);
-    Failure::Refused(match status.as_u16() {
+    match status.as_u16() {
+        400 => "the server rejected our request for an unknown reason".into(),
+        401 => "the server has asked for the client to provide credentials".into(),
+        403 => text.trim().into(),
         404 => "the server could not find the requested resource".into(),
+        405 => "the server does not allow this method on the requested resource".into(),
+        429 => "the server has received too many requests and has asked us to try again later".into(),
+        503 => "the server is currently unable to handle the request".into(),
+        504 => "the server was unable to return a response in the time allotted, but may still be processing the \
+                request"
+            .into(),
         500.. => {
             format!("an error on the server ({:?}) has prevented the request from succeeding", text.trim())
         }
-        code => format!("the server rejected our request with status {code} ({:?})", text.trim()),
-    })
+        code => format!("the server responded with the status code {code} but did not return more information"),
+    }
 }
 
 fn handshake_error(error: std::io::Error) -> String {
@@ -233,6 +243,19 @@ pub(crate) fn tls_config(bundle: Option<&str>) -> Result<ClientConfig, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn error_responses() {
+        for (code, expect) in [
+            (400, "the server rejected our request for an unknown reason"),
+            (403, "bad"),
+            (418, "the server responded with the status code 418 but did not return more information"),
+            (500, "an error on the server (\"bad\") has prevented the request from succeeding"),
+            (503, "the server is currently unable to handle the request"),
+        ] {
+            assert_eq!(status_message(StatusCode::from_u16(code).unwrap(), b"bad\n"), expect);
+        }
+    }
 
     #[test]
     fn paths_are_clean() {

@@ -101,7 +101,9 @@ fn own_labels(job: &Object) -> Json {
 /// The labels of a Job's pods. Labels that the user set are kept, and validation rejects them if they
 /// conflict with the generated ones.
 fn pod_labels(job: &Object) -> Json {
-    let mut labels = if job.bool_at("spec.manualSelector") { Json::new() } else { own_labels(job) };
+    // A new Job gets its UID only after mutating admission.
+    let has_own = !job.bool_at("spec.manualSelector") && !job.uid().is_empty();
+    let mut labels = if has_own { own_labels(job) } else { Json::new() };
     labels.extend(job.map_at(LABELS).cloned().unwrap_or_default());
     labels
 }

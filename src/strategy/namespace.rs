@@ -41,6 +41,21 @@ impl Strategy for Namespace {
         keep(new, old, "spec");
     }
 
+    fn copy_subresource(&self, subresource: &str, from: &Object, to: &mut Object) -> bool {
+        let is_finalize = subresource == "finalize";
+        if is_finalize {
+            keep(to, from, "spec");
+            for field in ["labels", "annotations", "finalizers", "ownerReferences"] {
+                let path = format!("metadata.{field}");
+                match from.get(&path) {
+                    Some(value) => to.set(&path, value.clone()),
+                    None => drop(to.remove(&path)),
+                }
+            }
+        }
+        is_finalize
+    }
+
     fn validate(&self, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
         let known = old.map(|old| old.list_at(SPEC_FINALIZERS)).unwrap_or_default();
         let mut errors = Vec::new();

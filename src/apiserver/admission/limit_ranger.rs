@@ -1,7 +1,7 @@
 //! LimitRanger: sets default requests and limits of containers, and refuses containers, pods and claims outside the
 //! minimum and maximum of the namespace's LimitRanges.
 
-use super::review::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review, aggregate};
 use api::Object;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ pub(crate) struct LimitRanger;
 
 impl Plugin for LimitRanger {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
-        if review.operation != Operation::Create || !review.is("", "pods") {
+        if !sets_pod_resources(review) {
             return Ok(());
         }
         let ranges = limit_ranges(review);
@@ -23,22 +23,26 @@ impl Plugin for LimitRanger {
 
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let Some(object) = review.object.as_deref() else { return Ok(()) };
-        // Requests and limits of an existing pod change only through the subresource resize.
-        let resizes = review.scope.subresource == "resize" && review.is_any("", "pods");
-        let mistakes = match review.operation {
-            Operation::Create if review.is("", "pods") => rules::pod(object, &limit_ranges(review)),
-            Operation::Update if resizes => rules::pod(object, &limit_ranges(review)),
-            Operation::Create | Operation::Update if review.is("", "persistentvolumeclaims") => {
-                rules::claim(object, &limit_ranges(review))
-            }
-            _ => return Ok(()),
+        let mistakes = if sets_pod_resources(review) {
+            rules::pod(object, &limit_ranges(review))
+        } else if review.is("", "persistentvolumeclaims") && !is_terminating(review) {
+            rules::claim(object, &limit_ranges(review))
+        } else {
+            Vec::new()
         };
-        match mistakes.as_slice() {
-            [] => Ok(()),
-            [one] => Err(review.forbidden(one)),
-            many => Err(review.forbidden(format!("[{}]", many.join(", ")))),
-        }
+        if mistakes.is_empty() { Ok(()) } else { Err(review.forbidden(aggregate(mistakes))) }
     }
+}
+
+/// Requests and limits of an existing pod change only through the subresource resize.
+fn sets_pod_resources(review: &Review<'_>) -> bool {
+    let creates = review.operation == Operation::Create && review.scope.subresource.is_empty();
+    review.is_any("", "pods") && (creates || review.scope.subresource == "resize")
+}
+
+/// A claim from before the LimitRange must be able to lose its finalizers.
+fn is_terminating(review: &Review<'_>) -> bool {
+    review.old.is_some_and(|old| old.deletion_timestamp().is_some())
 }
 
 /// The LimitRanges of the request's namespace.

@@ -9,7 +9,7 @@ use api::{
     meta::selector::LabelSelector,
 };
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// The rules and selectors of a webhook, a policy or a binding.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(super) struct Matcher {
     rules: Vec<Rule>,
     excluded: Vec<Rule>,
     equivalent: bool,
-    namespaces: LabelSelector,
+    pub(super) namespaces: LabelSelector,
     objects: LabelSelector,
 }
 
@@ -89,16 +89,10 @@ impl Matcher {
         find(&self.rules).filter(|_| self.excluded.is_empty() || find(&self.excluded).is_none())
     }
 
-    /// Whether both selectors match. objectSelector must match the new or the old object. namespaceSelector
-    /// must match the labels in `namespace`, unless `namespace` is `None`.
-    pub(super) fn selects(
-        &self,
-        namespace: Option<Option<&Map<String, Value>>>,
-        objects: [Option<&Object>; 2],
-    ) -> bool {
+    /// Whether the objectSelector matches the new or the old object.
+    pub(super) fn selects_object(&self, objects: [Option<&Object>; 2]) -> bool {
         let chosen = |object: &Object| self.objects.matches(object.labels());
-        namespace.is_none_or(|labels| self.namespaces.matches(labels))
-            && (self.objects.is_everything() || objects.into_iter().flatten().any(chosen))
+        self.objects.is_everything() || objects.into_iter().flatten().any(chosen)
     }
 }
 
@@ -227,11 +221,10 @@ mod tests {
         let (yes, no) = (labelled("yes"), labelled("no"));
         let only = json!({"matchLabels": {"a": "yes"}});
         let by_object = matcher(json!({}), json!({"objectSelector": only}));
-        assert!(by_object.selects(None, [Some(&no), Some(&yes)]), "the old object counts as well");
-        assert!(!by_object.selects(None, [Some(&no), None]));
-        let by_namespace = matcher(json!({}), json!({"namespaceSelector": only}));
-        assert!(by_namespace.selects(None, [Some(&no), None]), "nothing that is in no namespace is left out");
-        assert!(by_namespace.selects(Some(yes.labels()), [None, None]));
-        assert!(!by_namespace.selects(Some(no.labels()), [None, None]));
+        assert!(by_object.selects_object([Some(&no), Some(&yes)]), "the old object counts as well");
+        assert!(!by_object.selects_object([Some(&no), None]));
+        let without = json!({"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]});
+        assert!(!matcher(json!({}), json!({"objectSelector": without})).selects_object([None, None]));
+        assert!(matcher(json!({}), json!({})).selects_object([None, None]));
     }
 }

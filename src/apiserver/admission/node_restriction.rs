@@ -2,6 +2,9 @@
 //! own Node (except taints and restricted labels), Lease and CSINode, the status of its own pods, mirror pods
 //! without references to other objects, and token requests for its own pods.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 
 use api::Object;
@@ -13,6 +16,7 @@ use super::{
     review::{Operation, Plugin, Review},
 };
 use crate::{
+    attributes::Attributes,
     authz::refs::{self, ReferenceKind},
     registry::Reads,
 };
@@ -37,6 +41,25 @@ const KUBELET_ZONE: &str = "topology.kubernetes.io/zone";
 const KUBELET_NAMESPACES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 const MIRROR: &str = "kubernetes.io/config.mirror";
+/// Volume sources that make the kubelet read an object which the pod does not name as such.
+const IMPLICIT_REFERENCES: [(&str, &str); 3] = [
+    ("csi", "csidrivers (via CSI volumes)"),
+    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
+    ("glusterfs", "endpoints (via glusterFS volumes)"),
+];
+/// The fields that a write to the status of a claim could change, and that are no part of a volume's expansion.
+const CLAIM_FIELDS: [&str; 8] = [
+    "metadata.annotations",
+    "metadata.finalizers",
+    "metadata.labels",
+    "metadata.ownerReferences",
+    "status.accessModes",
+    "status.currentVolumeAttributesClassName",
+    "status.modifyVolumeStatus",
+    "status.phase",
+];
+/// The verb that allows a node to request tokens for an audience, which is the resource of the rule.
+const REQUEST_AUDIENCE: &str = "request-serviceaccounts-token-audience";
 
 impl Plugin for NodeRestriction {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
@@ -63,9 +86,14 @@ async fn check(review: &Review<'_>, node: &str) -> api::Result<()> {
             Err(format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"))
         }
         ("", "nodes", _) => check_own_node(review, node),
-        ("", "persistentvolumeclaims", "status") => Ok(()),
+        ("", "persistentvolumeclaims", "status") => {
+            review.object.as_deref().zip(review.old).map_or(Ok(()), |(new, old)| check_claim(new, old, node))
+        }
         ("", "persistentvolumeclaims", _) => Err("may only update PVC status".into()),
         ("", "serviceaccounts", "token") => return token(review, node).await,
+        ("coordination.k8s.io", "leases", _) if review.scope.namespace != "kube-node-lease" => {
+            Err("can only access leases in the \"kube-node-lease\" system namespace".into())
+        }
         ("coordination.k8s.io", "leases", _) => check_own_name(review, node, "node lease"),
         ("storage.k8s.io", "csinodes", _) => check_own_name(review, node, "CSINode"),
         ("resource.k8s.io", "resourceslices", _) => check_resource_slice(review, node),
@@ -95,7 +123,8 @@ fn pod(review: &Review<'_>, node: &str) -> CheckResult {
             require(own, || format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
         }
         (operation, _) => Err(format!(
-            "unexpected operation {operation:?}, node {node:?} can only create and delete mirror pods"
+            "unexpected operation {:?}, node {node:?} can only create and delete mirror pods",
+            operation.name()
         )),
     }
 }
@@ -118,22 +147,29 @@ fn check_mirror_pod(pod: &Object, node: &str, node_uid: &str) -> CheckResult {
     require(owners.len() <= 1, || {
         format!("node {node:?} can only create pods with a single owner reference set to itself")
     })?;
-    let own = owners.first().is_some_and(|owner| {
-        let text = |field: &str| owner.get(field).and_then(Value::as_str).unwrap_or_default();
-        text("apiVersion") == "v1"
-            && text("kind") == "Node"
-            && text("name") == node
-            && text("uid") == node_uid
-    });
+    let text = |field: &str| owners.first().and_then(|owner| owner.get(field)?.as_str()).unwrap_or_default();
+    let own = [text("apiVersion"), text("kind"), text("name")] == ["v1", "Node", node];
     require(own, || format!("node {node:?} can only create pods with an owner reference set to itself"))?;
+    require(owners.iter().all(|owner| owner.get("controller") == Some(&Value::Bool(true))), || {
+        format!("node {node:?} can only create pods with a controller owner reference set to itself")
+    })?;
+    require(text("uid") == node_uid, || {
+        format!("node {node} UID mismatch: expected {} got {node_uid}", text("uid"))
+    })?;
     let blocks = owners.iter().any(|owner| owner.get("blockOwnerDeletion") == Some(&Value::Bool(true)));
     require(!blocks, || format!("node {node:?} must not set blockOwnerDeletion on an owner reference"))?;
-    match refs::refers_to_something(pod) {
+    match referenced(pod) {
         None => Ok(()),
-        Some(kind) => {
-            Err(format!("node {node:?} can not create pods that reference {}", singular_name(kind)))
-        }
+        Some(what) => Err(format!("node {node:?} can not create pods that reference {what}")),
     }
+}
+
+/// The first kind of object that a pod refers to, as errors name it.
+fn referenced(pod: &Object) -> Option<&'static str> {
+    let has = |source: &str| pod.list_at("spec.volumes").iter().any(|volume| volume[source].is_object());
+    let by_volume = IMPLICIT_REFERENCES.iter().find(|(source, _)| has(source)).map(|(_, what)| *what);
+    let has_claims = !pod.list_at("spec.resourceClaims").is_empty();
+    by_volume.or(refs::refers_to_something(pod).map(singular_name)).or(has_claims.then_some("resourceclaims"))
 }
 
 fn singular_name(kind: ReferenceKind) -> &'static str {
@@ -149,7 +185,7 @@ fn singular_name(kind: ReferenceKind) -> &'static str {
 fn check_pod_status(review: &Review<'_>, node: &str) -> CheckResult {
     let (Operation::Update, Some(new), Some(old)) = (review.operation, review.object.as_deref(), review.old)
     else {
-        return Err(format!("unexpected operation {:?}", review.operation));
+        return Err(format!("unexpected operation {:?}", review.operation.name()));
     };
     require(runs_on(old, node), || {
         format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself")
@@ -193,31 +229,39 @@ fn check_own_name(review: &Review<'_>, node: &str, what: &str) -> CheckResult {
 
 fn check_own_node(review: &Review<'_>, node: &str) -> CheckResult {
     let requested = review.object_name();
-    if let Some(new) = review.object.as_deref() {
-        match (review.operation, review.old) {
-            (Operation::Create, _) => check_node_create(new)?,
-            (Operation::Update, Some(old)) => check_node_update(new, old, node)?,
-            _ => {}
-        }
+    require(requested == node, || format!("node {node:?} is not allowed to modify node {requested:?}"))?;
+    match (review.object.as_deref(), review.old) {
+        (Some(new), None) => check_node_create(new, node),
+        (Some(new), Some(old)) => check_node_update(new, old, node),
+        (None, _) => Ok(()),
     }
-    require(requested == node, || format!("node {node:?} is not allowed to modify node {requested:?}"))
 }
 
-fn check_node_create(new: &Object) -> CheckResult {
+fn check_node_create(new: &Object, node: &str) -> CheckResult {
     require(new.get("spec.configSource").is_none_or(Value::is_null), || {
         "is not allowed to create pods with a non-nil configSource".into()
     })?;
     let forbidden = forbidden_labels(&changed_labels(new.labels(), None));
     require(forbidden.is_empty(), || {
-        format!("is not allowed to set the following labels: {}", forbidden.join(", "))
+        format!("node {node:?} is not allowed to set the following labels: {}", forbidden.join(", "))
     })
 }
 
+/// Whether a field is unchanged. An empty list counts as absent.
+fn is_same(new: &Object, old: &Object, path: &str) -> bool {
+    let is_set = |value: &&Value| !value.is_null() && value.as_array().is_none_or(|list| !list.is_empty());
+    old.get(path).filter(is_set) == new.get(path).filter(is_set)
+}
+
+fn check_claim(new: &Object, old: &Object, node: &str) -> CheckResult {
+    let Some(path) = CLAIM_FIELDS.iter().find(|path| !is_same(new, old, path)) else { return Ok(()) };
+    Err(format!(
+        "node {node:?} is not allowed to update fields other than status.quantity and status.conditions: {path}"
+    ))
+}
+
 fn check_node_update(new: &Object, old: &Object, node: &str) -> CheckResult {
-    let same = |path: &str| {
-        let empty = |value: &&Value| !value.is_null() && value.as_array().is_none_or(|list| !list.is_empty());
-        old.get(path).filter(empty) == new.get(path).filter(empty)
-    };
+    let same = |path: &str| is_same(new, old, path);
     require(same("spec.configSource"), || {
         format!("node {node:?} cannot update configSource to a new non-nil configSource")
     })?;
@@ -263,12 +307,17 @@ async fn token(review: &Review<'_>, node: &str) -> api::Result<()> {
     require(!bound("uid").is_empty(), || "node requested token with a pod binding without a uid".into())
         .map_err(|r| review.forbidden(r))?;
     let pod = find(review, "pods", review.scope.namespace, &bound("name")).await?;
-    let drivers = if foreign_audiences(&pod, request).next().is_some() {
-        drivers(review, &pod).await
-    } else {
-        Vec::new()
-    };
-    check_token_for(&pod, &drivers, request, node, &bound("uid")).map_err(|reason| review.forbidden(reason))
+    let audience =
+        check_token_for(&pod, request, node, &bound("uid")).map_err(|why| review.forbidden(why))?;
+    let Some(audience) = audience else { return Ok(()) };
+    let (namespace, name) = (review.scope.namespace, review.name);
+    let permission = Attributes { namespace, name, ..Attributes::resource(REQUEST_AUDIENCE, "", audience) };
+    if requests_audience(&drivers(review, &pod).await, audience) || review.allows(&permission).await {
+        return Ok(());
+    }
+    Err(review.forbidden(format!(
+        "audience {audience:?} not found in pod spec volume, system:node:{node} is not authorized to request tokens for this audience"
+    )))
 }
 
 /// The CSIDrivers of a pod's volumes, which may request service account tokens with their own audiences.
@@ -290,7 +339,13 @@ async fn drivers(review: &Review<'_>, pod: &Object) -> Vec<Object> {
     drivers
 }
 
-fn check_token_for(pod: &Object, drivers: &[Object], request: &Object, node: &str, uid: &str) -> CheckResult {
+/// Checks the pod of a token. Returns the requested audience, unless the pod's projected volumes have it.
+fn check_token_for<'a>(
+    pod: &Object,
+    request: &'a Object,
+    node: &str,
+    uid: &str,
+) -> Result<Option<&'a str>, String> {
     require(pod.uid() == uid, || {
         format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
@@ -299,19 +354,10 @@ fn check_token_for(pod: &Object, drivers: &[Object], request: &Object, node: &st
     require(runs_on(pod, node), || {
         "node requested token bound to a pod scheduled on a different node".into()
     })?;
-    let foreign = foreign_audiences(pod, request).find(|audience| !requests_audience(drivers, audience));
-    match foreign {
-        Some(audience) => Err(format!(
-            "audience {audience:?} not found in pod spec volume, system:node:{node} is not authorized to request tokens for this audience"
-        )),
-        None => Ok(()),
-    }
-}
-
-/// The requested audiences that are not in the pod's projected volumes.
-fn foreign_audiences<'a>(pod: &'a Object, request: &'a Object) -> impl Iterator<Item = &'a str> {
-    let all = request.list_at("spec.audiences").iter().filter_map(Value::as_str);
-    all.filter(|audience| !audience.is_empty() && !has_audience(pod, audience))
+    let audiences = request.list_at("spec.audiences");
+    require(audiences.len() <= 1, || "node may only request 0 or 1 audiences".into())?;
+    let audience = audiences.first().and_then(Value::as_str);
+    Ok(audience.filter(|audience| !audience.is_empty() && !has_audience(pod, audience)))
 }
 
 fn has_audience(pod: &Object, audience: &str) -> bool {
@@ -359,112 +405,4 @@ fn check_signing_request(review: &Review<'_>, node: &str) -> CheckResult {
     require(name == format!("system:node:{node}"), || {
         format!("can only create a node CSR with CN=system:node:{node}")
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    fn object(value: Value) -> Object {
-        Object(value.as_object().unwrap().clone())
-    }
-
-    #[test]
-    fn labels() {
-        let check = |label: &str, expect: bool| {
-            let labels = BTreeSet::from([label.to_owned()]);
-            assert_eq!(forbidden_labels(&labels).is_empty(), expect, "{label}");
-        };
-        check("kubernetes.io/hostname", true);
-        check("topology.kubernetes.io/zone", true);
-        check("node.kubernetes.io/anything", true);
-        check("x.kubelet.kubernetes.io/y", true);
-        check("example.com/x", true);
-        check("plain", true);
-        check("node-role.kubernetes.io/control-plane", false);
-        check("node-restriction.kubernetes.io/x", false);
-        check("a.node-restriction.kubernetes.io/x", false);
-        check("kubernetes.io/other", false);
-        check("foo.k8s.io/x", false);
-        check("notkubernetes.io/x", true);
-    }
-
-    #[test]
-    fn node_updates_to_restricted_fields_are_rejected() {
-        let old = object(json!({"metadata": {"name": "w1", "labels": {"a": "b"}}, "spec": {"taints": []}}));
-        let check = |path: &str, value: Value, expect: CheckResult| {
-            let mut new = old.clone();
-            new.set(path, value);
-            assert_eq!(check_node_update(&new, &old, "w1"), expect);
-        };
-        check("status.capacity", json!({"cpu": "1"}), Ok(()));
-        check("metadata.labels", json!({"a": "c"}), Ok(()));
-        check("spec.taints", Value::Null, Ok(()));
-        check(
-            "spec.taints",
-            json!([{"key": "x"}]),
-            Err("node \"w1\" is not allowed to modify taints".into()),
-        );
-        check(
-            "metadata.ownerReferences",
-            json!([{"name": "x"}]),
-            Err("node \"w1\" is not allowed to modify ownerReferences".into()),
-        );
-        check(
-            "metadata.labels",
-            json!({"a": "b", "node-role.kubernetes.io/x": ""}),
-            Err("is not allowed to modify labels: node-role.kubernetes.io/x".into()),
-        );
-    }
-
-    #[test]
-    fn mirror_pods() {
-        let good = json!({
-            "metadata": {
-                "annotations": {MIRROR: "x"},
-                "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "w1", "uid": "u", "controller": true}],
-            },
-            "spec": {"nodeName": "w1"},
-        });
-        let check = |path: &str, value: Value, expect: &str| {
-            let mut pod = object(good.clone());
-            pod.set(path, value);
-            let found = check_mirror_pod(&pod, "w1", "u").err().unwrap_or_default();
-            assert!(found.contains(expect) && found.is_empty() == expect.is_empty(), "{found}");
-        };
-        check("spec.hostNetwork", json!(true), "");
-        check("metadata.annotations", json!({}), "can only create mirror pods");
-        check("spec.nodeName", json!("w2"), "with spec.nodeName set to itself");
-        check("metadata.ownerReferences", json!([]), "owner reference set to itself");
-        check("metadata.ownerReferences", json!([{}, {}]), "single owner reference");
-        check("spec.serviceAccountName", json!("x"), "reference a service account");
-        check("spec.volumes", json!([{"secret": {"secretName": "x"}}]), "reference secrets");
-        check("spec.volumes", json!([{"configMap": {"name": "x"}}]), "reference configmaps");
-        check(
-            "spec.volumes",
-            json!([{"persistentVolumeClaim": {"claimName": "x"}}]),
-            "persistentvolumeclaims",
-        );
-    }
-
-    #[test]
-    fn tokens_only_for_own_pods() {
-        let pod = object(json!({
-            "metadata": {"uid": "u"},
-            "spec": {"nodeName": "w1", "volumes": [{"projected": {"sources": [{"serviceAccountToken": {"audience": "vault"}}]}}]},
-        }));
-        let drivers = [object(json!({"spec": {"tokenRequests": [{"audience": "bank"}]}}))];
-        let check = |audiences: Value, node: &str, uid: &str, expect: &str| {
-            let request = object(json!({"spec": {"audiences": audiences}}));
-            let found = check_token_for(&pod, &drivers, &request, node, uid).err().unwrap_or_default();
-            assert!(found.contains(expect) && found.is_empty() == expect.is_empty(), "{found}");
-        };
-        check(json!([]), "w1", "u", "");
-        check(json!([""]), "w1", "u", "");
-        check(json!(["vault", "bank"]), "w1", "u", "");
-        check(json!(["other"]), "w1", "u", "audience \"other\" not found in pod spec volume");
-        check(json!([]), "w2", "u", "scheduled on a different node");
-        check(json!([]), "w1", "v", "does not match the UID in record");
-    }
 }

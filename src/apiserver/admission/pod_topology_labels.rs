@@ -11,12 +11,8 @@ const TOPOLOGY_LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kub
 
 impl Plugin for PodTopologyLabels {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
-        let binds = match review.scope.subresource {
-            "" => false,
-            "binding" => true,
-            _ => return Ok(()),
-        };
-        if !review.is_any("", "pods") || review.operation != Operation::Create {
+        let binds = review.is("", "bindings") || review.scope.subresource == "binding";
+        if !(binds || review.is("", "pods")) || review.operation != Operation::Create {
             return Ok(());
         }
         let Some(object) = review.object.as_deref_mut() else { return Ok(()) };

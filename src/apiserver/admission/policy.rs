@@ -1,8 +1,7 @@
 //! ValidatingAdmissionPolicies and MutatingAdmissionPolicies with their bindings.
 //!
 //! Invariants:
-//! - Policies never apply to policies, bindings or webhook configurations, so a bad policy can always be
-//!   fixed.
+//! - Policies never apply to policies or bindings, so a bad policy can always be fixed.
 //! - A policy without a binding has no effect.
 //! - Expressions are evaluated on a blocking thread.
 
@@ -16,7 +15,7 @@ mod validation;
 use super::{
     matching::Inputs,
     request,
-    review::{GROUP, Review},
+    review::{GROUP, Review, within},
 };
 use crate::{conversion::version::converted, registry::Reads};
 use api::{Catalog, GroupVersionKind, Object, Resource, Status, cel::values::Input, meta::status::Reason};
@@ -95,6 +94,14 @@ async fn find(review: &Review<'_>, catalog: &Catalog, params: Params<'_>) -> Res
     params::check_found(reference, shown)
 }
 
+/// Whether no policy applies to a resource: to policies, their bindings, and the reviews of tokens and access.
+fn is_exempt(resource: &Resource) -> bool {
+    match resource.group.as_str() {
+        GROUP => !resource.plural.ends_with("webhookconfigurations"),
+        group => !resource.custom && matches!(group, "authentication.k8s.io" | "authorization.k8s.io"),
+    }
+}
+
 /// The policies that have bindings. Empty if their plugin is disabled or their kind is not served.
 fn bound_policies(review: &Review<'_>, mutating: bool) -> Arc<[BoundPolicy]> {
     let (server, policies) = (review.scope.server, review.scope.server.extension::<Policies>());
@@ -113,7 +120,7 @@ fn bound_policies(review: &Review<'_>, mutating: bool) -> Arc<[BoundPolicy]> {
             "validatingadmissionpolicybindings",
         )
     };
-    if review.scope.resource.group == GROUP || !server.config().admission_enabled(plugin, true) {
+    if is_exempt(review.scope.resource) || !server.config().admission_enabled(plugin, true) {
         return Arc::default();
     }
     let catalog = server.catalog();
@@ -159,7 +166,7 @@ pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
         return Ok(());
     }
     // Boxed, to keep the future small when there are no policies.
-    Box::pin(validate_all(review, &known)).await
+    within(review.deadline(), Box::pin(validate_all(review, &known))).await.unwrap_or(Ok(()))
 }
 
 async fn validate_all(review: &Review<'_>, known: &[BoundPolicy]) -> api::Result<()> {
@@ -211,10 +218,14 @@ async fn validate_all(review: &Review<'_>, known: &[BoundPolicy]) -> api::Result
     refusals.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// The variable `namespaceObject`.
+/// The variable `namespaceObject`, which lacks some fields of a Namespace.
 async fn namespace_object(review: &Review<'_>) -> api::Result<Value> {
-    let home = request::namespace_object(review).await?;
-    Ok(home.map_or(Value::Null, |home| Object::clone(&home).into_value()))
+    let Some(home) = request::namespace_object(review).await? else { return Ok(Value::Null) };
+    let mut shown = Object::clone(&home);
+    for path in ["apiVersion", "kind", "metadata.managedFields", "metadata.ownerReferences"] {
+        shown.remove(path);
+    }
+    Ok(shown.into_value())
 }
 
 /// Evaluates the cases on a blocking thread, because expressions can be slow.
@@ -258,7 +269,7 @@ fn apply_actions(
             ));
         }
     }
-    let first = verdict.failures.first().filter(|_| does("Deny"));
+    let first = verdict.failures.first().filter(|_| does("Deny")).or(verdict.annotation_failure.as_ref());
     first.map(|failure| denial(review, bound, binding, failure))
 }
 

@@ -1,5 +1,4 @@
-//! Builds the `AdmissionReview` request for webhooks and policies, matches it against them, and validates the
-//! mutated objects that they return.
+//! Builds the `AdmissionReview` request for webhooks and policies, and matches it against them.
 
 use super::{
     matching::{Action, Inputs, Matcher},
@@ -20,14 +19,37 @@ use serde_json::{Value, json};
 use std::{fmt, iter::once, sync::Arc};
 use tokio::runtime::Handle;
 
-/// Name of an operation in an `AdmissionReview`, and the kind of its options.
-fn operation_names(operation: Operation) -> (&'static str, &'static str) {
-    match operation {
-        Operation::Create => ("CREATE", "CreateOptions"),
-        Operation::Update => ("UPDATE", "UpdateOptions"),
-        Operation::Delete => ("DELETE", "DeleteOptions"),
-        Operation::Connect => ("CONNECT", ""),
+/// The `options` of the request. A patch has those of the create or update that it results in.
+fn options(review: &Review<'_>) -> Value {
+    let client = review.scope.options;
+    let of_query = || {
+        let given = |name: &str| Some((name.to_owned(), client.query?.get(name)?.into()));
+        ["fieldManager", "fieldValidation"].into_iter().filter_map(given).collect()
+    };
+    let (kind, fields) = match review.operation {
+        Operation::Create => ("CreateOptions", of_query()),
+        Operation::Update => ("UpdateOptions", of_query()),
+        Operation::Delete => ("DeleteOptions", client.deletion.cloned().unwrap_or_default()),
+        Operation::Connect => return Value::Null,
+    };
+    let mut options = Value::Object(fields);
+    options["kind"] = kind.into();
+    options["apiVersion"] = "meta.k8s.io/v1".into();
+    if review.scope.dry_run {
+        options["dryRun"] = json!(["All"]);
     }
+    options
+}
+
+fn user_info(user: &UserInfo) -> Value {
+    let mut info = json!({"username": user.name, "groups": user.groups});
+    if !user.uid.is_empty() {
+        info["uid"] = user.uid.as_str().into();
+    }
+    if !user.extra.is_empty() {
+        info["extra"] = json!(user.extra);
+    }
+    info
 }
 
 /// Kind of the objects of a write: that of the subresource, if it has one of its own.
@@ -56,7 +78,7 @@ pub(super) async fn convert(
     }
 }
 
-/// The `AdmissionReview` request, without its `uid`, with the objects converted to the version `sent`.
+/// The `AdmissionReview` request, with an empty `uid`, and with the objects converted to the version `sent`.
 pub(super) async fn of(review: &Review<'_>, sent: &Resource) -> api::Result<Value> {
     let of = |r: &Resource| {
         let kind = kind(r, review.scope.subresource);
@@ -70,43 +92,28 @@ pub(super) async fn of(review: &Review<'_>, sent: &Resource) -> api::Result<Valu
         None => Ok(Value::Null),
     };
     let ((kind, resource), (asked_kind, asked_resource)) = (of(sent), of(review.scope.requested));
-    let (operation, options) = operation_names(review.operation);
-    let user = review.user;
-    let mut who = json!({"username": user.name, "groups": user.groups});
-    if !user.uid.is_empty() {
-        who["uid"] = user.uid.as_str().into();
-    }
-    if !user.extra.is_empty() {
-        who["extra"] = json!(user.extra);
-    }
-    let mut options = match options {
-        "" => Value::Null,
-        kind => json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"}),
-    };
-    if review.scope.dry_run && options.is_object() {
-        options["dryRun"] = json!(["All"]);
-    }
     let mut request = json!({
+        "uid": "",
         "kind": kind,
         "resource": resource,
         "requestKind": asked_kind,
         "requestResource": asked_resource,
-        "name": review.object_name(),
-        "operation": operation,
-        "userInfo": who,
+        "operation": review.operation.name(),
+        "userInfo": user_info(review.user),
         "object": show(review.object.as_deref()).await?,
         "oldObject": show(review.old).await?,
         "dryRun": review.scope.dry_run,
-        "options": options,
+        "options": options(review),
     });
-    if !review.scope.subresource.is_empty() {
-        request["subResource"] = review.scope.subresource.into();
-        request["requestSubResource"] = review.scope.subresource.into();
-    }
-    let namespace =
-        if review.scope.resource.kind == "Namespace" { review.object_name() } else { review.scope.namespace };
-    if !namespace.is_empty() {
-        request["namespace"] = namespace.into();
+    let scope = review.scope;
+    let texts = [
+        ("name", if scope.options.is_collection { "" } else { review.object_name() }),
+        ("namespace", if review.is_any("", "namespaces") { review.name } else { scope.namespace }),
+        ("subResource", scope.subresource),
+        ("requestSubResource", scope.subresource),
+    ];
+    for (field, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
+        request[field] = text.into();
     }
     Ok(request)
 }
@@ -184,19 +191,30 @@ pub(super) async fn matches<'r>(
     matcher: &Matcher,
     catalog: &'r Catalog,
 ) -> api::Result<Option<&'r Resource>> {
-    let (operation, _) = operation_names(review.operation);
+    let operation = review.operation.name();
     let action = Action { operation, subresource: review.scope.subresource, name: review.object_name() };
     let Some(sent) = matcher.matching_version(action, || versions(catalog, review.scope.requested)) else {
         return Ok(None);
     };
-    let objects = [review.object.as_deref(), review.old];
-    let home = namespace_object(review).await?;
-    let labels = if review.is_any("", "namespaces") {
-        objects.into_iter().flatten().next().map(Object::labels)
-    } else {
-        home.as_ref().map(|home| home.labels())
-    };
-    Ok(matcher.selects(labels, objects).then_some(sent))
+    // The options of a CONNECT have no labels, so only the empty selector matches them.
+    let labelled = review.object.as_deref().filter(|_| review.operation != Operation::Connect);
+    let selected =
+        matcher.selects_object([labelled, review.old]) && selects_namespace(review, matcher).await?;
+    Ok(selected.then_some(sent))
+}
+
+/// Whether the namespaceSelector matches. It matches all objects without a namespace.
+async fn selects_namespace(review: &Review<'_>, matcher: &Matcher) -> api::Result<bool> {
+    // Objects can outlive their namespace, so it is read only if its labels matter.
+    if matcher.namespaces.is_everything() {
+        return Ok(true);
+    }
+    let matches = |namespace: &Object| matcher.namespaces.matches(namespace.labels());
+    if review.is_any("", "namespaces") {
+        let new = review.object.as_deref().filter(|_| review.scope.subresource.is_empty());
+        return Ok(new.or(review.old).is_none_or(matches));
+    }
+    Ok(namespace_object(review).await?.as_deref().is_none_or(matches))
 }
 
 /// The namespace object of a write.
@@ -224,41 +242,4 @@ pub(super) fn schema(review: &Review<'_>, sent: &Resource, object: &Object) -> O
     }
     let gvk = GroupVersionKind::from_api_version(object.api_version(), object.kind());
     Schema::builtin(&gvk.group, &gvk.version, &gvk.kind)
-}
-
-/// Decodes and defaults an object that a webhook or policy has mutated, and converts it to the storage
-/// version. System metadata is restored from `before`.
-///
-/// # Errors
-/// When the object is no longer valid for its kind, or its identity has changed.
-pub(super) async fn decode_mutated(
-    review: &Review<'_>,
-    sent: &Resource,
-    before: &Object,
-    mut after: Value,
-) -> Result<Object, String> {
-    let text = |status: api::Status| status.message().to_owned();
-    if let Some(schema) = schema(review, sent, before) {
-        schema.decode(&after).map_err(text)?;
-        schema.prune(&mut after);
-    }
-    let mut new = Object::try_from(after).map_err(text)?;
-    let identity = |object: &Object| {
-        let name = if review.operation == Operation::Create { "" } else { object.name() };
-        [object.api_version(), object.kind(), object.namespace(), name].map(str::to_owned)
-    };
-    if identity(&new) != identity(before) || (new.name().is_empty() && !before.name().is_empty()) {
-        return Err("apiVersion, kind, name and namespace must not change".into());
-    }
-    for field in ["uid", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp"] {
-        match before.get(&format!("metadata.{field}")) {
-            Some(value) => new.set_meta(field, value.clone()),
-            None => drop(new.metadata_mut().remove(field)),
-        }
-    }
-    let mut new = convert(review, new, sent, review.scope.resource).await.map_err(text)?;
-    if has_resource_kind(review) {
-        review.scope.default(&mut new);
-    }
-    Ok(new)
 }

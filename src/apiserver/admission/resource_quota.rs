@@ -5,6 +5,7 @@
 //! - Every write that adds usage also writes the quota. The controller updates a quota only if it has not
 //!   changed since the count began, so it never misses such a write.
 
+use super::scope::Scope;
 use crate::{
     registry,
     server::Server,
@@ -55,17 +56,21 @@ fn quotas(server: &Server, namespace: &str) -> Vec<Arc<Object>> {
     quotas
 }
 
-/// The quota updates to add to the transaction that writes an object.
+/// Adds the quota updates to the transaction that writes an object.
 ///
 /// # Errors
 /// 403 when a quota would be exceeded.
 pub(crate) async fn charge(
-    server: &Server,
-    resource: &Resource,
+    scope: &Scope<'_>,
     new: &Object,
     old: Option<&Object>,
+    mut extra: Extra,
 ) -> api::Result<Extra> {
-    let mut extra = Extra::default();
+    // Quotas apply neither to the server's own writes nor to status updates.
+    if scope.user.is_none() || !matches!(scope.subresource, "" | "resize") {
+        return Ok(extra);
+    }
+    let (server, resource) = (scope.server, scope.resource);
     let (group, namespace) = (resource.group_resource(), new.namespace());
     let counted = group.to_string();
     // An update cannot change the number of objects, only usage that depends on their fields.
@@ -112,6 +117,13 @@ fn with_usage(
             return Err(format!("failed quota: {}: must specify {}", quota.name(), missing.join("; ")));
         }
     }
+    let used = amounts(quota.map_at("status.used"));
+    let published = quota.map_at("status.hard").into_iter().flatten().map(|(name, _)| name.as_str());
+    let unknown: Vec<&str> =
+        published.filter(|name| hard.contains_key(*name) && !used.contains_key(*name)).collect();
+    if !unknown.is_empty() {
+        return Err(format!("status unknown for quota: {}, resources: {}", quota.name(), unknown.join(",")));
+    }
     let old = old.filter(|old| matches_scopes(quota, resource, old));
     // Only a resize adds to the usage of a pod that the quota already counts.
     if resource == "pods" && old.is_some_and(|old| pod_resources(old).eq(pod_resources(new))) {
@@ -127,7 +139,6 @@ fn with_usage(
     if requested.is_empty() {
         return Ok(None);
     }
-    let used = amounts(quota.map_at("status.used"));
     let mut after = quota.clone();
     let mut exceeded = Vec::new();
     // A limit takes effect once the controller has counted its usage.
@@ -216,6 +227,9 @@ mod tests {
         check(with(some), &cpu("100m"), Some(&cpu("500m")), Ok(None));
         // Until the controller has counted the usage for the first time, the quota is written back unchanged.
         check(with(json!({})), &cpu("5"), None, Ok(Some(json!({}))));
+        let mut uncounted = with(json!({"pods": "0"}));
+        uncounted.set("status.hard", hard.clone());
+        check(uncounted, &cpu("1"), None, Err("status unknown for quota: q, resources: cpu"));
         check(quota(json!({"secrets": "0"}), json!({"secrets": "0"})), &cpu("5"), None, Ok(None));
     }
 }

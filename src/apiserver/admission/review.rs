@@ -1,14 +1,14 @@
 //! A write under admission, and the interface of the plugins that review it.
 
 use super::scope::Scope;
-use crate::{attributes::Attributes, authz::Authorizer, user::UserInfo};
+use crate::{attributes::Attributes, authz::Authorizer, heartbeat, user::UserInfo};
 use api::{
     Object,
     meta::status::{Reason, Status},
 };
+use tokio::time::{Instant, timeout_at};
 
-/// The group of webhook configurations and admission policies. Its objects are exempt from webhooks and
-/// policies.
+/// The group of webhook configurations and admission policies.
 pub(crate) const GROUP: &str = "admissionregistration.k8s.io";
 
 /// The operation of a request.
@@ -20,6 +20,25 @@ pub(crate) enum Operation {
     Connect,
 }
 
+impl Operation {
+    /// The name in rules and in an `AdmissionReview`.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Create => "CREATE",
+            Self::Update => "UPDATE",
+            Self::Delete => "DELETE",
+            Self::Connect => "CONNECT",
+        }
+    }
+}
+
+/// Joins the distinct messages of several errors, as upstream does.
+pub(super) fn aggregate(mut messages: Vec<String>) -> String {
+    let mut seen = std::collections::HashSet::new();
+    messages.retain(|message| seen.insert(message.clone()));
+    if messages.len() == 1 { messages.concat() } else { format!("[{}]", messages.join(", ")) }
+}
+
 /// The attributes of a write under admission.
 pub(crate) struct Review<'a> {
     /// The request's scope. `object` and `old` are in the version of its `resource`.
@@ -27,7 +46,7 @@ pub(crate) struct Review<'a> {
     /// The requesting user. Writes without a user skip admission.
     pub(crate) user: &'a UserInfo,
     pub(crate) operation: Operation,
-    /// Empty for a creation whose name is generated, and for deletions of collections.
+    /// The name that the client sent. Empty for a creation whose name is generated.
     pub(crate) name: &'a str,
     /// The new object; `None` for deletions.
     pub(crate) object: Option<&'a mut Object>,
@@ -60,6 +79,18 @@ impl Review<'_> {
         }
     }
 
+    /// Starts the mutating or the validating phase. Each has its own deadline for a heartbeat.
+    pub(super) fn begin_phase(&self, is_heartbeat: bool) {
+        if let Some(record) = self.scope.record {
+            *record.deadline.lock() = is_heartbeat.then(|| Instant::now() + heartbeat::PATIENCE);
+        }
+    }
+
+    /// The time after which a heartbeat goes on without webhooks and policies. `None` for other writes.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        *self.scope.record?.deadline.lock()
+    }
+
     /// Adds a warning to the response.
     pub(super) fn warn(&self, text: String) {
         if let Some(warnings) = self.scope.warnings {
@@ -79,6 +110,14 @@ impl Review<'_> {
         let generated = self.object.as_ref().map(|object| object.generate_name()).unwrap_or_default();
         let name = if self.object_name().is_empty() { generated } else { self.object_name() };
         Status::forbidden(&self.scope.resource.group_resource(), name, reason)
+    }
+}
+
+/// Runs `work` until the deadline of a heartbeat, if there is one.
+pub(super) async fn within<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
     }
 }
 

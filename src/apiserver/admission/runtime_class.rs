@@ -19,7 +19,7 @@ impl Plugin for RuntimeClass {
         }
         let Some(class) = class_of(review).await? else { return Ok(()) };
         let Some(pod) = review.object.as_deref_mut() else { return Ok(()) };
-        apply(pod, &class).map_err(|reason| review.forbidden(format!("pod rejected: {reason}")))
+        apply(pod, &class).map_err(|reason| review.forbidden(reason))
     }
 
     /// Checks the overhead after mutating webhooks, which may have changed it or the class.
@@ -30,8 +30,7 @@ impl Plugin for RuntimeClass {
             return Ok(());
         };
         let class = class_of(review).await?;
-        check_overhead(pod, class.as_ref())
-            .map_err(|reason| review.forbidden(format!("pod rejected: {reason}")))
+        check_overhead(pod, class.as_ref()).map_err(|reason| review.forbidden(reason))
     }
 }
 
@@ -54,9 +53,11 @@ async fn class_of(review: &Review<'_>) -> api::Result<Option<Object>> {
 /// A pod's overhead must be that of its class.
 fn check_overhead(pod: &Object, class: Option<&Object>) -> Result<(), String> {
     match (class.and_then(|class| class.map_at(FIXED)), pod.map_at(OVERHEAD)) {
-        (None, Some(_)) => Err("Pod Overhead set without corresponding RuntimeClass defined Overhead".into()),
+        (None, Some(_)) => {
+            Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into())
+        }
         (Some(fixed), Some(given)) if amounts(Some(fixed)) != amounts(Some(given)) => {
-            Err("Pod's Overhead doesn't match RuntimeClass's defined Overhead".into())
+            Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into())
         }
         _ => Ok(()),
     }
@@ -72,14 +73,34 @@ fn apply(pod: &mut Object, class: &Object) -> Result<(), String> {
         let merged = merge(pod.map_at(SELECTOR), wanted)?;
         pod.set(SELECTOR, merged);
     }
-    let wanted = class.list_at("scheduling.tolerations");
-    if !wanted.is_empty() {
-        let own = pod.list_at("spec.tolerations");
-        let more = wanted.iter().filter(|one| !own.contains(one));
-        let tolerations: Vec<Value> = own.iter().chain(more).cloned().collect();
-        pod.set("spec.tolerations", tolerations);
+    if class.map_at("scheduling").is_some() {
+        let all = [pod.list_at("spec.tolerations"), class.list_at("scheduling.tolerations")].concat();
+        pod.set("spec.tolerations", without_redundant(&all));
     }
     Ok(())
+}
+
+/// Leaves out each toleration that another one covers. Of two that cover each other, the first stays.
+fn without_redundant(all: &[Value]) -> Vec<Value> {
+    let is_redundant = |at: usize, one: &Value| {
+        all.iter().enumerate().any(|(i, other)| covers(other, one) && (i < at || !covers(one, other)))
+    };
+    all.iter().enumerate().filter(|(at, one)| !is_redundant(*at, one)).map(|(_, one)| one.clone()).collect()
+}
+
+/// Whether `wide` tolerates every taint that `narrow` does, for at least as long.
+fn covers(wide: &Value, narrow: &Value) -> bool {
+    let both = |field: &str| [wide, narrow].map(|one| one[field].as_str().unwrap_or_default());
+    let includes = |field: &str| matches!(both(field), [a, b] if a.is_empty() || a == b);
+    let values = match both("operator") {
+        ["Exists", _] => true,
+        ["" | "Equal", "" | "Equal"] => {
+            matches!((both("key"), both("value")), ([a, b], [c, d]) if a == b && c == d)
+        }
+        _ => false,
+    };
+    let [longer, shorter] = [wide, narrow].map(|one| one["tolerationSeconds"].as_i64().unwrap_or(i64::MAX));
+    values && includes("key") && includes("effect") && longer >= shorter
 }
 
 fn merge(
@@ -90,7 +111,7 @@ fn merge(
     for (key, value) in wanted {
         if let Some(own) = merged.insert(key.clone(), value.clone()).filter(|own| own != value) {
             return Err(format!(
-                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}, pod.spec.nodeSelector[{key}] = {}",
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
                 value.as_str().unwrap_or_default(),
                 own.as_str().unwrap_or_default()
             ));
@@ -103,6 +124,23 @@ fn merge(
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn redundant_tolerations() {
+        let exists = |key: &str| json!({"key": key, "operator": "Exists"});
+        let timed = |seconds: i64| json!({"key": "c", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+        let own = [
+            exists("a"),
+            json!({"key": "b", "value": "b"}),
+            timed(5),
+            json!({"key": "d"}),
+            json!({"key": "d"}),
+        ];
+        let of_class = [json!({"key": "a", "value": "b", "effect": "NoSchedule"}), exists("b"), timed(9)];
+        let expect = [exists("a"), json!({"key": "d"}), exists("b"), timed(9)];
+        assert_eq!(without_redundant(&[&own[..], &of_class].concat()), expect);
+        assert_eq!(without_redundant(&[&[exists("")][..], &of_class].concat()), [exists("")]);
+    }
 
     #[test]
     fn a_runtime_class_is_applied_to_the_pod() {
@@ -134,16 +172,16 @@ mod tests {
         check(
             Some(&class),
             json!({"overhead": {"cpu": 1}}),
-            Err("Pod's Overhead doesn't match RuntimeClass's defined Overhead"),
+            Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead"),
         );
         check(
             Some(&class),
             json!({"nodeSelector": {"a": "2"}}),
-            Err("conflict: runtimeClass.scheduling.nodeSelector[a] = 1, pod.spec.nodeSelector[a] = 2"),
+            Err("conflict: runtimeClass.scheduling.nodeSelector[a] = 1; pod.spec.nodeSelector[a] = 2"),
         );
         check(Some(&plain), json!({}), Ok(json!({})));
         for class in [None, Some(&plain)] {
-            let text = "Pod Overhead set without corresponding RuntimeClass defined Overhead";
+            let text = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
             check(class, json!({"overhead": {"cpu": "1"}}), Err(text));
         }
     }

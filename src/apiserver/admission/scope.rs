@@ -1,8 +1,25 @@
 //! The parameters of a write, by a client or by the server itself. Admission and the transaction borrow the same ones.
 
 use super::webhook::Record;
-use crate::{protocol::warnings::Warnings, server::Server, store::fence::Fence, user::UserInfo};
+use crate::{
+    protocol::{request::Query, warnings::Warnings},
+    server::Server,
+    store::fence::Fence,
+    user::UserInfo,
+};
 use api::{Object, catalog::Resource};
+use serde_json::{Map, Value};
+
+/// The client's options, from which webhooks and policies get `request.options`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ClientOptions<'a> {
+    /// The query, which has the options of a create or an update.
+    pub(crate) query: Option<&'a Query>,
+    /// The fields of the DeleteOptions of a deletion.
+    pub(crate) deletion: Option<&'a Map<String, Value>>,
+    /// Whether the object is deleted as part of a collection.
+    pub(crate) is_collection: bool,
+}
 
 /// The parameters of a write.
 #[derive(Clone, Copy)]
@@ -25,6 +42,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) fence: Option<&'a Fence>,
     /// Whether to run every step except the write to the store.
     pub(crate) dry_run: bool,
+    /// The client's options.
+    pub(crate) options: ClientOptions<'a>,
     /// Collects the warnings for the response.
     pub(crate) warnings: Option<&'a Warnings>,
     /// Earlier webhook responses for this request.
@@ -44,6 +63,7 @@ impl<'a> Scope<'a> {
             namespace,
             fence: None,
             dry_run: false,
+            options: ClientOptions::default(),
             warnings: None,
             record: None,
         }

@@ -2,6 +2,8 @@
 //!
 //! This plugin adds only the projected volume. The kubelet requests the token itself with a TokenRequest.
 
+mod secrets;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +49,20 @@ impl Plugin for ServiceAccount {
         }
         Ok(())
     }
+
+    async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
+        let check = match (review.operation, review.scope.subresource) {
+            (Operation::Create, "") => secrets::check_pod,
+            (Operation::Update, "ephemeralcontainers") => secrets::check_ephemeral,
+            _ => return Ok(()),
+        };
+        let Some(pod) = review.object.as_deref().filter(|_| review.is_any("", "pods")) else { return Ok(()) };
+        match pod.str_at("spec.serviceAccountName") {
+            // A mirror pod has none.
+            "" => Ok(()),
+            name => check(pod, &*find(review, name).await?).map_err(|reason| review.forbidden(reason)),
+        }
+    }
 }
 
 /// Gets the account from the cache, or from the store on a cache miss. Retries for the default account, which
@@ -81,14 +97,17 @@ async fn find(review: &Review<'_>, name: &str) -> api::Result<Arc<Object>> {
 /// Rejects a mirror pod that refers to tokens, service accounts or Secrets: the node alone controls its
 /// content.
 fn check_mirror(pod: &Object) -> Result<(), String> {
-    let tokens = pod.list_at("spec.volumes").iter().flat_map(sources);
-    if tokens.into_iter().any(|source| source.get("serviceAccountToken").is_some()) {
-        return Err("a mirror pod may not use ServiceAccountToken volume projections".into());
-    }
-    match refs::refers_to_something(pod) {
-        Some(ReferenceKind::ServiceAccount) => Err("a mirror pod may not reference service accounts".into()),
-        Some(ReferenceKind::Secret) => Err("a mirror pod may not reference secrets".into()),
-        _ => Ok(()),
+    let mut kinds = Vec::new();
+    refs::visit(pod, &mut |kind, _| kinds.push(kind));
+    let mut projected = pod.list_at("spec.volumes").iter().flat_map(sources);
+    if kinds.contains(&ReferenceKind::ServiceAccount) {
+        Err("a mirror pod may not reference service accounts".into())
+    } else if kinds.contains(&ReferenceKind::Secret) {
+        Err("a mirror pod may not reference secrets".into())
+    } else if projected.any(|source| source.get("serviceAccountToken").is_some()) {
+        Err("a mirror pod may not use ServiceAccountToken volume projections".into())
+    } else {
+        Ok(())
     }
 }
 
@@ -140,7 +159,7 @@ fn mount(container: &mut Value, volume: &str) -> bool {
         *mounts = json!([]);
     }
     let Some(mounts) = mounts.as_array_mut() else { return false };
-    if mounts.iter().any(|mount| text(mount, "mountPath").trim_end_matches('/') == TOKEN_PATH) {
+    if mounts.iter().any(|mount| text(mount, "mountPath") == TOKEN_PATH) {
         return false;
     }
     mounts.push(json!({"name": volume, "readOnly": true, "mountPath": TOKEN_PATH}));
@@ -241,7 +260,7 @@ mod tests {
         check(json!({}), Ok(()));
         check(json!({"serviceAccountName": "x"}), Err("a mirror pod may not reference service accounts"));
         check(
-            json!({"volumes": [{"secret": {"secretName": "x"}}]}),
+            json!({"volumes": [{"configMap": {"name": "x"}}, {"secret": {"secretName": "x"}}]}),
             Err("a mirror pod may not reference secrets"),
         );
         check(

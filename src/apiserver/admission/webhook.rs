@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - Webhook configurations are never sent to webhooks, so a broken one can always be fixed.
-//! - A request never calls a webhook twice with the same body, even when the write is retried after a
-//!   conflict.
+//! - A write that is retried after a conflict does not repeat a call with the same body.
+//! - A heartbeat is refused only by a denial, never because a webhook is slow or down.
 //! - A call ends within its timeout, and a patch cannot change the identity of the object.
 
 mod answer;
@@ -11,17 +11,18 @@ mod hook;
 mod record;
 
 use super::{
-    request,
-    review::{GROUP, Review},
+    mutated, request,
+    review::{GROUP, Review, aggregate, within},
 };
-use crate::{blocking, metrics::requests::exclude_from_sli, server::Server, tunnel};
-use answer::Answer;
-use api::{Object, Resource, Status, cel::authorization::AUTHORIZER};
+use crate::{blocking, heartbeat, metrics::requests::exclude_from_sli, server::Server, tunnel};
+use answer::{Answer, Question};
+use api::{Object, Resource, Status};
 use futures::future::join_all;
 use hook::Hook;
+use record::Stage;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use parking_lot::Mutex;
 
@@ -71,85 +72,87 @@ fn hooks(review: &Review<'_>, mutating: bool) -> Arc<[Arc<Hook>]> {
     review.scope.server.extension::<Webhooks>().current(review.scope.server, mutating)
 }
 
-/// Calls a webhook. `None` if its matchConditions are false, or if the call failed and failurePolicy is
-/// Ignore.
-async fn call_if_matching(
-    review: &Review<'_>,
-    hook: &Arc<Hook>,
-    sent: &Resource,
-    mutates: bool,
-) -> api::Result<Option<Answer>> {
+/// The request for a webhook whose rules and selectors match. `None` if it is not to be called.
+async fn request_for(review: &Review<'_>, hook: &Arc<Hook>, sent: &Resource) -> api::Result<Option<Value>> {
+    if review.deadline().is_some() && hook.paused_until.lock().is_some_and(|until| Instant::now() < until) {
+        return Ok(None);
+    }
+    let request = request::of(review, sent).await?;
+    if !conditions_match(review, hook, &request).await? {
+        return Ok(None);
+    }
     if review.scope.dry_run && !hook.takes_dry_runs {
         let text = format!("admission webhook {:?} does not support dry run", hook.name);
         return Err(Status::bad_request(text));
     }
-    let request = request::of(review, sent).await?;
-    match conditions_match(review, hook, &request).await? {
-        Ok(true) => {}
-        Ok(false) => return Ok(None),
-        Err(why) => return apply_failure_policy(hook, format!("matchConditions: {why}")).map(|()| None),
-    }
-    let digest = Sha256::digest(request.to_string()).into();
-    let answer = match review.scope.record.and_then(|record| record.find(&hook.id, digest)) {
-        Some(answer) => answer,
-        None => {
-            // Boxed, to keep the future small for the writes that match no webhook.
-            let answer = Box::pin(call(review.scope.server, hook, request, mutates));
-            // Validating webhooks run in parallel, so `validate` measures their waiting time once for all of
-            // them.
-            let answer = if mutates { exclude_from_sli(answer).await } else { answer.await };
-            if let Some(record) = review.scope.record {
-                record.insert(&hook.id, digest, answer.clone());
-            }
-            answer
-        }
-    };
-    match answer {
-        Ok(answer) => {
-            answer.warnings.iter().for_each(|text| review.warn(text.clone()));
-            answer.denial.clone().map_or(Ok(Some(answer)), Err)
-        }
-        Err(why) => apply_failure_policy(hook, why).map(|()| None),
-    }
+    Ok(Some(request))
 }
 
-/// Whether the matchConditions of a webhook hold for a request.
-async fn conditions_match(
-    review: &Review<'_>,
-    hook: &Arc<Hook>,
-    request: &Value,
-) -> api::Result<Result<bool, String>> {
+/// Whether the matchConditions of a webhook hold for a request. Applies failurePolicy to their errors.
+async fn conditions_match(review: &Review<'_>, hook: &Arc<Hook>, request: &Value) -> api::Result<bool> {
     if hook.conditions.is_empty() {
-        return Ok(Ok(true));
+        return Ok(true);
     }
-    let inputs = request::inputs(review, request.clone())?;
-    if !hook.conditions.uses(AUTHORIZER) {
-        return Ok(hook.conditions.matches(&inputs.variables()));
+    // An expression can be slow, or wait for an authorization webhook. It must not delay other requests.
+    let (inputs, own) = (request::inputs(review, request.clone())?, hook.clone());
+    let verdict = tokio::task::spawn_blocking(move || own.conditions.verdict(&inputs.variables()));
+    let Some(verdict) = within(review.deadline(), verdict).await else { return Ok(false) };
+    match verdict.unwrap_or_else(|error| Err(vec![format!("evaluation failed: {error}")])).map_err(aggregate)
+    {
+        Err(why) if hook.ignores_failures => {
+            tracing::warn!(webhook = hook.name, why, "matchConditions failed, ignored by the failurePolicy");
+            Ok(false)
+        }
+        verdict => verdict.map_err(|why| review.forbidden(why)),
     }
-    // An `authorizer` check may block on an authorization webhook, so evaluate on a blocking thread.
-    let hook = hook.clone();
-    let holds = tokio::task::spawn_blocking(move || hook.conditions.matches(&inputs.variables()));
-    Ok(holds.await.unwrap_or_else(|error| Err(format!("evaluation failed: {error}"))))
 }
 
-/// Applies failurePolicy to a failed call.
-fn apply_failure_policy(hook: &Hook, why: String) -> api::Result<()> {
-    if hook.ignores_failures {
-        tracing::warn!(webhook = hook.name, why, "webhook call failed, ignored by its failurePolicy");
-        return Ok(());
+/// Calls a webhook and returns its patch. Applies failurePolicy to a failed call.
+async fn ask(review: &Review<'_>, hook: &Hook, request: Value, stage: Stage) -> api::Result<Vec<Value>> {
+    // Boxed, to keep the future small for the writes that match no webhook.
+    let answer = within(review.deadline(), Box::pin(call_once(review, hook, request, stage))).await;
+    let webhook = &hook.name;
+    match answer.unwrap_or_else(|| Err(format!("no answer within {:?}", heartbeat::PATIENCE))) {
+        Ok(answer) => {
+            answer.warnings.into_iter().for_each(|text| review.warn(text));
+            return answer.denial.map_or(Ok(answer.patch), Err);
+        }
+        Err(why) if review.deadline().is_some() => {
+            let before = hook.paused_until.lock().replace(Instant::now() + heartbeat::PAUSE);
+            if before.is_none_or(|until| until < Instant::now()) {
+                let advice = "exclude Leases from the rules of the webhook";
+                tracing::warn!(webhook, why, advice, "webhook call failed, ignored for a Lease renewal");
+            }
+        }
+        Err(why) if hook.ignores_failures => {
+            tracing::warn!(webhook, why, "webhook call failed, ignored by its failurePolicy");
+        }
+        Err(why) => return Err(Status::internal(format!("failed calling webhook {webhook:?}: {why}"))),
     }
-    Err(Status::internal(format!("failed calling webhook {:?}: {why}", hook.name)))
+    Ok(Vec::new())
+}
+
+/// Calls a webhook, unless the request's record has the answer.
+async fn call_once(review: &Review<'_>, hook: &Hook, request: Value, stage: Stage) -> Result<Answer, String> {
+    let (record, digest) = (review.scope.record, Sha256::digest(request.to_string()).into());
+    if let Some(answer) = record.and_then(|record| record.find(&hook.id, stage, digest)) {
+        return answer;
+    }
+    let answer = call(review.scope.server, hook, request, stage != Stage::Validation).await;
+    if let Some(record) = record {
+        record.insert(&hook.id, stage, digest, answer.clone());
+    }
+    answer
 }
 
 async fn call(server: &Server, hook: &Hook, request: Value, mutates: bool) -> Result<Answer, String> {
     let uid = uuid::Uuid::new_v4().to_string();
-    let body = answer::body(request, &uid).to_string().into();
+    let question = Question { webhook: &hook.name, version: hook.version, mutates, uid: &uid };
+    let body = question.body(request).to_string().into();
     let failed = |why: &String| format!("failed to call webhook: {why}");
     let endpoint = hook.endpoint.as_ref().map_err(failed)?;
     let connecting = tunnel::to_webhook(server, endpoint);
-    let answer = endpoint.post(connecting, body, hook.timeout).await.map_err(|why| failed(&why))?;
-    let answer = answer::read(&hook.name, &uid, mutates, &answer);
-    answer.map_err(|why| format!("received invalid webhook response: {why}"))
+    question.read(&endpoint.post(connecting, body, hook.timeout).await.map_err(|why| failed(&why))?)
 }
 
 /// Calls all matching validating webhooks in parallel.
@@ -158,24 +161,27 @@ pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
     if hooks.is_empty() {
         return Ok(());
     }
-    let catalog = review.scope.server.catalog();
-    let calls = hooks.iter().map(|hook| async {
-        match request::matches(review, &hook.matcher, &catalog).await? {
-            Some(sent) => call_if_matching(review, hook, sent, false).await.map(drop),
-            None => Ok(()),
+    let (catalog, mut calls) = (review.scope.server.catalog(), Vec::new());
+    for hook in hooks.iter() {
+        if let Some(sent) = request::matches(review, &hook.matcher, &catalog).await?
+            && let Some(request) = request_for(review, hook, sent).await?
+        {
+            calls.push(ask(review, hook, request, Stage::Validation));
         }
-    });
-    exclude_from_sli(join_all(calls)).await.into_iter().collect()
+    }
+    exclude_from_sli(join_all(calls)).await.into_iter().try_for_each(|answer| answer.map(drop))
 }
 
 /// The first round of mutating webhook calls for a write. Tracks the webhooks to reinvoke (reinvocationPolicy
 /// IfNeeded).
 #[derive(Default)]
 pub(super) struct Round {
-    /// Whether a webhook changed the object.
+    /// Whether a webhook patched the object.
     pub(super) changed: bool,
+    /// The reinvocable webhooks that were called.
     called: Vec<Arc<Hook>>,
-    again: Vec<Arc<Hook>>,
+    /// The number of those that were called before the last patch.
+    outdated: usize,
 }
 
 impl Round {
@@ -183,10 +189,9 @@ impl Round {
     pub(super) async fn invoke(review: &mut Review<'_>) -> api::Result<Self> {
         let mut round = Self::default();
         for hook in hooks(review, true).iter() {
-            let Some(changed) = mutate(review, hook).await? else { continue };
-            if changed {
-                round.changed = true;
-                round.again.clone_from(&round.called);
+            let Some(patched) = mutate(review, hook, Stage::Mutation).await? else { continue };
+            if patched {
+                (round.changed, round.outdated) = (true, round.called.len());
             }
             if hook.is_reinvoked {
                 round.called.push(hook.clone());
@@ -196,31 +201,32 @@ impl Round {
     }
 
     /// Calls a reinvocable webhook again if the object was modified after its first call. `changed` means
-    /// that plugins or policies have modified the object since the first round, so all reinvocable webhooks
-    /// run.
-    pub(super) async fn reinvoke(self, review: &mut Review<'_>, changed: bool) -> api::Result<()> {
-        for hook in if changed { self.called } else { self.again } {
-            mutate(review, &hook).await?;
+    /// that plugins or policies have modified the object since the first round.
+    pub(super) async fn reinvoke(self, review: &mut Review<'_>, mut changed: bool) -> api::Result<()> {
+        for (position, hook) in self.called.iter().enumerate() {
+            if changed || position < self.outdated {
+                changed |= mutate(review, hook, Stage::Reinvocation).await? == Some(true);
+            }
         }
         Ok(())
     }
 }
 
-/// Calls a mutating webhook and applies its patch. Returns whether the object changed, or `None` if the
-/// webhook was skipped.
-async fn mutate(review: &mut Review<'_>, hook: &Arc<Hook>) -> api::Result<Option<bool>> {
+/// Calls a mutating webhook and applies its patch. Returns whether there was one, or `None` if the webhook was
+/// skipped.
+async fn mutate(review: &mut Review<'_>, hook: &Arc<Hook>, stage: Stage) -> api::Result<Option<bool>> {
     let catalog = review.scope.server.catalog();
     let Some(sent) = request::matches(review, &hook.matcher, &catalog).await? else { return Ok(None) };
-    let Some(answer) = call_if_matching(review, hook, sent, true).await? else { return Ok(None) };
-    let Some(patch) = answer.patch.filter(|patch| patch.as_array().is_none_or(|steps| !steps.is_empty()))
-    else {
+    let Some(request) = request_for(review, hook, sent).await? else { return Ok(None) };
+    let patch = exclude_from_sli(ask(review, hook, request, stage)).await?;
+    if patch.is_empty() {
         return Ok(Some(false));
-    };
-    let new = apply_patch(review, &hook.name, sent, &patch).await?;
-    let Some(object) = review.object.as_deref_mut() else { return Ok(Some(false)) };
-    let changed = *object != new;
-    *object = new;
-    Ok(Some(changed))
+    }
+    let new = apply_patch(review, &hook.name, sent, &patch.into()).await?;
+    if let Some(object) = review.object.as_deref_mut() {
+        *object = new;
+    }
+    Ok(Some(true))
 }
 
 /// Applies a webhook's patch to the object.
@@ -235,5 +241,5 @@ async fn apply_patch(review: &Review<'_>, name: &str, sent: &Resource, patch: &V
     let before = request::convert(review, object.clone(), review.scope.resource, sent).await?;
     let after =
         api::patch::json(before.clone().into_value(), patch).map_err(|s| invalid_patch(s.message()))?;
-    request::decode_mutated(review, sent, &before, after).await.map_err(|why| invalid_patch(&why))
+    mutated::decode(review, sent, &before, after).await.map_err(|why| invalid_patch(&why))
 }

@@ -55,7 +55,8 @@ pub(crate) fn claims(pod: &Object) -> Vec<String> {
     claims
 }
 
-fn visit(pod: &Object, found: &mut dyn FnMut(ReferenceKind, &str)) {
+/// Calls `found` with the kind and the name of each object that the pod refers to.
+pub(crate) fn visit(pod: &Object, found: &mut dyn FnMut(ReferenceKind, &str)) {
     let mut named = |kind: ReferenceKind, name: &str| {
         if !name.is_empty() {
             found(kind, name);

@@ -1,33 +1,33 @@
 //! `pods/binding` (and the old `bindings`): assigns a pod to a node, once.
 
-use super::call::{Call, success};
+use super::call::{admit_posted, check_name, decode_posted, success};
 use crate::{
-    admission::{Operation, scope::Scope},
+    admission::scope::Scope,
     server::Preconditions,
     store::Extra,
-    verbs::{Change, Plan, create::ensure_namespace},
+    verbs::{Change, Context, Plan},
 };
-use api::{Object, meta::status::Status};
+use api::{Object, catalog::GroupResource, meta::status::Status};
 use axum::response::Response;
+use bytes::Bytes;
 use serde_json::{Value, json};
 
-pub(super) async fn run(call: Call) -> api::Result<Response> {
-    let pods = call.server.resource("", "pods");
-    let (ctx, mut binding) = call.open_decoded().await?;
-    let in_url = ctx.info.name.as_str();
-    let name = if in_url.is_empty() { binding.name().to_string() } else { in_url.to_string() };
-    if !binding.name().is_empty() && binding.name() != name {
-        return Err(Status::bad_request("name in URL does not match name in Binding object"));
-    }
+pub(super) async fn run(ctx: &Context, body: Bytes) -> api::Result<Response> {
+    let mut binding = decode_posted(ctx, &body)?;
+    let name = if ctx.info.name.is_empty() { binding.name().to_owned() } else { ctx.info.name.clone() };
+    admit_posted(&ctx.scope(), &name, &mut binding, |binding| check(binding, &name)).await?;
+    let pods = ctx.server.resource("", "pods");
+    let scope = Scope { resource: &pods, subresource: "binding", ..ctx.scope() };
+    scope.target(&name).guaranteed_update(&Bind { scope, binding }).await?;
+    Ok(success(ctx))
+}
+
+fn check(binding: &Object, name: &str) -> api::Result<()> {
+    check_name(binding, name)?;
     if !matches!(binding.str_at("target.kind"), "" | "Node") || binding.str_at("target.name").is_empty() {
         return Err(Status::bad_request("the target of a Binding must be a Node, with its name"));
     }
-    let scope = Scope { resource: &pods, subresource: "binding", ..ctx.scope() };
-    ensure_namespace(&scope, &mut binding)?;
-    scope.admit_mutating(Operation::Create, &name, Some(&mut binding), None).await?;
-    scope.admit_validating(Operation::Create, &name, Some(&mut binding), None).await?;
-    scope.target(&name).guaranteed_update(&Bind { scope, binding }).await?;
-    Ok(success(&ctx))
+    Ok(())
 }
 
 struct Bind<'a> {
@@ -40,12 +40,13 @@ impl Change for Bind<'_> {
         let given = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
         let (uid, version) = (given(self.binding.uid()), given(self.binding.resource_version()));
         Preconditions { uid, resource_version: version }.check(self.scope.resource, pod)?;
-        decide(&self.scope, &self.binding, pod).map(|pod| Plan::Put(Box::new(pod), Extra::default()))
+        decide(&self.binding, pod).map(|pod| Plan::Put(Box::new(pod), Extra::default()))
     }
 }
 
-fn decide(scope: &Scope<'_>, binding: &Object, pod: &Object) -> api::Result<Object> {
-    let conflict = |why: String| Err(Status::conflict(&scope.resource.group_resource(), pod.name(), why));
+fn decide(binding: &Object, pod: &Object) -> api::Result<Object> {
+    let conflict =
+        |why: String| Err(Status::conflict(&GroupResource::new("", "pods/binding"), pod.name(), why));
     if pod.deletion_timestamp().is_some() {
         return conflict(format!("pod {} is being deleted, cannot be assigned to a host", pod.name()));
     }
@@ -74,12 +75,35 @@ fn decide(scope: &Scope<'_>, binding: &Object, pod: &Object) -> api::Result<Obje
 
 fn schedule_condition(pod: &mut Object) {
     let mut conditions: Vec<Value> = pod.list_at("status.conditions").to_vec();
-    conditions.retain(|c| c["type"] != "PodScheduled");
-    conditions.push(json!({
+    let scheduled = json!({
         "type": "PodScheduled",
         "status": "True",
         "lastProbeTime": null,
         "lastTransitionTime": api::meta::time::now_text(),
-    }));
+    });
+    match conditions.iter_mut().find(|c| c["type"] == "PodScheduled") {
+        Some(known) => *known = scheduled,
+        None => conditions.push(scheduled),
+    }
     pod.set("status.conditions", conditions);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_is_bound_once() {
+        let binding = Object::try_from(json!({"target": {"name": "w1"}})).unwrap();
+        let conditions =
+            json!([{"type": "PodScheduled", "status": "False"}, {"type": "Other", "status": "False"}]);
+        let pod = json!({"metadata": {"name": "a"}, "status": {"conditions": conditions}});
+        let bound = decide(&binding, &Object::try_from(pod).unwrap()).unwrap();
+        let conditions = bound.list_at("status.conditions").iter().map(|c| json!([c["type"], c["status"]]));
+        assert_eq!(conditions.collect::<Value>(), json!([["PodScheduled", "True"], ["Other", "False"]]));
+        assert_eq!(
+            decide(&binding, &bound).unwrap_err().message(),
+            r#"Operation cannot be fulfilled on pods/binding "a": pod a is already assigned to node "w1""#
+        );
+    }
 }

@@ -1,13 +1,15 @@
-//! What the handlers of subresources share: the row of their table, the unparsed request, and responses.
+//! What the handlers of subresources share: the row of their table, the context of a request, and responses.
 
 use crate::{
+    admission::{Operation, scope::Scope},
     protocol::{body, request::RequestInfo, respond},
     server::Server,
     user::UserInfo,
-    verbs::{Context, decode},
+    verbs::{Context, create::ensure_namespace, decode, managed_fields},
 };
-use api::{Object, meta::status::Status};
-use axum::{body::Body, extract::Request, response::Response};
+use api::{GroupVersionKind, Object, Schema, meta::status::Status, patch::managed};
+use axum::{extract::Request, response::Response};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::StatusCode;
 use serde_json::json;
@@ -35,51 +37,80 @@ pub(crate) const fn row(
     Row { group, resource, subresource, handler }
 }
 
-/// Turns a function that takes a [`Call`] and returns a result into a [`Handler`] handler.
+/// Turns a function of a [`Context`] and a body into a [`Handler`]. Errors carry the request's warnings too.
 macro_rules! answers {
     ($run:path) => {
         |server, user, info, request| {
-            let call = $crate::subresource::call::Call { server, user, info, request };
-            Box::pin($crate::subresource::call::answer($run(call)))
+            use $crate::subresource::call::{answer, open};
+            Box::pin(answer(async move {
+                let (ctx, body) = open(server, user, info, request).await?;
+                let response = answer($run(&ctx, body)).await;
+                Ok(ctx.with_warnings(response))
+            }))
         }
     };
 }
 pub(super) use answers;
 
-/// An unparsed request to a subresource.
-pub(crate) struct Call {
-    pub(super) server: Arc<Server>,
-    pub(super) user: Arc<UserInfo>,
-    pub(super) info: Arc<RequestInfo>,
-    pub(super) request: Request,
+/// Splits a request into its context and its body.
+pub(super) async fn open(
+    server: Arc<Server>,
+    user: Arc<UserInfo>,
+    info: Arc<RequestInfo>,
+    request: Request,
+) -> api::Result<(Context, Bytes)> {
+    let found = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
+    let resource = found.ok_or_else(Status::not_found_path)?;
+    let (parts, body) = request.into_parts();
+    let ctx = Context::new(server, user, info, resource, parts.headers)?;
+    Ok((ctx, body::read(body).await?))
 }
 
-impl Call {
-    /// Splits the request into its context and its body.
-    pub(super) fn open(self) -> api::Result<(Context, Body)> {
-        let info = &self.info;
-        let found = self.server.catalog().find(&info.group, &info.version, &info.resource).cloned();
-        let resource = found.ok_or_else(Status::not_found_path)?;
-        let (parts, body) = self.request.into_parts();
-        Ok((Context::new(self.server, self.user, self.info, resource, parts.headers)?, body))
-    }
+/// Decodes an object that is posted but not stored, such as a Binding, with its namespace and its manager.
+pub(super) fn decode_posted(ctx: &Context, body: &Bytes) -> api::Result<Object> {
+    let (scope, mut object) = (ctx.scope(), decode::object(ctx, body)?);
+    ensure_namespace(&scope, &mut object)?;
+    let (schema, version) = (canonicalize(&mut object), object.api_version().to_owned());
+    managed::update(schema.as_deref(), None, &mut object, &managed_fields::writer(&scope, &version));
+    Ok(object)
+}
 
-    /// Like [`Call::open`], and decodes the body as an object of the subresource's kind.
-    pub(super) async fn open_decoded(self) -> api::Result<(Context, Object)> {
-        let (ctx, body) = self.open()?;
-        let object = decode::object(&ctx, &body::read(body).await?)?;
-        Ok((ctx, object))
+/// Normalizes an object of a built-in kind, and returns its schema.
+pub(super) fn canonicalize(object: &mut Object) -> Option<Arc<Schema>> {
+    let gvk = GroupVersionKind::from_api_version(object.api_version(), object.kind());
+    let schema = Schema::builtin(&gvk.group, &gvk.version, &gvk.kind)?;
+    schema.canonicalize(object);
+    Some(schema)
+}
+
+/// Runs both phases of admission for a posted object, and `check` between them.
+pub(super) async fn admit_posted(
+    scope: &Scope<'_>,
+    name: &str,
+    object: &mut Object,
+    check: impl FnOnce(&Object) -> api::Result<()>,
+) -> api::Result<()> {
+    scope.admit_mutating(Operation::Create, name, Some(object), None).await?;
+    check(object)?;
+    scope.admit_validating(Operation::Create, name, Some(object), None).await
+}
+
+/// Rejects a Binding or an Eviction that names another pod than the URL.
+pub(super) fn check_name(object: &Object, name: &str) -> api::Result<()> {
+    if object.name().is_empty() || object.name() == name {
+        return Ok(());
     }
+    Err(Status::bad_request(format!("name in URL does not match name in {} object", object.kind())))
 }
 
 /// The `Success` status, for a request that returns no object.
 pub(super) fn success(ctx: &Context) -> Response {
     let done =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    ctx.with_warnings(respond::value(ctx.accept, StatusCode::CREATED, &done))
+    respond::value(ctx.accept, StatusCode::CREATED, &done)
 }
 
 /// Runs a handler and turns its error into a response.
 pub(crate) async fn answer(work: impl Future<Output = api::Result<Response>>) -> Response {
-    work.await.unwrap_or_else(|status| crate::protocol::respond::error(&status))
+    work.await.unwrap_or_else(|status| respond::error(&status))
 }

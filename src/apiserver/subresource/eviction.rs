@@ -3,12 +3,12 @@
 //! A budget's `status.disruptionsAllowed` is decremented in a conditional write before the pod is deleted, so
 //! concurrent evictions through several servers never exceed the budget.
 
-use super::call::{Call, success};
+use super::call::{admit_posted, check_name, decode_posted, success};
 use crate::{
-    admission::{Operation, scope::Scope},
+    admission::scope::Scope,
     registry::{self, Reads},
     server::{Preconditions, Server},
-    verbs::{Change, Plan, delete, update},
+    verbs::{Change, Context, Plan, delete, update},
 };
 use api::{
     Object,
@@ -19,6 +19,7 @@ use api::{
     },
 };
 use axum::response::Response;
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 /// Maximum attempts when the pod changes between the budget check and the deletion.
@@ -27,28 +28,25 @@ const MAX_ATTEMPTS: usize = 20;
 const MAX_DISRUPTED_PODS: usize = 2000;
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-pub(super) async fn run(call: Call) -> api::Result<Response> {
-    let server = call.server.clone();
+pub(super) async fn run(ctx: &Context, body: Bytes) -> api::Result<Response> {
+    let (server, name) = (&*ctx.server, ctx.info.name.as_str());
     let pods = server.resource("", "pods");
-    let (ctx, mut eviction) = call.open_decoded().await?;
-    let name = ctx.info.name.as_str();
-    if !eviction.name().is_empty() && eviction.name() != name {
-        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
-    }
+    let mut eviction = decode_posted(ctx, &body)?;
+    // Webhooks with side effects must also know of a dry run that only the body requests.
+    let dry_run = ctx.dry_run || !eviction.list_at("deleteOptions.dryRun").is_empty();
+    let scope = Scope { dry_run, ..ctx.scope() };
+    admit_posted(&scope, name, &mut eviction, |eviction| check_name(eviction, name)).await?;
     let wanted = Object(eviction.map_at("deleteOptions").cloned().unwrap_or_default());
     let mut options = delete::Options::of(&wanted)?;
-    options.dry_run |= ctx.dry_run;
-    let scope = Scope { resource: &pods, subresource: "eviction", dry_run: options.dry_run, ..ctx.scope() };
-    scope.admit_mutating(Operation::Create, name, Some(&mut eviction), None).await?;
-    scope.admit_validating(Operation::Create, name, Some(&mut eviction), None).await?;
+    options.dry_run |= dry_run;
     // Admission has already checked the eviction, so the deletion runs as an internal write.
-    let scope = Scope { user: None, subresource: "", ..scope };
+    let scope = Scope { user: None, subresource: "", dry_run: options.dry_run, ..scope };
     for _ in 0..MAX_ATTEMPTS {
         let pod = server.get(&pods, scope.namespace, name).await?;
         options.preconditions.check(&pods, &pod)?;
-        let verdict = verdict(&server, &pod).await?;
+        let verdict = verdict(server, &pod).await?;
         if let Verdict::Guarded(budget) = &verdict {
-            decrement_budget(&server, &scope, budget, name).await?;
+            decrement_budget(server, &scope, budget, name).await?;
         }
         // A pod that has become ready since the check must not be evicted as unready.
         let judged = matches!(verdict, Verdict::Unready)
@@ -59,7 +57,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
                     return Err(budget_violation("The pod changed while it was evicted.", 10));
                 }
             }
-            result => return result.map(|()| success(&ctx)),
+            result => return result.map(|()| success(ctx)),
         }
     }
     Err(Status::server_timeout(&pods.group_resource(), "evict", 1))

@@ -5,7 +5,7 @@
 
 mod check;
 
-use super::call::{Call, Row, answers, row};
+use super::call::{Row, admit_posted, answers, decode_posted, row};
 use crate::{
     attributes::Attributes,
     authn::Authenticator,
@@ -13,7 +13,7 @@ use crate::{
     protocol::respond,
     server::Server,
     user::UserInfo,
-    verbs::{create::ensure_namespace, managed_fields},
+    verbs::Context,
 };
 use api::{
     Object,
@@ -23,6 +23,7 @@ use api::{
     },
 };
 use axum::response::Response;
+use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -40,29 +41,39 @@ pub(crate) const ROWS: &[Row] = &[
     row(AUTHORIZATION, "selfsubjectrulesreviews", "", answers!(run)),
 ];
 
-async fn run(call: Call) -> api::Result<Response> {
-    let (server, user) = (call.server.clone(), call.user.clone());
-    reject_table(call.request.headers())?;
-    let (ctx, mut object) = call.open_decoded().await?;
-    let scope = ctx.scope();
-    ensure_namespace(&scope, &mut object)?;
-    scope.canonicalize(&mut object);
-    managed_fields::update(&scope, &mut object, None)?;
-    let status = match ctx.info.resource.as_str() {
-        "tokenreviews" => token(&server, &object).await?,
+async fn run(ctx: &Context, body: Bytes) -> api::Result<Response> {
+    let (server, user, kind) = (&*ctx.server, &*ctx.user, ctx.info.resource.as_str());
+    reject_table(&ctx.headers)?;
+    let mut object = decode_posted(ctx, &body)?;
+    admit_posted(&ctx.scope(), "", &mut object, |object| validate(kind, object)).await?;
+    let status = match kind {
+        "tokenreviews" => token(server, &object).await?,
         "selfsubjectreviews" => {
             object.set("metadata", json!({"creationTimestamp": api::meta::time::now_text()}));
-            json!({"userInfo": user_json(&user)})
+            json!({"userInfo": user_json(user)})
         }
         "selfsubjectrulesreviews" => {
-            let rules = rules(&server, &user, &object)?;
+            let rules = rules(server, user, &object)?;
             ["metadata", "spec"].into_iter().for_each(|field| object.set(field, json!({})));
             rules
         }
-        kind => access(&server, &user, kind, &object).await?,
+        kind => access(server, user, kind, &object).await?,
     };
     object.set("status", status);
-    Ok(ctx.with_warnings(respond::value(ctx.accept, StatusCode::CREATED, &object.into_value())))
+    Ok(respond::value(ctx.accept, StatusCode::CREATED, &object.into_value()))
+}
+
+fn validate(kind: &str, object: &Object) -> api::Result<()> {
+    let require = |path: &str, why: &str| match object.str_at(path) {
+        "" => Err(Status::bad_request(why)),
+        _ => Ok(()),
+    };
+    match kind {
+        "tokenreviews" => require("spec.token", "token is required for TokenReview in authentication"),
+        "selfsubjectrulesreviews" => require("spec.namespace", "no namespace on request"),
+        "selfsubjectreviews" => Ok(()),
+        kind => check::access(kind, object),
+    }
 }
 
 /// Rejects a request that accepts only a Table: a review has no table form.
@@ -89,9 +100,6 @@ fn user_json(user: &UserInfo) -> Value {
 
 async fn token(server: &Server, object: &Object) -> api::Result<Value> {
     let token = object.str_at("spec.token");
-    if token.is_empty() {
-        return Err(Status::bad_request("token is required for TokenReview in authentication"));
-    }
     let requested = texts(object.get("spec.audiences"));
     let audiences = if requested.is_empty() { &server.config().audiences } else { &requested };
     let authenticator = Authenticator::of(server).ok_or_else(not_ready)?;
@@ -116,7 +124,6 @@ fn texts(list: Option<&Value>) -> Vec<String> {
 
 async fn access(server: &Server, user: &UserInfo, kind: &str, object: &Object) -> api::Result<Value> {
     let authorizer = Authorizer::of(server).ok_or_else(not_ready)?;
-    check::access(kind, object)?;
     let subject = match kind {
         "selfsubjectaccessreviews" => user.clone(),
         _ => subject(object),
@@ -230,9 +237,6 @@ fn selector(object: &Object, field: &str, term: Term) -> (String, bool) {
 
 fn rules(server: &Server, user: &UserInfo, object: &Object) -> api::Result<Value> {
     let namespace = object.str_at("spec.namespace");
-    if namespace.is_empty() {
-        return Err(Status::bad_request("no namespace on request"));
-    }
     let authorizer = Authorizer::of(server).ok_or_else(not_ready)?;
     let (rules, errors) = authorizer.rules_of(user, namespace);
     let all: Vec<&Rule> = rules.iter().flat_map(|rules| rules.iter()).collect();

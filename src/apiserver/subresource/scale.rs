@@ -2,16 +2,15 @@
 //!
 //! Paths of the replicas fields are the built-in kinds' own, or those a CRD names.
 
-use super::call::Call;
+use super::call::canonicalize;
 use crate::{
     admission::{Operation, scope::Scope},
     protocol::{
-        body,
         respond::{self, Shape},
         table,
     },
     registry::Reads,
-    verbs::{Change, Context, Plan, decode, managed_fields, patch, update},
+    verbs::{Change, Context, Plan, create::ensure_namespace, decode, managed_fields, patch, update},
 };
 use api::{
     Object, Resource,
@@ -28,18 +27,15 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-pub(super) async fn run(call: Call) -> api::Result<Response> {
-    let (ctx, body) = call.open()?;
-    let paths = scaling(&ctx);
-    let name = ctx.info.name.clone();
-    let bytes = body::read(body).await?;
+pub(super) async fn run(ctx: &Context, bytes: bytes::Bytes) -> api::Result<Response> {
+    let (paths, name) = (scaling(ctx), ctx.info.name.as_str());
     if ctx.info.verb == "get" {
-        let object = ctx.server.get(&ctx.stored, &ctx.namespace, &name).await?;
-        return answer(&ctx, to_scale(&object, &paths));
+        let object = ctx.server.get(&ctx.stored, &ctx.namespace, name).await?;
+        return answer(ctx, to_scale(&object, &paths));
     }
-    let change = SetScale { ctx: &ctx, scope: ctx.scope(), paths: &paths, bytes };
-    let outcome = ctx.scope().target(&name).guaranteed_update(&change).await?;
-    answer(&ctx, to_scale(&outcome.object(), &paths))
+    let change = SetScale { ctx, scope: ctx.scope(), paths: &paths, bytes };
+    let outcome = ctx.scope().target(name).guaranteed_update(&change).await?;
+    answer(ctx, to_scale(&outcome.object(), &paths))
 }
 
 /// Responds with a Scale in the form that the client accepts.
@@ -60,7 +56,7 @@ fn answer(ctx: &Context, scale: Value) -> api::Result<Response> {
             )?
         }
     };
-    Ok(ctx.with_warnings(respond::value(ctx.accept, StatusCode::OK, &shown)))
+    Ok(respond::value(ctx.accept, StatusCode::OK, &shown))
 }
 
 /// The paths of the scale fields. They are the same for all built-in kinds.
@@ -138,7 +134,7 @@ impl Change for SetScale<'_> {
         } else {
             None
         };
-        let wanted = match &applied {
+        let mut wanted = match &applied {
             Some(new) => Object::try_from(to_scale(new, self.paths))?,
             None => self.requested_scale(current)?,
         };
@@ -147,6 +143,11 @@ impl Change for SetScale<'_> {
         if !version.is_empty() && version != current.resource_version() {
             return Err(Status::modified(&self.scope.resource.group_resource(), current.name()));
         }
+        ensure_namespace(&self.scope, &mut wanted)?;
+        canonicalize(&mut wanted);
+        // Admission checks the Scale, not the scaled object. The update of that object is an internal write.
+        let (name, before) = (current.name(), Object::try_from(to_scale(current, self.paths))?);
+        self.scope.admit_mutating(Operation::Update, name, Some(&mut wanted), Some(&before)).await?;
         let replicas = wanted.i64_at("spec.replicas").unwrap_or(0);
         if replicas < 0 && !self.scope.resource.custom {
             let path = Path::new("spec").child("replicas");
@@ -157,15 +158,11 @@ impl Change for SetScale<'_> {
                 vec![error],
             ));
         }
-        // Admission checks the Scale, not the scaled object. The update of that object is an internal write.
-        let (mut scale, before) = (wanted, Object::try_from(to_scale(current, self.paths))?);
-        let name = current.name();
-        self.scope.admit_mutating(Operation::Update, name, Some(&mut scale), Some(&before)).await?;
-        let replicas = scale.i64_at("spec.replicas").unwrap_or(0);
-        self.scope.admit_validating(Operation::Update, name, Some(&mut scale), Some(&before)).await?;
         let tracked = applied.is_some();
         let mut new = applied.unwrap_or_else(|| current.clone());
         new.set(&self.paths.replicas, replicas);
+        let mut after = Object::try_from(to_scale(&new, self.paths))?;
+        self.scope.admit_validating(Operation::Update, name, Some(&mut after), Some(&before)).await?;
         if !tracked {
             let version = self.ctx.resource.group_version();
             managed::update_scale(

@@ -1,7 +1,7 @@
 //! `serviceaccounts/NAME/token`: issues a service account token, optionally bound to a Pod, Secret or Node.
 //! `authn` verifies tokens.
 
-use super::call::{Call, Row, answers, row};
+use super::call::{Row, answers, canonicalize, row};
 use crate::{
     admission::{Operation, scope::Scope},
     authn::{
@@ -12,10 +12,10 @@ use crate::{
     registry::Reads,
     server::Server,
     user::account_user,
-    verbs::managed_fields,
+    verbs::{Context, create::ensure_namespace, decode, managed_fields},
 };
 use api::{
-    Object, Schema,
+    Object,
     catalog::GroupKind,
     meta::{
         field::{FieldError, Path},
@@ -24,6 +24,7 @@ use api::{
     patch::managed,
 };
 use axum::response::Response;
+use bytes::Bytes;
 use http::StatusCode;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -43,32 +44,34 @@ const POD_SECONDS: i64 = 3607;
 /// The extended lifetime of such a token, for programs that read it only once.
 const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 
-async fn run(call: Call) -> api::Result<Response> {
-    let server = call.server.clone();
-    let accounts = server.resource("", "serviceaccounts");
-    let (ctx, mut wanted) = call.open_decoded().await?;
-    let (scope, name) = (ctx.scope(), ctx.info.name.as_str());
-    let account = server.get(&accounts, &ctx.namespace, name).await?;
-    prepare_request(&scope, &mut wanted);
+async fn run(ctx: &Context, body: Bytes) -> api::Result<Response> {
+    let (server, scope, name) = (&*ctx.server, ctx.scope(), ctx.info.name.as_str());
+    let mut wanted = decode::object(ctx, &body)?;
+    prepare_request(&scope, &mut wanted)?;
     scope.admit_mutating(Operation::Create, name, Some(&mut wanted), None).await?;
-    let seconds = duration(&server, &wanted)?;
+    let account = server.get(&server.resource("", "serviceaccounts"), &ctx.namespace, name).await?;
+    let (seconds, audiences) = (duration(server, &wanted)?, audiences(server, &wanted));
+    wanted.set_name(account.name());
+    wanted.set_meta("uid", account.uid());
+    wanted.set_meta("creationTimestamp", api::meta::time::now_text());
+    wanted.set("spec.audiences", audiences.clone());
     scope.admit_validating(Operation::Create, name, Some(&mut wanted), None).await?;
-    let bound = bind(&server, &account, &wanted).await?;
-    let claims = claims(&server, &account, bound, audiences(&server, &wanted), seconds);
-    let keys = Authenticator::of(&server).map(|authenticator| authenticator.keys().clone());
+    let bound = bind(server, &account, &wanted).await?;
+    let claims = claims(server, &account, bound, audiences, seconds);
+    let keys = Authenticator::of(server).map(|authenticator| authenticator.keys().clone());
     let token = keys.and_then(|keys| keys.sign(&claims)).ok_or_else(|| {
         Status::internal("this API server has no key to sign tokens: set --service-account-signing-key-file")
     })?;
-    let reply = reply(&account, wanted, &claims, &token, seconds);
-    Ok(ctx.with_warnings(respond::value(ctx.accept, StatusCode::CREATED, &reply)))
+    Ok(respond::value(ctx.accept, StatusCode::CREATED, &reply(wanted, &claims, &token, seconds)))
 }
 
-/// Sets the default lifetime, normalizes the request and records its manager.
-fn prepare_request(scope: &Scope<'_>, wanted: &mut Object) {
-    let Some(schema) = Schema::builtin("authentication.k8s.io", "v1", "TokenRequest") else { return };
+/// Sets the namespace and the default lifetime, normalizes the request and records its manager.
+fn prepare_request(scope: &Scope<'_>, wanted: &mut Object) -> api::Result<()> {
+    ensure_namespace(scope, wanted)?;
     wanted.set("spec.expirationSeconds", wanted.i64_at("spec.expirationSeconds").unwrap_or(DEFAULT_SECONDS));
-    schema.canonicalize(wanted);
-    managed::update(Some(&schema), None, wanted, &managed_fields::writer(scope, "authentication.k8s.io/v1"));
+    let (schema, writer) = (canonicalize(wanted), managed_fields::writer(scope, "authentication.k8s.io/v1"));
+    managed::update(schema.as_deref(), None, wanted, &writer);
+    Ok(())
 }
 
 fn audiences(server: &Server, wanted: &Object) -> Vec<String> {
@@ -195,17 +198,10 @@ fn claims(
     }
 }
 
-fn reply(account: &Object, mut wanted: Object, claims: &Claims, token: &str, seconds: i64) -> Value {
+fn reply(mut wanted: Object, claims: &Claims, token: &str, seconds: i64) -> Value {
     // Report the requested lifetime even if the token lasts longer, so that clients refresh it in time.
     let expires =
         Timestamp::from_second(claims.iat + seconds).map(api::meta::time::format).unwrap_or_default();
-    wanted.set("apiVersion", "authentication.k8s.io/v1");
-    wanted.set("kind", "TokenRequest");
-    wanted.set_name(account.name());
-    wanted.set_namespace(account.namespace());
-    wanted.set_meta("uid", account.uid());
-    wanted.set_meta("creationTimestamp", api::meta::time::now_text());
-    wanted.set("spec.audiences", json!(claims.aud));
     wanted.set("spec.expirationSeconds", seconds);
     wanted.set("status", json!({"token": token, "expirationTimestamp": expires}));
     wanted.into_value()

@@ -3,7 +3,10 @@
 
 use super::{managed_fields, options};
 use crate::{
-    admission::{Record, scope::Scope},
+    admission::{
+        Record,
+        scope::{ClientOptions, Scope},
+    },
     conversion::version::convert,
     protocol::{
         request::RequestInfo,
@@ -109,6 +112,7 @@ impl Context {
             namespace: &self.namespace,
             fence: self.fence.as_ref(),
             dry_run: self.dry_run,
+            options: ClientOptions { query: Some(&self.info.query), ..ClientOptions::default() },
             warnings: Some(&self.warnings),
             record: Some(&self.record),
         }

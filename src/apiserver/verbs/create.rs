@@ -6,7 +6,9 @@ use crate::{
     protocol::respond,
     registry,
     server::Server,
-    side_effects, watchcache,
+    side_effects,
+    store::Extra,
+    watchcache,
 };
 use api::{
     Object,
@@ -40,7 +42,6 @@ pub(super) async fn create_and_respond(
     object: Object,
 ) -> api::Result<Response> {
     let (created, value) = insert(scope, object).await?;
-    strategy::warnings(&ctx.stored, &created, None).into_iter().for_each(|text| ctx.warn(text));
     let is_as_stored = ctx.can_send_cached_json() && ctx.resource.is_storage() && !ctx.dry_run;
     let revision = created.resource_version().parse().ok().filter(|_| is_as_stored);
     match revision.and_then(|revision| watchcache::versioned(value, revision)) {
@@ -56,12 +57,18 @@ pub(crate) async fn as_server(server: &Server, r: &Resource, object: Object) -> 
 }
 
 /// Creates an object. Returns it and its stored value.
-async fn insert(scope: &Scope<'_>, object: Object) -> api::Result<(Object, Bytes)> {
+async fn insert(scope: &Scope<'_>, mut object: Object) -> api::Result<(Object, Bytes)> {
+    // A dry run writes nothing, so a resourceVersion cannot conflict.
+    if !scope.dry_run && !matches!(object.resource_version(), "" | "0") {
+        return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
+    }
+    let sent_name = object.name().to_string();
+    mutate(scope, &sent_name, &mut object).await?;
     if !object.name().is_empty() || object.generate_name().is_empty() {
-        return try_insert(scope, object).await;
+        return try_insert(scope, &sent_name, object).await;
     }
     for _ in 0..MAX_NAME_ATTEMPTS {
-        match try_insert(scope, object.clone()).await {
+        match try_insert(scope, &sent_name, object.clone()).await {
             Err(status) if status.reason() == Reason::AlreadyExists => {}
             other => return other,
         }
@@ -69,21 +76,30 @@ async fn insert(scope: &Scope<'_>, object: Object) -> api::Result<(Object, Bytes
     Err(Status::generate_name_conflict(&scope.resource.group_resource(), object.generate_name()))
 }
 
-async fn try_insert(scope: &Scope<'_>, mut object: Object) -> api::Result<(Object, Bytes)> {
-    // A dry run writes nothing, so a resourceVersion cannot conflict.
-    if !scope.dry_run && !matches!(object.resource_version(), "" | "0") {
-        return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
+/// The steps up to mutating admission, which sees neither a generated name nor a UID.
+async fn mutate(scope: &Scope<'_>, sent_name: &str, object: &mut Object) -> api::Result<()> {
+    ensure_namespace(scope, object)?;
+    for field in ["uid", "creationTimestamp", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+        object.metadata_mut().remove(field);
     }
-    ensure_namespace(scope, &mut object)?;
-    fill_metadata(scope.resource, &mut object);
-    scope.default_decoded(&mut object);
-    owners::deduplicate(scope, &mut object);
+    let is_unlabelled = object.labels().is_none_or(serde_json::Map::is_empty);
+    scope.default_decoded(object);
+    let default_labels = object.labels().filter(|_| is_unlabelled).cloned();
+    owners::deduplicate(scope, object);
     match scope.user {
-        Some(_) => managed_fields::update(scope, &mut object, None)?,
-        None => registry::record_server_write(scope.resource, &mut object, None),
+        Some(_) => managed_fields::update(scope, object, None)?,
+        None => registry::record_server_write(scope.resource, object, None),
     }
-    let name = object.name().to_string();
-    scope.admit_mutating(Operation::Create, &name, Some(&mut object), None).await?;
+    scope.admit_mutating(Operation::Create, sent_name, Some(object), None).await?;
+    // Default labels can contain the name and the UID, so they are set again when those are known.
+    if object.labels() == default_labels.as_ref() {
+        object.metadata_mut().remove("labels");
+    }
+    Ok(())
+}
+
+async fn try_insert(scope: &Scope<'_>, sent_name: &str, mut object: Object) -> api::Result<(Object, Bytes)> {
+    fill_metadata(scope.resource, &mut object);
     let name = object.name().to_string();
     scope.default(&mut object);
     owners::deduplicate(scope, &mut object);
@@ -95,20 +111,21 @@ async fn try_insert(scope: &Scope<'_>, mut object: Object) -> api::Result<(Objec
     }
     scope.canonicalize(&mut object);
     scope.validate(&object, None)?;
-    scope.admit_validating(Operation::Create, &name, Some(&mut object), None).await?;
+    // After a conflict, addresses and ports are allocated again from this copy.
+    let unallocated = side_effects::may_fill_fields(scope.resource).then(|| object.clone());
+    let mut allocations = allocate_and_admit(scope, sent_name, &mut object).await?;
     // Encode once, before taking the quota lock: encoding may call a conversion webhook.
     let value = match scope.resource.webhook() {
         Some(_) => Some(scope.target(&name).encode(&object).await?),
         None => None,
     };
-    // After a conflict, addresses and ports are allocated again from this copy.
-    let unallocated = side_effects::may_fill_fields(scope.resource).then(|| object.clone());
     for race in 0..MAX_CONFLICT_RETRIES {
         if let Some(unallocated) = unallocated.as_ref().filter(|_| race > 0) {
             object.clone_from(unallocated);
+            allocations = allocate_and_admit(scope, sent_name, &mut object).await?;
         }
         let quota_lock = resource_quota::lock_namespace(scope.server, scope.resource, scope.namespace).await;
-        let extra = side_effects::of_write(scope, &mut object, None).await?;
+        let extra = resource_quota::charge(scope, &object, None, allocations.clone()).await?;
         if let Some(value) = scope.target(&name).insert(&mut object, value.clone(), extra).await? {
             return Ok((object, value));
         }
@@ -119,15 +136,22 @@ async fn try_insert(scope: &Scope<'_>, mut object: Object) -> api::Result<(Objec
     Err(Status::server_timeout(&scope.resource.group_resource(), "create", 1))
 }
 
+/// Fills in allocated values, so that validating admission sees the object as it will be stored.
+async fn allocate_and_admit(scope: &Scope<'_>, sent_name: &str, object: &mut Object) -> api::Result<Extra> {
+    let allocations = side_effects::of_write(scope, object, None).await?;
+    if let Some(warnings) = scope.warnings {
+        strategy::warnings(scope.resource, object, None).into_iter().for_each(|text| warnings.add(text));
+    }
+    scope.admit_validating(Operation::Create, sent_name, Some(object), None).await?;
+    Ok(allocations)
+}
+
 fn fill_metadata(r: &Resource, object: &mut Object) {
     if object.name().is_empty() && !object.generate_name().is_empty() {
         let name = api::meta::name::generate(object.generate_name());
         object.set_name(&name);
     } else if object.name().is_empty() && strategy::is_named_by_server(r) {
         object.set_name(&uuid::Uuid::new_v4().to_string());
-    }
-    for field in ["selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        object.metadata_mut().remove(field);
     }
     object.set_meta("uid", uuid::Uuid::new_v4().to_string());
     object.set_meta("creationTimestamp", api::meta::time::now_text());

@@ -23,8 +23,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 use jiff::SignedDuration;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+const GRACE: &str = "gracePeriodSeconds";
+const POLICY: &str = "propagationPolicy";
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
@@ -39,6 +41,8 @@ pub(crate) struct Options {
     /// pending.
     pub(crate) cascade: bool,
     pub(crate) dry_run: bool,
+    /// The fields as the client sent them, for admission.
+    sent: Map<String, Value>,
 }
 
 impl Options {
@@ -55,17 +59,28 @@ impl Options {
             ctx.info.audit.object(&body);
         }
         let query = &ctx.info.query;
-        let has_policy =
-            ["orphanDependents", "propagationPolicy"].iter().any(|field| body.get(field).is_some());
-        if !has_policy && query.get("orphanDependents").is_some() {
-            body.set("orphanDependents", query.flag("orphanDependents"));
-            body.set("propagationPolicy", query.get("propagationPolicy"));
+        let lacks = |body: &Object, field: &str| body.get(field).is_none_or(Value::is_null);
+        if lacks(&body, "orphanDependents") && body.str_at(POLICY).is_empty() {
+            body.set(
+                "orphanDependents",
+                query.get("orphanDependents").map(|_| query.flag("orphanDependents")),
+            );
+            body.set(POLICY, query.get(POLICY));
+        }
+        if let Some(grace) = options::number(query, GRACE)?.filter(|_| lacks(&body, GRACE)) {
+            body.set(GRACE, grace);
+        }
+        // For a collection, `resourceVersion` is an option of the list.
+        if bytes.is_empty() && ctx.info.verb == "delete" {
+            for field in ["uid", "resourceVersion"] {
+                query
+                    .get(field)
+                    .into_iter()
+                    .for_each(|value| body.set(&format!("preconditions.{field}"), value));
+            }
         }
         let mut options = Options::of(&body)?;
-        options.grace = options.grace.or(options::number(query, "gracePeriodSeconds")?);
-        options.policy = options.policy.or(query.get("propagationPolicy").map(str::to_string));
         options.dry_run |= ctx.dry_run;
-        options.check()?;
         Ok(options)
     }
 
@@ -89,8 +104,10 @@ impl Options {
             options::reject_if_any("DeleteOptions", vec![error])?;
         }
         let old_style = orphans.map(|orphan| if orphan { "Orphan" } else { "Background" }.to_string());
-        Ok(Options {
-            grace: body.i64_at("gracePeriodSeconds"),
+        let given = |field: &str| Some((field.to_owned(), body.get(field).filter(|v| !v.is_null())?.clone()));
+        let options = Options {
+            sent: ["orphanDependents", "preconditions", POLICY].into_iter().filter_map(given).collect(),
+            grace: body.i64_at(GRACE),
             preconditions: Preconditions {
                 uid: precondition("uid"),
                 resource_version: precondition("resourceVersion"),
@@ -98,7 +115,14 @@ impl Options {
             policy: text("propagationPolicy").or(old_style),
             cascade: orphans == Some(false),
             dry_run: options::dry_run("DeleteOptions", &dry)?,
-        })
+        };
+        options.check().map(|()| options)
+    }
+
+    /// The options that admission sees. `granted` is the grace period that the kind gives to a new deletion.
+    fn reviewed(&self, granted: Option<i64>) -> Map<String, Value> {
+        let grace = granted.or(self.grace).map(|seconds| if seconds < 0 { 1 } else { seconds });
+        self.sent.clone().into_iter().chain(grace.map(|seconds| (GRACE.to_owned(), seconds.into()))).collect()
     }
 
     fn check(&self) -> api::Result<()> {
@@ -160,6 +184,16 @@ struct Delete<'a> {
     immediate: bool,
 }
 
+impl Delete<'_> {
+    async fn admit(&self, current: &Object, granted: Option<i64>) -> api::Result<()> {
+        let reviewed = self.options.reviewed(granted);
+        let mut scope = self.scope;
+        scope.options.deletion = Some(&reviewed);
+        scope.admit_mutating(Operation::Delete, current.name(), None, Some(current)).await?;
+        scope.admit_validating(Operation::Delete, current.name(), None, Some(current)).await
+    }
+}
+
 impl Change for Delete<'_> {
     const REMOVES: bool = true;
 
@@ -167,8 +201,6 @@ impl Change for Delete<'_> {
         let (scope, r) = (&self.scope, self.scope.resource);
         strategy::check_deletion(r, current.name())?;
         self.options.preconditions.check(r, current)?;
-        scope.admit_mutating(Operation::Delete, current.name(), None, Some(current)).await?;
-        scope.admit_validating(Operation::Delete, current.name(), None, Some(current)).await?;
         let grace = if self.immediate {
             None
         } else {
@@ -183,7 +215,12 @@ impl Change for Delete<'_> {
             }
             policy => policy,
         };
-        match decide(r, current, self.options.grace, policy, grace, api::meta::time::now()) {
+        let step = decide(r, current, self.options.grace, policy, grace, api::meta::time::now());
+        // A request that leaves a running grace period as it is deletes nothing.
+        if !matches!(step, Step::Keep) || current.deletion_grace_period_seconds().unwrap_or(0) <= 0 {
+            self.admit(current, grace.filter(|_| current.deletion_timestamp().is_none())).await?;
+        }
+        match step {
             Step::Keep => Ok(Plan::Keep),
             Step::Delete(last) => {
                 let extra = side_effects::of_delete(scope, current).await?;

@@ -15,7 +15,8 @@ const MAX_CONCURRENCY: usize = 16;
 pub(super) async fn deletecollection(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     let options = delete::Options::read(ctx, &bytes)?;
     let found = list::select(ctx, &Selection::read(ctx)?).await?;
-    let scope = Scope { dry_run: options.dry_run, ..ctx.scope() };
+    let mut scope = Scope { dry_run: options.dry_run, ..ctx.scope() };
+    scope.options.is_collection = true;
     stream::iter(found.entries.clone())
         .map(|entry| delete_one(ctx, scope, entry, options.clone()))
         .buffer_unordered(MAX_CONCURRENCY)

@@ -7,7 +7,7 @@ use super::{
     target::{Change, Outcome, Plan},
 };
 use crate::{
-    admission::{Operation, scope::Scope},
+    admission::{Operation, resource_quota, scope::Scope},
     authz,
     protocol::request::RequestInfo,
     registry,
@@ -40,7 +40,7 @@ pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response>
     for attempt in 1.. {
         match scope.target(name).guaranteed_update(&Update { scope, object: &object }).await {
             Ok(outcome) => return encode::object(ctx, StatusCode::OK, outcome.object()),
-            Err(status) if !creates || status.reason() != Reason::NotFound => return Err(status),
+            Err(status) if !creates || !is_absent(&scope, name, &status) => return Err(status),
             Err(_) => {}
         }
         match create(ctx, object.clone()).await {
@@ -49,6 +49,11 @@ pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response>
         }
     }
     unreachable!("the loop above returns")
+}
+
+/// Whether an error says that the object itself does not exist. Admission can fail with `NotFound`, too.
+pub(super) fn is_absent(scope: &Scope<'_>, name: &str, status: &Status) -> bool {
+    *status == Status::not_found(&scope.resource.group_resource(), name)
 }
 
 /// Creates the object of a PUT if the user may create it.
@@ -117,12 +122,12 @@ fn check_unconditional_update(scope: &Scope<'_>, object: &Object) -> api::Result
 /// Plans to write `new` over `current`: the part of an update that patches and subresources share.
 pub(crate) async fn replace(scope: &Scope<'_>, mut new: Object, current: &Object) -> api::Result<Plan> {
     check_version_and_uid(scope, &new, current)?;
-    keep_system_metadata(scope, &mut new, current);
     scope.default_decoded(&mut new);
     owners::deduplicate(scope, &mut new);
     managed_fields::update(scope, &mut new, Some(current))?;
     let name = current.name().to_string();
     scope.admit_mutating(Operation::Update, &name, Some(&mut new), Some(current)).await?;
+    keep_system_metadata(scope, &mut new, current);
     scope.default(&mut new);
     owners::deduplicate(scope, &mut new);
     match scope.subresource {
@@ -138,7 +143,6 @@ pub(crate) async fn replace(scope: &Scope<'_>, mut new: Object, current: &Object
     if !registry::is_same(&new, current) {
         validate(scope, &new, current)?;
     }
-    scope.admit_validating(Operation::Update, &name, Some(&mut new), Some(current)).await?;
     if let Some(warnings) = scope.warnings {
         let texts = strategy::warnings(scope.resource, &new, Some(current));
         texts.into_iter().for_each(|text| warnings.add(text));
@@ -165,14 +169,20 @@ fn validate(scope: &Scope<'_>, new: &Object, current: &Object) -> api::Result<()
     })
 }
 
-/// Plans the write of a final new state: a put, a delete if the last finalizer was removed, or nothing if
-/// unchanged.
+/// Plans the write of a valid new state: a put, a delete if the last finalizer was removed, or nothing if
+/// unchanged. Validating admission sees the object as it will be stored.
 pub(crate) async fn plan_write(scope: &Scope<'_>, mut new: Object, current: &Object) -> api::Result<Plan> {
-    if is_finalized(scope.resource, &new) {
-        let extra = side_effects::of_delete(scope, current).await?;
+    let is_finalized = is_finalized(scope.resource, &new);
+    let extra = if is_finalized {
+        side_effects::of_delete(scope, current).await?
+    } else {
+        side_effects::of_write(scope, &mut new, Some(current)).await?
+    };
+    scope.admit_validating(Operation::Update, current.name(), Some(&mut new), Some(current)).await?;
+    if is_finalized {
         return Ok(Plan::Delete(Box::new(new), extra));
     }
-    let extra = side_effects::of_write(scope, &mut new, Some(current)).await?;
+    let extra = resource_quota::charge(scope, &new, Some(current), extra).await?;
     let is_same = registry::is_same(&new, current) && new.get("metadata.selfLink").is_none();
     if extra == crate::store::Extra::default() && is_same {
         return Ok(Plan::Keep);

@@ -4,11 +4,13 @@ use super::{
     Activation, MatchedBinding, bound_policies,
     definition::{BoundPolicy, Mutation},
     evaluate, matching_bindings, namespace_object,
-    validation::evaluation_error,
 };
 use crate::{
-    admission::{request, review::Review},
-    cel::expression::Evaluation,
+    admission::{
+        mutated, request,
+        review::{Review, aggregate, within},
+    },
+    cel::{evaluation_error, expression::Evaluation},
 };
 use api::{
     Object, Resource, Schema, Status,
@@ -67,7 +69,9 @@ async fn mutate(review: &mut Review<'_>, bound: &BoundPolicy) -> api::Result<Opt
         matched = true;
         let before = review.object.as_deref().cloned();
         let done = match params {
-            Ok(params) => apply_all(review, bound, sent, params).await,
+            Ok(params) => {
+                within(review.deadline(), apply_all(review, bound, sent, params)).await.unwrap_or(Ok(()))
+            }
             Err(why) => Err(why),
         };
         match done {
@@ -138,7 +142,7 @@ async fn apply_one(
         &before,
         &value,
     )?;
-    let new = request::decode_mutated(review, sent, &before, after).await?;
+    let new = mutated::decode(review, sent, &before, after).await?;
     if let Some(object) = review.object.as_deref_mut() {
         *object = new;
     }
@@ -158,12 +162,12 @@ impl MutationEvaluation {
     fn evaluate(&self) -> Result<Option<Value>, String> {
         let inputs = self.seen.variables();
         let policy = &self.bound.policy;
-        if self.position == 0 && !policy.conditions.matches(&inputs)? {
+        if self.position == 0 && !policy.conditions.verdict(&inputs).map_err(aggregate)? {
             return Ok(None);
         }
         let expression = policy.mutations[self.position].expression();
         let found = Evaluation::new(&policy.variables, &inputs).of(expression);
-        found.map(Some).map_err(|why| evaluation_error(expression, &why))
+        found.map(Some).map_err(|why| evaluation_error(&expression.text, &why))
     }
 }
 

@@ -1,7 +1,10 @@
 //! Evaluates a ValidatingAdmissionPolicy for one request, without I/O.
 
 use super::definition::{Policy, Validation};
-use crate::cel::expression::{Evaluation, Expression};
+use crate::{
+    admission::review::aggregate,
+    cel::{evaluation_error, expression::Evaluation},
+};
 use api::{cel::values::Input, meta::status::Reason};
 use serde_json::Value;
 
@@ -29,6 +32,8 @@ pub(super) struct Verdict {
     pub(super) failures: Vec<Failure>,
     /// Keys and values of auditAnnotations.
     pub(super) annotations: Vec<(String, String)>,
+    /// The first auditAnnotation that failed to evaluate. It denies, whatever the binding's actions are.
+    pub(super) annotation_failure: Option<Failure>,
 }
 
 /// Evaluates a policy; `inputs` are the variables of its expressions.
@@ -37,7 +42,7 @@ pub(super) fn validate(policy: &Policy, inputs: &[(&'static str, &dyn Input)]) -
     let fail = |index: usize, message: String| {
         (!policy.ignores_failures).then(|| Failure { index, ..Failure::error(message) })
     };
-    match policy.conditions.matches(inputs) {
+    match policy.conditions.verdict(inputs).map_err(aggregate) {
         Ok(true) => {}
         Ok(false) => return verdict,
         Err(why) => {
@@ -56,9 +61,9 @@ pub(super) fn validate(policy: &Policy, inputs: &[(&'static str, &dyn Input)]) -
             }),
             Ok(other) => fail(
                 index,
-                evaluation_error(&validation.expression, &format!("expected a bool, got {other}")),
+                evaluation_error(&validation.expression.text, &format!("expected a bool, got {other}")),
             ),
-            Err(why) => fail(index, evaluation_error(&validation.expression, &why)),
+            Err(why) => fail(index, evaluation_error(&validation.expression.text, &why)),
         });
     }
     for (key, expression) in &policy.annotations {
@@ -71,14 +76,10 @@ pub(super) fn validate(policy: &Policy, inputs: &[(&'static str, &dyn Input)]) -
             Ok(other) => format!("expected a string or null, got {other}"),
             Err(why) => why,
         };
-        verdict.failures.extend(fail(0, evaluation_error(expression, &why)));
+        verdict.annotation_failure =
+            verdict.annotation_failure.or(fail(0, evaluation_error(&expression.text, &why)));
     }
     verdict
-}
-
-/// Formats the error message for an expression that failed to evaluate.
-pub(super) fn evaluation_error(expression: &Expression, why: &str) -> String {
-    format!("expression '{}' resulted in error: {why}", expression.text)
 }
 
 /// The message of a failed validation: the result of messageExpression if it is a single non-empty line,
@@ -172,5 +173,16 @@ mod tests {
             {"key": "b", "valueExpression": "object.spec.replicas > 5 ? dyn('many') : null"},
         ]});
         check(annotations, &[], &[("a", "n: web")]);
+    }
+
+    #[test]
+    fn a_failed_annotation_follows_the_failure_policy() {
+        for (failure_policy, fails) in [("Fail", true), ("Ignore", false)] {
+            let annotations = json!([{"key": "a", "valueExpression": "string(object.missing)"}]);
+            let policy = json!({"spec": {"failurePolicy": failure_policy, "auditAnnotations": annotations}});
+            let verdict =
+                validate(&Policy::new(&Object::try_from(policy).unwrap()), &[("object", &json!({}))]);
+            assert_eq!((verdict.failures.len(), verdict.annotation_failure.is_some()), (0, fails));
+        }
     }
 }

@@ -1,13 +1,15 @@
-//! A webhook with its compiled rules, selectors and conditions. Pure.
+//! A webhook with its compiled rules, selectors and conditions.
 
+use super::answer::Version;
 use crate::{
     admission::matching::Matcher,
     cel::{Conditions, VARIABLES},
     webhook::Endpoint,
 };
 use api::Object;
+use parking_lot::Mutex;
 use serde_json::Value;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// One webhook of a configuration.
 #[derive(Debug)]
@@ -19,6 +21,9 @@ pub(super) struct Hook {
     /// Its endpoint, or the error in its `clientConfig`.
     pub(super) endpoint: Result<Endpoint, String>,
     pub(super) timeout: Duration,
+    pub(super) version: Version,
+    /// The time until which heartbeats skip it.
+    pub(super) paused_until: Mutex<Option<Instant>>,
     /// Whether failurePolicy is Ignore.
     pub(super) ignores_failures: bool,
     /// Whether sideEffects allows calls for dry runs.
@@ -44,6 +49,10 @@ impl Hook {
             id: format!("{configuration}/{}", text("name")),
             endpoint: Endpoint::new(webhook.get("clientConfig").unwrap_or(&Value::Null)),
             timeout: Duration::from_secs(seconds.clamp(1, 30)),
+            version: Version::first_of(
+                webhook["admissionReviewVersions"].as_array().map_or(&[], Vec::as_slice),
+            ),
+            paused_until: Mutex::default(),
             ignores_failures: text("failurePolicy") == "Ignore",
             takes_dry_runs: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
             is_reinvoked: text("reinvocationPolicy") == "IfNeeded",

@@ -6,16 +6,27 @@ use crate::audit::context::AuditContext;
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-/// The webhook's ID and the digest of the call's request. `None` marks a failed call and matches any later
-/// request.
-type Key = (String, Option<[u8; 32]>);
+/// The place of a call in admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Stage {
+    Mutation,
+    Reinvocation,
+    Validation,
+}
+
+/// The webhook's ID, the stage, and the digest of the call's request. `None` marks a failed call and matches any
+/// later request.
+type Key = (String, Stage, Option<[u8; 32]>);
 
 /// The webhook responses and the audit record of one request.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     answers: Mutex<HashMap<Key, Result<Answer, String>>>,
     audit: AuditContext,
+    /// The end of the current phase, if the request is a heartbeat.
+    pub(in crate::admission) deadline: Mutex<Option<Instant>>,
 }
 
 impl Record {
@@ -24,21 +35,31 @@ impl Record {
         Self { audit: audit.clone(), ..Self::default() }
     }
 
-    pub(super) fn find(&self, webhook: &str, question: [u8; 32]) -> Option<Result<Answer, String>> {
+    pub(super) fn find(
+        &self,
+        webhook: &str,
+        stage: Stage,
+        question: [u8; 32],
+    ) -> Option<Result<Answer, String>> {
         let answers = self.answers.lock();
-        let find = |question| answers.get(&(webhook.to_owned(), question)).cloned();
+        let find = |question| answers.get(&(webhook.to_owned(), stage, question)).cloned();
         find(Some(question)).or_else(|| find(None))
     }
 
-    pub(super) fn insert(&self, webhook: &str, question: [u8; 32], answer: Result<Answer, String>) {
+    pub(super) fn insert(
+        &self,
+        webhook: &str,
+        stage: Stage,
+        question: [u8; 32],
+        answer: Result<Answer, String>,
+    ) {
         if let Ok(answer) = &answer {
             let name = webhook.rsplit('/').next().unwrap_or_default();
-            let texts = answer.annotations.iter().filter_map(|(key, value)| Some((key, value.as_str()?)));
-            texts.for_each(|(key, value)| self.annotate(&format!("{name}/{key}"), value));
+            answer.annotations.iter().for_each(|(key, value)| self.annotate(&format!("{name}/{key}"), value));
         }
         let question = answer.is_ok().then_some(question);
         let mut answers = self.answers.lock();
-        answers.insert((webhook.to_owned(), question), answer);
+        answers.insert((webhook.to_owned(), stage, question), answer);
     }
 
     /// Whether the request is being audited.
@@ -60,11 +81,16 @@ mod tests {
     fn identical_and_failed_calls_are_not_repeated() {
         let record = Record::default();
         let answer = Ok(Answer::default());
-        record.insert("c/a.b", [1; 32], answer.clone());
-        assert_eq!(record.find("c/a.b", [1; 32]), Some(answer));
-        assert_eq!(record.find("c/a.b", [2; 32]), None, "another question");
-        assert_eq!(record.find("c/other", [1; 32]), None, "another webhook");
-        record.insert("c/late", [1; 32], Err("late".into()));
-        assert_eq!(record.find("c/late", [2; 32]), Some(Err("late".into())), "it would be late again");
+        record.insert("c/a.b", Stage::Mutation, [1; 32], answer.clone());
+        assert_eq!(record.find("c/a.b", Stage::Mutation, [1; 32]), Some(answer));
+        assert_eq!(record.find("c/a.b", Stage::Mutation, [2; 32]), None, "another question");
+        assert_eq!(record.find("c/other", Stage::Mutation, [1; 32]), None, "another webhook");
+        assert_eq!(record.find("c/a.b", Stage::Reinvocation, [1; 32]), None, "another stage");
+        record.insert("c/late", Stage::Mutation, [1; 32], Err("late".into()));
+        assert_eq!(
+            record.find("c/late", Stage::Mutation, [2; 32]),
+            Some(Err("late".into())),
+            "it would be late again"
+        );
     }
 }

@@ -9,13 +9,17 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode, header};
 
-use super::{admit, options};
+use super::{
+    admit::{admit, to_query},
+    options,
+};
 use crate::{
     authz::authorize,
     kubelet,
     protocol::{
         request::RequestInfo,
         upgrade::{is_upgrade, is_websocket},
+        warnings::Warnings,
     },
     registry::Reads,
     server::Server,
@@ -29,7 +33,6 @@ const MAX_ERROR_BYTES: usize = 4096;
 /// Streams a container's log.
 pub(super) async fn log(
     server: Arc<Server>,
-    user: Arc<UserInfo>,
     info: Arc<RequestInfo>,
     mut request: Request,
 ) -> api::Result<Response> {
@@ -40,7 +43,6 @@ pub(super) async fn log(
     let query = options::log(&info.query)?;
     let pod = server.get(&pods, &info.namespace, &info.name).await?;
     let container = options::container(&pod, info.query.get("container"))?;
-    admit(&server, &user, &info).await?;
     let node = pod.str_at("spec.nodeName");
     if node.is_empty() {
         // An unscheduled pod has no logs yet.
@@ -93,18 +95,21 @@ pub(super) async fn stream(
     user: Arc<UserInfo>,
     info: Arc<RequestInfo>,
     mut request: Request,
+    warnings: &Warnings,
 ) -> api::Result<Response> {
     let pods = server.resource("", "pods");
     if !matches!(info.verb, "get" | "create") {
         return Err(Status::method_not_supported(&pods.group_resource(), info.verb));
     }
     authorize_create(&server, &user, &info).await?;
+    let mutated = admit(&server, &user, &info, warnings, "").await?.as_ref().map(to_query);
+    let wanted = mutated.as_ref().unwrap_or(&info.query);
     let pod = server.get(&pods, &info.namespace, &info.name).await?;
     let (action, container, query) = match info.subresource.as_str() {
-        "portforward" => ("portForward", None, options::ports(&info.query)?),
+        "portforward" => ("portForward", None, options::ports(wanted)?),
         action => {
-            let container = options::container(&pod, info.query.get("container"))?;
-            let query = options::streams(&info.query, action == "exec")?;
+            let container = options::container(&pod, wanted.get("container"))?;
+            let query = options::streams(wanted, action == "exec")?;
             (if action == "exec" { "exec" } else { "attach" }, Some(container), query)
         }
     };
@@ -113,7 +118,6 @@ pub(super) async fn stream(
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", pod.name())));
     }
     let carrier = negotiate(&mut request, &info.subresource)?;
-    admit(&server, &user, &info).await?;
     let target = kubelet::target(&server, node).await?;
     let path = path(action, &pod, container.as_deref(), &query);
     if let Transport::Translated(protocol, backend) = carrier {

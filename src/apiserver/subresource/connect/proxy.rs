@@ -11,10 +11,13 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderValue, Method, StatusCode, header};
 
-use super::admit;
+use super::{admit::admit, options::escape};
 use crate::{
     kubelet,
-    protocol::request::RequestInfo,
+    protocol::{
+        request::{RequestInfo, decode},
+        warnings::Warnings,
+    },
     registry::Reads,
     server::Server,
     tunnel::{
@@ -31,9 +34,13 @@ pub(super) async fn proxy(
     user: Arc<UserInfo>,
     info: Arc<RequestInfo>,
     mut request: Request,
+    warnings: &Warnings,
 ) -> api::Result<Response> {
     let Some((base, rest)) = split_path(&info.path) else { return Err(Status::not_found_path()) };
-    let (base, rest) = (base.to_owned(), rest.to_owned());
+    let mutated = admit(&server, &user, &info, warnings, &decode(rest, false)).await?;
+    let escaped = |path: &str| path.split('/').map(escape).collect::<Vec<_>>().join("/");
+    let rest = mutated.map_or_else(|| rest.to_owned(), |options| escaped(options.str_at("path")));
+    let base = base.to_owned();
     let Some(name) = address::split(&info.name) else {
         let kind = info.resource.trim_end_matches('s');
         return Err(Status::bad_request(format!("invalid {kind} request {:?}", info.name)));
@@ -41,7 +48,6 @@ pub(super) async fn proxy(
     if rest.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
         return Ok(redirect_to_slash(&base, &info.query.raw));
     }
-    admit(&server, &user, &info).await?;
     let target = match info.resource.as_str() {
         "nodes" => node(&server, &name).await?,
         "pods" => pod(&server, &info.namespace, &name).await?,

@@ -74,6 +74,7 @@ async fn policies_are_enforced() {
     authorizers(&policies).await;
     permissions(&policies).await;
     mistakes(&policies).await;
+    reach(&policies).await;
     policies.0.stop().await;
 }
 
@@ -270,4 +271,26 @@ async fn mistakes(policies: &Policies) {
         "spec.reinvocationPolicy",
     ];
     check("v1beta1", "Mutating", spec, &expect).await;
+}
+
+/// The variables of a policy, and the resources that it applies to, are those of kube-apiserver 1.34.
+async fn reach(policies: &Policies) {
+    let rule =
+        json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
+    let holds = "dyn(request).uid == '' && !has(dyn(namespaceObject).kind)";
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": format!("namespaceObject != null && {holds}")}]});
+    policies.bind("v1", "Validating", spec, json!({"validationActions": ["Deny"]})).await;
+    let binding =
+        json!({"metadata": {"name": "a"}, "spec": {"policyName": "z", "validationActions": ["Deny"]}});
+    for (path, body, expect) in [
+        (format!("{GROUP}/v1/validatingwebhookconfigurations"), json!({"metadata": {"name": "a"}}), 422),
+        (format!("{}?dryRun=All", path("v1", "Validating", "PolicyBinding")), binding, 201),
+        ("/apis/authentication.k8s.io/v1/selfsubjectreviews".to_owned(), json!({}), 201),
+        (MAPS.to_owned(), json!({"metadata": {"name": "reached"}}), 201),
+    ] {
+        let (code, answer, _) = policies.send("POST", &path, &body).await;
+        assert_eq!(code, expect, "{path}: {answer}");
+    }
+    policies.forget("v1", "Validating").await;
 }
