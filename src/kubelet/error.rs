@@ -69,11 +69,11 @@ pub enum Error {
     /// A volume could not be set up; the text becomes the message of an event.
     #[error("{0}")]
     Volume(String),
-    /// The setup of a pod's volume failed, in the wording of upstream's `FailedMount` event.
-    #[error("MountVolume.SetUp failed for volume \"{volume}\" ")]
+    /// The setup of a pod's volume failed.
+    #[error("{step}")]
     Mount {
-        /// The volume's name in the pod.
-        volume: String,
+        /// The step and the volume, in the wording of upstream's `FailedMount` event.
+        step: String,
         /// The cause.
         #[source]
         source: Box<Self>,

@@ -81,6 +81,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     }
     let found = stop.run_until_cancelled(node::address::wait_for_addresses(&config.ips, &config.node)).await;
     config.ips = found.unwrap_or_default();
+    volume::make_well_known_dirs(&config.root);
     let root = config.root.clone();
     // The volumes' disk may hang, so nothing waits for this thread.
     std::thread::spawn(move || volume::local::record_disk(&root));

@@ -6,20 +6,28 @@
 //! - Paths that may be on a network file system are accessed only through `blocking`.
 
 mod atomic;
+mod bind;
 mod claim;
+mod command;
 mod csi;
+mod device;
 mod disk;
+mod failure;
 mod files;
 mod host_path;
+mod links;
 pub(crate) mod local;
 mod memory;
 mod mountpoints;
 mod nfs;
+mod ownership;
 mod payload;
-pub(crate) mod provisioned;
+pub(crate) mod persistent;
+mod provisioned;
 mod sharing;
 pub(crate) mod subpath;
 mod tree;
+mod users;
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +38,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{NFSVolumeSource, Pod, Volume};
+use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use crate::{
     Error,
@@ -38,19 +46,21 @@ use crate::{
     error::Result,
     metrics,
     os::blocking,
-    podspec::{image_volume, namespace, spec, uid},
+    podspec::{image_volume, spec, uid},
 };
-use claim::{Reference, Source};
-pub(crate) use files::{chmod, make_dir};
-use memory::tmpfs;
+use claim::Reference;
+use files::{PRIVATE, make_dir};
+pub(crate) use files::{chmod, make_private_dir, make_well_known_dirs};
 use mountpoints::is_mounted;
 use tree::GroupAccess;
 
 /// A volume that can be mounted into containers.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mounted {
     /// Its name in the pod.
     pub name: String,
+    /// The name of its PersistentVolume, or else its name in the pod. Directories on the node have this name.
+    pub spec_name: String,
     /// The path on the node: a directory, a file or a block device; empty for an image.
     pub path: PathBuf,
     /// Whether containers must not write.
@@ -59,6 +69,8 @@ pub struct Mounted {
     pub managed: bool,
     /// Whether it is refreshed periodically, because its content follows API objects.
     pub live: bool,
+    /// A supplemental group for all containers of the pod.
+    pub group: Option<i64>,
 }
 
 /// The inputs for setting up one volume.
@@ -66,13 +78,32 @@ pub(crate) struct Setup<'a> {
     pub(crate) context: &'a Context,
     pub(crate) pod: &'a Pod,
     pub(crate) volume: &'a Volume,
-    /// The volume's own directory on the node.
+    /// The volume's own directory on the node. That of a claim depends on its PersistentVolume instead.
     pub(crate) directory: PathBuf,
     /// The pod's addresses, as far as they are known.
     pub(crate) ips: &'a [String],
 }
 
 impl Setup<'_> {
+    fn pod_dir(&self) -> PathBuf {
+        self.context.config.pod_dir(uid(self.pod))
+    }
+
+    /// The link that records the pod's use of a path on the node.
+    fn link(&self) -> PathBuf {
+        links::path(&self.pod_dir(), &self.volume.name)
+    }
+
+    fn has_run(&self) -> bool {
+        users::has_run(self.pod, &self.volume.name)
+    }
+
+    /// The volume in its own directory.
+    fn mounted(&self, read_only: bool) -> Mounted {
+        let (name, path) = (self.volume.name.clone(), self.directory.clone());
+        Mounted { spec_name: name.clone(), name, path, read_only, managed: true, live: false, group: None }
+    }
+
     /// Runs file operations on `path`, which may hang, on a separate thread.
     async fn run_blocking<T: Send + 'static>(
         &self,
@@ -134,22 +165,19 @@ const PLUGINS: [Plugin; 10] = [
         set_up: |setup| Box::pin(payload::downward_api(setup)),
     },
     Plugin {
-        plugin: "kubernetes.io~nfs",
+        plugin: nfs::PLUGIN,
         applies: |volume| volume.nfs.is_some(),
-        set_up: |setup| {
-            let export = setup.volume.nfs.clone().unwrap_or_default();
-            Box::pin(async move { export_of(&setup, &export, &[]).await })
-        },
+        set_up: |setup| Box::pin(inline_nfs(setup)),
     },
     Plugin {
-        plugin: "kubernetes.io~csi",
+        plugin: csi::PLUGIN,
         applies: |volume| volume.csi.is_some(),
         set_up: |setup| Box::pin(csi::inline(setup)),
     },
     Plugin {
         plugin: "kubernetes.io~persistent-claim",
         applies: |volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some(),
-        set_up: |setup| Box::pin(persistent(setup)),
+        set_up: |setup| Box::pin(persistent::set_up(setup)),
     },
     Plugin {
         plugin: "kubernetes.io~image",
@@ -160,28 +188,38 @@ const PLUGINS: [Plugin; 10] = [
 
 fn find_plugin(volume: &Volume) -> Result<&'static Plugin> {
     let found = PLUGINS.iter().find(|kind| (kind.applies)(volume));
-    found.ok_or_else(|| {
-        let name = &volume.name;
-        Error::Volume(format!("MountVolume.SetUp failed for volume \"{name}\" : no volume plugin matched"))
-    })
+    found.ok_or_else(|| failure::no_plugin(&volume.name, &volume.name))
 }
 
-/// Sets up all volumes of a pod.
+/// Sets up the volumes that the pod's containers use.
 ///
 /// # Errors
 /// The first failure, in the wording of upstream's `FailedMount` event.
 pub async fn set_up(context: &Context, pod: &Pod, ips: &[String]) -> Result<Vec<Mounted>> {
-    futures::future::try_join_all(set_up_each(context, pod, ips, |_| true)?).await
+    let directory = context.config.pod_dir(uid(pod));
+    make_private_dir(&directory.join("volumes"))?;
+    chmod(&directory, PRIVATE)?;
+    futures::future::try_join_all(users::volumes(pod).map(|volume| set_up_one(context, pod, ips, volume)))
+        .await
 }
 
-/// Refreshes the volumes whose content follows API objects, and the sizes of memory-backed emptyDirs.
+/// Sets up a volume that no container used when the pod started, for an ephemeral container. Returns `None` if the pod
+/// has no such volume.
+pub(crate) async fn set_up_late(context: &Context, pod: &Pod, name: &str) -> Option<Result<Mounted>> {
+    let volume = users::volumes(pod).find(|volume| volume.name == name)?;
+    Some(set_up_one(context, pod, &[], volume).await)
+}
+
+/// Refreshes the volumes whose content follows API objects, those that were set up late, and the sizes of
+/// memory-backed emptyDirs.
 ///
 /// # Errors
 /// The first failure. That volume keeps its content and the others are still refreshed, so that tokens are renewed
 /// even on a full disk.
 pub(crate) async fn refresh(context: &Context, pod: &Pod, ips: &[String], known: &[Mounted]) -> Result<()> {
-    let is_live = |volume: &Volume| known.iter().any(|one| one.live && one.name == volume.name);
-    let done = futures::future::join_all(set_up_each(context, pod, ips, is_live)?).await;
+    let is_live = |volume: &&Volume| known.iter().all(|one| one.live || one.name != volume.name);
+    let work = users::volumes(pod).filter(is_live).map(|volume| set_up_one(context, pod, ips, volume));
+    let done = futures::future::join_all(work).await;
     let resized = resize(context, pod, known);
     done.into_iter().try_for_each(|one| one.map(drop)).and(resized)
 }
@@ -203,79 +241,45 @@ pub(crate) fn are_outdated(old: &Pod, new: &Pod) -> bool {
     was.labels != is.labels || was.annotations != is.annotations || old.spec != new.spec
 }
 
-/// One setup future for each selected volume.
-fn set_up_each<'a>(
+fn set_up_one<'a>(
     context: &'a Context,
     pod: &'a Pod,
     ips: &'a [String],
-    wanted: impl Fn(&Volume) -> bool,
-) -> Result<Vec<BoxFuture<'a, Result<Mounted>>>> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let base = context.config.pod_dir(uid(pod)).join("volumes");
-    let mut work: Vec<BoxFuture<'a, Result<Mounted>>> = Vec::new();
-    for volume in volumes.filter(|volume| wanted(volume)) {
+    volume: &'a Volume,
+) -> BoxFuture<'a, Result<Mounted>> {
+    Box::pin(async move {
         let kind = find_plugin(volume)?;
-        let directory = base.join(kind.plugin).join(&volume.name);
-        let setup = Setup { context, pod, volume, directory, ips };
-        work.push(Box::pin(async move {
-            metrics::mount(kind.plugin.replace('~', "/"), (kind.set_up)(setup))
-                .await
-                .map_err(|error| Error::Mount { volume: volume.name.clone(), source: Box::new(error) })
-        }));
-    }
-    Ok(work)
+        let directory = context.config.pod_dir(uid(pod)).join("volumes").join(kind.plugin).join(&volume.name);
+        let work = (kind.set_up)(Setup { context, pod, volume, directory, ips });
+        let done = metrics::mount(kind.plugin.replace('~', "/"), work).await;
+        done.map_err(|error| failure::of_setup(&volume.name, error))
+    })
 }
 
 fn empty_dir(setup: &Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.empty_dir.clone().unwrap_or_default();
     let in_memory = source.medium.as_deref() == Some("Memory");
     // The mount table is checked first, because a container may have mounted a network file system on the directory.
-    if has_run(setup.pod) && (is_mounted(&setup.directory) || (!in_memory && setup.directory.exists())) {
-        return Ok(mounted(setup, false));
+    if setup.has_run() && (is_mounted(&setup.directory) || (!in_memory && setup.directory.exists())) {
+        return Ok(setup.mounted(false));
     }
     make_dir(&setup.directory, 0o755)?;
     match source.medium.as_deref().unwrap_or_default() {
         "Memory" => {
             let size = memory::size(&source, &spec(setup.pod), &setup.context.allocatable);
-            tmpfs(&setup.directory, size, 0o1777)?;
+            memory::tmpfs(&setup.directory, size)?;
         }
-        "" => {}
+        "" => chmod(&setup.directory, 0o777)?,
         other => return Err(Error::Volume(format!("unknown storage medium \"{other}\""))),
     }
-    chmod(&setup.directory, 0o777)?;
-    apply_fs_group(&setup.directory, setup.pod, GroupAccess::Write)?;
-    Ok(mounted(setup, false))
-}
-
-pub(crate) fn mounted(setup: &Setup<'_>, read_only: bool) -> Mounted {
-    let (name, path) = (setup.volume.name.clone(), setup.directory.clone());
-    Mounted { name, path, read_only, managed: true, live: false }
-}
-
-/// Applies the pod's fsGroup to the files.
-fn apply_fs_group(path: &Path, pod: &Pod, rights: GroupAccess) -> Result<()> {
-    let Some(group) = group(pod) else { return Ok(()) };
-    tree::set_ownership(path, group, rights, &AtomicBool::new(false))
-        .map_err(Error::file("change the group of", path))
-}
-
-/// Whether a container of the pod has run. After that, the modes and groups of its files are left alone.
-fn has_run(pod: &Pod) -> bool {
-    let status = pod.status.as_ref();
-    let lists = status.map(|status| [&status.init_container_statuses, &status.container_statuses]);
-    let mut all = lists.into_iter().flatten().flatten().flatten();
-    all.any(|one| one.container_id.as_ref().is_some_and(|id| !id.is_empty()))
-}
-
-fn group(pod: &Pod) -> Option<u32> {
-    let group = spec(pod).security_context.as_ref()?.fs_group?;
-    u32::try_from(group).ok()
+    ownership::apply(&setup.directory, ownership::group(setup.pod), GroupAccess::Write)?;
+    Ok(setup.mounted(false))
 }
 
 async fn host_path(setup: Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.host_path.clone().unwrap_or_default();
     setup.prepare(Path::new(&source.path), source.type_.as_deref()).await?;
-    Ok(Mounted { path: source.path.into(), managed: false, ..mounted(&setup, false) })
+    Ok(Mounted { path: source.path.into(), managed: false, ..setup.mounted(false) })
 }
 
 /// An image has no path on the node: it is pulled when a container starts, and the runtime mounts it. The runtime's
@@ -289,94 +293,13 @@ async fn image(setup: Setup<'_>) -> Result<Mounted> {
         &runtime.runtime_version,
     )
     .map_err(Error::Volume)?;
-    Ok(Mounted { path: PathBuf::new(), managed: false, ..mounted(&setup, true) })
+    Ok(Mounted { path: PathBuf::new(), managed: false, ..setup.mounted(true) })
 }
 
-async fn export_of(setup: &Setup<'_>, export: &NFSVolumeSource, options: &[String]) -> Result<Mounted> {
-    // A `stat` of the directory would hang if the server is unreachable.
-    if !is_mounted(&setup.directory) {
-        make_dir(&setup.directory, 0o750)?;
-        nfs::mount(export, options, &setup.directory).await.map_err(Error::Volume)?;
-    }
-    Ok(Mounted { managed: false, ..mounted(setup, export.read_only == Some(true)) })
-}
-
-/// Sets up the PersistentVolume of a claim. The pod's directory holds only a symlink to it or a mount.
-async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
-    let (pod, cluster) = (setup.pod, &setup.context.cluster);
-    let Some(reference) = Reference::new(pod, setup.volume) else {
-        return Err(Error::Volume("no volume plugin matched".into()));
-    };
-    let missing = |kind: &str, name: &str| Error::Volume(format!("{kind} \"{name}\" not found"));
-    let claim = cluster.claim(namespace(pod), &reference.name).await?;
-    let claim = claim.ok_or_else(|| missing("persistentvolumeclaim", &reference.name))?;
-    let started = is_mounted(&setup.directory)
-        || fs::read_link(&setup.directory).is_ok()
-        || setup.context.csi.is_known(uid(pod), claim.spec.as_ref().and_then(|s| s.volume_name.as_deref()));
-    let name = claim::volume_of(pod, &reference, &claim, started).map_err(Error::Volume)?;
-    let volume = cluster.volume(name).await?.ok_or_else(|| missing("persistentvolume", name))?;
-    let node = setup.context.node().unwrap_or_default();
-    let place = claim::source_of(&reference, &claim, &volume, &node).map_err(Error::Volume)?;
-    let link = &setup.directory;
-    let noted = |path: &Path| local::record_use(link, path).map_err(Error::file("record the use of", path));
-    let mut mounted = Mounted { read_only: reference.read_only, ..mounted(&setup, false) };
-    match place {
-        Source::Nfs(export, options) => {
-            let read_only = export.read_only == Some(true) || reference.read_only;
-            let export = NFSVolumeSource { read_only: Some(read_only), ..export };
-            return export_of(&setup, &export, &options).await;
-        }
-        Source::Csi(source) => {
-            return csi::persistent(&setup, &reference, &claim, &volume, &source).await;
-        }
-        Source::HostPath(source) => {
-            mounted.path = PathBuf::from(&source.path);
-            setup.prepare(&mounted.path, source.type_.as_deref()).await?;
-            noted(&mounted.path)?;
-            mounted.managed = false;
-        }
-        Source::Local(path) => {
-            if !has_run(pod) {
-                sharing::mark_pending(link).map_err(Error::file("record the use of", Path::new(&path)))?;
-            }
-            mounted.path = match local::name(&volume, &path) {
-                Some(name) => provisioned::set_up(&setup, &claim, &volume, name).await?,
-                None => {
-                    setup
-                        .run_blocking(Path::new(&path), blocking::TIMEOUT, |path, _| {
-                            local::check_static(path)
-                        })
-                        .await?;
-                    PathBuf::from(&path)
-                }
-            };
-            noted(&mounted.path)?;
-            if reference.is_device {
-                setup.prepare(&mounted.path, Some("BlockDevice")).await?;
-            }
-            sharing::join(&setup, &volume, &mounted, reference.is_device).await?;
-        }
-    }
-    Ok(mounted)
-}
-
-/// Applies the pod's fsGroup to a persistent volume according to fsGroupChangePolicy. The walk has no timeout,
-/// because there may be millions of files; it stops when the pod is deleted.
-async fn apply_persistent_fs_group(setup: &Setup<'_>, path: &Path) -> Result<()> {
-    let Some(group) = group(setup.pod) else { return Ok(()) };
-    let policy = spec(setup.pod).security_context.as_ref().and_then(|one| one.fs_group_change_policy.clone());
-    let is_given =
-        move |path: &Path, _: &AtomicBool| Ok(tree::has_ownership(path, group, GroupAccess::Write));
-    if setup.run_blocking(path, blocking::TIMEOUT, is_given).await?
-        && policy.as_deref() == Some("OnRootMismatch")
-    {
-        return Ok(());
-    }
-    let give = move |path: &Path, abandoned: &AtomicBool| {
-        tree::set_ownership(path, group, GroupAccess::Write, abandoned)
-            .map_err(Error::file("change the group of", path))
-    };
-    setup.run_blocking(path, Duration::MAX, give).await
+async fn inline_nfs(setup: Setup<'_>) -> Result<Mounted> {
+    let export = setup.volume.nfs.clone().unwrap_or_default();
+    nfs::mount(&export, &[], &setup.directory).await?;
+    Ok(Mounted { managed: false, ..setup.mounted(export.read_only == Some(true)) })
 }
 
 /// Bytes and inodes of the pod's emptyDir volumes on disk, by name.
@@ -399,7 +322,7 @@ pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
 
 /// The pod's claims that are backed by local or hostPath volumes, with their paths.
 pub(crate) fn claims(context: &Context, pod: &Pod) -> Vec<(String, PathBuf)> {
-    let links = local::links(&context.config.pod_dir(uid(pod))).unwrap_or_default();
+    let links = links::targets(&context.config.pod_dir(uid(pod)));
     let spec = spec(pod);
     let volumes = spec.volumes.iter().flatten();
     volumes.filter_map(|volume| Some((claim_name(pod, volume)?, links.get(&volume.name)?.clone()))).collect()
@@ -414,9 +337,7 @@ pub(crate) fn size(path: &Path) -> Option<(u64, u64)> {
 pub(crate) fn counts<'a>(pods: impl Iterator<Item = (&'a Pod, bool)>) -> BTreeMap<String, [usize; 2]> {
     let mut counts: BTreeMap<String, [usize; 2]> = BTreeMap::new();
     for (pod, ready) in pods {
-        for plugin in
-            spec(pod).volumes.iter().flatten().filter_map(|volume| Some(find_plugin(volume).ok()?.plugin))
-        {
+        for plugin in users::volumes(pod).filter_map(|volume| Some(find_plugin(volume).ok()?.plugin)) {
             let [wanted, there] = counts.entry(plugin.replace('~', "/")).or_default();
             *wanted += 1;
             *there += usize::from(ready);
@@ -454,7 +375,10 @@ async fn in_pod_dir(context: &Context, uid: &str, work: fn(&Path) -> Result<()>)
 
 fn clear(directory: &Path) -> Result<()> {
     mountpoints::unmount(directory)?;
-    ["volumes", "volume-subpaths"].into_iter().try_for_each(|part| remove(&directory.join(part)))
+    ["volumes", "volumeDevices", "volume-subpaths"]
+        .into_iter()
+        .try_for_each(|part| remove(&directory.join(part)))?;
+    remove(&directory.join(links::DIR))
 }
 
 /// Removes a pod's directory with everything in it.

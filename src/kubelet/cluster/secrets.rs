@@ -51,6 +51,7 @@ fn read(text: &str) -> std::result::Result<Secret, String> {
     Ok(Secret {
         metadata: ObjectMeta { uid, ..ObjectMeta::default() },
         data: Some(data),
+        immutable: value["immutable"].as_bool(),
         ..Secret::default()
     })
 }

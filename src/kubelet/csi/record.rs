@@ -7,6 +7,7 @@
 
 use std::{
     fs, io,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -54,7 +55,7 @@ impl Record {
 
     /// Writes the record atomically into the directory.
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
-        fs::create_dir_all(folder)?;
+        fs::DirBuilder::new().recursive(true).mode(0o750).create(folder)?;
         crate::os::atomic_file::write(&folder.join(FILE), &serde_json::to_vec(self)?)
     }
 }

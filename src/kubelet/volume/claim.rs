@@ -4,16 +4,29 @@
 
 use k8s_openapi::{
     api::core::v1::{
-        CSIPersistentVolumeSource, HostPathVolumeSource, NFSVolumeSource, Node, PersistentVolume,
-        PersistentVolumeClaim, Pod, Volume,
+        CSIPersistentVolumeSource, HostPathVolumeSource, LocalVolumeSource, NFSVolumeSource, Node,
+        PersistentVolume, PersistentVolumeClaim, Pod, Volume,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use meta::rules::placement::{matches_selector, on_node};
+use meta::rules::{
+    placement::{matches_selector, on_node},
+    storage::annotation,
+};
+
+use super::failure;
+use crate::Error;
+
+/// The former place of a volume's `mountOptions`, which takes precedence over them.
+const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
+/// The annotation with a supplemental group for the containers of the volume's pods.
+const GROUP: &str = "pv.beta.kubernetes.io/gid";
 
 /// The claim that a volume of a pod names.
 #[derive(Debug, PartialEq)]
 pub(super) struct Reference {
+    /// The name of the pod's volume.
+    volume: String,
     pub(super) name: String,
     pub(super) read_only: bool,
     /// Whether it is the claim of a generic ephemeral volume.
@@ -27,12 +40,18 @@ impl Reference {
         let is_device = is_device(pod, &volume.name);
         if let Some(source) = &volume.persistent_volume_claim {
             let (name, read_only) = (source.claim_name.clone(), source.read_only == Some(true));
-            return Some(Self { name, read_only, is_ephemeral: false, is_device });
+            return Some(Self {
+                volume: volume.name.clone(),
+                name,
+                read_only,
+                is_ephemeral: false,
+                is_device,
+            });
         }
         volume.ephemeral.as_ref()?;
         let pod = pod.metadata.name.as_deref().unwrap_or_default();
         let name = format!("{pod}-{}", volume.name);
-        Some(Self { name, read_only: false, is_ephemeral: true, is_device })
+        Some(Self { volume: volume.name.clone(), name, read_only: false, is_ephemeral: true, is_device })
     }
 }
 
@@ -46,8 +65,8 @@ fn is_device(pod: &Pod, volume: &str) -> bool {
 #[derive(Debug, PartialEq)]
 pub(super) enum Source {
     HostPath(HostPathVolumeSource),
-    Local(String),
-    Nfs(NFSVolumeSource, Vec<String>),
+    Local(LocalVolumeSource),
+    Nfs(NFSVolumeSource),
     Csi(Box<CSIPersistentVolumeSource>),
 }
 
@@ -86,57 +105,67 @@ pub(super) fn volume_of<'a>(
     }
 }
 
+/// The volume's mount options.
+pub(super) fn mount_options(volume: &PersistentVolume) -> Vec<String> {
+    match annotation(&volume.metadata, MOUNT_OPTIONS) {
+        Some(list) => {
+            list.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
+        }
+        None => volume.spec.iter().flat_map(|spec| spec.mount_options.iter().flatten()).cloned().collect(),
+    }
+}
+
+/// The supplemental group that the volume gives to containers.
+pub(super) fn group(volume: &PersistentVolume) -> Option<i64> {
+    annotation(&volume.metadata, GROUP)?.parse().ok()
+}
+
 /// The volume's source, if it is bound to the claim and accessible from the node.
 pub(super) fn source_of(
     reference: &Reference,
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     node: &Node,
-) -> Result<Source, String> {
+) -> Result<Source, Error> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let spec = volume.spec.clone().unwrap_or_default();
+    let unusable = |text: String| Err(failure::unprocessed(&reference.volume, Error::Volume(text)));
+    let refused = |check: &str, text: &str| Err(failure::of_step(check, name, Error::Volume(text.into())));
     let bound = spec.claim_ref.and_then(|claim| claim.uid);
     if bound.is_none() || bound != claim.metadata.uid {
         let (bound, claim) = (bound.unwrap_or_default(), claim.metadata.uid.as_deref().unwrap_or_default());
-        return Err(format!(
+        return unusable(format!(
             "persistentvolume \"{name}\" is not bound to the claim: its spec.claimRef.uid is \"{bound}\", the claim's uid \"{claim}\""
-        ));
-    }
-    let required = spec.node_affinity.and_then(|affinity| affinity.required);
-    if required
-        .is_some_and(|required| !on_node(node, |name, labels| matches_selector(&required, name, labels)))
-    {
-        return Err(format!(
-            "MountVolume.NodeAffinity check failed for volume \"{name}\" : no matching NodeSelectorTerms"
         ));
     }
     let is_block = spec.volume_mode.as_deref() == Some("Block");
     if is_block != reference.is_device {
         let (mode, place) =
             if is_block { ("Block", "volumeMounts") } else { ("Filesystem", "volumeDevices") };
-        return Err(format!(
-            "persistentvolume \"{name}\" has volumeMode {mode}, but is specified in {place}"
+        return unusable(format!(
+            "volume {} has volumeMode {mode}, but is specified in {place}",
+            reference.volume
         ));
     }
-    if is_block && spec.csi.is_none() && spec.local.is_none() {
-        return Err(format!(
+    let required = spec.node_affinity.and_then(|affinity| affinity.required);
+    if required
+        .is_some_and(|required| !on_node(node, |name, labels| matches_selector(&required, name, labels)))
+    {
+        return refused("MountVolume.NodeAffinity check", "no matching NodeSelectorTerms");
+    }
+    match (spec.csi, spec.local, spec.nfs, spec.host_path) {
+        (Some(csi), ..) => Ok(Source::Csi(Box::new(csi))),
+        (_, Some(local), ..) => Ok(Source::Local(local)),
+        _ if is_block => unusable(format!(
             "persistentvolume \"{name}\" has volumeMode Block, which its type does not support"
-        ));
-    }
-    let options = spec.mount_options.unwrap_or_default();
-    if let Some(csi) = spec.csi {
-        return Ok(Source::Csi(Box::new(csi)));
-    }
-    let place = match (spec.nfs, spec.host_path, spec.local) {
-        (Some(nfs), ..) => return Ok(Source::Nfs(nfs, options)),
-        (_, Some(path), _) => Source::HostPath(path),
-        (.., Some(local)) => Source::Local(local.path),
-        _ => return Err(format!("no volume plugin matched persistentvolume \"{name}\"")),
-    };
-    if options.is_empty() {
-        Ok(place)
-    } else {
-        Err("Mount options are not supported for this volume type".into())
+        )),
+        (.., Some(nfs), _) => Ok(Source::Nfs(nfs)),
+        (.., Some(path)) if mount_options(volume).is_empty() => Ok(Source::HostPath(path)),
+        (.., Some(_)) => refused(
+            "MountVolume.MountOptionSupport check",
+            "mount options are not supported for this volume type",
+        ),
+        _ => Err(failure::no_plugin(&reference.volume, name)),
     }
 }
 
@@ -219,7 +248,8 @@ mod tests {
             let mut volume = json!({"metadata": {"name": "pv1"}, "spec": {"claimRef": {"uid": "c1"}}});
             merge(&mut volume["spec"], &change);
             let volume = serde_json::from_value(volume).unwrap();
-            match (source_of(&reference, &claim(json!({})), &volume, &node), expect) {
+            let got = source_of(&reference, &claim(json!({})), &volume, &node);
+            match (got.map_err(|error| error.chain()), expect) {
                 (Err(got), Err(expect)) => assert!(got.contains(expect), "{got}"),
                 (got, expect) => assert_eq!(got.as_ref().ok(), expect.as_ref().ok(), "{got:?}"),
             }
@@ -228,8 +258,11 @@ mod tests {
             let terms = json!([{"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]}]);
             json!({"local": {"path": "/srv"}, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}})
         };
-        check(zone("a"), Ok(Source::Local("/srv".into())));
-        check(zone("b"), Err("no matching NodeSelectorTerms"));
+        let at = |path: &str| Source::Local(LocalVolumeSource { path: path.into(), fs_type: None });
+        check(zone("a"), Ok(at("/srv")));
+        let elsewhere =
+            "MountVolume.NodeAffinity check failed for volume \"pv1\" : no matching NodeSelectorTerms";
+        check(zone("b"), Err(elsewhere));
         let local = json!({"path": "/srv"});
         check(json!({"local": local, "claimRef": {"uid": "c2"}}), Err("\"c2\", the claim's uid \"c1\""));
         check(json!({"local": local, "claimRef": null}), Err("is not bound to the claim"));
@@ -237,30 +270,47 @@ mod tests {
             json!({"local": local, "volumeMode": "Block"}),
             Err("has volumeMode Block, but is specified in volumeMounts"),
         );
-        check(json!({"local": local, "mountOptions": ["noexec"]}), Err("Mount options are not supported"));
+        check(json!({"local": local, "mountOptions": ["noexec"]}), Ok(at("/srv")));
+        check(json!({"hostPath": local, "mountOptions": ["noexec"]}), Err("mount options are not supported"));
         check(json!({"rbd": {"image": "i", "monitors": []}}), Err("no volume plugin matched"));
         let csi =
             CSIPersistentVolumeSource { driver: "d".into(), volume_handle: "h".into(), ..Default::default() };
         let source = json!({"csi": {"driver": "d", "volumeHandle": "h"}, "mountOptions": ["noexec"]});
         check(source, Ok(Source::Csi(Box::new(csi))));
         let nfs = NFSVolumeSource { path: "/e".into(), server: "s".into(), read_only: None };
-        let options = vec!["soft".to_owned()];
-        let source = json!({"nfs": {"path": "/e", "server": "s"}, "mountOptions": options});
-        check(source, Ok(Source::Nfs(nfs, options)));
+        check(json!({"nfs": {"path": "/e", "server": "s"}}), Ok(Source::Nfs(nfs)));
         let path = HostPathVolumeSource { path: "/srv".into(), type_: Some("Directory".into()) };
         check(json!({"hostPath": {"path": "/srv", "type": "Directory"}}), Ok(Source::HostPath(path)));
         let device = pod(json!([{"name": "data", "devicePath": "/dev/x"}]));
         let volume = json!({"spec": {"claimRef": {"uid": "c1"}, "local": local}});
         let volume = serde_json::from_value(volume).unwrap();
-        let refused = source_of(&device, &claim(json!({})), &volume, &node).unwrap_err();
-        assert!(refused.ends_with("has volumeMode Filesystem, but is specified in volumeDevices"));
+        let refused = source_of(&device, &claim(json!({})), &volume, &node).unwrap_err().chain();
+        assert!(
+            refused.ends_with(
+                "=[data]: volume data has volumeMode Filesystem, but is specified in volumeDevices"
+            )
+        );
         let block = |source: Value| {
             let mut spec = json!({"claimRef": {"uid": "c1"}, "volumeMode": "Block"});
             merge(&mut spec, &source);
             let volume = serde_json::from_value(json!({"spec": spec})).unwrap();
-            source_of(&device, &claim(json!({})), &volume, &node)
+            source_of(&device, &claim(json!({})), &volume, &node).map_err(|error| error.chain())
         };
-        assert_eq!(block(json!({"local": {"path": "/dev/sdb"}})), Ok(Source::Local("/dev/sdb".into())));
+        assert_eq!(block(json!({"local": {"path": "/dev/sdb"}})), Ok(at("/dev/sdb")));
         assert!(block(json!({"hostPath": {"path": "/srv"}})).unwrap_err().contains("type does not support"));
+    }
+
+    #[test]
+    fn annotations_of_volumes() {
+        for (annotations, options, gid) in [
+            (json!({}), "soft", None),
+            (json!({MOUNT_OPTIONS: "vers=4, hard", GROUP: "1234"}), "vers=4 hard", Some(1234)),
+            (json!({GROUP: "staff"}), "soft", None),
+        ] {
+            let volume =
+                json!({"metadata": {"annotations": annotations}, "spec": {"mountOptions": ["soft"]}});
+            let volume = serde_json::from_value(volume).unwrap();
+            assert_eq!((mount_options(&volume).join(" ").as_str(), group(&volume)), (options, gid));
+        }
     }
 }

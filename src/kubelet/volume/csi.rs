@@ -20,7 +20,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::{Mounted, Setup, apply_persistent_fs_group, claim::Reference, group, has_run};
+use super::{
+    Mounted, Setup,
+    claim::{self, Reference},
+    ownership::{self, group},
+};
 use crate::{
     Error,
     csi::{
@@ -32,6 +36,9 @@ use crate::{
     podspec::{name, namespace, spec, uid},
 };
 use volume_capability::{AccessType, access_mode::Mode};
+
+/// The directory of CSI volumes, below a pod's `volumes` or `volumeDevices`.
+pub(super) const PLUGIN: &str = "kubernetes.io~csi";
 
 type StringMap = HashMap<String, String>;
 
@@ -88,7 +95,8 @@ pub(super) async fn persistent(
     let own = setup.context.cluster.csi_driver(&source.driver).await;
     let policy = policy(own.as_deref());
     check_mode(&source.driver, &policy, "Persistent")?;
-    let spec = volume.spec.clone().unwrap_or_default();
+    let mount_options = Some(claim::mount_options(volume));
+    let spec = PersistentVolumeSpec { mount_options, ..volume.spec.clone().unwrap_or_default() };
     let mut capability = capability(setup, &driver, &spec, source.fs_type.as_deref());
     if reference.is_device {
         capability.access_type = Some(AccessType::Block(volume_capability::BlockVolume {}));
@@ -115,8 +123,8 @@ pub(super) async fn persistent(
     let fs_type = source.fs_type.as_deref().unwrap_or_default();
     let groups = !driver.has_capability(Capability::VolumeMountGroup)
         && applies_fs_group(&disk.policy, fs_type, &disk.spec);
-    if groups && !read_only && !reference.is_device && !has_run(pod) {
-        apply_persistent_fs_group(setup, &path).await?;
+    if groups && !read_only && !reference.is_device && !setup.has_run() {
+        ownership::apply_by_policy(setup, &path).await?;
     }
     let grows = driver.has_capability(Capability::ExpandVolume);
     if grows
@@ -126,8 +134,7 @@ pub(super) async fn persistent(
     {
         setup.context.cluster.patch_claim_status(claim, &expansion::status_patch(claim, volume)).await?;
     }
-    let name = setup.volume.name.clone();
-    Ok(Mounted { name, path, read_only, managed: !read_only, live: again || grows })
+    Ok(Mounted { path, managed: !read_only, live: again || grows, ..setup.mounted(read_only) })
 }
 
 impl CsiVolume<'_> {
@@ -222,11 +229,11 @@ pub(super) async fn inline(setup: Setup<'_>) -> Result<Mounted> {
     let fs_type = source.fs_type.as_deref().unwrap_or_default();
     let groups =
         !driver.has_capability(Capability::VolumeMountGroup) && applies_fs_group(&policy, fs_type, &own);
-    if groups && !read_only && !has_run(pod) {
-        apply_persistent_fs_group(&setup, &path).await?;
+    if groups && !read_only && !setup.has_run() {
+        ownership::apply_by_policy(&setup, &path).await?;
     }
     let live = policy.requires_republish == Some(true);
-    Ok(Mounted { name: setup.volume.name.clone(), path, read_only, managed: !read_only, live })
+    Ok(Mounted { path, managed: !read_only, live, ..setup.mounted(read_only) })
 }
 
 fn inline_handle(pod: &str, volume: &str) -> String {

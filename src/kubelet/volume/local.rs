@@ -3,12 +3,11 @@
 //! Invariants:
 //! - A directory is removed only while no pod uses it, and cannot be mounted once its removal has begun.
 //! - While the disk of the volumes is not mounted, no directory is used, created or reported as removed.
-//! - Usage is recorded as symlinks in the pods' directories, so it survives a kubelet restart.
+//! - Usage is recorded by `links` in the pods' directories, so it survives a kubelet restart.
 
 use std::{
-    collections::BTreeMap,
     fs, io,
-    os::unix::fs::{PermissionsExt, symlink},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -16,7 +15,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use meta::rules::storage::{LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
 use parking_lot::Mutex;
 
-use super::{disk, tree};
+use super::{disk, links, tree};
 use crate::{Error, error::Result};
 
 /// The parent of all volume directories, below the root directory.
@@ -24,8 +23,6 @@ const FOLDER: &str = "local-volumes";
 /// Subdirectories for volumes that are being created or removed. Neither is a valid volume name.
 const CREATING_DIR: &str = ".new";
 const REMOVING_DIR: &str = ".removed";
-/// The symlinks to a pod's persistent volumes, below the pod's directory.
-pub(super) const LINKS_DIR: &str = "volumes/kubernetes.io~persistent-claim";
 
 /// Serializes taking and removing a volume directory.
 static CHANGE_LOCK: Mutex<()> = Mutex::new(());
@@ -41,28 +38,6 @@ pub(super) fn name<'a>(volume: &PersistentVolume, path: &'a str) -> Option<&'a s
 #[must_use]
 pub(crate) fn is_name(name: &str) -> bool {
     meta::name::dns1123_subdomain(name).is_empty()
-}
-
-/// Records with a symlink at `link` that a pod uses the path.
-pub(super) fn record_use(link: &Path, path: &Path) -> io::Result<()> {
-    if fs::read_link(link).is_ok_and(|known| known == path) {
-        return Ok(());
-    }
-    if let Some(parent) = link.parent() {
-        fs::create_dir_all(parent)?;
-    }
-    tree::remove(link)?;
-    symlink(path, link)
-}
-
-/// The paths that a pod uses, by volume name. The entry type comes from `readdir`, because the other entries are
-/// mounts, and a `stat` of one could hang.
-pub(super) fn links(pod: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
-    let links = list(&pod.join(LINKS_DIR))?.into_iter();
-    let links = links.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_symlink()));
-    let read =
-        |link: fs::DirEntry| Some((link.file_name().into_string().ok()?, fs::read_link(link.path()).ok()?));
-    Ok(links.filter_map(read).collect())
 }
 
 /// The directory of the volume with this name.
@@ -81,7 +56,7 @@ pub(super) fn acquire(root: &Path, name: &str, link: &Path, is_new: bool) -> Res
         }
         checked => checked?,
     }
-    record_use(link, &folder).map_err(Error::file("record the use of", &folder))?;
+    links::set(link, &folder).map_err(Error::file("record the use of", &folder))?;
     record_disk(root);
     Ok(folder)
 }
@@ -136,12 +111,9 @@ pub(super) fn check_static(path: &Path) -> Result<()> {
     }
 }
 
-/// Ends a pod's use of its volumes. The next pod may then start as their first user, before this one's teardown.
+/// Ends the use of local volumes by the pod with this directory.
 pub(crate) fn release(pod: &Path) {
-    for name in links(pod).unwrap_or_default().keys() {
-        // The teardown removes a link that stays.
-        let _ = fs::remove_file(pod.join(LINKS_DIR).join(name));
-    }
+    links::release(pod);
 }
 
 /// Why a volume directory was not removed.
@@ -167,7 +139,7 @@ pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> std::result::Resul
     tree::remove(&doomed).map_err(RemoveError::Failed)?;
     {
         let _turn = CHANGE_LOCK.lock();
-        if let Some((pod, _)) = users(pods, &folder).map_err(RemoveError::Failed)?.pop() {
+        if let Some((pod, _)) = links::users(pods, &folder).map_err(RemoveError::Failed)?.pop() {
             return Err(RemoveError::InUse(pod));
         }
         if folder.exists() {
@@ -176,25 +148,6 @@ pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> std::result::Resul
         }
     }
     tree::remove(&doomed).map_err(RemoveError::Failed)
-}
-
-/// The UIDs of the pods that use the directory, each with its symlink.
-pub(super) fn users(pods: &Path, folder: &Path) -> io::Result<Vec<(String, PathBuf)>> {
-    let mut users = Vec::new();
-    for pod in list(pods)?.iter().filter(|pod| pod.file_type().is_ok_and(|kind| !kind.is_file())) {
-        let uid = pod.file_name().to_string_lossy().into_owned();
-        let own = links(&pod.path())?.into_iter().filter(|(_, target)| target == folder);
-        users.extend(own.map(|(name, _)| (uid.clone(), pod.path().join(LINKS_DIR).join(name))));
-    }
-    Ok(users)
-}
-
-fn list(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
-    match fs::read_dir(directory) {
-        Ok(entries) => entries.collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
 }
 
 #[cfg(test)]
@@ -225,7 +178,7 @@ mod tests {
     fn a_folder_lives_as_long_as_a_pod_uses_it() {
         let place = tempfile::tempdir().unwrap();
         let (root, pods) = (place.path(), place.path().join("pods"));
-        let link = pods.join("uid-1").join(LINKS_DIR).join("data");
+        let link = links::path(&pods.join("uid-1"), "data");
         let missing = acquire(root, "pvc-1", &link, false).unwrap_err().to_string();
         assert!(
             missing.starts_with("local volume pvc-1 is missing") && !root.join(FOLDER).exists(),
@@ -244,9 +197,9 @@ mod tests {
         let removed = root.join(FOLDER).join(REMOVING_DIR);
         fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
         remove(root, &pods, "pvc-1").unwrap();
-        assert!(!folder.exists() && list(&removed).unwrap().is_empty());
+        assert!(!folder.exists() && fs::read_dir(&removed).unwrap().count() == 0);
         fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
         remove(root, &pods, "pvc-1").unwrap();
-        assert!(list(&removed).unwrap().is_empty());
+        assert!(fs::read_dir(&removed).unwrap().count() == 0);
     }
 }

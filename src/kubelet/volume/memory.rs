@@ -16,20 +16,28 @@ use crate::{
     podspec::resources::{List, milli, pod_limit, units},
 };
 
-const FLAGS: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
-
-/// Mounts a tmpfs unless the path is already a mount point.
-pub(super) fn tmpfs(path: &Path, size: Option<u64>, mode: u32) -> Result<()> {
+/// Mounts a tmpfs, with the mode 1777, unless the path is already a mount point.
+pub(super) fn tmpfs(path: &Path, size: Option<u64>) -> Result<()> {
     if is_mounted(path) {
         return Ok(());
     }
-    let size = size.map(|size| format!(",size={size}")).unwrap_or_default();
-    let options = format!("mode={mode:o}{size}");
-    mount(Some("tmpfs"), path, Some("tmpfs"), FLAGS, Some(options.as_str()))
-        .map_err(Error::errno("mount a tmpfs on", path))
+    mount_tmpfs(path, MsFlags::empty(), size).map_err(Error::errno("mount a tmpfs on", path))
 }
 
-/// The size of an emptyDir in bytes: the least of its `sizeLimit`, the pod's memory limit and the node's allocatable
+/// Keeps the files out of swap. Linux before 6.4 refuses that option, and so does a remount of a tmpfs that lacks it.
+fn mount_tmpfs(path: &Path, flags: MsFlags, size: Option<u64>) -> nix::Result<()> {
+    let size = size.map(|size| format!("size={size}"));
+    let with = |more: Option<&str>| {
+        let options: Vec<&str> = size.as_deref().into_iter().chain(more).collect();
+        mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options.join(",").as_str()))
+    };
+    match with(Some("noswap")) {
+        Err(Errno::EINVAL) => with(None),
+        other => other,
+    }
+}
+
+/// The size of a tmpfs in bytes: the least of the `sizeLimit`, the pod's memory limit and the node's allocatable
 /// memory.
 pub(super) fn size(source: &EmptyDirVolumeSource, pod: &PodSpec, allocatable: &List) -> Option<u64> {
     let own = source.size_limit.as_ref().and_then(|size| milli(&size.0)).map(|milli| milli / 1000);
@@ -49,8 +57,7 @@ pub(super) fn resize(path: &Path, size: u64) -> Result<()> {
     if stat.blocks() == size.div_ceil(stat.fragment_size().max(1)) {
         return Ok(());
     }
-    let options = format!("size={size}");
-    match mount(None::<&str>, path, None::<&str>, FLAGS | MsFlags::MS_REMOUNT, Some(options.as_str())) {
+    match mount_tmpfs(path, MsFlags::MS_REMOUNT, Some(size)) {
         Err(Errno::EINVAL) => Ok(()),
         other => other.map_err(Error::errno("resize the tmpfs on", path)),
     }

@@ -1,17 +1,20 @@
 //! Volumes whose files come from the API: ConfigMaps, Secrets, service account tokens and the downward API. Secrets
 //! and tokens are written only to tmpfs.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt};
 
 use k8s_openapi::api::core::v1::{
-    DownwardAPIVolumeFile, KeyToPath, ServiceAccountTokenProjection, VolumeProjection,
+    DownwardAPIVolumeFile, EmptyDirVolumeSource, KeyToPath, ServiceAccountTokenProjection, VolumeProjection,
 };
 
 use super::{
-    Mounted, Setup, apply_fs_group,
-    atomic::{self, Files},
-    make_dir, mounted, tmpfs,
+    Mounted, Setup,
+    atomic::{self, File, Files},
+    files::make_dir,
+    memory,
+    ownership::{self, group},
     tree::GroupAccess,
+    users,
 };
 use crate::{
     Error,
@@ -24,108 +27,116 @@ const DEFAULT_MODE: i32 = 0o644;
 /// Default lifetime of a token, in seconds.
 const DEFAULT_TOKEN_SECONDS: i64 = 3600;
 
-type Data = BTreeMap<String, Vec<u8>>;
-
-fn mode(own: Option<i32>, default: Option<i32>) -> u32 {
-    u32::try_from(own.or(default).unwrap_or(DEFAULT_MODE)).unwrap_or(0o644) & 0o7777
+fn file(content: Vec<u8>, own: Option<i32>, default: Option<i32>) -> File {
+    let mode = u32::try_from(own.or(default).unwrap_or(DEFAULT_MODE)).unwrap_or(0o644) & 0o7777;
+    File { content, mode, owner: None }
 }
 
-/// A reference to a ConfigMap or Secret; `kind` is for error messages.
+#[derive(Clone, Copy)]
+enum Kind {
+    ConfigMap,
+    Secret,
+}
+
+/// A reference to a ConfigMap or Secret.
 struct Reference<'a> {
-    kind: &'static str,
+    kind: Kind,
     name: &'a str,
-    optional: bool,
+    items: Option<&'a [KeyToPath]>,
+    optional: Option<bool>,
 }
 
-async fn config_map_data(setup: &Setup<'_>, reference: &Reference<'_>) -> Result<Data> {
-    let found = setup.context.cluster.config_map(namespace(setup.pod), reference.name).await?;
-    let data = found.map(|map| {
-        let text = map.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes()));
-        text.chain(map.binary_data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)))
-            .collect()
-    });
-    present(reference, data)
+/// The keys of a ConfigMap or Secret.
+struct Object {
+    data: BTreeMap<String, Vec<u8>>,
+    is_immutable: bool,
 }
 
-async fn secret_data(setup: &Setup<'_>, reference: &Reference<'_>) -> Result<Data> {
-    let found = setup.context.cluster.secret(namespace(setup.pod), reference.name).await?;
-    let data = found.map(|secret| {
-        secret.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)).collect()
-    });
-    present(reference, data)
-}
-
-fn present(reference: &Reference<'_>, data: Option<Data>) -> Result<Data> {
-    match data {
-        Some(data) => Ok(data),
-        None if reference.optional => Ok(Data::new()),
-        None => Err(Error::Volume(format!("{} \"{}\" not found", reference.kind, reference.name))),
+impl Reference<'_> {
+    async fn get(&self, setup: &Setup<'_>) -> Result<Option<Object>> {
+        let (cluster, space) = (&setup.context.cluster, namespace(setup.pod));
+        Ok(match self.kind {
+            Kind::ConfigMap => cluster.config_map(space, self.name).await?.map(|map| {
+                let text = map.data.into_iter().flatten().map(|(key, value)| (key, value.into_bytes()));
+                let binary = map.binary_data.into_iter().flatten().map(|(key, value)| (key, value.0));
+                Object { data: text.chain(binary).collect(), is_immutable: map.immutable == Some(true) }
+            }),
+            Kind::Secret => cluster.secret(space, self.name).await?.map(|secret| {
+                let data = secret.data.into_iter().flatten().map(|(key, value)| (key, value.0));
+                Object { data: data.collect(), is_immutable: secret.immutable == Some(true) }
+            }),
+        })
     }
-}
 
-fn select_items(
-    files: &mut Files,
-    data: Data,
-    items: Option<&Vec<KeyToPath>>,
-    default: Option<i32>,
-    optional: bool,
-) -> Result<()> {
-    let Some(items) = items.filter(|items| !items.is_empty()) else {
-        files.extend(data.into_iter().map(|(key, value)| (key, (value, mode(None, default)))));
-        return Ok(());
-    };
-    for item in items {
-        match data.get(&item.key) {
-            Some(value) => {
-                files.insert(item.path.clone(), (value.clone(), mode(item.mode, default)));
+    /// Adds the selected keys to `files`, and returns whether the object is immutable.
+    async fn add(&self, setup: &Setup<'_>, default: Option<i32>, files: &mut Files) -> Result<bool> {
+        let (kind, no_key) = match self.kind {
+            Kind::ConfigMap => ("configmap", "configmap references non-existent config key"),
+            Kind::Secret => ("secret", "references non-existent secret key"),
+        };
+        let missing =
+            |text: String| if self.optional == Some(true) { Ok(()) } else { Err(Error::Volume(text)) };
+        let Some(object) = self.get(setup).await? else {
+            return missing(format!("{kind} \"{}\" not found", self.name)).map(|()| false);
+        };
+        let items = self.items.unwrap_or_default();
+        for item in items {
+            match object.data.get(&item.key) {
+                Some(value) => files.insert(&item.path, file(value.clone(), item.mode, default))?,
+                None => missing(format!("{no_key}: {}", item.key))?,
             }
-            None if optional => {}
-            None => return Err(Error::Volume(format!("references non-existent config key: {}", item.key))),
         }
+        for (key, value) in object.data.into_iter().filter(|_| items.is_empty()) {
+            files.insert(&key, file(value, None, default))?;
+        }
+        Ok(object.is_immutable)
     }
-    Ok(())
 }
 
-fn finish(setup: &Setup<'_>, files: &Files) -> Result<Mounted> {
-    if atomic::write(&setup.directory, files)? {
-        apply_fs_group(&setup.directory, setup.pod, GroupAccess::Read)?;
+/// Writes the files, and creates the mount points of volumes that containers mount inside this one.
+fn finish(setup: &Setup<'_>, files: &Files, live: bool) -> Result<Mounted> {
+    let (directory, group) = (&setup.directory, group(setup.pod));
+    atomic::write(directory, files, group)?;
+    let points = users::nested_mount_points(setup.pod, &setup.volume.name).into_iter();
+    for point in points.map(|point| directory.join(point)).filter(|point| !point.exists()) {
+        fs::create_dir_all(&point).map_err(Error::file("create the mount point", &point))?;
+        ownership::apply(directory, group, GroupAccess::Read)?;
     }
-    Ok(Mounted { live: true, ..mounted(setup, true) })
-}
-
-pub(super) async fn config_map(setup: Setup<'_>) -> Result<Mounted> {
-    let source = setup.volume.config_map.clone().unwrap_or_default();
-    let optional = source.optional == Some(true);
-    let data =
-        config_map_data(&setup, &Reference { kind: "configmap", name: &source.name, optional }).await?;
-    make_dir(&setup.directory, 0o777)?;
-    let mut files = Files::new();
-    select_items(&mut files, data, source.items.as_ref(), source.default_mode, optional)?;
-    finish(&setup, &files)
-}
-
-pub(super) async fn secret(setup: Setup<'_>) -> Result<Mounted> {
-    let source = setup.volume.secret.clone().unwrap_or_default();
-    let optional = source.optional == Some(true);
-    let name = source.secret_name.clone().unwrap_or_default();
-    let data = secret_data(&setup, &Reference { kind: "secret", name: &name, optional }).await?;
-    in_memory(&setup)?;
-    let mut files = Files::new();
-    select_items(&mut files, data, source.items.as_ref(), source.default_mode, optional)?;
-    finish(&setup, &files)
+    Ok(Mounted { live, ..setup.mounted(true) })
 }
 
 fn in_memory(setup: &Setup<'_>) -> Result<()> {
     make_dir(&setup.directory, 0o777)?;
-    tmpfs(&setup.directory, None, 0o777)
+    let size = memory::size(&EmptyDirVolumeSource::default(), &spec(setup.pod), &setup.context.allocatable);
+    memory::tmpfs(&setup.directory, size)
+}
+
+pub(super) async fn config_map(setup: Setup<'_>) -> Result<Mounted> {
+    let (source, mut files) = (setup.volume.config_map.clone().unwrap_or_default(), Files::default());
+    let (name, items, optional) = (source.name.as_str(), source.items.as_deref(), source.optional);
+    let reference = Reference { kind: Kind::ConfigMap, name, items, optional };
+    let is_immutable = reference.add(&setup, source.default_mode, &mut files).await?;
+    make_dir(&setup.directory, 0o777)?;
+    finish(&setup, &files, !is_immutable)
+}
+
+pub(super) async fn secret(setup: Setup<'_>) -> Result<Mounted> {
+    let (source, mut files) = (setup.volume.secret.clone().unwrap_or_default(), Files::default());
+    let (name, items) = (source.secret_name.as_deref().unwrap_or_default(), source.items.as_deref());
+    let reference = Reference { kind: Kind::Secret, name, items, optional: source.optional };
+    let is_immutable = reference.add(&setup, source.default_mode, &mut files).await?;
+    in_memory(&setup)?;
+    finish(&setup, &files, !is_immutable)
 }
 
 pub(super) async fn downward_api(setup: Setup<'_>) -> Result<Mounted> {
-    let source = setup.volume.downward_api.clone().unwrap_or_default();
-    make_dir(&setup.directory, 0o777)?;
-    let mut files = Files::new();
+    let (source, mut files) = (setup.volume.downward_api.clone().unwrap_or_default(), Files::default());
     fields(&setup, source.items.as_deref().unwrap_or_default(), source.default_mode, &mut files)?;
-    finish(&setup, &files)
+    // Release 0.1 wrote these files to the disk. Its containers would not see a tmpfs on top of them.
+    if !atomic::is_written(&setup.directory) {
+        in_memory(&setup)?;
+    }
+    finish(&setup, &files, true)
 }
 
 fn fields(
@@ -139,53 +150,64 @@ fn fields(
         let value = if let Some(field) = &item.field_ref {
             downward::field(setup.pod, &field.field_path, setup.ips, &setup.context.host.ips)
         } else if let Some(field) = &item.resource_field_ref {
-            let container = field.container_name.as_deref().and_then(|name| find(&spec, name));
+            let name = field.container_name.as_deref().unwrap_or_default();
+            let container =
+                find(&spec, name).ok_or_else(|| Error::Volume(format!("container {name} not found")))?;
             let divisor = field.divisor.as_ref().map_or("1", |divisor| divisor.0.as_str());
-            container.and_then(|one| {
-                resources::field(&spec, one, &field.resource, divisor, &setup.context.allocatable)
-            })
+            resources::field(&spec, container, &field.resource, divisor, &setup.context.allocatable)
         } else {
             None
         };
         let value =
             value.ok_or_else(|| Error::Volume(format!("cannot resolve the field for {}", item.path)))?;
-        files.insert(item.path.clone(), (value.into_bytes(), mode(item.mode, default)));
+        files.insert(&item.path, file(value.into_bytes(), item.mode, default))?;
     }
     Ok(())
 }
 
 pub(super) async fn projected(setup: Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.projected.clone().unwrap_or_default();
-    in_memory(&setup)?;
-    let default = source.default_mode;
-    let mut files = Files::new();
+    let (mut files, mut problems) = (Files::default(), Vec::new());
     for part in source.sources.iter().flatten() {
-        // Skip the check for a pod that has already run: earlier releases started pods with unsupported
-        // sources, and the other files of their volumes must still be refreshed.
-        if !super::has_run(setup.pod) {
-            check_supported(part)?;
-        }
-        if let Some(map) = &part.config_map {
-            let optional = map.optional == Some(true);
-            let data =
-                config_map_data(&setup, &Reference { kind: "configmap", name: &map.name, optional }).await?;
-            select_items(&mut files, data, map.items.as_ref(), default, optional)?;
-        }
-        if let Some(secret) = &part.secret {
-            let optional = secret.optional == Some(true);
-            let data =
-                secret_data(&setup, &Reference { kind: "secret", name: &secret.name, optional }).await?;
-            select_items(&mut files, data, secret.items.as_ref(), default, optional)?;
-        }
-        if let Some(downward) = &part.downward_api {
-            fields(&setup, downward.items.as_deref().unwrap_or_default(), default, &mut files)?;
-        }
-        if let Some(projection) = &part.service_account_token {
-            let token = token(&setup, projection).await?;
-            files.insert(projection.path.clone(), (token.into_bytes(), token_mode(&setup, default)));
+        match project(&setup, part, source.default_mode, &mut files).await {
+            Err(Error::Volume(text)) if !problems.contains(&text) => problems.push(text),
+            Ok(()) | Err(Error::Volume(_)) => {}
+            Err(error) => return Err(error),
         }
     }
-    finish(&setup, &files)
+    match problems.as_slice() {
+        [] => in_memory(&setup).and_then(|()| finish(&setup, &files, true)),
+        [only] => Err(Error::Volume(only.clone())),
+        several => Err(Error::Volume(format!("[{}]", several.join(", ")))),
+    }
+}
+
+async fn project(
+    setup: &Setup<'_>,
+    part: &VolumeProjection,
+    default: Option<i32>,
+    files: &mut Files,
+) -> Result<()> {
+    // Skip the check for a pod that has already run: earlier releases started pods with unsupported
+    // sources, and the other files of their volumes must still be refreshed.
+    if !setup.has_run() {
+        check_supported(part)?;
+    }
+    if let Some(map) = &part.config_map {
+        let (name, items, optional) = (map.name.as_str(), map.items.as_deref(), map.optional);
+        Reference { kind: Kind::ConfigMap, name, items, optional }.add(setup, default, files).await?;
+    }
+    if let Some(secret) = &part.secret {
+        let (name, items, optional) = (secret.name.as_str(), secret.items.as_deref(), secret.optional);
+        Reference { kind: Kind::Secret, name, items, optional }.add(setup, default, files).await?;
+    }
+    if let Some(downward) = &part.downward_api {
+        fields(setup, downward.items.as_deref().unwrap_or_default(), default, files)?;
+    }
+    if let Some(projection) = &part.service_account_token {
+        files.insert(&projection.path, token(setup, projection, default).await?)?;
+    }
+    Ok(())
 }
 
 /// Refuses required sources whose APIs are off by default in 1.35: the pod would start without their files.
@@ -198,16 +220,21 @@ fn check_supported(part: &VolumeProjection) -> Result<()> {
     Err(Error::Volume(format!("projected source {source} is not supported: use a {instead} source")))
 }
 
-/// With an fsGroup, the token is readable only by its owner and that group.
-fn token_mode(setup: &Setup<'_>, default: Option<i32>) -> u32 {
-    let context = spec(setup.pod).security_context.clone().unwrap_or_default();
-    if context.fs_group.is_some() { 0o640 } else { mode(None, default) }
-}
-
-async fn token(setup: &Setup<'_>, projection: &ServiceAccountTokenProjection) -> Result<String> {
+/// A token is private if the pod names its readers, by a common `runAsUser` or by an fsGroup.
+async fn token(
+    setup: &Setup<'_>,
+    projection: &ServiceAccountTokenProjection,
+    default: Option<i32>,
+) -> Result<File> {
     let life = projection.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS);
     let audience = projection.audience.as_deref().filter(|audience| !audience.is_empty());
-    setup.context.cluster.token(setup.pod, audience, life).await
+    let content = setup.context.cluster.token(setup.pod, audience, life).await?.into_bytes();
+    let owner = users::common_user(setup.pod);
+    // A running container of release 0.1 may depend on a token that everybody can read.
+    let is_public =
+        fs::metadata(setup.directory.join(&projection.path)).is_ok_and(|old| old.mode() & 0o4 != 0);
+    let is_private = (owner.is_some() || group(setup.pod).is_some()) && !is_public;
+    Ok(if is_private { File { content, mode: 0o600, owner } } else { file(content, None, default) })
 }
 
 #[cfg(test)]

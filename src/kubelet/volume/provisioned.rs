@@ -12,8 +12,8 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use meta::rules::storage::annotation;
 use serde_json::{Value, json};
 
-use super::{Mounted, Setup, local};
-use crate::{Error, context::Context, error::Result, os::blocking, podspec::uid};
+use super::{Setup, local, users};
+use crate::{error::Result, os::blocking};
 
 /// The condition of a claim whose directory has existed.
 const CREATED: &str = "trireme.io/DirectoryCreated";
@@ -27,8 +27,9 @@ pub(super) async fn set_up(
     volume: &PersistentVolume,
     name: &str,
 ) -> Result<PathBuf> {
-    let (root, name, link) = (setup.context.config.root.clone(), name.to_owned(), setup.directory.clone());
-    let (folder, is_new) = (local::folder(&root, &name), is_new(setup.pod, claim, volume));
+    let (root, name, link) = (setup.context.config.root.clone(), name.to_owned(), setup.link());
+    let (folder, is_new) =
+        (local::folder(&root, &name), is_new(setup.pod, &setup.volume.name, claim, volume));
     let take = move |_: &Path, _: &AtomicBool| local::acquire(&root, &name, &link, is_new);
     let taken = setup.run_blocking(&folder, blocking::TIMEOUT, take).await;
     // A missing directory is recorded too: the pod's status, which may be the only evidence of its use, changes.
@@ -43,28 +44,12 @@ pub(super) async fn set_up(
     taken
 }
 
-/// Fails if the directory of a local volume has disappeared since its setup. The runtime would create an empty one.
-pub(crate) async fn check_present(context: &Context, pod: &Pod, at: &Mounted) -> Result<()> {
-    let links = || local::links(&context.config.pod_dir(uid(pod))).unwrap_or_default();
-    if !at.managed || !links().contains_key(&at.name) {
-        return Ok(());
-    }
-    let (root, path) = (context.config.root.clone(), at.path.clone());
-    let check = move |_: &AtomicBool| match path.file_name().and_then(|name| name.to_str()) {
-        Some(name) if path == local::folder(&root, name) => local::check(&root, name),
-        _ => local::check_static(&path),
-    };
-    blocking::call(&at.path, uid(pod), blocking::TIMEOUT, check)
-        .await
-        .map_err(Error::file("reach", &at.path))?
-}
-
 fn is_recorded(claim: &PersistentVolumeClaim) -> bool {
     claim.status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|one| one.type_ == CREATED)
 }
 
-/// Whether no container can have written to the volume yet.
-fn is_new(pod: &Pod, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+/// Whether no container can have written to the volume yet. `name` is its name in the pod.
+fn is_new(pod: &Pod, name: &str, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     let claim_uid = claim.metadata.uid.as_deref().unwrap_or_default();
     let is_first_use = match annotation(&volume.metadata, PROVISIONED_FOR) {
         Some(first) => first == claim_uid,
@@ -74,14 +59,12 @@ fn is_new(pod: &Pod, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -
                 && pod.metadata.creation_timestamp <= volume.metadata.creation_timestamp
         }
     };
-    is_first_use && !is_recorded(claim) && !has_ever_run(pod)
+    is_first_use && !is_recorded(claim) && !has_ever_run(pod, name)
 }
 
-fn has_ever_run(pod: &Pod) -> bool {
-    let lists =
-        pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
-    let mut states = lists.flatten().flatten().flat_map(|one| &one.last_state);
-    super::has_run(pod) || states.any(|state| state.terminated.is_some())
+fn has_ever_run(pod: &Pod, volume: &str) -> bool {
+    let mut states = users::statuses(pod, volume).flat_map(|one| &one.last_state);
+    users::has_run(pod, volume) || states.any(|state| state.terminated.is_some())
 }
 
 /// The merge patch that adds the condition to the claim's status.
@@ -114,7 +97,7 @@ mod tests {
             serde_json::from_value::<PersistentVolume>(json!({"metadata": metadata})).unwrap()
         });
         let check = |pod: &Pod, claim: &PersistentVolumeClaim| {
-            [&current, &earlier].map(|one| is_new(pod, claim, one))
+            [&current, &earlier].map(|one| is_new(pod, "data", claim, one))
         };
         let (first, unused) = (pod(5, json!({})), claim("c1", &json!({})));
         assert_eq!(check(&first, &unused), [true, true]);

@@ -16,23 +16,22 @@ use client::EventType;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 
-use super::{Mounted, Setup, apply_persistent_fs_group, group, local, tree};
+use super::{
+    Setup,
+    links::{self, pending_marker},
+    ownership, tree,
+};
 use crate::{Error, error::Result, os::blocking, podspec::uid};
 
-/// The lock of each volume that a pod is joining.
+/// The lock of each path that is being mounted or joined.
 static VOLUME_LOCKS: Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
 
-fn volume_lock(path: &Path) -> Arc<tokio::sync::Mutex<()>> {
+pub(super) fn volume_lock(path: &Path) -> Arc<tokio::sync::Mutex<()>> {
     let mut all = VOLUME_LOCKS.lock();
     all.retain(|_, lock| lock.strong_count() > 0);
     let lock = all.get(path).and_then(Weak::upgrade).unwrap_or_default();
     all.insert(path.to_owned(), Arc::downgrade(&lock));
     lock
-}
-
-/// The file beside a pod's link that exists until the pod has joined. A volume's name has no dot.
-fn pending_marker(link: &Path) -> PathBuf {
-    link.with_extension("joining")
 }
 
 /// Records that the pod does not have the volume yet. This must precede the creation of its link.
@@ -46,21 +45,15 @@ pub(super) fn mark_pending(link: &Path) -> io::Result<()> {
 
 /// Whether a pod other than `own` has joined the volume at `path`.
 fn is_shared(pods: &Path, own: &str, path: &Path) -> io::Result<bool> {
-    Ok(local::users(pods, path)?.iter().any(|(pod, link)| pod != own && !pending_marker(link).exists()))
+    Ok(links::users(pods, path)?.iter().any(|(pod, link)| pod != own && !pending_marker(link).exists()))
 }
 
-/// Makes the pod a user of the volume: enforces ReadWriteOncePod, and applies the fsGroup of a first user.
-pub(super) async fn join(
-    setup: &Setup<'_>,
-    volume: &PersistentVolume,
-    at: &Mounted,
-    is_device: bool,
-) -> Result<()> {
-    let (path, mark) = (at.path.as_path(), pending_marker(&setup.directory));
-    if !mark.exists() {
-        return Ok(());
+/// Enforces ReadWriteOncePod for the volume at `path`, whose lock the caller holds. Returns whether another pod has
+/// the volume; `None` if this pod has joined before.
+pub(super) fn admit(setup: &Setup<'_>, volume: &PersistentVolume, path: &Path) -> Result<Option<bool>> {
+    if !pending_marker(&setup.link()).exists() {
+        return Ok(None);
     }
-    let _turn = volume_lock(path).lock_owned().await;
     let is_shared = is_shared(&setup.context.config.pods(), uid(setup.pod), path);
     let is_shared = is_shared.map_err(Error::file("find the users of", path))?;
     let mut modes = volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
@@ -68,16 +61,22 @@ pub(super) async fn join(
         let text = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
         return Err(Error::Volume(text.into()));
     }
-    match (is_device, is_shared) {
-        (false, true) => warn_of_other_group(setup, volume, path).await?,
-        (false, false) if !at.read_only => apply_persistent_fs_group(setup, path).await?,
-        _ => {}
-    }
+    Ok(Some(is_shared))
+}
+
+/// Records that the pod has the volume.
+pub(super) fn mark_joined(link: &Path) -> Result<()> {
+    let mark = pending_marker(link);
     tree::remove(&mark).map_err(Error::file("remove", &mark))
 }
 
-async fn warn_of_other_group(setup: &Setup<'_>, volume: &PersistentVolume, path: &Path) -> Result<()> {
-    let Some(wanted) = group(setup.pod) else { return Ok(()) };
+/// Warns if the volume, which another pod has, lacks this pod's fsGroup.
+pub(super) async fn warn_of_other_group(
+    setup: &Setup<'_>,
+    volume: &PersistentVolume,
+    path: &Path,
+) -> Result<()> {
+    let Some(wanted) = ownership::group(setup.pod) else { return Ok(()) };
     let found = setup.run_blocking(path, blocking::TIMEOUT, |path, _| {
         fs::metadata(path).map_err(Error::file("stat", path))
     });
@@ -104,14 +103,14 @@ mod tests {
     fn only_pods_that_have_joined_share_a_volume() {
         let place = tempfile::tempdir().unwrap();
         let (pods, volume) = (place.path(), Path::new("/srv/data"));
-        let link = |pod: &str| pods.join(pod).join(local::LINKS_DIR).join("data");
+        let link = |pod: &str| links::path(&pods.join(pod), "data");
         let shared = || ["a", "b"].map(|pod| is_shared(pods, pod, volume).unwrap());
         for pod in ["a", "b"] {
             mark_pending(&link(pod)).unwrap();
-            local::record_use(&link(pod), volume).unwrap();
+            links::set(&link(pod), volume).unwrap();
         }
         assert_eq!(shared(), [false, false], "either may be the first");
-        fs::remove_file(pending_marker(&link("a"))).unwrap();
+        mark_joined(&link("a")).unwrap();
         mark_pending(&link("a")).unwrap();
         assert_eq!(shared(), [false, true], "a repeated setup changes nothing");
         assert!(!is_shared(pods, "b", Path::new("/srv/other")).unwrap());

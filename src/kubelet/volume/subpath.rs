@@ -1,132 +1,106 @@
 //! subPath mounts.
 //!
-//! Invariants:
-//! - A subPath never escapes its volume, whatever symlinks a container creates: the kernel resolves it below the
-//!   volume's root, and the resolved file descriptor is bind-mounted.
-//! - A mount whose source has since been replaced, as ConfigMap files are, is not reused.
+//! A subPath never escapes its volume, whatever symlinks a container creates: after they are resolved, the kernel opens
+//! the result below the volume's root without following any, and that file descriptor is bind-mounted.
 
 use std::{
     ffi::OsStr,
-    fs,
-    os::fd::{AsRawFd, OwnedFd},
+    fs, io,
+    os::fd::OwnedFd,
     path::{Component, Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::AtomicBool,
 };
 
 use nix::{
     errno::Errno,
     fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2},
-    mount::{MsFlags, mount},
-    sys::stat::{FileStat, Mode, SFlag, fchmod, fstat, mkdirat, stat},
+    sys::stat::{Mode, fchmod, fstat, mkdirat},
 };
 
-use super::mountpoints::{is_mounted, unmount};
+use super::{bind, files::system_error};
 use crate::{Error, error::Result, os::blocking};
 
-fn at(root: &OwnedFd, path: &Path) -> nix::Result<OwnedFd> {
-    let how = OpenHow::new()
-        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
-        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    openat2(root, path, how)
+/// A part of a volume, and the place to mount it.
+pub(crate) struct SubPath {
+    pub(crate) volume: PathBuf,
+    pub(crate) part: PathBuf,
+    pub(crate) target: PathBuf,
+    /// The mount and its container, for errors.
+    pub(crate) user: String,
 }
 
-/// Creates a directory with the mode of the volume's root.
-fn make(parent: &OwnedFd, name: &OsStr, mode: Mode) -> nix::Result<()> {
-    match mkdirat(parent, name, mode) {
+/// Checks that a subPath is relative and has no `..`.
+pub(crate) fn check(part: &Path) -> std::result::Result<(), String> {
+    let shown = part.display();
+    if part.is_absolute() {
+        return Err(format!("error SubPath `{shown}` must not be an absolute path"));
+    }
+    if part.components().any(|one| one == Component::ParentDir) {
+        return Err(format!("unable to provision SubPath `{shown}`: must not contain '..'"));
+    }
+    Ok(())
+}
+
+impl SubPath {
+    /// Mounts the part for the pod with this UID, after creating it if it is missing. Returns the target.
+    ///
+    /// # Errors
+    /// When the part is outside the volume or cannot be mounted, or the volume does not respond.
+    pub(crate) async fn mount(self, pod: &str) -> Result<PathBuf> {
+        let volume = self.volume.clone();
+        let work = move |abandoned: &AtomicBool| self.mount_now(abandoned).map(|()| self.target);
+        blocking::call(&volume, pod, blocking::TIMEOUT, work).await.map_err(Error::file("reach", &volume))?
+    }
+
+    pub(super) fn mount_now(&self, abandoned: &AtomicBool) -> Result<()> {
+        check(&self.part).map_err(Error::Volume)?;
+        let failed =
+            |what: &str, why: String| Error::Volume(format!("failed to {what} for {}: {why}", self.user));
+        let unprepared = |error: io::Error| failed("prepare subPath", error.to_string());
+        let real = fs::canonicalize(&self.volume).map_err(system_error("stat", &self.volume))?;
+        let (existing, missing) = locate(&real, &self.part).map_err(unprepared)?;
+        let root = open(&real, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty());
+        let root = root.map_err(|errno| unprepared(errno.into()))?;
+        let found = below(&root, &existing, OFlag::O_PATH).map_err(|errno| unprepared(errno.into()))?;
+        let made = missing.iter().try_fold(found, |parent, name| make(&root, &parent, name));
+        let source = made.map_err(|errno| failed("create subPath directory", errno.desc().to_owned()))?;
+        bind::file(&source, &self.target, abandoned).map_err(|error| failed("prepare subPath", error.chain()))
+    }
+}
+
+/// Splits `part` into the beginning that exists in the volume, with its symlinks resolved, and the rest.
+fn locate(volume: &Path, part: &Path) -> io::Result<(PathBuf, PathBuf)> {
+    let part: PathBuf = part.components().filter(|one| *one != Component::CurDir).collect();
+    for beginning in part.ancestors() {
+        let real = match fs::canonicalize(volume.join(beginning)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            other => other?,
+        };
+        let inside =
+            real.strip_prefix(volume).map_err(|_| io::Error::other("a symlink leaves the volume"))?;
+        return Ok((Path::new(".").join(inside), part.iter().skip(beginning.iter().count()).collect()));
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
+
+fn below(parent: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
+    let stay = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
+    openat2(parent, path, OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(stay))
+}
+
+/// Creates and opens a directory with the mode of the volume's root.
+fn make(root: &OwnedFd, parent: &OwnedFd, name: &OsStr) -> nix::Result<OwnedFd> {
+    let mode = Mode::from_bits_truncate(fstat(root)?.st_mode);
+    let is_new = match mkdirat(parent, name, mode) {
+        Ok(()) => true,
         // Another pod of the volume was faster.
-        Err(Errno::EEXIST) => return Ok(()),
-        made => made?,
+        Err(Errno::EEXIST) => false,
+        Err(errno) => return Err(errno),
+    };
+    let made = below(parent, Path::new(name), OFlag::O_DIRECTORY)?;
+    if is_new {
+        // The umask has cleared some of the bits.
+        fchmod(&made, mode)?;
     }
-    // The umask has cleared some of the bits.
-    let how = OpenHow::new()
-        .flags(OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
-        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
-    fchmod(openat2(parent, name, how)?, mode)
-}
-
-/// Opens the subPath, creating missing directories.
-fn resolve(root: &OwnedFd, sub: &Path) -> nix::Result<OwnedFd> {
-    let mode = Mode::from_bits_truncate(fstat(root)?.st_mode & 0o2777);
-    let mut so_far = PathBuf::new();
-    for part in sub.components() {
-        let Component::Normal(name) = part else { continue };
-        let parent =
-            if so_far.as_os_str().is_empty() { at(root, Path::new("."))? } else { at(root, &so_far)? };
-        so_far.push(name);
-        match at(root, &so_far) {
-            Err(Errno::ENOENT) => make(&parent, name, mode)?,
-            Err(error) => return Err(error),
-            Ok(_) => {}
-        }
-    }
-    at(root, if so_far.as_os_str().is_empty() { Path::new(".") } else { &so_far })
-}
-
-/// Bind-mounts `sub` of the volume at `target` for the pod with this UID, and returns the target.
-///
-/// # Errors
-/// When the subPath escapes the volume or cannot be mounted, or the volume does not respond.
-pub(crate) async fn bind(pod: &str, volume: &Path, sub: PathBuf, target: PathBuf) -> Result<PathBuf> {
-    let root = volume.to_owned();
-    let bind = move |abandoned: &AtomicBool| bind_now(&root, &sub, &target, abandoned);
-    blocking::call(volume, pod, blocking::TIMEOUT, bind).await.map_err(Error::file("reach", volume))?
-}
-
-pub(super) fn bind_now(volume: &Path, sub: &Path, target: &Path, abandoned: &AtomicBool) -> Result<PathBuf> {
-    if sub.is_absolute() || sub.components().any(|part| part == Component::ParentDir) {
-        return Err(Error::Volume(format!("subPath {} must stay inside the volume", sub.display())));
-    }
-    let root = open(volume, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())
-        .map_err(Error::errno("open", volume))?;
-    let part = resolve(&root, sub).map_err(Error::errno("resolve a subPath of", volume))?;
-    let found = fstat(&part).map_err(Error::errno("stat a subPath of", volume))?;
-    // The pod may have been deleted by the time the volume responds.
-    if abandoned.load(Ordering::Relaxed) {
-        return Err(Error::errno("bind a subPath at", target)(Errno::ECANCELED));
-    }
-    if is_mounted(target) {
-        let identity = |stat: &FileStat| (stat.st_dev, stat.st_ino);
-        if stat(target).is_ok_and(|known| identity(&known) == identity(&found)) {
-            return Ok(target.to_owned());
-        }
-        unmount(target)?;
-        // The source may have changed from a file to a directory, or the reverse.
-        let _ = fs::remove_file(target).or_else(|_| fs::remove_dir(target));
-    }
-    let is_dir = SFlag::from_bits_truncate(found.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR;
-    let parent = if is_dir { Some(target) } else { target.parent() };
-    if let Some(parent) = parent {
-        fs::create_dir_all(parent).map_err(Error::file("create directory", parent))?;
-    }
-    if !is_dir {
-        fs::File::create(target).map_err(Error::file("create", target))?;
-    }
-    let source = PathBuf::from(format!("/proc/self/fd/{}", part.as_raw_fd()));
-    mount(Some(&source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
-        .map_err(Error::errno("bind a subPath at", target))?;
-    Ok(target.to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-
-    use super::*;
-    use crate::volume::chmod;
-
-    #[test]
-    fn created_directories_have_the_volumes_mode() {
-        let volume = tempfile::tempdir().unwrap();
-        chmod(volume.path(), 0o2777).unwrap();
-        let root = open(volume.path(), OFlag::O_PATH | OFlag::O_DIRECTORY, Mode::empty()).unwrap();
-        resolve(&root, Path::new("a/b")).unwrap();
-        for part in ["a", "a/b"] {
-            let mode = fs::metadata(volume.path().join(part)).unwrap().permissions().mode();
-            assert_eq!(mode & 0o7777, 0o2777, "{part}");
-        }
-        make(&root, OsStr::new("a"), Mode::empty()).unwrap();
-        symlink("/", volume.path().join("out")).unwrap();
-        let inside = fstat(resolve(&root, Path::new("out")).unwrap()).unwrap();
-        assert_eq!(inside.st_ino, fs::metadata(volume.path()).unwrap().ino());
-    }
+    Ok(made)
 }

@@ -1,13 +1,13 @@
-//! Tests that a pod's teardown leaves persistent data intact, with real mounts in a private mount namespace.
+//! Tests of subPaths and of a pod's teardown, with real mounts in a private mount namespace.
 
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
 
-use super::*;
+use super::{memory::tmpfs, subpath::SubPath, *};
 
 /// Runs the test in its own mount namespace, on a shared mount as under systemd.
 fn in_own_namespace(test: impl FnOnce(&Path) + Send + 'static) {
@@ -19,7 +19,7 @@ fn in_own_namespace(test: impl FnOnce(&Path) + Send + 'static) {
         let change =
             |path: &Path, flags| mount(None::<&str>, path, None::<&str>, flags, None::<&str>).unwrap();
         change(Path::new("/"), MsFlags::MS_REC | MsFlags::MS_PRIVATE);
-        tmpfs(&path, None, 0o755).unwrap();
+        tmpfs(&path, None).unwrap();
         change(&path, MsFlags::MS_SHARED);
         test(&path);
     };
@@ -31,6 +31,67 @@ fn bind(source: &Path, target: &Path) {
     mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
 }
 
+fn sub_path(volume: &Path, part: &str, target: &Path) -> Result<()> {
+    let wanted =
+        SubPath { volume: volume.into(), part: part.into(), target: target.into(), user: "v".into() };
+    wanted.mount_now(&AtomicBool::new(false))
+}
+
+#[test]
+fn sub_paths_follow_symlinks_only_inside_the_volume() {
+    in_own_namespace(|place| {
+        let (volume, target) = (place.join("volume"), place.join("target"));
+        for directory in ["volume/dir", "out"] {
+            fs::create_dir_all(place.join(directory)).unwrap();
+        }
+        fs::write(volume.join("file"), "x").unwrap();
+        chmod(&volume, 0o3751).unwrap();
+        for (name, to) in [("near", "dir"), ("back", "../volume/dir"), ("up", "../out"), ("dangling", "none")]
+        {
+            symlink(to, volume.join(name)).unwrap();
+        }
+        symlink(volume.join("dir"), volume.join("absolute")).unwrap();
+        let outside = "failed to prepare subPath for v: a symlink leaves the volume";
+        for (part, expect) in [
+            (".", Ok("")),
+            ("file", Ok("file")),
+            ("./new//dir/", Ok("new/dir")),
+            ("near/a", Ok("dir/a")),
+            ("back/b", Ok("dir/b")),
+            ("absolute/c", Ok("dir/c")),
+            ("up", Err(outside)),
+            ("up/new", Err(outside)),
+            ("dangling", Err("failed to create subPath directory for v")),
+            ("/a", Err("error SubPath `/a` must not be an absolute path")),
+            ("a/../b", Err("unable to provision SubPath `a/../b`: must not contain '..'")),
+        ] {
+            let inode = |path: &Path| fs::metadata(path).unwrap().ino();
+            match (sub_path(&volume, part, &target), expect) {
+                (Ok(()), Ok(real)) => assert_eq!(inode(&target), inode(&volume.join(real)), "{part}"),
+                (Err(error), Err(text)) => assert!(error.chain().starts_with(text), "{}", error.chain()),
+                other => panic!("{part}: {other:?}"),
+            }
+        }
+        for made in ["new", "new/dir", "dir/a"] {
+            assert_eq!(fs::metadata(volume.join(made)).unwrap().mode() & 0o7777, 0o3751, "{made}");
+        }
+        assert_eq!(fs::read_dir(place.join("out")).unwrap().count(), 0);
+    });
+}
+
+#[test]
+fn mount_options_add_to_those_of_the_source() {
+    in_own_namespace(|place| {
+        let (data, target) = (place.join("data"), place.join("target"));
+        fs::create_dir(&data).unwrap();
+        mount(Some("tmpfs"), &data, Some("tmpfs"), MsFlags::MS_NODEV, None::<&str>).unwrap();
+        bind::path(&data, &target, &AtomicBool::new(false)).unwrap();
+        bind::restrict(&target, bind::flags(&["noexec", "ro,noatime", "discard"].map(String::from))).unwrap();
+        let expect = MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_RDONLY | MsFlags::MS_NOATIME;
+        assert_eq!([&data, &target].map(|path| bind::flags_of(path).unwrap()), [MsFlags::MS_NODEV, expect]);
+    });
+}
+
 #[test]
 fn pod_cleanup_keeps_the_data_of_mounted_volumes() {
     in_own_namespace(|place| {
@@ -38,15 +99,17 @@ fn pod_cleanup_keeps_the_data_of_mounted_volumes() {
         fs::create_dir_all(data.join("part")).unwrap();
         fs::create_dir_all(data.join("part/disk")).unwrap();
         // A separate file system inside the volume.
-        tmpfs(&data.join("part/disk"), None, 0o755).unwrap();
+        tmpfs(&data.join("part/disk"), None).unwrap();
         for file in ["file", "part/file", "part/disk/file"] {
             fs::write(data.join(file), "x").unwrap();
         }
-        fs::create_dir_all(pod.join(local::LINKS_DIR)).unwrap();
-        symlink(&data, pod.join(local::LINKS_DIR).join("linked")).unwrap();
+        for link in [links::path(&pod, "linked"), links::former_path(&pod, "linked")] {
+            links::set(&link, &data).unwrap();
+        }
         bind(&data, &pod.join("volumes/kubernetes.io~nfs/mounted"));
-        let target = pod.join("volume-subpaths/data/c/0");
-        subpath::bind_now(&data, Path::new("part"), &target, &AtomicBool::new(false)).unwrap();
+        let local = pod.join("volumes/kubernetes.io~local-volume/pv");
+        bind::path(&data, &local, &AtomicBool::new(false)).unwrap();
+        sub_path(&local, "part", &pod.join("volume-subpaths/data/c/0")).unwrap();
         assert!(pod.join("volume-subpaths/data/c/0/disk/file").exists());
 
         // As if the unmounts had failed: removal must not enter a mount.
@@ -82,7 +145,7 @@ fn linked_directories_get_one_mount_and_are_cleared() {
                 .count()
         };
         for _ in 0..3 {
-            tmpfs(&token, None, 0o755).unwrap();
+            tmpfs(&token, None).unwrap();
         }
         assert!(mounts() == 1 && mountpoints::is_tmpfs(&token));
         // Earlier releases have piled up mounts.
@@ -97,7 +160,7 @@ fn linked_directories_get_one_mount_and_are_cleared() {
 fn local_volumes_wait_for_their_disk() {
     in_own_namespace(|root| {
         let (all, pods, disk) = (root.join("local-volumes"), root.join("pods"), root.join("disk"));
-        let link = pods.join("uid-1").join(local::LINKS_DIR).join("data");
+        let link = links::path(&pods.join("uid-1"), "data");
         fs::create_dir(&disk).unwrap();
         bind(&disk, &all);
         fs::write(local::acquire(root, "old", &link, true).unwrap().join("file"), "x").unwrap();
@@ -127,7 +190,7 @@ fn a_tmpfs_is_resized_unless_its_files_are_too_large() {
     in_own_namespace(|place| {
         let path = place.join("memory");
         fs::create_dir(&path).unwrap();
-        tmpfs(&path, Some(2 << 20), 0o777).unwrap();
+        tmpfs(&path, Some(2 << 20)).unwrap();
         fs::write(path.join("file"), vec![1; 3 << 19]).unwrap();
         for (wanted, expect) in [(8, 8), (1, 8), (4, 4)] {
             memory::resize(&path, wanted << 20).unwrap();

@@ -107,7 +107,7 @@ fn unlink(parent: &OwnedFd, name: &OsStr) -> nix::Result<Option<OwnedFd>> {
     }
 }
 
-/// The permissions that the fsGroup gets. The owner gets `Write` too, because the group's bits do not apply to it.
+/// The permissions that the fsGroup gets. The owner gets them too, because the group's bits do not apply to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GroupAccess {
     Read,
@@ -117,8 +117,8 @@ pub(super) enum GroupAccess {
 impl GroupAccess {
     fn of(self, is_dir: bool) -> u32 {
         match (self, is_dir) {
-            (Self::Read, false) => 0o040,
-            (Self::Read, true) => 0o050,
+            (Self::Read, false) => 0o440,
+            (Self::Read, true) => SETGID | 0o550,
             (Self::Write, false) => 0o660,
             (Self::Write, true) => SETGID | 0o770,
         }
@@ -170,8 +170,9 @@ pub(super) fn set_ownership(
 
 fn set_entry_ownership(file: &OwnedFd, group: u32, rights: GroupAccess) -> io::Result<()> {
     let path = fd_path(file);
-    chown(&path, None, Some(group))?;
+    // The mode is read first, because a change of the group clears the setuid and setgid bits of a program.
     let found = fs::metadata(&path)?;
+    chown(&path, None, Some(group))?;
     if found.is_symlink() {
         return Ok(());
     }
@@ -263,6 +264,8 @@ mod tests {
             fs::set_permissions(at(file), fs::Permissions::from_mode(0o400)).unwrap();
         }
         symlink(at("outside"), at("tree/a/link")).unwrap();
+        fs::write(at("tree/program"), "x").unwrap();
+        fs::set_permissions(at("tree/program"), fs::Permissions::from_mode(0o6755)).unwrap();
         let look = |path: &str| {
             let found = fs::symlink_metadata(at(path)).unwrap();
             (found.gid(), found.mode() & 0o7777)
@@ -274,6 +277,7 @@ mod tests {
         assert!(has_ownership(&at("tree"), 4321, GroupAccess::Write));
         assert_eq!(look("tree/a"), (4321, 0o2770));
         assert_eq!(look("tree/a/b/file"), (4321, 0o660));
+        assert_eq!(look("tree/program"), (4321, 0o6775));
         assert_eq!(look("tree/a/link").0, 4321);
         assert_eq!(look("outside"), outside, "links are not followed");
     }

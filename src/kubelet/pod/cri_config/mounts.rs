@@ -1,7 +1,11 @@
 //! The mounts of a container: volumes and subPaths, /etc/hosts, and the termination message file. A mount that cannot
 //! be made exactly as specified is an error.
 
-use std::path::{Component, Path, PathBuf};
+use std::{
+    borrow::Cow,
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice, VolumeMount};
 
@@ -11,8 +15,14 @@ use crate::{
     pod::machine::Failure,
     podspec::{spec, uid},
     runtime::{cri, docker},
-    volume::{Mounted, provisioned, subpath},
+    volume::{
+        self, Mounted, persistent,
+        subpath::{self, SubPath},
+    },
 };
+
+/// Whether the node has SELinux. Only then are runtimes asked to relabel files.
+static HAS_SELINUX: LazyLock<bool> = LazyLock::new(|| Path::new("/sys/fs/selinux/enforce").exists());
 
 fn failure(message: String) -> Failure {
     Failure::new("CreateContainerConfigError", message)
@@ -31,22 +41,16 @@ pub(crate) async fn all(
             result.push(image_mount(wanted, image, parts.variables)?);
             continue;
         }
-        let volume = parts.volumes.iter().find(|volume| volume.name == wanted.name);
-        let Some(volume) = volume else {
-            let (volume, name) = (&wanted.name, &container.name);
-            return Err(failure(format!(
-                "cannot find volume \"{volume}\" to mount into container \"{name}\""
-            )));
-        };
-        provisioned::check_present(context, pod, volume).await.map_err(|error| failure(error.chain()))?;
-        let place = Path::new("volume-subpaths").join(&wanted.name).join(&container.name);
+        let volume = find(context, pod, container, parts.volumes, &wanted.name).await?;
+        persistent::check_present(context, pod, &volume).await.map_err(|error| failure(error.chain()))?;
+        let place = Path::new("volume-subpaths").join(&volume.spec_name).join(&container.name);
         let place = context.config.pod_dir(uid(pod)).join(place).join(index.to_string());
-        let source = source(pod, container, parts, wanted, volume, place).await?;
+        let source = source(pod, container, parts, wanted, &volume, place).await?;
         result.push(cri::Mount {
-            container_path: wanted.mount_path.clone(),
+            container_path: absolute(&wanted.mount_path),
             host_path: source.to_string_lossy().into_owned(),
             readonly: wanted.read_only == Some(true) || volume.read_only,
-            selinux_relabel: volume.managed,
+            selinux_relabel: volume.managed && *HAS_SELINUX,
             propagation: propagation(wanted).into(),
             recursive_read_only: recursive_read_only(wanted, parts.recursive_read_only)?,
             ..Default::default()
@@ -72,6 +76,28 @@ pub(crate) async fn all(
         docker::check_mounts(&result).map_err(failure)?;
     }
     Ok(result)
+}
+
+/// The volume of this name. It is set up now if no container has used it before.
+async fn find<'a>(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    known: &'a [Mounted],
+    name: &str,
+) -> Result<Cow<'a, Mounted>, Failure> {
+    if let Some(volume) = known.iter().find(|volume| volume.name == name) {
+        return Ok(Cow::Borrowed(volume));
+    }
+    let late = volume::set_up_late(context, pod, name).await.ok_or_else(|| {
+        failure(format!("cannot find volume \"{name}\" to mount into container \"{}\"", container.name))
+    })?;
+    late.map(Cow::Owned).map_err(|error| failure(error.chain()))
+}
+
+/// A path in a container. A relative one starts at the root, whatever the working directory.
+fn absolute(path: &str) -> String {
+    if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
 
 /// The raw block volumes of a container.
@@ -100,10 +126,12 @@ fn propagation(wanted: &VolumeMount) -> cri::MountPropagation {
 
 /// The mount's `subPath` or expanded `subPathExpr`; empty for the whole volume.
 fn sub_path(wanted: &VolumeMount, variables: &env::Variables) -> Result<String, Failure> {
-    match &wanted.sub_path_expr {
-        Some(text) if !text.is_empty() => env::expand_strictly(text, variables).map_err(failure),
-        _ => Ok(wanted.sub_path.clone().unwrap_or_default()),
-    }
+    let sub = match &wanted.sub_path_expr {
+        Some(text) if !text.is_empty() => env::expand_strictly(text, variables).map_err(failure)?,
+        _ => wanted.sub_path.clone().unwrap_or_default(),
+    };
+    subpath::check(Path::new(&sub)).map_err(failure)?;
+    Ok(sub)
 }
 
 /// The mount of an image volume. Runtimes refuse one that is writable or has a host path.
@@ -113,12 +141,8 @@ fn image_mount(
     variables: &env::Variables,
 ) -> Result<cri::Mount, Failure> {
     let sub = sub_path(wanted, variables)?;
-    if Path::new(&sub).components().any(|part| matches!(part, Component::RootDir | Component::ParentDir)) {
-        let volume = &wanted.name;
-        return Err(failure(format!("the subPath of volumeMount \"{volume}\" must stay inside the volume")));
-    }
     Ok(cri::Mount {
-        container_path: wanted.mount_path.clone(),
+        container_path: absolute(&wanted.mount_path),
         readonly: true,
         image: Some(image.clone()),
         image_sub_path: sub,
@@ -139,12 +163,9 @@ async fn source(
     if sub.is_empty() {
         return Ok(volume.path.clone());
     }
-    subpath::bind(uid(pod), &volume.path, sub.into(), place).await.map_err(|error| {
-        let (volume, name, why) = (&wanted.name, &container.name, error.chain());
-        failure(format!(
-            "failed to prepare subPath for volumeMount \"{volume}\" of container \"{name}\": {why}"
-        ))
-    })
+    let user = format!("volumeMount \"{}\" of container \"{}\"", wanted.name, container.name);
+    let part = SubPath { volume: volume.path.clone(), part: sub.into(), target: place, user };
+    part.mount(uid(pod)).await.map_err(|error| failure(error.chain()))
 }
 
 /// Resolves the mount's `recursiveReadOnly` mode.
@@ -175,7 +196,7 @@ fn file_mount(inside: &str, outside: &Path) -> cri::Mount {
     cri::Mount {
         container_path: inside.to_owned(),
         host_path: outside.to_string_lossy().into_owned(),
-        selinux_relabel: true,
+        selinux_relabel: *HAS_SELINUX,
         ..Default::default()
     }
 }
@@ -191,7 +212,7 @@ mod tests {
             let container =
                 Container { name: "c".into(), volume_devices: Some(vec![wanted]), ..Container::default() };
             let volume =
-                Mounted { name: "v".into(), path: "/dev/sdb".into(), read_only, managed: true, live: false };
+                Mounted { name: "v".into(), path: "/dev/sdb".into(), read_only, ..Mounted::default() };
             let got = devices(&container, &[volume]);
             let got = got
                 .map(|all| format!("{} {} {}", all[0].host_path, all[0].container_path, all[0].permissions));
@@ -238,7 +259,7 @@ mod tests {
             ("/etc", "", None),
         ] {
             let wanted = VolumeMount {
-                mount_path: "/data".into(),
+                mount_path: "data".into(),
                 sub_path: Some(path.into()),
                 sub_path_expr: Some(expression.into()),
                 ..VolumeMount::default()

@@ -9,6 +9,7 @@ mod disk;
 mod eviction;
 #[expect(dead_code, reason = "the unit tests use the rest")]
 mod fake_runtime;
+mod files;
 mod host;
 mod lifecycle;
 mod pulls;

@@ -126,6 +126,13 @@ impl Cluster for Api {
     }
 
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>> {
+        if name == "pv-nfs" {
+            let spec =
+                json!({"claimRef": {"uid": "c-nfs"}, "nfs": {"server": "127.0.0.1", "path": "/export"}});
+            return Ok(Some(
+                serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap(),
+            ));
+        }
         if let Some(claim) = name.strip_prefix("pv-") {
             let secret = json!({"namespace": "storage", "name": "keys"});
             let source = json!({"driver": "folders.example.com", "volumeHandle": claim, "nodeStageSecretRef": secret,

@@ -1,0 +1,66 @@
+//! Mounts the file system on the block device of a `local` PersistentVolume.
+//!
+//! A device is formatted only if it can be read and blkid(8) finds no signature of any kind on it.
+
+use std::{fs, io::Read, os::unix::fs::FileTypeExt, path::Path, process::Command, time::Duration};
+
+use super::{Setup, command, files::make_private_dir, mountpoints::is_mounted};
+use crate::{Error, error::Result, os::blocking};
+
+const DEFAULT_TYPE: &str = "ext4";
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The exit code of blkid(8) for a device without a signature, and also for one that it cannot read.
+const NOTHING_FOUND: i32 = 2;
+
+/// Whether the path is, or links to, a block device.
+pub(super) fn is_device(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device())
+}
+
+/// The file system on a device.
+pub(super) struct Filesystem<'a> {
+    pub(super) device: &'a Path,
+    pub(super) kind: Option<&'a str>,
+    pub(super) options: &'a [String],
+    /// Whether a blank device gets a file system.
+    pub(super) may_format: bool,
+}
+
+impl Filesystem<'_> {
+    /// Mounts the file system at `target`, unless that is a mount point. Several pods can mount one device.
+    pub(super) async fn mount(&self, setup: &Setup<'_>, target: &Path) -> Result<()> {
+        if is_mounted(target) {
+            return Ok(());
+        }
+        let kind = self.kind.filter(|kind| !kind.is_empty());
+        // The type becomes part of a program's name.
+        if let Some(kind) = kind.filter(|kind| !kind.chars().all(|letter| letter.is_ascii_alphanumeric())) {
+            return Err(Error::Volume(format!("fsType {kind:?} is not the name of a file system")));
+        }
+        let device = self.device.display().to_string();
+        let arguments = command::mount_arguments(kind.unwrap_or("auto"), self.options, &device, target);
+        let arguments = arguments.map_err(Error::Volume)?;
+        if self.may_format && self.is_blank(setup).await? {
+            let program = format!("mkfs.{}", kind.unwrap_or(DEFAULT_TYPE));
+            command::succeed(&program, &[device], self.device, FORMAT_TIMEOUT)
+                .await
+                .map_err(Error::Volume)?;
+        }
+        make_private_dir(target)?;
+        command::mount(&arguments, target).await.map_err(Error::Volume)
+    }
+
+    async fn is_blank(&self, setup: &Setup<'_>) -> Result<bool> {
+        let readable = setup.run_blocking(self.device, blocking::TIMEOUT, |device, _| {
+            let read =
+                fs::File::open(device).and_then(|file| file.take(1 << 20).read_to_end(&mut Vec::new()));
+            read.map_err(Error::file("read", device))
+        });
+        readable.await?;
+        let mut probe = Command::new("blkid");
+        probe.args(["--probe", "--"]).arg(self.device);
+        let output = command::run(probe, self.device, blocking::TIMEOUT).await;
+        let output = output.map_err(Error::file("run blkid on", self.device))?;
+        Ok(output.status.code() == Some(NOTHING_FOUND) && output.stderr.is_empty())
+    }
+}
