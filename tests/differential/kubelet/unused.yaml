@@ -15,3 +15,30 @@ They are alpha in Kubernetes 1.35, so its API server drops them:
 They need a driver that allocates devices:
   - PodSpec.resourceClaims
   - ResourceRequirements.claims
+Kubernetes has removed or disabled their plug-ins, or redirects them to a cloud's CSI driver:
+  - Volume.awsElasticBlockStore
+  - Volume.azureDisk
+  - Volume.azureFile
+  - Volume.cephfs
+  - Volume.cinder
+  - Volume.flocker
+  - Volume.gcePersistentDisk
+  - Volume.gitRepo
+  - Volume.glusterfs
+  - Volume.photonPersistentDisk
+  - Volume.portworxVolume
+  - Volume.quobyte
+  - Volume.rbd
+  - Volume.scaleIO
+  - Volume.storageos
+  - Volume.vsphereVolume
+Trireme does not support them, as docs/compatibility.md says:
+  - Volume.fc
+  - Volume.flexVolume
+  - Volume.iscsi
+  - VolumeProjection.clusterTrustBundle
+  - VolumeProjection.podCertificate
+It needs containerd 2.1:
+  - Volume.image
+Only controllers read it:
+  - EphemeralVolumeSource.volumeClaimTemplate
