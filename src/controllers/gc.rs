@@ -206,14 +206,14 @@ fn classify_owners(graph: &mut Graph, context: &Context<'_>, node: &Node) -> Res
             owners.solid.push(uid);
             continue;
         }
-        if graph.is_absent(node.namespace(), &uid) {
+        if graph.is_absent(node.namespace(), reference) {
             owners.dangling.push(uid);
             continue;
         }
         match look_up_owner(graph, context, node, reference)? {
             OwnerLookup::Unknown(question) => open.push(question),
             OwnerLookup::Gone => {
-                graph.mark_absent(node.namespace(), &uid);
+                graph.mark_absent(node.namespace(), reference);
                 owners.dangling.push(uid);
             }
             OwnerLookup::Waiting => owners.waiting.push(uid),

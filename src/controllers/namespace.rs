@@ -12,13 +12,14 @@ use k8s_openapi::{
 };
 
 use crate::framework::{
-    controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, update},
+    controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, elapsed, update},
     store::{Change, Stores},
 };
 
 const FINALIZER: &str = "kubernetes";
-/// Requeue delay while content remains.
-const REQUEUE_DELAY: Duration = Duration::from_millis(500);
+/// Bounds of the requeue delay while content remains. It grows with the wait, because each pass lists every resource.
+const MIN_REQUEUE_DELAY: Duration = Duration::from_millis(500);
+const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Namespaces;
 
@@ -61,7 +62,13 @@ pub(crate) fn reconcile(context: &Context<'_>, namespace: &Namespace) -> Plan {
     }
     match list_content(context, namespace.metadata.name.as_deref().unwrap_or_default()) {
         Err(questions) => Plan::ask(questions),
-        Ok(content) if content.is_empty() => finalize(namespace),
+        Ok(content) if content.is_empty() => {
+            // A namespace that another finalizer keeps must not go on reporting content.
+            let stays =
+                finalizers.len() > 1 || namespace.metadata.finalizers.iter().flatten().next().is_some();
+            let report = report(context, namespace, &content).filter(|_| stays);
+            Plan::of(vec![report.unwrap_or_else(|| finalize(namespace))])
+        }
         Ok(content) => delete_content(context, namespace, &content),
     }
 }
@@ -103,25 +110,26 @@ fn list_content(context: &Context<'_>, name: &str) -> Result<Content, Vec<Questi
     Ok(content)
 }
 
-fn finalize(namespace: &Namespace) -> Plan {
+fn finalize(namespace: &Namespace) -> Action {
     let mut done = namespace.clone();
     if let Some(finalizers) = done.spec.as_mut().and_then(|s| s.finalizers.as_mut()) {
         finalizers.retain(|f| f != FINALIZER);
     }
-    Plan::of(vec![update(&done, "finalize")])
+    update(&done, "finalize")
 }
 
-fn delete_content(context: &Context<'_>, namespace: &Namespace, content: &Content) -> Plan {
-    let mut plan = Plan::none();
-    let mut told = namespace.clone();
-    let status = told.status.get_or_insert_default();
-    let conditions = status.conditions.get_or_insert_default();
+/// The update of the deletion conditions, if they have changed.
+fn report(context: &Context<'_>, namespace: &Namespace, content: &Content) -> Option<Action> {
+    let mut new = namespace.clone();
+    let conditions = new.status.get_or_insert_default().conditions.get_or_insert_default();
     for (kind, failed, reason, message) in conditions_for(content) {
         set(context, conditions, kind, failed, reason, message);
     }
-    if told != *namespace {
-        plan.act(update(&told, "status"));
-    }
+    (new != *namespace).then(|| update(&new, "status"))
+}
+
+fn delete_content(context: &Context<'_>, namespace: &Namespace, content: &Content) -> Plan {
+    let mut plan = Plan::of(Vec::from_iter(report(context, namespace, content)));
     let name = namespace.metadata.name.clone().unwrap_or_default();
     let is_pods = |r: &Resource| r.group.is_empty() && r.plural == "pods";
     let pods_left = content.found.iter().any(|(r, _)| is_pods(r));
@@ -132,7 +140,8 @@ fn delete_content(context: &Context<'_>, namespace: &Namespace, content: &Conten
         }
         plan.act(Action::DeleteCollection { resource: resource.clone(), namespace: name.clone() });
     }
-    plan.requeue_in(REQUEUE_DELAY);
+    let waited = namespace.metadata.deletion_timestamp.as_ref().map(|since| elapsed(since.0, context.now));
+    plan.requeue_in((waited.unwrap_or_default() / 20).clamp(MIN_REQUEUE_DELAY, MAX_REQUEUE_DELAY));
     plan
 }
 
@@ -285,6 +294,23 @@ mod tests {
         };
         assert_eq!(object["spec"]["finalizers"], json!([]));
         assert_eq!(run(false, &[]), Plan::none());
+    }
+
+    #[test]
+    fn a_namespace_that_another_finalizer_keeps_reports_that_it_is_empty() {
+        let stores = Stores::default();
+        let mut value = json!({"metadata": cluster_meta("gone"), "spec": {"finalizers": ["kubernetes"]},
+            "status": {"phase": "Terminating"}});
+        value["metadata"]["deletionTimestamp"] = json!(NOON);
+        value["metadata"]["finalizers"] = json!(["example.com/hold"]);
+        let answers = HashMap::from([(Question::Discover, Answer::Resources(vec![], vec![]))]);
+        for expect in ["status", "finalize"] {
+            let plan = reconcile(&context(&stores, &answers, at(NOON)), &load(&stores, value));
+            let [Action::Update { subresource, object, .. }] = &plan.actions[..] else { panic!("{plan:?}") };
+            assert_eq!(*subresource, expect);
+            assert_eq!(object["status"]["conditions"][3]["reason"], "ContentRemoved");
+            value = object.clone();
+        }
     }
 
     #[test]

@@ -77,21 +77,22 @@ impl Controller for ResourceQuotas {
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
-        if let Change::ResourceQuota(d) = change
-            && d.new.as_deref().is_none_or(|quota| !is_current(quota))
-        {
-            return vec![d.key()];
-        }
+        let own = match change {
+            Change::ResourceQuota(d) if d.new.as_deref().is_none_or(|quota| !is_current(quota)) => {
+                Some(d.key())
+            }
+            _ => None,
+        };
         let (resource, old, _) = change.meta();
         let Some(namespace) =
             old.and_then(|old| old.namespace.as_deref()).filter(|_| may_lower_usage(change))
         else {
-            return Vec::new();
+            return Vec::from_iter(own);
         };
         let name = resource.group_resource();
         let quotas = stores.resource_quotas.within(namespace).into_iter();
         let concerned = quotas.filter(|quota| limits(quota).any(|limit| resource_of(limit) == name));
-        concerned.map(|quota| Key::of_meta(&quota.metadata)).collect()
+        concerned.map(|quota| Key::of_meta(&quota.metadata)).chain(own).collect()
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {

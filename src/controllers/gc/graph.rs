@@ -75,14 +75,22 @@ impl Node {
     }
 }
 
+/// The evidence that an owner is absent.
+enum Absence {
+    /// A watch has reported the deletion.
+    Deleted,
+    /// A live read has not found this kind and name. An object of another kind or name may have the UID.
+    NotFound { kind: String, name: String },
+}
+
 #[derive(Default)]
 pub(crate) struct Graph {
     nodes: HashMap<Arc<str>, Node>,
     dependents: HashMap<String, HashSet<Arc<str>>>,
     /// The nodes' resources, interned.
     resources: HashSet<Arc<Resource>>,
-    /// Owners known to be absent: namespace (empty for all namespaces) and UID.
-    gone: HashSet<(String, String)>,
+    /// Owners known to be absent, by namespace (empty for all namespaces) and UID.
+    gone: HashMap<(String, String), Absence>,
     kinds: HashMap<(String, String), Resource>,
     /// The number of API discovery rounds that have begun.
     begun: u64,
@@ -116,7 +124,7 @@ impl Graph {
 
     fn remove(&mut self, uid: &str) -> Vec<String> {
         let Some(node) = self.nodes.remove(uid) else { return Vec::new() };
-        self.mark_absent(node.namespace(), uid);
+        self.remember(node.namespace(), uid, Absence::Deleted);
         self.needed.remove(uid);
         let mut wake: Vec<String> = self.dependents_of(uid);
         for owner in node.owners() {
@@ -133,7 +141,7 @@ impl Graph {
         };
         // A deleted UID reappears only if the cluster's data was restored from a backup. The restore may have
         // brought back other deleted owners too, so forget which ones are absent.
-        if before.is_none() && self.is_absent(node.namespace(), &uid) {
+        if before.is_none() && self.absences(node.namespace(), &uid).next().is_some() {
             self.gone.clear();
         }
         if node.is_foreground() || node.is_orphaning() {
@@ -193,12 +201,13 @@ impl Graph {
         self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.nodes.get(d))
     }
 
-    /// The owner that a reference of `dependent` points to. An object in another namespace does not count,
-    /// even if its UID matches.
+    /// The owner that a reference of `dependent` points to. An object of another namespace, kind or name
+    /// does not count, even if its UID matches.
     pub(crate) fn owner(&self, dependent: &Node, reference: &OwnerReference) -> Option<&Node> {
         let owner = self.nodes.get(reference.uid.as_str())?;
         let near = owner.namespace().is_empty() || owner.namespace() == dependent.namespace();
-        (near && owner.meta().name.as_ref() == Some(&reference.name)).then_some(owner)
+        let is_kind = owner.resource.kind.eq_ignore_ascii_case(&reference.kind);
+        (near && is_kind && owner.meta().name.as_ref() == Some(&reference.name)).then_some(owner)
     }
 
     /// Whether a reference names an object in another namespace, or a namespaced kind from a cluster-scoped object.
@@ -209,18 +218,32 @@ impl Graph {
         }
     }
 
-    /// Caches that an owner is absent; UIDs are never reused. An empty namespace stands for all namespaces.
-    pub(crate) fn mark_absent(&mut self, namespace: &str, uid: &str) {
+    /// Caches that a live read has not found an owner. An empty namespace stands for all namespaces.
+    pub(crate) fn mark_absent(&mut self, namespace: &str, owner: &OwnerReference) {
+        let absence = Absence::NotFound { kind: owner.kind.clone(), name: owner.name.clone() };
+        self.remember(namespace, &owner.uid, absence);
+    }
+
+    fn remember(&mut self, namespace: &str, uid: &str, absence: Absence) {
         if self.gone.len() >= ABSENT_CACHE_SIZE {
             self.gone.clear();
         }
-        self.gone.insert((namespace.to_owned(), uid.to_owned()));
+        self.gone.insert((namespace.to_owned(), uid.to_owned()), absence);
     }
 
-    /// Whether the owner is known to be absent for dependents in this namespace.
-    pub(crate) fn is_absent(&self, namespace: &str, uid: &str) -> bool {
-        let is = |namespace: &str| self.gone.contains(&(namespace.to_owned(), uid.to_owned()));
-        is("") || is(namespace)
+    fn absences(&self, namespace: &str, uid: &str) -> impl Iterator<Item = &Absence> {
+        ["", namespace]
+            .map(|namespace| self.gone.get(&(namespace.to_owned(), uid.to_owned())))
+            .into_iter()
+            .flatten()
+    }
+
+    /// Whether the owner is known to be absent for dependents in this namespace. UIDs are never reused.
+    pub(crate) fn is_absent(&self, namespace: &str, owner: &OwnerReference) -> bool {
+        self.absences(namespace, &owner.uid).any(|absence| match absence {
+            Absence::Deleted => true,
+            Absence::NotFound { kind, name } => *kind == owner.kind && *name == owner.name,
+        })
     }
 
     /// Records that a discovery begins, and returns its number.

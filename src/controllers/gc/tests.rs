@@ -144,6 +144,34 @@ fn an_owner_missing_from_the_cache_is_read_from_the_api_server() {
 }
 
 #[test]
+fn a_reference_must_match_the_kind_and_the_name_of_its_owner() {
+    for (kind, name, is_deleted) in [
+        ("ReplicaSet", "rs", false),
+        ("replicaset", "rs", false),
+        ("Deployment", "rs", true),
+        ("ReplicaSet", "other", true),
+    ] {
+        let mut world = World::new();
+        world.add::<ReplicaSet>(meta("rs", &[]));
+        let mut pod = meta("pod", &[(kind, name)]);
+        pod.owner_references.as_mut().unwrap()[0].uid = "uid-rs".into();
+        world.add::<Pod>(pod);
+        assert_eq!(deleted(&world.run("pod")).is_some(), is_deleted, "{kind} {name}");
+    }
+}
+
+#[test]
+fn a_wrong_reference_does_not_harm_the_dependents_of_an_owner_that_is_not_listed_yet() {
+    let mut world = World::new();
+    let owner = Target { resource: Resource::of::<ReplicaSet>(), key: Key::new("ns", "rs") };
+    world.live.insert(Question::Get(owner), Answer::Meta(Box::new(meta("rs", &[]))));
+    world.add::<Pod>(meta("wrong", &[("Deployment", "rs")]));
+    world.add::<Pod>(meta("right", &[("ReplicaSet", "rs")]));
+    assert!(deleted(&world.run("wrong")).is_some());
+    assert_eq!(world.run("right"), Plan::none());
+}
+
+#[test]
 fn an_unknown_kind_keeps_its_dependents() {
     let mut world = World::new();
     world.add::<Pod>(meta("pod", &[("Widget", "w")]));

@@ -96,7 +96,11 @@ impl Controller for RootCa {
 impl RootCa {
     fn fill(&self, map: &mut ConfigMap) {
         map.data = Some([("ca.crt".to_owned(), self.bundle.clone())].into());
-        map.metadata.annotations.get_or_insert_default().insert(DESCRIPTION.into(), CA_DESCRIPTION.into());
+        let description =
+            map.metadata.annotations.get_or_insert_default().entry(DESCRIPTION.into()).or_default();
+        if description.is_empty() {
+            CA_DESCRIPTION.clone_into(description);
+        }
     }
 }
 
@@ -140,6 +144,10 @@ mod tests {
         let plan = run(&controller, &stores);
         let [Action::Create { object, .. }] = &plan.actions[..] else { panic!("{plan:?}") };
         let map: ConfigMap = load(&stores, object.clone());
+        assert_eq!(run(&controller, &stores), Plan::none());
+        let mut described = map.clone();
+        described.metadata.annotations = Some([(DESCRIPTION.into(), "mine".into())].into());
+        stores.put(described);
         assert_eq!(run(&controller, &stores), Plan::none());
         stores.put(ConfigMap { data: None, ..map });
         assert!(matches!(&run(&controller, &stores).actions[..], [Action::Update { .. }]));

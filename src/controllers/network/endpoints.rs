@@ -67,7 +67,7 @@ pub(crate) fn selector_spec(service: &Service) -> Option<&ServiceSpec> {
     (selects && !external).then_some(spec)
 }
 
-pub(crate) fn is_headless(spec: &ServiceSpec) -> bool {
+fn is_headless(spec: &ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some("None")
 }
 
@@ -79,6 +79,20 @@ pub(crate) fn selected(stores: &Stores, service: &Service, spec: &ServiceSpec) -
         select::contains(selector, p.labels()) && !pods::is_finished(p) && !addresses(p).is_empty()
     };
     stores.pods.within(namespace).into_iter().filter(fits).collect()
+}
+
+/// The Service's address types, the primary one first.
+fn families(spec: &ServiceSpec) -> Vec<&'static str> {
+    let of = |is_v6: bool| if is_v6 { "IPv6" } else { "IPv4" };
+    match spec.ip_families.as_deref() {
+        None | Some([]) => vec![of(spec.cluster_ip.as_deref().is_some_and(|ip| ip.contains(':')))],
+        Some(list) => list.iter().map(|family| of(family == "IPv6")).collect(),
+    }
+}
+
+/// A pod's address of one type.
+fn address_in(pod: &Pod, family: &str) -> Option<IpAddr> {
+    addresses(pod).into_iter().find(|ip| ip.is_ipv6() == (family == "IPv6"))
 }
 
 /// A pod's addresses, the primary one first.
@@ -160,10 +174,13 @@ fn has_same_endpoint(a: &Pod, b: &Pod) -> bool {
     a.labels() == b.labels() && a.metadata.uid == b.metadata.uid && view(a) == view(b)
 }
 
-/// The Service's labels to copy to its endpoints, without those that the controllers set themselves.
-pub(crate) fn service_labels(service: &Service) -> select::Labels {
+/// The Service's labels to copy to its endpoints, and the label of a headless Service.
+pub(crate) fn service_labels(service: &Service, spec: &ServiceSpec) -> select::Labels {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
-    labels.retain(|key, _| !key.starts_with("endpointslice.kubernetes.io/") && key != HEADLESS);
-    labels.remove(crate::framework::store::SERVICE_NAME);
+    if is_headless(spec) {
+        labels.insert(HEADLESS.into(), String::new());
+    } else {
+        labels.remove(HEADLESS);
+    }
     labels
 }

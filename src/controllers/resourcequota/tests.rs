@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 
 use super::*;
 use crate::framework::{
-    store::Watched,
+    store::{Delta, Watched},
     testing::{NOON, at, context, load, merge, meta},
 };
 
@@ -151,6 +151,20 @@ fn changes_that_enqueue_a_quota() {
     let less = json!({"spec": {"resources": {"requests": {"storage": "1"}}}});
     check::<PersistentVolumeClaim>("requests.storage", json!({"metadata": meta("c")}), less.clone(), true);
     check::<PersistentVolumeClaim>("cpu", json!({"metadata": meta("c")}), less, false);
+}
+
+#[test]
+fn a_deleted_quota_frees_the_quota_of_quotas() {
+    let (stores, hard) = (Stores::default(), json!({"resourcequotas": "2"}));
+    let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": hard}));
+    let other: ResourceQuota = load(&stores, json!({"metadata": meta("other")}));
+    let old = stores.resource_quotas.named("ns", "other");
+    stores.resource_quotas.remove(&other);
+    let change = Change::ResourceQuota(Delta { old, new: None });
+    assert_eq!(
+        ResourceQuotas::new(MIN_RECOUNT_INTERVAL).wake(&stores, &change),
+        [key, Key::new("ns", "other")]
+    );
 }
 
 #[test]

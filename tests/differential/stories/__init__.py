@@ -101,16 +101,16 @@ class Trial:
         self._options = options
         self._cases: dict[str, list[str]] = defaultdict(list)
 
-    def _play(self, steps: story.Story, recorded: list[Take] | None = None) -> Outcome:
-        outcome = verdict.undisturbed(partial(play, self._judge, steps, recorded))
+    def _play(self, name: str, steps: story.Story, recorded: list[Take] | None = None) -> Outcome:
+        outcome = verdict.undisturbed(partial(play, self._judge, name, steps, recorded))
         if self._recordings and not recorded and not outcome.ending:
             self._recordings.save(steps, outcome.takes)
         return outcome
 
     def decide(self, name: str, steps: story.Story) -> Result:
-        options = self._options
-        first = self._play(steps, self._recordings.load(steps) if self._recordings else None)
-        outcome, dismissed = verdict.confirm(self._play, steps, first, 0 if options.survey else options.replays)
+        options, player = self._options, partial(self._play, name)
+        first = player(steps, self._recordings.load(steps) if self._recordings else None)
+        outcome, dismissed = verdict.confirm(player, steps, first, 0 if options.survey else options.replays)
         notes = [f"did not repeat: {difference}" for difference in dismissed] + [outcome.ending] * bool(outcome.ending)
         if not outcome.findings:
             return Result(name, [], notes)
@@ -120,7 +120,7 @@ class Trial:
         notes.append(f"steps of the differences: {' '.join(str(index + 1) for index, _ in outcome.findings)}")
         steps = steps[: outcome.findings[-1][0] + 1]
         if new and not options.survey and not options.no_shrink:
-            steps = verdict.shrink(self._play, steps, *new[0])
+            steps = verdict.shrink(player, steps, *new[0])
             notes += [f"shrunk for {new[0][1]}:", *story.dump(steps).splitlines()]
         return Result(name, [difference for _, difference in outcome.findings], [*notes, self._save(name, steps)])
 

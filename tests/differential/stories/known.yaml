@@ -10,3 +10,9 @@
   version: ClearingNominatedNodeNameAfterBinding is on by default.
 - pattern: '^volumes.*/Pod/.*/status/nominatedNodeName: Kubernetes null,'
   version: NominatedNodeNameForExpectation is on by default, and names the node of a pod that waits for its volumes.
+- pattern: '^owner-versions /(objects/)?ConfigMap/(old|mixed): .*Trireme null$'
+  manual: A reference names its owner by a version or kind that is not served
+- pattern: '^namespace-pods /Namespace/\$ns/status/conditions/'
+  manual: A deleted namespace still has pods
+- pattern: '^quota-\w+ /ResourceQuota/.*/status/used/.*: Kubernetes null, Trireme "0"$'
+  manual: A quota limits a name that nothing can use yet

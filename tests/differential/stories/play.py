@@ -62,7 +62,7 @@ def signature(difference: Difference) -> str:
     return re.sub(r"/\d+(?=/|$)|-?h?\d+|-\*", "", path)
 
 
-def play(judge: Judge, story: Story, recorded: list[Take] | None = None) -> Outcome:
+def play(judge: Judge, name: str, story: Story, recorded: list[Take] | None = None) -> Outcome:
     """Plays a story to both sides, or only to Trireme if Kubernetes' side is `recorded`."""
     with judge.slots, ExitStack() as stack:
         if judge.stopped.is_set():
@@ -74,14 +74,15 @@ def play(judge: Judge, story: Story, recorded: list[Take] | None = None) -> Outc
             stack.callback(actor.stage.close)
             stack.callback(actor.kubelets.close)
             actor.stage.open(labels)
-        return Play(judge, actors, recorded).run(story)
+        return Play(judge, name, actors, recorded).run(story)
 
 
 class Play:
     """One performance of a story."""
 
-    def __init__(self, judge: Judge, actors: list[Actor], recorded: list[Take] | None) -> None:
+    def __init__(self, judge: Judge, name: str, actors: list[Actor], recorded: list[Take] | None) -> None:
         self._judge = judge
+        self._name = name
         self._actors = actors
         self._recorded = recorded
         self._outcome = Outcome()
@@ -187,7 +188,7 @@ class Play:
         if upstream == ours:
             return []
         ignore = self._judge.ignore
-        found = self._judge.known.compare("story", upstream, ours)
+        found = self._judge.known.compare(self._name, upstream, ours)
         return [
             one for one in found if signature(one) not in self._reported and not (ignore and ignore.search(str(one)))
         ]

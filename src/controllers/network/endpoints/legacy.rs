@@ -11,9 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use super::{
-    HEADLESS, Port, addresses, hostname, hosts, is_headless, ports, selected, selector_spec, service_labels,
-};
+use super::{Port, address_in, families, hostname, hosts, ports, selected, selector_spec, service_labels};
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
@@ -24,6 +22,7 @@ use crate::{
 
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+const MANAGER: &str = "endpoint-controller";
 /// Maximum number of addresses in an Endpoints object.
 const MAX_ADDRESSES: usize = 1000;
 
@@ -58,7 +57,7 @@ pub(crate) fn reconcile(context: &Context<'_>, key: &Key) -> Plan {
         let managed = existing.filter(|e| is_ours(&e.metadata));
         return Plan::of(managed.iter().map(|e| delete(&**e)).collect());
     };
-    let Some(spec) = selector_spec(&service).filter(|_| service.metadata.deletion_timestamp.is_none()) else {
+    let Some(spec) = selector_spec(&service) else {
         return Plan::none();
     };
     let (subsets, truncated) = subsets(context.stores, &service, spec);
@@ -75,7 +74,7 @@ pub(crate) fn reconcile(context: &Context<'_>, key: &Key) -> Plan {
 }
 
 fn is_ours(meta: &ObjectMeta) -> bool {
-    meta.labels.as_ref().and_then(|l| l.get(MANAGED_BY)).is_some()
+    meta.labels.as_ref().and_then(|l| l.get(MANAGED_BY)).is_some_and(|manager| manager == MANAGER)
 }
 
 fn create(service: &Service, spec: &ServiceSpec, subsets: Vec<EndpointSubset>, truncated: bool) -> Action {
@@ -91,11 +90,8 @@ fn create(service: &Service, spec: &ServiceSpec, subsets: Vec<EndpointSubset>, t
 }
 
 fn describe(meta: &mut ObjectMeta, service: &Service, spec: &ServiceSpec, truncated: bool) {
-    let mut labels = service_labels(service);
-    labels.insert(MANAGED_BY.into(), "endpoint-controller".into());
-    if is_headless(spec) {
-        labels.insert(HEADLESS.into(), String::new());
-    }
+    let mut labels = service_labels(service, spec);
+    labels.insert(MANAGED_BY.into(), MANAGER.into());
     meta.labels = Some(labels);
     if truncated {
         meta.annotations.get_or_insert_default().insert(OVER_CAPACITY.into(), "truncated".into());
@@ -118,7 +114,7 @@ fn subsets(stores: &Stores, service: &Service, spec: &ServiceSpec) -> (Vec<Endpo
         if ports.is_empty() && spec.ports.as_ref().is_some_and(|p| !p.is_empty()) {
             continue;
         }
-        found.extend(address(service, &pod).map(|a| (publish || pods::is_ready(&pod), ports, a)));
+        found.extend(address(service, spec, &pod).map(|a| (publish || pods::is_ready(&pod), ports, a)));
     }
     for (ip, node_name) in hosts::of(stores, service, spec) {
         let address = EndpointAddress { ip: ip.to_string(), node_name, ..Default::default() };
@@ -152,9 +148,10 @@ fn subset(
     }
 }
 
-fn address(service: &Service, pod: &Pod) -> Option<EndpointAddress> {
+/// The address of a pod in the Service's primary family.
+fn address(service: &Service, spec: &ServiceSpec, pod: &Pod) -> Option<EndpointAddress> {
     Some(EndpointAddress {
-        ip: addresses(pod).first()?.to_string(),
+        ip: address_in(pod, families(spec).first()?)?.to_string(),
         hostname: hostname(service, pod),
         node_name: pods::node(pod).map(Into::into),
         target_ref: Some(ObjectReference {
@@ -214,6 +211,27 @@ mod tests {
     }
 
     #[test]
+    fn addresses_are_of_the_service_s_family() {
+        for (ips, expect) in [
+            (json!([{"ip": "fd00::1"}]), json!(null)),
+            (json!([{"ip": "fd00::1"}, {"ip": "10.0.0.1"}]), json!("10.0.0.1")),
+        ] {
+            let stores = stores(0, true, &json!({"spec": {"ipFamilies": ["IPv4"]}}));
+            let mut pod =
+                json!({"metadata": meta("p"), "spec": {"containers": []}, "status": {"podIPs": ips}});
+            pod["metadata"]["labels"] = json!({"app": "web"});
+            load::<Pod>(&stores, pod);
+            assert_eq!(run(&stores)["subsets"][0]["notReadyAddresses"][0]["ip"], expect);
+        }
+    }
+
+    #[test]
+    fn a_terminating_service_keeps_its_endpoints_current() {
+        let object = run(&stores(1, true, &json!({"metadata": {"deletionTimestamp": NOON}})));
+        assert_eq!(object["subsets"][0]["addresses"][0]["ip"], "10.244.0.1");
+    }
+
+    #[test]
     fn endpoints_are_truncated_at_1000_addresses() {
         let object = run(&stores(1001, true, &json!({})));
         assert_eq!(object["subsets"][0]["addresses"].as_array().unwrap().len(), 1000);
@@ -223,7 +241,11 @@ mod tests {
     #[test]
     fn endpoints_without_a_service_are_found_and_deleted() {
         let stores = Stores::default();
-        for (name, labels) in [("old", json!({MANAGED_BY: "endpoint-controller"})), ("by-hand", json!({}))] {
+        for (name, labels) in [
+            ("old", json!({MANAGED_BY: "endpoint-controller"})),
+            ("by-hand", json!({})),
+            ("foreign", json!({MANAGED_BY: "me"})),
+        ] {
             let mut endpoints = json!({"metadata": meta(name)});
             endpoints["metadata"]["labels"] = labels;
             load::<Endpoints>(&stores, endpoints);

@@ -86,7 +86,7 @@ fn is_wanted(endpoints: &Endpoints) -> bool {
 
 fn has_no_selector(service: &Service) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    service.metadata.deletion_timestamp.is_none() && selector.is_none_or(BTreeMap::is_empty)
+    selector.is_none_or(BTreeMap::is_empty)
 }
 
 fn slice_template(endpoints: &Endpoints) -> SliceTemplate<'static> {
@@ -115,6 +115,8 @@ fn groups(endpoints: &Endpoints) -> BTreeMap<&'static str, Groups> {
         }
     }
     for group in families.values_mut().flat_map(BTreeMap::values_mut) {
+        // Of an address that is listed twice, the last entry counts.
+        group.reverse();
         group.sort_by(|a, b| identity(a).cmp(&identity(b)));
         group.dedup_by(|a, b| identity(a) == identity(b));
     }
@@ -195,6 +197,8 @@ mod tests {
             assert_eq!(run(&stores), [], "a second look finds nothing to do");
         };
         check(json!({}), json!(null), &["IPv4 2 1", "IPv6 1 1"]);
+        let twice = json!({"addresses": [{"ip": "10.0.0.1"}], "notReadyAddresses": [{"ip": "10.0.0.1"}]});
+        check(json!({"subsets": [twice]}), json!(null), &["IPv4 1 0"]);
         check(json!({"subsets": []}), json!(null), &["IPv4 0 0"]);
         check(json!({}), json!({"app": "db"}), &[]);
         check(json!({"metadata": {"labels": {SKIP_MIRROR_LABEL: "true"}}}), json!(null), &[]);

@@ -1,8 +1,6 @@
 //! The endpointslice controller: maintains slices for the pods that a Service selects. Slices of other managers are
 //! ignored.
 
-use std::net::IpAddr;
-
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Node, ObjectReference, Service, ServiceSpec},
@@ -10,14 +8,14 @@ use k8s_openapi::api::{
 };
 
 use super::{
-    HEADLESS, MANAGED_BY, addresses, hostname, hosts, is_headless,
+    MANAGED_BY, address_in, families, hostname, hosts,
     pack::{Groups, SliceTemplate, identity, pack},
     ports, selected, selector_spec, service_labels,
 };
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
-        controller::{Context, Controller, Key, Plan, delete, owned_by},
+        controller::{Action, Context, Controller, Key, Plan, delete, owned_by},
         store::{Change, Delta, Index, SERVICE_NAME, Stores},
     },
 };
@@ -71,9 +69,6 @@ fn zone(node: &Node) -> Option<&String> {
 /// Plans the changes to a Service's slices.
 pub(crate) fn reconcile(context: &Context<'_>, service: &Service) -> Plan {
     let Some(spec) = selector_spec(service) else { return Plan::none() };
-    if service.metadata.deletion_timestamp.is_some() {
-        return Plan::none();
-    }
     let mut ours = super::slices_of(context.stores, &Key::of_meta(&service.metadata), MANAGER);
     let mut plan = Plan::none();
     let families = families(spec);
@@ -95,6 +90,10 @@ pub(crate) fn reconcile(context: &Context<'_>, service: &Service) -> Plan {
         ours = others;
         plan.actions.extend(pack(&frame, family, mine, wanted));
     }
+    // A terminating Service still has traffic, so its slices stay current. The garbage collector may be deleting them.
+    if service.metadata.deletion_timestamp.is_some() {
+        plan.actions.retain(|action| !matches!(action, Action::Create { .. }));
+    }
     plan
 }
 
@@ -104,17 +103,6 @@ fn changed_at(stores: &Stores, service: &Service, endpoint: &Endpoint) -> Option
     let pod = stores.pods.named(target.namespace.as_deref()?, target.name.as_deref()?)?;
     let changed = pods::condition(&pod, "Ready")?.last_transition_time.as_ref()?.0;
     Some(service.metadata.creation_timestamp.as_ref().map_or(changed, |created| created.0.max(changed)))
-}
-
-fn families(spec: &ServiceSpec) -> Vec<&'static str> {
-    let of = |name: &str| if name == "IPv6" { "IPv6" } else { "IPv4" };
-    match spec.ip_families.as_deref() {
-        None | Some([]) => vec![of(spec
-            .cluster_ip
-            .as_deref()
-            .map_or("IPv4", |ip| if ip.contains(':') { "IPv6" } else { "IPv4" }))],
-        Some(list) => list.iter().map(|f| of(f)).collect(),
-    }
 }
 
 /// All endpoints of a family, by the ports that their pods serve.
@@ -148,7 +136,7 @@ fn endpoint(
     pod: &Pod,
     family: &str,
 ) -> Option<Endpoint> {
-    let address = addresses(pod).into_iter().find(|ip| matches!(ip, IpAddr::V6(_)) == (family == "IPv6"))?;
+    let address = address_in(pod, family)?;
     let publish = spec.publish_not_ready_addresses == Some(true);
     let node = pods::node(pod).and_then(|n| stores.nodes.named("", n));
     if node.is_none() && !publish {
@@ -198,12 +186,9 @@ fn hint(distribution: Option<&str>, endpoints: &mut [Endpoint]) {
 }
 
 fn labels(service: &Service, spec: &ServiceSpec) -> crate::common::select::Labels {
-    let mut labels = service_labels(service);
+    let mut labels = service_labels(service, spec);
     labels.insert(SERVICE_NAME.into(), service.metadata.name.clone().unwrap_or_default());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
-    if is_headless(spec) {
-        labels.insert(HEADLESS.into(), String::new());
-    }
     labels
 }
 

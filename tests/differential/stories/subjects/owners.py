@@ -33,6 +33,7 @@ def _owners(d: Draft, among: list[str]) -> list[Json]:
 def _graph(d: Draft) -> list[Step]:
     """Only a leaf has a finalizer, because Kubernetes takes an owner that has outlived its dependents for a cycle."""
     steps: list[Step] = [{"create": name, "owners": _owners(d, MAPS[:index])} for index, name in enumerate(MAPS)]
+    steps += [_reown(d) for _ in range(d.pick(0, 1, 2))]
     steps.append({"create": "ConfigMap/held", "owners": _owners(d, MAPS), "metadata": HOLD})
     pod = {"create": "Pod/p1", "owners": _owners(d, MAPS), **d.some(image=["stuck"])}
     return [*({**step, "together": True} for step in steps), pod]
@@ -54,7 +55,6 @@ GARBAGE = Subject(
     [
         (6, lambda d: {"delete": d.pick(*MAPS), "propagationPolicy": d.pick(*POLICIES)}),
         (2, lambda d: {"patch": "ConfigMap/held", "metadata": {"finalizers": None}}),
-        (2, _reown),
         (1, _dangling),
         (1, lambda d: {"create": f"ConfigMap/x{d.serial()}", "owners": [d.node()]}),
         (1, lambda d: {"report": "Pod/p1", "state": "failed"}),

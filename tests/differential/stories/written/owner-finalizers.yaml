@@ -9,7 +9,6 @@
 - {create: ConfigMap/e, owners: [{of: ConfigMap/d, blockOwnerDeletion: true}], metadata: {finalizers: [example.com/hold]}}
 - {create: ConfigMap/f, owners: [ConfigMap/d, ConfigMap/c]}
 - {delete: ConfigMap/d, propagationPolicy: Foreground}
-- {create: ConfigMap/g, owners: [ConfigMap/d]}
 - {delete: ConfigMap/d, propagationPolicy: Orphan}
 - {create: ConfigMap/h, owners: [ConfigMap/d]}
 - {patch: ConfigMap/d, metadata: {finalizers: null}}

@@ -5,12 +5,12 @@
 - {patch: Service/svc, metadata: {labels: {endpointslice.kubernetes.io/x: null, kubernetes.io/service-name: null, service.kubernetes.io/headless: null}}}
 - {patch: EndpointSlice/svc#0, metadata: {labels: {a: b}, annotations: {a: b}}}
 - {patch: Endpoints/svc, metadata: {annotations: {a: b}}}
+- {patch: Node/$n1, metadata: {labels: {topology.kubernetes.io/zone: null}}, together: true}
 - {patch: Service/svc, spec: {trafficDistribution: PreferSameNode}}
-- {patch: Node/$n1, metadata: {labels: {topology.kubernetes.io/zone: null}}}
 - {patch: Service/svc, spec: {trafficDistribution: PreferClose}}
-- {patch: Node/$n1, metadata: {labels: {topology.kubernetes.io/zone: z2}}}
 - {patch: Service/svc, spec: {publishNotReadyAddresses: true}}
 - {delete: Pod/a}
 - {delete: Service/svc}
 - {create: Pod/b, metadata: {labels: {app: a}}}
+- {delete: EndpointSlice/svc#0}
 - {patch: Service/svc, metadata: {finalizers: null}}

@@ -7,4 +7,7 @@
 - {create: Endpoints/ext, subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{port: 1}]}]}
 - {create: Endpoints/alone, metadata: {labels: {endpoints.kubernetes.io/managed-by: me}}}
 - {patch: Endpoints/a, subsets: null}
+- {patch: Service/a, metadata: {finalizers: [example.com/hold]}}
 - {delete: Service/a}
+- {patch: Endpoints/a, subsets: [{addresses: [{ip: 192.0.2.2}]}]}
+- {patch: Service/a, metadata: {finalizers: null}}

@@ -6,11 +6,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    framework::{
-        controller::Action,
-        testing::{NOON, at, cluster_meta, context, load, merge, meta},
-    },
-    network::endpoints::pack::slice_ports,
+    framework::testing::{NOON, at, cluster_meta, context, load, merge, meta},
+    network::endpoints::{HEADLESS, pack::slice_ports},
 };
 
 fn service(extra: Value) -> Value {
@@ -185,6 +182,27 @@ fn headless_services_are_labelled() {
     assert_eq!(labels.get(HEADLESS).map(String::as_str), Some(""));
     assert_eq!(labels[SERVICE_NAME], "web");
     assert_eq!(labels[MANAGED_BY], MANAGER);
+}
+
+#[test]
+fn labels_are_copied_except_the_controller_s_own() {
+    let own =
+        json!({"endpointslice.kubernetes.io/x": "y", SERVICE_NAME: "z", MANAGED_BY: "me", HEADLESS: "q"});
+    let slices = created(&run(&stores(&[]), service(json!({"metadata": {"labels": own}}))));
+    let expect = json!({"endpointslice.kubernetes.io/x": "y", SERVICE_NAME: "web", MANAGED_BY: MANAGER});
+    assert_eq!(json!(slices[0].metadata.labels), expect);
+}
+
+#[test]
+fn a_terminating_service_keeps_its_slices_current_but_gets_no_new_ones() {
+    let terminating = || service(json!({"metadata": {"deletionTimestamp": NOON}}));
+    let stores = stores(&[pod("a", "10.244.1.2", "n1", true, json!({}))]);
+    assert_eq!(run(&stores, terminating()), []);
+    let mut slice = created(&run(&stores, service(json!({})))).remove(0);
+    slice.metadata.name = Some("web-1".into());
+    stores.put(slice);
+    load::<Pod>(&stores, pod("b", "10.244.1.3", "n1", true, json!({})));
+    assert_eq!(created(&run(&stores, terminating()))[0].endpoints.len(), 2);
 }
 
 #[test]
