@@ -190,7 +190,7 @@ fn new_revision<K: HasRevisions>(owner: &K, now: &PodTemplateSpec, number: i64) 
     template["$patch"] = json!("replace");
     ControllerRevision {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{hash}", meta.name.as_deref().unwrap_or_default())),
+            name: Some(pods::hashed_name(meta, &hash)),
             namespace: meta.namespace.clone(),
             labels: Some(labels),
             annotations: meta.annotations.clone(),

@@ -44,6 +44,18 @@ pub(crate) fn claim<O: Watched, C: Watched>(
     owned: Vec<Arc<C>>,
     orphans: Vec<Arc<C>>,
 ) -> Result<Vec<Arc<C>>, Plan> {
+    claim_with_finalizer(context, owner, fits, owned, orphans, None)
+}
+
+/// Like [`claim`], and each adoption also adds `finalizer` to the dependent.
+pub(crate) fn claim_with_finalizer<O: Watched, C: Watched>(
+    context: &Context<'_>,
+    owner: &O,
+    fits: impl Fn(&C) -> bool,
+    owned: Vec<Arc<C>>,
+    orphans: Vec<Arc<C>>,
+    finalizer: Option<&str>,
+) -> Result<Vec<Arc<C>>, Plan> {
     let going = owner.metadata().deletion_timestamp.is_some();
     let (keep, lost): (Vec<_>, Vec<_>) = owned.into_iter().partition(|c| fits(c));
     if going {
@@ -62,7 +74,7 @@ pub(crate) fn claim<O: Watched, C: Watched>(
             Some(Answer::Meta(live))
                 if live.uid == owner.metadata().uid && live.deletion_timestamp.is_none() =>
             {
-                plan.actions.extend(adoptable.iter().map(|c| adopt(owner, &**c)));
+                plan.actions.extend(adoptable.iter().map(|c| adopt(owner, &**c, finalizer)));
             }
             Some(_) if plan.actions.is_empty() => return Ok(keep),
             Some(_) => {}
@@ -73,17 +85,26 @@ pub(crate) fn claim<O: Watched, C: Watched>(
 
 /// Sets the owner references of a child.
 pub(crate) fn references<C: Watched>(child: &C, references: serde_json::Value) -> Action {
-    let meta = child.metadata();
-    let patch = json!({"metadata": {
-        "uid": meta.uid, "resourceVersion": meta.resource_version, "ownerReferences": references,
-    }});
-    Action::Patch { target: Target::of(child), subresource: "", patch }
+    patch_metadata(child, json!({"ownerReferences": references}))
 }
 
-fn adopt<O: Watched, C: Watched>(owner: &O, child: &C) -> Action {
+/// Patches the metadata of an object, unless it has changed since it was cached.
+pub(crate) fn patch_metadata<C: Watched>(child: &C, mut fields: serde_json::Value) -> Action {
+    fields["uid"] = json!(child.metadata().uid);
+    fields["resourceVersion"] = json!(child.metadata().resource_version);
+    Action::Patch { target: Target::of(child), subresource: "", patch: json!({"metadata": fields}) }
+}
+
+fn adopt<O: Watched, C: Watched>(owner: &O, child: &C, finalizer: Option<&str>) -> Action {
     let mut list = child.metadata().owner_references.clone().unwrap_or_default();
     list.push(owned_by(owner));
-    references(child, json!(list))
+    let mut fields = json!({"ownerReferences": list});
+    if let Some(finalizer) = finalizer {
+        let all = child.metadata().finalizers.iter().flatten().map(String::as_str);
+        let all: Vec<&str> = all.filter(|name| *name != finalizer).chain([finalizer]).collect();
+        fields["finalizers"] = json!(all);
+    }
+    patch_metadata(child, fields)
 }
 
 /// Removes `owner` from the owners of `child`.

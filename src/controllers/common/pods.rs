@@ -13,13 +13,15 @@ use k8s_openapi::{
 };
 use serde_json::Value;
 
-use crate::common::slim_pod::{Condition, Pod};
+use crate::common::slim_pod::{Condition, Container, Pod};
 
 /// A pod to be created. Unlike a cached pod, it has all fields.
 pub(crate) type NewPod = k8s_openapi::api::core::v1::Pod;
 
 /// The label that distinguishes the pods of a Deployment's ReplicaSets.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
+
+const MAX_NAME_LENGTH: usize = 253;
 
 /// Kubernetes' alphabet for generated names: it has no vowels, so it spells no words.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -81,6 +83,12 @@ pub(crate) fn available_at(pod: &Pod, min_ready_seconds: i32, now: Timestamp) ->
 #[must_use]
 pub(crate) fn node(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().map(String::as_str).filter(|n| !n.is_empty())
+}
+
+/// A pod's init containers that keep running.
+pub(crate) fn sidecars(pod: &Pod) -> impl Iterator<Item = &Container> {
+    let all = pod.spec.iter().flat_map(|spec| spec.init_containers.as_ref()).flatten();
+    all.filter(|container| container.restart_policy.as_deref() == Some("Always"))
 }
 
 /// A new pod from a template, owned by `owner`. Its name is generated at creation.
@@ -178,6 +186,14 @@ pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>)
     hash.to_string().bytes().map(|b| char::from(ALPHABET[usize::from(b) % ALPHABET.len()])).collect()
 }
 
+/// The name of a ReplicaSet or ControllerRevision. The owner's name is shortened if the hash needs the space.
+#[must_use]
+pub(crate) fn hashed_name(owner: &ObjectMeta, hash: &str) -> String {
+    let length = MAX_NAME_LENGTH.saturating_sub(hash.len() + 1);
+    let start: String = owner.name.as_deref().unwrap_or_default().chars().take(length).collect();
+    format!("{}-{hash}", start.trim_end_matches('.'))
+}
+
 fn fnv1a(start: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(start, |hash, b| (hash ^ u32::from(*b)).wrapping_mul(0x0100_0193))
 }
@@ -215,6 +231,17 @@ mod tests {
         assert_eq!(template_hash(&one, None), "794686fc5b");
         assert_ne!(template_hash(&one, None), template_hash(&one, Some(1)));
         assert_ne!(template_hash(&one, Some(1)), template_hash(&one, Some(2)));
+    }
+
+    #[test]
+    fn long_names_are_shortened_for_the_hash() {
+        let check = |name: String, expect: String| {
+            let owner = ObjectMeta { name: Some(name), ..Default::default() };
+            assert_eq!(hashed_name(&owner, "77bd494cb9"), expect + "-77bd494cb9");
+        };
+        check("web".into(), "web".into());
+        check("d".repeat(253), "d".repeat(242));
+        check("d".repeat(241) + ".example", "d".repeat(241));
     }
 
     #[test]

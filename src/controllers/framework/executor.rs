@@ -252,8 +252,8 @@ impl Api {
             }
             Err(failure) if failure.already_exists() && exists_ok => Ok(Vec::new()),
             Err(failure) => {
-                // Failures in a terminating namespace are expected and get no event.
-                if !failure.is_terminating() {
+                // A terminating namespace, or a name that is not free yet, is expected and gets no event.
+                if !failure.is_terminating() && !failure.already_exists() {
                     self.record_outcome(outcome_events, false, &failure.message());
                 }
                 Err(failure)

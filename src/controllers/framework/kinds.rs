@@ -30,3 +30,10 @@ pub(crate) fn resource(context: &Context<'_>, api_version: &str, kind: &str) -> 
         Some(_) => Err(Unresolved::Failed(format!("no matches for kind {kind:?} in group {group:?}"))),
     }
 }
+
+/// Whether a resource is built in and known to have no `scale` subresource.
+pub(crate) fn lacks_scale(resource: &Resource) -> bool {
+    let has_scale =
+        matches!(&*resource.kind, "Deployment" | "ReplicaSet" | "ReplicationController" | "StatefulSet");
+    !has_scale && Stores::resources().contains(resource)
+}

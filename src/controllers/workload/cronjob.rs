@@ -197,8 +197,11 @@ impl<'a> Pass<'a> {
                 continue;
             };
             if let Some(condition) = finished(job) {
-                let text = format!("Saw completed job: {name}, condition: {}", condition.type_);
-                self.event("SawCompletedJob", text);
+                // A Job that is deleted at once gets only the event of its deletion.
+                if self.history_limit(&condition.type_) != Some(0) {
+                    let text = format!("Saw completed job: {name}, condition: {}", condition.type_);
+                    self.event("SawCompletedJob", text);
+                }
             } else {
                 // A terminating Job stays active, because its pods may still run.
                 active.push(known);
@@ -241,14 +244,19 @@ impl<'a> Pass<'a> {
         update(&CronJob { status: Some(self.status.clone()), ..self.cron.clone() }, "status")
     }
 
+    /// How many Jobs with this terminal condition are kept.
+    fn history_limit(&self, condition: &str) -> Option<usize> {
+        let limit = match condition {
+            "Complete" => self.spec.successful_jobs_history_limit,
+            _ => self.spec.failed_jobs_history_limit,
+        };
+        limit.map(|limit| usize::try_from(limit).unwrap_or(0))
+    }
+
     /// Deletes the oldest finished Jobs beyond the history limits.
     fn clean_up(&mut self) {
-        let limits = [
-            ("Complete", self.spec.successful_jobs_history_limit),
-            ("Failed", self.spec.failed_jobs_history_limit),
-        ];
-        for (condition, limit) in limits {
-            let Some(limit) = limit.map(|limit| usize::try_from(limit).unwrap_or(0)) else { continue };
+        for condition in ["Complete", "Failed"] {
+            let Some(limit) = self.history_limit(condition) else { continue };
             let is_of = |job: &&Arc<Job>| finished(job).is_some_and(|c| c.type_ == condition);
             let mut done: Vec<&Arc<Job>> = self.jobs.iter().filter(is_of).collect();
             let begun = |job: &Job| job.status.as_ref().and_then(|s| s.start_time.clone());

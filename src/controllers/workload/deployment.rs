@@ -6,6 +6,7 @@
 //! - A template that returns reuses its ReplicaSet. Revisions only increase.
 
 mod annotations;
+mod rollback;
 mod rollout;
 mod scaling;
 mod status;
@@ -151,7 +152,9 @@ fn reconcile(context: &Context<'_>, deployment: &Deployment, stuck: &Ages) -> Pl
         return pass.plan;
     }
     let paused = spec.paused == Some(true);
-    if paused || pass.is_scaling_event() {
+    if let Some(revision) = annotations::rollback(&deployment.metadata).filter(|_| !paused) {
+        pass.roll_back(revision);
+    } else if paused || pass.is_scaling_event() {
         if !pass.sync_new(false) {
             pass.scale();
             if paused {
@@ -325,7 +328,7 @@ impl<'a> Pass<'a> {
         selector.match_labels.get_or_insert_default().insert(pods::HASH_LABEL.into(), hash.clone());
         let mut set = ReplicaSet {
             metadata: ObjectMeta {
-                name: Some(format!("{}-{hash}", meta.name.as_deref().unwrap_or_default())),
+                name: Some(pods::hashed_name(meta, &hash)),
                 namespace: meta.namespace.clone(),
                 labels: Some(labels),
                 owner_references: Some(vec![owned_by(&self.deployment)]),

@@ -34,6 +34,8 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// Retry delay when a budget could not be evaluated.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 const ALLOWED: &str = "DisruptionAllowed";
+/// Starts the queue key of a pod, which is not a valid name of a budget.
+const POD_PREFIX: &str = "pod/";
 
 /// The controller, and how long ago evictions were granted.
 #[derive(Default)]
@@ -58,9 +60,15 @@ impl Controller for Disruption {
         match change {
             Change::PodDisruptionBudget(d) => vec![d.key()],
             Change::Pod(d) => {
-                let selects = |b: &PodDisruptionBudget| d.both().any(|pod| is_selected(b, pod));
-                let budgets = stores.pdbs.within(&d.key().namespace);
-                budgets.iter().filter(|b| selects(b)).map(|b| Key::of_meta(&b.metadata)).collect()
+                let (pod, selects) =
+                    (d.key(), |b: &PodDisruptionBudget| d.both().any(|pod| is_selected(b, pod)));
+                let budgets = stores.pdbs.within(&pod.namespace);
+                let mut keys: Vec<Key> =
+                    budgets.iter().filter(|b| selects(b)).map(|b| Key::of_meta(&b.metadata)).collect();
+                if keys.len() > 1 {
+                    keys.push(Key::new(pod.namespace, format!("{POD_PREFIX}{}", pod.name)));
+                }
+                keys
             }
             // The expected pod count depends on the controllers' scale, which can change without any pod
             // event.
@@ -73,13 +81,28 @@ impl Controller for Disruption {
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
-        match context.stores.pdbs.get(key) {
-            Some(budget) if budget.metadata.deletion_timestamp.is_none() => {
-                reconcile(context, &budget, &self.granted)
-            }
-            _ => Plan::none(),
+        if let Some(pod) = key.name.strip_prefix(POD_PREFIX) {
+            return warn_overlap(context.stores, &key.namespace, pod);
         }
+        let budget = context.stores.pdbs.get(key);
+        budget.map(|budget| reconcile(context, &budget, &self.granted)).unwrap_or_default()
     }
+}
+
+/// Records an event about a pod that several budgets select.
+fn warn_overlap(stores: &Stores, namespace: &str, name: &str) -> Plan {
+    let Some(pod) = stores.pods.named(namespace, name) else { return Plan::none() };
+    let budgets = stores.pdbs.within(namespace).into_iter().filter(|budget| is_selected(budget, &pod));
+    let names: Vec<String> = budgets.filter_map(|budget| budget.metadata.name.clone()).collect();
+    if names.len() < 2 {
+        return Plan::none();
+    }
+    let text = format!(
+        "Pod {namespace:?}/{name:?} matches multiple PodDisruptionBudgets ({}), so it cannot be evicted. \
+         Change their selectors.",
+        names.join(", ")
+    );
+    Plan::of(vec![event(&*pod, Severity::Warning, "MultiplePodDisruptionBudgets", text)])
 }
 
 /// A missing selector matches no pods; an empty one matches all.

@@ -37,24 +37,32 @@ use crate::{
         store::{Change, Index, Stores},
     },
 };
-use backoff::is_stopping;
+use backoff::{Failures, is_stopping};
 pub(crate) use conditions::finished;
 use conditions::{FAILURE_REASONS, Outcome, OutcomeInputs, Termination, is_true, set, termination};
 use counts::{Counts, size};
 use manage::{PodChanges, manage};
-use view::{JobView, is_tracked};
+use view::{FINALIZER, JobView, is_tracked};
 
 /// Retry delay while a live read is inconclusive or the cache is behind.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The controller, with the ages of Job starts and pod failures.
+/// The controller, with the ages of Job starts and the recent pod failures.
 #[derive(Default)]
 pub(crate) struct Jobs {
     started: Ages,
-    failed: Ages,
+    failed: Failures,
 }
 
 impl Controller for Jobs {
+    fn observe(&self, _: &Stores, change: &Change, _: Duration) {
+        if let Change::Pod(d) = change
+            && d.new.is_none()
+        {
+            self.failed.forget_pod(&d.key());
+        }
+    }
+
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         let orphans = stores.pods.all().into_iter().filter_map(|pod| orphans::key_of(stores, &pod));
         stores.jobs.keys().into_iter().chain(orphans).collect()
@@ -128,8 +136,8 @@ fn claim(context: &Context<'_>, view: &JobView<'_>) -> Result<Vec<Arc<Pod>>, Pla
     let store = &context.stores.pods;
     let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
-    let orphans = orphans.into_iter().filter(|p| pods::is_active(p)).collect();
-    ownership::claim(context, view.job, |p: &Pod| select::matches(selector, p.labels()), owned, orphans)
+    let fits = |pod: &Pod| select::matches(selector, pod.labels());
+    ownership::claim_with_finalizer(context, view.job, fits, owned, orphans, Some(FINALIZER))
 }
 
 impl Jobs {
@@ -142,10 +150,12 @@ impl Jobs {
             Ok(counts) => counts,
             Err(questions) => return Plan::ask(questions),
         };
+        self.failed.observe(view, &all);
         let mut plan = Plan::none();
         let active: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_active(p)).collect();
         let facts = OutcomeInputs {
-            active: size(active.len()),
+            // The pods of a suspended Job are deleted in this pass.
+            active: if view.is_suspended() { 0 } else { size(active.len()) },
             restarts: active.iter().map(|p| restarts(p)).fold(0, i32::saturating_add),
             is_late: self.is_late(context, view, &mut plan),
         };
@@ -188,6 +198,9 @@ impl Jobs {
 
     /// Whether `activeDeadlineSeconds` has passed. If not, requeues for the deadline.
     fn is_late(&self, context: &Context<'_>, view: &JobView<'_>, plan: &mut Plan) -> bool {
+        if view.spec.active_deadline_seconds == Some(0) {
+            return !view.is_suspended();
+        }
         let started = view.job.status.as_ref().and_then(|s| s.start_time.as_ref());
         // A Job that is being resumed still has its old start time.
         let rests = view.is_suspended() || is_true(&view.status(), "Suspended").is_some();
@@ -213,7 +226,7 @@ fn is_behind(context: &Context<'_>, view: &JobView<'_>) -> Option<Plan> {
     }
 }
 
-/// Creates and deletes pods, and adds the tracking finalizer to adopted pods.
+/// Creates and deletes pods, and adds the tracking finalizer to active pods that lack it.
 fn apply(view: &JobView<'_>, changes: &PodChanges, active: &[&Arc<Pod>], plan: &mut Plan) {
     let is_deleted = |pod: &Arc<Pod>| changes.delete.iter().any(|d| Arc::ptr_eq(d, pod));
     let is_new = |pod: &&&Arc<Pod>| !is_tracked(&pod.metadata) && !view.is_deleting() && !is_deleted(pod);

@@ -4,9 +4,11 @@
 //! - Pods are counted only after the stores reflect earlier creates and deletes. The runner delays the key until then.
 //! - A scale-down deletes the least available pods first.
 
-use std::{cmp::Reverse, collections::HashMap, sync::Arc};
+#[cfg(test)]
+mod tests;
 
-use jiff::Timestamp;
+use std::{collections::HashMap, marker::PhantomData, sync::Arc, time::Duration};
+
 use k8s_openapi::{
     api::{
         apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
@@ -16,7 +18,7 @@ use k8s_openapi::{
 };
 
 use crate::{
-    common::{ownership, pods, select, slim_pod::Pod},
+    common::{losses::Losses, ownership, pods, rank::rank, select, slim_pod::Pod},
     framework::{
         controller::{
             Action, Context, Controller, Key, Plan, controller_of, elapsed, json, owned_by, update,
@@ -114,15 +116,29 @@ fn through_json<A: serde::Serialize, B: serde::de::DeserializeOwned + Default>(v
 }
 
 /// The controller of one of the two kinds.
-pub(crate) struct Replicas<K>(std::marker::PhantomData<fn() -> K>);
+pub(crate) struct Replicas<K> {
+    losses: Losses,
+    kind: PhantomData<fn() -> K>,
+}
 
 impl<K> Default for Replicas<K> {
     fn default() -> Self {
-        Self(std::marker::PhantomData)
+        Self { losses: Losses::default(), kind: PhantomData }
     }
 }
 
 impl<K: Replicated> Controller for Replicas<K> {
+    fn observe(&self, stores: &Stores, change: &Change, uptime: Duration) {
+        match change {
+            Change::ReplicaSet(d) if K::KIND == "ReplicaSet" => self.losses.observe_owner(d),
+            Change::ReplicationController(d) if K::KIND == "ReplicationController" => {
+                self.losses.observe_owner(d)
+            }
+            Change::Pod(d) => self.losses.observe_pod::<K>(stores, d, uptime),
+            _ => {}
+        }
+    }
+
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         K::store(stores).keys()
     }
@@ -144,7 +160,7 @@ impl<K: Replicated> Controller for Replicas<K> {
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let Some(set) = K::store(context.stores).get(key) else { return Plan::none() };
-        reconcile(context, &*set)
+        reconcile(context, &*set, &self.losses)
     }
 }
 
@@ -155,7 +171,7 @@ fn adopters<K: Replicated>(store: &Store<K>, orphan: &Pod) -> Vec<Key> {
 }
 
 /// Plans the pod changes and the status of a ReplicaSet or ReplicationController.
-pub(crate) fn reconcile<K: Replicated>(context: &Context<'_>, set: &K) -> Plan {
+pub(crate) fn reconcile<K: Replicated>(context: &Context<'_>, set: &K, losses: &Losses) -> Plan {
     let meta = set.metadata();
     if set.selects_all() {
         return Plan::none();
@@ -164,18 +180,16 @@ pub(crate) fn reconcile<K: Replicated>(context: &Context<'_>, set: &K) -> Plan {
     let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
     let orphans = orphans.into_iter().filter(|p| pods::is_active(p)).collect();
-    let all = match ownership::claim(context, set, |p| set.selects(p), owned, orphans) {
-        Ok(all) => all,
+    let terminating = owned.iter().filter(|p| is_terminating(p) && set.selects(p)).count();
+    // Finished pods are neither adopted nor released.
+    let owned = owned.into_iter().filter(|p| pods::is_active(p)).collect();
+    let active = match ownership::claim(context, set, |p| set.selects(p), owned, orphans) {
+        Ok(active) => active,
         Err(first) => return first,
     };
-    let terminating = all.iter().filter(|p| is_terminating(p)).count();
-    let active: Vec<Arc<Pod>> = all.into_iter().filter(|p| pods::is_active(p)).collect();
     let mut plan = Plan::none();
     if meta.deletion_timestamp.is_none() {
-        let batch = manage(context, set, &active);
-        if !batch.is_empty() {
-            plan.act(Action::Batch(batch));
-        }
+        manage(context, set, &active, losses, &mut plan);
     }
     report(context, set, &active, terminating, &mut plan);
     plan
@@ -190,19 +204,31 @@ fn size(count: usize) -> i32 {
 }
 
 /// Creates missing pods or deletes excess ones.
-fn manage<K: Replicated>(context: &Context<'_>, set: &K, active: &[Arc<Pod>]) -> Vec<Action> {
+fn manage<K: Replicated>(
+    context: &Context<'_>,
+    set: &K,
+    active: &[Arc<Pod>],
+    losses: &Losses,
+    plan: &mut Plan,
+) {
     let difference = size(active.len()) - set.wanted();
-    let count = usize::try_from(difference.unsigned_abs()).unwrap_or(MAX_BURST).min(MAX_BURST);
-    if difference < 0 {
-        let Some(template) = set.template() else { return Vec::new() };
-        let namespace = set.metadata().namespace.as_deref().unwrap_or_default();
-        let pod = json(&pods::from_template(template, namespace, owned_by(set)));
-        return (0..count).map(|_| ownership::create(set, pod.clone())).collect();
+    let count = usize::try_from(difference.unsigned_abs()).unwrap_or(MAX_BURST);
+    let batch: Vec<Action> = match set.template() {
+        _ if difference > 0 => {
+            let victims = pods_to_delete(context, set, active, count.min(MAX_BURST));
+            victims.iter().map(|pod| ownership::delete(set, pod)).collect()
+        }
+        Some(template) if difference < 0 => {
+            let key = Key::of_meta(set.metadata());
+            let held = losses.hold(&key, set.wanted(), context.uptime, plan);
+            let pod = json(&pods::from_template(template, &key.namespace, owned_by(set)));
+            (held..count).take(MAX_BURST).map(|_| ownership::create(set, pod.clone())).collect()
+        }
+        _ => Vec::new(),
+    };
+    if !batch.is_empty() {
+        plan.act(Action::Batch(batch));
     }
-    if difference == 0 {
-        return Vec::new();
-    }
-    pods_to_delete(context, set, active, count).iter().map(|p| ownership::delete(set, p)).collect()
 }
 
 /// The `count` pods to delete, in the order of [`rank`].
@@ -219,55 +245,17 @@ fn pods_to_delete<K: Replicated>(
     ranked.into_iter().take(count).cloned().collect()
 }
 
-/// The number of active pods on each node, over all ReplicaSets of the same Deployment.
+/// The number of active pods on each node, over all sets of the same controller. As in Kubernetes, a set without a
+/// controller does not prefer crowded nodes.
 fn pods_per_node<K: Replicated>(stores: &Stores, set: &K) -> HashMap<String, usize> {
-    let meta = set.metadata();
-    let mut related = vec![meta.uid.clone().unwrap_or_default()];
-    if let (true, Some(owner)) = (K::KIND == "ReplicaSet", controller_of(meta)) {
-        let siblings = stores.replica_sets.by(Index::Owner, &owner.uid);
-        related = siblings.iter().filter_map(|s| s.metadata.uid.clone()).collect();
-    }
+    let owner = controller_of(set.metadata());
+    let siblings = owner.map(|owner| K::store(stores).by(Index::Owner, &owner.uid)).unwrap_or_default();
+    let uids = siblings.iter().filter_map(|sibling| sibling.metadata().uid.as_ref());
     let mut crowd = HashMap::new();
-    for pod in related.iter().flat_map(|uid| stores.pods.by(Index::Owner, uid)).filter(|p| pods::is_active(p))
-    {
+    for pod in uids.flat_map(|uid| stores.pods.by(Index::Owner, uid)).filter(|p| pods::is_active(p)) {
         *crowd.entry(pods::node(&pod).unwrap_or_default().to_owned()).or_insert(0) += 1;
     }
     crowd
-}
-
-pub(crate) type Rank = (bool, u8, bool, i32, Reverse<usize>, u32, Reverse<i32>, u32, Option<String>);
-
-/// Deletion order, lowest first: unassigned, pending, not ready, low deletion cost, on crowded nodes,
-/// recently ready, often restarted, young. Among pods of similar age the UID decides, which is effectively
-/// random: always deleting the youngest would empty the zone that was filled last.
-pub(crate) fn rank(pod: &Pod, crowd: usize, now: Timestamp) -> Rank {
-    let phase = match pods::phase(pod) {
-        "Pending" => 0,
-        "Unknown" | "" => 1,
-        _ => 2,
-    };
-    let cost =
-        pod.metadata.annotations.as_ref().and_then(|a| a.get("controller.kubernetes.io/pod-deletion-cost"));
-    let ready = pods::ready_since(pod);
-    let statuses = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
-    let restarts = statuses.map(|c| c.restart_count).max().unwrap_or(0);
-    let created = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
-    (
-        pods::node(pod).is_some(),
-        phase,
-        ready.is_some(),
-        cost.and_then(|c| c.parse().ok()).unwrap_or(0),
-        Reverse(crowd),
-        ready.map_or(0, |since| log_age(since, now)),
-        Reverse(restarts),
-        created.map_or(0, |since| log_age(since, now)),
-        pod.metadata.uid.clone(),
-    )
-}
-
-/// An age on a logarithmic (base 2) scale.
-fn log_age(since: Timestamp, now: Timestamp) -> u32 {
-    elapsed(since, now).as_nanos().checked_ilog2().map_or(0, |power| power + 1)
 }
 
 fn report<K: Replicated>(
@@ -321,151 +309,4 @@ fn conditions<K: Replicated>(
         }),
     }
     (!list.is_empty()).then_some(list)
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-    use crate::framework::{
-        controller::Target,
-        testing::{at, context, load, meta, reconcile_with_live},
-    };
-
-    fn set(replicas: i32) -> Value {
-        json!({"metadata": meta("web"), "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": "web"}},
-            "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": []}}}})
-    }
-
-    fn pod(name: &str, extra: Value) -> Value {
-        let mut pod =
-            json!({"metadata": meta(name), "spec": {"containers": []}, "status": {"phase": "Running"}});
-        pod["metadata"]["labels"] = json!({"app": "web"});
-        pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "uid-web", "controller": true}]);
-        json_patch_merge(&mut pod, &extra);
-        pod
-    }
-
-    fn json_patch_merge(into: &mut Value, patch: &Value) {
-        crate::framework::testing::merge(into, patch);
-    }
-
-    fn batch(plan: &Plan) -> (usize, Vec<String>) {
-        let Some(Action::Batch(list)) = plan.actions.iter().find(|a| matches!(a, Action::Batch(_))) else {
-            return (0, Vec::new());
-        };
-        let creates = list.iter().filter(|a| matches!(a, Action::Create { .. })).count();
-        let deletes = list.iter().filter_map(|a| match a {
-            Action::Delete { target, .. } => Some(target.key.name.clone()),
-            _ => None,
-        });
-        (creates, deletes.collect())
-    }
-
-    fn run(set: &Value, pods: &[Value]) -> Plan {
-        let stores = Stores::default();
-        let set: ReplicaSet = load(&stores, set.clone());
-        for pod in pods {
-            load::<Pod>(&stores, pod.clone());
-        }
-        reconcile_with_live(&stores, &[Target::of(&set)], |c| reconcile(c, &set))
-    }
-
-    #[test]
-    fn counts() {
-        let check = |wanted: i32, pods: &[Value], creates: usize, deletes: &[&str]| {
-            let (made, gone) = batch(&run(&set(wanted), pods));
-            assert_eq!(
-                (made, gone.iter().map(String::as_str).collect::<Vec<_>>()),
-                (creates, deletes.to_vec())
-            );
-        };
-        let ready = |since: &str| {
-            json!({"spec": {"nodeName": "n1"}, "status": {"conditions":
-                [{"type": "Ready", "status": "True", "lastTransitionTime": since}]}})
-        };
-        let old = pod("old", ready("2026-01-01T00:00:00Z"));
-        let young = pod("young", ready("2026-01-01T10:00:00Z"));
-        check(3, &[], 3, &[]);
-        check(1, std::slice::from_ref(&old), 0, &[]);
-        check(2, &[old.clone(), pod("failed", json!({"status": {"phase": "Failed"}}))], 1, &[]);
-        check(
-            1,
-            &[old.clone(), pod("going", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}))],
-            0,
-            &[],
-        );
-        check(1, &[old.clone(), young.clone()], 0, &["young"]);
-        check(
-            1,
-            &[old.clone(), pod("unscheduled", json!({"status": {"phase": "Pending"}}))],
-            0,
-            &["unscheduled"],
-        );
-        check(1, &[old.clone(), pod("unready", json!({"spec": {"nodeName": "n1"}}))], 0, &["unready"]);
-        let cheap =
-            json!({"metadata": {"annotations": {"controller.kubernetes.io/pod-deletion-cost": "-5"}}});
-        let mut cheap_old = pod("cheap", ready("2025-01-01T00:00:00Z"));
-        json_patch_merge(&mut cheap_old, &cheap);
-        check(1, &[cheap_old, young.clone()], 0, &["cheap"]);
-        let mut crowded = pod("crowded", ready("2025-01-01T00:00:00Z"));
-        crowded["spec"]["nodeName"] = json!("n2");
-        let mut crowded2 = crowded.clone();
-        crowded2["metadata"]["name"] = json!("crowded2");
-        check(2, &[crowded, crowded2, young], 0, &["crowded"]);
-        check(0, &[old], 0, &["old"]);
-        // Five and six hours have the same magnitude, so the UID decides rather than the age.
-        let near = |name: &str, hour: u8| pod(name, ready(&format!("2026-01-01T0{hour}:00:00Z")));
-        check(1, &[near("a", 6), near("b", 7)], 0, &["a"]);
-    }
-
-    #[test]
-    fn a_deleted_set_does_nothing_to_pods() {
-        let mut going = set(3);
-        going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        assert_eq!(batch(&run(&going, &[])), (0, vec![]));
-    }
-
-    #[test]
-    fn adopts_and_releases() {
-        let mut orphan = pod("orphan", json!({}));
-        orphan["metadata"]["ownerReferences"] = json!([]);
-        let mut stranger = pod("stranger", json!({}));
-        stranger["metadata"]["labels"] = json!({"app": "other"});
-        let plan = run(&set(1), &[orphan, stranger]);
-        let patches = plan.actions.iter().filter_map(|a| match a {
-            Action::Patch { target, patch, .. } => Some((
-                target.key.name.as_str(),
-                patch["metadata"]["ownerReferences"].as_array().map_or(0, Vec::len),
-            )),
-            _ => None,
-        });
-        assert_eq!(patches.collect::<Vec<_>>(), [("stranger", 0), ("orphan", 1)]);
-    }
-
-    #[test]
-    fn status_counts_what_is_ready_and_available() {
-        let mut wanting = set(1);
-        wanting["spec"]["minReadySeconds"] = json!(10);
-        let ready = json!({"status": {"conditions":
-            [{"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T11:59:55Z"}]}});
-        let plan = run(&wanting, &[pod("a", ready)]);
-        let Some(Action::Update { object, .. }) = plan.actions.first() else { panic!("{plan:?}") };
-        assert_eq!(object["status"]["readyReplicas"], 1);
-        assert_eq!(object["status"].get("availableReplicas"), None);
-        assert_eq!(plan.requeue, Some(std::time::Duration::from_secs(5)));
-    }
-
-    #[test]
-    fn a_failed_batch_becomes_a_condition() {
-        let stores = Stores::default();
-        let set: ReplicaSet = load(&stores, set(1));
-        let answers = HashMap::new();
-        let mut seen = context(&stores, &answers, at("2026-01-01T12:00:00Z"));
-        seen.failure = Some("quota");
-        let plan = reconcile(&seen, &set);
-        let Some(Action::Update { object, .. }) = plan.actions.first() else { panic!("{plan:?}") };
-        assert_eq!(object["status"]["conditions"][0]["reason"], "FailedCreate");
-    }
 }

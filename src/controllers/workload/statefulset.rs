@@ -15,11 +15,12 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use k8s_openapi::api::apps::v1::StatefulSet;
 
 use crate::{
     common::{
-        backoff::Backoff,
         history::{HasRevisions, History},
         ownership, select,
         slim_pod::Pod,
@@ -30,13 +31,21 @@ use crate::{
     },
 };
 
-/// The controller, with the backoff of its failed pods.
+/// The controller.
 #[derive(Default)]
 pub(crate) struct StatefulSets {
-    failed: Backoff,
+    delays: pass::Delays,
 }
 
 impl Controller for StatefulSets {
+    fn observe(&self, stores: &Stores, change: &Change, uptime: Duration) {
+        match change {
+            Change::StatefulSet(d) => self.delays.lost.observe_owner(d),
+            Change::Pod(d) => self.delays.lost.observe_pod::<StatefulSet>(stores, d, uptime),
+            _ => {}
+        }
+    }
+
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         stores.stateful_sets.keys()
     }
@@ -57,10 +66,10 @@ impl Controller for StatefulSets {
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let Some(set) = context.stores.stateful_sets.get(key) else {
-            self.failed.forget(key);
+            self.delays.failed.forget(key);
             return Plan::none();
         };
-        reconcile(context, &set, &self.failed).unwrap_or_else(|first| first)
+        reconcile(context, &set, &self.delays).unwrap_or_else(|first| first)
     }
 }
 
@@ -77,12 +86,12 @@ fn adopters(stores: &Stores, orphan: &Pod) -> Vec<Key> {
 }
 
 /// Decides the next steps of a set. `Err` is a plan that must run first, such as an adoption.
-fn reconcile(context: &Context<'_>, set: &StatefulSet, failed: &Backoff) -> Result<Plan, Plan> {
+fn reconcile(context: &Context<'_>, set: &StatefulSet, delays: &pass::Delays) -> Result<Plan, Plan> {
     let history = History::of(context, set)?;
     let store = &context.stores.pods;
     let owned = store.by(Index::Owner, set.metadata.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, set.metadata.namespace.as_deref().unwrap_or_default());
     let pods = ownership::claim(context, set, |p| is_member(set, p), owned, orphans)?;
-    let Some(pass) = pass::Pass::new(context, set, &history, failed, &pods) else { return Ok(Plan::none()) };
+    let Some(pass) = pass::Pass::new(context, set, &history, delays, &pods) else { return Ok(Plan::none()) };
     Ok(pass.run())
 }

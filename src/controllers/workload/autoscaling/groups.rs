@@ -65,10 +65,7 @@ fn is_starting(pod: &Pod, reading: &Reading, startup: Startup, now: Timestamp) -
 
 /// A pod's regular containers and sidecars.
 pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    let spec = pod.spec.as_ref();
-    let stays = |c: &&Container| c.restart_policy.as_deref() == Some("Always");
-    let sidecars = spec.and_then(|s| s.init_containers.as_ref()).into_iter().flatten().filter(stays);
-    spec.map(|s| &s.containers).into_iter().flatten().chain(sidecars)
+    pod.spec.iter().flat_map(|spec| &spec.containers).chain(pods::sidecars(pod))
 }
 
 /// Each active pod's request for a resource, or that of one of its containers, in milli-units.

@@ -146,9 +146,12 @@ fn scale<'a>(
             Ok((target, *replicas, *observed, selector))
         }
         Some(Answer::Failed(why)) => Err(Unresolved::Failed(why.clone())),
+        Some(_) if kinds::lacks_scale(&target.resource) => {
+            Err(Unresolved::Failed("the server could not find the requested resource".into()))
+        }
         Some(_) => {
             let what = target.resource.group_resource();
-            Err(Unresolved::Failed(format!("{what} {:?} not found, or it has no scale", reference.name)))
+            Err(Unresolved::Failed(format!("{what} {:?} not found", reference.name)))
         }
     }
 }

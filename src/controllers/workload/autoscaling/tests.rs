@@ -391,3 +391,20 @@ fn targets_of_any_kind() {
     );
     assert_eq!(object["status"]["conditions"][0]["status"], "False");
 }
+
+#[test]
+fn targets_without_a_scale_are_reported() {
+    let check = |kind: &str, expect: &str| {
+        let world = World::new(2, json!([cpu(50)]), |query| panic!("asked {query:?}"));
+        world.autoscaler("a", &json!({"scaleTargetRef": {"kind": kind}}));
+        let question = |answers: &HashMap<Question, Answer>| {
+            world.controller.reconcile(&context(&world.stores, answers, at(NOON)), &Key::new("ns", "a"))
+        };
+        let absent = question(&HashMap::new()).questions.into_iter().map(|asked| (asked, Answer::Absent));
+        let plan = question(&absent.collect());
+        let Action::Event(event) = &plan.actions[0] else { panic!("{plan:?}") };
+        assert_eq!((event.reason, &*event.message), ("FailedGetScale", expect));
+    };
+    check("Deployment", "deployments.apps \"web\" not found");
+    check("DaemonSet", "the server could not find the requested resource");
+}

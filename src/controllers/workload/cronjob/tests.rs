@@ -170,6 +170,10 @@ fn history() {
     let jobs = vec![done(-5), done(-4), done(-3), done(-2), job(-9, "Failed"), job(-8, "Failed")];
     let case = Case { spec: json!({}), status, jobs, now: NOON };
     check(case, &["delete -5", "delete -9"]);
+    let status = json!({"lastScheduleTime": NOON, "active": [active(0)]});
+    let case =
+        Case { spec: json!({"successfulJobsHistoryLimit": 0}), status, jobs: vec![done(0)], now: NOON };
+    check(case, &["status active= last=12:00 success=12:00", "delete 0"]);
 }
 
 #[test]

@@ -66,9 +66,13 @@ pub(super) fn add_daemon_tolerations(pod: &mut PodSpec) {
             effect: Some((*effect).into()),
             ..Default::default()
         };
-        // Replace any toleration with `tolerationSeconds`, which would let the pod be evicted.
-        list.retain(|t| Toleration { toleration_seconds: None, ..t.clone() } != toleration);
-        list.push(toleration);
+        // `tolerationSeconds` would let the pod be evicted. The order stays, because the first match counts.
+        let is_same =
+            |t: &&mut Toleration| Toleration { toleration_seconds: None, ..(**t).clone() } == toleration;
+        list.iter_mut().filter(is_same).for_each(|t| t.toleration_seconds = None);
+        if !list.contains(&toleration) {
+            list.push(toleration);
+        }
     }
 }
 
@@ -150,7 +154,7 @@ mod tests {
     fn the_target_node_of_an_unscheduled_pod_is_found() {
         let mut pod: pods::NewPod =
             serde_json::from_value(json!({"spec": {"containers": [], "tolerations": [
-            {"key": NOT_READY, "operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": 300}]}}))
+            {"key": UNREACHABLE, "operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": 300}]}}))
             .unwrap();
         let stored = |pod: &pods::NewPod| serde_json::from_value::<Pod>(json!(pod)).unwrap();
         assert_eq!(of(&stored(&pod)), None);
@@ -158,7 +162,7 @@ mod tests {
         pin_to_node(spec, "w1");
         add_daemon_tolerations(spec);
         let tolerations = spec.tolerations.clone().unwrap();
-        assert_eq!(tolerations.len(), TOLERATED.len());
+        assert_eq!((tolerations.len(), tolerations[0].key.as_deref()), (TOLERATED.len(), Some(UNREACHABLE)));
         assert!(tolerations.iter().all(|t| t.toleration_seconds.is_none()), "{tolerations:?}");
         assert_eq!(of(&stored(&pod)), Some("w1"));
     }

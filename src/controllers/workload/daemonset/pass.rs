@@ -29,6 +29,9 @@ use crate::{
 
 /// At most this many creates or deletes in one pass.
 const MAX_BURST: usize = 250;
+/// The API server counts the changes of the template in this annotation, and pods carry the count in the label.
+const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
+const GENERATION_LABEL: &str = "pod-template-generation";
 
 pub(super) struct Pass<'a> {
     context: &'a Context<'a>,
@@ -237,7 +240,10 @@ fn label(labels: Option<&BTreeMap<String, String>>) -> Option<&str> {
 fn model(set: &DaemonSet, hash: &str) -> NewPod {
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let mut pod = pods::from_template(&spec(set).template, namespace, owned_by(set));
-    pod.metadata.labels.get_or_insert_default().insert(REVISION_LABEL.into(), hash.into());
+    let labels = pod.metadata.labels.get_or_insert_default();
+    labels.insert(REVISION_LABEL.into(), hash.into());
+    let generation = set.metadata.annotations.as_ref().and_then(|all| all.get(GENERATION_ANNOTATION));
+    labels.extend(generation.map(|generation| (GENERATION_LABEL.into(), generation.clone())));
     node::add_daemon_tolerations(pod.spec.get_or_insert_default());
     pod
 }

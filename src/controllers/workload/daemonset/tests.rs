@@ -228,3 +228,11 @@ fn an_empty_selector_is_refused() {
     assert!(world.events[0].contains("selecting all pods"), "{:?}", world.events);
     assert!(!act(&controller, &mut world) && world.all::<Pod>().is_empty());
 }
+
+#[test]
+fn pods_carry_the_generation_of_their_template() {
+    let annotations = json!({"deprecated.daemonset.template.generation": "7"});
+    let (controller, mut world) = cluster(1, 1, json!({"metadata": {"annotations": annotations}}));
+    run_until_idle(&controller, &mut world, |_| {});
+    assert_eq!(world.all::<Pod>()[0].labels().unwrap()["pod-template-generation"], "7");
+}

@@ -12,15 +12,10 @@ pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX: &str = "deployment.kubernetes.io/max-replicas";
+const ROLLBACK: &str = "deprecated.deployment.rollback.to";
 /// Never copied from a Deployment to its ReplicaSets.
-const NOT_INHERITED: &[&str] = &[
-    "kubectl.kubernetes.io/last-applied-configuration",
-    REVISION,
-    HISTORY,
-    DESIRED,
-    MAX,
-    "deprecated.deployment.rollback.revision",
-];
+const NOT_INHERITED: &[&str] =
+    &["kubectl.kubernetes.io/last-applied-configuration", REVISION, HISTORY, DESIRED, MAX, ROLLBACK];
 /// Maximum length of the revision history annotation, in bytes.
 const HISTORY_LIMIT: usize = 2000;
 
@@ -41,6 +36,23 @@ pub(super) fn desired(meta: &ObjectMeta) -> Option<i32> {
 /// The Deployment's `spec.replicas` plus `maxSurge` when the ReplicaSet was last scaled.
 pub(super) fn max(meta: &ObjectMeta) -> Option<i32> {
     number(meta, MAX).and_then(|n| n.try_into().ok())
+}
+
+/// The revision to which a Deployment is to be rolled back.
+pub(super) fn rollback(meta: &ObjectMeta) -> Option<i64> {
+    number(meta, ROLLBACK)
+}
+
+pub(super) fn remove_rollback(meta: &mut ObjectMeta) {
+    meta.annotations.get_or_insert_default().remove(ROLLBACK);
+}
+
+/// Replaces a Deployment's annotations by those that a ReplicaSet inherited.
+pub(super) fn restore(deployment: &mut ObjectMeta, set: &ObjectMeta) {
+    let is_inherited = |name: &str| !NOT_INHERITED.contains(&name);
+    let own = deployment.annotations.get_or_insert_default();
+    own.retain(|name, _| !is_inherited(name));
+    own.extend(set.annotations.clone().into_iter().flatten().filter(|(name, _)| is_inherited(name)));
 }
 
 fn put(meta: &mut ObjectMeta, name: &str, value: String) -> bool {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    common::slim_pod::Pod,
+    common::{losses::Losses, slim_pod::Pod},
     framework::{
         controller::{Answer, Question, Target},
         store::Watched,
@@ -120,7 +120,7 @@ impl World {
     }
 
     fn replicate(&mut self, set: &ReplicaSet) -> bool {
-        let plan = self.plan(|c| replicaset::reconcile(c, set));
+        let plan = self.plan(|c| replicaset::reconcile(c, set, &Losses::default()));
         self.perform(plan.actions)
     }
 
@@ -390,6 +390,35 @@ fn recreate_never_runs_two_versions() {
         });
         assert_eq!((world.ready(), world.images()), (3, vec!["web:2".to_owned()]));
     }
+}
+
+#[test]
+fn an_annotation_requests_a_rollback() {
+    const REQUEST: &str = "deprecated.deployment.rollback.to";
+    let check = |revision: &str, (image, cause): (&str, &str), event: &str| {
+        let mut world = World::new(1);
+        world.apply(deployment("web:1", 1, json!({})));
+        for version in ["1", "2", "3"] {
+            let spec = json!({"template": template(&format!("web:{version}"))});
+            world.edit(&json!({"metadata": {"annotations": {"cause": version}}, "spec": spec}));
+            world.run_until_idle("", |_| {});
+        }
+        world.edit(&json!({"metadata": {"annotations": {REQUEST: revision}}}));
+        world.run_until_idle("", |_| {});
+        let now = json(&world.deployment());
+        assert_eq!(now["spec"]["template"], template(image), "{revision}");
+        let annotations = &now["metadata"]["annotations"];
+        assert_eq!((annotations["cause"].as_str(), annotations.get(REQUEST)), (Some(cause), None));
+        assert!(world.events.iter().any(|text| text == event), "{:?}", world.events);
+    };
+    check("1", ("web:1", "1"), "Rolled back deployment \"web\" to revision 1");
+    check("0", ("web:2", "2"), "Rolled back deployment \"web\" to revision 2");
+    check(
+        "3",
+        ("web:3", "3"),
+        "The rollback revision contains the same template as current deployment \"web\"",
+    );
+    check("77", ("web:3", "3"), "Unable to find the revision to rollback to.");
 }
 
 #[test]

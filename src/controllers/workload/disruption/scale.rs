@@ -58,7 +58,11 @@ pub(super) fn of(context: &Context<'_>, pods: &[Arc<Pod>]) -> Result<(i32, Vec<S
             continue;
         }
         match controller_scale(context, namespace, owner) {
-            Ok((uid, replicas)) => {
+            Ok(None) => {
+                let name = pod.metadata.name.as_deref().unwrap_or_default();
+                return Err(Unresolved::Failed(format!("found no controllers for pod {name:?}")));
+            }
+            Ok(Some((uid, replicas))) => {
                 // Count a Deployment's scale only once, even if its pods belong to several ReplicaSets.
                 scales.insert(owner.uid.clone(), 0);
                 scales.insert(uid, replicas);
@@ -75,12 +79,12 @@ pub(super) fn of(context: &Context<'_>, pods: &[Arc<Pod>]) -> Result<(i32, Vec<S
     Err(Unresolved::Ask(open))
 }
 
-/// The UID and scale of a pod's controller, or of the Deployment that owns that controller.
+/// The UID and scale of a pod's controller, or of the Deployment that owns that controller. `None` if it was deleted.
 fn controller_scale(
     context: &Context<'_>,
     namespace: &str,
     owner: &OwnerReference,
-) -> Result<(String, i32), Unresolved> {
+) -> Result<Option<(String, i32)>, Unresolved> {
     let stores = context.stores;
     let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
     let found = match (group, owner.kind.as_str()) {
@@ -96,11 +100,9 @@ fn controller_scale(
         ("", "ReplicationController") => {
             scale(stores.replication_controllers.named(namespace, &owner.name), owner)
         }
-        ("apps", "DaemonSet") => return Err(unscalable("daemonsets.apps")),
-        ("batch", "Job") => return Err(unscalable("jobs.batch")),
         _ => return read_scale_subresource(context, namespace, owner),
     };
-    found.ok_or_else(|| absent(owner))
+    Ok(found)
 }
 
 fn is_kind<K: HasScale>(object: &K, owner: &OwnerReference) -> bool {
@@ -116,23 +118,23 @@ fn unscalable(resource: &str) -> Unresolved {
     Unresolved::Failed(format!("{resource} does not implement the scale subresource"))
 }
 
-fn absent(owner: &OwnerReference) -> Unresolved {
-    Unresolved::Failed(format!("found no {} {:?} that controls the pods", owner.kind, owner.name))
-}
-
 /// Reads the `scale` subresource of a controller of any other kind.
 fn read_scale_subresource(
     context: &Context<'_>,
     namespace: &str,
     owner: &OwnerReference,
-) -> Result<(String, i32), Unresolved> {
+) -> Result<Option<(String, i32)>, Unresolved> {
     let resource = kinds::resource(context, &owner.api_version, &owner.kind)?;
     let name = resource.group_resource();
+    if kinds::lacks_scale(&resource) {
+        return Err(unscalable(&name));
+    }
     let question = Question::Scale(Target { resource, key: Key::new(namespace, owner.name.clone()) });
     match context.answers.get(&question) {
         None => Err(Unresolved::Ask(vec![question])),
-        Some(Answer::Scale { uid, replicas, .. }) if *uid == owner.uid => Ok((uid.clone(), *replicas)),
-        Some(Answer::Scale { .. }) => Err(absent(owner)),
+        Some(Answer::Scale { uid, replicas, .. }) => {
+            Ok((*uid == owner.uid).then(|| (uid.clone(), *replicas)))
+        }
         Some(Answer::Absent) => Err(unscalable(&name)),
         Some(_) => Err(Unresolved::Failed(format!("cannot read the scale of {name} {:?}", owner.name))),
     }

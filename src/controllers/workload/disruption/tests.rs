@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::framework::{
     controller::{Action, Answer, Question, Resource},
+    store::Delta,
     testing::{NOON, at, context, load, merge, meta},
 };
 
@@ -142,6 +143,8 @@ fn controllers_of_other_kinds() {
     let condition = &job.status(NOON)["conditions"][0];
     assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("SyncFailed")));
     assert_eq!(condition["message"], "jobs.batch does not implement the scale subresource");
+    let orphaned = other(owner("apps/v1", "ReplicaSet", "deleted"));
+    assert_eq!(orphaned.status(NOON)["conditions"][0]["message"], "found no controllers for pod \"a\"");
     // Pods without a controller do not count as expected.
     let alone = other(json!(null));
     assert_eq!(alone.status(NOON)["expectedPods"], 0);
@@ -163,4 +166,26 @@ fn controllers_of_other_kinds() {
         Answer::Scale { uid: "uid-w".into(), replicas: 2, observed: 2, selector: String::new() },
     );
     assert_eq!(widget.status(NOON)["disruptionsAllowed"], 1);
+}
+
+#[test]
+fn overlapping_budgets_are_all_updated_and_their_pods_get_a_warning() {
+    let (world, controller) = (World::new(&json!({"minAvailable": 1}), 1, 1), Disruption::default());
+    let change = Change::Pod(Delta { old: None, new: world.stores.pods.named("ns", "p0") });
+    let outcome = || -> Vec<String> {
+        let seen = context(&world.stores, &world.answers, at(NOON));
+        let keys = controller.wake(&world.stores, &change);
+        let word = |action| match action {
+            Action::Event(event) => event.reason.to_owned(),
+            Action::Update { target, .. } => target.key.name,
+            other => panic!("{other:?}"),
+        };
+        keys.iter().flat_map(|key| controller.reconcile(&seen, key).actions).map(word).collect()
+    };
+    assert_eq!(outcome(), ["b"]);
+    // The API server applies a terminating budget too.
+    let mut second = json!({"metadata": meta("c"), "spec": {"minAvailable": 1, "selector": {}}});
+    second["metadata"]["deletionTimestamp"] = json!(NOON);
+    load::<PodDisruptionBudget>(&world.stores, second);
+    assert_eq!(outcome(), ["b", "c", "MultiplePodDisruptionBudgets"]);
 }

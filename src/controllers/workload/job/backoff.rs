@@ -2,11 +2,12 @@
 //!
 //! Delays are measured in uptime, so a step of the wall clock does not extend them (`ages.rs`).
 
-use std::time::Duration;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 
-use super::view::{FAILURES, IGNORED, JobView, count};
+use super::view::{FAILURES, IGNORED, JobView, count, is_tracked};
 use crate::{
     common::{ages::Ages, pods, slim_pod::Pod},
     framework::controller::{Context, Key},
@@ -16,6 +17,8 @@ use crate::{
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
 /// Maximum backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
+/// This many doublings reach the maximum.
+const MAX_DOUBLINGS: usize = 6;
 
 /// How a pod ended.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -63,38 +66,74 @@ pub(super) fn attempts(pod: &Pod) -> i32 {
     count(pod, FAILURES).saturating_add(count(pod, IGNORED)).saturating_add(1)
 }
 
-/// The remaining backoff before new pods are created, based on the failures since the last success.
-pub(super) fn remaining_backoff(
-    context: &Context<'_>,
-    ages: &Ages,
-    view: &JobView<'_>,
-    all: &[&Pod],
-) -> Duration {
-    let started = view.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0);
-    let ended = |phase: &str| {
-        let ended = all.iter().filter(|p| pods::phase(p) == phase && p.metadata.deletion_timestamp.is_none());
-        ended.map(|p| finished_at(p)).collect::<Vec<_>>()
-    };
-    let since = ended("Succeeded").into_iter().max().max(started);
-    let failures: Vec<Timestamp> = ended("Failed").into_iter().filter(|at| Some(*at) >= since).collect();
-    let Some(last) = failures.iter().max() else { return Duration::ZERO };
-    backoff_left(context, ages, &Key::of_meta(&view.job.metadata), *last, failures.len())
+/// The pod failures of each running Job since its last success. They are remembered, because deleted pods count too.
+#[derive(Default)]
+pub(super) struct Failures {
+    streaks: Mutex<HashMap<Key, Streak>>,
+    /// The age of the last failure of each Job, and of each held pod.
+    ages: Ages,
 }
 
-/// The remaining backoff of an index whose last pod failed.
-pub(super) fn remaining_index_backoff(context: &Context<'_>, ages: &Ages, failed: &Pod) -> Duration {
-    let attempts = usize::try_from(attempts(failed)).unwrap_or(1);
-    backoff_left(context, ages, &Key::of_meta(&failed.metadata), finished_at(failed), attempts)
+#[derive(Default)]
+struct Streak {
+    job_uid: Option<String>,
+    last_success: Option<Timestamp>,
+    /// The time and the pod's UID of the last failures, the oldest first.
+    failures: Vec<(Timestamp, Option<String>)>,
 }
 
-fn backoff_left(
-    context: &Context<'_>,
-    ages: &Ages,
-    key: &Key,
-    since: Timestamp,
-    failures: usize,
-) -> Duration {
-    let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
-    let delay = (INITIAL_BACKOFF * 2_u32.pow(doublings)).min(MAX_BACKOFF);
-    delay.saturating_sub(ages.of(context, key, since))
+impl Failures {
+    /// Records the outcomes of a Job's pods. Pods that the controller deleted as excess do not count.
+    pub(super) fn observe(&self, view: &JobView<'_>, all: &[Arc<Pod>]) {
+        let (meta, mut streaks) = (&view.job.metadata, self.streaks.lock());
+        let streak = streaks.entry(Key::of_meta(meta)).or_default();
+        if streak.job_uid != meta.uid {
+            *streak = Streak { job_uid: meta.uid.clone(), ..Streak::default() };
+        }
+        let known = streak.failures.len();
+        for pod in all.iter().filter(|p| is_tracked(&p.metadata) || p.metadata.deletion_timestamp.is_none()) {
+            let is_new = !streak.failures[..known].iter().any(|(_, uid)| *uid == pod.metadata.uid);
+            match pod_outcome(view, pod) {
+                Some(PodOutcome::Succeeded) => {
+                    streak.last_success = streak.last_success.max(Some(finished_at(pod)))
+                }
+                Some(PodOutcome::Failed) if is_new => {
+                    streak.failures.push((finished_at(pod), pod.metadata.uid.clone()))
+                }
+                _ => {}
+            }
+        }
+        streak.failures.retain(|(at, _)| Some(*at) >= streak.last_success);
+        streak.failures.sort();
+        streak.failures.drain(..streak.failures.len().saturating_sub(MAX_DOUBLINGS + 1));
+    }
+
+    /// Forgets a Job that has finished or was deleted.
+    pub(super) fn forget(&self, job: &Key) {
+        self.streaks.lock().remove(job);
+        self.ages.forget(job);
+    }
+
+    /// The remaining backoff before new pods are created.
+    pub(super) fn remaining(&self, context: &Context<'_>, view: &JobView<'_>) -> Duration {
+        let (key, streaks) = (Key::of_meta(&view.job.metadata), self.streaks.lock());
+        let failures = streaks.get(&key).map_or(&[][..], |streak| &streak.failures);
+        failures.last().map_or(Duration::ZERO, |(last, _)| self.left(context, &key, *last, failures.len()))
+    }
+
+    /// The remaining backoff of an index whose last pod failed.
+    pub(super) fn remaining_for_index(&self, context: &Context<'_>, failed: &Pod) -> Duration {
+        let attempts = usize::try_from(attempts(failed)).unwrap_or(1);
+        self.left(context, &Key::of_meta(&failed.metadata), finished_at(failed), attempts)
+    }
+
+    /// Forgets a pod that was removed.
+    pub(super) fn forget_pod(&self, pod: &Key) {
+        self.ages.forget(pod);
+    }
+
+    fn left(&self, context: &Context<'_>, key: &Key, since: Timestamp, failures: usize) -> Duration {
+        let delay = INITIAL_BACKOFF * (1 << failures.saturating_sub(1).min(MAX_DOUBLINGS));
+        delay.min(MAX_BACKOFF).saturating_sub(self.ages.of(context, key, since))
+    }
 }

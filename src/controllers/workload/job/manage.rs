@@ -9,19 +9,18 @@ use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector};
 
 use super::{
-    backoff::{is_stopping, remaining_backoff, remaining_index_backoff},
+    backoff::{Failures, is_stopping},
     counts::{Counts, size},
     policy::{FailureAction, match_failure_policy},
     view::{FAILURES, FINALIZER, IGNORED, INDEX, JobView, count},
 };
 use crate::{
     common::{
-        ages::Ages,
         pods::{self, NewPod},
+        rank::rank,
         slim_pod::Pod,
     },
     framework::controller::{Context, owned_by},
-    workload::replicaset::rank,
 };
 
 /// Maximum number of pods created or deleted in one pass.
@@ -43,7 +42,7 @@ pub(super) struct PodChanges {
 /// Adjusts the number of active pods to the parallelism and the remaining completions.
 pub(super) fn manage(
     context: &Context<'_>,
-    ages: &Ages,
+    failures: &Failures,
     view: &JobView<'_>,
     counts: &Counts,
     all: &[Arc<Pod>],
@@ -67,14 +66,13 @@ pub(super) fn manage(
         return PodChanges::default();
     }
     if view.spec.backoff_limit_per_index.is_none() {
-        let all: Vec<&Pod> = all.iter().map(|p| &**p).collect();
-        let wait = remaining_backoff(context, ages, view, &all);
+        let wait = failures.remaining(context, view);
         if !wait.is_zero() {
             return PodChanges { wait: Some(wait), ..PodChanges::default() };
         }
     }
     if view.is_indexed() {
-        return indexed(context, ages, view, counts, all, usize::try_from(missing).unwrap_or(0));
+        return indexed(context, failures, view, counts, all, usize::try_from(missing).unwrap_or(0));
     }
     PodChanges { create: (0..missing).map(|_| pod(view, None, None)).collect(), ..PodChanges::default() }
 }
@@ -105,7 +103,7 @@ fn surplus(
 /// Builds new pods for the lowest completion indexes that have no pod and are not in backoff.
 fn indexed(
     context: &Context<'_>,
-    ages: &Ages,
+    failures: &Failures,
     view: &JobView<'_>,
     counts: &Counts,
     all: &[Arc<Pod>],
@@ -120,7 +118,7 @@ fn indexed(
             break;
         }
         let failed = counts.held.get(&index);
-        let wait = failed.map_or(Duration::ZERO, |pod| remaining_index_backoff(context, ages, pod));
+        let wait = failed.map_or(Duration::ZERO, |pod| failures.remaining_for_index(context, pod));
         if wait.is_zero() {
             changes.create.push(pod(view, Some(index), failed));
         } else {

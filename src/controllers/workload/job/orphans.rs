@@ -13,7 +13,7 @@ use super::{
     view::{FINALIZER, is_tracked},
 };
 use crate::{
-    common::{pods, select, slim_pod::Pod},
+    common::{ownership, select, slim_pod::Pod},
     framework::{
         controller::{Action, Answer, Context, Key, Plan, Question, Resource, Target, controller_of},
         store::{Index, Stores},
@@ -46,7 +46,7 @@ pub(super) fn orphans_of(stores: &Stores, job: &Job) -> Vec<Key> {
 /// The Jobs that would adopt a pod without a controller.
 pub(super) fn adopters(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    if controller_of(&pod.metadata).is_some() || !pods::is_active(pod) {
+    if controller_of(&pod.metadata).is_some() || pod.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
     let wants = |job: &Job| {
@@ -87,16 +87,12 @@ pub(super) fn release(pod: &Pod) -> Action {
     finalizers(pod, pod.metadata.finalizers.iter().flatten().filter(|f| *f != FINALIZER).collect())
 }
 
-/// Puts the finalizer on a pod that a Job adopted.
+/// Puts the finalizer on a Job's pod that lacks it.
 pub(super) fn track(pod: &Pod) -> Action {
     let finalizer = FINALIZER.to_owned();
     finalizers(pod, pod.metadata.finalizers.iter().flatten().chain([&finalizer]).collect())
 }
 
 fn finalizers(pod: &Pod, finalizers: Vec<&String>) -> Action {
-    let meta = &pod.metadata;
-    let patch = json!({"metadata": {
-        "uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": finalizers,
-    }});
-    Action::Patch { target: Target::of(pod), subresource: "", patch }
+    ownership::patch_metadata(pod, json!({"finalizers": finalizers}))
 }

@@ -315,7 +315,14 @@ fn suspended_and_resumed() {
     );
     let suspended = begun(json!({"conditions": condition("Suspended", "JobSuspended")}));
     check(json!({}), suspended, &[], &["status ", "event Resumed", "create j-"]);
-    // Without its finalizer an adopted pod would not count.
+    // After one success, a Job without `completions` is done as soon as no pod runs.
+    check(
+        json!({"suspend": true, "completions": null}),
+        begun(json!({"active": 1, "succeeded": 1})),
+        &[pod("a", "Running", json!({}))],
+        &["status active=1 succeeded=1 SuccessCriteriaMet(CompletionsReached)", "release a", "delete a"],
+    );
+    // Without its finalizer a pod would not count.
     let adopted = json!({"metadata": {"finalizers": null}});
     check(json!({}), begun(json!({"active": 1})), &[pod("a", "Running", adopted)], &["track a"]);
 }
@@ -376,4 +383,44 @@ fn statuses_follow_the_rules_of_the_api_server() {
 fn the_deadline_starts_again_when_a_job_is_resumed() {
     let suspended = begun(json!({"conditions": condition("Suspended", "JobSuspended")}));
     check(json!({"activeDeadlineSeconds": 60}), suspended, &[], &["status ", "event Resumed", "create j-"]);
+}
+
+#[test]
+fn a_deadline_of_zero_creates_no_pod() {
+    let failed = "status FailureTarget(DeadlineExceeded) Failed(DeadlineExceeded)";
+    check(json!({"activeDeadlineSeconds": 0}), Value::Null, &[], &[failed, "event DeadlineExceeded"]);
+}
+
+#[test]
+fn finished_pods_are_adopted_and_tracked() {
+    for phase in ["Running", "Succeeded", "Failed"] {
+        let orphan = pod("a", phase, json!({"metadata": {"ownerReferences": null, "finalizers": null}}));
+        check(json!({}), begun(json!({})), &[orphan], &["track a"]);
+    }
+}
+
+#[test]
+fn the_backoff_outlasts_deleted_pods_and_ends_with_a_success() {
+    let (stores, controller, key) = (Stores::default(), Jobs::default(), Key::new("ns", "j"));
+    // The Job was resumed after all these pods had ended.
+    let resumed = begun(json!({"startTime": "2026-01-01T12:00:01Z"}));
+    let job: Job = load(&stores, job(json!({"completions": 9}), resumed));
+    let live = HashMap::from([(Question::Get(Target::of(&job)), Answer::Meta(Box::new(job.metadata)))]);
+    let check = |pod: Value, expect: Option<u64>| {
+        let (pod, seen) = (load::<Pod>(&stores, pod), context(&stores, &live, at(NOON)));
+        controller.reconcile(&seen, &key);
+        stores.pods.remove(&pod);
+        let wait = controller.reconcile(&seen, &key).requeue;
+        assert_eq!(wait.map(|wait| wait.as_secs()), expect, "{:?}", pod.metadata.name);
+    };
+    let deleted = || json!({"metadata": {"deletionTimestamp": NOON}});
+    check(
+        pod("excess", "Running", json!({"metadata": {"deletionTimestamp": NOON, "finalizers": null}})),
+        None,
+    );
+    check(pod("a", "Running", deleted()), Some(10));
+    check(pod("a", "Running", deleted()), Some(10));
+    check(pod("b", "Running", deleted()), Some(20));
+    check(pod("c", "Running", deleted()), Some(40));
+    check(pod("d", "Succeeded", json!({"metadata": {"deletionTimestamp": "2026-01-01T12:00:01Z"}})), None);
 }

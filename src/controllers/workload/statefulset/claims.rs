@@ -28,14 +28,20 @@ use crate::{
 pub(super) enum Claims {
     /// These claims must be created before the pod.
     Create(Vec<Action>),
-    /// A claim is about to be deleted, so the pod must wait.
-    Terminating,
+    /// This claim is terminating, so the pod must wait.
+    Terminating(String),
+    /// The garbage collector is about to delete a claim, so the pod must wait.
+    Orphaned,
 }
 
 /// Whether a claim is one of the set's, by its name.
 pub(super) fn is_of(set: &StatefulSet, claim: &str) -> bool {
-    let Some(ordinal) = claim.rsplit_once('-').and_then(|(_, n)| n.parse().ok()) else { return false };
-    claim_names(set, ordinal).any(|(_, name)| name == claim)
+    ordinal(set, claim).is_some()
+}
+
+fn ordinal(set: &StatefulSet, claim: &str) -> Option<i32> {
+    let ordinal = claim.rsplit_once('-')?.1.parse().ok()?;
+    claim_names(set, ordinal).any(|(_, name)| name == claim).then_some(ordinal)
 }
 
 fn found(stores: &Stores, set: &StatefulSet, name: &str) -> Option<Arc<PersistentVolumeClaim>> {
@@ -48,16 +54,16 @@ pub(super) fn prepare(stores: &Stores, set: &StatefulSet, ordinal: i32, pod: Opt
     for (template, (_, name)) in claim_templates(set).iter().zip(claim_names(set, ordinal)) {
         match found(stores, set, &name) {
             None => create.push(creation(set, template, &name, ordinal)),
-            Some(claim) if is_leaving(&claim, set, ordinal, pod) => return Claims::Terminating,
+            Some(claim) if claim.metadata.deletion_timestamp.is_some() => return Claims::Terminating(name),
+            Some(claim) if is_orphaned(&claim, set, ordinal, pod) => return Claims::Orphaned,
             Some(_) => {}
         }
     }
     Claims::Create(create)
 }
 
-/// Whether a claim is being deleted, or will be because its owner is a deleted pod of this ordinal or a deleted set of
-/// this name.
-fn is_leaving(claim: &PersistentVolumeClaim, set: &StatefulSet, ordinal: i32, pod: Option<&Pod>) -> bool {
+/// Whether a claim's owner is a deleted pod of this ordinal or a deleted set of this name.
+fn is_orphaned(claim: &PersistentVolumeClaim, set: &StatefulSet, ordinal: i32, pod: Option<&Pod>) -> bool {
     let name = identity::pod_name(set, ordinal);
     let uid = pod.and_then(|p| p.metadata.uid.as_deref());
     let mut owners = claim.metadata.owner_references.iter().flatten();
@@ -66,7 +72,7 @@ fn is_leaving(claim: &PersistentVolumeClaim, set: &StatefulSet, ordinal: i32, po
         ("apps/v1", "StatefulSet") => Some(&o.name) == set.metadata.name.as_ref() && !is_set(set, o),
         _ => false,
     };
-    claim.metadata.deletion_timestamp.is_some() || owners.any(is_deleted)
+    owners.any(is_deleted)
 }
 
 fn is_set(set: &StatefulSet, owner: &OwnerReference) -> bool {
@@ -149,13 +155,16 @@ pub(super) fn set_claim_owners(
 }
 
 /// With `whenDeleted: Retain`, removes the set from the owners of its claims, including those of scaled-down pods.
-pub(super) fn release(stores: &Stores, set: &StatefulSet) -> Vec<Action> {
+/// Returns each patch with its claim's ordinal.
+pub(super) fn release(stores: &Stores, set: &StatefulSet) -> Vec<(i32, Action)> {
     if owner(set, None).is_some() || claim_templates(set).is_empty() {
         return Vec::new();
     }
     let owned = stores.pvcs.by(Index::Owner, set.metadata.uid.as_deref().unwrap_or_default());
-    let own = owned.iter().filter(|claim| is_of(set, claim.metadata.name.as_deref().unwrap_or_default()));
-    own.map(|claim| ownership::release(set, &**claim)).collect()
+    let release = |claim: &Arc<PersistentVolumeClaim>| {
+        Some((ordinal(set, claim.metadata.name.as_deref()?)?, ownership::release(set, &**claim)))
+    };
+    owned.iter().filter_map(release).collect()
 }
 
 /// The sets that this claim belongs to, by its name.

@@ -66,10 +66,10 @@ fn labels(set: &StatefulSet, ordinal: i32) -> [(String, String); 2] {
     [(NAME_LABEL.into(), pod_name(set, ordinal)), (INDEX_LABEL.into(), ordinal.to_string())]
 }
 
-/// The labels that a pod of this ordinal lacks, because they were removed or the pod was adopted.
-pub(super) fn missing_labels(set: &StatefulSet, pod: &Pod, ordinal: i32) -> BTreeMap<String, String> {
-    let has = |(key, value): &(String, String)| pod.labels().and_then(|l| l.get(key)) == Some(value);
-    labels(set, ordinal).into_iter().filter(|label| !has(label)).collect()
+/// The labels to restore if a pod lacks its name label, because that was removed or the pod was adopted.
+pub(super) fn missing_labels(set: &StatefulSet, pod: &Pod, ordinal: i32) -> Option<BTreeMap<String, String>> {
+    let name = pod.labels().and_then(|labels| labels.get(NAME_LABEL));
+    (name != pod.metadata.name.as_ref()).then(|| labels(set, ordinal).into())
 }
 
 /// A new pod of this ordinal and revision.
@@ -89,7 +89,7 @@ pub(super) fn pod(set: &StatefulSet, revision: &ControllerRevision, ordinal: i32
     if !claimed.is_empty() {
         let volumes = inner.volumes.get_or_insert_default();
         volumes.retain(|v| claimed.iter().all(|c| c.name != v.name));
-        volumes.extend(claimed);
+        volumes.splice(0..0, claimed);
     }
     pod.metadata.name = Some(name);
     pod

@@ -20,7 +20,7 @@ pub(super) struct Member {
     pub(super) ordinal: i32,
     /// Running, and ready for minReadySeconds.
     pub(super) available: bool,
-    /// Running, and unready for less than [`RECOVERY_TIMEOUT`].
+    /// Running, and either ready but not yet available, or unready for less than [`RECOVERY_TIMEOUT`].
     pub(super) recovering: bool,
     /// Being deleted.
     pub(super) terminating: bool,
@@ -49,6 +49,7 @@ impl Member {
             plan.requeue_in(elapsed(context.now, at));
         }
         let terminating = pod.metadata.deletion_timestamp.is_some();
-        Some(Self { pod: pod.clone(), ordinal, available, recovering: stuck.is_some(), terminating })
+        let recovering = stuck.is_some() || (due.is_some() && !available);
+        Some(Self { pod: pod.clone(), ordinal, available, recovering, terminating })
     }
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{
     claims::{self, Claims},
     identity,
-    kind::{outcome_events, spec},
+    kind::{failure_message, outcome_events, spec, success_message, updated},
     member::Member,
     rollout::{self, Replica},
     status,
@@ -20,6 +20,7 @@ use crate::{
     common::{
         backoff::Backoff,
         history::{self, HasRevisions, History},
+        losses::Losses,
         pods,
         slim_pod::Pod,
     },
@@ -32,11 +33,18 @@ use crate::{
 /// At most this many creates or deletes in one pass.
 const MAX_BURST: usize = 500;
 
+/// The delays of replacements, for all sets.
+#[derive(Default)]
+pub(super) struct Delays {
+    pub(super) failed: Backoff,
+    pub(super) lost: Losses,
+}
+
 pub(super) struct Pass<'a> {
     context: &'a Context<'a>,
     set: &'a StatefulSet,
     history: &'a History,
-    failed: &'a Backoff,
+    delays: &'a Delays,
     /// The revision of the pods below the partition.
     current: &'a ControllerRevision,
     newest: &'a ControllerRevision,
@@ -51,7 +59,7 @@ impl<'a> Pass<'a> {
         context: &'a Context<'a>,
         set: &'a StatefulSet,
         history: &'a History,
-        failed: &'a Backoff,
+        delays: &'a Delays,
         pods: &[Arc<Pod>],
     ) -> Option<Self> {
         let newest = history.newest()?;
@@ -60,7 +68,7 @@ impl<'a> Pass<'a> {
         let mut pods: Vec<Member> =
             pods.iter().filter_map(|p| Member::new(context, set, p, &mut plan)).collect();
         pods.sort_by_key(|m| m.ordinal);
-        Some(Self { context, set, history, failed, current: current.unwrap_or(newest), newest, pods, plan })
+        Some(Self { context, set, history, delays, current: current.unwrap_or(newest), newest, pods, plan })
     }
 
     fn spec(&self) -> &'a StatefulSetSpec {
@@ -89,9 +97,7 @@ impl<'a> Pass<'a> {
         self.report();
         if self.set.metadata.deletion_timestamp.is_none() {
             // This does not wait for unready pods: the user may be about to delete the set.
-            let released = claims::release(self.context.stores, self.set);
-            if !released.is_empty() {
-                self.batch(released);
+            if self.release_claims() {
                 return self.plan;
             }
             let halted = !self.ensure_replicas() && self.is_ordered();
@@ -117,45 +123,77 @@ impl<'a> Pass<'a> {
         }
     }
 
+    /// Releases the claims that are to be retained. Returns whether there were any.
+    fn release_claims(&mut self) -> bool {
+        let (ordinals, patches): (Vec<i32>, Vec<Action>) =
+            claims::release(self.context.stores, self.set).into_iter().unzip();
+        self.batch(patches);
+        let changed = self.pods.iter().filter(|m| ordinals.contains(&m.ordinal));
+        self.plan
+            .actions
+            .extend(changed.map(|m| updated(self.set, &identity::pod_name(self.set, m.ordinal))));
+        !ordinals.is_empty()
+    }
+
     /// Creates missing pods and replaces finished ones. Returns true if all replicas exist and, with OrderedReady, are
     /// available.
     fn ensure_replicas(&mut self) -> bool {
         let (start, _, end) = self.bounds();
-        let (mut claimed, mut created, mut complete) = (Vec::new(), Vec::new(), true);
+        let (mut missing, mut deletes, mut complete) = (Vec::new(), Vec::new(), true);
         let (mut fixes, mut waits) = (Vec::new(), Vec::new());
         let known: BTreeMap<i32, &Member> = self.pods.iter().map(|m| (m.ordinal, m)).collect();
         for ordinal in start..end {
             let done = match known.get(&ordinal) {
                 Some(member) if !member.terminating && pods::is_finished(&member.pod) => {
-                    let wait = self.replacement_backoff(member);
-                    if wait.is_zero() {
-                        fixes.extend([self.recreating(&member.pod), self.delete(&member.pod)]);
-                    } else {
-                        waits.push(wait);
+                    match self.replacement_backoff(member) {
+                        Duration::ZERO => deletes.push(self.delete(&member.pod)),
+                        wait => waits.push(wait),
                     }
                     false
                 }
                 Some(member) => self.repair_replica(member, &mut fixes),
                 None => {
-                    if let Claims::Create(claims) =
-                        claims::prepare(self.context.stores, self.set, ordinal, None)
-                    {
-                        claimed.extend(claims);
-                        created.push(self.create(ordinal));
-                    }
+                    missing.push((ordinal, claims::prepare(self.context.stores, self.set, ordinal, None)));
                     false
                 }
             };
             complete &= done;
-            if (!done && self.is_ordered()) || created.len() >= MAX_BURST {
+            if (!done && self.is_ordered()) || missing.len() >= MAX_BURST {
                 break;
             }
         }
         waits.into_iter().for_each(|wait| self.plan.requeue_in(wait));
-        for batch in [fixes, claimed, created] {
-            self.batch(batch);
-        }
+        self.batch(deletes);
+        self.plan.actions.extend(fixes);
+        self.create_replicas(missing);
         complete
+    }
+
+    /// Creates pods and their claims. Each pod follows its own claims, so that a rejected claim of a higher ordinal does
+    /// not hold it back.
+    fn create_replicas(&mut self, mut missing: Vec<(i32, Claims)>) {
+        if missing.is_empty() {
+            return;
+        }
+        let (key, replicas) = (Key::of_meta(&self.set.metadata), self.spec().replicas.unwrap_or(1));
+        let held = self.delays.lost.hold(&key, replicas, self.context.uptime, &mut self.plan);
+        missing.truncate(missing.len().saturating_sub(held));
+        let (mut alone, mut with_claims) = (Vec::new(), Vec::new());
+        for (ordinal, claims) in missing {
+            match claims {
+                Claims::Create(claims) if claims.is_empty() => alone.push(self.create(ordinal)),
+                Claims::Create(claims) => with_claims.extend([Action::Batch(claims), self.create(ordinal)]),
+                Claims::Terminating(claim) => {
+                    let pod = identity::pod_name(self.set, ordinal);
+                    let text =
+                        failure_message(self.set, "create", &pod, &format!("pvc {claim} is being deleted"));
+                    self.plan.act(event(self.set, Severity::Warning, "FailedCreate", text));
+                }
+                Claims::Orphaned => {}
+            }
+        }
+        self.batch(alone);
+        self.plan.actions.extend(with_claims);
     }
 
     /// The backoff before a finished pod is replaced. There is none if the replacement has a different revision.
@@ -164,13 +202,26 @@ impl<'a> Pass<'a> {
             return Duration::ZERO;
         }
         let (set, pod) = (Key::of_meta(&self.set.metadata), identity::pod_name(self.set, member.ordinal));
-        self.failed.next(&set, &pod, self.context.uptime)
+        self.delays.failed.next(&set, &pod, self.context.uptime)
     }
 
     /// The revision for a new pod of this ordinal.
     fn revision(&self, ordinal: i32) -> &'a ControllerRevision {
-        let (_, first_updated, _) = self.bounds();
-        if ordinal < first_updated { self.current } else { self.newest }
+        if self.is_held_back(ordinal) { self.current } else { self.newest }
+    }
+
+    /// Whether an ordinal keeps the current revision. A RollingUpdate strategy without `rollingUpdate` has no partition:
+    /// the number of other replicas with the current revision takes its place.
+    fn is_held_back(&self, ordinal: i32) -> bool {
+        let (start, first_updated, end) = self.bounds();
+        let has_partition = self.spec().update_strategy.as_ref().is_some_and(|s| s.rolling_update.is_some());
+        if has_partition || self.rolling().is_none() {
+            return ordinal < first_updated;
+        }
+        let is_current =
+            |m: &&Member| !m.terminating && identity::revision(&m.pod) == history::name(self.current);
+        let others = self.pods.iter().filter(|m| m.ordinal != ordinal && (start..end).contains(&m.ordinal));
+        usize::try_from(ordinal - start).is_ok_and(|index| others.filter(is_current).nth(index).is_some())
     }
 
     /// Repairs a replica's claims and labels. Returns true if higher ordinals need not wait for it.
@@ -185,12 +236,15 @@ impl<'a> Pass<'a> {
         {
             actions.extend(claims);
         }
-        let labels = identity::missing_labels(self.set, pod, member.ordinal);
-        if !labels.is_empty() {
+        let before = actions.len();
+        if let Some(labels) = identity::missing_labels(self.set, pod, member.ordinal) {
             let patch = json!({"metadata": {"uid": pod.metadata.uid, "labels": labels}});
             actions.push(Action::Patch { target: Target::of(pod), subresource: "", patch });
         }
         actions.extend(claims::set_claim_owners(self.context, self.set, member.ordinal, pod, false));
+        if actions.len() > before {
+            actions.push(updated(self.set, &identity::pod_name(self.set, member.ordinal)));
+        }
         member.available || !self.is_ordered()
     }
 
@@ -227,7 +281,7 @@ impl<'a> Pass<'a> {
     /// Deletes pods of old revisions, as the strategy allows. Their replacements get the newest revision.
     fn roll(&mut self, broken_only: bool) {
         let Some(rolling) = self.rolling() else { return };
-        let (start, first, end) = self.bounds();
+        let (start, _, end) = self.bounds();
         let newest = history::name(self.newest);
         // A finished pod counts as missing.
         let counts = |m: &&Member| (start..end).contains(&m.ordinal) && !pods::is_finished(&m.pod);
@@ -236,8 +290,8 @@ impl<'a> Pass<'a> {
             .map(|m| Replica {
                 ordinal: m.ordinal,
                 // With OrderedReady, Kubernetes waits indefinitely for an unready pod; Trireme waits until it is stuck.
-                stale: m.ordinal >= first
-                    && identity::revision(&m.pod) != newest
+                stale: identity::revision(&m.pod) != newest
+                    && !self.is_held_back(m.ordinal)
                     && !(m.recovering && self.is_ordered()),
                 available: m.available,
                 terminating: m.terminating,
@@ -292,24 +346,11 @@ impl<'a> Pass<'a> {
         reasons: (&'static str, &'static str),
         pod: &ObjectMeta,
     ) -> OutcomeEvents {
-        let set = self.set.metadata.name.as_deref().unwrap_or_default();
         let name = pod.name.as_deref().unwrap_or_default();
         outcome_events(
             self.set,
-            (reasons.0, format!("{verb} Pod {{}} in StatefulSet {set} successful")),
-            (reasons.1, format!("{verb} Pod {name} in StatefulSet {set} failed error: {{}}")),
+            (reasons.0, success_message(self.set, verb, name)),
+            (reasons.1, failure_message(self.set, verb, name, "{}")),
         )
-    }
-
-    fn recreating(&self, pod: &Pod) -> Action {
-        let (reason, what) = match pods::phase(pod) {
-            "Failed" => ("RecreatingFailedPod", "failed"),
-            _ => ("RecreatingTerminatedPod", "terminated"),
-        };
-        let name = |meta: &ObjectMeta| meta.name.clone().unwrap_or_default();
-        let namespace = self.set.metadata.namespace.as_deref().unwrap_or_default();
-        let (set, pod) = (name(&self.set.metadata), name(&pod.metadata));
-        let text = format!("StatefulSet {namespace}/{set} is recreating {what} Pod {pod}");
-        event(self.set, Severity::Warning, reason, text)
     }
 }

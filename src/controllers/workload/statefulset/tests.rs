@@ -1,5 +1,7 @@
 //! StatefulSet tests in a simulated cluster with random event order.
 
+mod repairs;
+
 use std::sync::Arc;
 
 use k8s_openapi::api::{
@@ -377,12 +379,8 @@ fn failed_pods_are_recreated() {
     }
     run_until_idle(&mut world, |_| {});
     assert_eq!(pods(&world), all(0..2, "web:1"));
-    assert!(
-        world
-            .events
-            .iter()
-            .any(|e| e.starts_with("RecreatingFailedPod StatefulSet ns/web is recreating failed Pod web-"))
-    );
+    let reasons: Vec<&str> = world.events[2..].iter().filter_map(|e| e.split(' ').next()).collect();
+    assert_eq!(reasons, ["SuccessfulDelete", "SuccessfulCreate"]);
 }
 
 #[test]
@@ -398,6 +396,6 @@ fn pods_that_fail_again_and_again_wait() {
         world.pass_time(100);
     }
     // Six replacements in 40 s: one immediately, then after delays of 1, 2, 4, 8 and 16 s.
-    let recreated = world.events.iter().filter(|e| e.starts_with("RecreatingFailedPod")).count();
+    let recreated = world.events.iter().filter(|e| e.starts_with("SuccessfulDelete")).count();
     assert_eq!(recreated, 6, "{:?}", world.events);
 }
