@@ -6,10 +6,6 @@
   version: MaxUnavailableStatefulSet is on by default.
 - pattern: '/Node/.*/annotations/node\.alpha\.kubernetes\.io/ttl: Kubernetes "0", Trireme null'
   manual: Nodes do not get the annotation `node.alpha.kubernetes.io/ttl`
-- pattern: '/Pod/.*/status/nominatedNodeName: Kubernetes "NODE", Trireme null'
-  version: ClearingNominatedNodeNameAfterBinding is on by default.
-- pattern: '^volumes.*/Pod/.*/status/nominatedNodeName: Kubernetes null,'
-  version: NominatedNodeNameForExpectation is on by default, and names the node of a pod that waits for its volumes.
 - pattern: '^owner-versions /(objects/)?ConfigMap/(old|mixed): .*Trireme null$'
   manual: A reference names its owner by a version or kind that is not served
 - pattern: '^namespace-pods /Namespace/\$ns/status/conditions/'

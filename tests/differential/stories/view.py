@@ -99,6 +99,9 @@ def _pod(seen: Json, node: str | None) -> Json:
     # The scheduler's message counts the nodes of other stories.
     if dig(seen, "status", "conditions", "PodScheduled", "reason") == "Unschedulable":
         seen["status"]["conditions"]["PodScheduled"].pop("message", None)
+    # Unlike 1.34, 1.35 clears a nomination at the binding, and nominates a pod that waits for its claims.
+    if node or any(one.keys() & {"persistentVolumeClaim", "ephemeral"} for one in seen["spec"].get("volumes", [])):
+        seen["status"].pop("nominatedNodeName", None)
     return json.loads(json.dumps(seen).replace(node, "NODE")) if node else seen
 
 
