@@ -6,7 +6,7 @@ pub(crate) mod image_volume;
 pub mod resources;
 pub(crate) mod sysctl;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use sha2::{Digest, Sha256};
@@ -31,6 +31,16 @@ pub(crate) fn namespace(pod: &Pod) -> &str {
 /// `NAME_NAMESPACE(UID)`, the form that upstream's messages use.
 pub(crate) fn full_name(pod: &Pod) -> String {
     format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
+}
+
+/// The pod's annotations as runtimes and the downward API get them: with its source, and the time of its arrival.
+/// That is the creation time here, so that a restart of the kubelet changes no file. Static pods have their own values.
+pub(crate) fn annotations(pod: &Pod) -> BTreeMap<String, String> {
+    let mut all = pod.metadata.annotations.clone().unwrap_or_default();
+    let seen = pod.metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default();
+    all.entry("kubernetes.io/config.seen".into()).or_insert_with(|| format!("{seen:.9}"));
+    all.entry("kubernetes.io/config.source".into()).or_insert_with(|| "api".into());
+    all
 }
 
 pub(crate) fn init_containers(spec: &PodSpec) -> &[Container] {

@@ -32,6 +32,10 @@ pub mod label {
     pub const TERMINATION_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
     /// Annotation: the termination grace period in seconds, used when the pod's API object no longer exists.
     pub const POD_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
+    /// Annotation: the container's ports as JSON, which CRI-O and monitoring agents read.
+    pub const PORTS: &str = "io.kubernetes.container.ports";
+    /// Annotation: the preStop hook as JSON.
+    pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
     /// Annotation: comma-separated IDs of the images that a container mounts. Lists of containers show no mounts.
     pub const VOLUME_IMAGES: &str = "io.trireme.container.volumeImages";
 }
@@ -86,6 +90,15 @@ impl RuntimeError {
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::NotFound { .. })
+    }
+
+    /// The runtime's own message without the call and the gRPC code, as a container's status has it.
+    #[must_use]
+    pub fn description(&self) -> String {
+        match self {
+            Self::Failed { message, .. } | Self::NotFound { message, .. } => message.clone(),
+            other => other.to_string(),
+        }
     }
 }
 

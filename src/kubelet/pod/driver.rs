@@ -37,6 +37,7 @@ use crate::{
 mod fencing;
 mod policy_gate;
 mod resizing;
+mod stopping;
 mod work;
 
 /// Admission of a resize: returns why the pod's new resources do not fit on the node, or `None` if they do.
@@ -191,6 +192,9 @@ pub struct Driver {
 impl Driver {
     /// Runs until the pod is completely removed.
     pub async fn run(mut self) {
+        if self.first_seen.is_some() {
+            work::admit(&self.shared, &self.state.pod).await;
+        }
         self.inspect();
         let now = self.state.pod.clone();
         self.event(Event::Pod(now));
@@ -402,8 +406,8 @@ impl Driver {
         // Containers run with the allocated resources, even if the spec has changed since.
         let pod = self.state.allocated_pod();
         match command {
-            Command::Event { warning, reason, message } => {
-                record_event(&shared.context, &pod, None, warning, reason, message);
+            Command::Event { container, warning, reason, message } => {
+                record_event(&shared.context, &pod, container.as_deref(), warning, reason, message);
             }
             Command::Finished => self.is_done = true,
             Command::RemoveContainer(id) => {
@@ -430,11 +434,11 @@ impl Driver {
                 self.spawn(Operation::Start(name), start.run(shared, pod.clone()));
             }
             Command::PreStop { name, id, grace } => {
-                let stop = work::Stop { name, id: id.clone(), hook: true, grace, ips: self.ips() };
+                let stop = stopping::Stop { name, id: id.clone(), hook: true, grace, ips: self.ips() };
                 self.spawn(Operation::PreStop(id), stop.prepare(shared, pod));
             }
             Command::Stop { name, id, hook, grace, message } => {
-                let stop = work::Stop { name, id: id.clone(), hook, grace, ips: self.ips() };
+                let stop = stopping::Stop { name, id: id.clone(), hook, grace, ips: self.ips() };
                 self.spawn(Operation::Stop(id), stop.run(shared, pod, message));
             }
             Command::Allocate => {
@@ -443,7 +447,7 @@ impl Driver {
             }
             Command::Resize(changes) => self.spawn(Operation::Resize, resizing::run(shared, pod, changes)),
             Command::StopSandbox(id) => {
-                self.spawn(Operation::StopSandbox(id.clone()), work::stop_sandbox(shared, pod, id));
+                self.spawn(Operation::StopSandbox(id.clone()), stopping::stop_sandbox(shared, pod, id));
             }
             Command::Teardown => self.spawn(Operation::Teardown, work::tear_down(shared, pod)),
             Command::Remove => {

@@ -15,12 +15,15 @@ use crate::{
 };
 
 /// The reasons of the events that each retry of a failed operation repeats.
-const RETRIED: [&str; 6] = [
+const RETRIED: [&str; 9] = [
+    "DNSConfigForming",
+    "ErrImageNeverPull",
     "Failed",
     "FailedCreatePodSandBox",
     "FailedKillPod",
     "FailedMount",
     "FailedToRetrieveImagePullSecret",
+    "InspectFailed",
     "Pulled",
 ];
 /// The shortest interval between two equal events of those reasons. Retries are more frequent, and each event is a write.

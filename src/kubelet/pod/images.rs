@@ -2,6 +2,7 @@
 //! it and the pod has credentials that the image was pulled with. The back-off between pulls is in `machine`.
 
 mod credentials;
+mod reference;
 
 use std::time::{Duration, Instant};
 
@@ -32,16 +33,10 @@ fn policy<'a>(specified: Option<&'a str>, image: &str) -> &'a str {
     specified.unwrap_or_else(|| api::schema::defaults::pod::pull_policy(image))
 }
 
-/// Adds `:latest` to a reference without tag or digest.
-fn normalized(image: &str) -> String {
-    let last = image.rsplit('/').next().unwrap_or(image);
-    if last.contains(':') || image.contains('@') { image.to_owned() } else { format!("{image}:latest") }
-}
-
 /// Returns the image of a container or volume, pulling it if the policy requires that.
 ///
 /// # Errors
-/// `ErrImagePull`, `ErrImageNeverPull` or `ImageInspectError`, with the runtime's message.
+/// `ErrImagePull`, `ErrImageNeverPull`, `InvalidImageName` or `ImageInspectError`, with the runtime's message.
 pub async fn ensure(
     context: &Context,
     pod: &Pod,
@@ -50,7 +45,12 @@ pub async fn ensure(
     pull_policy: Option<&str>,
     sandbox: &cri::PodSandboxConfig,
 ) -> Result<Availability, Failure> {
-    let image = normalized(reference);
+    let report = |event: &str, failure: Failure| {
+        record_event(context, pod, Some(container), true, event, failure.message.clone());
+        failure
+    };
+    let image = reference::normalized(reference);
+    let image = image.map_err(|why| report("InspectFailed", Failure::new("InvalidImageName", why)))?;
     let (policy, present) = (policy(pull_policy, &image), inspect(context, &image).await?);
     let cached = present.as_ref().filter(|_| policy != "Always");
     let cached = cached.map(|found| (found, context.pulls.access(&image, found)));
@@ -65,8 +65,8 @@ pub async fn ensure(
     }
     // The message does not reveal whether another tenant's image is on the node.
     if policy == "Never" {
-        let text = format!("Container image \"{image}\" is not present with pull policy of Never");
-        return Err(Failure::new("ErrImageNeverPull", text));
+        let text = format!("Container image \"{reference}\" is not present with pull policy of Never");
+        return Err(report("ErrImageNeverPull", Failure::new("ErrImageNeverPull", text)));
     }
     record_event(context, pod, Some(container), false, "Pulling", format!("Pulling image \"{reference}\""));
     credentials.extend(Keyring::from_node_file(&context.config.root.join("config.json")).credentials(&image));
@@ -104,14 +104,14 @@ async fn pull_and_record(
     credentials: Vec<Credential>,
     sandbox: &cri::PodSandboxConfig,
 ) -> Result<cri::Image, Failure> {
-    let failed = |why: &str| Failure::new("ErrImagePull", format!("failed to pull image \"{image}\": {why}"));
+    let failed = |why: &str| Failure::new("ErrImagePull", why);
     let unrecorded = |error| failed(&format!("cannot record the pull in the kubelet's directory: {error}"));
     let intent = context.pulls.begin(image, present).await.map_err(unrecorded)?;
     let pulled = match pull(context, image, credentials, sandbox).await {
         Ok(access) => inspect(context, image)
             .await?
             .map(|found| (found, access))
-            .ok_or("it is not there after its pull".to_owned()),
+            .ok_or(format!("image \"{image}\" is not on the node after its pull")),
         Err(error) => Err(error),
     };
     let record = pulled.as_ref().ok().map(|(found, access)| (found.id.clone(), access.clone()));
@@ -135,11 +135,20 @@ async fn pull(
     for (auth, access) in tries.chain(anonymous).collect::<Vec<_>>() {
         match context.runtime.pull_image(image, auth, Some(sandbox.clone())).await {
             Ok(_) => return Ok(access),
-            Err(error) => errors.push(error.to_string()),
+            Err(error) => errors.push(pull_error(&error)),
         }
     }
     errors.dedup();
     Err(if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) })
+}
+
+/// The text of a failed pull. It has the gRPC code unless that is `Unknown`; tools look for `code = NotFound`.
+fn pull_error(error: &RuntimeError) -> String {
+    match error {
+        RuntimeError::Failed { code: "Unknown", .. } => error.description(),
+        RuntimeError::NotFound { message, .. } => format!("rpc error: code = NotFound desc = {message}"),
+        _ => error.to_string(),
+    }
 }
 
 /// The credentials from the pod's pull secrets, and whether some are lacking because of an outage of the API server.
@@ -184,6 +193,18 @@ mod tests {
             assert_eq!(policy(None, image), expect, "{image}");
             assert_eq!(policy(Some("Never"), image), "Never", "{image}");
         }
-        assert_eq!(normalized("host:5000/web"), "host:5000/web:latest");
+    }
+
+    #[test]
+    fn errors_of_pulls() {
+        let (call, message) = ("pull_image", "why".to_owned());
+        assert_eq!(
+            pull_error(&RuntimeError::Failed { call, code: "Unknown", message: message.clone() }),
+            "why"
+        );
+        assert_eq!(
+            pull_error(&RuntimeError::NotFound { call, message }),
+            "rpc error: code = NotFound desc = why"
+        );
     }
 }

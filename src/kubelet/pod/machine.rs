@@ -20,21 +20,17 @@ use super::{
 use crate::podspec::spec;
 pub use types::{Cause, Change, Command, Event, Failure, Health, Operation, ProbeResult, Retry, Termination};
 
+mod backoff;
 mod containers;
 mod kills;
 mod resize;
+mod sandbox;
 mod termination;
 mod types;
 
-pub(crate) use containers::restarts_by_rule;
+use backoff::next_retry;
+pub(crate) use containers::{restarts_after, restarts_by_rule};
 use termination::begin_termination;
-
-const INITIAL_CRASH_BACKOFF: Duration = Duration::from_secs(10);
-const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(300);
-const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
-/// The limit for every failure but a crash and a registry's refusal. The cause may be an outage of the API server, the
-/// runtime, a driver or a disk, and the pod must go on soon after its end.
-const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
 /// The state of one pod.
 #[derive(Debug, Clone)]
@@ -79,12 +75,16 @@ pub struct State {
     pub torn_down: bool,
     /// Whether the kubelet terminated the pod by eviction or node shutdown (DisruptionTarget).
     pub disrupted: bool,
+    /// Whether the node has rejected the pod.
+    pub rejected: bool,
+    /// The longest delay between two restarts of a container.
+    pub max_crash_backoff: Duration,
     /// Whether containers and files are removed as soon as the pod has terminated, not when it is deleted.
     reclaim_on_exit: bool,
     volume_retry: Option<Retry>,
     sandbox_retry: Option<Retry>,
     teardown_retry: Option<Retry>,
-    crashes: BTreeMap<String, containers::CrashBackoff>,
+    crashes: BTreeMap<String, backoff::CrashBackoff>,
     /// How long the pod had been active when this state was created.
     age: Duration,
     /// When an instance was first seen exited, by container ID.
@@ -99,8 +99,8 @@ pub struct State {
     kill_retries: BTreeMap<Operation, Retry>,
     /// Sandboxes whose stop succeeded. One that is merely not ready may still have its network.
     stopped: BTreeSet<String>,
-    /// The resources of containers that are being started, by name.
-    starting_resources: BTreeMap<String, ResourceRequirements>,
+    /// The restart count and the resources of containers that are being started, by name.
+    starting: BTreeMap<String, (u32, ResourceRequirements)>,
     /// The changes of the resize in progress.
     resizing: Vec<Change>,
     busy: BTreeSet<Operation>,
@@ -135,6 +135,8 @@ impl State {
             volumes: false,
             torn_down: false,
             disrupted: false,
+            rejected: false,
+            max_crash_backoff: backoff::MAX_CRASH_BACKOFF,
             reclaim_on_exit: false,
             volume_retry: None,
             sandbox_retry: None,
@@ -146,7 +148,7 @@ impl State {
             kills: BTreeMap::new(),
             kill_retries: BTreeMap::new(),
             stopped: BTreeSet::new(),
-            starting_resources: BTreeMap::new(),
+            starting: BTreeMap::new(),
             resizing: Vec::new(),
             busy: BTreeSet::new(),
             gone: false,
@@ -198,6 +200,18 @@ impl State {
         self.deleted || self.gone || self.busy.contains(&Operation::Delete)
     }
 
+    /// The instances of a container whose start has finished, newest first.
+    pub fn started_instances<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
+        let starting = self.starting.get(name).map_or(u32::MAX, |(restarts, _)| *restarts);
+        self.view.of(name).filter(move |one| one.restarts < starting && one.state != InstanceState::Created)
+    }
+
+    /// Whether an instance is being stopped.
+    #[must_use]
+    pub fn is_stopping(&self, instance: &Instance) -> bool {
+        self.kills.contains_key(&instance.id)
+    }
+
     /// A container's health; one without a startup probe counts as started while it runs.
     #[must_use]
     pub fn health_of(&self, container: &Container, instance: &Instance) -> Health {
@@ -223,14 +237,6 @@ impl State {
     }
 }
 
-fn next_retry(previous: Option<&Retry>, failure: Failure, now: Now) -> Retry {
-    let image = failure.reason == "ErrImagePull" && !failure.is_outage;
-    let (first, max) =
-        if image { (INITIAL_CRASH_BACKOFF, MAX_CRASH_BACKOFF) } else { (INITIAL_BACKOFF, MAX_BACKOFF) };
-    let delay = previous.map_or(first, |previous| (previous.delay * 2).clamp(first, max));
-    Retry { failure, until: now.monotonic + delay, delay }
-}
-
 /// Applies an event to the state and returns the commands to execute.
 pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
     let mut out = Vec::new();
@@ -252,7 +258,8 @@ pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
 fn apply(state: &mut State, event: Event, now: Now, out: &mut Vec<Command>) {
     match event {
         Event::Pod(pod) => {
-            state.pod = pod;
+            let old = std::mem::replace(&mut state.pod, pod);
+            backoff::on_update(state, &old);
             let grace = state.pod.metadata.deletion_grace_period_seconds;
             if state.pod.metadata.deletion_timestamp.is_some() {
                 begin_termination(state, Cause::Deleted, grace, now);
@@ -262,7 +269,10 @@ fn apply(state: &mut State, event: Event, now: Now, out: &mut Vec<Command>) {
             state.gone = true;
             begin_termination(state, Cause::Gone, state.pod.metadata.deletion_grace_period_seconds, now);
         }
-        Event::Reject(failure) => begin_termination(state, Cause::Failed(failure), None, now),
+        Event::Reject(failure) => {
+            state.rejected = true;
+            begin_termination(state, Cause::Failed(failure), None, now);
+        }
         Event::Terminate { failure, grace, disruption } => {
             state.disrupted = disruption;
             begin_termination(state, Cause::Failed(failure), Some(grace), now);
@@ -367,7 +377,7 @@ fn on_probe(state: &mut State, id: &str, verdict: ProbeResult, now: Now, out: &m
         ProbeResult::StartupFailed(grace) => ("startup", grace),
     };
     if instance.state == InstanceState::Running && state.termination.is_none() {
-        let message = format!("Container {} failed {what} probe, will be restarted", instance.name);
+        let message = containers::kill_message(state, &instance.name, &format!("failed {what} probe"));
         containers::restart(state, &instance, grace, message, now, out);
     }
 }
@@ -404,7 +414,7 @@ fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
     let spec = spec(&pod);
     if let Some(failure) = deadline_exceeded(state, &spec, now) {
         let message = failure.message.clone();
-        out.push(Command::Event { warning: false, reason: "DeadlineExceeded", message });
+        out.push(Command::Event { container: None, warning: false, reason: "DeadlineExceeded", message });
         return begin_termination(state, Cause::Failed(failure), None, now);
     }
     if containers::are_complete(state, &spec) {
@@ -415,7 +425,7 @@ fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
         begin(state, Operation::Volumes, Command::Volumes, out);
     }
     let Some(sandbox) = state.view.ready_sandbox().map(|sandbox| sandbox.id.clone()) else {
-        return ensure_sandbox(state, now, out);
+        return sandbox::ensure(state, &spec, now, out);
     };
     // cri-dockerd lists a sandbox as ready before it has written the pod's resolv.conf.
     if !state.volumes || state.busy.contains(&Operation::Sandbox) {
@@ -434,28 +444,6 @@ fn deadline_exceeded(state: &mut State, spec: &PodSpec, now: Now) -> Option<Fail
     }
     let message = "Pod was active on the node longer than the specified deadline".to_owned();
     Some(Failure::new("DeadlineExceeded", message))
-}
-
-fn ensure_sandbox(state: &mut State, now: Now, out: &mut Vec<Command>) {
-    let alive: Vec<Instance> = state.view.alive().cloned().collect();
-    for instance in &alive {
-        let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-        stop(state, instance, 1, message, now, out);
-    }
-    let retry = state.sandbox_retry.clone();
-    if !alive.is_empty() || !state.due(&retry, now) || state.busy.contains(&Operation::Sandbox) {
-        return;
-    }
-    let attempt = state.view.sandbox().map(|sandbox| (sandbox.attempt + 1, sandbox.id.clone()));
-    if let Some((_, old)) = &attempt {
-        if state.sandbox_retry.is_none() {
-            let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-            out.push(Command::Event { warning: false, reason: "SandboxChanged", message });
-        }
-        begin(state, Operation::StopSandbox(old.clone()), Command::StopSandbox(old.clone()), out);
-    }
-    let attempt = attempt.map_or(0, |(attempt, _)| attempt);
-    begin(state, Operation::Sandbox, Command::Sandbox { attempt }, out);
 }
 
 #[cfg(test)]

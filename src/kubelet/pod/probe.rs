@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use super::{
+    cri_config::env,
     machine::{Event, ProbeResult, State},
     view::{Instance, InstanceState},
 };
@@ -120,23 +121,24 @@ fn address(state: &State, context: &Context) -> String {
     own.or(context.host.ips.first().cloned()).unwrap_or("127.0.0.1".into())
 }
 
-/// Liveness and startup probes stop when the pod terminates; readiness probes continue until the container exits.
+/// Liveness and startup probes end when the container is stopped; readiness probes continue until the container exits.
 fn wanted(state: &State) -> Vec<(Instance, Container, ProbeType)> {
     let spec = spec(&state.pod);
     let sidecars = init_containers(&spec).iter().filter(|init| is_sidecar(init));
     let mut result = Vec::new();
     for container in spec.containers.iter().chain(sidecars) {
         let Some(instance) =
-            state.view.newest(&container.name).filter(|one| one.state == InstanceState::Running)
+            state.started_instances(&container.name).next().filter(|one| one.state == InstanceState::Running)
         else {
             continue;
         };
         let started = state.health_of(container, instance).started;
+        let stays = state.termination.is_none() && !state.is_stopping(instance);
         for kind in ProbeType::ALL {
             let now = match kind {
-                ProbeType::Startup => !started && state.termination.is_none(),
+                ProbeType::Startup => !started && stays,
                 ProbeType::Readiness => started,
-                ProbeType::Liveness => started && state.termination.is_none(),
+                ProbeType::Liveness => started && stays,
             };
             if now && kind.of(container).is_some() && find(&spec, &container.name).is_some() {
                 result.push((instance.clone(), container.clone(), kind));
@@ -213,18 +215,22 @@ impl ProbeWorker {
     async fn probe_once(&self) -> Outcome {
         let limit = seconds(self.probe.timeout_seconds, 1).max(Duration::from_secs(1));
         if let Some(exec) = &self.probe.exec {
-            let command = exec.command.clone().unwrap_or_default();
+            let command = env::expand_literals(exec.command.as_deref().unwrap_or_default(), &self.container);
             return handlers::exec(self.context.runtime.as_ref(), &self.instance.id, &command, limit).await;
         }
         if let Some(get) = &self.probe.http_get {
+            if let Err(message) = handlers::port(&self.container, &get.port) {
+                return Outcome::Unknown(message);
+            }
             let caller = handlers::Caller::Probe;
             return handlers::http_outcome(
                 handlers::http_get(&self.container, &self.pod_ip, get, caller, limit).await,
             );
         }
         if let Some(tcp) = &self.probe.tcp_socket {
-            let Some(port) = handlers::port(&self.container, &tcp.port) else {
-                return Outcome::Unknown(format!("couldn't parse port {:?}", tcp.port));
+            let port = match handlers::port(&self.container, &tcp.port) {
+                Ok(port) => port,
+                Err(message) => return Outcome::Unknown(message),
             };
             let host = tcp.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&self.pod_ip);
             return handlers::tcp(host, port, limit).await;

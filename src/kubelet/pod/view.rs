@@ -28,9 +28,10 @@ pub struct Sandbox {
 }
 
 /// The state of a container instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum InstanceState {
     /// Created but not started.
+    #[default]
     Created,
     /// The process is running.
     Running,
@@ -41,7 +42,7 @@ pub enum InstanceState {
 }
 
 /// A container instance: one run of a container of the spec.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Instance {
     /// The container ID.
     pub id: String,
@@ -71,10 +72,14 @@ pub struct Instance {
     pub image_id: String,
     /// Hash of the container spec that it was created from.
     pub hash: String,
+    /// The user and groups of its first process, if the runtime reports them.
+    pub user: Option<cri::LinuxContainerUser>,
+    /// The paths in the container that are mounted recursively read-only.
+    pub recursive_mounts: Vec<String>,
 }
 
 /// All sandboxes and containers of one pod, newest first.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct View {
     /// Its sandboxes.
     pub sandboxes: Vec<Sandbox>,
@@ -190,6 +195,7 @@ fn instance(sandbox: &str, status: cri::ContainerStatus, message: String) -> Ins
     let metadata = status.metadata.clone().unwrap_or_default();
     let restarts = status.annotations.get(label::RESTART_COUNT).and_then(|count| count.parse().ok());
     let hash = status.annotations.get(label::CONTAINER_HASH).cloned().unwrap_or_default();
+    let recursive = status.mounts.into_iter().filter(|mount| mount.recursive_read_only);
     Instance {
         id: status.id,
         name: status.labels.get(label::CONTAINER_NAME).cloned().unwrap_or(metadata.name),
@@ -205,6 +211,8 @@ fn instance(sandbox: &str, status: cri::ContainerStatus, message: String) -> Ins
         image: status.image.map(|image| image.image).unwrap_or_default(),
         image_id: status.image_ref,
         hash,
+        user: status.user.and_then(|user| user.linux),
+        recursive_mounts: recursive.map(|mount| mount.container_path).collect(),
     }
 }
 
@@ -232,14 +240,14 @@ async fn termination_message(uid: &str, status: &cri::ContainerStatus) -> String
         Some(mount) => message_file(uid, Path::new(&mount.host_path)).await,
         None => None,
     };
-    let text = text.filter(|text| !text.is_empty());
     let policy = status.annotations.get(label::TERMINATION_POLICY);
     let from_log = policy.is_some_and(|policy| policy == "FallbackToLogsOnError") && status.exit_code != 0;
-    match text {
-        Some(text) => text,
-        None if from_log => crate::logs::last_lines(status.log_path.as_ref(), MAX_LOG_LINES, MAX_LOG_BYTES),
-        None => status.message.clone(),
-    }
+    let log =
+        || from_log.then(|| crate::logs::last_lines(status.log_path.as_ref(), MAX_LOG_LINES, MAX_LOG_BYTES));
+    let says_something = |text: &String| !text.is_empty();
+    text.filter(says_something)
+        .or_else(|| log().filter(says_something))
+        .unwrap_or_else(|| status.message.clone())
 }
 
 /// The last `limit` bytes of a file.
@@ -279,6 +287,21 @@ mod tests {
         }
         view.sort();
         assert_eq!(view.newest("c").map(|one| one.restarts), Some(1));
+    }
+
+    #[tokio::test]
+    async fn the_runtimes_message_stands_in_for_an_empty_log() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let status = cri::ContainerStatus {
+            exit_code: 128,
+            message: "no such file".into(),
+            log_path: log.path().display().to_string(),
+            annotations: [(label::TERMINATION_POLICY.into(), "FallbackToLogsOnError".into())].into(),
+            ..Default::default()
+        };
+        assert_eq!(termination_message("u", &status).await, "no such file");
+        std::fs::write(log.path(), "2026-11-23T10:00:00Z stdout F why\n").unwrap();
+        assert_eq!(termination_message("u", &status).await, "why\n");
     }
 
     #[test]

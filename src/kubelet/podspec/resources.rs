@@ -114,6 +114,16 @@ pub fn sum_of_limits(spec: &PodSpec, name: &str) -> i64 {
     pod_amount(spec, name, limits)
 }
 
+/// The request and the limit in thousandths by which a runtime sizes a sandbox, without the overhead.
+#[must_use]
+pub fn of_sandbox(spec: &PodSpec, name: &str) -> (i64, i64) {
+    let limit = match amount(pod_level(spec, limited), name) {
+        0 => sum_of_limits(spec, name),
+        own => own,
+    };
+    (pod_request(spec, name).saturating_sub(amount(spec.overhead.as_ref(), name)), limit)
+}
+
 fn pod_amount(spec: &PodSpec, name: &str, of: fn(&Container) -> Option<&List>) -> i64 {
     meta::rules::resources::peak_of(spec, |container| amount(of(container), name))
 }
@@ -140,7 +150,7 @@ pub fn cpu_quota(milli_cpu: i64) -> i64 {
 #[must_use]
 pub fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
     let spec = crate::podspec::spec(pod);
-    if spec.priority.is_some_and(|priority| priority >= meta::rules::placement::CRITICAL_PRIORITY) {
+    if spec.priority_class_name.as_deref() == Some("system-node-critical") {
         return -997;
     }
     match qos(&spec) {
@@ -158,11 +168,10 @@ pub fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
 /// that no container claims. A sidecar counts at least as much as the smallest regular container.
 fn memory_share(spec: &PodSpec, container: &Container) -> i64 {
     let request = |one: &Container| units(requests(one), "memory");
-    let running =
-        || spec.init_containers.iter().flatten().filter(|one| is_sidecar(one)).chain(&spec.containers);
-    let sum = running().map(request).fold(0, i64::saturating_add);
+    let sum = pod_amount(spec, "memory", requests) / 1000;
+    let count = crate::podspec::init_containers(spec).len() + spec.containers.len();
     let beyond = units(pod_level(spec, requested), "memory").saturating_sub(sum).max(0);
-    let part = beyond / i64::try_from(running().count().max(1)).unwrap_or(1);
+    let part = beyond / i64::try_from(count.max(1)).unwrap_or(1);
     let served = if is_sidecar(container) { spec.containers.iter().map(request).min() } else { None };
     request(container).max(served.unwrap_or(0)).saturating_add(part)
 }
@@ -267,6 +276,24 @@ mod tests {
         assert_eq!(container_memory_limit(&spec, of(0)), 400 * mib);
         let pod = Pod { spec: Some(spec.clone()), ..Pod::default() };
         assert_eq!((oom_score(&pod, of(0), 1000 * mib), oom_score(&pod, of(1), 1000 * mib)), (800, 900));
+    }
+
+    #[test]
+    fn oom_scores() {
+        let memory = |name: &str, amount: &str| serde_json::json!({"name": name, "resources": {"requests": {"memory": amount}}});
+        let class = |name: &str| serde_json::json!({"priorityClassName": name, "priority": 2_000_000_000, "containers": [{"name": "a"}]});
+        let shared = serde_json::json!({"resources": {"requests": {"memory": "300Mi"}},
+            "initContainers": [memory("init", "150Mi")], "containers": [{"name": "a"}, memory("b", "100Mi")]});
+        for (value, expect) in [
+            (class("system-node-critical"), &[-997][..]),
+            (class("system-cluster-critical"), &[1000]),
+            (shared, &[992, 998, 994]),
+        ] {
+            let spec = spec(value);
+            let pod = Pod { spec: Some(spec.clone()), ..Pod::default() };
+            let all = spec.init_containers.iter().flatten().chain(&spec.containers);
+            assert_eq!(all.map(|one| oom_score(&pod, one, 24_102 << 20)).collect::<Vec<_>>(), expect);
+        }
     }
 
     #[test]

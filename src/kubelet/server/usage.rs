@@ -179,7 +179,7 @@ pub(super) mod tests {
             message: String::new(),
             image: "sha256:1".into(),
             image_id: "sha256:1".into(),
-            hash: String::new(),
+            ..Instance::default()
         }
     }
 

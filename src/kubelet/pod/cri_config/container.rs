@@ -18,7 +18,7 @@ use crate::{
     context::Context,
     pod::machine::Failure,
     podspec::{
-        container_hash,
+        container_hash, full_name,
         resources::{self, CPU_PERIOD},
         spec, uid,
     },
@@ -102,6 +102,8 @@ fn annotations(spec: &PodSpec, container: &Container, parts: &ConfigInputs<'_>) 
     let path = container.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
     let policy = container.termination_message_policy.as_deref().unwrap_or("File");
     let grace = spec.termination_grace_period_seconds.unwrap_or(30);
+    let ports = container.ports.as_ref().filter(|ports| !ports.is_empty());
+    let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
     let images: Vec<&str> = parts.volume_images.values().map(|one| one.image.as_str()).collect();
     [
         (label::CONTAINER_HASH, container_hash(container)),
@@ -111,6 +113,8 @@ fn annotations(spec: &PodSpec, container: &Container, parts: &ConfigInputs<'_>) 
         (label::POD_GRACE, grace.to_string()),
     ]
     .into_iter()
+    .chain(ports.map(|ports| (label::PORTS, serde_json::json!(ports).to_string())))
+    .chain(hook.map(|hook| (label::PRE_STOP, serde_json::json!(hook).to_string())))
     .chain((!images.is_empty()).then(|| (label::VOLUME_IMAGES, images.join(","))))
     .map(|(key, value)| (key.to_owned(), value))
     .collect()
@@ -124,11 +128,15 @@ pub(crate) fn linux_resources(
 ) -> cri::LinuxContainerResources {
     let spec = spec(pod);
     let (request, limit) = resources::container_cpu(&spec, container);
+    let memory = resources::container_memory_limit(&spec, container);
+    let limits_swap = context.cgroups.limits_swap(&pod_cgroup(context, pod));
     cri::LinuxContainerResources {
         cpu_period: CPU_PERIOD,
         cpu_quota: resources::cpu_quota(limit),
         cpu_shares: resources::cpu_shares(request),
-        memory_limit_in_bytes: resources::container_memory_limit(&spec, container),
+        memory_limit_in_bytes: memory,
+        // The limit of memory plus swap, so a container with a limit does not swap.
+        memory_swap_limit_in_bytes: if limits_swap { memory } else { 0 },
         oom_score_adj: resources::oom_score(pod, container, context.memory()),
         unified: unified(context.cgroups.is_unified(), context.config.single_process_oom_kill),
         ..Default::default()
@@ -153,17 +161,16 @@ fn security(
     let of_pod = spec.security_context.clone().unwrap_or_default();
     let user = own.run_as_user.or(of_pod.run_as_user);
     if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
-        check_not_root(user, container, image)?;
+        check_not_root(pod, container, user, image)?;
     }
     let privileged = own.privileged == Some(true);
-    let image_user = image.uid.as_ref().map(|uid| uid.value);
-    let user_id = user.or(image_user);
+    let user_id = user.or(image_user(image));
     let username = if user_id.is_none() { image.username.clone() } else { String::new() };
-    let group =
-        own.run_as_group.or(of_pod.run_as_group).filter(|_| user_id.is_some() || !username.is_empty());
+    let group = own.run_as_group.or(of_pod.run_as_group);
     let profile = own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref());
     let (apparmor, apparmor_profile) = isolation::app_armor_for_runtime(isolation::app_armor(pod, container));
-    let hidden = !privileged && own.proc_mount.as_deref() != Some("Unmasked");
+    // Runtimes ignore these paths for a privileged container.
+    let hidden = own.proc_mount.as_deref() != Some("Unmasked");
     let (masked_paths, readonly_paths) = if hidden {
         (default_masked_paths(Path::new(CPU_SYSFS_DIR)), Vec::from(READ_ONLY_PATHS.map(String::from)))
     } else {
@@ -244,55 +251,34 @@ fn capabilities(own: &SecurityContext) -> cri::Capability {
     }
 }
 
-fn check_not_root(user: Option<i64>, container: &Container, image: &cri::Image) -> Result<(), Failure> {
-    let root = "container's runAsUser breaks non-root policy";
-    let message = match (user, image.uid.as_ref().map(|uid| uid.value)) {
-        (Some(0), _) => format!("{root} (container: {})", container.name),
-        (Some(_), _) => return Ok(()),
+fn check_not_root(
+    pod: &Pod,
+    container: &Container,
+    user: Option<i64>,
+    image: &cri::Image,
+) -> Result<(), Failure> {
+    let why = match (user, image_user(image)) {
+        (Some(0), _) => "container's runAsUser breaks non-root policy".to_owned(),
         (None, Some(0)) => "container has runAsNonRoot and image will run as root".to_owned(),
-        (None, Some(_)) => return Ok(()),
-        (None, None) if image.username.is_empty() => {
-            "container has runAsNonRoot and image will run as root".to_owned()
-        }
-        (None, None) => {
-            let name = &image.username;
-            format!(
-                "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root"
-            )
-        }
+        (None, None) => format!(
+            "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root",
+            image.username
+        ),
+        _ => return Ok(()),
     };
+    let message = format!("{why} (pod: \"{}\", container: {})", full_name(pod), container.name);
     Err(Failure::new("CreateContainerConfigError", message))
+}
+
+/// The image's user ID, which is 0 if it has no user; `None` if it has a user name.
+fn image_user(image: &cri::Image) -> Option<i64> {
+    image.uid.as_ref().map(|uid| uid.value).or(image.username.is_empty().then_some(0))
 }
 
 /// The path of the pod's cgroup.
 #[must_use]
 pub fn pod_cgroup(context: &Context, pod: &Pod) -> String {
     context.config.cgroups.pod(resources::qos(&spec(pod)), uid(pod))
-}
-
-/// The content of the pod's /etc/hosts.
-#[must_use]
-pub fn hosts_file(pod: &Pod, ips: &[String], cluster_domain: &str) -> String {
-    let (host, domain) = sandbox::hostname(pod, cluster_domain);
-    let mut text = String::from(
-        "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
-         fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n",
-    );
-    for ip in ips {
-        match &domain {
-            Some(domain) => text.push_str(&format!("{ip}\t{host}.{domain}\t{host}\n")),
-            None => text.push_str(&format!("{ip}\t{host}\n")),
-        }
-    }
-    let pod_spec = spec(pod);
-    let aliases = pod_spec.host_aliases.as_deref().unwrap_or_default();
-    if !aliases.is_empty() {
-        text.push_str("\n# Entries added by HostAliases.\n");
-    }
-    for alias in aliases {
-        text.push_str(&format!("{}\t{}\n", alias.ip, alias.hostnames.clone().unwrap_or_default().join("\t")));
-    }
-    text
 }
 
 #[cfg(test)]

@@ -24,14 +24,25 @@ pub fn expand(text: &str, variables: &Variables) -> String {
     replace(text, variables, &mut Vec::new())
 }
 
-/// Expands a path; an undefined variable is an error.
+/// Expands the command of an exec probe, which knows only the literal values of the container's `env`.
+#[must_use]
+pub fn expand_literals(command: &[String], container: &Container) -> Vec<String> {
+    let all = container.env.iter().flatten();
+    let literals: Variables =
+        all.map(|one| (one.name.clone(), one.value.clone().unwrap_or_default())).collect();
+    command.iter().map(|word| expand(word, &literals)).collect()
+}
+
+/// Expands a path; an undefined or empty variable is an error.
 ///
 /// # Errors
-/// Names the undefined variable.
+/// Names those variables.
 pub fn expand_strictly(text: &str, variables: &Variables) -> Result<String, String> {
     let mut missing = Vec::new();
     let path = replace(text, variables, &mut missing);
-    missing.first().map_or(Ok(path), |name| Err(format!("missing value for \"{name}\"")))
+    missing.sort();
+    missing.dedup();
+    if missing.is_empty() { Ok(path) } else { Err(format!("missing value for {}", missing.join(", "))) }
 }
 
 fn replace(text: &str, variables: &Variables, missing: &mut Vec<String>) -> String {
@@ -44,13 +55,9 @@ fn replace(text: &str, variables: &Variables, missing: &mut Vec<String>) -> Stri
             out.push('$');
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
-            match value(variables, name) {
-                Some(value) => out.push_str(value),
-                None => {
-                    out.push_str(&format!("$({name})"));
-                    missing.push(name.to_owned());
-                }
-            }
+            let value = value(variables, name);
+            out.push_str(value.unwrap_or(&format!("$({name})")));
+            missing.extend(value.is_none_or(str::is_empty).then(|| name.to_owned()));
             rest = after;
         } else {
             out.push('$');
@@ -174,7 +181,9 @@ async fn resolve_value_from(
     if let Some(reference) = &from.resource_field_ref {
         let other = reference.container_name.as_deref().filter(|name| !name.is_empty());
         let pod_spec = spec(source.pod);
-        let of = other.and_then(|name| crate::podspec::find(&pod_spec, name)).unwrap_or(container);
+        let missing = |name| config_error(format!("container {name} not found"));
+        let named = |name| crate::podspec::find(&pod_spec, name).ok_or_else(|| missing(name));
+        let of = other.map(named).transpose()?.unwrap_or(container);
         let divisor = reference.divisor.as_ref().map_or("1", |divisor| divisor.0.as_str());
         return Ok(resources::field(&pod_spec, of, &reference.resource, divisor, source.allocatable));
     }
@@ -288,7 +297,16 @@ mod tests {
             assert_eq!(expand(text, &variables), expect, "{text}");
         }
         assert_eq!(expand_strictly("x/$(A)$$", &variables).as_deref(), Ok("x/1$"));
-        assert_eq!(expand_strictly("x/$(B)", &variables), Err("missing value for \"B\"".into()));
+        let empty = vec![("Z".to_owned(), String::new())];
+        assert_eq!(expand_strictly("$(Z)/$(B)/$(B)", &empty), Err("missing value for B, Z".into()));
+    }
+
+    #[test]
+    fn probes_know_literal_values() {
+        let env = serde_json::json!([{"name": "A", "value": "a"}, {"name": "B", "value": "$(A)"},
+            {"name": "C", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]);
+        let container = serde_json::from_value(serde_json::json!({"name": "c", "env": env})).unwrap();
+        assert_eq!(expand_literals(&["$(A) $(B) [$(C)] $(D) $$".into()], &container), ["a $(A) [] $(D) $"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Checks the isolation features that a pod requests: sysctls, AppArmor, RuntimeClass, user namespaces and more.
 //!
-//! A feature that the node or its runtime lacks is never dropped silently: the pod is rejected with upstream's reason
-//! and message.
+//! A feature that the node or its runtime lacks is never dropped silently: the pod is rejected, or its sandbox
+//! fails, with upstream's reason and message.
 
 use std::path::Path;
 
@@ -16,14 +16,6 @@ use crate::{
     },
     runtime::cri,
 };
-
-/// Why a sandbox cannot be created.
-pub(crate) enum SandboxError {
-    /// This node can never run the pod.
-    Permanent(Failure),
-    /// The runtime or the API server could not be queried; the check is retried.
-    Transient(String),
-}
 
 /// Upstream's safe sysctls, which affect only the pod itself.
 const SAFE_SYSCTLS: [&str; 12] = [
@@ -107,60 +99,49 @@ pub(crate) fn sandbox_failure(why: &str) -> Failure {
     Failure::new("FailedCreatePodSandBox", message)
 }
 
-/// Whether a sandbox failed for an unknown runtime handler, by the messages of containerd, CRI-O and cri-dockerd.
-/// The CRI has no status code for it.
-#[must_use]
-pub(crate) fn is_unknown_handler(handler: &str, message: &str) -> bool {
-    let words = [
-        "no runtime for",
-        "failed to find runtime handler",
-        &format!("RuntimeHandler {handler:?} not supported"),
-    ];
-    !handler.is_empty() && words.iter().any(|words| message.contains(words))
-}
-
-/// The runtime handler of the pod's RuntimeClass; empty for the default one.
-async fn handler(context: &Context, spec: &PodSpec) -> Result<String, SandboxError> {
-    let Some(class) = spec.runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
-        return Ok(String::new());
-    };
-    let found = context.cluster.runtime_handler(class).await;
-    let found = found.map_err(|error| SandboxError::Transient(error.chain()))?;
-    found.ok_or_else(|| {
-        SandboxError::Permanent(sandbox_failure(&format!("runtimeclass.node.k8s.io \"{class}\" not found")))
-    })
-}
-
-/// Checks that this node supports the isolation that the pod requests, and returns its runtime handler.
+/// Why this node can never run the pod.
 ///
 /// # Errors
-/// When a feature is unsupported, or the check could not be completed.
-pub(crate) async fn check(context: &Context, pod: &Pod) -> Result<String, SandboxError> {
+/// When the runtime cannot be queried.
+pub(crate) async fn rejection(context: &Context, pod: &Pod) -> Result<Option<Failure>, String> {
     let spec = spec(pod);
     let refused = sysctls(&spec, &context.config.unsafe_sysctls)
         .or_else(|| without_app_armor(pod).filter(|_| !host_has_app_armor()));
-    if let Some(failure) = refused {
-        return Err(SandboxError::Permanent(failure));
-    }
-    let handler = handler(context, &spec).await?;
     let policy = spec.security_context.as_ref().and_then(|one| one.supplemental_groups_policy.as_deref());
-    let (strict, own_users) = (policy == Some("Strict"), spec.host_users == Some(false));
-    if !strict && !own_users {
+    if refused.is_some() || policy != Some("Strict") {
+        return Ok(refused);
+    }
+    let features = context.runtime.features().await.map_err(|error| error.to_string())?;
+    let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
+    Ok((!features.supplemental_groups_policy)
+        .then(|| Failure::new("SupplementalGroupsPolicyNotSupported", message)))
+}
+
+/// The runtime handler of the pod's RuntimeClass; empty for the default one.
+///
+/// # Errors
+/// When the class is missing, or its handler lacks the user namespaces that the pod requests.
+pub(crate) async fn handler(context: &Context, spec: &PodSpec) -> Result<String, String> {
+    let handler = match spec.runtime_class_name.as_deref().filter(|name| !name.is_empty()) {
+        None => String::new(),
+        Some(class) => {
+            let found = context.cluster.runtime_handler(class).await.map_err(|error| error.chain())?;
+            found.ok_or_else(|| format!("runtimeclass.node.k8s.io \"{class}\" not found"))?
+        }
+    };
+    if spec.host_users != Some(false) {
         return Ok(handler);
     }
-    let features = context.runtime.features().await;
-    let features = features.map_err(|error| SandboxError::Transient(error.to_string()))?;
-    if strict && !features.supplemental_groups_policy {
-        let message = "SupplementalGroupsPolicy=Strict is not supported in this node".to_owned();
-        return Err(SandboxError::Permanent(Failure::new("SupplementalGroupsPolicyNotSupported", message)));
+    let features = context.runtime.features().await.map_err(|error| error.to_string())?;
+    if features.of(&handler).user_namespaces {
+        return Ok(handler);
     }
-    if own_users && !features.of(&handler).user_namespaces {
-        let why = format!(
-            "can't set `spec.hostUsers: false`, RuntimeClass handler \"{handler}\" does not support user namespaces"
-        );
-        return Err(SandboxError::Permanent(sandbox_failure(&why)));
-    }
-    Ok(handler)
+    let what = if features.handlers.is_empty() {
+        "runtime".to_owned()
+    } else {
+        format!("RuntimeClass handler {handler:?}")
+    };
+    Err(format!("can't set `spec.hostUsers: false`, {what} does not support user namespaces"))
 }
 
 /// Whether the pod's runtime handler supports recursive read-only mounts; queried only if a mount requests one.
@@ -176,10 +157,7 @@ pub(crate) async fn has_recursive_read_only(
     if !container.volume_mounts.iter().flatten().any(|mount| asks(&mount.recursive_read_only)) {
         return Ok(false);
     }
-    let handler = handler(context, &spec(pod)).await.map_err(|refusal| match refusal {
-        SandboxError::Permanent(failure) => failure.message,
-        SandboxError::Transient(message) => message,
-    })?;
+    let handler = handler(context, &spec(pod)).await?;
     let features = context.runtime.features().await.map_err(|error| error.to_string())?;
     Ok(features.of(&handler).recursive_read_only_mounts)
 }

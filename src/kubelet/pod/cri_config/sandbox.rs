@@ -4,16 +4,15 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, SELinuxOptions, SeccompProfile};
 
-use super::userns;
+use super::{dns, hosts, userns};
 use crate::{
     config::Config,
     logs::log_dir,
-    podspec::{ephemeral, init_containers, name, namespace, resources, spec, sysctl::sysctl_name, uid},
+    podspec::{
+        annotations, ephemeral, init_containers, name, namespace, resources, spec, sysctl::sysctl_name, uid,
+    },
     runtime::{cri, label},
 };
-
-/// The kernel's limit of a host name.
-const MAX_HOSTNAME_LENGTH: usize = 63;
 
 /// The CRI labels that identify a pod's sandboxes and containers.
 #[must_use]
@@ -26,29 +25,10 @@ pub fn labels(pod: &Pod) -> HashMap<String, String> {
     labels
 }
 
-/// The pod's host name and, with a subdomain, its domain. `hostnameOverride` replaces both.
-#[must_use]
-pub fn hostname(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
-    let spec = spec(pod);
-    let overridden = spec.hostname_override.as_deref().filter(|name| !name.is_empty());
-    let own = spec.hostname.as_deref().filter(|name| !name.is_empty());
-    let mut host = overridden.or(own).unwrap_or(name(pod)).to_owned();
-    if host.len() > MAX_HOSTNAME_LENGTH {
-        host.truncate(MAX_HOSTNAME_LENGTH);
-        host.truncate(host.trim_end_matches(['-', '.']).len());
-    }
-    let domain = spec.subdomain.as_deref().filter(|name| !name.is_empty() && overridden.is_none());
-    (host, domain.map(|sub| format!("{sub}.{}.svc.{cluster_domain}", namespace(pod))))
-}
-
 /// The configuration of a pod's sandbox.
 #[must_use]
 pub fn config(pod: &Pod, node: &Config, attempt: u32) -> cri::PodSandboxConfig {
     let spec = spec(pod);
-    let (host, domain) = hostname(pod, &node.cluster_domain);
-    let host_network = spec.host_network == Some(true);
-    let full =
-        domain.map(|domain| format!("{host}.{domain}")).filter(|_| spec.set_hostname_as_fqdn == Some(true));
     let metadata = cri::PodSandboxMetadata {
         name: name(pod).into(),
         uid: uid(pod).into(),
@@ -57,12 +37,12 @@ pub fn config(pod: &Pod, node: &Config, attempt: u32) -> cri::PodSandboxConfig {
     };
     cri::PodSandboxConfig {
         metadata: Some(metadata),
-        hostname: if host_network { String::new() } else { full.unwrap_or(host) },
+        hostname: hosts::kernel_name(pod, &node.cluster_domain),
         log_directory: log_dir(node, pod).to_string_lossy().into_owned(),
-        dns_config: Some(dns(pod, &spec, node)),
-        port_mappings: if host_network { Vec::new() } else { ports(&spec) },
+        dns_config: Some(dns::config(pod, node).0),
+        port_mappings: ports(&spec),
         labels: labels(pod),
-        annotations: pod.metadata.annotations.clone().unwrap_or_default().into_iter().collect(),
+        annotations: annotations(pod).into_iter().collect(),
         linux: Some(linux(pod, &spec, node)),
     }
 }
@@ -95,8 +75,22 @@ fn linux(pod: &Pod, spec: &PodSpec, node: &Config) -> cri::LinuxPodSandboxConfig
         cgroup_parent: node.cgroups.pod(resources::qos(spec), uid(pod)),
         security_context: Some(security),
         sysctls: sysctls.collect(),
-        overhead: None,
-        resources: None,
+        overhead: spec.overhead.as_ref().map(|list| {
+            let cpu = resources::amount(Some(list), "cpu");
+            size((cpu, cpu), resources::amount(Some(list), "memory"))
+        }),
+        resources: Some(size(resources::of_sandbox(spec, "cpu"), resources::of_sandbox(spec, "memory").1)),
+    }
+}
+
+/// Amounts in thousandths in CRI form. Runtimes with virtual machines size those by them.
+fn size((cpu_request, cpu_limit): (i64, i64), memory_limit: i64) -> cri::LinuxContainerResources {
+    cri::LinuxContainerResources {
+        cpu_period: resources::CPU_PERIOD,
+        cpu_quota: resources::cpu_quota(cpu_limit),
+        cpu_shares: resources::cpu_shares(cpu_request),
+        memory_limit_in_bytes: memory_limit / 1000,
+        ..Default::default()
     }
 }
 
@@ -146,7 +140,10 @@ pub fn namespaces(pod: &Pod, node: &Config) -> cri::NamespaceOption {
         pid: node_or(spec.host_pid, pid),
         ipc: node_or(spec.host_ipc, cri::NamespaceMode::Pod),
         target_id: String::new(),
-        userns_options: userns::of(&node.pods(), uid(pod)).filter(|_| spec.host_users == Some(false)),
+        userns_options: match spec.host_users {
+            Some(false) => userns::of(&node.pods(), uid(pod)),
+            _ => Some(cri::UserNamespace { mode: cri::NamespaceMode::Node.into(), ..Default::default() }),
+        },
     }
 }
 
@@ -166,9 +163,11 @@ pub fn seccomp(profile: Option<&SeccompProfile>, node: &Config) -> cri::Security
 
 fn ports(spec: &PodSpec) -> Vec<cri::PortMapping> {
     let sidecars = init_containers(spec).iter().filter(|one| resources::is_sidecar(one));
-    let all = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    let mapped = all.filter(|port| port.host_port.is_some_and(|port| port > 0));
-    mapped
+    let of_sidecars =
+        sidecars.flat_map(|one| one.ports.iter().flatten()).filter(|port| port.host_port > Some(0));
+    let of_regular = spec.containers.iter().flat_map(|one| one.ports.iter().flatten());
+    of_regular
+        .chain(of_sidecars)
         .map(|port| cri::PortMapping {
             protocol: match port.protocol.as_deref() {
                 Some("UDP") => cri::Protocol::Udp,
@@ -183,83 +182,11 @@ fn ports(spec: &PodSpec) -> Vec<cri::PortMapping> {
         .collect()
 }
 
-/// A resolver configuration: servers, search domains, options.
-type Resolver = (Vec<String>, Vec<String>, Vec<String>);
-
-fn dns(pod: &Pod, spec: &PodSpec, node: &Config) -> cri::DnsConfig {
-    let own = || std::fs::read_to_string(&node.resolv_conf).map(|text| resolver(&text)).unwrap_or_default();
-    let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let cluster_first = match policy {
-        "ClusterFirstWithHostNet" => true,
-        "ClusterFirst" => spec.host_network != Some(true),
-        _ => false,
-    };
-    let (mut servers, mut searches, mut options) = match policy {
-        "None" => Resolver::default(),
-        _ if cluster_first && !node.cluster_dns.is_empty() => {
-            let domain = &node.cluster_domain;
-            let mut searches =
-                vec![format!("{}.svc.{domain}", namespace(pod)), format!("svc.{domain}"), domain.clone()];
-            searches.extend(own().1);
-            (node.cluster_dns.clone(), searches, vec!["ndots:5".to_owned()])
-        }
-        _ => own(),
-    };
-    if let Some(extra) = &spec.dns_config {
-        servers.extend(extra.nameservers.iter().flatten().cloned());
-        searches.extend(extra.searches.iter().flatten().cloned());
-        for option in extra.options.iter().flatten() {
-            let name = option.name.clone().unwrap_or_default();
-            options.retain(|one| one.split(':').next() != Some(name.as_str()));
-            options.push(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
-        }
-    }
-    let mut seen = std::collections::HashSet::new();
-    searches.retain(|domain| seen.insert(domain.clone()));
-    servers.truncate(3);
-    cri::DnsConfig { servers, searches, options }
-}
-
-fn resolver(text: &str) -> Resolver {
-    let mut result = Resolver::default();
-    for line in text.lines() {
-        let mut words = line.split_whitespace();
-        match words.next() {
-            Some("nameserver") => result.0.extend(words.next().map(str::to_owned)),
-            Some("search") => result.1 = words.map(|word| word.trim_end_matches('.').to_owned()).collect(),
-            Some("options") => result.2 = words.map(str::to_owned).collect(),
-            _ => {}
-        }
-    }
-    result
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
-
-    #[test]
-    fn resolver_files() {
-        let (servers, searches, options) =
-            resolver("# x\nnameserver 1.1.1.1\nsearch a.b. c\noptions ndots:2\n");
-        assert_eq!(
-            (servers.len(), searches, options),
-            (1, vec!["a.b".to_owned(), "c".to_owned()], vec!["ndots:2".to_owned()])
-        );
-    }
-
-    #[test]
-    fn host_names() {
-        let pod = |value: serde_json::Value| serde_json::from_value::<Pod>(value).unwrap();
-        let plain = pod(serde_json::json!({"metadata": {"name": "a", "namespace": "n"}}));
-        assert_eq!(hostname(&plain, "c.l"), ("a".into(), None));
-        let sub = pod(serde_json::json!({"metadata": {"name": "a", "namespace": "n"},
-            "spec": {"containers": [], "hostname": "h", "subdomain": "s"}}));
-        assert_eq!(hostname(&sub, "c.l"), ("h".into(), Some("s.n.svc.c.l".into())));
-        let overridden = pod(serde_json::json!({"metadata": {"name": "a", "namespace": "n"},
-            "spec": {"containers": [], "hostname": "h", "subdomain": "s", "hostnameOverride": "db.example"}}));
-        assert_eq!(hostname(&overridden, "c.l"), ("db.example".into(), None));
-    }
 
     #[derive(clap::Parser)]
     struct Command {
@@ -267,15 +194,37 @@ mod tests {
         flags: crate::Flags,
     }
 
-    #[test]
-    fn the_sandbox_does_not_use_the_pods_localhost_seccomp_profile() {
+    fn config_of(spec: serde_json::Value) -> cri::PodSandboxConfig {
         let arguments = ["kubelet", "--kubeconfig=/nonexistent", "--hostname-override=n"];
         let node = Config::new(<Command as clap::Parser>::parse_from(arguments).flags).unwrap();
-        let profile = serde_json::json!({"type": "Localhost", "localhostProfile": "narrow.json"});
-        let pod = serde_json::json!({"metadata": {"name": "a", "namespace": "n", "uid": "u"},
-            "spec": {"containers": [], "securityContext": {"seccompProfile": profile}}});
-        let made = config(&serde_json::from_value(pod).unwrap(), &node, 0);
+        let pod = json!({"metadata": {"name": "a", "namespace": "n", "uid": "u"}, "spec": spec});
+        config(&serde_json::from_value(pod).unwrap(), &node, 0)
+    }
+
+    #[test]
+    fn the_sandbox_does_not_use_the_pods_localhost_seccomp_profile() {
+        let profile = json!({"type": "Localhost", "localhostProfile": "narrow.json"});
+        let made = config_of(json!({"containers": [], "securityContext": {"seccompProfile": profile}}));
         let seccomp = made.linux.unwrap().security_context.unwrap().seccomp.unwrap();
         assert_eq!(seccomp.profile_type(), cri::security_profile::ProfileType::RuntimeDefault);
+    }
+
+    #[test]
+    fn the_runtime_learns_the_size_the_ports_and_the_source() {
+        let limited = json!({"requests": {"cpu": "20m"}, "limits": {"cpu": "500m", "memory": "50Mi"}});
+        let ports = json!([{"containerPort": 80, "hostPort": 8080}, {"containerPort": 81}]);
+        let made = config_of(json!({"overhead": {"cpu": "10m", "memory": "10Mi"},
+            "containers": [{"name": "a", "resources": limited, "ports": ports}, {"name": "unlimited"}]}));
+        let numbers =
+            |one: cri::LinuxContainerResources| (one.cpu_shares, one.cpu_quota, one.memory_limit_in_bytes);
+        let linux = made.linux.unwrap();
+        assert_eq!(linux.resources.map(numbers), Some((20, 50_000, 50 << 20)));
+        assert_eq!(linux.overhead.map(numbers), Some((10, 1000, 10 << 20)));
+        let users = linux.security_context.unwrap().namespace_options.unwrap().userns_options.unwrap();
+        assert_eq!(users.mode(), cri::NamespaceMode::Node);
+        let ports: Vec<_> =
+            made.port_mappings.iter().map(|one| (one.container_port, one.host_port)).collect();
+        assert_eq!(ports, [(80, 8080), (81, 0)]);
+        assert_eq!(made.annotations["kubernetes.io/config.source"], "api");
     }
 }

@@ -105,10 +105,6 @@ async fn update(shared: &Shared, pod: &Pod, container: &Container, id: &str) -> 
     if resources.cpu_quota == 0 {
         resources.cpu_quota = -1;
     }
-    // The runtime would keep the old memory+swap limit, which may be below the new memory limit.
-    if context.cgroups.limits_swap(&container::pod_cgroup(context, pod)) {
-        resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes;
-    }
     let updated = context.runtime.update_resources(id, resources).await;
     updated.map_err(|error| failure(error.to_string()))
 }

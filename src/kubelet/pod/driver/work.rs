@@ -1,4 +1,4 @@
-//! The operations of a pod worker: set up volumes, create the sandbox, start and stop containers, tear down.
+//! The operations of a pod worker: set up volumes, create the sandbox, start containers, tear down.
 //!
 //! Failures are reported with upstream's events and reasons.
 
@@ -7,25 +7,24 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 
-use super::{Input, Shared, fencing::wait_until_allowed, policy_gate};
+use super::{Input, Shared, fencing::wait_until_allowed, policy_gate, stopping};
 use crate::{
     error::Error,
     logs::log_dir,
     pod::{
         cri_config::{
             container::{self, ConfigInputs},
-            env, isolation, sandbox as sandboxes, userns,
+            dns, env, hosts, isolation, sandbox as sandboxes, userns,
         },
         events::record_event,
         images,
         machine::{Event, Failure},
-        probe::handlers,
         view::{Instance, View},
     },
     podspec::{find_any, full_name, image_volume, spec, uid},
@@ -35,10 +34,12 @@ use crate::{
 
 type Outcome = Result<(), Failure>;
 
-/// Minimum grace period in seconds after a preStop hook, as upstream.
-const MIN_GRACE_SECONDS: i64 = 2;
-/// A postStart hook has no timeout upstream; this limit only ends one that hangs.
-const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Rejects a new pod whose isolation this node lacks. If the runtime is away, the sandbox's creation checks again.
+pub(super) async fn admit(shared: &Shared, pod: &Pod) {
+    if let Ok(Some(refused)) = isolation::rejection(&shared.context, pod).await {
+        reject_pod(shared, pod, refused);
+    }
+}
 
 pub(super) async fn set_up_volumes(shared: Shared, pod: Arc<Pod>, ips: Vec<String>) -> Outcome {
     let set_up = volume::set_up(&shared.context, &pod, &ips);
@@ -60,25 +61,20 @@ pub(super) async fn set_up_volumes(shared: Shared, pod: Arc<Pod>, ips: Vec<Strin
 
 pub(super) async fn create_sandbox(shared: Shared, pod: Arc<Pod>, attempt: u32) -> Outcome {
     let context = &shared.context;
-    let handler = match isolation::check(context, &pod).await {
-        Ok(handler) => handler,
-        Err(isolation::SandboxError::Permanent(refused)) => return Err(reject_pod(&shared, &pod, refused)),
-        Err(isolation::SandboxError::Transient(message)) => {
-            return Err(report_sandbox_failure(&shared, &pod, &message));
-        }
-    };
-    prepare(&shared, &pod).await.map_err(|error| report_sandbox_failure(&shared, &pod, &error.chain()))?;
+    let failed = |why: String| report_sandbox_failure(&shared, &pod, &why);
+    if let Some(refused) = isolation::rejection(context, &pod).await.map_err(failed)? {
+        return Err(reject_pod(&shared, &pod, refused));
+    }
+    let handler = isolation::handler(context, &spec(&pod)).await.map_err(failed)?;
+    hosts::check(&pod, &context.config.cluster_domain).map_err(failed)?;
+    for warning in dns::config(&pod, &context.config).1 {
+        record_event(context, &pod, None, true, "DNSConfigForming", warning);
+    }
+    prepare(&shared, &pod).await.map_err(|error| failed(error.chain()))?;
     wait_until_allowed(&shared, &pod).await.map_err(isolation::sandbox_failure)?;
     let config = sandboxes::config(&pod, &context.config, attempt);
     let made = context.runtime.run_sandbox(config, &handler).await;
-    made.map(drop).map_err(|error| {
-        let message = error.to_string();
-        if isolation::is_unknown_handler(&handler, &message) {
-            reject_pod(&shared, &pod, isolation::sandbox_failure(&message))
-        } else {
-            report_sandbox_failure(&shared, &pod, &message)
-        }
-    })
+    made.map(drop).map_err(|error| failed(error.to_string()))
 }
 
 fn report_sandbox_failure(shared: &Shared, pod: &Pod, message: &str) -> Failure {
@@ -90,7 +86,8 @@ fn report_sandbox_failure(shared: &Shared, pod: &Pod, message: &str) -> Failure 
 /// Fails the pod, because this node can never satisfy its spec.
 fn reject_pod(shared: &Shared, pod: &Pod, refused: Failure) -> Failure {
     record_event(&shared.context, pod, None, true, &refused.reason, refused.message.clone());
-    let _ = shared.send.send(Input::Event(Event::Reject(refused.clone())));
+    let failure = Failure::new(&refused.reason, format!("Pod was rejected: {}", refused.message));
+    let _ = shared.send.send(Input::Event(Event::Reject(failure)));
     refused
 }
 
@@ -128,9 +125,13 @@ impl Start {
         let spec = spec(&pod);
         let Some(container) = find_any(&spec, &self.name) else { return Ok(()) };
         let result = self.start(&shared, &pod, &container).await;
-        if let Err(failure) = &result {
+        // A failed hook has its own event, which leaves out the hook's output.
+        if let Some(failure) = result.as_ref().err().filter(|failure| failure.reason != "PostStartHookError")
+        {
             let text = match failure.reason.as_str() {
-                "ErrImagePull" => format!("Error: {}", failure.reason),
+                "ErrImagePull" | "ErrImageNeverPull" | "InvalidImageName" => {
+                    format!("Error: {}", failure.reason)
+                }
                 _ => format!("Error: {}", failure.message),
             };
             record_event(&shared.context, &pod, Some(&self.name), true, "Failed", text);
@@ -138,7 +139,7 @@ impl Start {
         result
     }
 
-    async fn start(&self, shared: &Shared, pod: &Pod, container: &Container) -> Outcome {
+    async fn start(&self, shared: &Shared, pod: &Arc<Pod>, container: &Container) -> Outcome {
         let context = &shared.context;
         let sandbox_config = sandboxes::config(pod, &context.config, 0);
         let (name, policy) =
@@ -184,7 +185,7 @@ impl Start {
             () = shared.termination.cancelled() => return Err(config_error("the pod is being deleted".into())),
         };
         let created = context.runtime.create_container(&self.sandbox, config, sandbox_config).await;
-        let id = created.map_err(|error| Failure::new("CreateContainerError", error.to_string()))?;
+        let id = created.map_err(|error| Failure::new("CreateContainerError", error.description()))?;
         record_event(
             context,
             pod,
@@ -197,7 +198,7 @@ impl Start {
             .await
             .map_err(|message| Failure::new("RunContainerError", message))?;
         let started = context.runtime.start_container(&id).await;
-        started.map_err(|error| Failure::new("RunContainerError", error.to_string()))?;
+        started.map_err(|error| Failure::new("RunContainerError", error.description()))?;
         crate::logs::link(&context.config, pod, &self.name, self.restarts, &id);
         record_event(
             context,
@@ -207,7 +208,7 @@ impl Start {
             "Started",
             format!("Started container {}", self.name),
         );
-        self.post_start(shared, pod, container, &id).await
+        stopping::post_start(shared, pod, container, &id, &self.ips).await
     }
 
     /// Pulls the images that the container mounts; returns them by volume name.
@@ -290,17 +291,8 @@ impl Start {
         let logs = log_dir(config, pod).join(&self.name);
         fs::create_dir_all(&logs).map_err(Error::file("create directory", &logs))?;
         let hosts = directory.join("etc-hosts");
-        let text = if spec(pod).host_network == Some(true) {
-            let mut text = fs::read_to_string("/etc/hosts").unwrap_or_default();
-            let aliases = container::hosts_file(pod, &[], &config.cluster_domain);
-            if let Some((_, aliases)) = aliases.split_once("# Entries added by HostAliases.") {
-                text.push_str("\n# Entries added by HostAliases.");
-                text.push_str(aliases);
-            }
-            text
-        } else {
-            container::hosts_file(pod, &self.ips, &config.cluster_domain)
-        };
+        let of_node = || fs::read_to_string("/etc/hosts").unwrap_or_default();
+        let text = hosts::file(pod, &self.ips, &config.cluster_domain, of_node);
         // Running containers have this file mounted. A rewrite truncates it first, and on a full disk it would stay
         // empty.
         if !fs::read_to_string(&hosts).is_ok_and(|known| known == text) {
@@ -308,126 +300,6 @@ impl Start {
         }
         Ok((hosts, message))
     }
-
-    async fn post_start(&self, shared: &Shared, pod: &Pod, container: &Container, id: &str) -> Outcome {
-        let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
-        let Some(hook) = hook else { return Ok(()) };
-        let ip = self.ips.first().cloned().unwrap_or_default();
-        let Err(message) = run_hook(shared, container, id, &ip, hook, POST_START_TIMEOUT).await else {
-            return Ok(());
-        };
-        tracing::debug!(pod = %full_name(pod), container = self.name, message, "postStart hook failed");
-        record_event(
-            &shared.context,
-            pod,
-            Some(&self.name),
-            true,
-            "FailedPostStartHook",
-            "PostStartHook failed",
-        );
-        let grace = spec(pod).termination_grace_period_seconds.unwrap_or(30);
-        let _ = shared.context.runtime.stop_container(id, grace).await;
-        Err(Failure::new("PostStartHookError", message))
-    }
-}
-
-async fn run_hook(
-    shared: &Shared,
-    container: &Container,
-    id: &str,
-    ip: &str,
-    hook: &LifecycleHandler,
-    limit: Duration,
-) -> Result<(), String> {
-    let action = async {
-        if let Some(exec) = &hook.exec {
-            let command = exec.command.clone().unwrap_or_default();
-            return match handlers::exec(shared.context.runtime.as_ref(), id, &command, limit).await {
-                handlers::Outcome::Success(_) | handlers::Outcome::Warning(_) => Ok(()),
-                handlers::Outcome::Failed(message) | handlers::Outcome::Unknown(message) => Err(message),
-            };
-        }
-        if let Some(get) = &hook.http_get {
-            // As upstream, a hook fails only if the request does; the status code is ignored.
-            return handlers::http_get(container, ip, get, handlers::Caller::Lifecycle, limit)
-                .await
-                .map(drop);
-        }
-        if let Some(sleep) = &hook.sleep {
-            tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
-        }
-        Ok(())
-    };
-    tokio::time::timeout(limit, action).await.unwrap_or_else(|_| Err("the grace period is over".into()))
-}
-
-/// The operation that stops a container.
-pub(super) struct Stop {
-    pub(super) name: String,
-    pub(super) id: String,
-    pub(super) hook: bool,
-    pub(super) grace: i64,
-    pub(super) ips: Vec<String>,
-}
-
-impl Stop {
-    pub(super) async fn run(self, shared: Shared, pod: Arc<Pod>, message: String) -> Outcome {
-        let begun = Instant::now();
-        if !message.is_empty() {
-            record_event(&shared.context, &pod, Some(&self.name), false, "Killing", message);
-        }
-        let (name, id, grace) = (self.name.clone(), self.id.clone(), self.grace);
-        self.prepare(shared.clone(), pod.clone()).await?;
-        let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(0);
-        let left = if grace <= 1 { grace } else { (grace - used).max(MIN_GRACE_SECONDS) };
-        let stopped = shared.context.runtime.stop_container(&id, left).await;
-        stopped.map_err(|error| report_kill_failure(&shared, &pod, "KillContainer", &name, &error))
-    }
-
-    /// Runs the preStop hook, if there is one and the grace period allows it.
-    pub(super) async fn prepare(self, shared: Shared, pod: Arc<Pod>) -> Outcome {
-        let spec = spec(&pod);
-        let container = find_any(&spec, &self.name);
-        let hook =
-            container.as_ref().and_then(|one| one.lifecycle.as_ref()).and_then(|life| life.pre_stop.as_ref());
-        let (Some(container), Some(hook)) = (&container, hook.filter(|_| self.hook && self.grace > 1)) else {
-            return Ok(());
-        };
-        let limit = Duration::from_secs(u64::try_from(self.grace).unwrap_or(1));
-        let ip = self.ips.first().cloned().unwrap_or_default();
-        if let Err(message) = run_hook(&shared, container, &self.id, &ip, hook, limit).await {
-            tracing::debug!(pod = %full_name(&pod), container = self.name, message, "preStop hook failed");
-            record_event(
-                &shared.context,
-                &pod,
-                Some(&self.name),
-                true,
-                "FailedPreStopHook",
-                "PreStopHook failed",
-            );
-        }
-        Ok(())
-    }
-}
-
-pub(super) async fn stop_sandbox(shared: Shared, pod: Arc<Pod>, id: String) -> Outcome {
-    let stopped = shared.context.runtime.stop_sandbox(&id).await;
-    stopped.map_err(|error| report_kill_failure(&shared, &pod, "KillPodSandbox", uid(&pod), &error))
-}
-
-fn report_kill_failure(
-    shared: &Shared,
-    pod: &Pod,
-    action: &str,
-    target: &str,
-    error: &RuntimeError,
-) -> Failure {
-    let error = error.to_string();
-    tracing::warn!(pod = %full_name(pod), action, error, "killing failed, trying again");
-    let message =
-        format!("error killing pod: failed to {action:?} for {target:?} with {action}Error: {error:?}");
-    record_event(&shared.context, pod, None, true, "FailedKillPod", message.clone());
-    Failure::new("FailedKillPod", message)
 }
 
 /// Removes a dead container instance and its log, which the runtime does not remove.

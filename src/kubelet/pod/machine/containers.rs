@@ -2,32 +2,19 @@
 //!
 //! Invariants:
 //! - Init containers run in order, and all of them run again in a new sandbox.
+//! - Regular containers first start in order, each after the postStart hook of the one before.
 //! - A container that was stopped for a restart is restarted regardless of its exit code.
-
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::{
-    Command, Failure, INITIAL_CRASH_BACKOFF, MAX_CRASH_BACKOFF, Operation, State, begin, next_retry, stop,
-};
+use super::{Command, Failure, Operation, State, backoff, begin, next_retry, stop};
 use crate::{
     pod::{
         clock::Now,
         view::{Instance, InstanceState},
     },
-    podspec::{container_hash, ephemeral, find, full_name, init_containers, resources::is_sidecar, spec},
+    podspec::{container_hash, ephemeral, find, init_containers, resources::is_sidecar, spec},
 };
-
-/// The crash backoff is reset once a container has run this long.
-const CRASH_BACKOFF_RESET: Duration = Duration::from_secs(600);
-
-/// The backoff state of a container's last restart.
-#[derive(Debug, Clone)]
-pub(super) struct CrashBackoff {
-    delay: Duration,
-    updated: Duration,
-}
 
 /// Whether the restart policy restarts a container that exited with this code.
 fn should_restart(spec: &PodSpec, container: &Container, exit_code: i32) -> bool {
@@ -55,11 +42,15 @@ pub(crate) fn restarts_by_rule(container: &Container, exit_code: i32) -> bool {
     first.is_some_and(|rule| rule.action == "Restart")
 }
 
+/// Whether the rules or the policy restart a container that exited with this code.
+pub(crate) fn restarts_after(spec: &PodSpec, container: &Container, exit_code: i32) -> bool {
+    restarts_by_rule(container, exit_code) || should_restart(spec, container, exit_code)
+}
+
 fn is_finished(state: &State, spec: &PodSpec, container: &Container, instance: &Instance) -> bool {
     instance.state == InstanceState::Exited
         && !state.restarting.contains(&instance.id)
-        && !restarts_by_rule(container, instance.exit_code)
-        && !should_restart(spec, container, instance.exit_code)
+        && !restarts_after(spec, container, instance.exit_code)
 }
 
 /// Whether the pod has completed: all containers have exited without restart, or an init container has failed.
@@ -79,8 +70,14 @@ pub(super) fn are_complete(state: &State, spec: &PodSpec) -> bool {
 pub(super) fn run(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &mut Vec<Command>) {
     start_ephemerals(state, spec, sandbox, now, out);
     if run_init_containers(state, spec, sandbox, now, out) {
+        let mut is_waiting = false;
         for container in &spec.containers {
-            ensure_running(state, spec, container, sandbox, now, out);
+            let name = &container.name;
+            if !is_waiting || state.view.newest(name).is_some_and(|one| one.sandbox == sandbox) {
+                ensure_running(state, spec, container, sandbox, now, out);
+            }
+            // A container that keeps failing does not hold up the others.
+            is_waiting |= state.starting.contains_key(name) && !state.retries.contains_key(name);
         }
     }
     remove_dead_instances(state, spec, 1, out);
@@ -88,11 +85,9 @@ pub(super) fn run(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, ou
 
 /// Starts each ephemeral container once, even while init containers run, because those may be the debugging target.
 fn start_ephemerals(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &mut Vec<Command>) {
-    for name in ephemeral::all(spec).iter().map(|one| &one.name) {
-        let retry = state.retries.get(name).cloned();
-        if state.view.newest(name).is_none() && state.due(&retry, now) {
-            let start = Command::Start { name: name.clone(), restarts: 0, sandbox: sandbox.to_owned() };
-            begin(state, Operation::Start(name.clone()), start, out);
+    for one in ephemeral::all(spec) {
+        if state.view.newest(&one.name).is_none() {
+            ensure_running(state, spec, &ephemeral::to_container(one), sandbox, now, out);
         }
     }
 }
@@ -121,6 +116,7 @@ fn run_init_containers(
             continue;
         }
         match newest {
+            _ if state.starting.contains_key(&init.name) => return false,
             Some(one) if one.state == InstanceState::Exited && one.exit_code == 0 => {}
             Some(one) if one.state == InstanceState::Running => return false,
             _ => {
@@ -142,8 +138,7 @@ fn ensure_running(
     out: &mut Vec<Command>,
 ) {
     let operation = Operation::Start(container.name.clone());
-    let retry = state.retries.get(&container.name).cloned();
-    if state.busy.contains(&operation) || !state.due(&retry, now) {
+    if state.busy.contains(&operation) || !backoff::may_start(state, container, now, out) {
         return;
     }
     let newest = state.view.newest(&container.name).cloned();
@@ -157,7 +152,7 @@ fn ensure_running(
                 return stop(state, instance, 1, String::new(), now, out);
             }
             InstanceState::Exited if counts && is_finished(state, spec, container, instance) => return,
-            InstanceState::Exited if here && !may_restart(state, container, instance, now, out) => return,
+            InstanceState::Exited if here && !backoff::may_restart(state, instance, now, out) => return,
             InstanceState::Exited | InstanceState::Created => {}
         }
     }
@@ -166,15 +161,16 @@ fn ensure_running(
     let (name, sandbox) = (container.name.clone(), sandbox.to_owned());
     let allocated = state.allocated.get(&name).cloned();
     state
-        .starting_resources
-        .insert(name.clone(), allocated.or(container.resources.clone()).unwrap_or_default());
+        .starting
+        .insert(name.clone(), (restarts, allocated.or(container.resources.clone()).unwrap_or_default()));
     begin(state, operation, Command::Start { name, restarts, sandbox }, out);
 }
 
 /// Records the result of a start.
 pub(super) fn on_started(state: &mut State, name: String, failure: Option<Failure>, now: Now) {
     let id = state.view.newest(&name).map(|instance| instance.id.clone());
-    if let (Some(id), Some(resources)) = (id, state.starting_resources.remove(&name)) {
+    state.crashing.remove(&name);
+    if let (Some(id), Some((_, resources))) = (id, state.starting.remove(&name)) {
         state.actuated.entry(id).or_insert(resources);
     }
     match failure {
@@ -207,40 +203,30 @@ pub(super) fn restart(
 
 fn changed(state: &mut State, container: &Container, instance: &Instance, now: Now, out: &mut Vec<Command>) {
     if instance.hash != container_hash(container) {
-        let message = format!("Container {} definition changed, will be restarted", container.name);
-        restart(state, instance, None, message, now, out);
         state.restarting.insert(instance.id.clone());
+        let message = kill_message(state, &container.name, "definition changed");
+        restart(state, instance, None, message, now, out);
     }
 }
 
-/// The crash backoff: the first restart is immediate, then 10 s doubling to 5 min, reset after 10 min.
-fn may_restart(
-    state: &mut State,
-    container: &Container,
-    instance: &Instance,
-    now: Now,
-    out: &mut Vec<Command>,
-) -> bool {
-    let ended = state.exited_at.get(&instance.id).copied().unwrap_or(now.monotonic);
-    let name = container.name.clone();
-    let known =
-        state.crashes.get(&name).filter(|crash| ended.saturating_sub(crash.updated) < CRASH_BACKOFF_RESET);
-    let delay = match known.map(|crash| crash.delay) {
-        Some(delay) if now.monotonic < ended + delay => {
-            state.wake_at(ended + delay);
-            if state.crashing.insert(name.clone(), delay).is_none() {
-                let pod = full_name(&state.pod);
-                let message = format!("Back-off restarting failed container {name} in pod {pod}");
-                out.push(Command::Event { warning: true, reason: "BackOff", message });
-            }
-            return false;
-        }
-        Some(delay) => (delay * 2).min(MAX_CRASH_BACKOFF),
-        None => INITIAL_CRASH_BACKOFF,
+/// The text of the `Killing` event for a container that is stopped for a reason of its own.
+pub(super) fn kill_message(state: &State, name: &str, why: &str) -> String {
+    let spec = spec(&state.pod);
+    let Some(container) = spec.containers.iter().find(|one| one.name == name) else {
+        return format!("Init container {name} {why}");
     };
-    state.crashing.remove(&name);
-    state.crashes.insert(name, CrashBackoff { delay, updated: now.monotonic });
-    true
+    let is_forced = state.view.newest(name).is_some_and(|one| state.restarting.contains(&one.id));
+    let others_run = state
+        .view
+        .alive()
+        .any(|one| one.name != name && spec.containers.iter().any(|it| it.name == one.name));
+    if is_forced || should_restart(&spec, container, 1) {
+        format!("Container {name} {why}, will be restarted")
+    } else if others_run {
+        format!("Container {name} {why}")
+    } else {
+        format!("Stopping container {name}")
+    }
 }
 
 /// Removes dead instances, except the newest and `kept` older ones for `logs --previous` and `lastState`.

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use serde_json::json;
 
-use super::{Change, Command, Failure, Operation, Retry, State, begin, containers, next_retry};
+use super::{Change, Command, Failure, Operation, Retry, State, backoff, begin, containers, next_retry};
 use crate::{
     pod::{clock::Now, view::InstanceState},
     podspec::{
@@ -158,6 +158,11 @@ fn actuate(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<Command>) 
 /// Handles the result of an allocation.
 pub(super) fn allocation_done(state: &mut State, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
     let Some(failure) = failure else {
+        for (name, resources) in desired(&state.pod) {
+            if state.allocated.get(&name).is_some_and(|had| differ(had, &resources)) {
+                backoff::reset(state, &name);
+            }
+        }
         (state.allocated, state.resize_rejection, state.resize_retry) = (desired(&state.pod), None, None);
         state.allocated_generation = state.pod.metadata.generation;
         state.is_resizing = true;
@@ -205,7 +210,7 @@ fn resize_event(state: &State, reason: &'static str, what: &str, error: Option<&
     fields.retain(|(_, value)| !value.is_null() && value.as_array().is_none_or(|list| !list.is_empty()));
     let fields: Vec<String> = fields.into_iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
     let message = format!("Pod resize {what}: {{{}}}", fields.join(","));
-    Command::Event { warning: error.is_some(), reason, message }
+    Command::Event { container: None, warning: error.is_some(), reason, message }
 }
 
 /// Records the result of a resize, and restarts the containers whose resize policy requires it.

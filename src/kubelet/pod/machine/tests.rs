@@ -1,5 +1,6 @@
 //! Tests of the pod state machine: an event goes in, commands come out.
 
+mod backoff;
 mod resize;
 
 use super::*;
@@ -39,6 +40,7 @@ fn instance(name: &str, restarts: u32, run: InstanceState, exit_code: i32, time:
         image: "i".into(),
         image_id: "sha256:i".into(),
         hash: crate::podspec::container_hash(&container),
+        ..Instance::default()
     }
 }
 
@@ -85,14 +87,16 @@ fn only_a_registrys_failure_has_a_long_backoff() {
 }
 
 #[test]
-fn sandbox_and_volumes_are_set_up_concurrently_and_only_once() {
+fn volumes_and_then_the_sandbox_are_set_up_once() {
     let mut state = State::new(simple(), at(0));
     assert!(step(&mut state, Event::Pod(simple()), at(0)).is_empty());
     let commands = step(&mut state, Event::Seen(View::default()), at(0));
-    assert_eq!(commands, [Command::Volumes, Command::Sandbox { attempt: 0 }]);
+    assert_eq!(commands, [Command::Volumes]);
     assert!(step(&mut state, Event::Tick, at(1)).is_empty());
+    let commands = finish(&mut state, Operation::Volumes, View::default(), at(1));
+    assert_eq!(commands, [Command::Sandbox { attempt: 0 }]);
     // cri-dockerd lists the sandbox as ready while it is still being set up.
-    assert!(finish(&mut state, Operation::Volumes, view(Vec::new()), at(1)).is_empty());
+    assert!(step(&mut state, Event::Seen(view(Vec::new())), at(1)).is_empty());
     assert_eq!(step(&mut state, Event::Done(Operation::Sandbox, Ok(())), at(1)), [start("c", 0)]);
 }
 

@@ -87,8 +87,10 @@ pub enum Command {
     Delete,
     /// Remove containers, sandboxes and directories.
     Remove,
-    /// Record an event about the pod.
+    /// Record an event.
     Event {
+        /// The container that it is about; `None` for the pod.
+        container: Option<String>,
         /// Whether its type is Warning.
         warning: bool,
         /// Its reason, in CamelCase.

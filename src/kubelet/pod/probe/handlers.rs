@@ -56,22 +56,29 @@ pub struct HttpResponse {
 }
 
 /// Resolves a port number or name.
-#[must_use]
-pub fn port(container: &Container, port: &IntOrString) -> Option<u16> {
+///
+/// # Errors
+/// When the container has no port of that name.
+pub fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
             let named = container.ports.iter().flatten().find(|one| one.name.as_deref() == Some(name));
-            named.map(|one| one.container_port).or_else(|| name.parse().ok())?
+            let number = named.map(|one| one.container_port).or_else(|| name.parse().ok());
+            number.ok_or_else(|| format!("the container has no port named {name:?}"))?
         }
     };
-    u16::try_from(number).ok().filter(|port| *port > 0)
+    u16::try_from(number)
+        .ok()
+        .filter(|port| *port > 0)
+        .ok_or_else(|| format!("invalid port number: {number}"))
 }
 
 /// Runs a command in a container. It fails on a non-zero exit code or a timeout.
 pub async fn exec(runtime: &dyn Runtime, id: &str, command: &[String], limit: Duration) -> Outcome {
     let seconds = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX).max(1);
-    let timed_out = || Outcome::Failed(format!("command {:?} timed out", command.join(" ")));
+    let timed_out =
+        || Outcome::Failed(format!("command timed out: {:?} timed out after {seconds}s", command.join(" ")));
     let running = runtime.exec_sync(id, command.to_vec(), seconds);
     match tokio::time::timeout(limit + RUNTIME_DELAY, running).await {
         Ok(Ok(answer)) => {
@@ -111,15 +118,13 @@ pub async fn http_get(
     caller: Caller,
     limit: Duration,
 ) -> Result<HttpResponse, String> {
-    let Some(port) = port(container, &action.port) else {
-        return Err(format!("couldn't parse port {:?}", action.port));
-    };
+    let port = port(container, &action.port)?;
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip);
     let scheme = action.scheme.as_deref().unwrap_or("HTTP").to_lowercase();
     let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
     let bracketed = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let slash = if path.starts_with('/') { "" } else { "/" };
-    let url = format!("{scheme}://{bracketed}:{port}{slash}{path}");
+    let url = format!("{scheme}://{bracketed}:{port}{slash}{}", escaped(path));
     let headers = action.http_headers.as_deref().unwrap_or_default();
     match tokio::time::timeout(limit, follow(&url, headers, caller)).await {
         Ok(answer) => answer.map_err(|error| format!("Get \"{url}\": {error}")),
@@ -127,6 +132,20 @@ pub async fn http_get(
             "Get \"{url}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
         )),
     }
+}
+
+/// Percent-encodes the bytes that a URL's path and query cannot contain.
+fn escaped(path: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte);
+    path.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
+}
+
+/// A failed connection in the words of Go, which people search for and alert on.
+fn dial_error(address: &str, cause: &str) -> String {
+    let of_system = cause.split_once(" (os error").map(|(text, _)| text.to_lowercase());
+    format!("dial tcp {address}: {}", of_system.map_or(cause.to_owned(), |text| format!("connect: {text}")))
 }
 
 async fn follow(url: &str, headers: &[HTTPHeader], caller: Caller) -> Result<HttpResponse, String> {
@@ -209,7 +228,11 @@ async fn get(
     } else {
         Client::builder(TokioExecutor::new()).build_http().request(request).await
     };
-    let answer = sent.map_err(|error| serve::error::root_cause(&error))?;
+    let answer = sent.map_err(|error| {
+        let (address, cause) =
+            (url.authority().map_or("", |one| one.as_str()), serve::error::root_cause(&error));
+        if error.is_connect() { dial_error(address, &cause) } else { cause }
+    })?;
     let status = answer.status();
     let location = answer.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let body = Limited::new(answer.into_body(), MAX_BODY_BYTES).collect().await;
@@ -221,7 +244,7 @@ async fn get(
 pub async fn tcp(address: &str, port: u16, limit: Duration) -> Outcome {
     match tokio::time::timeout(limit, TcpStream::connect((address, port))).await {
         Ok(Ok(_)) => Outcome::Success(String::new()),
-        Ok(Err(error)) => Outcome::Failed(format!("dial tcp {address}:{port}: connect: {error}")),
+        Ok(Err(error)) => Outcome::Failed(dial_error(&format!("{address}:{port}"), &error.to_string())),
         Err(_) => Outcome::Failed(format!("dial tcp {address}:{port}: i/o timeout")),
     }
 }

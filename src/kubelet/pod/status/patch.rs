@@ -20,6 +20,13 @@ pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value> {
         };
         changed.insert(key.clone(), value);
     }
+    if changed.contains_key("conditions") {
+        let all = new.get("conditions").and_then(Value::as_array).into_iter().flatten();
+        changed.insert(
+            "$setElementOrder/conditions".into(),
+            all.map(|one| json!({"type": one["type"]})).collect(),
+        );
+    }
     for key in old.keys().filter(|key| !new.contains_key(*key)) {
         changed.insert(key.clone(), Value::Null);
     }

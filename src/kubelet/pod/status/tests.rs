@@ -1,14 +1,19 @@
 //! Tests of the pod status in each state.
 
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use serde_json::{Value, json};
+
 use super::*;
-use crate::pod::{
-    clock::Now,
-    machine::{Event, Failure, Retry, step},
-    view::{Sandbox, View},
+use crate::{
+    pod::{
+        clock::Now,
+        machine::{Event, step},
+        view::{Instance, InstanceState, Sandbox, View},
+    },
+    runtime::cri,
 };
-use k8s_openapi::api::core::v1::Pod;
-use serde_json::Value;
-use std::sync::Arc;
 
 fn at(seconds: i64) -> Timestamp {
     Timestamp::from_second(1_700_000_000 + seconds).unwrap()
@@ -43,7 +48,7 @@ fn state(run: Option<InstanceState>) -> State {
         message: String::new(),
         image: "i".into(),
         image_id: "sha256:i".into(),
-        hash: String::new(),
+        ..Instance::default()
     });
     let view = View { sandboxes: vec![sandbox], containers: containers.into_iter().collect() };
     step(&mut state, Event::Seen(view), now(1));
@@ -111,26 +116,168 @@ fn patches_hold_only_what_changed() {
     let new = generate(&state(Some(InstanceState::Running)), &Host::default(), at(3));
     let patch = patch("u", &old, &new).unwrap();
     let keys: Vec<&String> = patch["status"].as_object().unwrap().keys().collect();
-    assert_eq!(keys, ["conditions", "containerStatuses", "phase"]);
+    assert_eq!(keys, ["$setElementOrder/conditions", "conditions", "containerStatuses", "phase"]);
     let ready = &patch["status"]["conditions"][0];
     assert_eq!((ready["status"].as_str(), &ready["reason"]), (Some("True"), &Value::Null));
 }
 
-#[test]
-fn a_pull_backoff_names_the_image_that_failed() {
-    let message = |volume_image: Option<&str>| {
-        let mut state = state(None);
-        let failure = Failure {
-            volume_image: volume_image.map(Into::into),
-            ..Failure::new("ErrImagePull", "not found")
-        };
-        let retry = Retry { failure, until: Duration::ZERO, delay: Duration::from_secs(20) };
-        state.retries.insert("c".into(), retry);
-        let published = generate(&state, &Host::default(), at(2));
-        Arc::make_mut(&mut state.pod).status = Some(published);
-        let status = generate(&state, &Host::default(), at(3));
-        status.container_statuses.unwrap()[0].state.clone().unwrap().waiting.unwrap().message.unwrap()
+/// A pod whose containers have exited with these codes, or run if the code is negative. Its status is stored.
+fn stored(spec: &Value, codes: &[(&str, i32)]) -> State {
+    let mut state = state(None);
+    Arc::make_mut(&mut state.pod).spec = serde_json::from_value(spec.clone()).unwrap();
+    let instance = |(name, code): &(&str, i32)| Instance {
+        id: (*name).into(),
+        name: (*name).into(),
+        sandbox: "s".into(),
+        state: if *code < 0 { InstanceState::Running } else { InstanceState::Exited },
+        exit_code: *code,
+        ..Instance::default()
     };
-    assert_eq!(message(None), "Back-off pulling image \"i\": ErrImagePull: not found");
-    assert_eq!(message(Some("data:1")), "Back-off pulling image \"data:1\": ErrImagePull: not found");
+    state.view.containers = codes.iter().map(instance).collect();
+    store(&mut state);
+    state
+}
+
+fn store(state: &mut State) -> Value {
+    let status = generate(state, &Host::default(), at(2));
+    Arc::make_mut(&mut state.pod).status = Some(status.clone());
+    assert_eq!(generate(state, &Host::default(), at(3)), status, "a stored status is stable");
+    json!(status)
+}
+
+/// The phase, the reason of Ready, and the reason of each container's state.
+fn summary(status: &Value) -> String {
+    let all = ["initContainerStatuses", "containerStatuses"]
+        .map(|key| status[key].as_array().cloned().unwrap_or_default());
+    let state = |one: &Value| {
+        let (kind, details) = one["state"].as_object().unwrap().iter().next().unwrap();
+        format!(" {}={}", one["name"].as_str().unwrap(), details["reason"].as_str().unwrap_or(kind))
+    };
+    let ready = status["conditions"].as_array().unwrap().iter().find(|one| one["type"] == "Ready").unwrap();
+    let states: String = all.concat().iter().map(state).collect();
+    format!("{} {}{states}", status["phase"].as_str().unwrap(), ready["reason"].as_str().unwrap_or("Ready"))
+}
+
+#[test]
+fn states_before_and_after_a_deletion() {
+    let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "b"}, {"name": "a"}]});
+    let (pending, failed) = ("Pending ContainersNotReady", "Failed ContainersNotReady");
+    let (waits, unknown) = ("PodInitializing", "ContainerStatusUnknown");
+    for (codes, before, after) in [
+        (
+            &[][..],
+            format!("{pending} i={waits} a={waits} b={waits}"),
+            format!("{failed} i={unknown} a={waits} b={waits}"),
+        ),
+        (
+            &[("i", -1)],
+            format!("{pending} i=running a={waits} b={waits}"),
+            format!("{failed} i=Completed a={waits} b={waits}"),
+        ),
+        (
+            &[("i", 0), ("b", -1)],
+            format!("{pending} i=Completed a={waits} b=running"),
+            format!("{failed} i=Completed a={unknown} b=Completed"),
+        ),
+        // The init container runs again in a new sandbox.
+        (
+            &[("i", -1), ("a", 0), ("b", 1)],
+            format!("{pending} i=running a=Completed b=Error"),
+            "Failed PodFailed i=Completed a=Completed b=Error".into(),
+        ),
+    ] {
+        let mut state = stored(&spec, codes);
+        assert_eq!(summary(&store(&mut state)), before);
+        for one in &mut state.view.containers {
+            (one.state, one.exit_code) = (InstanceState::Exited, one.exit_code.max(0));
+        }
+        let mut deleted = (*state.pod).clone();
+        deleted.metadata.deletion_timestamp = Some(Time(at(2)));
+        let mut fresh = State::new(state.pod.clone(), state.since);
+        step(&mut fresh, Event::Pod(Arc::new(deleted)), state.since);
+        step(&mut fresh, Event::Seen(state.view.clone()), state.since);
+        assert_eq!(summary(&store(&mut fresh)), after);
+    }
+}
+
+#[test]
+fn a_completed_init_container_stays_so_when_the_runtime_loses_it() {
+    let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
+    let mut state = stored(&spec, &[("i", 0), ("a", -1)]);
+    state.view.containers.remove(0);
+    assert_eq!(summary(&store(&mut state)), "Running Ready i=Completed a=running");
+}
+
+#[test]
+fn a_rejected_pod_has_neither_conditions_nor_containers() {
+    let known = state(None);
+    let mut state = State::new(known.pod.clone(), known.since);
+    step(&mut state, Event::Reject(Failure::new("AppArmor", "why")), known.since);
+    step(&mut state, Event::Seen(View::default()), known.since);
+    let expect = json!({"phase": "Failed", "reason": "AppArmor", "message": "why", "qosClass": "BestEffort",
+        "observedGeneration": 1, "startTime": "2023-11-14T22:13:20Z"});
+    assert_eq!(store(&mut state), expect);
+    assert_eq!(store(&mut State::new(state.pod, known.since)), expect, "after a restart of the kubelet");
+}
+
+#[test]
+fn a_container_shows_its_user_its_mounts_and_its_resources() {
+    let mounts = json!([{"name": "v", "mountPath": "/a"}, {"name": "v", "mountPath": "/b", "readOnly": true},
+        {"name": "v", "mountPath": "/c", "readOnly": true, "recursiveReadOnly": "IfPossible"}]);
+    let mut state =
+        stored(&json!({"containers": [{"name": "a", "volumeMounts": mounts}, {"name": "b"}]}), &[("a", -1)]);
+    state.view.containers[0].user =
+        Some(cri::LinuxContainerUser { uid: 1, gid: 2, supplemental_groups: vec![2, 3] });
+    state.view.containers[0].recursive_mounts = vec!["/c".into()];
+    let all = &store(&mut state)["containerStatuses"];
+    assert_eq!(all[0]["user"], json!({"linux": {"uid": 1, "gid": 2, "supplementalGroups": [2, 3]}}));
+    let expect = json!([{"name": "v", "mountPath": "/a"},
+        {"name": "v", "mountPath": "/b", "readOnly": true, "recursiveReadOnly": "Disabled"},
+        {"name": "v", "mountPath": "/c", "readOnly": true, "recursiveReadOnly": "Enabled"}]);
+    assert_eq!(all[0]["volumeMounts"], expect);
+    assert_eq!((&all[0]["resources"], &all[1]["resources"]), (&json!({}), &Value::Null));
+}
+
+#[test]
+fn the_messages_of_a_pod_share_12_kib() {
+    for (count, expect) in [(1, 4096), (3, 4096), (5, 2457)] {
+        let containers: Vec<Value> = (0..count).map(|number| json!({"name": number.to_string()})).collect();
+        let mut state = stored(&json!({"containers": containers}), &[("0", 128)]);
+        state.view.containers[0].message = format!("first{}", "x".repeat(4091));
+        let ended = &store(&mut state)["containerStatuses"][0]["state"]["terminated"];
+        let message = ended["message"].as_str().unwrap();
+        assert_eq!((message.len(), &message[..5]), (expect, "first"));
+        assert_eq!(ended["startedAt"], "1970-01-01T00:00:00Z", "it never started");
+    }
+}
+
+#[test]
+fn conditions_of_others_come_first_and_every_closed_gate_is_named() {
+    let spec = json!({"containers": [{"name": "c"}], "readinessGates": [{"conditionType": "a"}, {"conditionType": "b"}]});
+    let mut state = stored(&spec, &[("c", -1)]);
+    let gate = PodCondition { type_: "b".into(), status: "Unknown".into(), ..PodCondition::default() };
+    Arc::make_mut(&mut state.pod).status.as_mut().unwrap().conditions.as_mut().unwrap().push(gate);
+    let status = generate(&state, &Host::default(), at(2));
+    let kinds: Vec<&str> = status.conditions.iter().flatten().map(|one| one.type_.as_str()).collect();
+    assert_eq!(
+        kinds,
+        ["b", "PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"]
+    );
+    let expect = "corresponding condition of pod readiness gate \"a\" does not exist., \
+        the status of pod readiness gate \"b\" is not \"True\", but Unknown";
+    assert_eq!(holds(&status, "Ready").message.as_deref(), Some(expect));
+}
+
+#[test]
+fn a_pod_that_has_succeeded_says_so_in_three_conditions() {
+    let mut state = stored(&json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}), &[("c", 0)]);
+    let mut fresh = State::new(state.pod.clone(), state.since);
+    step(&mut fresh, Event::Seen(std::mem::take(&mut state.view)), state.since);
+    let status = generate(&fresh, &Host::default(), at(2));
+    for (kind, expect) in [("Initialized", "True"), ("Ready", "False"), ("ContainersReady", "False")] {
+        assert_eq!(
+            (holds(&status, kind).status.as_str(), holds(&status, kind).reason.as_deref()),
+            (expect, Some("PodCompleted"))
+        );
+    }
 }

@@ -3,11 +3,8 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec};
 
+use super::containers::exit_code;
 use crate::{pod::machine::restarts_by_rule, podspec::find};
-
-fn exit_code(status: &ContainerStatus) -> Option<i32> {
-    Some(status.state.as_ref()?.terminated.as_ref()?.exit_code)
-}
 
 fn may_restart(spec: &PodSpec, container: &Container, exit_code: i32) -> bool {
     let policy = container.restart_policy.as_ref().or(spec.restart_policy.as_ref());

@@ -159,7 +159,7 @@ async fn selinux_options_and_masked_paths_are_in_the_cri_config() {
         (json!({}), "s0:c1", true),
         (json!({"seLinuxOptions": {"level": "s0:c2"}}), "s0:c2", true),
         (json!({"procMount": "Unmasked"}), "s0:c1", false),
-        (json!({"privileged": true}), "s0:c1", false),
+        (json!({"privileged": true}), "s0:c1", true),
     ] {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": {
             "securityContext": {"seLinuxOptions": {"level": "s0:c1"}},
@@ -170,6 +170,11 @@ async fn selinux_options_and_masked_paths_are_in_the_cri_config() {
         for path in ["/proc/kcore", "/sys/firmware", "/sys/devices/virtual/powercap"] {
             assert_eq!(security.masked_paths.iter().any(|one| one == path), masked, "{path} {own}");
         }
+        assert_eq!(
+            security.run_as_user.map(|user| user.value),
+            Some(0),
+            "an image without a user runs as root"
+        );
         assert_eq!(security.selinux_options.unwrap().level, level, "{own}");
     }
 }

@@ -9,8 +9,8 @@ use kubelet::context::Context;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Kubelet, TIMEOUT, api::Api, context, machine::Machine, output, pod, status_of, until,
-    until_runtime_is_ready,
+    Kubelet, TIMEOUT, api::Api, context, events::Events, machine::Machine, output, phase, pod, status_of,
+    until, until_runtime_is_ready,
 };
 
 fn app(size: u32) -> Value {
@@ -99,27 +99,19 @@ async fn a_pod_survives_its_sandbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_with_unsupported_isolation_are_rejected() {
+async fn pods_with_unsupported_isolation_do_not_run() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
-    let context = context(&machine, &api);
+    let mut context = context(&machine, &api);
+    let events = Events::of(&mut context).await;
     until_runtime_is_ready(&context).await;
     let with = |extra: Value| {
         let mut spec = json!({"nodeName": "t1", "containers": [{"name": "c", "image": "test.local/box:1", "command": ["sleep", "9"]}]});
         spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         spec
     };
-    let sandbox = "FailedCreatePodSandBox";
     let sysctl = json!([{"name": "kernel.msgmax", "value": "65536"}]);
-    let all = [
-        (
-            "no-class",
-            json!({"runtimeClassName": "missing"}),
-            sandbox,
-            "runtimeclass.node.k8s.io \"missing\" not found",
-        ),
-        ("no-handler", json!({"runtimeClassName": "strange"}), sandbox, "nobody-has-it"),
-        ("users", json!({"hostUsers": false}), sandbox, "does not support user namespaces"),
+    let rejected = [
         (
             "sysctl",
             json!({"securityContext": {"sysctls": sysctl}}),
@@ -133,13 +125,29 @@ async fn pods_with_unsupported_isolation_are_rejected() {
             "Strict",
         ),
     ];
-    let pods = all.iter().map(|(name, extra, ..)| api.put(pod(name, with(extra.clone())))).collect();
-    let kubelet = Kubelet::start(&context, pods);
-    for (name, _, reason, text) in all {
+    let waiting = [
+        (
+            "no-class",
+            json!({"runtimeClassName": "missing"}),
+            "runtimeclass.node.k8s.io \"missing\" not found",
+        ),
+        ("no-handler", json!({"runtimeClassName": "strange"}), "nobody-has-it"),
+        ("users", json!({"hostUsers": false}), "runtime does not support user namespaces"),
+    ];
+    let all = rejected.iter().map(|one| (one.0, &one.1)).chain(waiting.iter().map(|one| (one.0, &one.1)));
+    let kubelet =
+        Kubelet::start(&context, all.map(|(name, extra)| api.put(pod(name, with(extra.clone())))).collect());
+    for (name, _, reason, text) in rejected {
         let status = || api.pod(name).and_then(|pod| pod.status).unwrap_or_default();
         until(name, TIMEOUT, || status().phase.as_deref() == Some("Failed")).await;
-        assert_eq!(status().reason.as_deref(), Some(reason));
-        assert!(status().message.is_some_and(|message| message.contains(text)), "{:?}", status());
+        assert_eq!((status().reason.as_deref(), status().conditions), (Some(reason), None));
+        let fits = |message: String| message.starts_with("Pod was rejected: ") && message.contains(text);
+        assert!(status().message.is_some_and(fits), "{:?}", status());
+    }
+    for (name, _, text) in waiting {
+        let fits = |(about, message): &(String, String)| about == name && message.contains(text);
+        until(name, TIMEOUT, || events.warnings("FailedCreatePodSandBox").iter().any(fits)).await;
+        until(name, TIMEOUT, || phase(&api, name) == "Pending").await;
     }
     assert!(context.runtime.list_containers(None).await.unwrap().is_empty());
     kubelet.stop().await;

@@ -18,7 +18,7 @@ async fn page(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infal
     let port = port.or_else(|| host.rsplit(':').next()?.parse().ok()).unwrap_or(0);
     let (status, location) = match request.uri().path() {
         "/folder" => (301, Some("/folder/".to_owned())),
-        "/good" | "/a/good" => (200, None),
+        "/good" | "/a/good" | "/a%20%C3%BC" => (200, None),
         "/a/b/up" => (302, Some("../good?x=1".to_owned())),
         "/away" => (302, Some(format!("http://localhost:{port}/broken"))),
         "/circle" => (302, Some("/circle".to_owned())),
@@ -53,6 +53,8 @@ async fn the_last_redirect_decides() {
     let redirected = "Probe terminated redirects, Response body: text";
     for (path, expect) in [
         ("/good", Outcome::Success("text".into())),
+        ("/a ü", Outcome::Success("text".into())),
+        ("/a%20ü?b=c d", Outcome::Success("text".into())),
         ("/a/b/up", Outcome::Success("text".into())),
         ("/folder", Outcome::Failed("HTTP probe failed with statuscode: 404".into())),
         ("/away", Outcome::Warning(redirected.into())),
@@ -68,6 +70,15 @@ async fn the_last_redirect_decides() {
         let got = http_get(&Container::default(), "127.0.0.1", &action, Caller::Probe, limit).await;
         assert_eq!(http_outcome(got), expect, "{path}");
     }
+}
+
+#[tokio::test]
+async fn refused_connections_have_upstreams_words() {
+    let (limit, refused) = (Duration::from_secs(5), "dial tcp 127.0.0.1:1: connect: connection refused");
+    assert_eq!(tcp("127.0.0.1", 1, limit).await, Outcome::Failed(refused.into()));
+    let action = HTTPGetAction { port: IntOrString::Int(1), ..HTTPGetAction::default() };
+    let got = http_get(&Container::default(), "127.0.0.1", &action, Caller::Probe, limit).await;
+    assert_eq!(got.unwrap_err(), format!("Get \"http://127.0.0.1:1/\": {refused}"));
 }
 
 #[tokio::test]
@@ -126,7 +137,7 @@ async fn a_runtime_error_is_an_unknown_result() {
     assert_eq!(exec(&runtime, "c", &command, limit).await, Outcome::Unknown(unknown.into()));
     runtime.hang();
     let begun = Instant::now();
-    let late = Outcome::Failed("command \"true\" timed out".into());
+    let late = Outcome::Failed("command timed out: \"true\" timed out after 1s".into());
     assert_eq!(exec(&runtime, "c", &command, limit).await, late);
     assert!(begun.elapsed() < Duration::from_secs(4));
 }

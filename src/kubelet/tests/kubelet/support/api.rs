@@ -77,9 +77,13 @@ fn merge(status: &mut Value, patch: &Value) {
                     .filter(|old| !value.as_array().unwrap().iter().any(|new| new["type"] == old["type"])),
             );
             status["conditions"] = all.into();
-        } else {
+        } else if !key.starts_with('$') {
             status[key] = value.clone();
         }
+    }
+    if let Some(order) = patch["$setElementOrder/conditions"].as_array() {
+        let place = |one: &Value| order.iter().position(|other| other["type"] == one["type"]);
+        status["conditions"].as_array_mut().unwrap().sort_by_key(place);
     }
 }
 

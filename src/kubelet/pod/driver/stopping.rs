@@ -1,0 +1,142 @@
+//! Lifecycle hooks, and the operations that stop a container or a sandbox.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+
+use super::Shared;
+use crate::{
+    pod::{events::record_event, machine::Failure, probe::handlers},
+    podspec::{find_any, full_name, spec, uid},
+    runtime::RuntimeError,
+};
+
+type Outcome = Result<(), Failure>;
+
+/// Minimum grace period in seconds after a preStop hook, as upstream.
+const MIN_GRACE_SECONDS: i64 = 2;
+/// A postStart hook has no timeout upstream; this limit only ends one that hangs.
+const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Runs the postStart hook of a container that has just started, and stops the container if the hook fails.
+pub(super) async fn post_start(
+    shared: &Shared,
+    pod: &Arc<Pod>,
+    container: &Container,
+    id: &str,
+    ips: &[String],
+) -> Outcome {
+    let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
+    let Some(hook) = hook else { return Ok(()) };
+    let ip = ips.first().cloned().unwrap_or_default();
+    let running = run_hook(shared, container, id, &ip, hook, POST_START_TIMEOUT);
+    let Some(Err(message)) = shared.termination.run_until_cancelled(running).await else { return Ok(()) };
+    let name = container.name.clone();
+    tracing::debug!(pod = %full_name(pod), container = name, message, "postStart hook failed");
+    record_event(&shared.context, pod, Some(&name), true, "FailedPostStartHook", "PostStartHook failed");
+    let grace = spec(pod).termination_grace_period_seconds.unwrap_or(30);
+    let stop = Stop { name, id: id.to_owned(), hook: true, grace, ips: ips.to_vec() };
+    stop.run(shared.clone(), pod.clone(), "FailedPostStartHook".into()).await?;
+    Err(Failure::new("PostStartHookError", message))
+}
+
+async fn run_hook(
+    shared: &Shared,
+    container: &Container,
+    id: &str,
+    ip: &str,
+    hook: &LifecycleHandler,
+    limit: Duration,
+) -> Result<(), String> {
+    let action = async {
+        if let Some(exec) = &hook.exec {
+            let command = exec.command.clone().unwrap_or_default();
+            return match handlers::exec(shared.context.runtime.as_ref(), id, &command, limit).await {
+                handlers::Outcome::Success(_) | handlers::Outcome::Warning(_) => Ok(()),
+                handlers::Outcome::Failed(message) | handlers::Outcome::Unknown(message) => Err(message),
+            };
+        }
+        if let Some(get) = &hook.http_get {
+            // As upstream, a hook fails only if the request does; the status code is ignored.
+            return handlers::http_get(container, ip, get, handlers::Caller::Lifecycle, limit)
+                .await
+                .map(drop);
+        }
+        let sleep = hook.sleep.as_ref().ok_or("a hook cannot use tcpSocket: use exec, httpGet or sleep")?;
+        tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
+        Ok(())
+    };
+    tokio::time::timeout(limit, action).await.unwrap_or_else(|_| Err("the grace period is over".into()))
+}
+
+/// The operation that stops a container.
+pub(super) struct Stop {
+    pub(super) name: String,
+    pub(super) id: String,
+    pub(super) hook: bool,
+    pub(super) grace: i64,
+    pub(super) ips: Vec<String>,
+}
+
+impl Stop {
+    pub(super) async fn run(self, shared: Shared, pod: Arc<Pod>, message: String) -> Outcome {
+        let begun = Instant::now();
+        if !message.is_empty() {
+            record_event(&shared.context, &pod, Some(&self.name), false, "Killing", message);
+        }
+        let (name, id, grace) = (self.name.clone(), self.id.clone(), self.grace);
+        self.prepare(shared.clone(), pod.clone()).await?;
+        let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(0);
+        let left = if grace <= 1 { grace } else { (grace - used).max(MIN_GRACE_SECONDS) };
+        let stopped = shared.context.runtime.stop_container(&id, left).await;
+        stopped.map_err(|error| report_kill_failure(&shared, &pod, "KillContainer", &name, &error))
+    }
+
+    /// Runs the preStop hook, if there is one and the grace period allows it.
+    pub(super) async fn prepare(self, shared: Shared, pod: Arc<Pod>) -> Outcome {
+        let spec = spec(&pod);
+        let container = find_any(&spec, &self.name);
+        let hook =
+            container.as_ref().and_then(|one| one.lifecycle.as_ref()).and_then(|life| life.pre_stop.as_ref());
+        let (Some(container), Some(hook)) = (&container, hook.filter(|_| self.hook && self.grace > 1)) else {
+            return Ok(());
+        };
+        let limit = Duration::from_secs(u64::try_from(self.grace).unwrap_or(1));
+        let ip = self.ips.first().cloned().unwrap_or_default();
+        if let Err(message) = run_hook(&shared, container, &self.id, &ip, hook, limit).await {
+            tracing::debug!(pod = %full_name(&pod), container = self.name, message, "preStop hook failed");
+            record_event(
+                &shared.context,
+                &pod,
+                Some(&self.name),
+                true,
+                "FailedPreStopHook",
+                "PreStopHook failed",
+            );
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn stop_sandbox(shared: Shared, pod: Arc<Pod>, id: String) -> Outcome {
+    let stopped = shared.context.runtime.stop_sandbox(&id).await;
+    stopped.map_err(|error| report_kill_failure(&shared, &pod, "KillPodSandbox", uid(&pod), &error))
+}
+
+fn report_kill_failure(
+    shared: &Shared,
+    pod: &Pod,
+    action: &str,
+    target: &str,
+    error: &RuntimeError,
+) -> Failure {
+    let error = error.to_string();
+    tracing::warn!(pod = %full_name(pod), action, error, "killing failed, trying again");
+    let message =
+        format!("error killing pod: failed to {action:?} for {target:?} with {action}Error: {error:?}");
+    record_event(&shared.context, pod, None, true, "FailedKillPod", message.clone());
+    Failure::new("FailedKillPod", message)
+}
