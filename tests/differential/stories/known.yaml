@@ -12,3 +12,5 @@
   manual: A deleted namespace still has pods
 - pattern: '^quota-\w+ /ResourceQuota/.*/status/used/.*: Kubernetes null, Trireme "0"$'
   manual: A quota limits a name that nothing can use yet
+- pattern: '/events/CronJob/.*MissSchedule: Kubernetes null,'
+  manual: Records the event `MissSchedule`

@@ -23,6 +23,8 @@ DAEMON_SETS = Subject(
     _opening,
     [
         (4, lambda d: {"patch": SET, "image": d.pick("v1", "v2", "v3", "v4", d.image())}),
+        (1, lambda d: {"patch": SET, "spec": {d.pick("minReadySeconds", "revisionHistoryLimit"): d.pick(0, 2)}}),
+        (1, lambda d: {"patch": SET, "image": "v5", "rounds": 2}),
         (2, lambda d: {"patch": SET, "spec": {"updateStrategy": _strategy(d)}}),
         (2, lambda d: {"patch": SET, "pod": {"nodeSelector": {"rack": d.pick("r1", "r2", None)}}}),
         (1, lambda d: {"patch": SET, "pod": {"tolerations": [{"key": "a", "operator": "Exists"}]}}),

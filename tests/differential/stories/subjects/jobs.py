@@ -10,7 +10,8 @@ CRON_JOB = "CronJob/cron"
 
 
 def _failure_policy(d: Draft, actions: list[str]) -> Json:
-    by_code = {"action": d.pick(*actions), "onExitCodes": {"operator": d.pick("In", "NotIn"), "values": [42]}}
+    codes = {"operator": d.pick("In", "NotIn"), "values": [42], **d.some(containerName=["c"])}
+    by_code = {"action": d.pick(*actions), "onExitCodes": codes}
     by_condition = {"action": d.pick(*actions), "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}
     return {"rules": d.pick([by_code], [by_condition, by_code])}
 
@@ -18,6 +19,8 @@ def _failure_policy(d: Draft, actions: list[str]) -> Json:
 def _job(d: Draft) -> Step:
     spec = {"parallelism": d.pick(1, 2, 3)} | d.some(0.7, completions=[1, 3, 4], backoffLimit=[0, 1, 2])
     spec |= d.some(0.15, suspend=[True], ttlSecondsAfterFinished=[0, 3], podReplacementPolicy=["Failed"])
+    spec |= d.some(0.05, managedBy=["example.com/other", "kubernetes.io/job-controller"], activeDeadlineSeconds=[0])
+    spec |= d.pick({}, {}, {}, {"manualSelector": True, "selector": {"matchLabels": {"app": "job"}}})
     actions = ["FailJob", "Ignore", "Count"]
     if d.pick(True, False):
         spec |= {"completionMode": "Indexed", "completions": d.pick(2, 3, 4)}
@@ -42,6 +45,7 @@ JOBS = Subject(
         (2, lambda d: {"patch": JOB, "spec": {"parallelism": d.pick(0, 1, 3)}}),
         (1, lambda d: {"patch": JOB, "spec": dict.fromkeys(["parallelism", "completions"], d.pick(1, 2, 4))}),
         (1, lambda d: {"patch": JOB, "spec": {"activeDeadlineSeconds": d.pick(1, 3600)}}),
+        (1, lambda d: {"patch": JOB, "spec": {d.pick("backoffLimit", "ttlSecondsAfterFinished"): d.pick(0, 3)}}),
         (1, lambda d: {d.pick("delete", "evict"): d.pod("job")}),
     ],
     ((), ("owners",)),
@@ -77,6 +81,8 @@ CRON_JOBS = Subject(
         (3, lambda d: {"report": d.pod("cron"), "state": d.pick("succeeded", "failed")}),
         (2, lambda d: {"patch": CRON_JOB, "spec": {"suspend": d.pick(True, False)}}),
         (1, lambda d: {"patch": CRON_JOB, "spec": {"successfulJobsHistoryLimit": d.pick(0, 1)}}),
+        (1, lambda d: {"patch": CRON_JOB, "spec": {"failedJobsHistoryLimit": d.pick(0, 1)}}),
+        (1, lambda d: {"patch": CRON_JOB, "spec": {"concurrencyPolicy": d.pick("Allow", "Forbid", "Replace")}}),
         (1, lambda d: {"patch": CRON_JOB, "spec": {"startingDeadlineSeconds": None}}),
     ],
     ((), ("owners",)),

@@ -15,9 +15,23 @@ def _strategy(d: Draft) -> Json:
     return d.pick(rolling, rolling, {"type": "Recreate", "rollingUpdate": None})
 
 
+def _expression(app: str) -> Json:
+    return {"matchLabels": None, "matchExpressions": [{"key": "app", "operator": "In", "values": [app]}]}
+
+
 def _deployment(d: Draft) -> Step:
     options = d.some(strategy=[_strategy(d)], revisionHistoryLimit=[0, 1], minReadySeconds=[500])
+    options |= d.some(0.15, paused=[True], selector=[_expression("deploy")])
     return d.create(DEPLOYMENT, spec={"replicas": d.pick(1, 2, 3, 4), **options})
+
+
+def _restart(d: Draft) -> Json:
+    return {"template": {"metadata": {d.pick("labels", "annotations"): {"run": f"r{d.serial()}"}}}}
+
+
+def _roll_back(d: Draft) -> Step:
+    annotations = {"deprecated.deployment.rollback.to": d.pick("0", "1", "2")}
+    return {"patch": DEPLOYMENT, "metadata": {"annotations": annotations}}
 
 
 DEPLOYMENTS = Subject(
@@ -26,6 +40,9 @@ DEPLOYMENTS = Subject(
         (5, lambda d: {"patch": DEPLOYMENT, "image": d.image()}),
         (2, lambda d: {"patch": DEPLOYMENT, "image": d.image(), "rounds": d.pick(0, 1)}),
         (4, lambda d: {"patch": DEPLOYMENT, "spec": {"replicas": d.pick(0, 1, 2, 3, 5)}}),
+        (1, lambda d: {"patch": DEPLOYMENT, "image": d.image(), "spec": {"replicas": d.pick(1, 3)}}),
+        (1, lambda d: {"patch": DEPLOYMENT, "spec": _restart(d)}),
+        (1, _roll_back),
         (2, lambda d: {"patch": DEPLOYMENT, "spec": {"paused": d.pick(True, False)}}),
         (1, lambda d: {"patch": DEPLOYMENT, "spec": {"strategy": _strategy(d)}}),
         (1, lambda d: {"patch": DEPLOYMENT, "spec": {"revisionHistoryLimit": d.pick(0, 1)}}),
@@ -60,6 +77,7 @@ REPLICA_SETS = Subject(
         (5, lambda d: {"patch": _set(d), "spec": {"replicas": d.pick(0, 1, 2, 4)}}),
         (2, lambda d: {"patch": _set(d), "image": d.image()}),
         (1, lambda d: {"patch": _set(d), "spec": {"minReadySeconds": d.pick(0, 600)}}),
+        (1, lambda d: {"patch": _set(d), "spec": _restart(d)}),
         (1, _cost),
     ],
     ((), AROUND),

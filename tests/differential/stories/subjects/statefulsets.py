@@ -11,7 +11,7 @@ SET = "StatefulSet/sts"
 
 def _strategy(d: Draft) -> Json:
     rolling = {"type": "RollingUpdate", "rollingUpdate": {"partition": d.pick(0, 0, 1, 2)}}
-    return d.pick(rolling, rolling, {"type": "OnDelete", "rollingUpdate": None})
+    return d.pick(rolling, rolling, {"type": d.pick("OnDelete", "RollingUpdate"), "rollingUpdate": None})
 
 
 def _retention(d: Draft) -> Json:
@@ -25,6 +25,7 @@ def _opening(d: Draft) -> list[Step]:
         revisionHistoryLimit=[0, 1],
         ordinals=[{"start": 1}],
         minReadySeconds=[2],
+        serviceName=[""],
     )
     if d.pick(True, False):
         return [d.create(SET, spec=spec)]
@@ -40,6 +41,8 @@ STATEFUL_SETS = Subject(
     [
         (4, lambda d: {"patch": SET, "image": d.pick("v1", "v2", "v3", "fresh", "stuck")}),
         (4, lambda d: {"patch": SET, "spec": {"replicas": d.pick(0, 1, 2, 3)}}),
+        (2, lambda d: {"patch": SET, "image": d.pick("v1", "v2", "v4"), "rounds": 2}),
+        (1, lambda d: {"patch": SET, "spec": {d.pick("minReadySeconds", "revisionHistoryLimit"): d.pick(0, 2)}}),
         (2, lambda d: {"patch": SET, "spec": {"updateStrategy": _strategy(d)}}),
         (1, lambda d: {"patch": SET, "spec": {"ordinals": {"start": d.pick(0, 1, 2)}}}),
         (1, lambda d: {"patch": SET, "spec": {"persistentVolumeClaimRetentionPolicy": _retention(d)}}),
