@@ -16,7 +16,7 @@ from cluster import Cluster, Failure, Json
 from stories import manifests
 from stories.kinds import EVENTS, KINDS, Kind
 from stories.story import dig
-from stories.view import RACY_EVENTS, Key, Names, View, essence, name_of, view
+from stories.view import Key, Names, View, essence, name_of, view
 
 PREFIX = re.compile(r"st(\d+)-\d+[a-z]-")
 PULSE, LONGEST_PULSE = 0.25, 1.0
@@ -84,7 +84,7 @@ class Store:
         about = event["involvedObject"]
         entry = f"{about.get('kind')}/{about.get('name')}/{event.get('type')} {event.get('reason')}"
         with self._lock:
-            if event.get("reason") not in RACY_EVENTS and entry not in self._events:
+            if entry not in self._events:
                 self._events.add(entry)
                 self._view = None
                 self.touch()

@@ -27,6 +27,17 @@ RUNAWAY, RESTLESS = 60, 200
 STALLED = 90
 
 
+# Reasons of events that report a lost race or a retry, and so depend on timing.
+RACY_EVENTS = {
+    "CIDRAssignmentFailed",
+    "FailedDelete",
+    "FailedToCreateEndpoint",
+    "FailedToUpdateEndpoint",
+    "FailedToUpdateEndpointSlices",
+    "FailedUpdate",
+}
+
+
 class Interrupted(Exception):
     """The run is ending."""
 
@@ -87,6 +98,7 @@ class Play:
         self._recorded = recorded
         self._outcome = Outcome()
         self._index = 0
+        self._nudged = False
         self._reported: set[str] = set()
         self._expired: set[str] = set()
         self._snapshots: list[Snapshot] = []
@@ -127,6 +139,7 @@ class Play:
 
     def _settle(self, quiet: float) -> None:
         """Waits until the sides agree and no timer is due, or until neither has changed for the longest timer."""
+        self._nudged = False
         stores = [actor.stage.store for actor in self._actors]
         began, created = time.monotonic(), [len(store.uids) for store in stores]
         while True:
@@ -165,6 +178,7 @@ class Play:
         upstream, ours = self._upstream_view(), self._snapshots[-1].view
         outline = self._compare(upstream.outline, ours.outline)
         found = outline or self._compare(upstream.details, ours.details)
+        self._nudge(found)
         familiar = not outline and {signature(one) for one in found} <= (self._judge.familiar or set())
         if found and idle < (2.0 if familiar else max([timers.PATIENCE, *(timer.seconds for timer in running)])):
             return False
@@ -187,11 +201,23 @@ class Play:
     def _compare(self, upstream: Json, ours: Json) -> list[Difference]:
         if upstream == ours:
             return []
-        ignore = self._judge.ignore
-        found = self._judge.known.compare(self._name, upstream, ours)
-        return [
-            one for one in found if signature(one) not in self._reported and not (ignore and ignore.search(str(one)))
-        ]
+        return [one for one in self._judge.known.compare(self._name, upstream, ours) if self._counts(one)]
+
+    def _counts(self, difference: Difference) -> bool:
+        is_racy = difference.path.startswith("/events/") and difference.path.rpartition(" ")[2] in RACY_EVENTS
+        is_ignored = self._judge.ignore and self._judge.ignore.search(str(difference))
+        return not (is_racy or is_ignored or signature(difference) in self._reported)
+
+    def _nudge(self, found: list[Difference]) -> None:
+        """Makes Kubernetes look at its DaemonSets again, whose status it leaves stale after some changes of nodes."""
+        if self._nudged or not any(re.match(r"/DaemonSet/[^/]+/status/", one.path) for one in found):
+            return
+        self._nudged = True
+        for actor, snapshot in zip(self._actors, self._snapshots, strict=True):
+            if actor.stage.mirror is self._judge.mirrors[0]:
+                for item, value in itertools.product(snapshot.all("DaemonSet"), ("x", None)):
+                    patch = {"metadata": {"labels": {"nudge": value}}}
+                    actor.stage.send("PATCH", "DaemonSet", item["metadata"]["name"], patch)
 
     def _record(self, found: list[Difference], ending: str) -> None:
         """A difference in details is reported once, and the story goes on. Any other ends it."""

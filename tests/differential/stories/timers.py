@@ -55,12 +55,15 @@ def _pod(pod: Json, snapshot: Snapshot, _: Nodes) -> Iterator[Timer]:
     if "nodeName" not in spec:
         if not condition(pod, "PodScheduled") and not is_deleted and spec["schedulerName"] == "default-scheduler":
             yield Timer("first scheduling", PATIENCE)
-        yield Timer("scheduler's back-off", 15, due=False)
+        yield Timer("scheduler's back-off or pod collector's period", 25 if is_deleted else 15, due=False)
     elif not (node := snapshot.objects.get(("Node", spec["nodeName"]))):
         yield Timer("pod collector's quarantine", 90)
     elif is_deleted:
         if "node.kubernetes.io/out-of-service" in _taints(node, "NoExecute") | _taints(node, "NoSchedule"):
             yield Timer("pod collector's period", 25)
+    elif pod["status"]["phase"] == "Failed":
+        if {owner["kind"] for owner in pod["metadata"].get("ownerReferences", [])} & {"DaemonSet", "StatefulSet"}:
+            yield Timer("back-off after a failure", PATIENCE)
     elif keys := _taints(node, "NoExecute"):
         for toleration in spec.get("tolerations", []):
             if _is_short(seconds := toleration.get("tolerationSeconds")) and toleration.get("key", "") in {"", *keys}:

@@ -44,14 +44,6 @@ UNSEEN: dict[str, Json] = {
     "ControllerRevision": {"data": None},
 }
 
-# Reasons of events that report a lost race or a retry, and so depend on timing.
-RACY_EVENTS = {
-    "FailedToUpdateEndpoint",
-    "CIDRAssignmentFailed",
-    "FailedToCreateEndpoint",
-    "FailedToUpdateEndpointSlices",
-}
-
 
 def _scrub(value: Json, generation: int | None) -> Json:
     if isinstance(value, list):

@@ -13,7 +13,9 @@ def _recreate(d: Draft) -> list[Step]:
     """The new workload finds what the old one has orphaned."""
     app = d.app()
     target = f"{d.apps[app]}/{app}"
-    return [{"delete": target, "propagationPolicy": d.pick(*POLICIES)}, d.creation(target)]
+    # In Kubernetes, the controllers of these kinds race with the garbage collector during a foreground deletion.
+    policies = [one for one in POLICIES if one != "Foreground" or d.apps[app] not in ("StatefulSet", "CronJob")]
+    return [{"delete": target, "propagationPolicy": d.pick(*policies)}, d.creation(target)]
 
 
 OWNERS = Subject(

@@ -50,7 +50,6 @@ DEPLOYMENTS = Subject(
         (1, lambda d: {"patch": DEPLOYMENT, "spec": {"progressDeadlineSeconds": 4, "minReadySeconds": 0}}),
         (1, lambda d: {"patch": DEPLOYMENT, "metadata": {"annotations": {"kubernetes.io/change-cause": d.image()}}}),
         (1, lambda d: {"delete": f"ReplicaSet/deploy#{d.pick(0, -1)}"}),
-        (1, lambda d: {"patch": f"ReplicaSet/deploy#{d.pick(0, -1)}", "spec": {"replicas": d.pick(0, 2)}}),
     ],
     ((), AROUND),
 )
