@@ -22,10 +22,9 @@ fi
 # shellcheck disable=SC2016 # the inner shell expands it
 exec unshare --mount --propagation unchanged sh -euc '
     cover() { mount --make-slave "$(findmnt --first-only --noheadings --output TARGET --target "$2")"; mount --bind "$1" "$2"; }
-    for path in /var/lib/kubelet /var/log/containers; do
-        mkdir -p "$path" "$0/fixed$path"
-        cover "$0/fixed$path" "$path"
-    done
+    mkdir -p /var/lib/kubelet /var/log/containers "$0/fixed/kubelet" "$0/containers"
+    cover "$0/fixed/kubelet" /var/lib/kubelet
+    cover "$0/containers" /var/log/containers
     for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys \
         kernel/keys/root_maxbytes; do
         cat "/proc/sys/$setting" >"$0/fixed/${setting##*/}"
