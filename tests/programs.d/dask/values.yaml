@@ -1,0 +1,3 @@
+image: {name: demo.local/dask, tag: "1"}
+volumes: $VOLUMES
+volumeMounts: $MOUNTS
