@@ -1,6 +1,5 @@
 # Sourced, not run. Installs and runs one program of tests/programs, and has the functions that jobs share.
 # No registry is needed: a program's image is almost empty, and its pods mount the machine's /usr and the program's folder.
-# shellcheck disable=SC2154 # tests/programs sets repository, cache and sandbox
 
 load() { # load PROGRAM: reads its job.sh, and sets `prefix`, the folder that it is installed in
     program=$1 conda=() pypi=()
