@@ -14,3 +14,5 @@
   manual: A quota limits a name that nothing can use yet
 - pattern: '/events/CronJob/.*MissSchedule: Kubernetes null,'
   manual: Records the event `MissSchedule`
+- pattern: '^preemption.*(/volumesAttached: .*kubernetes.io/iscsi/.*|SuccessfulAttachVolume: Kubernetes true), Trireme null$'
+  manual: 'Not supported for volumes: the types `iscsi`'

@@ -101,7 +101,8 @@ def _workload(item: Json, *_: object) -> Iterator[Timer]:
 
 def _claim(claim: Json, snapshot: Snapshot, _: Nodes) -> Iterator[Timer]:
     """The binder looks at a waiting claim again only every 15 s."""
-    if dig(claim, "status", "phase") != "Bound":
+    own = snapshot.objects.get(("PersistentVolume", claim["spec"].get("volumeName")))
+    if dig(claim, "status", "phase") != "Bound" or not dig(own, "spec", "claimRef"):
         yield Timer("binder's period", 20, due=False)
         for volume in snapshot.all("PersistentVolume"):
             is_newer = int(volume["metadata"]["resourceVersion"]) > int(claim["metadata"]["resourceVersion"])

@@ -44,11 +44,16 @@ def _claim(d: Draft) -> Step:
     return {"create": f"PersistentVolumeClaim/c{d.serial()}", "spec": {"storageClassName": "$class", **options}}
 
 
-def _user(d: Draft) -> Step:
+def _user(d: Draft) -> list[Step]:
+    """A gate keeps the scheduler from racing with the creation of an ephemeral volume's claim."""
     claim: Json = {"persistentVolumeClaim": {"claimName": d.pick(*_names(d, "PersistentVolumeClaim"))}}
     ephemeral = {"ephemeral": {"volumeClaimTemplate": {"spec": {**claim_spec(), "storageClassName": "$class"}}}}
-    pod = {"volumes": [{"name": "data", **d.pick(claim, claim, claim, ephemeral)}]}
-    return d.create(f"Pod/p{d.serial()}", pod=pod | d.some(0.3, nodeSelector=[{"rack": "r2"}]))
+    source, name = d.pick(claim, claim, claim, ephemeral), f"Pod/p{d.serial()}"
+    pod = {"volumes": [{"name": "data", **source}]} | d.some(0.3, nodeSelector=[{"rack": "r2"}])
+    if source is claim:
+        return [d.create(name, pod=pod)]
+    gates = [{"name": "example.com/gate"}]
+    return [d.create(name, pod={**pod, "schedulingGates": gates}), {"patch": name, "pod": {"schedulingGates": None}}]
 
 
 def _lose(d: Draft) -> list[Step]:
@@ -79,7 +84,7 @@ def _opening(d: Draft) -> list[Step]:
         )
     d.steps += [{"create": "StorageClass/$class", **storage, "together": True}, _volume(d)]
     d.steps.append(_claim(d))
-    return [_user(d)]
+    return _user(d)
 
 
 VOLUMES = Subject(
