@@ -40,5 +40,11 @@ Trireme does not support them, as docs/compatibility.md says:
   - VolumeProjection.podCertificate
 It needs containerd 2.1:
   - Volume.image
-Only controllers read it:
-  - EphemeralVolumeSource.volumeClaimTemplate
+Only controllers read them:
+  - PersistentVolumeClaimSpec.dataSource
+  - PersistentVolumeClaimSpec.dataSourceRef
+  - PersistentVolumeClaimSpec.selector
+  - PersistentVolumeClaimSpec.volumeAttributesClassName
+  - PersistentVolumeClaimSpec.volumeMode
+  - PersistentVolumeClaimTemplate.metadata
+  - VolumeResourceRequirements.limits

@@ -152,7 +152,7 @@ generic-ephemeral:
     nodeName: null
     nodeSelector: {kubernetes.io/hostname: w1}
     schedulingGates: [{name: example.com/bound}]
-    volumes: [{name: v, ephemeral: {volumeClaimTemplate: {metadata: {labels: {a: b}}, spec: *request}}}]
+    volumes: [{name: v, ephemeral: {volumeClaimTemplate: {spec: *request}}}]
   steps:
     - kubectl: [wait, --for=create, pvc/generic-ephemeral-v, --timeout=50s]
     - kubectl: [wait, '--for=jsonpath={.status.phase}=Bound', pvc/generic-ephemeral-v, --timeout=50s]
