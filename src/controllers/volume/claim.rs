@@ -218,7 +218,10 @@ fn waiting_for(stores: &Stores, claim: &PersistentVolumeClaim) -> (&'static str,
         users.iter().filter(is_pending).filter_map(|pod| pod.metadata.name.as_deref()).collect();
     let noun = match names.len() {
         0 => {
-            return ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".into());
+            return (
+                "WaitForFirstConsumer",
+                "waiting for first consumer to be created before binding".into(),
+            );
         }
         1 => "pod",
         _ => "pods",

@@ -149,7 +149,7 @@ impl View<'_> {
         };
         let startup = (name == "cpu").then_some(self.startup);
         let of = |reading: &Reading| reading.usage(container, name);
-        self.average(&groups::group_pods(&pods, &readings, of, startup, self.context.now), &goal)
+        self.average(&groups::group_pods(&pods, &readings, of, startup, self.context.now), &goal, name)
     }
 
     /// Rejects readings in which a pod uses far more than its node's capacity.
@@ -188,7 +188,7 @@ impl View<'_> {
         let readings = self.metric(&metric.name, query)?;
         let goal = Goal::Average(milli(target.average_value.as_ref())?);
         let value = |reading: &Reading| Some(reading.value());
-        self.average(&groups::group_pods(self.pods, &readings, value, None, self.context.now), &goal)
+        self.average(&groups::group_pods(self.pods, &readings, value, None, self.context.now), &goal, "")
     }
 
     fn object(
@@ -250,7 +250,13 @@ impl View<'_> {
         }
     }
 
-    fn average(&self, groups: &PodGroups, goal: &Goal) -> Result<(i32, MetricValueStatus), Unresolved> {
+    /// The proposal of a metric with a value for each pod. `resource` is empty for a custom metric.
+    fn average(
+        &self,
+        groups: &PodGroups,
+        goal: &Goal,
+        resource: &str,
+    ) -> Result<(i32, MetricValueStatus), Unresolved> {
         if self.pods.is_empty() {
             return failed("no pods returned by selector while calculating replica count".into());
         }
@@ -260,7 +266,12 @@ impl View<'_> {
         };
         let replicas = replicas::for_pods(self.current, groups, goal, self.tolerance).unwrap_or(self.current);
         let percent = matches!(goal, Goal::Utilization(..)).then(|| i32::try_from(level).unwrap_or(i32::MAX));
-        let average_value = Some(to_quantity(average));
+        let average_value = Some(match resource {
+            "memory" if average % 1000 == 0 => {
+                Quantity(quantity::Quantity::from_bytes(average / 1000).to_string())
+            }
+            _ => to_quantity(average),
+        });
         Ok((replicas, MetricValueStatus { average_utilization: percent, average_value, value: None }))
     }
 

@@ -308,6 +308,14 @@ fn metrics_of_other_kinds() {
         vec![reading("p0"), reading("p1")],
         (4, json!({"averageValue": "300m"})),
     );
+    let memory = BTreeMap::from([("web".into(), BTreeMap::from([("memory".into(), 10_485_760_000)]))]);
+    let target = json!({"type": "AverageValue", "averageValue": "10Mi"});
+    check(
+        json!({"type": "Resource", "resource": {"name": "memory", "target": target}}),
+        Query::Usage { namespace: namespace(), selector: selector() },
+        ["p0", "p1"].map(|pod| Reading { values: memory.clone(), ..reading(pod) }).into(),
+        (2, json!({"averageValue": "10Mi"})),
+    );
 }
 
 #[test]
