@@ -136,6 +136,7 @@ impl State {
         self.queue.remove(uid);
         self.clear_nomination(uid, now);
         if let Some(pod) = self.snapshot.remove_pod(uid) {
+            self.on_room_freed(&pod, now);
             self.queue.event(&Event::PodRemoved(pod), now);
         }
     }

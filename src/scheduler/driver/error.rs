@@ -16,6 +16,11 @@ impl From<String> for BindError {
 
 impl From<kube::Error> for BindError {
     fn from(error: kube::Error) -> Self {
-        Self { is_outage: client::is_outage(&error), why: RequestError::from(error).to_string() }
+        let is_outage = client::is_outage(&error);
+        let why = match error {
+            kube::Error::Api(status) if !status.message.is_empty() => status.message,
+            other => RequestError::from(other).to_string(),
+        };
+        Self { why, is_outage }
     }
 }

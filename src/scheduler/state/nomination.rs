@@ -51,6 +51,14 @@ impl State {
         }
     }
 
+    /// Ends the backoff of the pods that have waited for a victim.
+    pub(super) fn on_room_freed(&mut self, gone: &PodInfo, now: Duration) {
+        let here = |(node, _): &(&str, _)| gone.is_preempted() && gone.node_name() == Some(*node);
+        for (_, pod) in self.snapshot.nominated().filter(here) {
+            self.queue.retry_now(pod.uid(), now);
+        }
+    }
+
     pub(super) fn on_unschedulable(
         &mut self,
         pod: Arc<PendingPod>,

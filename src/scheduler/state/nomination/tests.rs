@@ -239,3 +239,23 @@ fn nominated_pods_count_for_spreading() {
         world.check(expect);
     }
 }
+
+#[test]
+fn the_end_of_a_victim_ends_the_backoff() {
+    let mut world = preempted(5);
+    world.state.queue.retry("p", world.now);
+    assert!(matches!(world.state.step(0, world.now), Some(Action::Refuse { .. })));
+    world.state.pod(Some(&world.pods["x"].clone().info()), None, world.now);
+    assert!(matches!(world.state.step(0, world.now), Some(Action::Bind { .. })));
+}
+
+#[test]
+fn a_pod_of_higher_priority_may_take_the_room() {
+    let pods =
+        [sized("x", "1", 1).on("a"), sized("y", "2", 5).on("b"), sized("p", "2", 10), sized("q", "1", 20)];
+    let mut world = World::new(&["a", "b"], &pods);
+    world.poke();
+    world.check("p>a q@a x@a! y@b");
+    world.delete("x");
+    world.check("p>b q@a y@b!");
+}
