@@ -16,7 +16,7 @@ use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
-use meta::rules::storage::{annotation, attachment_name, claim_of, csi_volume, requires_attach};
+use meta::rules::storage::{annotation, attachment_name, claim_of, csi_volume, requires_attach, volume_name};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
@@ -105,6 +105,9 @@ impl Controller for Attacher {
                     self.unwanted().remove(name_of(attachment));
                     plan.actions.extend(attached(context.stores, disk, attachment, pods));
                 }
+                None if is_needed(context.stores, key, node) => {
+                    self.unwanted().remove(name_of(attachment));
+                }
                 None => self.detach(context, volume.as_deref(), attachment, &mut plan),
             }
         }
@@ -131,13 +134,23 @@ fn source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
     volume.spec.as_ref()?.csi.as_ref()
 }
 
-/// The volumes of a pod's claims.
+/// The volumes of a pod's claims: those that a claim names, and those that name a claim.
 fn volumes(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let claims = pod.claimed().into_iter();
-    let volumes =
-        claims.flat_map(|claim| stores.pvs.by(Index::Claim, &format!("{namespace}/{}", claim.name)));
-    volumes.map(|volume| Key::of_meta(&volume.metadata)).collect()
+    let mut keys = Vec::new();
+    for claim in pod.claimed().into_iter().map(|claim| Key::new(namespace, claim.name)) {
+        keys.extend(stores.pvcs.get(&claim).as_deref().and_then(volume_name).map(|name| Key::new("", name)));
+        keys.extend(
+            stores.pvs.by(Index::Claim, &claim.to_string()).iter().map(|v| Key::of_meta(&v.metadata)),
+        );
+    }
+    keys
+}
+
+/// Whether a pod on the node uses the volume. This holds also after an edit of the volume's `claimRef`.
+fn is_needed(stores: &Stores, volume: &Key, node: &str) -> bool {
+    let pods = stores.pods.by(Index::Node, node);
+    pods.iter().any(|pod| needed_on_node(pod).is_some() && volumes(stores, pod).contains(volume))
 }
 
 /// Returns the pod's node, if the pod needs its volumes attached there.

@@ -2,6 +2,8 @@
 //!
 //! Any change that could let a pending claim bind enqueues that claim. Namespaced keys are claims; others are volumes.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use meta::rules::storage::{
     SELECTED_NODE, annotation, claim_of, class_of_claim, class_of_volume, is_bound, volume_name,
@@ -75,7 +77,8 @@ fn of_claim(stores: &Stores, delta: &Delta<PersistentVolumeClaim>) -> Vec<Key> {
 }
 
 /// Returns the keys to reconcile when a volume changes: the volume itself and the claims in its old and new
-/// `claimRef`. If the volume is unclaimed, also returns the pending claims of its StorageClass.
+/// `claimRef`. If the volume is new or unclaimed, also returns the claims that name it, which may be Lost. If it is
+/// unclaimed, also returns the pending claims of its StorageClass.
 fn of_volume(stores: &Stores, delta: &Delta<PersistentVolume>) -> Vec<Key> {
     let mut keys = vec![delta.key()];
     for claim in delta.both().filter_map(|volume| claim_of(volume)) {
@@ -84,13 +87,15 @@ fn of_volume(stores: &Stores, delta: &Delta<PersistentVolume>) -> Vec<Key> {
             claim.name.as_deref().unwrap_or_default(),
         ));
     }
-    match &delta.new {
-        Some(volume) if claim_of(volume).is_some() => {}
-        Some(volume) => {
-            keys.extend(waiting(stores, |claim| class_of_claim(claim) == class_of_volume(volume)));
-        }
-        None => {}
-    }
+    let Some(volume) = delta.new.as_deref().filter(|new| delta.old.is_none() || claim_of(new).is_none())
+    else {
+        return keys;
+    };
+    let is_concerned = |claim: &&Arc<PersistentVolumeClaim>| match volume_name(claim) {
+        Some(name) => Some(name) == volume.metadata.name.as_deref(),
+        None => claim_of(volume).is_none() && class_of_claim(claim) == class_of_volume(volume),
+    };
+    keys.extend(stores.pvcs.all().iter().filter(is_concerned).map(|claim| Key::of_meta(&claim.metadata)));
     keys
 }
 

@@ -81,12 +81,32 @@ fn sync_claimed(context: &Context<'_>, volume: &PersistentVolume, claim: &Persis
             plan_of(set_phase(volume, "Bound", None))
         }
         // Reconciling the claim completes the binding.
-        None => Plan::none(),
+        None => Plan::of(mode_mismatch(volume, claim)),
         Some(_) if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
             sync_released(context, volume)
         }
         Some(_) => Plan::of(vec![unbind(volume)]),
     }
+}
+
+/// The events for a volume that was made for a claim but has another `volumeMode`; none if the modes are equal.
+fn mode_mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Vec<Action> {
+    let is_block = |mode: Option<&str>| mode == Some("Block");
+    let has = is_block(volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()));
+    if has == is_block(claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref())) {
+        return Vec::new();
+    }
+    let [own, other] =
+        [&volume.metadata, &claim.metadata].map(|meta| format!(" {:?}", Key::of_meta(meta).name));
+    let text = |volume: &str, claim: &str| {
+        format!(
+            "Cannot bind PersistentVolume{volume} to requested PersistentVolumeClaim{claim} due to incompatible volumeMode."
+        )
+    };
+    vec![
+        event(volume, Severity::Warning, "VolumeMismatch", text("", &other)),
+        event(claim, Severity::Warning, "VolumeMismatch", text(&own, "")),
+    ]
 }
 
 /// Unbinds a volume. If a user pre-bound it, the claim's name stays in `claimRef` and only the UID is

@@ -1,6 +1,6 @@
 //! Decisions of the attach/detach controller: a table of objects in, a list of actions out.
 
-use k8s_openapi::api::storage::v1::CSIDriver;
+use k8s_openapi::api::{core::v1::PersistentVolumeClaim, storage::v1::CSIDriver};
 use serde_json::Value;
 
 use super::*;
@@ -159,4 +159,18 @@ fn attachments_follow_access_modes_and_attach_required() {
     // An attachment that a user created is left alone.
     world.attachment("n1", json!({"metadata": {"name": "mine"}}));
     assert!(world.plan().is_empty());
+}
+
+#[test]
+fn a_volume_stays_attached_without_its_claim_ref() {
+    let world = World::new("ReadWriteOnce");
+    let claim = json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {"volumeName": "pv"}});
+    load::<PersistentVolumeClaim>(&world.stores, claim);
+    let spec = json!({"csi": {"driver": "d", "volumeHandle": "h"}});
+    load::<PersistentVolume>(&world.stores, json!({"metadata": {"name": "pv"}, "spec": spec}));
+    world.attachment("n1", json!({"status": {"attached": true}}));
+    for (phase, expect) in [("Running", &[][..]), ("Succeeded", &["detach"])] {
+        world.pod("a", "n1", phase);
+        assert_eq!(world.plan(), expect);
+    }
 }

@@ -1,12 +1,14 @@
 //! Tests of which volume a claim gets and what it shows. Kubernetes gave the expected values.
 
+use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 
-use super::{PV, PVC, check, claim, class, volume};
+use super::{PV, PVC, World, check, claim, class, volume};
 use crate::framework::{
-    controller::json as value,
+    controller::{Controller, Key, json as value},
     testing::{NOON, merge},
 };
+use crate::volume::binder::Binder;
 
 const NO_VOLUME: &str = "FailedBinding: no persistent volumes available";
 
@@ -32,6 +34,18 @@ fn a_reserved_volume_must_satisfy_the_claim() {
         let objects = [(PVC, "a", claim(json!({}))), (PV, "v", volume("1Gi", spec))];
         check(&objects, &["claim a Pending", "volume v Available a"], &[NO_VOLUME]);
     }
+}
+
+#[test]
+fn a_volume_that_was_made_with_the_wrong_mode_is_reported() {
+    let spec = json!({"volumeMode": "Block", "claimRef": {"name": "a", "namespace": "ns", "uid": "uid-a"}});
+    let events = [
+        NO_VOLUME,
+        "VolumeMismatch: Cannot bind PersistentVolume \"v\" to requested PersistentVolumeClaim due to incompatible",
+        "VolumeMismatch: Cannot bind PersistentVolume to requested PersistentVolumeClaim \"a\" due to incompatible",
+    ];
+    let objects = [(PVC, "a", claim(json!({}))), (PV, "v", volume("1Gi", spec))];
+    check(&objects, &["claim a Pending", "volume v Pending a"], &events);
 }
 
 #[test]
@@ -69,4 +83,15 @@ fn a_waiting_claim_names_its_pods() {
     let objects = [later, (PVC, "a", claim(json!({"storageClassName": "w"}))), pod("p"), pod("q")];
     check(&objects[..3], &["claim a Pending"], &["WaitForPodScheduled: waiting for pod p to be scheduled"]);
     check(&objects, &["claim a Pending"], &["WaitForPodScheduled: waiting for pods p,q to be scheduled"]);
+}
+
+#[test]
+fn a_lost_claim_is_reconciled_when_its_volume_returns() {
+    let mut lost = claim(json!({"volumeName": "v"}));
+    lost["metadata"] = json!({"annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+    let stores = World::new(&[(PVC, "a", lost)]).server.stores;
+    let mut back = volume("1Gi", json!({}));
+    back["metadata"] = json!({"name": "v"});
+    let change = stores.put(serde_json::from_value::<PersistentVolume>(back).unwrap());
+    assert_eq!(Binder { provisions: true }.wake(&stores, &change), [Key::new("", "v"), Key::new("ns", "a")]);
 }
