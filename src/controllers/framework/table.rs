@@ -102,7 +102,7 @@ const CONTROLLERS: &[Row] = &[
         alias: "endpoint",
         source: "endpoint-controller",
         workers: |f| f.concurrent_endpoint_syncs,
-        make: |_| enabled(endpoints::legacy::Legacy),
+        make: |_| enabled(endpoints::legacy::Legacy::default()),
     },
     Row {
         name: "endpointslice-controller",

@@ -15,8 +15,13 @@ pub(crate) mod tests;
 use std::net::IpAddr;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use rcgen::{CertificateSigningRequestParams, SanType};
-use x509_parser::{certification_request::X509CertificationRequest, pem::parse_x509_pem, prelude::FromDer};
+use rcgen::{SanType, SubjectPublicKeyInfo};
+use x509_parser::{
+    certification_request::X509CertificationRequest,
+    extensions::{GeneralName, ParsedExtension},
+    pem::parse_x509_pem,
+    prelude::FromDer,
+};
 
 use crate::framework::{controller::Key, store::Change};
 
@@ -27,15 +32,13 @@ pub(crate) const LEGACY: &str = "kubernetes.io/legacy-unknown";
 
 /// The parsed contents of a request.
 pub(crate) struct ParsedRequest {
-    pub(crate) params: CertificateSigningRequestParams,
+    pub(crate) key: SubjectPublicKeyInfo,
     /// The requested subject, in DER.
     pub(crate) subject: Vec<u8>,
     pub(crate) common_name: String,
     pub(crate) organizations: Vec<String>,
-    pub(crate) dns: Vec<String>,
-    pub(crate) ips: Vec<IpAddr>,
-    /// Number of other subject alternative names: email, URI.
-    pub(crate) others: usize,
+    /// The subject alternative names.
+    pub(crate) names: Vec<SanType>,
     pub(crate) usages: Vec<String>,
 }
 
@@ -48,79 +51,101 @@ pub(crate) fn parse(csr: &CertificateSigningRequest) -> Result<ParsedRequest, St
     let texts = |list: Vec<&str>| list.into_iter().map(ToOwned::to_owned).collect::<Vec<String>>();
     let common_names = texts(subject.iter_common_name().filter_map(|a| a.as_str().ok()).collect());
     let organizations = texts(subject.iter_organization().filter_map(|a| a.as_str().ok()).collect());
-    let params = CertificateSigningRequestParams::from_der(&pem.contents.as_slice().into())
-        .map_err(|e| format!("cannot use the request: {e}"))?;
+    request.verify_signature().map_err(|e| format!("cannot verify the signature ({e}): use RSA with 2048 bits or more, Ed25519, or P-256 or P-384 with SHA-256 or SHA-384"))?;
+    let key = SubjectPublicKeyInfo::from_der(request.certification_request_info.subject_pki.raw)
+        .map_err(|e| format!("cannot use the public key: {e}"))?;
     // Implementations disagree on which of several common names is the user name.
     if common_names.len() > 1 {
         return Err("more than one common name".into());
     }
-    let mut parsed = ParsedRequest {
+    Ok(ParsedRequest {
+        key,
         subject: subject.as_raw().to_vec(),
         common_name: common_names.into_iter().next().unwrap_or_default(),
         organizations,
-        dns: Vec::new(),
-        ips: Vec::new(),
-        others: 0,
+        names: alternative_names(&request)?,
         usages: csr.spec.usages.clone().unwrap_or_default(),
-        params,
-    };
-    for name in &parsed.params.params.subject_alt_names {
-        match name {
-            SanType::DnsName(name) => parsed.dns.push(name.to_string()),
-            SanType::IpAddress(ip) => parsed.ips.push(*ip),
-            _ => parsed.others += 1,
+    })
+}
+
+/// The requested DNS names, addresses, email addresses and URIs. Other names and extensions are ignored.
+fn alternative_names(request: &X509CertificationRequest<'_>) -> Result<Vec<SanType>, String> {
+    let mut names = Vec::new();
+    for extension in request.requested_extensions().into_iter().flatten() {
+        let ParsedExtension::SubjectAlternativeName(requested) = extension else { continue };
+        for name in &requested.general_names {
+            let converted = match *name {
+                GeneralName::DNSName(text) => text.try_into().ok().map(SanType::DnsName),
+                GeneralName::RFC822Name(text) => text.try_into().ok().map(SanType::Rfc822Name),
+                GeneralName::URI(text) => text.try_into().ok().map(SanType::URI),
+                GeneralName::IPAddress(bytes) => address(bytes).map(SanType::IpAddress),
+                _ => continue,
+            };
+            names.push(converted.ok_or_else(|| format!("invalid subjectAltName {name:?}"))?);
         }
     }
-    Ok(parsed)
+    Ok(names)
+}
+
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// The type of a subject alternative name, as messages name it.
+fn name_type(name: &SanType) -> &'static str {
+    match name {
+        SanType::DnsName(_) => "DNS",
+        SanType::IpAddress(_) => "IP",
+        SanType::Rfc822Name(_) => "Email",
+        _ => "URI",
+    }
 }
 
 impl ParsedRequest {
-    fn has_names(&self) -> bool {
-        !self.dns.is_empty() || !self.ips.is_empty() || self.others > 0
+    fn has_usage(&self, usage: &str) -> bool {
+        self.usages.iter().any(|one| one == usage)
     }
 
-    fn is_node(&self) -> bool {
-        self.organizations == ["system:nodes"] && self.common_name.starts_with("system:node:")
-    }
-
-    /// Whether the usages are a subset of `allowed` and include all of `required`.
-    fn has_usages(&self, required: &[&str], allowed: &[&str]) -> bool {
-        self.usages.iter().all(|u| allowed.contains(&u.as_str()))
-            && required.iter().all(|r| self.usages.iter().any(|u| u == r))
+    /// Why the request is not valid for a client certificate, if it is not.
+    pub(crate) fn client_violation(&self) -> Option<String> {
+        if !self.has_usage("client auth") {
+            return Some("missing required usage for client certificate: client auth".into());
+        }
+        let invalid = self.usages.iter().find(|usage| !CLIENT_USAGES.contains(&usage.as_str()))?;
+        Some(format!("invalid usage for client certificate: {invalid}"))
     }
 
     /// Why the request is not valid for a kubelet client certificate, if it is not.
-    pub(crate) fn kubelet_client_violation(&self) -> Option<&'static str> {
-        match () {
-            () if !self.is_node() => Some(
-                "subject organization is not system:nodes or subject common name does not begin with \"system:node:\"",
-            ),
-            () if self.has_names() => Some("DNS, email, IP and URI subjectAltNames are not allowed"),
-            () if !self.has_usages(&["digital signature", "client auth"], CLIENT_USAGES) => {
-                Some("usages did not match [key encipherment digital signature client auth]")
-            }
-            () => None,
-        }
+    pub(crate) fn kubelet_client_violation(&self) -> Option<String> {
+        self.kubelet_violation(&[], CLIENT_USAGES)
     }
 
     /// Why the request is not valid for a kubelet serving certificate, if it is not.
-    pub(crate) fn kubelet_serving_violation(&self) -> Option<&'static str> {
-        match () {
-            () if !self.is_node() => Some(
-                "subject organization is not system:nodes or subject common name does not begin with \"system:node:\"",
-            ),
-            () if self.others > 0 => Some("email and URI subjectAltNames are not allowed"),
-            () if self.dns.is_empty() && self.ips.is_empty() => Some("DNS or IP subjectAltName is required"),
-            () if !self.has_usages(&["digital signature", "server auth"], SERVER_USAGES) => {
-                Some("usages did not match [key encipherment digital signature server auth]")
-            }
-            () => None,
+    pub(crate) fn kubelet_serving_violation(&self) -> Option<String> {
+        let unnamed = || self.names.is_empty().then(|| "DNS or IP subjectAltName is required".into());
+        self.kubelet_violation(&["DNS", "IP"], SERVER_USAGES).or_else(unnamed)
+    }
+
+    /// Checks the subject, the types of the names, and the usages, of which only `key encipherment` is optional.
+    fn kubelet_violation(&self, name_types: &[&str], usages: &[&str]) -> Option<String> {
+        if self.organizations != ["system:nodes"] {
+            return Some("subject organization is not system:nodes".into());
         }
+        if !self.common_name.starts_with("system:node:") {
+            return Some("subject common name does not begin with system:node:".into());
+        }
+        if let Some(wrong) = self.names.iter().map(name_type).find(|one| !name_types.contains(one)) {
+            return Some(format!("{wrong} subjectAltNames are not allowed"));
+        }
+        let fits = self.usages.iter().all(|usage| usages.contains(&usage.as_str()))
+            && usages.iter().all(|usage| *usage == "key encipherment" || self.has_usage(usage));
+        (!fits).then(|| format!("usages did not match [{}]", usages.join(" ")))
     }
 }
 
-const CLIENT_USAGES: &[&str] = &["key encipherment", "digital signature", "client auth"];
-const SERVER_USAGES: &[&str] = &["key encipherment", "digital signature", "server auth"];
+const CLIENT_USAGES: &[&str] = &["client auth", "digital signature", "key encipherment"];
+const SERVER_USAGES: &[&str] = &["digital signature", "key encipherment", "server auth"];
 
 /// The key of the request that `change` created or updated, if any.
 fn changed_request(change: &Change) -> Vec<Key> {

@@ -14,6 +14,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use rcgen::SanType;
 use serde_json::json;
 
 use super::{KUBELET_CLIENT, KUBELET_SERVING, ParsedRequest, has_condition, is_issued, parse};
@@ -111,14 +112,18 @@ fn approve_serving(context: &Context<'_>, csr: &CertificateSigningRequest, parse
 /// Whether every name in the request is the Node's name or one of its addresses.
 fn names_belong_to_node(node: &Node, parsed: &ParsedRequest) -> bool {
     let addresses = || node.status.iter().flat_map(|s| s.addresses.iter().flatten());
-    let is_name = |name: &String| {
-        node.metadata.name.as_ref() == Some(name)
+    let is_name = |name: &str| {
+        node.metadata.name.as_deref() == Some(name)
             || addresses().any(|a| {
-                a.address == *name && matches!(a.type_.as_str(), "Hostname" | "InternalDNS" | "ExternalDNS")
+                a.address == name && matches!(a.type_.as_str(), "Hostname" | "InternalDNS" | "ExternalDNS")
             })
     };
     let is_ip = |ip| addresses().any(|a| a.address.parse() == Ok(ip));
-    parsed.dns.iter().all(is_name) && parsed.ips.iter().all(|ip| is_ip(*ip))
+    parsed.names.iter().all(|name| match name {
+        SanType::DnsName(name) => is_name(name.as_str()),
+        SanType::IpAddress(ip) => is_ip(*ip),
+        _ => false,
+    })
 }
 
 fn approve(context: &Context<'_>, csr: &CertificateSigningRequest, message: &str) -> Plan {

@@ -13,7 +13,9 @@ use k8s_openapi::{
     api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use rcgen::{ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
 use x509_parser::pem::parse_x509_pem;
 
 use super::{
@@ -107,16 +109,12 @@ fn failed(message: String, now: Timestamp) -> CertificateSigningRequestCondition
 
 /// Why the request violates the signer's rules, if it does.
 fn violation(signer: &str, parsed: &ParsedRequest) -> Option<String> {
-    let client_auth = parsed.usages.iter().any(|u| u == "client auth");
-    let reason = match signer {
+    match signer {
         KUBELET_CLIENT => parsed.kubelet_client_violation(),
         KUBELET_SERVING => parsed.kubelet_serving_violation(),
-        CLIENT if !client_auth || !parsed.has_usages(&[], super::CLIENT_USAGES) => {
-            Some("usages did not match [key encipherment digital signature client auth]")
-        }
+        CLIENT => parsed.client_violation(),
         _ => None,
-    };
-    reason.map(Into::into)
+    }
 }
 
 impl CsrSigner {
@@ -126,7 +124,7 @@ impl CsrSigner {
         csr: &CertificateSigningRequest,
         now: Timestamp,
     ) -> Result<String, String> {
-        let mut parsed = parse(csr)?;
+        let parsed = parse(csr)?;
         if let Some(why) = violation(&csr.spec.signer_name, &parsed) {
             return Err(why);
         }
@@ -137,14 +135,19 @@ impl CsrSigner {
         let from = now.as_second().saturating_sub_unsigned(BACKDATE.as_secs());
         let until = now.as_second().saturating_add_unsigned(life.as_secs()).min(authority.not_after);
         let (key_usages, extended) = usages(&parsed.usages)?;
-        let params = &mut parsed.params.params;
+        let mut params = CertificateParams::default();
+        // `replace_subject` sets the subject. Without one, the alternative names must be marked as critical.
+        if parsed.subject == subject::EMPTY {
+            params.distinguished_name = DistinguishedName::new();
+        }
+        params.subject_alt_names = parsed.names;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = key_usages;
         params.extended_key_usages = extended;
         params.use_authority_key_identifier_extension = true;
         params.not_before = rcgen::date_time_ymd(1970, 1, 1) + since_epoch(from);
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_epoch(until);
-        let certificate = parsed.params.signed_by(&authority.issuer).map_err(|e| e.to_string())?;
+        let certificate = params.signed_by(&parsed.key, &authority.issuer).map_err(|e| e.to_string())?;
         let der = subject::replace_subject(certificate.der(), &parsed.subject, &authority.key)?;
         Ok(pem(&der))
     }

@@ -6,6 +6,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
+/// A subject without attributes, in DER.
+pub(super) const EMPTY: [u8; 2] = [SEQUENCE, 0];
 
 /// Replaces the subject of `certificate` with `subject` (both DER), and signs the result with the CA's `key`.
 pub(super) fn replace_subject(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Result<Vec<u8>, String> {

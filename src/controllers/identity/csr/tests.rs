@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::{certificates::v1::CertificateSigningRequest, core::v1::Node};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, SanType};
 use serde_json::{Value, json};
-use x509_parser::pem::parse_x509_pem;
+use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 use super::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, approving::CsrApprover, signing::*};
 use crate::framework::{
@@ -208,4 +208,66 @@ fn clients_may_be_in_several_groups() {
     certificate
         .verify_signature(Some(authority.parse_x509().unwrap().public_key()))
         .expect("signed by the CA");
+}
+
+/// A request that `openssl` made for a P-384 key, with SHA-256, a key identifier, an unknown extended usage, and the
+/// alternative names DNS, RID, otherName and IP.
+const EXTENSIONS: &str = "-----BEGIN CERTIFICATE REQUEST-----
+MIIBaTCB8QIBADAPMQ0wCwYDVQQDDARqYW5lMHYwEAYHKoZIzj0CAQYFK4EEACID
+YgAEIGHaSR1kzuhLJRX8N0U9h+Ppe2rL9/mwF8vqVGC9Ua/j8q4N1QwXvF5BO+Xp
+n3QLIF5N447D2JYiORyOYQG3fZpjIFGJ9O8dTEDQrttGYoRrRJMyqpL37meaCdjy
+OX2toGMwYQYJKoZIhvcNAQkOMVQwUjAdBgNVHQ4EFgQUvQCWr3Jq1AIH30mzLsFr
+MailitgwDgYDVR0lBAcwBQYDKgMEMCEGA1UdEQQaMBiCAWGIAioDoAkGAioDoAMM
+AXiHBAECAwQwCgYIKoZIzj0EAwIDZwAwZAIwOhwSslA0HiNMzj6F6dk6QAPY+bi9
++WoANZjFuF99tsSYrU0zpiWsoa103XyzbAMLAjBgKEq2eIKmgHIpvDTWUjoNva/M
+9D+jDrcTgPPcTJ/FvhcFKIGhNQVwQdyO/mYjh2o=
+-----END CERTIFICATE REQUEST-----
+";
+
+#[test]
+fn other_extensions_and_names_are_ignored() {
+    let approved = json!({"status": {"conditions": [{"type": "Approved", "status": "True"}]}});
+    let status = sign(csr(CLIENT, &STANDARD.encode(EXTENSIONS), approved));
+    let pem = STANDARD.decode(status["certificate"].as_str().expect("a certificate")).unwrap();
+    let (_, pem) = parse_x509_pem(&pem).unwrap();
+    let certificate = pem.parse_x509().unwrap();
+    let names = &certificate.subject_alternative_name().unwrap().unwrap().value.general_names;
+    assert_eq!(*names, [GeneralName::DNSName("a"), GeneralName::IPAddress(&[1, 2, 3, 4])]);
+    let (_, request) = parse_x509_pem(EXTENSIONS.as_bytes()).unwrap();
+    let key = certificate.public_key().raw;
+    assert!(request.contents.windows(key.len()).any(|window| window == key), "the key is the requested one");
+}
+
+#[test]
+fn a_failed_request_names_the_rule_that_it_breaks() {
+    let (node, nodes, signs) = ("system:node:w1", "system:nodes", "digital signature");
+    let check = |signer: &str, request: String, usages: &[&str], expect: &str| {
+        let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
+        let status = sign(csr(signer, &request, json!({"spec": {"usages": usages}, "status": approved})));
+        assert_eq!(status["conditions"][1]["message"], expect);
+    };
+    let named = |names: &[&str]| request(node, nodes, names, false);
+    let (client, server) = (["client auth", signs], ["server auth", signs]);
+    check(CLIENT, named(&[]), &[signs], "missing required usage for client certificate: client auth");
+    check(
+        CLIENT,
+        named(&[]),
+        &["client auth", "server auth"],
+        "invalid usage for client certificate: server auth",
+    );
+    check(
+        KUBELET_CLIENT,
+        request(node, "a", &[], false),
+        &client,
+        "subject organization is not system:nodes",
+    );
+    let text = "subject common name does not begin with system:node:";
+    check(KUBELET_CLIENT, request("a", nodes, &[], false), &client, text);
+    check(KUBELET_CLIENT, named(&["a"]), &client, "DNS subjectAltNames are not allowed");
+    check(KUBELET_CLIENT, named(&["1.2.3.4"]), &client, "IP subjectAltNames are not allowed");
+    let text = "usages did not match [client auth digital signature key encipherment]";
+    check(KUBELET_CLIENT, named(&[]), &["client auth"], text);
+    check(KUBELET_SERVING, named(&[]), &server, "DNS or IP subjectAltName is required");
+    let text = "usages did not match [digital signature key encipherment server auth]";
+    check(KUBELET_SERVING, named(&["a"]), &[signs], text);
 }

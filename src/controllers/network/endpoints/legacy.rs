@@ -2,7 +2,10 @@
 //!
 //! It holds at most 1000 addresses, ready ones first. An annotation marks a truncated object.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 
 use k8s_openapi::{
     api::core::v1::{
@@ -10,6 +13,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use parking_lot::Mutex;
 
 use super::{Port, address_in, families, hostname, hosts, ports, selected, selector_spec, service_labels};
 use crate::{
@@ -26,12 +30,28 @@ const MANAGER: &str = "endpoint-controller";
 /// Maximum number of addresses in an Endpoints object.
 const MAX_ADDRESSES: usize = 1000;
 
-pub(crate) struct Legacy;
+#[derive(Default)]
+pub(crate) struct Legacy {
+    /// The UIDs of Endpoints whose Service has been deleted. They are deleted with it, also if a user wrote them.
+    abandoned: Mutex<HashMap<Key, Option<String>>>,
+}
 
 impl Controller for Legacy {
+    fn observe(&self, stores: &Stores, change: &Change, _: Duration) {
+        match change {
+            Change::Service(d) if d.new.is_none() => {
+                let left = stores.endpoints.get(&d.key());
+                self.abandoned.lock().extend(left.map(|e| (d.key(), e.metadata.uid.clone())));
+            }
+            Change::Service(d) => drop(self.abandoned.lock().remove(&d.key())),
+            Change::Endpoints(d) if d.new.is_none() => drop(self.abandoned.lock().remove(&d.key())),
+            _ => {}
+        }
+    }
+
     /// Includes managed Endpoints: their Service may have been deleted while there was no leader.
     fn keys(&self, stores: &Stores) -> Vec<Key> {
-        let left = stores.endpoints.all().into_iter().filter(|e| is_ours(&e.metadata));
+        let left = stores.endpoints.all().into_iter().filter(|e| self.deletes(&e.metadata));
         stores.services.keys().into_iter().chain(left.map(|e| Key::of_meta(&e.metadata))).collect()
     }
 
@@ -46,35 +66,39 @@ impl Controller for Legacy {
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
-        reconcile(context, key)
+        let existing = context.stores.endpoints.get(key);
+        match context.stores.services.get(key) {
+            Some(service) => reconcile(context.stores, &service, existing.as_deref()),
+            None => Plan::of(
+                existing.iter().filter(|e| self.deletes(&e.metadata)).map(|e| delete(&**e)).collect(),
+            ),
+        }
     }
 }
 
-/// Plans the creation, update or deletion of a Service's Endpoints.
-pub(crate) fn reconcile(context: &Context<'_>, key: &Key) -> Plan {
-    let existing = context.stores.endpoints.get(key);
-    let Some(service) = context.stores.services.get(key) else {
-        let managed = existing.filter(|e| is_ours(&e.metadata));
-        return Plan::of(managed.iter().map(|e| delete(&**e)).collect());
-    };
-    let Some(spec) = selector_spec(&service) else {
-        return Plan::none();
-    };
-    let (subsets, truncated) = subsets(context.stores, &service, spec);
+impl Legacy {
+    /// Whether these Endpoints are deleted if they have no Service.
+    fn deletes(&self, meta: &ObjectMeta) -> bool {
+        let manager = meta.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY));
+        manager.is_some_and(|name| name == MANAGER)
+            || self.abandoned.lock().get(&Key::of_meta(meta)) == Some(&meta.uid)
+    }
+}
+
+/// Plans the creation or update of a Service's Endpoints.
+fn reconcile(stores: &Stores, service: &Service, existing: Option<&Endpoints>) -> Plan {
+    let Some(spec) = selector_spec(service) else { return Plan::none() };
+    let (subsets, truncated) = subsets(stores, service, spec);
     let action = match existing {
-        None => Some(create(&service, spec, subsets, truncated)),
+        None => Some(create(service, spec, subsets, truncated)),
         Some(old) => {
-            let mut new = (*old).clone();
+            let mut new = old.clone();
             new.subsets = Some(subsets).filter(|s| !s.is_empty());
-            describe(&mut new.metadata, &service, spec, truncated);
+            describe(&mut new.metadata, service, spec, truncated);
             (new != *old).then(|| update(&new, ""))
         }
     };
     Plan::of(action.into_iter().collect())
-}
-
-fn is_ours(meta: &ObjectMeta) -> bool {
-    meta.labels.as_ref().and_then(|l| l.get(MANAGED_BY)).is_some_and(|manager| manager == MANAGER)
 }
 
 fn create(service: &Service, spec: &ServiceSpec, subsets: Vec<EndpointSubset>, truncated: bool) -> Action {
@@ -166,12 +190,13 @@ fn address(service: &Service, spec: &ServiceSpec, pod: &Pod) -> Option<EndpointA
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashMap;
-
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::framework::testing::{NOON, at, context, load, merge, meta};
+    use crate::framework::{
+        store::Delta,
+        testing::{NOON, at, context, load, merge, meta},
+    };
 
     fn stores(pods: usize, ready: bool, extra: &Value) -> Stores {
         let stores = Stores::default();
@@ -191,7 +216,7 @@ mod tests {
 
     fn run(stores: &Stores) -> Value {
         let answers = HashMap::new();
-        let plan = reconcile(&context(stores, &answers, at(NOON)), &Key::new("ns", "web"));
+        let plan = Legacy::default().reconcile(&context(stores, &answers, at(NOON)), &Key::new("ns", "web"));
         match plan.actions.first() {
             Some(Action::Create { object, .. }) => object.clone(),
             other => json!({"other": format!("{other:?}")}),
@@ -250,10 +275,27 @@ mod tests {
             endpoints["metadata"]["labels"] = labels;
             load::<Endpoints>(&stores, endpoints);
         }
-        assert_eq!(Legacy.keys(&stores), [Key::new("ns", "old")]);
+        assert_eq!(Legacy::default().keys(&stores), [Key::new("ns", "old")]);
         let answers = HashMap::new();
-        let plan = reconcile(&context(&stores, &answers, at(NOON)), &Key::new("ns", "old"));
+        let plan = Legacy::default().reconcile(&context(&stores, &answers, at(NOON)), &Key::new("ns", "old"));
         assert!(matches!(&plan.actions[..], [Action::Delete { .. }]), "{plan:?}");
+    }
+
+    #[test]
+    fn a_user_s_endpoints_are_deleted_with_their_service() {
+        let (stores, controller) = (stores(0, true, &json!({"spec": {"selector": null}})), Legacy::default());
+        let answers = HashMap::new();
+        let actions =
+            || controller.reconcile(&context(&stores, &answers, at(NOON)), &Key::new("ns", "web")).actions;
+        let mut endpoints: Endpoints = load(&stores, json!({"metadata": meta("web")}));
+        let old = stores.services.named("ns", "web").unwrap();
+        stores.services.remove(&old);
+        assert_eq!(actions(), [], "Endpoints may be written before their Service");
+        controller.observe(&stores, &Change::Service(Delta { old: Some(old), new: None }), Duration::ZERO);
+        assert_eq!(actions(), [delete(&endpoints)]);
+        endpoints.metadata.uid = Some("another".into());
+        stores.put(endpoints);
+        assert_eq!(actions(), []);
     }
 
     #[test]
