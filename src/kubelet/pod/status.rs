@@ -9,7 +9,7 @@ pub use patch::patch;
 
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{ContainerStatus, HostIP, PodIP, PodSpec, PodStatus},
+    api::core::v1::{ContainerStatus, HostIP, PodCondition, PodIP, PodSpec, PodStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
@@ -39,7 +39,9 @@ pub fn generate(state: &State, host: &Host, now: Timestamp) -> PodStatus {
         ..old.clone()
     };
     if is_rejected(state, &old) {
-        return PodStatus { phase: Some("Failed".into()), ..common };
+        let stays = |one: &PodCondition| !state.rejected || one.type_ != "PodScheduled";
+        let conditions = non_empty(old.conditions.into_iter().flatten().filter(stays).collect());
+        return PodStatus { phase: Some("Failed".into()), conditions, ..common };
     }
     let pod_ips = ips(state, &spec, host);
     let [init, regular, ephemeral] = containers::all(state, &spec, host);

@@ -185,7 +185,7 @@ fn security(
         run_as_group: group.map(|value| cri::Int64Value { value }),
         run_as_username: username,
         readonly_rootfs: own.read_only_root_filesystem.unwrap_or(false),
-        supplemental_groups: sandbox::groups(&spec),
+        supplemental_groups: sandbox::groups(&spec, parts.volumes),
         supplemental_groups_policy: sandbox::groups_policy(&spec),
         no_new_privs: own.allow_privilege_escalation == Some(false),
         masked_paths,

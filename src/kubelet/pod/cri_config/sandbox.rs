@@ -12,6 +12,7 @@ use crate::{
         annotations, ephemeral, init_containers, name, namespace, resources, spec, sysctl::sysctl_name, uid,
     },
     runtime::{cri, label},
+    volume::Mounted,
 };
 
 /// The CRI labels that identify a pod's sandboxes and containers.
@@ -27,7 +28,7 @@ pub fn labels(pod: &Pod) -> HashMap<String, String> {
 
 /// The configuration of a pod's sandbox.
 #[must_use]
-pub fn config(pod: &Pod, node: &Config, attempt: u32) -> cri::PodSandboxConfig {
+pub fn config(pod: &Pod, node: &Config, volumes: &[Mounted], attempt: u32) -> cri::PodSandboxConfig {
     let spec = spec(pod);
     let metadata = cri::PodSandboxMetadata {
         name: name(pod).into(),
@@ -43,11 +44,11 @@ pub fn config(pod: &Pod, node: &Config, attempt: u32) -> cri::PodSandboxConfig {
         port_mappings: ports(&spec),
         labels: labels(pod),
         annotations: annotations(pod).into_iter().collect(),
-        linux: Some(linux(pod, &spec, node)),
+        linux: Some(linux(pod, &spec, node, volumes)),
     }
 }
 
-fn linux(pod: &Pod, spec: &PodSpec, node: &Config) -> cri::LinuxPodSandboxConfig {
+fn linux(pod: &Pod, spec: &PodSpec, node: &Config, volumes: &[Mounted]) -> cri::LinuxPodSandboxConfig {
     let context = spec.security_context.clone().unwrap_or_default();
     let of_pod = init_containers(spec).iter().chain(&spec.containers).map(|one| &one.security_context);
     // An ephemeral container may be the only privileged one, and the runtime requires a privileged sandbox for it.
@@ -63,7 +64,7 @@ fn linux(pod: &Pod, spec: &PodSpec, node: &Config) -> cri::LinuxPodSandboxConfig
         selinux_options: selinux(context.se_linux_options.as_ref()),
         run_as_user: context.run_as_user.map(|value| cri::Int64Value { value }),
         run_as_group: context.run_as_user.and(context.run_as_group).map(|value| cri::Int64Value { value }),
-        supplemental_groups: groups(spec),
+        supplemental_groups: groups(spec, volumes),
         supplemental_groups_policy: groups_policy(spec),
         privileged,
         seccomp: Some(seccomp),
@@ -94,11 +95,18 @@ fn size((cpu_request, cpu_limit): (i64, i64), memory_limit: i64) -> cri::LinuxCo
     }
 }
 
-/// fsGroup and supplemental groups, for every process of the pod.
+/// fsGroup, the supplemental groups and the groups of PersistentVolumes, for every process of the pod.
 #[must_use]
-pub fn groups(spec: &PodSpec) -> Vec<i64> {
+pub fn groups(spec: &PodSpec, volumes: &[Mounted]) -> Vec<i64> {
     let context = spec.security_context.clone().unwrap_or_default();
-    context.fs_group.into_iter().chain(context.supplemental_groups.unwrap_or_default()).collect()
+    let mut all: Vec<i64> =
+        context.fs_group.into_iter().chain(context.supplemental_groups.unwrap_or_default()).collect();
+    for group in volumes.iter().filter_map(|volume| volume.group) {
+        if !all.contains(&group) {
+            all.push(group);
+        }
+    }
+    all
 }
 
 /// `supplementalGroupsPolicy` in CRI form: whether the image's group memberships are merged in.
@@ -198,7 +206,7 @@ mod tests {
         let arguments = ["kubelet", "--kubeconfig=/nonexistent", "--hostname-override=n"];
         let node = Config::new(<Command as clap::Parser>::parse_from(arguments).flags).unwrap();
         let pod = json!({"metadata": {"name": "a", "namespace": "n", "uid": "u"}, "spec": spec});
-        config(&serde_json::from_value(pod).unwrap(), &node, 0)
+        config(&serde_json::from_value(pod).unwrap(), &node, &[], 0)
     }
 
     #[test]

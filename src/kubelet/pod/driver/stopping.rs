@@ -31,8 +31,7 @@ pub(super) async fn post_start(
 ) -> Outcome {
     let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
     let Some(hook) = hook else { return Ok(()) };
-    let ip = ips.first().cloned().unwrap_or_default();
-    let running = run_hook(shared, container, id, &ip, hook, POST_START_TIMEOUT);
+    let running = run_hook(shared, Target { pod, container, id, ips }, hook, POST_START_TIMEOUT);
     let Some(Err(message)) = shared.termination.run_until_cancelled(running).await else { return Ok(()) };
     let name = container.name.clone();
     tracing::debug!(pod = %full_name(pod), container = name, message, "postStart hook failed");
@@ -43,27 +42,34 @@ pub(super) async fn post_start(
     Err(Failure::new("PostStartHookError", message))
 }
 
+/// A container's running instance, with the address of its pod.
+struct Target<'a> {
+    pod: &'a Pod,
+    container: &'a Container,
+    id: &'a str,
+    ips: &'a [String],
+}
+
 async fn run_hook(
     shared: &Shared,
-    container: &Container,
-    id: &str,
-    ip: &str,
+    target: Target<'_>,
     hook: &LifecycleHandler,
     limit: Duration,
 ) -> Result<(), String> {
+    let (name, pod) = (&target.container.name, full_name(target.pod));
+    let failed = |kind: &str, what: &str, why: String| {
+        format!("{kind} lifecycle hook ({what}) for Container {name:?} in Pod {pod:?} failed - error: {why}")
+    };
     let action = async {
         if let Some(exec) = &hook.exec {
-            let command = exec.command.clone().unwrap_or_default();
-            return match handlers::exec(shared.context.runtime.as_ref(), id, &command, limit).await {
-                handlers::Outcome::Success(_) | handlers::Outcome::Warning(_) => Ok(()),
-                handlers::Outcome::Failed(message) | handlers::Outcome::Unknown(message) => Err(message),
-            };
+            let command = exec.command.as_deref().unwrap_or_default();
+            let done = handlers::exec_hook(shared.context.runtime.as_ref(), target.id, command, limit).await;
+            return done.map_err(|why| failed("Exec", &format!("[{}]", command.join(" ")), why));
         }
         if let Some(get) = &hook.http_get {
-            // As upstream, a hook fails only if the request does; the status code is ignored.
-            return handlers::http_get(container, ip, get, handlers::Caller::Lifecycle, limit)
-                .await
-                .map(drop);
+            let ip = target.ips.first().map_or("", String::as_str);
+            let done = handlers::http_hook(target.container, ip, get, limit).await;
+            return done.map_err(|why| failed("HTTP", get.path.as_deref().unwrap_or("/"), why));
         }
         let sleep = hook.sleep.as_ref().ok_or("a hook cannot use tcpSocket: use exec, httpGet or sleep")?;
         tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
@@ -105,8 +111,8 @@ impl Stop {
             return Ok(());
         };
         let limit = Duration::from_secs(u64::try_from(self.grace).unwrap_or(1));
-        let ip = self.ips.first().cloned().unwrap_or_default();
-        if let Err(message) = run_hook(&shared, container, &self.id, &ip, hook, limit).await {
+        let target = Target { pod: &pod, container, id: &self.id, ips: &self.ips };
+        if let Err(message) = run_hook(&shared, target, hook, limit).await {
             tracing::debug!(pod = %full_name(&pod), container = self.name, message, "preStop hook failed");
             record_event(
                 &shared.context,

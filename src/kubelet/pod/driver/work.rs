@@ -72,7 +72,7 @@ pub(super) async fn create_sandbox(shared: Shared, pod: Arc<Pod>, attempt: u32) 
     }
     prepare(&shared, &pod).await.map_err(|error| failed(error.chain()))?;
     wait_until_allowed(&shared, &pod).await.map_err(isolation::sandbox_failure)?;
-    let config = sandboxes::config(&pod, &context.config, attempt);
+    let config = sandboxes::config(&pod, &context.config, &shared.volumes.lock(), attempt);
     let made = context.runtime.run_sandbox(config, &handler).await;
     made.map(drop).map_err(|error| failed(error.to_string()))
 }
@@ -94,10 +94,9 @@ fn reject_pod(shared: &Shared, pod: &Pod, refused: Failure) -> Failure {
 /// Creates the pod's directories, user ID range and cgroup.
 async fn prepare(shared: &Shared, pod: &Pod) -> crate::error::Result<()> {
     let context = &shared.context;
-    let directories = [context.config.pod_dir(uid(pod)), log_dir(&context.config, pod)];
-    for directory in directories {
-        fs::create_dir_all(&directory).map_err(Error::file("create directory", &directory))?;
-    }
+    volume::make_private_dir(&context.config.pod_dir(uid(pod)))?;
+    let logs = log_dir(&context.config, pod);
+    fs::create_dir_all(&logs).map_err(Error::file("create directory", &logs))?;
     if spec(pod).host_users == Some(false) {
         let directory = context.config.pod_dir(uid(pod));
         userns::assign(&context.config.pods(), uid(pod))
@@ -141,7 +140,8 @@ impl Start {
 
     async fn start(&self, shared: &Shared, pod: &Arc<Pod>, container: &Container) -> Outcome {
         let context = &shared.context;
-        let sandbox_config = sandboxes::config(pod, &context.config, 0);
+        let volumes = shared.volumes.lock().clone();
+        let sandbox_config = sandboxes::config(pod, &context.config, &volumes, 0);
         let (name, policy) =
             (container.image.as_deref().unwrap_or_default(), container.image_pull_policy.as_deref());
         let image = self.image(shared, pod, name, policy, &sandbox_config).await?;
@@ -149,7 +149,6 @@ impl Start {
         policy_gate::wait_until_enforced(shared, pod, &self.ips)
             .await
             .map_err(|message| Failure::new("NetworkNotReady", message))?;
-        let volumes = shared.volumes.lock().clone();
         let source = env::Source {
             cluster: context.cluster.as_ref(),
             pod,
@@ -284,7 +283,7 @@ impl Start {
         let config = &shared.context.config;
         let directory = config.pod_dir(uid(pod));
         let own = directory.join("containers").join(&self.name);
-        fs::create_dir_all(&own).map_err(Error::file("create directory", &own))?;
+        volume::make_private_dir(&own)?;
         let message = own.join(uuid::Uuid::new_v4().simple().to_string());
         fs::File::create(&message).map_err(Error::file("create", &message))?;
         volume::chmod(&message, 0o666)?;

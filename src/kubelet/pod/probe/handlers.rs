@@ -92,6 +92,55 @@ pub async fn exec(runtime: &dyn Runtime, id: &str, command: &[String], limit: Du
     }
 }
 
+/// Runs the command of a hook.
+///
+/// # Errors
+/// The exit code and the output, or why the command could not be run.
+pub async fn exec_hook(
+    runtime: &dyn Runtime,
+    id: &str,
+    command: &[String],
+    limit: Duration,
+) -> Result<(), String> {
+    let seconds = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX).max(1);
+    let answer = runtime.exec_sync(id, command.to_vec(), seconds).await.map_err(|error| error.to_string())?;
+    if answer.exit_code == 0 {
+        return Ok(());
+    }
+    let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_BODY_BYTES)]).into_owned();
+    let (errors, all) = (text(&answer.stderr), text(&[&answer.stdout[..], &answer.stderr[..]].concat()));
+    Err(format!(
+        "command '{}' exited with {}: {errors}, message: {all:?}",
+        command.join(" "),
+        answer.exit_code
+    ))
+}
+
+/// Sends the request of a hook, which accepts any status code. If a server answers HTTPS in plain text, the request is
+/// repeated over HTTP, without credentials.
+///
+/// # Errors
+/// When the request fails or times out.
+pub async fn http_hook(
+    container: &Container,
+    pod_ip: &str,
+    action: &HTTPGetAction,
+    limit: Duration,
+) -> Result<(), String> {
+    let not_tls = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType).to_string();
+    match http_get(container, pod_ip, action, Caller::Lifecycle, limit).await {
+        Err(error) if error.ends_with(&not_tls) => {
+            let mut plain = HTTPGetAction { scheme: None, ..action.clone() };
+            plain
+                .http_headers
+                .get_or_insert_default()
+                .retain(|one| !one.name.eq_ignore_ascii_case("authorization"));
+            http_get(container, pod_ip, &plain, Caller::Lifecycle, limit).await.map(drop)
+        }
+        other => other.map(drop),
+    }
+}
+
 /// The probe result for an HTTP response.
 #[must_use]
 pub fn http_outcome(answer: Result<HttpResponse, String>) -> Outcome {
@@ -218,7 +267,10 @@ async fn get(
     headers: &[HTTPHeader],
     caller: Caller,
 ) -> Result<(HttpResponse, Option<String>), String> {
-    let mut request = http::Request::get(url).header("connection", "close");
+    let mut request = http::Request::get(url);
+    if matches!(caller, Caller::Probe) {
+        request = request.header("connection", "close");
+    }
     for (name, value) in with_defaults(headers, caller) {
         request = request.header(name, value);
     }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::*;
@@ -210,7 +210,9 @@ fn a_completed_init_container_stays_so_when_the_runtime_loses_it() {
 
 #[test]
 fn a_rejected_pod_has_neither_conditions_nor_containers() {
-    let known = state(None);
+    let mut known = state(None);
+    let scheduled = json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "True"}]});
+    Arc::make_mut(&mut known.pod).status = serde_json::from_value(scheduled).unwrap();
     let mut state = State::new(known.pod.clone(), known.since);
     step(&mut state, Event::Reject(Failure::new("AppArmor", "why")), known.since);
     step(&mut state, Event::Seen(View::default()), known.since);

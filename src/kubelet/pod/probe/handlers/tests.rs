@@ -82,12 +82,16 @@ async fn refused_connections_have_upstreams_words() {
 }
 
 #[tokio::test]
-async fn a_lifecycle_hook_accepts_any_http_status() {
+async fn a_hook_accepts_any_status_and_falls_back_to_http() {
     let port = IntOrString::Int(serve().await.port().into());
-    let action = HTTPGetAction { path: Some("/broken".into()), port, ..HTTPGetAction::default() };
-    let limit = Duration::from_secs(5);
-    let got = http_get(&Container::default(), "127.0.0.1", &action, Caller::Lifecycle, limit).await;
-    assert_eq!(got.unwrap().status, StatusCode::NOT_FOUND);
+    for scheme in ["HTTP", "HTTPS"] {
+        let (path, scheme) = (Some("/broken".into()), Some(scheme.into()));
+        let action = HTTPGetAction { path, scheme, port: port.clone(), ..HTTPGetAction::default() };
+        assert_eq!(
+            http_hook(&Container::default(), "127.0.0.1", &action, Duration::from_secs(5)).await,
+            Ok(())
+        );
+    }
 }
 
 #[test]
