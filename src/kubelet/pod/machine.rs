@@ -317,6 +317,11 @@ fn restore_from_status(state: &mut State) {
         state.health.insert(id.clone(), health);
         state.actuated.insert(id, known.resources.unwrap_or_default());
     }
+    // The status lacks a container whose start had not finished. It was started with its allocated resources.
+    for instance in state.view.alive() {
+        let allocated = state.allocated.get(&instance.name).cloned().unwrap_or_default();
+        state.actuated.entry(instance.id.clone()).or_insert(allocated);
+    }
     // The sandboxes of pods that terminated earlier are not stopped again, because a node may have thousands.
     if state.is_reported() && state.pod.metadata.deletion_timestamp.is_none() {
         state.stopped.extend(state.view.sandboxes.iter().filter(|one| !one.ready).map(|one| one.id.clone()));

@@ -115,3 +115,10 @@ fn allocations_survive_a_kubelet_restart() {
     let state = State::new(Arc::new(pod), at(0));
     assert_eq!(serde_json::to_value(&state.allocated["c"]).unwrap(), cpu("2"));
 }
+
+#[test]
+fn a_container_that_the_status_lacks_is_not_resized_after_a_kubelet_restart() {
+    let mut state = State::new(sized("1", "RestartContainer"), at(0));
+    step(&mut state, Event::Seen(view(vec![instance("c", 0, InstanceState::Running, 0, at(0))])), at(0));
+    assert_eq!(step(&mut state, Event::Done(Operation::Volumes, Ok(())), at(0)), []);
+}
