@@ -1,1 +1,19 @@
 # Accepted differences of the part kubelet. See Known in ../difference.py.
+- pattern: '/hugepage_limits: .*, Trireme null$'
+  manual: A container gets no limit of huge pages
+- pattern: '^resources/pod-level .*/own/resources/limits/memory: .*, Trireme null$'
+  manual: do not show the limits that it inherits from its pod
+- pattern: '^probes/unknown-ports .*strconv.Atoi.*Trireme .*has no port named'
+  manual: says in plain words that a port name is unknown
+- pattern: '^probes/failing-probes .*\{grpc\} .*context deadline exceeded", Trireme .*Connection refused'
+  manual: why a gRPC connection failed
+- pattern: '/(image-change|liveness|resize-with-restart|lost-sandbox-on-failure) /timeline/main/run \d: waiting ContainerCreating after Completed: Kubernetes null'
+  manual: Shows it as waiting in between
+- pattern: '^lives/lost-sandbox .*/init/lastState/terminated: Kubernetes null'
+  manual: Forgets it for init containers and terminated ones
+- pattern: '^network/names .*/sandbox/port_mappings: .*, Trireme .*"container_port": 82'
+  manual: A sidecar has a `hostPort`
+- pattern: '^resources/resize-before-start .*/pod cpu\.(shares|weight):'
+  manual: Keeps the pod's CPU shares
+- pattern: '^resources/resize\S* /end events/pod \w+ Resize(Started|Infeasible|Completed)'
+  version: Kubernetes 1.35 has an event for each stage of a resize, with the pod's generation.

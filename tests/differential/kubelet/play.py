@@ -13,7 +13,7 @@ from pathlib import Path
 from cluster import Cluster, Failure, Json
 from difference import Difference, Known, Result
 
-from . import recordings, statuses
+from . import recordings, statuses, timelines
 from .cases import Case
 from .machine import Machine
 from .side import Side
@@ -139,7 +139,7 @@ class _Game:
         seen = {cluster: statuses.timeline(actor.side.history) for cluster, actor in self.actors.items()}
         expected = self.expected["timeline"] = seen.get(self.stage.upstream, self.expected.get("timeline"))
         actual = seen.get(self.stage.ours, expected)
-        both = statuses.aligned(expected, actual), statuses.aligned(actual, expected)
+        both = timelines.view(expected, actual), timelines.view(actual, expected)
         self.differences += _known().compare(str(self.case), *({"timeline": one} for one in both))
 
     def _pause(self, seconds: float) -> None:

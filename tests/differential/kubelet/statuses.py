@@ -6,13 +6,6 @@ import re
 from cluster import Json
 
 STATUS_LISTS = ("initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses")
-# Kubernetes' kubelet polls the runtime and merges updates, so it may skip a container's first state and these,
-# unless they are the last. A `wait` still compares them.
-SKIPPABLE = re.compile(
-    r" run \d+: (running|terminated|waiting (ErrImagePull|ImagePullBackOff|CrashLoopBackOff|RunContainerError|PostStart))"
-    r"|^phase Running|^Initialized (False ContainersNotInitialized|True)$|^(Containers)?Ready (True|False ContainersNotReady)"
-    r"|^PodReadyToStartContainers (True|False)|^PodResizeInProgress True$"
-)
 # Events by chance: a kubelet's cache is slow, or a probe meets a container that has just exited.
 NOISE = re.compile(r"failed to sync \w+ cache|probe errored .*(no running task|CONTAINER_EXITED|stopped|not found$)")
 
@@ -81,18 +74,6 @@ def timeline(history: list[Json]) -> dict[str, list[str]]:
     return found | {
         kind: sorted({*states}) + [f"finally {states[-1]}"] * (kind in last) for kind, states in conditions.items()
     }
-
-
-def aligned(own: dict[str, list[str]], other: dict[str, list[str]]) -> dict[str, str]:
-    """Returns a timeline without the skippable states that the other side has skipped."""
-
-    def is_kept(track: str, state: str) -> bool:
-        is_last = state == own[track][-1] and state.startswith(("run ", "finally "))
-        is_first = state == own[track][0] and state.startswith("run 0: waiting")
-        return state in other.get(track, []) or is_last or not (is_first or SKIPPABLE.search(f"{track} {state}"))
-
-    kept = {track: [state for state in states if is_kept(track, state)] for track, states in own.items()}
-    return {track: "; ".join(states) for track, states in kept.items() if states}
 
 
 def _run(container: Json) -> str:

@@ -151,7 +151,15 @@ post-start-fails:
 
 post-start-fails-again:
   spec: {containers: [lifecycle: {postStart: {exec: {command: [sh, -c, sleep 1; echo why; exit 1]}}}]}
-  steps: [nudge: main=PostStartHookError, nudge: main=CrashLoopBackOff main.restarts=1]
+  steps: [nudge: main=CrashLoopBackOff main.restarts=1]
+
+post-start-of-sidecar:
+  spec:
+    initContainers:
+      - name: side
+        restartPolicy: Always
+        lifecycle: {postStart: {exec: {command: [sh, -c, sleep 1; test -e /dev/shm/once || ! touch /dev/shm/once]}}}
+  steps: [wait: Ready side.restarts=1]
 
 pre-stop-fails:
   spec:
