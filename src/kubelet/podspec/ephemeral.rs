@@ -24,6 +24,7 @@ pub(crate) fn to_container(of: &EphemeralContainer) -> Container {
         termination_message_path: of.termination_message_path,
         termination_message_policy: of.termination_message_policy,
         tty: of.tty,
+        volume_devices: of.volume_devices,
         volume_mounts: of.volume_mounts,
         working_dir: of.working_dir,
         ..Container::default()

@@ -27,6 +27,7 @@ _BY_CHANCE = [
         (r"\.\.\d{4}(_\d\d){5}\.\d+", "..<time>"),
         (r"(?<!sha256:)\b[0-9a-f]{64}\b", "<id>"),
         (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "<other uid>"),
+        (r"current usage \(\d+\)", "current usage (<bytes>)"),
         (r"kube-api-access-\w{5}", "kube-api-access"),
         (r"(/containers/[\w-]+)/[0-9a-f]{8,32}\b", r"\1/<random>"),
         (r"\b(127\.0\.0\.1|\[::1\]):\d{5}->", "<local port>->"),

@@ -199,6 +199,15 @@ forced-deletion:
     - sleep: 4
     - read: cat order
 
+one-second-of-grace:
+  spec:
+    terminationGracePeriodSeconds: 1
+    volumes: [{name: out, hostPath: {path: <scratch>}}]
+    containers:
+      - volumeMounts: *out
+        lifecycle: {preStop: {exec: {command: [sh, -c, echo hook >>/out/order]}}}
+  steps: [wait: Ready, delete: null, sleep: 4, read: cat order]
+
 no-grace-period:
   spec: {terminationGracePeriodSeconds: 0, activeDeadlineSeconds: 3600}
   steps:
@@ -292,3 +301,12 @@ ephemeral-containers:
     - nudge: broken=RunContainerError
     - debug: {name: absent, image: demo.local/missing:1, imagePullPolicy: Never}
     - nudge: absent=ErrImageNeverPull
+
+privileged-debugger:
+  spec: {shareProcessNamespace: true}
+  steps:
+    - wait: Ready
+    - inspect: []
+    - debug: {name: debug, targetContainerName: main, securityContext: {privileged: true}}
+    - wait: debug=running
+    - inspect: []

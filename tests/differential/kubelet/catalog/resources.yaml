@@ -57,6 +57,14 @@ resize-with-restart:
     - resize: {spec: {containers: [{name: main, resources: {limits: {memory: 70Mi}}}]}}
     - wait: Ready main.restarts=2 !PodResizeInProgress
 
+resize-below-usage:
+  spec: {containers: [{script: dd if=/dev/zero of=/dev/shm/held bs=1M count=30, resources: *small}]}
+  steps:
+    - wait: Ready
+    - sleep: 3
+    - resize: {spec: {containers: [{name: main, resources: {limits: {memory: 20Mi}}}]}}
+    - nudge: PodResizeInProgress=Error
+
 resize-before-start:
   spec: {initContainers: [{name: init}], containers: [resources: *small]}
   steps:

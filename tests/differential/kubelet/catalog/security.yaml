@@ -73,9 +73,6 @@ own-users:
 host-namespaces:
   spec: {hostPID: true, hostIPC: true, hostUsers: true}
 
-shared-processes:
-  spec: {shareProcessNamespace: true}
-
 runtime-class:
   objects:
     - apiVersion: node.k8s.io/v1
