@@ -15,5 +15,5 @@
   manual: A sidecar has a `hostPort`
 - pattern: '^resources/resize-before-start .*/pod cpu\.(shares|weight):'
   manual: Keeps the pod's CPU shares
-- pattern: '^resources/resize\S* /end events/pod \w+ Resize(Started|Infeasible|Completed)'
+- pattern: '^resources/resize\S* /end events/pod \w+ Resize(Started|Infeasible|Error|Completed)'
   version: Kubernetes 1.35 has an event for each stage of a resize, with the pod's generation.

@@ -63,17 +63,17 @@ fn below_usage_error(context: &Context, spec: &PodSpec, group: &str, changes: &[
         Some(format!("attempting to set {what} memory limit ({limit}) below current usage ({used})"))
     };
     let staying = || changes.iter().filter(|change| !change.restart);
-    let mut containers = staying().filter_map(|change| Some((change, find(spec, &change.name)?)));
-    let of_one = containers.find_map(|(change, container)| {
-        let limit = container_memory_limit(spec, container);
-        check(
-            &format!("container \"{}\"", change.name),
-            limit,
-            &context.config.cgroups.container(group, &change.id),
-        )
+    let containers = staying().filter_map(|change| Some((change, find(spec, &change.name)?)));
+    let of_containers = containers.filter_map(|(change, container)| {
+        let own = context.config.cgroups.container(group, &change.id);
+        check(&format!("container \"{}\"", change.name), container_memory_limit(spec, container), &own)
     });
-    let of_pod = || check("pod", pod_limit(spec, "memory").map_or(0, |milli| milli / 1000), group);
-    of_one.or_else(|| staying().next().and_then(|_| of_pod()))
+    let of_pod = staying().next().and_then(|_| check("pod", pod_limit(spec, "memory")? / 1000, group));
+    match &of_pod.into_iter().chain(of_containers).collect::<Vec<_>>()[..] {
+        [] => None,
+        [one] => Some(format!("cannot decrease memory limits: {one}")),
+        all => Some(format!("cannot decrease memory limits: [{}]", all.join(", "))),
+    }
 }
 
 /// Actuates a resize: widens the pod's cgroup, updates each container, then sets the cgroup's final limits.

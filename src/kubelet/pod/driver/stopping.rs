@@ -101,13 +101,13 @@ impl Stop {
         stopped.map_err(|error| report_kill_failure(&shared, &pod, "KillContainer", &name, &error))
     }
 
-    /// Runs the preStop hook, if there is one and the grace period allows it.
+    /// Runs the preStop hook, if there is one, for at most the grace period.
     pub(super) async fn prepare(self, shared: Shared, pod: Arc<Pod>) -> Outcome {
         let spec = spec(&pod);
         let container = find_any(&spec, &self.name);
         let hook =
             container.as_ref().and_then(|one| one.lifecycle.as_ref()).and_then(|life| life.pre_stop.as_ref());
-        let (Some(container), Some(hook)) = (&container, hook.filter(|_| self.hook && self.grace > 1)) else {
+        let (Some(container), Some(hook)) = (&container, hook.filter(|_| self.hook)) else {
             return Ok(());
         };
         let limit = Duration::from_secs(u64::try_from(self.grace).unwrap_or(1));

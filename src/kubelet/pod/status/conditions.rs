@@ -9,7 +9,7 @@ use crate::{
     podspec::{init_containers, resources::is_sidecar},
 };
 
-/// The conditions that exist only while a resize is pending or in progress.
+/// The conditions that exist only while a resize of a live pod is pending or in progress.
 const RESIZE_CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
 /// Whether a condition holds, with its reason and message.
@@ -118,7 +118,7 @@ fn resizing(state: &State, status: &PodStatus, now: Timestamp) -> Vec<PodConditi
         .then(|| make(pending, &state.resize_rejection, state.pod.metadata.generation));
     let in_progress = (state.is_resizing || state.resize_retry.is_some())
         .then(|| make(in_progress, &state.resize_retry, state.allocated_generation));
-    pending.into_iter().chain(in_progress).collect()
+    pending.into_iter().chain(in_progress).filter(|_| !state.is_dead()).collect()
 }
 
 fn stored<'a>(status: &'a PodStatus, kind: &str) -> Option<&'a PodCondition> {
