@@ -13,7 +13,7 @@ from queue import SimpleQueue
 from cluster import Cluster, wait
 from difference import Result
 
-from . import cases
+from . import cases, gates
 from .play import Stage, play
 from .shrink import shrink
 
@@ -31,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterator[Result]:
-    selected = cases.select(options.only)
+    selected = list(_playable(cases.select(options.only), upstream))
     jobs, run_id, stop = min(options.jobs, len(selected)), secrets.token_hex(2), threading.Event()
     stages: SimpleQueue[Stage] = SimpleQueue()
 
@@ -50,10 +50,19 @@ def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterat
     for job in range(jobs):
         stages.put(Stage(upstream, ours, partial(namespace, job), options, stop))
     with ExitStack() as namespaces, ExitStack() as stack:
-        pool = ThreadPoolExecutor(jobs)
+        pool = ThreadPoolExecutor(max(jobs, 1))
         stack.callback(pool.shutdown, cancel_futures=True)
         stack.callback(stop.set)
         yield from pool.map(one, selected)
+
+
+def _playable(selected: list[cases.Case], upstream: Cluster) -> Iterator[cases.Case]:
+    off = gates.switched_off(upstream)
+    for case in selected:
+        if missing := gates.needed(case) & off:
+            print(f"skipped {case}: Kubernetes runs without the feature gate {', '.join(sorted(missing))}")
+        else:
+            yield case
 
 
 @contextmanager
