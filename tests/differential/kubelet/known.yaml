@@ -17,3 +17,11 @@
   manual: Keeps the pod's CPU shares
 - pattern: '^resources/resize\S* /end events/pod \w+ Resize(Started|Infeasible|Error|Completed)'
   version: Kubernetes 1.35 has an event for each stage of a resize, with the pod's generation.
+- pattern: '^volumes/sub-path-(outside|dangling|of-a-file) .*Kubernetes "(.*subPath.*)", Trireme "\2: '
+  manual: of a `subPath` have other words or more detail
+- pattern: '^claims/(nfs-claim|missing-driver) /end events/pod Warning FailedMount/0: Kubernetes "(.*? : ).*, Trireme "\2'
+  manual: Failures of `mount`, of a CSI driver
+- pattern: '^claims/local-block /end events/pod Normal SuccessfulMountVolume: .*, Trireme null$'
+  manual: Raw block volumes have no events of their own
+- pattern: '^claims/local-inner-mount /2 inspect/main/(files|mounts)//v/disk\b'
+  manual: includes the file systems that are mounted inside it

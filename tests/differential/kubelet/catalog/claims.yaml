@@ -71,7 +71,12 @@ local-inner-mount:
   objects: [*local, *claim]
   before: [*fill, {host: mkdir data/disk; mount -t tmpfs -o size=1m none data/disk; touch data/disk/file}, *bound]
   spec: *pod
-  steps: *look
+  steps:
+    - wait: Ready
+    - inspect: []
+    - delete: null
+    - wait: gone
+    - *data
 local-options:
   objects: [{<<: *local, spec: {<<: *local-spec, mountOptions: [noexec, 'nosuid,noatime', discard]}}, *claim]
   before: [*fill, *bound]
