@@ -33,6 +33,8 @@ pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
 pub(crate) trait HasRevisions: Watched {
     /// The label on revisions that holds the template's hash.
     const HASH_LABEL: &'static str;
+    /// Whether old revisions that are in use count against the limit.
+    const LIMITS_USED: bool;
     /// The selector for the owner's pods and revisions.
     fn selector(&self) -> Option<&LabelSelector>;
     /// The current pod template.
@@ -45,11 +47,12 @@ pub(crate) trait HasRevisions: Watched {
     fn with_collision_count(&self, count: i32) -> Self;
 }
 
-/// Implements [`HasRevisions`] for kinds that use the same field names. Each kind supplies its own hash label.
+/// Implements [`HasRevisions`] for kinds that use the same field names. Each kind supplies its own constants.
 macro_rules! revised {
-    ($($kind:ty: $label:expr;)*) => {
+    ($($kind:ty: $label:expr, $limits_used:expr;)*) => {
         $(impl HasRevisions for $kind {
             const HASH_LABEL: &'static str = $label;
+            const LIMITS_USED: bool = $limits_used;
 
             fn selector(&self) -> Option<&LabelSelector> {
                 self.spec.as_ref().map(|s| &s.selector).filter(|s| !select::is_empty(s))
@@ -77,8 +80,8 @@ macro_rules! revised {
 }
 
 revised! {
-    DaemonSet: REVISION_LABEL;
-    StatefulSet: "controller.kubernetes.io/hash";
+    DaemonSet: REVISION_LABEL, true;
+    StatefulSet: "controller.kubernetes.io/hash", false;
 }
 
 /// The revisions of an owner, sorted by revision number.
@@ -117,12 +120,16 @@ impl History {
         self.revisions.iter().find(|r| self::name(r) == name).map(|r| &**r)
     }
 
-    /// Deletes the oldest revisions beyond the limit; revisions in use do not count. A negative limit keeps
-    /// all.
-    pub(crate) fn truncate(&self, limit: i32, in_use: impl Fn(&ControllerRevision) -> bool) -> Vec<Action> {
+    /// Deletes the oldest revisions beyond the owner's limit, except those in use. A negative limit keeps all.
+    pub(crate) fn truncate<K: HasRevisions>(
+        &self,
+        owner: &K,
+        in_use: impl Fn(&ControllerRevision) -> bool,
+    ) -> Vec<Action> {
         let old = &self.revisions[..self.revisions.len().saturating_sub(1)];
         let unused: Vec<_> = old.iter().filter(|r| !in_use(r)).collect();
-        let excess = unused.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
+        let counted = if K::LIMITS_USED { old.len() } else { unused.len() };
+        let excess = counted.saturating_sub(usize::try_from(owner.limit()).unwrap_or(usize::MAX));
         unused.into_iter().take(excess).map(|r| delete(&**r)).collect()
     }
 }

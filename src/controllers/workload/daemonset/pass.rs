@@ -19,7 +19,7 @@ use super::{
 use crate::{
     common::{
         backoff::Backoff,
-        history::{HasRevisions, History, REVISION_LABEL},
+        history::{History, REVISION_LABEL},
         ownership,
         pods::{self, NewPod},
         slim_pod::Pod,
@@ -95,7 +95,7 @@ impl<'a> Pass<'a> {
             let mut pods = self.nodes.iter().flat_map(|s| &s.pods);
             hash.is_some() && pods.any(|d| label(d.pod.labels()) == hash)
         };
-        let old = self.history.truncate(self.set.limit(), in_use);
+        let old = self.history.truncate(self.set, in_use);
         self.plan.actions.extend(old);
         self.plan
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use rand::Rng;
 use serde_json::{Value, json};
 
@@ -235,4 +235,19 @@ fn pods_carry_the_generation_of_their_template() {
     let (controller, mut world) = cluster(1, 1, json!({"metadata": {"annotations": annotations}}));
     run_until_idle(&controller, &mut world, |_| {});
     assert_eq!(world.all::<Pod>()[0].labels().unwrap()["pod-template-generation"], "7");
+}
+
+#[test]
+fn revisions_in_use_are_kept_and_count_against_the_limit() {
+    for (limit, expect) in [(0, vec![1, 3]), (1, vec![1, 3]), (2, vec![1, 2, 3])] {
+        let spec = json!({"revisionHistoryLimit": limit, "updateStrategy": {"type": "OnDelete", "rollingUpdate": null}});
+        let (controller, mut world) = cluster(1, 1, json!({"spec": spec}));
+        for image in ["logs:1", "logs:2", "logs:3"] {
+            world.edit::<DaemonSet>("logs", &to(image));
+            run_until_idle(&controller, &mut world, |_| {});
+        }
+        let mut numbers: Vec<i64> = world.all::<ControllerRevision>().iter().map(|r| r.revision).collect();
+        numbers.sort_unstable();
+        assert_eq!(numbers, expect, "limit {limit}");
+    }
 }

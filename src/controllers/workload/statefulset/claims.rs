@@ -138,7 +138,7 @@ pub(super) fn set_claim_owners(
         let foreign = controller_of(&claim.metadata).is_some_and(|o| !ours(o));
         let wanted = wanted.as_ref().filter(|_| !foreign);
         let same = own.iter().map(|o| &o.uid).eq(wanted.map(|o| &o.uid));
-        if same || claim.metadata.deletion_timestamp.is_some() {
+        if same {
             continue;
         }
         if foreign {

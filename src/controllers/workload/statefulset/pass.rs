@@ -19,7 +19,7 @@ use super::{
 use crate::{
     common::{
         backoff::Backoff,
-        history::{self, HasRevisions, History},
+        history::{self, History},
         losses::Losses,
         pods,
         slim_pod::Pod,
@@ -109,7 +109,7 @@ impl<'a> Pass<'a> {
                 name == history::name(self.current)
                     || self.pods.iter().any(|m| identity::revision(&m.pod) == name)
             };
-            self.plan.actions.extend(self.history.truncate(self.set.limit(), in_use));
+            self.plan.actions.extend(self.history.truncate(self.set, in_use));
         }
         self.plan
     }
@@ -265,10 +265,9 @@ impl<'a> Pass<'a> {
             };
             victims = first.into_iter().copied().filter(|m| !halted(m)).collect();
         }
-        // An excess pod may have been deleted by someone else already.
-        let handed = victims
+        // Any excess pod may be deleted by someone else before its turn.
+        let handed = condemned
             .iter()
-            .chain(condemned.iter().filter(|m| m.terminating))
             .flat_map(|m| claims::set_claim_owners(self.context, self.set, m.ordinal, &m.pod, true))
             .collect();
         let found = !condemned.is_empty();

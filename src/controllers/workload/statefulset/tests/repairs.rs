@@ -95,3 +95,12 @@ fn each_pod_is_created_right_after_its_claims() {
     assert_eq!(names, ["data-web-0", "web-0", "data-web-1", "web-1"]);
     assert_eq!(objects[1]["spec"]["volumes"][0]["name"], "data");
 }
+
+#[test]
+fn all_excess_pods_own_their_claims_at_once() {
+    let mut world = with_claims(json!({"whenDeleted": "Delete", "whenScaled": "Delete"}), Value::Null);
+    world.edit::<PersistentVolumeClaim>("data-web-2", &json!({"metadata": {"deletionTimestamp": NOON}}));
+    world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 1}}));
+    act(&StatefulSets::default(), &mut world);
+    assert_eq!(claim_owners(&world), ["StatefulSet", "Pod", "Pod"]);
+}
