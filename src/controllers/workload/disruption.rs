@@ -155,9 +155,8 @@ fn reconcile(context: &Context<'_>, budget: &PodDisruptionBudget, ages: &Ages) -
     };
     let (value, reason) = if spare > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
     set_condition(&mut status, value, reason, "", context.now);
-    if report(budget, &mut plan, status) {
-        warn_misconfigured(budget, &pods, &demand, &mut plan);
-    }
+    report(budget, &mut plan, status);
+    warn_misconfigured(budget, &pods, &demand, &mut plan);
     plan
 }
 

@@ -92,6 +92,8 @@ fn reconcile(context: &Context<'_>, set: &StatefulSet, delays: &pass::Delays) ->
     let owned = store.by(Index::Owner, set.metadata.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, set.metadata.namespace.as_deref().unwrap_or_default());
     let pods = ownership::claim(context, set, |p| is_member(set, p), owned, orphans)?;
-    let Some(pass) = pass::Pass::new(context, set, &history, delays, &pods) else { return Ok(Plan::none()) };
+    let Some(pass) = pass::Pass::new(context, set, &history, delays, &pods) else {
+        return Ok(status::without_revisions(context, set, &pods));
+    };
     Ok(pass.run())
 }

@@ -29,8 +29,9 @@ impl Pass<'_> {
         if self.new.is_none() && self.sync_new(true) {
             return;
         }
-        if let Some(mut set) = self.new.take() {
-            self.resize(&mut set, self.desired);
+        let desired = self.desired;
+        if let Some(mut set) = self.new.take_if(|set| wanted(set) != desired) {
+            self.resize(&mut set, desired);
             self.new = Some(set);
         }
         if self.is_complete() {

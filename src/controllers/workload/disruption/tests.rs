@@ -148,6 +148,9 @@ fn controllers_of_other_kinds() {
     // Pods without a controller do not count as expected.
     let alone = other(json!(null));
     assert_eq!(alone.status(NOON)["expectedPods"], 0);
+    assert!(
+        matches!(&alone.run(NOON).actions[..], [Action::Event(event)] if event.reason == "UnmanagedPods")
+    );
     // A custom kind is resolved through discovery.
     let mut widget = other(owner("example.com/v1", "Widget", "w"));
     let kind = Question::Kind { group: "example.com".into(), kind: "Widget".into() };

@@ -26,7 +26,7 @@ use crate::{
     },
     framework::controller::{
         Action, Context, Key, OutcomeEvents, Plan, Resource, Severity, Target, delete_with_events, event,
-        json, update,
+        json,
     },
 };
 
@@ -118,9 +118,7 @@ impl<'a> Pass<'a> {
     fn report(&mut self) {
         let names = (history::name(self.current), history::name(self.newest));
         let status = status::of(self.set, &self.pods, names.0, names.1, self.rolling().is_some());
-        if self.set.status.as_ref() != Some(&status) {
-            self.plan.act(update(&StatefulSet { status: Some(status), ..self.set.clone() }, "status"));
-        }
+        self.plan.actions.extend(status::write(self.set, status));
     }
 
     /// Releases the claims that are to be retained. Returns whether there were any.

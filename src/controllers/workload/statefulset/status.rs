@@ -1,9 +1,32 @@
 //! Computes the status of a StatefulSet.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 
 use super::{identity, kind::spec, member::Member};
-use crate::common::{history::HasRevisions, pods};
+use crate::{
+    common::{history::HasRevisions, pods, slim_pod::Pod},
+    framework::controller::{Action, Context, Plan, update},
+};
+
+/// The update of a set's status, unless that is unchanged.
+pub(super) fn write(set: &StatefulSet, status: StatefulSetStatus) -> Option<Action> {
+    let is_changed = set.status.as_ref() != Some(&status);
+    is_changed.then(|| update(&StatefulSet { status: Some(status), ..set.clone() }, "status"))
+}
+
+/// Counts the pods of a terminating set whose revisions the garbage collector has deleted.
+pub(super) fn without_revisions(context: &Context<'_>, set: &StatefulSet, pods: &[Arc<Pod>]) -> Plan {
+    let mut plan = Plan::none();
+    let members: Vec<Member> =
+        pods.iter().filter_map(|pod| Member::new(context, set, pod, &mut plan)).collect();
+    let old = set.status.clone().unwrap_or_default();
+    if let Some((current, newest)) = old.current_revision.zip(old.update_revision) {
+        plan.actions.extend(write(set, of(set, &members, &current, &newest, false)));
+    }
+    plan
+}
 
 /// The status of a set with these pods; `rolling` is true for the RollingUpdate strategy.
 pub(super) fn of(

@@ -67,3 +67,13 @@ fn scaling_to_the_size_of_the_only_active_set_does_not_stop_the_rollout() {
     world.run_until_idle("", |_| {});
     assert_eq!((world.ready(), world.images()), (3, vec!["web:2".to_owned()]));
 }
+
+#[test]
+fn a_change_of_strategy_alone_leaves_the_replica_set_unchanged() {
+    let mut world = World::new(1);
+    world.apply(deployment("web:1", 1, json!({})));
+    world.run_until_idle("", |_| {});
+    world.edit(&json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}));
+    world.run_until_idle("", |_| {});
+    assert_eq!(annotations::max(&world.sets()[0].metadata), Some(2));
+}

@@ -104,3 +104,17 @@ fn all_excess_pods_own_their_claims_at_once() {
     act(&StatefulSets::default(), &mut world);
     assert_eq!(claim_owners(&world), ["StatefulSet", "Pod", "Pod"]);
 }
+
+#[test]
+fn a_foreground_deletion_shows_in_the_status() {
+    let mut world = World::new(1);
+    world.apply::<StatefulSet>(set(2, json!({})));
+    run_until_idle(&mut world, |_| {});
+    world.edit::<StatefulSet>("web", &json!({"metadata": {"deletionTimestamp": NOON}}));
+    let revision = Key::of_meta(&world.all::<ControllerRevision>()[0].metadata);
+    world.delete("ControllerRevision", &revision, None, None).unwrap();
+    world.delete("Pod", &Key::new("ns", "web-1"), None, None).unwrap();
+    run_until_idle(&mut world, |_| {});
+    assert_eq!((status(&world).replicas, status(&world).current_replicas), (1, Some(1)));
+    assert!(world.all::<ControllerRevision>().is_empty());
+}
