@@ -80,11 +80,12 @@ def _judge(stack: ExitStack, upstream: Cluster, ours: Cluster, options: argparse
         stack.callback(sweep, mirror.cluster)
         stack.callback(mirror.stop)
         mirror.start()
+    if options.plant:
+        stack.enter_context(planted(ours))
     return Judge(
         (mirrors[upstream.sandbox], mirrors[ours.sandbox]),
         known,
         threading.Semaphore(options.parallel),
-        labels=({}, stack.enter_context(planted(ours)) if options.plant else {}),
         ignore=options.ignore,
         verbose=options.verbose,
         familiar=set() if options.survey else None,

@@ -44,12 +44,11 @@ class Interrupted(Exception):
 
 @dataclass
 class Judge:
-    """The state that the stories of a run share. `labels` are those of each side's namespaces."""
+    """The state that the stories of a run share."""
 
     mirrors: tuple[Mirror, Mirror]
     known: Known
     slots: threading.Semaphore
-    labels: tuple[Json, Json] = ({}, {})
     ignore: re.Pattern[str] | None = None
     verbose: bool = False
     # In a survey, the signatures that have persisted once, and are not waited for again.
@@ -80,11 +79,11 @@ def play(judge: Judge, name: str, story: Story, recorded: list[Take] | None = No
             raise Interrupted
         number = next(judge.numbers)
         actors = []
-        for mirror, tag, labels in list(zip(judge.mirrors, "ab", judge.labels, strict=True))[bool(recorded) :]:
+        for mirror, tag in list(zip(judge.mirrors, "ab", strict=True))[bool(recorded) :]:
             actors.append(actor := Actor(Stage(mirror, number, tag)))
             stack.callback(actor.stage.close)
             stack.callback(actor.kubelets.close)
-            actor.stage.open(labels)
+            actor.stage.open()
         return Play(judge, name, actors, recorded).run(story)
 
 

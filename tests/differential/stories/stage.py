@@ -26,8 +26,8 @@ class Stage:
         self.namespace = self.prefix + "ns"
         self.store = mirror.open(self.prefix)
 
-    def open(self, labels: Json) -> None:
-        self.send("POST", "Namespace", "", {"metadata": {"name": "$ns", "labels": labels}})
+    def open(self) -> None:
+        self.send("POST", "Namespace", "", {"metadata": {"name": "$ns"}})
         wait(f"the service account of {self.namespace}", lambda: self.store.get("ServiceAccount", "default"))
 
     def close(self) -> None:
