@@ -11,7 +11,9 @@
 //! - An endpoint gets no new connections once it is removed from its EndpointSlice.
 //! - An object whose rules are rejected does not affect the rules of other objects.
 //! - Rules change atomically, are restored when another program removes them, and stay when the proxy exits.
+//! - Session affinity outlasts a restart of the proxy, and any other replacement of the table by the proxy.
 
+mod affinity;
 mod base_chains;
 mod conntrack;
 mod driver;

@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 use crate::netlink::{Socket, attribute, string_attribute};
 use crate::table::{Table, delete_script};
-use crate::{Error, exec};
+use crate::{Error, affinity, exec};
 
 /// Time between two checks that a table is still in the kernel.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -44,15 +44,16 @@ pub enum Applied {
 impl KernelTable {
     /// Applies a new state of the table. Every call must pass a table with the same name.
     pub async fn apply(&mut self, rules: Table) -> Result<Applied, Error> {
-        let (text, done) = match self.applied.take() {
-            Some(old) if old.base == rules.base => (rules.difference(&old), Applied::Difference),
-            _ => (rules.render(), Applied::Everything),
+        let old = self.applied.take().filter(|old| old.base == rules.base);
+        let (text, done) = match &old {
+            Some(old) => (rules.difference(old), Applied::Difference),
+            None => (rules.render(), Applied::Everything),
         };
         if text.is_empty() {
             self.applied = Some(rules);
             return Ok(Applied::Nothing);
         }
-        run(&["-f", "-"], &text).await?;
+        run_with_clients(&text, &affinity::refill_script(&rules, old.as_ref())).await?;
         if done == Applied::Everything {
             self.handle = handle(rules.name, rules.main);
         }
@@ -74,6 +75,18 @@ impl KernelTable {
         while self.check() {
             tokio::time::sleep(CHECK_PERIOD).await;
         }
+    }
+}
+
+/// Runs a script together with the `clients` of session affinity, or without them if nft accepts it only so.
+async fn run_with_clients(script: &str, clients: &str) -> Result<(), Error> {
+    match run(&["-f", "-"], &[script, clients].concat()).await {
+        Err(Error::Refused { message }) if !clients.is_empty() => {
+            run(&["-f", "-"], script).await?;
+            tracing::warn!(message, "cannot keep session affinity: clients choose their endpoints again");
+            Ok(())
+        }
+        done => done.map(drop),
     }
 }
 

@@ -341,9 +341,7 @@ impl<'a> Port<'a> {
         if let Some(seconds) = self.affinity() {
             let set = self.affinity_set(target);
             lines.push(format!("update @{set} {{ ip saddr timeout {seconds}s }}"));
-            let declaration = format!("{{ type ipv4_addr ; flags dynamic, timeout ; timeout {seconds}s ; }}");
-            // A changed timeout flushes the set; the rules that use it change in the same transaction.
-            rules.table.declare(set, "set", &declaration);
+            rules.table.declare_clients(set, seconds);
         }
         lines.push(format!("meta l4proto {} dnat to {target}", self.protocol.name()));
         rules.table.chains.insert(name.clone(), lines);

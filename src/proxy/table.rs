@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::{Arguments, Write};
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 
@@ -42,6 +43,8 @@ pub struct Table {
     pub(crate) chains: BTreeMap<String, Vec<String>>,
     /// Sets and maps.
     pub(crate) sets: BTreeMap<Name, Set>,
+    /// The sets in which the kernel remembers clients, and for how long.
+    pub(crate) client_timeouts: BTreeMap<Name, Duration>,
 }
 
 impl Table {
@@ -49,6 +52,13 @@ impl Table {
     pub(crate) fn declare(&mut self, name: impl Into<Name>, form: &'static str, declaration: &str) {
         let new = || Set { form, declaration: declaration.to_owned(), elements: BTreeMap::new() };
         self.sets.entry(name.into()).or_insert_with(new);
+    }
+
+    /// Declares a set of addresses that rules fill, and that expire after `seconds`.
+    pub(crate) fn declare_clients(&mut self, name: String, seconds: u32) {
+        let declaration = format!("{{ type ipv4_addr ; flags dynamic, timeout ; timeout {seconds}s ; }}");
+        self.declare(name.clone(), "set", &declaration);
+        self.client_timeouts.insert(name.into(), Duration::from_secs(seconds.into()));
     }
 
     /// Inserts an element into a declared set, unless it has one with this key.
@@ -62,7 +72,7 @@ impl Table {
     pub(crate) fn frame(&self) -> Self {
         let bare = |set: &Set| Set { elements: BTreeMap::new(), ..set.clone() };
         let sets = self.sets.iter().map(|(name, set)| (name.clone(), bare(set))).collect();
-        Self { name: self.name, main: self.main, base: self.base.clone(), chains: BTreeMap::new(), sets }
+        Self { name: self.name, main: self.main, base: self.base.clone(), sets, ..Self::default() }
     }
 
     /// The script that replaces the whole table.
@@ -176,7 +186,8 @@ pub(crate) fn network_set(networks: impl IntoIterator<Item = Ipv4Net>) -> Option
     (!texts.is_empty()).then(|| format!("{{ {} }}", texts.join(", ")))
 }
 
-fn elements<'a>(
+/// Appends the commands that add or delete elements.
+pub(crate) fn elements<'a>(
     text: &mut String,
     (verb, table, set): (&str, &str, &str),
     all: impl Iterator<Item = Cow<'a, str>>,

@@ -144,6 +144,41 @@ fn policies_and_preferences() {
 }
 
 #[test]
+fn session_affinity_outlasts_the_table() {
+    let world = World::new();
+    world.serve_tcp("a", 8080);
+    world.serve_tcp("b", 8080);
+    let sticky = |seconds: u32, options: &Options| {
+        let config = json!({"clientIP": {"timeoutSeconds": seconds}});
+        rules(web(&json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": config})), &[A, B], options)
+    };
+    let mut kernel = KernelTable::default();
+    world.apply(&mut kernel, sticky(900, &options()));
+    let first = world.answering("out", "10.96.0.5:80", 1);
+    for round in 0..8 {
+        kernel = KernelTable::default();
+        for (why, table, expect) in [
+            ("a restart", sticky(900, &options()), Applied::Everything),
+            ("another timeout", sticky(600, &options()), Applied::Difference),
+            (
+                "other options",
+                sticky(600, &Options { masquerade_pods: true, ..options() }),
+                Applied::Everything,
+            ),
+        ] {
+            assert_eq!(world.apply(&mut kernel, table), expect, "{why}");
+            assert_eq!(world.answering("out", "10.96.0.5:80", 1), first, "{why}, round {round}");
+        }
+    }
+    world.apply(&mut KernelTable::default(), sticky(30, &options()));
+    let list = || Command::new("nft").args(["--json", "list", "ruleset"]).output().unwrap().stdout;
+    let listed: Value = serde_json::from_slice(&world.inside("node", list)).unwrap();
+    let sets = listed["nftables"].as_array().unwrap().iter();
+    let left: Vec<u64> = sets.filter_map(|one| one["set"]["elem"][0]["elem"]["expires"].as_u64()).collect();
+    assert!(matches!(left[..], [0..=30]), "a shorter timeout also applies to known clients: {left:?}");
+}
+
+#[test]
 fn load_balancers_drop_clients_outside_the_source_ranges() {
     let world = World::new();
     world.serve_tcp("a", 8080);
