@@ -1,6 +1,8 @@
 //! Merges the flags and the `KubeletConfiguration` file into a validated [`Config`]. A flag overrides the file.
 
 mod file;
+mod flags;
+pub(crate) mod ignored;
 mod image_limits;
 mod overrides;
 mod pulls;
@@ -10,107 +12,21 @@ pub(crate) mod thresholds;
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
-use clap::ArgAction;
 use k8s_openapi::{api::core::v1::Taint, apimachinery::pkg::api::resource::Quantity};
-use serde_json::Value;
 
 use crate::{
     Error,
     error::Result,
-    os::cgroup::names::{Driver, Names},
+    os::{
+        cgroup::names::{Driver, Names},
+        cpus,
+    },
 };
 use file::File;
+pub use flags::Flags;
 use image_limits::ImageLimits;
 use shutdown_groups::Groups;
 use thresholds::{Settings, Thresholds};
-
-/// The kubelet's flags, with upstream's names.
-#[derive(clap::Args, Debug, Clone)]
-pub struct Flags {
-    /// Path to a KubeletConfiguration file (kubelet.config.k8s.io/v1beta1).
-    #[arg(long)]
-    pub config: Option<PathBuf>,
-    /// Path to the node's kubeconfig. TLS bootstrap creates it if it does not exist.
-    #[arg(long)]
-    pub kubeconfig: PathBuf,
-    /// Path to a kubeconfig with a bootstrap token, used if --kubeconfig does not exist or has expired.
-    #[arg(long)]
-    pub bootstrap_kubeconfig: Option<PathBuf>,
-    /// The node name; defaults to the machine's hostname.
-    #[arg(long)]
-    pub hostname_override: Option<String>,
-    /// Comma-separated IP addresses of the node.
-    #[arg(long, value_delimiter = ',')]
-    pub node_ip: Vec<IpAddr>,
-    /// The CRI endpoint of the container runtime, as unix:///path.
-    #[arg(long)]
-    pub container_runtime_endpoint: Option<String>,
-    /// Directory for pod volumes and kubelet state.
-    #[arg(long, default_value = "/var/lib/kubelet")]
-    pub root_dir: PathBuf,
-    /// Directory for the kubelet's TLS certificates.
-    #[arg(long, default_value = "/var/lib/kubelet/pki")]
-    pub cert_dir: PathBuf,
-    /// The resolver configuration file that pods inherit.
-    #[arg(long)]
-    pub resolv_conf: Option<PathBuf>,
-    /// Labels to set on the node, as comma-separated key=value pairs.
-    #[arg(long, value_delimiter = ',')]
-    pub node_labels: Vec<String>,
-    /// Taints to register the node with, as comma-separated key=value:effect.
-    #[arg(long, value_delimiter = ',')]
-    pub register_with_taints: Vec<String>,
-    /// Register the node with the API server.
-    #[arg(long, num_args = 0..=1, default_value_t = true, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
-    pub register_node: bool,
-    /// The parent cgroup of all pod cgroups.
-    #[arg(long)]
-    pub cgroup_root: Option<String>,
-    /// The cgroup driver, cgroupfs or systemd, for container runtimes that do not report theirs.
-    #[arg(long)]
-    pub cgroup_driver: Option<String>,
-    /// Name of the pause image, so that image garbage collection never removes it. This flag does not choose
-    /// the pause image that pods use; the container runtime's own configuration does.
-    #[arg(long)]
-    pub pod_infra_container_image: Option<String>,
-    /// Disk usage in percent above which unused images are removed; 100 disables image garbage collection.
-    #[arg(long)]
-    pub image_gc_high_threshold: Option<u64>,
-    /// Disk usage in percent at which image garbage collection stops.
-    #[arg(long)]
-    pub image_gc_low_threshold: Option<u64>,
-    /// Minimum age of an unused image before it is garbage collected.
-    #[arg(long, value_parser = serve::flags::duration)]
-    pub minimum_image_ttl_duration: Option<Duration>,
-    /// Limits of image pulls.
-    #[command(flatten)]
-    pub pulls: pulls::PullFlags,
-    /// The flags that only override a field of the file.
-    #[command(flatten)]
-    pub overrides: overrides::Overrides,
-    /// Path to a directory of static pod manifests, or to a single manifest.
-    #[arg(long)]
-    pub pod_manifest_path: Option<PathBuf>,
-    /// Directory in which the kubelet writes the CNI configuration for the pod network. Leave it unset or
-    /// empty if a network plugin writes its own configuration (Trireme only).
-    #[arg(long)]
-    pub cni_conf_dir: Option<std::ffi::OsString>,
-    /// Directory for the IP allocations of the host-local CNI plugin (Trireme only).
-    #[arg(long, default_value = "/var/lib/cni/networks")]
-    pub cni_data_dir: PathBuf,
-    /// File in which kube-proxy lists the pods whose NetworkPolicies it enforces. Containers of other pods do not start
-    /// (Trireme only).
-    #[arg(long)]
-    pub network_policy_gate_file: Option<PathBuf>,
-    /// File from which to read the boot ID that the node reports, instead of /proc/sys/kernel/random/boot_id.
-    /// Use it when several nodes run on one kernel and would otherwise report the same ID (Trireme only).
-    #[arg(long)]
-    pub boot_id_file: Option<PathBuf>,
-    /// Kill the containers of StatefulSet pods if the node's Lease has not been renewed for this long, so that the pods
-    /// can be replaced on other nodes; 0 disables self-fencing (Trireme only).
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = serve::flags::duration)]
-    pub self_fence_after: Duration,
-}
 
 /// The validated configuration of the kubelet.
 #[derive(Debug, Clone)]
@@ -155,32 +71,46 @@ pub struct Config {
     pub boot_id_file: PathBuf,
     /// Bind address of the HTTPS server.
     pub address: String,
+    /// Whether the HTTPS server runs.
+    pub enable_server: bool,
+    /// Whether it serves logs, exec, attach and port forwarding.
+    pub debugging_handlers: bool,
     /// Port of the HTTPS server.
     pub port: u16,
     /// Address and port of `/healthz` over plain HTTP; port 0 disables it.
     pub healthz: (String, u16),
     /// Serving certificate and key, if configured.
     pub tls: Option<(PathBuf, PathBuf)>,
-    /// Whether the serving certificate is requested by a CSR.
-    pub server_bootstrap: bool,
     /// Whether the client certificate is rotated.
     pub rotate: bool,
     /// The CA that verifies client certificates.
     pub client_ca: Option<PathBuf>,
     /// Whether anonymous requests are passed on to authorization.
     pub anonymous: bool,
+    /// Whether bearer tokens are accepted.
+    pub token_webhook: bool,
     /// Whether the authorization mode is `AlwaysAllow`.
     pub always_allow: bool,
     /// How often the node status is computed.
     pub status_update: Duration,
     /// How often the node status is sent if it has not changed.
     pub status_report: Duration,
+    /// Maximum number of images in the node status.
+    pub status_max_images: usize,
     /// Duration of the node Lease, in seconds.
     pub lease_seconds: i32,
     /// `--self-fence-after`; `None` if self-fencing is off.
     pub self_fence_after: Option<Duration>,
     /// Maximum number of pods.
     pub max_pods: i64,
+    /// Maximum number of processes of a pod; 0 for no limit.
+    pub pod_pids_limit: i64,
+    /// `cpuCFSQuota`: whether CPU limits are enforced.
+    pub cpu_quota: bool,
+    /// `crashLoopBackOff.maxContainerRestartPeriod`.
+    pub max_restart_period: Duration,
+    /// `localStorageCapacityIsolation`: whether ephemeral storage is a resource, and its limits are enforced.
+    pub storage_isolation: bool,
     /// Eviction thresholds.
     pub thresholds: Thresholds,
     /// `evictionPressureTransitionPeriod`: how long a pressure condition stays True after the last threshold was met.
@@ -199,12 +129,16 @@ pub struct Config {
     pub image_limits: ImageLimits,
     /// Limits of image pulls, and the credential verification policy.
     pub pulls: crate::pulls::Settings,
+    /// How long an image may be unused before it is removed; `None` for no limit.
+    pub image_max_age: Option<Duration>,
     /// The pause image, if a flag names it.
     pub pause_image: Option<String>,
     /// Size in bytes at which a container log is rotated.
     pub log_size: u64,
     /// Maximum number of log files per container.
     pub log_files: usize,
+    /// Interval of the check for logs to rotate.
+    pub log_monitor_interval: Duration,
     /// Whether containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
     /// `allowedUnsafeSysctls`; a trailing `*` is a wildcard.
@@ -213,6 +147,14 @@ pub struct Config {
     pub single_process_oom_kill: bool,
     /// The node's ID at its cloud provider.
     pub provider_id: Option<String>,
+    /// The OOM score adjustment of the kubelet's process.
+    pub oom_score_adj: i32,
+    /// The limit of open files of the kubelet's process.
+    pub max_open_files: u64,
+    /// The settings that are set and have no effect.
+    pub ignored: Vec<&'static str>,
+    /// The implemented fields that the files and flags set, for `/configz`.
+    pub fields: serde_json::Value,
 }
 
 fn invalid(text: impl Into<String>) -> Error {
@@ -247,6 +189,11 @@ fn taint(text: &str) -> Result<Taint> {
     Ok(Taint { key: key.into(), value, effect: effect.into(), time_added: None })
 }
 
+fn taints(flags: &Flags, file: &File) -> Result<Vec<Taint>> {
+    let of_flags = flags.register_with_taints.iter().filter(|text| !text.is_empty()).map(|text| taint(text));
+    file.register_with_taints.iter().cloned().map(Ok).chain(of_flags).collect()
+}
+
 fn labels(flags: &Flags) -> Result<BTreeMap<String, String>> {
     let pairs = flags.node_labels.iter().filter(|text| !text.is_empty());
     pairs
@@ -266,6 +213,10 @@ fn reserved(file: &File) -> Result<BTreeMap<String, Vec<Quantity>>> {
             return Err(invalid(format!("reserved resource {name}: \"{text}\" is not a quantity")));
         }
         all.entry(name.clone()).or_default().push(Quantity(text.clone()));
+    }
+    if let Some(list) = &file.reserved_system_cpus {
+        let wrong = || invalid(format!("reservedSystemCPUs: \"{list}\" is not a list of CPUs such as 0-1,4"));
+        all.insert("cpu".into(), vec![Quantity(cpus::count_list(list).ok_or_else(wrong)?.to_string())]);
     }
     Ok(all)
 }
@@ -290,9 +241,33 @@ fn shutdown(file: &File) -> Result<Groups> {
 }
 
 fn pressure_transition(file: &File) -> Result<Duration> {
-    // Upstream treats zero as unset.
-    let period = file.eviction_pressure_transition_period.clone().filter(|text| text != "0s");
-    duration(period, 300, "evictionPressureTransitionPeriod")
+    duration(file.eviction_pressure_transition_period.clone(), 300, "evictionPressureTransitionPeriod")
+}
+
+fn max_pods(file: &File) -> i64 {
+    let by_cores = i64::try_from(cpus::online()).unwrap_or(1).saturating_mul(file.pods_per_core);
+    file.max_pods.unwrap_or(110).min(if by_cores > 0 { by_cores } else { i64::MAX })
+}
+
+fn max_restart_period(file: &File) -> Result<Duration> {
+    let field = "crashLoopBackOff.maxContainerRestartPeriod";
+    let period =
+        duration(file.crash_loop_back_off["maxContainerRestartPeriod"].as_str().map(Into::into), 300, field)?;
+    let is_valid = (Duration::from_secs(1)..=Duration::from_secs(300)).contains(&period);
+    is_valid
+        .then_some(period)
+        .ok_or_else(|| invalid(format!("{field}: {period:?} is not between 1s and 300s")))
+}
+
+fn image_max_age(file: &File) -> Result<Option<Duration>> {
+    let age = duration(file.image_maximum_gc_age.clone(), 0, "imageMaximumGCAge")?;
+    Ok((!age.is_zero()).then_some(age))
+}
+
+/// The interval of a periodic task, which cannot be zero.
+fn interval(text: &Option<String>, default: u64, field: &str) -> Result<Duration> {
+    let period = duration(text.clone(), default, field)?;
+    Ok(if period.is_zero() { Duration::from_secs(default) } else { period })
 }
 
 /// Validates `--self-fence-after`. It must be at least three renewal periods of the Lease: a renewal that
@@ -349,8 +324,8 @@ impl Flags {
     /// # Errors
     /// Names the invalid value.
     pub fn check(&self) -> std::result::Result<(), String> {
-        let read = |path| file::read(path, &self.overrides);
-        let checked = read(self.config.as_deref()).or_else(|_| read(None)).and_then(|file| {
+        let read = file::read(self.config.as_deref(), self.config_dir.as_deref(), &self.overrides);
+        let checked = read.or_else(|_| file::read(None, None, &self.overrides)).and_then(|file| {
             thresholds(&file).and(reserved(&file)).and(log_size(&file)).and(image_limits(self, &file))?;
             cgroups(self, &file).and(labels(self)).and(unsafe_sysctls(file.allowed_unsafe_sysctls))
         });
@@ -363,17 +338,9 @@ impl Config {
     ///
     /// # Errors
     /// Names the invalid flag or field and the expected value.
+    #[expect(clippy::too_many_lines, reason = "one line for each field")]
     pub fn new(flags: Flags) -> Result<Self> {
-        let file = file::read(flags.config.as_deref(), &flags.overrides)?;
-        let mut taints = file.register_with_taints.clone();
-        for text in flags.register_with_taints.iter().filter(|text| !text.is_empty()) {
-            taints.push(taint(text)?);
-        }
-        let at =
-            |path: &[&str], value: &Value| path.iter().fold(value.clone(), |value, key| value[*key].clone());
-        let client_ca = at(&["x509", "clientCAFile"], &file.authentication).as_str().map(PathBuf::from);
-        let anonymous = at(&["anonymous", "enabled"], &file.authentication).as_bool().unwrap_or(false);
-        let always_allow = file.authorization["mode"].as_str() == Some("AlwaysAllow");
+        let file = file::read(flags.config.as_deref(), flags.config_dir.as_deref(), &flags.overrides)?;
         let endpoint = flags.container_runtime_endpoint.clone().or(file.container_runtime_endpoint.clone());
         let health_at = file.healthz_bind_address.clone().unwrap_or("127.0.0.1".into());
         let lease_seconds = file.node_lease_duration_seconds.unwrap_or(40).max(1);
@@ -381,17 +348,30 @@ impl Config {
             node: node_name(&flags)?,
             ips: flags.node_ip.clone(),
             labels: labels(&flags)?,
+            taints: taints(&flags, &file)?,
+            fields: file.set_fields(),
             thresholds: thresholds(&file)?,
             pressure_transition: pressure_transition(&file)?,
-            eviction_grace: file.eviction_max_pod_grace_period.max(0),
+            // A negative value leaves the grace period to the pod.
+            eviction_grace: Some(file.eviction_max_pod_grace_period)
+                .filter(|max| *max >= 0)
+                .unwrap_or(i64::MAX),
             shutdown: shutdown(&file)?,
             reserved: reserved(&file)?,
             image_limits: image_limits(&flags, &file)?,
+            image_max_age: image_max_age(&file)?,
             pulls: pulls::settings(&flags.pulls, &file.pulls).map_err(invalid)?,
             static_pods: static_pods(&flags, &file),
             cgroups: cgroups(&flags, &file)?,
             log_size: log_size(&file)?,
+            log_monitor_interval: interval(
+                &file.container_log_monitor_interval,
+                10,
+                "containerLogMonitorInterval",
+            )?,
             enforce_allocatable: enforces_node_allocatable(&file),
+            max_pods: max_pods(&file),
+            max_restart_period: max_restart_period(&file)?,
             pause_image: flags.pod_infra_container_image,
             kubeconfig: flags.kubeconfig,
             bootstrap_kubeconfig: flags.bootstrap_kubeconfig,
@@ -402,7 +382,6 @@ impl Config {
             resolv_conf: flags.resolv_conf.or(file.resolv_conf).unwrap_or_else(crate::config::resolver::file),
             cluster_dns: file.cluster_dns,
             cluster_domain: file.cluster_domain.unwrap_or("cluster.local".into()),
-            taints,
             register: flags.register_node && file.register_node.unwrap_or(true),
             cni_conf: flags.cni_conf_dir.filter(|directory| !directory.is_empty()).map(PathBuf::from),
             cni_data: flags.cni_data_dir,
@@ -411,25 +390,34 @@ impl Config {
                 .boot_id_file
                 .or(file.boot_id_file)
                 .unwrap_or("/proc/sys/kernel/random/boot_id".into()),
+            enable_server: file.enable_server.unwrap_or(true),
+            debugging_handlers: file.enable_debugging_handlers.unwrap_or(true),
             address: file.address.unwrap_or("0.0.0.0".into()),
             port: file.port.unwrap_or(10250),
             healthz: (health_at, file.healthz_port.unwrap_or(10248)),
             tls: file.tls_cert_file.zip(file.tls_private_key_file),
-            server_bootstrap: file.server_tls_bootstrap.unwrap_or(true),
             rotate: file.rotate_certificates.unwrap_or(true),
-            client_ca,
-            anonymous,
-            always_allow,
-            status_update: duration(file.node_status_update_frequency, 10, "nodeStatusUpdateFrequency")?,
-            status_report: duration(file.node_status_report_frequency, 300, "nodeStatusReportFrequency")?,
+            client_ca: file.authentication["x509"]["clientCAFile"].as_str().map(PathBuf::from),
+            anonymous: file.authentication["anonymous"]["enabled"] == true,
+            token_webhook: file.authentication["webhook"]["enabled"] != false,
+            always_allow: file.authorization["mode"] == "AlwaysAllow",
+            status_update: interval(&file.node_status_update_frequency, 10, "nodeStatusUpdateFrequency")?,
+            status_report: interval(&file.node_status_report_frequency, 300, "nodeStatusReportFrequency")?,
+            status_max_images: usize::try_from(file.node_status_max_images.unwrap_or(50))
+                .unwrap_or(usize::MAX),
             lease_seconds,
             self_fence_after: self_fence_after(flags.self_fence_after, lease_seconds)?,
-            max_pods: file.max_pods.unwrap_or(110),
+            pod_pids_limit: file.pod_pids_limit.max(0),
+            cpu_quota: file.cpu_cfs_quota.unwrap_or(true),
+            storage_isolation: file.local_storage_capacity_isolation.unwrap_or(true),
             log_files: file.container_log_max_files.unwrap_or(5).max(2),
             seccomp_default: file.seccomp_default.unwrap_or(false),
             unsafe_sysctls: unsafe_sysctls(file.allowed_unsafe_sysctls)?,
             single_process_oom_kill: file.single_process_oom_kill.unwrap_or(false),
             provider_id: file.provider_id,
+            oom_score_adj: file.oom_score_adj.unwrap_or(-999),
+            max_open_files: file.max_open_files.unwrap_or(1_000_000),
+            ignored: file.ignored,
         })
     }
 

@@ -45,6 +45,9 @@ pub enum Error {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// The thread that renews the Lease could not be started.
+    #[error("cannot start renewing the node's Lease: check the process and memory limits")]
+    Heartbeat(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The container runtime failed.
     #[error("container runtime: {0}")]
     Runtime(#[from] crate::runtime::RuntimeError),

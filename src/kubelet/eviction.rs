@@ -6,12 +6,13 @@
 //! - Pods that exceed their own storage limits are evicted regardless of node pressure.
 
 pub(crate) mod image_gc;
+mod limits;
 mod observation;
 mod rank;
 mod usage;
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -25,7 +26,6 @@ use crate::{
     pod::{
         clock::Now,
         driver::{Input, Snapshot},
-        events::record_event,
         machine::{Event, Failure},
     },
     podspec::{full_name, spec, uid},
@@ -38,7 +38,7 @@ pub(crate) use usage::measure_pods as pod_usage;
 
 /// Interval of checks.
 const MONITORING_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest wait for an evicted pod to terminate before the next check.
+/// Longest wait for an evicted pod to terminate before the next check, beyond its grace period.
 const POD_CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that the runtime takes to free the space of removed containers and images.
 const RECLAIM_DELAY: Duration = Duration::from_secs(2);
@@ -64,14 +64,13 @@ pub(crate) async fn run(context: Arc<Context>, manager: Arc<Manager>, images: Ar
     let (tracker, evicted, count_at) = (Tracker::default(), HashSet::new(), Instant::now());
     let mut evictor = Evictor { context, manager, images, thresholds, tracker, evicted, count_at };
     loop {
-        let gone = evictor.check().await;
+        let (gone, grace) = evictor.check().await;
         if gone.is_empty() {
             tokio::time::sleep(MONITORING_INTERVAL).await;
         } else {
-            evictor
-                .manager
-                .wait_until(&gone, POD_CLEANUP_TIMEOUT, |one| one.view.containers.is_empty())
-                .await;
+            let limit = Duration::from_secs(grace.unsigned_abs()).saturating_add(POD_CLEANUP_TIMEOUT);
+            let is_cleaned_up = |one: &Snapshot| one.terminated && one.view.containers.is_empty();
+            evictor.manager.wait_until(&gone, limit, is_cleaned_up).await;
         }
     }
 }
@@ -91,32 +90,33 @@ impl Evictor {
         (levels, disks, found.due)
     }
 
-    /// Runs one check. Returns the UIDs of the pods that it evicted.
-    async fn check(&mut self) -> Vec<String> {
+    /// Runs one check. Returns the UIDs of the pods that it evicted, and their grace period.
+    async fn check(&mut self) -> (Vec<String>, i64) {
         let known: HashSet<String> =
             self.manager.snapshots().iter().map(|one| uid(&one.pod).to_owned()).collect();
         self.evicted.retain(|uid| known.contains(uid));
         let (mut levels, mut disks, mut due) = self.observe().await;
         let over_limit = self.evict_over_limit().await;
         if !over_limit.is_empty() {
-            return over_limit;
+            return (over_limit, 0);
         }
-        let Some(threshold) = due else { return Vec::new() };
+        let Some(threshold) = due else { return (Vec::new(), 0) };
         self.report_threshold(&threshold);
         if threshold.signal.pressure() == Pressure::Disk {
             self.reclaim().await;
             (levels, disks, due) = self.observe().await;
         }
-        let Some(threshold) = due else { return Vec::new() };
+        let Some(threshold) = due else { return (Vec::new(), 0) };
         let pods = usage::measure_pods(&self.context, self.pods()).await;
         let Some(first) = rank::rank(pods, threshold.signal, disks).into_iter().next() else {
             tracing::warn!(
                 resource = threshold.signal.resource(),
                 "an eviction threshold is met, and there is no pod to evict"
             );
-            return Vec::new();
+            return (Vec::new(), 0);
         };
-        let message = rank::message(&first, &threshold, levels.get(&threshold.signal).copied());
+        let (message, annotations) =
+            rank::explain(&first, &threshold, levels.get(&threshold.signal).copied());
         let grace = match threshold.grace {
             None => 0,
             Some(_) => {
@@ -125,7 +125,7 @@ impl Evictor {
             }
         };
         self.context.health.evicted(threshold.signal.name());
-        vec![self.evict(&first, message, grace, true)]
+        (vec![self.evict(&first, message, Some(annotations), grace)], grace)
     }
 
     fn report_threshold(&self, threshold: &Threshold) {
@@ -148,31 +148,46 @@ impl Evictor {
     /// Evicts the pods that exceed their own ephemeral storage limits.
     async fn evict_over_limit(&mut self) -> Vec<String> {
         let begun = Instant::now();
-        if begun < self.count_at {
+        if begun < self.count_at || !self.context.config.storage_isolation {
             return Vec::new();
         }
         let limited: Vec<Snapshot> =
-            self.pods().into_iter().filter(|one| rank::is_limited(&one.pod)).collect();
+            self.pods().into_iter().filter(|one| limits::is_limited(&one.pod)).collect();
         if limited.is_empty() {
             return Vec::new();
         }
         let pods = usage::measure_pods(&self.context, limited).await;
         self.count_at = Instant::now() + begun.elapsed() * 10;
-        let excess = |one: &Candidate| rank::exceeded_limit(&one.pod, one.used.as_ref()?);
+        let excess = |one: &Candidate| limits::exceeded(&one.pod, one.used.as_ref()?);
         let over_limit = pods.iter().filter(|one| !crate::manager::admission::is_critical(&one.pod));
         let over_limit: Vec<_> = over_limit.filter_map(|one| Some((one, excess(one)?))).collect();
         let mut evicted = Vec::new();
         for (one, (signal, message)) in over_limit {
             self.context.health.evicted(signal);
-            evicted.push(self.evict(one, message, 0, false));
+            evicted.push(self.evict(one, message, None, 0));
         }
         evicted
     }
 
-    fn evict(&mut self, one: &Candidate, message: String, grace: i64, disruption: bool) -> String {
+    /// `pressure` has the annotations of the Event if the node is at fault, and not the pod's own limit.
+    fn evict(
+        &mut self,
+        one: &Candidate,
+        message: String,
+        pressure: Option<BTreeMap<String, String>>,
+        grace: i64,
+    ) -> String {
         let id = uid(&one.pod).to_owned();
         tracing::warn!(pod = %full_name(&one.pod), why = message, "evicting a pod");
-        record_event(&self.context, &one.pod, None, true, EVICTED_REASON, message.clone());
+        let (about, disruption) = (client::reference(one.pod.as_ref()), pressure.is_some());
+        let (reason, annotations) = (EVICTED_REASON.to_owned(), pressure.unwrap_or_default());
+        self.context.recorder.annotated_event(
+            &about,
+            EventType::Warning,
+            reason,
+            message.clone(),
+            annotations,
+        );
         let failure = Failure::new(EVICTED_REASON, message);
         self.manager.send(&id, Input::Event(Event::Terminate { failure, grace, disruption }));
         self.manager.send(&id, Input::Event(Event::Reclaim));

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use crate::{
     cluster::{Cluster, mirrors::is_static},
     error::{Error, Result},
-    os::{atomic_file, cgroup::Names},
+    os::{atomic_file, blocking, cgroup::Names},
     podspec::{resources::qos, spec, uid},
 };
 use deadlines::{Deadlines, NEVER};
@@ -95,17 +95,37 @@ impl Fence {
         }
     }
 
-    /// Call before a renewal is sent: its deadline counts from now.
-    pub(crate) fn begin_renewal(&self) -> Renewal {
-        let is_complete = self.deadlines.lock().is_complete();
-        let is_enforced = is_complete && self.save_or_warn() && watchdog::is_running(&self.directory);
+    /// Call before a renewal is sent: its deadline counts from now. Nothing is promised unless the disk responds
+    /// within `limit`.
+    pub(crate) async fn begin_renewal(self: &Arc<Self>, limit: Duration) -> Renewal {
+        let is_enforced = self.on_disk(limit, |fence| {
+            let is_complete = fence.deadlines.lock().is_complete();
+            is_complete && fence.save_or_warn() && watchdog::is_running(&fence.directory)
+        });
+        let is_enforced = is_enforced.await;
         Renewal { promise: self.after.filter(|_| is_enforced), deadline: deadline_from_now(self.after) }
     }
 
-    /// Call after the API server has acknowledged the renewal.
-    pub(crate) fn renewed(&self, renewal: &Renewal) {
-        self.deadlines.lock().renew(renewal.deadline, now());
-        self.save_or_warn();
+    /// Call after the API server has acknowledged the renewal. Waits at most `limit` for the disk.
+    pub(crate) async fn renewed(self: &Arc<Self>, renewal: Renewal, limit: Duration) {
+        let record = move |fence: &Self| {
+            fence.deadlines.lock().renew(renewal.deadline, now());
+            fence.save_or_warn()
+        };
+        self.on_disk(limit, record).await;
+    }
+
+    /// Runs `work` on another thread, because the lock of the deadlines is held while they are written. Returns false
+    /// if it takes longer than `limit`.
+    async fn on_disk(
+        self: &Arc<Self>,
+        limit: Duration,
+        work: impl FnOnce(&Self) -> bool + Send + 'static,
+    ) -> bool {
+        let fence = self.clone();
+        let done = blocking::call(&self.directory, "lease", limit, move |_| work(&fence)).await;
+        let warn = |_: &io::Error| tracing::warn!("the disk of the self-fencing deadlines does not respond");
+        done.inspect_err(warn).unwrap_or(false)
     }
 
     /// Tracks the pod if self-fencing applies to it, and returns whether it does.
@@ -215,28 +235,28 @@ mod tests {
         assert!(!is_wanted(&own, &pod(json!({"uid": "a", "deletionTimestamp": "2026-01-01T00:00:00Z"}))));
     }
 
-    #[test]
-    fn a_promise_needs_all_pods_and_a_watchdog() {
+    #[tokio::test]
+    async fn a_promise_needs_all_pods_and_a_watchdog() {
         let (root, after) = (tempfile::tempdir().unwrap(), Some(Duration::from_secs(20)));
         let fence = Fence::open(root.path(), after).unwrap();
         let lock = fs::File::create(root.path().join("fence/watchdog.lock")).unwrap();
         lock.lock().unwrap();
-        assert_eq!(fence.begin_renewal().promise, None);
+        assert_eq!(fence.begin_renewal(blocking::TIMEOUT).await.promise, None);
         fence.retain(|_| true);
-        assert_eq!(fence.begin_renewal().promise, after);
+        assert_eq!(fence.begin_renewal(blocking::TIMEOUT).await.promise, after);
         lock.unlock().unwrap();
-        assert_eq!(fence.begin_renewal().promise, None);
+        assert_eq!(fence.begin_renewal(blocking::TIMEOUT).await.promise, None);
     }
 
-    #[test]
-    fn the_file_is_removed_after_the_promise_is_withdrawn() {
+    #[tokio::test]
+    async fn the_file_is_removed_after_the_promise_is_withdrawn() {
         let root = tempfile::tempdir().unwrap();
         assert!(Fence::open(root.path(), None).is_none());
         assert!(Fence::open(root.path(), Some(Duration::from_secs(20))).is_some());
         let fence = Fence::open(root.path(), None).unwrap();
-        let renewal = fence.begin_renewal();
+        let renewal = fence.begin_renewal(blocking::TIMEOUT).await;
         assert!(renewal.promise.is_none() && Fence::open(root.path(), None).is_some());
-        fence.renewed(&renewal);
+        fence.renewed(renewal, blocking::TIMEOUT).await;
         assert!(Fence::open(root.path(), None).is_none());
     }
 }

@@ -33,12 +33,12 @@ mod volume;
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, Informer, Recorder};
+use client::{Client, EventType, Informer, Recorder};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::{Api, runtime::watcher};
 use parking_lot::RwLock;
 use tokio::{sync::Notify, task::JoinSet};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 pub use config::{Config, Flags};
 pub use error::{Error, Result};
@@ -56,6 +56,7 @@ use crate::{
     cluster::ApiCluster,
     context::{Context, Host},
     manager::{Manager, manifests::Manifests},
+    node::lease::Heartbeat,
     runtime::Runtime,
 };
 
@@ -69,9 +70,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// When a flag or file is invalid, or a listener cannot be opened.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     let mut config = Config::new(flags)?;
-    // The OOM killer should take pods before the kubelet and its watchdog. Without CAP_SYS_RESOURCE the write fails,
-    // which is harmless.
-    let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
+    os::process::set_limits(config.oom_score_adj, config.max_open_files);
+    config::ignored::report(&config.root, &config.ignored);
     // Start self-fencing first: what an earlier kubelet promised in the Lease must be kept even while the
     // network, the API server or the runtime is unavailable.
     let fence = Fence::open(&config.root, config.self_fence_after);
@@ -85,7 +85,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     let root = config.root.clone();
     // The volumes' disk may hang, so nothing waits for this thread.
     std::thread::spawn(move || volume::local::record_disk(&root));
-    let mut deleted = None;
+    let mut handover = Handover::default();
     while !stop.is_cancelled() {
         tokio::select! {
             result = node::certificates::bootstrap(&config, &stop) => match result {
@@ -94,20 +94,29 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
             },
             () = stop.cancelled() => break,
         }
-        Box::pin(run_session(&config, fence.clone(), &mut deleted, &stop)).await?;
+        Box::pin(run_session(&config, fence.clone(), &mut handover, &stop)).await?;
     }
+    drop(handover);
     if shutdown::containers::is_machine_stopping().await {
         shutdown::containers::stop_all(&runtime::Cri::new(&config.runtime_endpoint)?).await?;
     }
     Ok(())
 }
 
+/// The state that one session leaves to the next.
+#[derive(Default)]
+struct Handover {
+    /// The last state of the Node, if it was deleted.
+    deleted: Option<Arc<Node>>,
+    heartbeat: Option<AbortOnDropHandle<()>>,
+}
+
 /// Runs all parts until they must start again: after a rotation of the client certificate, so that all connections are
-/// reopened, and after the Node was `deleted`, so that everything is registered again.
+/// reopened, and after the Node was deleted, so that everything is registered again.
 async fn run_session(
     config: &Config,
     fence: Option<Arc<Fence>>,
-    deleted: &mut Option<Arc<Node>>,
+    handover: &mut Handover,
     stop: &CancellationToken,
 ) -> Result<()> {
     let client = connect(config).await?;
@@ -124,8 +133,8 @@ async fn run_session(
     let manager = Manager::new(context.clone());
     let inner = stop.child_token();
     // Static pods start before the API server is contacted, because it may be one of them.
-    let mut manifests = Manifests::new(config.static_pods.clone(), config.node.clone());
-    manager.sync_static_pods(&manifests.pods()).await;
+    let mut manifests = Manifests::new(config.static_pods.clone(), config.node.clone(), config.root.clone());
+    manager.sync_static_pods(&manifests.pods(std::time::Instant::now())).await;
     tasks.spawn(manager::manifests::run(manifests, manager.clone()));
     let (registered, following) = tokio::sync::oneshot::channel();
     let following = async move {
@@ -138,13 +147,18 @@ async fn run_session(
     start_eviction(&context, &manager, &mut tasks);
     tasks.spawn(context.csi.clone().unstage_unused());
     tasks.spawn(context.csi.clone().measure());
-    let Some(node) =
-        stop.run_until_cancelled(Box::pin(register_or_wait(&context, &client, deleted.take()))).await
+    let Some(node) = stop
+        .run_until_cancelled(Box::pin(register_or_wait(&context, &client, handover.deleted.take())))
+        .await
     else {
         let _ = managing.await;
         return Ok(());
     };
     context.set_node(Arc::new(node));
+    if handover.heartbeat.take().is_none() {
+        context.node_event(EventType::Normal, "Starting", "Starting kubelet.".into());
+    }
+    let heartbeat = Heartbeat::start(&context, &client)?;
     let changed = Arc::new(Notify::new());
     let nodes = watch_node(&context, &client, &changed, &mut tasks);
     maintain_node(&context, &client, &changed, &mut tasks);
@@ -156,7 +170,7 @@ async fn run_session(
         result = server::run(&context, &client, &manager, &inner) => result,
         () = node::certificates::rotate_client(config, &kube) => Ok(()),
         last = node::deletion::wait(&context, kube.clone(), &nodes) => {
-            *deleted = Some(last);
+            handover.deleted = Some(last);
             Ok(())
         }
         () = stop.cancelled() => Ok(()),
@@ -164,6 +178,7 @@ async fn run_session(
     inner.cancel();
     let _ = managing.await;
     tasks.shutdown().await;
+    handover.heartbeat = Some(heartbeat.hand_over());
     result
 }
 
@@ -186,7 +201,9 @@ async fn connect(config: &Config) -> Result<Client> {
 async fn wait_for_runtime(runtime: &dyn Runtime) -> String {
     loop {
         match runtime.version().await {
-            Ok(answer) => return format!("{}://{}", answer.runtime_name, answer.runtime_version),
+            Ok(answer) => {
+                return node::machine::runtime_version(&answer.runtime_name, &answer.runtime_version);
+            }
             Err(error) => tracing::warn!(%error, "waiting for the container runtime"),
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -214,7 +231,7 @@ fn context(
 ) -> Context {
     let drivers = Informer::start(Api::all(client.kube()), watcher::Config::default(), tasks, |_| {});
     let capacity = node::machine::capacity(config);
-    let cgroups = Cgroups::detect(&config.cgroups);
+    let cgroups = Cgroups::detect(&config.cgroups).with_pod_limits(config.pod_pids_limit, config.cpu_quota);
     Context {
         runtime,
         cluster: Arc::new(ApiCluster::new(client.kube(), services, drivers)),
@@ -310,15 +327,6 @@ async fn renumber_pods(context: Arc<Context>, changed: Arc<Notify>) {
 fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {
     let (of, kube, notify) = (context.clone(), client.kube(), changed.clone());
     tasks.spawn(async move { node::status::run(&of, &kube, &notify).await });
-    let of = context.clone();
-    let kube = client.separate().map_or_else(|_| client.kube(), |client| client.kube());
-    tasks.spawn(async move {
-        let (name, seconds) = (of.config.node.clone(), of.config.lease_seconds);
-        node::lease::renew(kube, name, seconds, of.fence.as_deref(), &of.health, || {
-            of.node().map(|node| (*node).clone())
-        })
-        .await;
-    });
 }
 
 /// Creates the CSINode, then registers CSI drivers.
@@ -346,13 +354,16 @@ fn watch_pods(
         // A container that started before the Services are listed would lack their environment variables.
         services.synced().await;
         let mut own = JoinSet::new();
-        let of = manager.clone();
+        let (queue, mut changes) = tokio::sync::mpsc::unbounded_channel();
         let pods = Informer::start(api, by_name("spec.nodeName", &name), &mut own, move |change| {
-            of.on_change(&change)
+            let _ = queue.send(change);
         });
         pods.synced().await;
+        manager.on_first_changes(std::iter::from_fn(|| changes.try_recv().ok()).collect());
         let _ = send.send(());
-        own.join_all().await;
+        while let Some(change) = changes.recv().await {
+            manager.on_change(&change);
+        }
     });
     async move {
         if receive.await.is_err() {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use client::Change;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, watch},
@@ -28,16 +28,17 @@ use crate::{
     context::Context,
     logs, metrics,
     pod::{
-        driver::{self, Handle, Input, Snapshot},
-        events::record_event,
-        machine::{Event, Failure},
+        driver::{Handle, Input, Snapshot},
+        machine::Event,
     },
-    podspec::{name, namespace, resources, spec, uid},
+    podspec::{name, namespace, uid},
     runtime::{self, Runtime, RuntimeError, cri, label},
     volume,
 };
 
 pub(crate) mod admission;
+mod arrivals;
+mod manifest;
 pub(crate) mod manifests;
 mod resizes;
 mod static_pods;
@@ -48,14 +49,14 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(1);
 const ORPHAN_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval of [`Manager::wait_until`].
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval of the log rotation check.
-const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pods of this node.
 pub struct Manager {
     this: Weak<Self>,
     context: Arc<Context>,
     pods: Mutex<HashMap<String, Handle>>,
+    /// Locked after `pods`.
+    ledger: Mutex<arrivals::Ledger>,
     tasks: Mutex<JoinSet<()>>,
     /// The sum of the CPU requests of Burstable pods, in millicores.
     burstable: watch::Sender<i64>,
@@ -63,6 +64,8 @@ pub struct Manager {
     killed: Arc<Mutex<HashSet<String>>>,
     /// The mirror pods of this node.
     mirrors: Mutex<Vec<Arc<Pod>>>,
+    /// The last reason for which each static pod was rejected, by UID.
+    rejected_static_pods: Mutex<HashMap<String, String>>,
 }
 
 impl Manager {
@@ -79,7 +82,9 @@ impl Manager {
             tasks: Mutex::new(tasks),
             burstable,
             killed: Arc::default(),
+            ledger: Mutex::default(),
             mirrors: Mutex::default(),
+            rejected_static_pods: Mutex::default(),
         })
     }
 
@@ -150,65 +155,6 @@ impl Manager {
         if let Some(pod) = &change.new {
             self.update(pod.clone());
         }
-    }
-
-    fn update(&self, pod: Arc<Pod>) {
-        let mut pods = self.pods.lock();
-        if let Some(fence) = &self.context.fence {
-            fence.track(&pod, &self.context.config.cgroups);
-        }
-        if let Some(handle) = pods.get(uid(&pod)) {
-            return handle.send(Input::Event(Event::Pod(pod)));
-        }
-        // The scheduler gives the resources and host ports of a removed pod to the next one at once.
-        let known = pods.values().filter(|handle| !handle.is_removed);
-        let others: Vec<Snapshot> = known.map(Handle::snapshot).filter(|one| !one.terminated).collect();
-        let rejected = self.reject(&pod, &others);
-        let this = self.this.clone();
-        let resize_rejection =
-            Arc::new(move |pod: &Pod| this.upgrade().and_then(|manager| manager.resize_rejection(pod)));
-        let (handle, driver) = driver::new(self.context.clone(), resize_rejection, pod.clone());
-        if let Some(failure) = rejected {
-            record_event(&self.context, &pod, None, true, &failure.reason, failure.message.clone());
-            handle.send(Input::Event(Event::Reject(failure)));
-        }
-        pods.insert(uid(&pod).to_owned(), handle);
-        self.update_qos_cgroups(&others, &pod);
-        let id = uid(&pod).to_owned();
-        let mut tasks = self.tasks.lock();
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(driver.run());
-        drop(pods);
-        tracing::debug!(pod = name(&pod), uid = id, "started the pod worker");
-    }
-
-    /// Runs admission. A pod that has already started was admitted before the kubelet restarted.
-    fn reject(&self, pod: &Pod, others: &[Snapshot]) -> Option<Failure> {
-        let status = pod.status.as_ref();
-        let known = status.is_some_and(|status| status.start_time.is_some());
-        if known || pod.metadata.deletion_timestamp.is_some() {
-            return None;
-        }
-        let node = self.context.node();
-        let others: Vec<Arc<Pod>> = others.iter().map(|one| one.allocated.clone()).collect();
-        let check = || {
-            admission::check(
-                pod,
-                &others,
-                &self.context.allocatable,
-                node.as_deref().unwrap_or(&Node::default()),
-            )
-        };
-        let health = &self.context.health;
-        let shutting_down = health.is_shutting_down().then(admission::shutting_down);
-        shutting_down.or_else(|| admission::under_pressure(pod, &health.pressures())).or_else(check)
-    }
-
-    fn update_qos_cgroups(&self, others: &[Snapshot], new: &Pod) {
-        let pods = others.iter().map(|one| one.allocated.as_ref()).chain([new]);
-        let burstable = pods.filter(|pod| resources::qos(&spec(pod)) == resources::Qos::Burstable);
-        let milli = burstable.map(|pod| resources::pod_request(&spec(pod), "cpu")).sum();
-        self.burstable.send_replace(milli);
     }
 
     /// Follows the runtime's state, drops finished workers, kills orphaned pods and rotates logs until `stop`.
@@ -322,7 +268,7 @@ impl Manager {
 
     /// Rotates logs until dropped.
     async fn log_rotation_loop(self: Arc<Self>) {
-        let mut rotate = tokio::time::interval(LOG_ROTATION_INTERVAL);
+        let mut rotate = tokio::time::interval(self.context.config.log_monitor_interval);
         rotate.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             rotate.tick().await;

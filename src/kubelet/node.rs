@@ -4,6 +4,7 @@ pub(crate) mod address;
 pub(crate) mod certificates;
 pub(crate) mod cni;
 pub(crate) mod deletion;
+mod events;
 pub(crate) mod health;
 pub(crate) mod lease;
 pub(crate) mod machine;

@@ -19,8 +19,9 @@ use std::{
 
 use axum::{
     Json, Router,
-    extract::State,
-    middleware,
+    extract::{Request, State},
+    http::StatusCode,
+    middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::{any, delete, get},
 };
@@ -32,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, context::Context, error::Result, manager::Manager, node::certificates};
 
-use app::{App, Shared};
+use app::{App, Shared, text};
 pub use metrics::{container_metrics, resource_metrics};
 
 fn serve_error(source: impl Into<Box<dyn std::error::Error + Send + Sync>>, address: &str) -> Error {
@@ -74,6 +75,9 @@ pub(crate) async fn run(
     let mut names: Vec<String> = vec![config.node.clone()];
     names.extend(context.host.ips.iter().cloned());
     let renewing = async {
+        if !config.enable_server {
+            return stop.cancelled().await;
+        }
         if config.tls.is_some() {
             first.cancel();
             return stop.cancelled().await;
@@ -123,19 +127,28 @@ async fn https(
 }
 
 fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router {
-    Router::new()
+    let mut debugging = Router::new()
+        .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
+        .route("/exec/{namespace}/{pod}/{container}", any(stream::exec))
+        .route("/attach/{namespace}/{pod}/{container}", any(stream::attach))
+        .route("/portForward/{namespace}/{pod}", any(stream::port_forward));
+    if app.context.config.debugging_handlers {
+        debugging = debugging.route("/configz", get(configz));
+    } else {
+        let refuse = async |_: Request, _: Next| {
+            text(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n")
+        };
+        debugging = debugging.route_layer(middleware::from_fn(refuse));
+    }
+    debugging
         .route("/pods", get(pods))
-        .route("/configz", get(configz))
+        .route("/pods/", get(pods))
         .route("/metrics", get(metrics::kubelet_metrics))
         .route("/metrics/cadvisor", get(metrics::cadvisor))
         .route("/metrics/probes", get(metrics::probes))
         .route("/metrics/resource", get(metrics::resource))
         .route("/stats/summary", get(stats::summary))
-        .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
-        .route("/exec/{namespace}/{pod}/{container}", any(stream::exec))
-        .route("/attach/{namespace}/{pod}/{container}", any(stream::attach))
         .route("/local-volumes/{name}", delete(local_volumes::remove).get(local_volumes::check))
-        .route("/portForward/{namespace}/{pod}", any(stream::port_forward))
         .with_state(app)
         .merge(health::slis_router(checks.clone()))
         .merge(health::router(checks))
@@ -147,18 +160,21 @@ async fn pods(State(app): Shared) -> Response {
     Json(json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items})).into_response()
 }
 
+/// The fields that the files and flags set, and the values in force of those that tools ask for.
 async fn configz(State(app): Shared) -> Response {
     let config = &app.context.config;
-    let reserved = &config.reserved;
-    Json(json!({"kubeletconfig": {
-        "kind": "KubeletConfiguration",
-        "apiVersion": "kubelet.config.k8s.io/v1beta1",
-        "clusterDNS": config.cluster_dns,
-        "clusterDomain": config.cluster_domain,
-        "maxPods": config.max_pods,
-        "port": config.port,
-        "nodeLeaseDurationSeconds": config.lease_seconds,
-        "reserved": reserved,
-    }}))
-    .into_response()
+    let mut fields = config.fields.clone();
+    for (key, value) in [
+        ("kind", json!("KubeletConfiguration")),
+        ("apiVersion", json!("kubelet.config.k8s.io/v1beta1")),
+        ("clusterDomain", json!(config.cluster_domain)),
+        ("maxPods", json!(config.max_pods)),
+        ("port", json!(config.port)),
+        ("nodeLeaseDurationSeconds", json!(config.lease_seconds)),
+        ("containerRuntimeEndpoint", json!(config.runtime_endpoint)),
+        ("reserved", json!(config.reserved)),
+    ] {
+        fields[key] = value;
+    }
+    Json(json!({"kubeletconfig": fields})).into_response()
 }

@@ -23,7 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/apiserver", &["api", "encryption", "etcd", "serve", "strategy"]),
     ("src/scheduler", &["client", "meta", "serve"]),
     ("src/controllers", &["client", "meta", "serve"]),
-    ("src/kubelet", &["api", "client", "cri", "meta", "serve"]),
+    ("src/kubelet", &["api", "client", "cri", "meta", "serve", "strategy"]),
     ("src/proxy", &["client", "meta", "serve"]),
     ("src/dns", &["client", "serve"]),
     ("src/admin", &["serve"]),

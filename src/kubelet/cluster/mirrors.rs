@@ -1,7 +1,7 @@
 //! Mirror pods, which represent this node's static pods in the API.
 //!
 //! Invariants:
-//! - A mirror pod that does not match the running static pod is recreated.
+//! - A mirror pod that does not match the running static pod is recreated, and so is one that has ended before it.
 //! - A regular pod of the same name is never replaced by a mirror pod.
 
 use k8s_openapi::{
@@ -42,6 +42,16 @@ pub(crate) fn is_mirror_of(mirror: &Pod, pod: &Pod) -> bool {
     mirror.metadata.deletion_timestamp.is_none() && mirrored_hash(mirror) == pod.metadata.uid.as_ref()
 }
 
+/// Whether a pod's phase is terminal.
+#[must_use]
+pub(crate) fn has_ended(pod: &Pod) -> bool {
+    is_terminal(pod.status.as_ref().and_then(|status| status.phase.as_deref()))
+}
+
+fn is_terminal(phase: Option<&str>) -> bool {
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
 /// Patches the status of a static pod's mirror, and returns the static pod with the mirror's status. A newly created
 /// mirror has an empty status, so the next patch sends all fields.
 pub(super) async fn patch_status(kube: &Client, pod: &Pod, patch: &Value) -> Result<Pod> {
@@ -52,8 +62,9 @@ pub(super) async fn patch_status(kube: &Client, pod: &Pod, patch: &Value) -> Res
         Err(error) if has_status_code(&error, 404) || has_status_code(&error, 403) => None,
         Err(error) => return Err(Error::api(format!("get mirror pod {}", name(pod)))(error)),
     };
+    let ends = has_ended(pod) || is_terminal(patch["status"]["phase"].as_str());
     let mirror = match found {
-        Some(mirror) if is_mirror_of(&mirror, pod) => {
+        Some(mirror) if is_mirror_of(&mirror, pod) && (ends || !has_ended(&mirror)) => {
             let mut patch = patch.clone();
             patch["metadata"]["uid"] = uid(&mirror).into();
             let sent = api.patch_status(name(pod), &PatchParams::default(), &Patch::Strategic(&patch)).await;

@@ -1,58 +1,30 @@
-//! Parses the `KubeletConfiguration` file.
+//! Parses the `KubeletConfiguration` file and its drop-ins.
 //!
-//! A field that does not exist upstream is an error. A field that exists upstream but is not implemented here is
-//! logged in a warning.
+//! A field is implemented, or listed in `ignored`. Any other is an error.
 
 use std::{
     collections::BTreeMap,
+    fs,
     path::{Path, PathBuf},
 };
 
 use k8s_openapi::api::core::v1::Taint;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{invalid, overrides::Overrides};
+use super::{ignored, invalid, overrides::Overrides};
 use crate::{Error, config::shutdown_groups::Group, error::Result};
 
-/// All fields of upstream's KubeletConfiguration.
-const UPSTREAM_FIELDS: &str = "kind apiVersion enableServer staticPodPath podLogsDir syncFrequency fileCheckFrequency httpCheckFrequency \
-staticPodURL staticPodURLHeader address port readOnlyPort tlsCertFile tlsPrivateKeyFile tlsCipherSuites tlsMinVersion \
-tlsCurvePreferences rotateCertificates serverTLSBootstrap authentication authorization registryPullQPS registryBurst \
-imagePullCredentialsVerificationPolicy preloadedImagesVerificationAllowlist eventRecordQPS eventBurst \
-enableDebuggingHandlers enableContentionProfiling healthzPort healthzBindAddress oomScoreAdj clusterDomain clusterDNS \
-streamingConnectionIdleTimeout nodeStatusUpdateFrequency nodeStatusReportFrequency nodeLeaseDurationSeconds \
-imageMinimumGCAge imageMaximumGCAge imageGCHighThresholdPercent imageGCLowThresholdPercent volumeStatsAggPeriod \
-kubeletCgroups systemCgroups cgroupRoot cgroupsPerQOS cgroupDriver cpuManagerPolicy singleProcessOOMKill \
-cpuManagerPolicyOptions cpuManagerReconcilePeriod memoryManagerPolicy topologyManagerPolicy topologyManagerScope \
-topologyManagerPolicyOptions qosReserved runtimeRequestTimeout hairpinMode maxPods podCIDR podPidsLimit resolvConf \
-runOnce cpuCFSQuota cpuCFSQuotaPeriod nodeStatusMaxImages maxOpenFiles contentType kubeAPIQPS kubeAPIBurst \
-serializeImagePulls maxParallelImagePulls evictionHard evictionSoft evictionSoftGracePeriod \
-evictionPressureTransitionPeriod evictionMaxPodGracePeriod evictionMinimumReclaim mergeDefaultEvictionSettings \
-podsPerCore enableControllerAttachDetach protectKernelDefaults makeIPTablesUtilChains iptablesMasqueradeBit \
-iptablesDropBit featureGates failSwapOn memorySwap containerLogMaxSize containerLogMaxFiles containerLogMaxWorkers \
-containerLogMonitorInterval configMapAndSecretChangeDetectionStrategy systemReserved kubeReserved reservedSystemCPUs \
-showHiddenMetricsForVersion systemReservedCgroup kubeReservedCgroup enforceNodeAllocatable allowedUnsafeSysctls \
-volumePluginDir providerID kernelMemcgNotification logging enableSystemLogHandler enableSystemLogQuery \
-shutdownGracePeriod shutdownGracePeriodCriticalPods shutdownGracePeriodByPodPriority crashLoopBackOff reservedMemory \
-enableProfilingHandler enableDebugFlagsHandler seccompDefault memoryThrottlingFactor registerWithTaints registerNode \
-tracing localStorageCapacityIsolation containerRuntimeEndpoint imageServiceEndpoint failCgroupV1 userNamespaces \
-bootIDFile";
-
-/// Fields that are not implemented, with the value that matches this kubelet's fixed behaviour.
-const FIXED_FIELDS: [(&str, &str); 12] = [
-    ("kind", "KubeletConfiguration"),
-    ("apiVersion", "kubelet.config.k8s.io/v1beta1"),
-    ("enableServer", "true"),
-    ("cgroupsPerQOS", "true"),
-    ("cpuCFSQuota", "true"),
-    ("cpuManagerPolicy", "none"),
-    ("memoryManagerPolicy", "None"),
-    ("topologyManagerPolicy", "none"),
-    ("enableControllerAttachDetach", "true"),
-    ("failSwapOn", "false"),
-    ("enableDebuggingHandlers", "true"),
-    ("contentType", "application/json"),
+/// The numbers for which zero means the default.
+const NONZERO_FIELDS: [&str; 4] = ["port", "maxPods", "maxOpenFiles", "nodeLeaseDurationSeconds"];
+/// The paths that are relative to the directory of the file.
+const PATH_FIELDS: [&str; 6] = [
+    "/staticPodPath",
+    "/podLogsDir",
+    "/resolvConf",
+    "/tlsCertFile",
+    "/tlsPrivateKeyFile",
+    "/authentication/x509/clientCAFile",
 ];
 
 /// The fields that this kubelet implements.
@@ -65,8 +37,6 @@ pub(super) struct File {
     pub(super) healthz_bind_address: Option<String>,
     pub(super) tls_cert_file: Option<PathBuf>,
     pub(super) tls_private_key_file: Option<PathBuf>,
-    #[serde(rename = "serverTLSBootstrap")]
-    pub(super) server_tls_bootstrap: Option<bool>,
     pub(super) rotate_certificates: Option<bool>,
     pub(super) authentication: Value,
     pub(super) authorization: Value,
@@ -114,65 +84,123 @@ pub(super) struct File {
     #[serde(rename = "bootIDFile")]
     pub(super) boot_id_file: Option<PathBuf>,
     pub(super) enforce_node_allocatable: Option<Vec<String>>,
+    pub(super) enable_server: Option<bool>,
+    pub(super) enable_debugging_handlers: Option<bool>,
+    pub(super) node_status_max_images: Option<i32>,
+    pub(super) pods_per_core: i64,
+    pub(super) pod_pids_limit: i64,
+    #[serde(rename = "cpuCFSQuota")]
+    pub(super) cpu_cfs_quota: Option<bool>,
+    #[serde(rename = "reservedSystemCPUs")]
+    pub(super) reserved_system_cpus: Option<String>,
+    pub(super) crash_loop_back_off: Value,
+    pub(super) local_storage_capacity_isolation: Option<bool>,
+    #[serde(rename = "imageMaximumGCAge")]
+    pub(super) image_maximum_gc_age: Option<String>,
+    pub(super) container_log_monitor_interval: Option<String>,
+    pub(super) oom_score_adj: Option<i32>,
+    pub(super) max_open_files: Option<u64>,
+    /// The other settings that the file has.
+    #[serde(skip)]
+    pub(super) ignored: Vec<&'static str>,
     #[serde(flatten)]
     pub(super) pulls: super::pulls::Fields,
 }
 
-/// Reads the file and applies the flags; without a path, only they set fields.
+impl File {
+    /// The fields that have a value.
+    pub(super) fn set_fields(&self) -> Value {
+        let Value::Object(fields) = json!(self) else { return json!({}) };
+        fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
+    }
+}
+
+/// Reads the file, then the drop-ins below `directory`, and applies the flags.
 ///
 /// # Errors
-/// When the file cannot be read or is not a KubeletConfiguration.
-pub(super) fn read(path: Option<&Path>, flags: &Overrides) -> Result<File> {
-    let Some(path) = path else { return with_flags(serde_json::json!({}), flags).map_err(invalid) };
-    let text = std::fs::read_to_string(path).map_err(Error::file("read the configuration file", path))?;
-    parse(&text, flags).map_err(|error| invalid(format!("--config {}: {error}", path.display())))
+/// When a file cannot be read or is not a KubeletConfiguration.
+pub(super) fn read(path: Option<&Path>, directory: Option<&Path>, flags: &Overrides) -> Result<File> {
+    let drop_ins = directory.map(drop_ins).transpose()?.unwrap_or_default();
+    let mut all = json!({});
+    for path in path.into_iter().chain(drop_ins.iter().map(PathBuf::as_path)) {
+        let text = fs::read_to_string(path).map_err(Error::file("read the configuration file", path))?;
+        let mut fields =
+            parse(&text).map_err(|error| invalid(format!("--config {}: {error}", path.display())))?;
+        resolve_paths(&mut fields, path.parent().unwrap_or(path));
+        merge(&mut all, fields);
+    }
+    remove_zeros(&mut all);
+    flags.apply(&mut all);
+    let ignored = ignored::find(&all);
+    let file: File = serde_json::from_value(all).map_err(|error| invalid(error.to_string()))?;
+    Ok(File { ignored, ..file })
 }
 
-fn parse(text: &str, flags: &Overrides) -> std::result::Result<File, String> {
+/// The `*.conf` files in a directory and its subdirectories, in alphabetical order.
+fn drop_ins(directory: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory).map_err(Error::file("read --config-dir", directory))?;
+    let mut entries: Vec<_> = entries.flatten().collect();
+    entries.sort_by_key(fs::DirEntry::file_name);
+    let mut files = Vec::new();
+    for entry in entries {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            files.extend(drop_ins(&entry.path())?);
+        } else if entry.path().extension().is_some_and(|end| end == "conf") {
+            files.push(entry.path());
+        }
+    }
+    Ok(files)
+}
+
+fn parse(text: &str) -> std::result::Result<Value, String> {
     let value: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-    let Value::Object(fields) = &value else { return Err("it is not a YAML mapping".into()) };
-    if fields.get("kind").and_then(Value::as_str) != Some("KubeletConfiguration") {
-        return Err("kind must be KubeletConfiguration".into());
+    let Value::Object(mut fields) = value else { return Err("it is not a YAML mapping".into()) };
+    for (key, expect) in [("kind", "KubeletConfiguration"), ("apiVersion", "kubelet.config.k8s.io/v1beta1")] {
+        if fields.remove(key).is_none_or(|value| value != expect) {
+            return Err(format!("{key} must be {expect}"));
+        }
     }
-    if fields.get("apiVersion").and_then(Value::as_str) != Some("kubelet.config.k8s.io/v1beta1") {
-        return Err("apiVersion must be kubelet.config.k8s.io/v1beta1".into());
-    }
-    let known: std::collections::BTreeSet<&str> = UPSTREAM_FIELDS.split_whitespace().collect();
-    if let Some(unknown) = fields.keys().find(|key| !known.contains(key.as_str())) {
+    let implemented = json!(File::default());
+    if let Some(unknown) =
+        fields.keys().find(|key| implemented.get(key).is_none() && !ignored::is_listed(key))
+    {
         return Err(format!("unknown field \"{unknown}\""));
     }
-    let ignored = ignored(fields);
-    if !ignored.is_empty() {
-        let fields = ignored.join(", ");
-        tracing::warn!(fields, "ignoring configuration fields that this kubelet does not implement");
+    let fields = Value::Object(fields);
+    File::deserialize(&fields).map_err(|error| error.to_string())?;
+    Ok(fields)
+}
+
+fn resolve_paths(fields: &mut Value, directory: &Path) {
+    for pointer in PATH_FIELDS {
+        if let Some(Value::String(path)) = fields.pointer_mut(pointer).filter(|path| **path != "") {
+            *path = directory.join(&*path).to_string_lossy().into_owned();
+        }
     }
-    with_flags(value, flags)
 }
 
-fn with_flags(mut value: Value, flags: &Overrides) -> std::result::Result<File, String> {
-    flags.apply(&mut value);
-    serde_json::from_value(value).map_err(|error| error.to_string())
+/// Maps are merged, and any other value is replaced.
+fn merge(earlier: &mut Value, later: Value) {
+    match (earlier, later) {
+        (Value::Object(earlier), Value::Object(later)) => {
+            later
+                .into_iter()
+                .for_each(|(key, value)| merge(earlier.entry(key).or_insert(Value::Null), value));
+        }
+        (earlier, later) => *earlier = later,
+    }
 }
 
-/// The fields that request behaviour that this kubelet does not implement.
-fn ignored(fields: &serde_json::Map<String, Value>) -> Vec<&str> {
-    let done = serde_json::to_value(File::default()).unwrap_or_default();
-    let is_unset = |value: &Value| match value {
-        Value::Null => true,
-        Value::Bool(_) => false,
-        Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => text.is_empty() || text == "0s",
-        Value::Array(list) => list.is_empty(),
-        Value::Object(map) => map.is_empty(),
+/// Removes the zero values that stand for the default; kubeadm writes many. An empty `resolvConf` means no file.
+fn remove_zeros(fields: &mut Value) {
+    let is_zero = |key: &str, value: &Value| {
+        *value == "0s"
+            || (*value == "" && key != "resolvConf")
+            || (*value == 0 && NONZERO_FIELDS.contains(&key))
     };
-    let is_met = |key: &str, value: &Value| {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        FIXED_FIELDS.iter().any(|(field, met)| *field == key && *met == text)
-    };
-    let asks = |(key, value): &(&String, &Value)| {
-        done.get(key.as_str()).is_none() && !is_unset(value) && !is_met(key, value)
-    };
-    fields.iter().filter(asks).map(|(key, _)| key.as_str()).collect()
+    if let Some(fields) = fields.as_object_mut() {
+        fields.retain(|key, value| !is_zero(key, value));
+    }
 }
 
 #[cfg(test)]
@@ -184,25 +212,45 @@ mod tests {
     #[test]
     fn files_are_strict() {
         let check = |rest: &str, error: Option<&str>| {
-            let result = parse(&format!("{HEAD}{rest}"), &Overrides::default()).err();
-            assert_eq!(result.as_deref(), error, "{rest}");
+            assert_eq!(parse(&format!("{HEAD}{rest}")).err().as_deref(), error, "{rest}");
         };
         check("clusterDNS: [10.96.0.10]\nmaxPods: 20\n", None);
         check("featureGates: {A: true}\n", None);
         check("clusterDns: []\n", Some("unknown field \"clusterDns\""));
-        assert_eq!(
-            parse("kind: Pod", &Overrides::default()).err().as_deref(),
-            Some("kind must be KubeletConfiguration")
-        );
+        assert_eq!(parse("kind: Pod").err().as_deref(), Some("kind must be KubeletConfiguration"));
     }
 
     #[test]
-    fn unimplemented_fields_are_reported() {
-        let text = format!(
-            "{HEAD}staticPodPath: /etc/kubernetes/manifests\nmaxPods: 20\nshutdownGracePeriod: 0s\nfailSwapOn: true\n\
-             cgroupsPerQOS: true\nlogging: {{}}\nmemorySwap: {{swapBehavior: LimitedSwap}}\n"
+    fn each_of_upstreams_fields_is_implemented_or_listed() {
+        let implemented = json!(File::default());
+        for field in include_str!("upstream_fields.txt").split_whitespace() {
+            assert_ne!(implemented.get(field).is_some(), ignored::is_listed(field), "{field}");
+        }
+    }
+
+    #[test]
+    fn drop_ins_override_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, directory) = (folder.path().join("config.yaml"), folder.path().join("d"));
+        fs::create_dir_all(directory.join("20")).unwrap();
+        for (name, text) in [
+            (
+                "config.yaml",
+                "maxPods: 1\nclusterDNS: [a]\nkubeReserved: {cpu: '1'}\nstaticPodPath: manifests",
+            ),
+            ("d/10.conf", "maxPods: 2\nclusterDNS: [b]\nkubeReserved: {memory: 1Gi}\nreadOnlyPort: 1"),
+            ("d/20/a.conf", "maxPods: 3\nport: 0\nimageMinimumGCAge: 0s\ncontainerRuntimeEndpoint: ''"),
+            ("d/30.conf.bak", "maxPods: 4"),
+        ] {
+            fs::write(folder.path().join(name), format!("{HEAD}{text}")).unwrap();
+        }
+        let file = read(Some(&path), Some(&directory), &Overrides::default()).unwrap();
+        assert_eq!((file.max_pods, file.kube_reserved.len()), (Some(3), 2));
+        assert_eq!((file.cluster_dns, file.ignored), (vec!["b".to_owned()], vec!["readOnlyPort"]));
+        assert_eq!(file.static_pod_path, Some(folder.path().join("manifests")));
+        assert_eq!(
+            (file.port, file.image_minimum_gc_age, file.container_runtime_endpoint),
+            (None, None, None)
         );
-        let value: Value = serde_saphyr::from_str(&text).unwrap();
-        assert_eq!(ignored(value.as_object().unwrap()), ["failSwapOn", "memorySwap"]);
     }
 }

@@ -26,7 +26,7 @@ use Syntax::{Address, Bool, Duration, Fixed, Integer, List, OneOf, Pairs, Text};
 
 /// Name, field (nested with dots), syntax and help.
 #[rustfmt::skip]
-const FLAGS: [(&str, &str, Syntax, &str); 41] = [
+const FLAGS: [(&str, &str, Syntax, &str); 49] = [
     ("address", "address", Address, "IP address of the HTTPS server [default: 0.0.0.0]"),
     ("port", "port", Integer, "Port of the HTTPS server [default: 10250]"),
     ("healthz-bind-address", "healthzBindAddress", Address, "IP address of /healthz [default: 127.0.0.1]"),
@@ -56,15 +56,23 @@ const FLAGS: [(&str, &str, Syntax, &str); 41] = [
     ("container-log-max-files", "containerLogMaxFiles", Integer, "Maximum number of log files of a container [default: 5]"),
     ("seccomp-default", "seccompDefault", Bool, "Use RuntimeDefault as the default seccomp profile [default: false]"),
     ("allowed-unsafe-sysctls", "allowedUnsafeSysctls", List, "Comma-separated unsafe sysctls that pods may set; * ends a pattern"),
-    ("authentication-token-webhook", "", Fixed("true"), "Authenticate bearer tokens with the API server"),
+    ("pods-per-core", "podsPerCore", Integer, "Maximum number of pods for each CPU; 0 for no limit [default: 0]"),
+    ("pod-max-pids", "podPidsLimit", Integer, "Maximum number of processes of a pod; -1 for no limit [default: -1]"),
+    ("reserved-cpus", "reservedSystemCPUs", Text, "CPUs, as 0-1,4, whose number replaces the CPU of --kube-reserved and --system-reserved"),
+    ("node-status-max-images", "nodeStatusMaxImages", Integer, "Maximum number of images in the node status; -1 for no limit [default: 50]"),
+    ("local-storage-capacity-isolation", "localStorageCapacityIsolation", Bool, "Offer ephemeral storage as a resource, and enforce its limits [default: true]"),
+    ("oom-score-adj", "oomScoreAdj", Integer, "OOM score adjustment of the kubelet [default: -999]"),
+    ("max-open-files", "maxOpenFiles", Integer, "Maximum number of files that the kubelet can open [default: 1000000]"),
+    ("authentication-token-webhook", "authentication.webhook.enabled", Bool, "Authenticate bearer tokens with the API server [default: true]"),
+    ("cpu-cfs-quota", "cpuCFSQuota", Bool, "Enforce CPU limits [default: true]"),
+    ("enable-debugging-handlers", "enableDebuggingHandlers", Bool, "Serve logs, exec, attach and port forwarding [default: true]"),
+    ("enable-server", "enableServer", Bool, "Run the HTTPS server [default: true]"),
+    ("fail-cgroupv1", "", Fixed("false"), "Refuse to start on a node with cgroup v1"),
     ("cgroups-per-qos", "", Fixed("true"), "Create a cgroup for each QoS class and pod"),
-    ("cpu-cfs-quota", "", Fixed("true"), "Enforce CPU limits"),
     ("cpu-manager-policy", "", Fixed("none"), "Policy of the CPU manager"),
     ("memory-manager-policy", "", Fixed("None"), "Policy of the memory manager"),
     ("topology-manager-policy", "", Fixed("none"), "Policy of the topology manager"),
     ("enable-controller-attach-detach", "", Fixed("true"), "Let the controller manager attach volumes"),
-    ("enable-debugging-handlers", "", Fixed("true"), "Serve logs, exec, attach and port forwarding"),
-    ("enable-server", "", Fixed("true"), "Run the HTTPS server"),
     ("fail-swap-on", "", Fixed("false"), "Refuse to start if the node has swap"),
     ("protect-kernel-defaults", "", Fixed("false"), "Refuse to start if kernel settings differ from the kubelet's defaults"),
     ("read-only-port", "", Fixed("0"), "Port of the server without authentication"),
@@ -226,6 +234,22 @@ mod tests {
     }
 
     #[test]
+    fn special_values() {
+        let cpus = i64::try_from(crate::os::cpus::online()).unwrap();
+        assert_eq!(config("--pods-per-core=1 --max-pods=99999").unwrap().max_pods, cpus);
+        assert_eq!(config("--pods-per-core=21").unwrap().max_pods, 20);
+        let found = config(
+            "--reserved-cpus=0-1,4 --pod-max-pids=-1 --node-status-max-images=-1 --eviction-max-pod-grace-period=-1",
+        )
+        .unwrap();
+        assert_eq!(json!(found.reserved["cpu"]), json!(["3"]));
+        assert_eq!(
+            (found.pod_pids_limit, found.status_max_images, found.eviction_grace),
+            (0, usize::MAX, i64::MAX)
+        );
+    }
+
+    #[test]
     fn wrong_values_are_refused_before_the_start() {
         for (words, expect) in [
             ("--max-pods=many", "expected a whole number"),
@@ -246,11 +270,12 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_sets_a_field_that_is_implemented() {
+    fn every_flag_sets_a_known_field() {
         let fields = json!(File::default());
         for (name, field, syntax, _) in FLAGS {
             let top = field.split('.').next().unwrap();
-            assert_eq!(fields.get(top).is_none(), matches!(syntax, Fixed(_)), "{name}");
+            let is_known = fields.get(top).is_some() || crate::config::ignored::is_listed(top);
+            assert_eq!(is_known, !matches!(syntax, Fixed(_)), "{name}");
         }
     }
 }

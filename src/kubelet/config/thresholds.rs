@@ -98,7 +98,7 @@ impl Signal {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Amount {
     /// Bytes, inodes or process IDs.
-    Units(u64),
+    Units(Quantity),
     /// Percentage of the total.
     Percent(f64),
 }
@@ -110,8 +110,7 @@ impl Amount {
             let percent = percent.parse().ok()?;
             return (0.0..=100.0).contains(&percent).then_some(Self::Percent(percent));
         }
-        let units = text.parse::<Quantity>().ok()?.value();
-        u64::try_from(units).ok().map(Self::Units)
+        text.parse::<Quantity>().ok().filter(|units| units.sign() >= 0).map(Self::Units)
     }
 
     /// Converts the amount to units; a percentage is taken of `total`.
@@ -124,7 +123,7 @@ impl Amount {
     )]
     pub fn of(self, total: u64) -> u64 {
         match self {
-            Self::Units(min_available) => min_available,
+            Self::Units(min_available) => min_available.value().unsigned_abs(),
             // 0 % and 100 % both disable the threshold.
             Self::Percent(min_available) if min_available <= 0.0 || min_available >= 100.0 => 0,
             Self::Percent(min_available) => (total as f64 * min_available / 100.0).ceil() as u64,

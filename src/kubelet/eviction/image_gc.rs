@@ -57,6 +57,12 @@ impl History {
         all.sort_by_key(|(known, _)| (known.used, known.first));
         all.into_iter().map(|(_, image)| image).collect()
     }
+
+    /// Whether an image has been unused for longer than `max_age`.
+    fn is_expired(&self, image: &cri::Image, max_age: Option<Duration>, now: Instant) -> bool {
+        let age = self.0.get(&image.id).map(|known| now.duration_since(known.used.unwrap_or(known.first)));
+        age.zip(max_age).is_some_and(|(age, max_age)| age > max_age)
+    }
 }
 
 /// All names of an image.
@@ -114,7 +120,8 @@ impl ImageGc {
         self.free(u64::MAX).await.map(drop)
     }
 
-    /// Removes unused images until `excess` bytes are freed. Returns the freed bytes.
+    /// Removes unused images until `excess` bytes are freed, and those beyond `imageMaximumGCAge`.
+    /// Returns the freed bytes.
     async fn free(&self, excess: u64) -> Result<u64> {
         let (runtime, now) = (&self.context.runtime, Instant::now());
         let mut history = self.history.lock().await;
@@ -135,8 +142,8 @@ impl ImageGc {
         history.record(&images, &kept, now);
         let mut freed = 0;
         for image in history.unused(&images, self.context.config.image_limits.min_age, now) {
-            if freed >= excess {
-                break;
+            if freed >= excess && !history.is_expired(image, self.context.config.image_max_age, now) {
+                continue;
             }
             tracing::info!(image = image.id, tags = ?image.repo_tags, size = image.size, "removing an unused image");
             match runtime.remove_image(&image.id).await {
@@ -211,6 +218,8 @@ mod tests {
         };
         assert_eq!(unused(2, 10), ["4", "2", "5"], "never used, used long ago, used lately");
         assert_eq!(unused(6, 10), ["2"], "the others are too young");
+        let expired = |max_age| [&old[1], &more[1]].map(|image| history.is_expired(image, max_age, at(10)));
+        assert_eq!([expired(Some(Duration::from_secs(360))), expired(None)], [[true, false], [false, false]]);
     }
 
     #[test]

@@ -9,18 +9,12 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use meta::quantity::Quantity;
 
 use crate::{
-    config::thresholds::{Signal, Threshold},
+    config::thresholds::{Amount, Signal, Threshold},
     manager::admission::is_critical,
-    podspec::{
-        resources::{amount, pod_request, sum_of_limits, units},
-        spec,
-    },
+    podspec::{init_containers, resources::pod_request, spec},
 };
 
-use super::observation::Observation;
-
-/// Name of the resource for the disk space of containers.
-const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
+use super::{limits::quantity, observation::Observation};
 
 /// Bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,10 +42,19 @@ pub(crate) struct ContainerUsage {
     pub(crate) logs: Space,
 }
 
+impl ContainerUsage {
+    pub(super) fn space(&self) -> Space {
+        self.layer + self.logs
+    }
+}
+
 /// Usage of a pod.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PodUsage {
+    /// Running containers, by name.
     pub(crate) containers: BTreeMap<String, ContainerUsage>,
+    /// The working set, which includes the files in memory that exited containers have left.
+    pub(super) memory: u64,
     /// emptyDir volumes on disk, by name.
     pub(crate) volumes: BTreeMap<String, Space>,
     pub(super) processes: u64,
@@ -76,7 +79,7 @@ pub(super) enum Disks {
 impl PodUsage {
     /// Disk usage of the pod: writable layers, logs and emptyDir volumes.
     pub(crate) fn space(&self) -> Space {
-        let layers = self.containers.values().map(|one| one.layer + one.logs);
+        let layers = self.containers.values().map(ContainerUsage::space);
         layers.chain(self.volumes.values().copied()).fold(Space::default(), |sum, one| sum + one)
     }
 
@@ -96,7 +99,7 @@ impl PodUsage {
             }
         };
         match signal {
-            Signal::Memory | Signal::PodsMemory => self.containers.values().map(|one| one.memory).sum(),
+            Signal::Memory | Signal::PodsMemory => self.memory,
             Signal::Nodefs => space(false).bytes,
             Signal::NodefsInodes => space(false).inodes,
             Signal::Imagefs => space(true).bytes,
@@ -128,109 +131,63 @@ fn bytes(value: u64) -> Quantity {
     Quantity::from_bytes(i64::try_from(value).unwrap_or(i64::MAX))
 }
 
-/// Formats an amount of a signal as upstream does.
-fn format_amount(signal: Signal, value: u64) -> String {
-    match signal.resource() {
-        "inodes" | "pids" => Quantity::new(i64::try_from(value).unwrap_or(i64::MAX)).to_string(),
-        _ => bytes(value).to_string(),
-    }
+fn count(value: u64) -> Quantity {
+    Quantity::new(i64::try_from(value).unwrap_or(i64::MAX))
 }
 
-/// Message of an eviction.
-pub(super) fn message(one: &Candidate, threshold: &Threshold, level: Option<Observation>) -> String {
-    let (signal, resource) = (threshold.signal, threshold.signal.resource());
+/// The containers that use more of a resource than they request, each with its usage and its request.
+fn offenders(one: &Candidate, resource: &str) -> Vec<(String, Quantity, Quantity)> {
+    let spec = spec(&one.pod);
+    let offender = |container: &Container| {
+        let used = one.used.as_ref()?.containers.get(&container.name)?;
+        let used = bytes(match resource {
+            "memory" => used.memory,
+            "ephemeral-storage" => used.space().bytes,
+            _ => return None,
+        });
+        let requests = container.resources.as_ref().and_then(|one| one.requests.as_ref());
+        let requested = quantity(requests, resource).unwrap_or_default();
+        (used > requested).then(|| (container.name.clone(), used, requested))
+    };
+    spec.containers.iter().chain(init_containers(&spec)).filter_map(offender).collect()
+}
+
+/// The message of an eviction, and the annotations of its Event.
+pub(super) fn explain(
+    one: &Candidate,
+    threshold: &Threshold,
+    level: Option<Observation>,
+) -> (String, BTreeMap<String, String>) {
+    let resource = threshold.signal.resource();
     let mut text = format!("The node was low on resource: {resource}. ");
     if let Some(level) = level {
-        let min_available = format_amount(signal, threshold.min_available.of(level.total));
-        text.push_str(&format!(
-            "Threshold quantity: {min_available}, available: {}. ",
-            format_amount(signal, level.free)
-        ));
-    }
-    let spec = spec(&one.pod);
-    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-        let used = one.used.as_ref().and_then(|used| used.containers.get(&container.name));
-        let used = used.and_then(|used| match resource {
-            "memory" => Some(used.memory),
-            "ephemeral-storage" => Some((used.layer + used.logs).bytes),
-            _ => None,
-        });
-        let asked = units(container.resources.as_ref().and_then(|one| one.requests.as_ref()), resource);
-        if let Some(used) = used.filter(|used| i128::from(*used) > i128::from(asked)) {
-            let (name, used) = (&container.name, bytes(used));
-            let asked = Quantity::from_bytes(asked);
-            text.push_str(&format!(
-                "Container {name} was using {used}, request is {asked}, has larger consumption of {resource}. "
-            ));
-        }
-    }
-    text
-}
-
-fn storage_limit(container: &Container) -> Option<u64> {
-    let limits = container.resources.as_ref().and_then(|one| one.limits.as_ref());
-    u64::try_from(amount(limits, EPHEMERAL_STORAGE) / 1000).ok().filter(|limit| *limit > 0)
-}
-
-/// Whether a pod has disk limits (sizeLimit or ephemeral-storage), so that its usage must be measured.
-pub(super) fn is_limited(pod: &Pod) -> bool {
-    let spec = spec(pod);
-    let sized = |volume: &k8s_openapi::api::core::v1::Volume| {
-        volume
-            .empty_dir
-            .as_ref()
-            .is_some_and(|dir| dir.size_limit.is_some() && dir.medium.as_deref() != Some("Memory"))
-    };
-    spec.volumes.iter().flatten().any(sized)
-        || spec
-            .containers
-            .iter()
-            .chain(spec.init_containers.iter().flatten())
-            .any(|one| storage_limit(one).is_some())
-}
-
-/// Finds the first disk limit that the pod exceeds. Returns the limit's name for metrics, and the eviction
-/// message.
-pub(super) fn exceeded_limit(pod: &Pod, used: &PodUsage) -> Option<(&'static str, String)> {
-    let spec = spec(pod);
-    for volume in spec.volumes.iter().flatten() {
-        let limit = volume.empty_dir.as_ref().and_then(|dir| dir.size_limit.as_ref());
-        let Some(limit) =
-            limit.and_then(|limit| limit.0.parse::<Quantity>().ok()).filter(|one| one.sign() > 0)
-        else {
-            continue;
+        let least = match threshold.min_available {
+            Amount::Units(quantity) => quantity,
+            share => count(share.of(level.total)),
         };
-        let used = used.volumes.get(&volume.name).map_or(0, |space| space.bytes);
-        if i128::from(used) > i128::from(limit.value()) {
-            let text =
-                format!("Usage of EmptyDir volume \"{}\" exceeds the limit \"{limit}\". ", volume.name);
-            return Some(("emptydirfs.limit", text));
-        }
+        let available =
+            if matches!(resource, "inodes" | "pids") { count(level.free) } else { bytes(level.free) };
+        text.push_str(&format!("Threshold quantity: {least}, available: {available}. "));
     }
-    // Containers without a limit add nothing to the pod's limit, as upstream.
-    let sum = u64::try_from(sum_of_limits(&spec, EPHEMERAL_STORAGE) / 1000).unwrap_or(0);
-    if sum > 0 && used.space().bytes > sum {
-        let limit = bytes(sum);
-        let text =
-            format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
-        return Some(("ephemeralpodfs.limit", text));
+    let (mut names, mut usages) = (Vec::new(), Vec::new());
+    for (name, used, requested) in offenders(one, resource) {
+        text.push_str(&format!(
+            "Container {name} was using {used}, request is {requested}, has larger consumption of {resource}. "
+        ));
+        names.push(name);
+        usages.push(used.to_string());
     }
-    let sidecars = spec.init_containers.iter().flatten();
-    spec.containers.iter().chain(sidecars).find_map(|container| {
-        let limit = storage_limit(container)?;
-        let used = used.containers.get(&container.name)?;
-        ((used.layer + used.logs).bytes > limit).then(|| {
-            let (name, limit) = (&container.name, bytes(limit));
-            let text = format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ");
-            ("ephemeralcontainerfs.limit", text)
-        })
-    })
+    let annotations = [
+        ("offending_containers", names.join(",")),
+        ("offending_containers_usage", usages.join(",")),
+        ("starved_resource", resource.to_owned()),
+    ];
+    (text, annotations.map(|(key, value)| (key.to_owned(), value)).into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::thresholds::Amount;
     use serde_json::{Value, json};
 
     const MIB: u64 = 1 << 20;
@@ -249,6 +206,7 @@ mod tests {
         PodUsage {
             containers: [("c".to_owned(), container)].into(),
             volumes: [("v".to_owned(), space(volume))].into(),
+            memory: container.memory,
             processes,
         }
     }
@@ -291,52 +249,24 @@ mod tests {
     #[test]
     fn eviction_messages_match_upstream() {
         let one = Candidate {
-            pod: pod("a", 0, json!({"requests": {"memory": "64Mi"}}), json!([])),
+            pod: pod("a", 0, json!({"requests": {"memory": "1k"}}), json!([])),
             used: Some(used(100, 0, 0, 0)),
         };
-        let threshold = Threshold {
-            signal: Signal::Memory,
-            min_available: Amount::Units(100 * MIB),
-            grace: None,
-            reclaim: None,
-        };
-        let level = Observation { free: 50 * MIB + 1024, total: 1 << 30 };
-        assert_eq!(
-            message(&one, &threshold, Some(level)),
-            "The node was low on resource: memory. Threshold quantity: 100Mi, available: 51201Ki. \
-             Container c was using 100Mi, request is 64Mi, has larger consumption of memory. "
-        );
-    }
-
-    #[test]
-    fn own_limits() {
-        let limits = json!({"limits": {"ephemeral-storage": "20Mi"}});
-        let volume = json!([{"name": "v", "emptyDir": {"sizeLimit": "10Mi"}}]);
-        for (resources, volumes, layer, in_volume, expect) in [
-            (&json!({}), &volume, 900, 10, None),
-            (&json!({}), &volume, 0, 11, Some("Usage of EmptyDir volume \"v\" exceeds the limit \"10Mi\". ")),
-            (&limits, &volume, 10, 10, None),
-            (
-                &limits,
-                &volume,
-                11,
-                10,
-                Some("Pod ephemeral local storage usage exceeds the total limit of containers 20Mi. "),
-            ),
+        for (min_available, least) in [
+            (Amount::Units("100Mi".parse().unwrap()), "100Mi"),
+            (Amount::Units("500M".parse().unwrap()), "500M"),
+            (Amount::Percent(50.0), "536870912"),
         ] {
-            let pod = pod("a", 0, resources.clone(), volumes.clone());
-            assert!(is_limited(&pod));
-            let found = exceeded_limit(&pod, &used(0, layer, in_volume, 0)).map(|(_, text)| text);
-            assert_eq!(found.as_deref(), expect, "{layer} {in_volume}");
+            let threshold = Threshold { signal: Signal::Memory, min_available, grace: None, reclaim: None };
+            let (message, annotations) =
+                explain(&one, &threshold, Some(Observation { free: 50 * MIB + 1024, total: 1 << 30 }));
+            let expect = format!(
+                "The node was low on resource: memory. Threshold quantity: {least}, available: 51201Ki. \
+                 Container c was using 100Mi, request is 1k, has larger consumption of memory. "
+            );
+            assert_eq!(message, expect);
+            let expect = json!({"offending_containers": "c", "offending_containers_usage": "100Mi", "starved_resource": "memory"});
+            assert_eq!(json!(annotations), expect);
         }
-        let mut two = (*pod("a", 0, limits, json!([]))).clone();
-        let spec = two.spec.as_mut().unwrap();
-        spec.containers.push(Container { name: "other".into(), ..spec.containers[0].clone() });
-        let text = exceeded_limit(&two, &used(0, 21, 0, 0)).map(|(_, text)| text);
-        assert_eq!(
-            text.as_deref(),
-            Some("Container c exceeded its local ephemeral storage limit \"20Mi\". ")
-        );
-        assert!(!is_limited(&pod("a", 0, json!({}), json!([{"name": "v", "emptyDir": {}}]))));
     }
 }

@@ -34,10 +34,14 @@ fn working_set(one: &cri::ContainerStats) -> u64 {
     number(one.memory.as_ref().and_then(|memory| memory.working_set_bytes.as_ref())).unwrap_or(0)
 }
 
-/// Working sets of all running containers together; the sample may contain exited ones.
-fn containers_working_set(pods: &[Snapshot], sample: &Sample) -> u64 {
+/// The working set of all pods: that of their cgroup, or else the sum over the running containers.
+async fn pods_working_set(context: &Context, pods: &[Snapshot]) -> Option<u64> {
+    if let Some(used) = context.cgroups.working_set(&context.config.cgroups.all()) {
+        return Some(used);
+    }
+    let sample = context.samples.last(context.runtime.as_ref()).await.ok()?;
     let alive = pods.iter().flat_map(|pod| pod.view.alive());
-    alive.filter_map(|one| sample.containers.get(&one.id)).map(working_set).sum()
+    Some(alive.filter_map(|one| sample.containers.get(&one.id)).map(working_set).sum())
 }
 
 /// Measures the available and total amount for every eviction signal, and reports whether nodefs and imagefs
@@ -50,10 +54,9 @@ pub(super) async fn observe(context: &Context, pods: &[Snapshot]) -> (Observatio
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
     let disks = if device(images) == device(root) { Disks::One } else { Disks::Two };
     let memory = usage::memory().map(|memory| (memory.total.saturating_sub(memory.working), memory.total));
-    let sample = context.samples.last(context.runtime.as_ref()).await.ok();
     let all = machine::enforceable(&context.config, &context.capacity);
     let all = u64::try_from(units(Some(&all), "memory")).unwrap_or(0);
-    let of_pods = sample.map(|sample| (all.saturating_sub(containers_working_set(pods, &sample)), all));
+    let of_pods = pods_working_set(context, pods).await.map(|used| (all.saturating_sub(used), all));
     let processes = usage::processes().map(|(max, present)| (max.saturating_sub(present), max));
     let found = [
         (Signal::Memory, memory),
@@ -87,7 +90,8 @@ pub(crate) async fn measure_pods(context: &Arc<Context>, pods: Vec<Snapshot>) ->
 fn measure_pod(context: &Context, snapshot: &Snapshot, sample: &Sample) -> PodUsage {
     let pod = &snapshot.pod;
     let mut used = PodUsage::default();
-    for instance in &snapshot.view.containers {
+    // The files of exited containers belong to the garbage collection. Only their logs stay with the next instance.
+    for instance in snapshot.view.alive() {
         let stats = sample.containers.get(&instance.id);
         let layer = stats.and_then(|one| one.writable_layer.as_ref());
         let layer = layer.map(|layer| Space {
@@ -106,6 +110,8 @@ fn measure_pod(context: &Context, snapshot: &Snapshot, sample: &Sample) -> PodUs
     used.volumes =
         volume::empty_dir_usage(context, pod).into_iter().map(|(name, space)| (name, space.into())).collect();
     let group = context.config.cgroups.pod(qos(&spec(pod)), uid(pod));
+    let of_containers = || used.containers.values().map(|one| one.memory).sum();
+    used.memory = context.cgroups.working_set(&group).unwrap_or_else(of_containers);
     used.processes = context.cgroups.processes(&group).unwrap_or(0);
     used
 }

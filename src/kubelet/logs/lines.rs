@@ -35,7 +35,7 @@ impl Lines {
         };
         let (wanted, mut text) = (of_stream && late, Vec::new());
         if wanted && self.options.timestamps {
-            text.extend_from_slice(record.time.as_bytes());
+            text.extend_from_slice(with_nanoseconds(record.time).as_bytes());
             text.push(b' ');
         }
         PartialLine { stream: record.stream.to_owned(), wanted, text }
@@ -74,6 +74,16 @@ impl Lines {
     }
 }
 
+/// A time in RFC 3339 with all nine decimals. Runtimes drop the trailing zeros, and clients sort lines as text.
+fn with_nanoseconds(time: &str) -> String {
+    let Some((seconds, rest)) = time.split_at_checked("2006-01-02T15:04:05".len()) else {
+        return time.to_owned();
+    };
+    let rest = rest.strip_prefix('.').unwrap_or(rest);
+    let (decimals, zone) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+    format!("{seconds}.{decimals:0<9}{zone}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,6 +111,12 @@ mod tests {
         ] {
             assert_eq!(shown(&[record], options), expect);
         }
+    }
+
+    #[test]
+    fn timestamps_have_one_width() {
+        assert_eq!(with_nanoseconds("2026-12-29T19:00:01.5Z"), "2026-12-29T19:00:01.500000000Z");
+        assert_eq!(with_nanoseconds("2026-12-29T21:00:00+02:00"), "2026-12-29T21:00:00.000000000+02:00");
     }
 
     #[test]

@@ -3,12 +3,13 @@
 //! The scheduler has already checked more than this, but the kubelet has the final say. Reasons (`OutOfcpu`,
 //! `NodeAffinity`, …) and messages are upstream's.
 
+pub(super) mod room;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
-use meta::rules::{
-    placement::{CRITICAL_PRIORITY, is_tolerated, matches_node_affinity, on_node},
-    resources::is_extended,
+use meta::rules::placement::{
+    CRITICAL_PRIORITY, is_tolerated, matches_node_affinity, on_node, tolerates_all,
 };
 
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
     pod::machine::Failure,
     podspec::{
         init_containers,
-        resources::{List, Qos, amount, is_sidecar, pod_request, qos},
+        resources::{List, Qos, is_sidecar, qos},
         spec,
     },
 };
@@ -25,8 +26,8 @@ use crate::{
 /// The wildcard address of a host port.
 const WILDCARD_ADDRESS: &str = "0.0.0.0";
 
-/// Whether a pod is critical: static, or of a system priority. Critical pods are never evicted and are admitted under
-/// any node pressure.
+/// Whether a pod is critical: static, or of a system priority. Critical pods are never evicted, are admitted under
+/// any node pressure, and preempt other pods.
 #[must_use]
 pub(crate) fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || spec(pod).priority.is_some_and(|priority| priority >= CRITICAL_PRIORITY)
@@ -34,8 +35,7 @@ pub(crate) fn is_critical(pod: &Pod) -> bool {
 
 /// The rejection of a pod during a node shutdown.
 pub(crate) fn shutting_down() -> Failure {
-    let message = "Pod was rejected: Pod was rejected as the node is shutting down.".to_owned();
-    Failure::new("NodeShutdown", message)
+    Failure::new("NodeShutdown", "Pod was rejected as the node is shutting down.")
 }
 
 /// The rejection of a pod under these pressure conditions, if any. MemoryPressure rejects only BestEffort pods.
@@ -57,60 +57,75 @@ pub(crate) fn under_pressure(pod: &Pod, pressures: &BTreeSet<Pressure>) -> Optio
         return None;
     }
     let names: Vec<&str> = pressures.iter().map(|one| one.name()).collect();
-    let message = format!("Pod was rejected: The node had condition: [{}]. ", names.join(" "));
+    let message = format!("The node had condition: [{}]. ", names.join(" "));
     Some(Failure::new("Evicted", message))
 }
 
-/// The reason for rejecting the pod; `None` if it is admitted.
-#[must_use]
-pub(crate) fn check(pod: &Pod, others: &[Arc<Pod>], allocatable: &List, node: &Node) -> Option<Failure> {
-    let wanted = spec(pod);
-    if node.metadata.name.is_some()
-        && !on_node(node, |name, labels| matches_node_affinity(&wanted, name, labels))
-    {
-        return Some(predicate_failure("NodeAffinity", "node(s) didn't match Pod's node affinity/selector"));
+/// Decides whether the pod may run beside `others`. Returns the pods that must be preempted for it.
+pub(super) fn decide(
+    pod: &Pod,
+    others: &[Arc<Pod>],
+    allocatable: &List,
+    node: &Node,
+) -> Result<Vec<Arc<Pod>>, Failure> {
+    let shortages = room::shortages(pod, others, allocatable, node);
+    let shortage = shortages.first().filter(|_| !is_critical(pod)).map(room::Shortage::failure);
+    if let Some(failure) = other_system(pod).or(shortage).or_else(|| failed_predicate(pod, others, node)) {
+        return Err(failure);
     }
-    let ports = host_ports(&wanted);
-    let taken = |port: &HostPort| ports.iter().any(|own| own.collides(port));
-    if others.iter().any(|other| host_ports(&spec(other)).iter().any(taken)) {
-        return Some(predicate_failure(
-            "NodePorts",
-            "node(s) didn't have free ports for the requested pod ports",
-        ));
-    }
-    let room = |name: &str, requested: i64, used: i64, capacity: i64| {
-        (requested > 0 && used.saturating_add(requested) > capacity)
-            .then(|| insufficient_resource(name, requested, used, capacity))
-    };
-    let count = i64::try_from(others.len()).unwrap_or(i64::MAX);
-    let pods = amount(Some(allocatable), "pods") / 1000;
-    let own = [("cpu", 1), ("memory", 1000), ("ephemeral-storage", 1000)]
-        .map(|(name, unit)| (name, unit, allocatable));
-    // An extended resource that the node does not have is a cluster-level one, which a scheduler extender manages.
-    let reported = node.status.iter().filter_map(|status| status.allocatable.as_ref());
-    let extended = reported.flat_map(|all| all.keys().map(move |name| (name.as_str(), 1000, all)));
-    room("pods", 1, count, pods).or_else(|| {
-        own.into_iter().chain(extended.filter(|(name, ..)| is_extended(name))).find_map(
-            |(name, unit, allocatable)| {
-                let used =
-                    others.iter().map(|other| pod_request(&spec(other), name)).fold(0, i64::saturating_add);
-                let capacity = amount(Some(allocatable), name);
-                room(name, pod_request(&wanted, name) / unit, used / unit, capacity / unit)
-            },
-        )
+    let candidates: Vec<_> =
+        others.iter().filter(|other| !shortages.is_empty() && may_preempt(pod, other)).collect();
+    room::victims(&candidates, &shortages).map_err(|missing| {
+        let list: String = missing.iter().map(|(name, amount)| format!("(res: {name}, q: {amount}), ")).collect();
+        let message = format!(
+            "Unexpected error while attempting to recover from admission failure: preemption: error finding a set of \
+             pods to preempt: no set of running pods found to reclaim resources: [{list}]"
+        );
+        Failure::new("UnexpectedAdmissionError", message)
     })
 }
 
-fn predicate_failure(reason: &str, text: &str) -> Failure {
-    let message = format!("Pod was rejected: Predicate {reason} failed: {text}");
-    Failure::new(reason, message)
+/// Whether a newer Node object could end this rejection.
+pub(super) fn depends_on_node(failure: &Failure) -> bool {
+    ["NodeAffinity", "TaintToleration"].contains(&failure.reason.as_str())
 }
 
-fn insufficient_resource(name: &str, requested: i64, used: i64, capacity: i64) -> Failure {
-    let message = format!(
-        "Pod was rejected: Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
-    );
-    Failure::new(format!("OutOf{name}"), message)
+/// Whether a critical pod may take the place of another pod. Nothing would start a static pod again.
+fn may_preempt(pod: &Pod, other: &Pod) -> bool {
+    let priorities = spec(pod).priority.zip(spec(other).priority);
+    !is_critical(other) || (!is_static(other) && priorities.is_some_and(|(own, other)| own > other))
+}
+
+fn other_system(pod: &Pod) -> Option<Failure> {
+    let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os"));
+    if label.is_some_and(|system| system != "linux") {
+        let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return Some(Failure::new("PodOSSelectorNodeLabelDoesNotMatch", message));
+    }
+    let is_other = spec(pod).os.as_ref().is_some_and(|system| system.name != "linux");
+    is_other.then(|| {
+        Failure::new("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS")
+    })
+}
+
+/// The first reason against the pod that preemption cannot remove.
+fn failed_predicate(pod: &Pod, others: &[Arc<Pod>], node: &Node) -> Option<Failure> {
+    let wanted = spec(pod);
+    let matches = node.metadata.name.is_none()
+        || on_node(node, |name, labels| matches_node_affinity(&wanted, name, labels));
+    let ports = host_ports(&wanted);
+    let is_taken = |port: &HostPort| ports.iter().any(|own| own.collides(port));
+    let has_ports =
+        ports.is_empty() || !others.iter().any(|other| host_ports(&spec(other)).iter().any(is_taken));
+    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+    let tolerates = tolerates_all(taints, &["NoExecute"], wanted.tolerations.as_deref().unwrap_or_default());
+    let predicates = [
+        (matches, "NodeAffinity", "node(s) didn't match Pod's node affinity/selector"),
+        (has_ports, "NodePorts", "node(s) didn't have free ports for the requested pod ports"),
+        (tolerates, "TaintToleration", "node(s) had taints that the pod didn't tolerate"),
+    ];
+    let (_, reason, text) = predicates.into_iter().find(|(holds, ..)| !holds)?;
+    Some(Failure::new(reason, format!("Predicate {reason} failed: {text}")))
 }
 
 /// A host port that a container requests.
@@ -145,86 +160,4 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-
-    fn pod(value: serde_json::Value) -> Pod {
-        serde_json::from_value(serde_json::json!({"metadata": {"name": "a"}, "spec": value})).unwrap()
-    }
-
-    #[test]
-    fn reasons() {
-        let list: List = [("cpu", "1"), ("memory", "1Gi"), ("pods", "2")]
-            .into_iter()
-            .map(|(name, text)| (name.to_owned(), Quantity(text.to_owned())))
-            .collect();
-        let node: Node =
-            serde_json::from_value(serde_json::json!({"metadata": {"name": "n", "labels": {"a": "b"}},
-                "status": {"allocatable": {"example.com/dongle": "2"}}}))
-            .unwrap();
-        let check = |value: serde_json::Value, others: usize, reason: Option<&str>| {
-            let small = Arc::new(pod(
-                serde_json::json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "600m"}}}]}),
-            ));
-            let others = vec![small; others];
-            let failure = super::check(&pod(value), &others, &list, &node);
-            assert_eq!(failure.map(|failure| failure.reason).as_deref(), reason);
-        };
-        let cpu = |amount: &str| serde_json::json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": amount}}}]});
-        check(cpu("400m"), 1, None);
-        check(cpu("500m"), 1, Some("OutOfcpu"));
-        check(cpu("0"), 2, Some("OutOfpods"));
-        let asks = |name: &str, count: &str| serde_json::json!({"containers": [{"name": "c", "resources": {"requests": {name: count}}}]});
-        check(asks("example.com/dongle", "2"), 1, None);
-        check(asks("example.com/dongle", "3"), 1, Some("OutOfexample.com/dongle"));
-        check(asks("example.com/licence", "3"), 1, None);
-        check(serde_json::json!({"containers": [], "nodeSelector": {"a": "c"}}), 0, Some("NodeAffinity"));
-    }
-
-    #[test]
-    fn node_pressure_rejects_pods() {
-        let check = |value: serde_json::Value, pressures: &[Pressure], refused: bool| {
-            let mut pod = pod(value);
-            pod.metadata.resource_version = Some("1".into());
-            let failure = under_pressure(&pod, &pressures.iter().copied().collect());
-            assert_eq!(failure.is_some(), refused, "{pressures:?} {:?}", pod.spec);
-        };
-        let modest = || serde_json::json!({"containers": [{"name": "c"}]});
-        let asking =
-            || serde_json::json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});
-        let (memory, disk) = (Pressure::Memory, Pressure::Disk);
-        check(modest(), &[], false);
-        check(modest(), &[memory], true);
-        check(asking(), &[memory], false);
-        check(asking(), &[memory, disk], true);
-        check(
-            serde_json::json!({"containers": [], "tolerations": [{"operator": "Exists"}]}),
-            &[memory],
-            false,
-        );
-        check(serde_json::json!({"containers": [], "priority": CRITICAL_PRIORITY}), &[disk], false);
-    }
-
-    #[test]
-    fn host_ports_collide_on_one_address() {
-        let check = |one: serde_json::Value, other: serde_json::Value, expect: bool| {
-            let ports = |port: &serde_json::Value| {
-                let pod = pod(serde_json::json!({"containers": [{"name": "c", "ports": [port]}]}));
-                host_ports(&spec(&pod)).pop().unwrap()
-            };
-            assert_eq!(ports(&one).collides(&ports(&other)), expect, "{one} {other}");
-        };
-        let port = |ip: &str| serde_json::json!({"containerPort": 80, "hostPort": 80, "hostIP": ip});
-        check(port("10.0.0.1"), port("10.0.0.2"), false);
-        check(port("10.0.0.1"), port("10.0.0.1"), true);
-        check(port(""), port("10.0.0.1"), true);
-        check(port("10.0.0.1"), port("0.0.0.0"), true);
-        let udp = serde_json::json!({"containerPort": 80, "hostPort": 80, "protocol": "UDP"});
-        check(port(""), udp, false);
-        let sidecar = pod(serde_json::json!({"containers": [], "initContainers": [
-            {"name": "a", "restartPolicy": "Always", "ports": [{"containerPort": 1, "hostPort": 1}]},
-            {"name": "b", "ports": [{"containerPort": 2, "hostPort": 2}]}]}));
-        assert_eq!(host_ports(&spec(&sidecar)).iter().map(|one| one.port).collect::<Vec<_>>(), [1]);
-    }
-}
+mod tests;

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::Manager;
 use crate::{
-    manager::admission,
+    manager::admission::room,
     pod::{driver::Snapshot, machine::Failure},
     podspec::{
         resources::{List, Qos, amount, pod_request, qos},
@@ -49,9 +49,8 @@ fn resize_rejection(pod: &Pod, all: &[Snapshot], allocatable: &List, node: &Node
     // When checking whether the resizes ahead of this one fit, count this pod's current allocation as taken;
     // otherwise two resizes could wait for each other.
     let mut taken: Vec<Arc<Pod>> = others.iter().chain(&own).map(|one| one.allocated.clone()).collect();
-    let check = |pod: &Pod, taken: &[Arc<Pod>]| {
-        admission::check(pod, taken, allocatable, node).filter(|failure| failure.reason.starts_with("OutOf"))
-    };
+    let check =
+        |pod: &Pod, taken: &[Arc<Pod>]| room::shortages(pod, taken, allocatable, node).into_iter().next();
     for (index, one) in others.iter().enumerate() {
         if one.deferred_since.is_some() && resize_order(&one.pod, one.deferred_since) < own_place {
             let held = taken.remove(index);
@@ -59,9 +58,7 @@ fn resize_rejection(pod: &Pod, all: &[Snapshot], allocatable: &List, node: &Node
             taken.insert(index, if fits { one.pod.clone() } else { held });
         }
     }
-    let failure = check(pod, &taken[..others.len()])?;
-    let message = failure.message.trim_start_matches("Pod was rejected: ").to_owned();
-    Some(Failure::new("Deferred", message))
+    Some(Failure::new("Deferred", check(pod, &taken[..others.len()])?.failure().message))
 }
 
 impl Manager {

@@ -2,13 +2,17 @@
 
 use std::{fs, path::Path};
 
-use k8s_openapi::{api::core::v1::NodeSystemInfo, apimachinery::pkg::api::resource::Quantity};
+use k8s_openapi::{
+    api::core::v1::{NodeSwapStatus, NodeSystemInfo},
+    apimachinery::pkg::api::resource::Quantity,
+};
 use nix::sys::statvfs::statvfs;
 use serve::version::architecture;
 
 use crate::{
     Config,
     config::thresholds::Signal,
+    os::cpus,
     podspec::resources::{List, milli},
 };
 
@@ -38,28 +42,10 @@ pub(crate) fn inodes(path: &Path) -> Option<(u64, u64)> {
     (stat.files() > 0).then(|| (stat.files_available(), stat.files()))
 }
 
-/// The number of CPUs in a list such as `0-3,8`.
-fn count_cpu_list(cpus: &str) -> Option<usize> {
-    let ranges = cpus.trim().split(',').map(|range| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (first.parse::<usize>().ok()?, last.parse::<usize>().ok()?);
-        (last + 1).checked_sub(first)
-    });
-    ranges.sum::<Option<usize>>().filter(|count| *count > 0)
-}
-
-/// The number of online CPUs, regardless of this process's affinity.
-#[must_use]
-pub(crate) fn cpus() -> usize {
-    let online = fs::read_to_string("/sys/devices/system/cpu/online").ok();
-    let own = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    online.and_then(|text| count_cpu_list(&text)).unwrap_or_else(own)
-}
-
 /// The node's capacity.
 #[must_use]
 pub(crate) fn capacity(config: &Config) -> List {
-    let cpus = cpus();
+    let cpus = cpus::online();
     let memory = meminfo("MemTotal:").unwrap_or(0) / 1024;
     let storage = disk(&config.root).map_or(0, |(_, total)| total) / 1024;
     [
@@ -71,6 +57,7 @@ pub(crate) fn capacity(config: &Config) -> List {
         ("hugepages-2Mi", "0".into()),
     ]
     .into_iter()
+    .filter(|(name, _)| *name != "ephemeral-storage" || config.storage_isolation)
     .map(|(name, text)| (name.to_owned(), Quantity(text)))
     .collect()
 }
@@ -108,12 +95,25 @@ fn subtract(capacity: &List, taken: impl Fn(&str, i128) -> i128) -> List {
         let text = match name.as_str() {
             _ if taken == 0 => total.0.clone(),
             "cpu" => format!("{}m", left(taken)),
-            "memory" | "ephemeral-storage" => format!("{}Ki", left(taken) / 1000 / 1024),
+            "memory" | "ephemeral-storage" if left(taken) % 1_024_000 == 0 => {
+                format!("{}Ki", left(taken) / 1_024_000)
+            }
             _ => (left(taken) / 1000).to_string(),
         };
         (name.clone(), Quantity(text))
     };
     capacity.iter().map(one).collect()
+}
+
+/// `NAME://VERSION`. The version is without a leading `v`, and without a suffix that a semantic version cannot have.
+#[must_use]
+pub(crate) fn runtime_version(name: &str, version: &str) -> String {
+    let version = version.trim().trim_start_matches('v');
+    let (numbers, suffix) =
+        version.split_at(version.bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b'.')).count());
+    let is_semantic = suffix.starts_with(['-', '+'])
+        && suffix.chars().all(|c| c.is_ascii_alphanumeric() || "-+.".contains(c));
+    format!("{name}://{}", if is_semantic || numbers.is_empty() { version } else { numbers })
 }
 
 /// The `nodeInfo` of the status.
@@ -124,6 +124,7 @@ pub(crate) fn info(config: &Config, runtime: &str) -> NodeSystemInfo {
     let pretty = os.lines().find_map(|line| line.strip_prefix("PRETTY_NAME=")).unwrap_or("Linux");
     let machine = read(Path::new("/etc/machine-id"));
     let uuid = read(Path::new("/sys/class/dmi/id/product_uuid"));
+    let swap = meminfo("SwapTotal:").filter(|bytes| *bytes > 0);
     NodeSystemInfo {
         architecture: architecture().into(),
         boot_id: read(&config.boot_id_file),
@@ -135,7 +136,7 @@ pub(crate) fn info(config: &Config, runtime: &str) -> NodeSystemInfo {
         machine_id: machine,
         operating_system: "linux".into(),
         os_image: pretty.trim_matches('"').to_owned(),
-        swap: None,
+        swap: swap.map(|capacity| NodeSwapStatus { capacity: i64::try_from(capacity).ok() }),
     }
 }
 
@@ -144,17 +145,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_cpus() {
-        for (text, expect) in [
-            ("0-1\n", Some(2)),
-            ("0", Some(1)),
-            ("0-3,8,10-11", Some(7)),
-            ("", None),
-            ("3-1", None),
-            ("x", None),
-        ] {
-            assert_eq!(count_cpu_list(text), expect, "{text:?}");
-        }
+    fn versions_of_runtimes() {
+        let shown =
+            ["1.6.20~ds1", "v2.1.4", "v1.7.11-k3s2", "dev"].map(|version| runtime_version("r", version));
+        assert_eq!(shown, ["r://1.6.20", "r://2.1.4", "r://1.7.11-k3s2", "r://dev"]);
     }
 
     #[test]

@@ -7,17 +7,24 @@ use serde_json::Value;
 
 use crate::podspec::resources::{List, milli};
 
+/// The one resource of the kubelet that a setting can turn off.
+const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
+
 /// The kubelet's `own` allocatable resources, and all others of the Node's capacity.
 pub(super) fn allocatable(own: &List, old: Option<&NodeStatus>) -> List {
     let mut all = old.and_then(|old| old.capacity.clone()).unwrap_or_default();
+    all.remove(EPHEMERAL_STORAGE);
     all.extend(own.clone());
     all
 }
 
-/// The extended resources that are still allocatable but were removed from the capacity.
+/// The resources that are still allocatable, but were removed from the capacity or turned off.
 fn removed<'a>(old: &'a NodeStatus, new: &'a NodeStatus) -> impl Iterator<Item = &'a String> {
     let is_kept = |name: &String| new.allocatable.as_ref().is_some_and(|all| all.contains_key(name));
-    old.allocatable.iter().flat_map(List::keys).filter(move |name| is_extended(name) && !is_kept(name))
+    old.allocatable
+        .iter()
+        .flat_map(List::keys)
+        .filter(move |name| (is_extended(name) || *name == EPHEMERAL_STORAGE) && !is_kept(name))
 }
 
 /// Whether a patch with the resources of `new` would change the Node. The API server may spell an amount differently.
@@ -33,7 +40,12 @@ pub(super) fn differ(old: &NodeStatus, new: &NodeStatus) -> bool {
 
 /// Adds the removal of allocatable resources to the patch of a status.
 pub(super) fn remove(patch: &mut Value, old: &NodeStatus, new: &NodeStatus) {
-    removed(old, new).for_each(|name| patch["allocatable"][name] = Value::Null);
+    for name in removed(old, new) {
+        patch["allocatable"][name] = Value::Null;
+        if name == EPHEMERAL_STORAGE {
+            patch["capacity"][name] = Value::Null;
+        }
+    }
 }
 
 #[cfg(test)]

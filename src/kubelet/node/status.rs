@@ -2,13 +2,13 @@
 //!
 //! The status is sent when it changes or the report period has passed, as a patch of the kubelet's own fields.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
-        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec,
-        NodeStatus,
+        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+        NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus,
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
@@ -18,24 +18,35 @@ use kube::{
 };
 use serde_json::{Value, json};
 
-use super::{cni, deletion, machine, resources};
+use super::{cni, deletion, events, machine, resources};
 use crate::{
-    Error, cluster::has_status_code, config::thresholds::Pressure, context::Context, error::Result, runtime,
+    Error,
+    cluster::has_status_code,
+    config::thresholds::Pressure,
+    context::Context,
+    error::Result,
+    runtime::{self, cri},
 };
 
 /// Interval of runtime checks while the runtime is not ready.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval of runtime checks while it is ready.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Timeout for listing images; after it, the previous list is kept.
-const IMAGE_LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the runtime's inventory; after it, the previous one is kept.
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The Ready message of a node that has just registered.
 const STARTING_MESSAGE: &str = "container runtime status check may not have completed yet";
-/// Maximum number of images in the status; the largest are listed.
-const MAX_IMAGES: usize = 50;
+
+/// The parts of the status that come from the container runtime.
+#[derive(Clone, Default)]
+struct Inventory {
+    images: Vec<ContainerImage>,
+    features: Option<NodeFeatures>,
+    handlers: Vec<NodeRuntimeHandler>,
+}
 
 /// The configured labels and the well-known ones.
-fn labels(context: &Context) -> BTreeMap<String, String> {
+pub(crate) fn labels(context: &Context) -> BTreeMap<String, String> {
     let mut labels = context.config.labels.clone();
     for (key, value) in [
         ("kubernetes.io/hostname", context.config.node.as_str()),
@@ -78,7 +89,13 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Op
             provider_id: context.config.provider_id.clone(),
             ..NodeSpec::default()
         }),
-        status: Some(status(context, Some(STARTING_MESSAGE.to_owned()), None, Vec::new(), Timestamp::now())),
+        status: Some(status(
+            context,
+            Some(STARTING_MESSAGE.to_owned()),
+            None,
+            Inventory::default(),
+            Timestamp::now(),
+        )),
     };
     if let Some(deleted) = deleted {
         deletion::inherit(&mut node, deleted);
@@ -152,7 +169,7 @@ fn status(
     context: &Context,
     trouble: Option<String>,
     old: Option<&NodeStatus>,
-    images: Vec<ContainerImage>,
+    inventory: Inventory,
     now: Timestamp,
 ) -> NodeStatus {
     let now = Time(Timestamp::from_second(now.as_second()).unwrap_or(now));
@@ -181,7 +198,9 @@ fn status(
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(context.config.port) }),
         }),
-        images: Some(images),
+        images: Some(inventory.images),
+        features: inventory.features,
+        runtime_handlers: Some(inventory.handlers),
         node_info: Some(machine::info(&context.config, &context.runtime_version)),
         volumes_in_use: Some(context.csi.volumes_in_use()),
         ..NodeStatus::default()
@@ -192,7 +211,8 @@ fn status(
 pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio::sync::Notify) {
     let api: Api<Node> = Api::all(kube.clone());
     let mut reported: Option<tokio::time::Instant> = None;
-    let mut images = Vec::new();
+    let mut announced = context.node().unwrap_or_default();
+    let mut known = Inventory::of(announced.status.clone().unwrap_or_default());
     let mut images_at: Option<tokio::time::Instant> = None;
     loop {
         let due = images_at.is_none_or(|at| at.elapsed() >= context.config.status_update);
@@ -204,19 +224,21 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
         let trouble = context.health.record_runtime_status(&answer);
         if answer.is_ok()
             && due
-            && let Ok(Ok(list)) = tokio::time::timeout(IMAGE_LIST_TIMEOUT, image_list(context)).await
+            && let Ok(Ok(found)) = tokio::time::timeout(INVENTORY_TIMEOUT, inventory(context)).await
         {
-            images = list;
+            known = found;
             images_at = Some(tokio::time::Instant::now());
         }
+        announce(context, &mut announced, false);
         let node = context.node();
         let old = node.as_ref().and_then(|node| node.status.as_ref());
-        let new = status(context, trouble, old, images.clone(), Timestamp::now());
+        let new = status(context, trouble, old, known.clone(), Timestamp::now());
         let due = reported.is_none_or(|at| at.elapsed() >= context.config.status_report);
         if node.is_some() && (due || differs(old, &new)) {
             match send(&api, &context.config.node, old, &new).await {
                 Ok(node) => {
                     context.set_node(node.into());
+                    announce(context, &mut announced, reported.is_none());
                     reported = Some(tokio::time::Instant::now());
                 }
                 Err(error) => tracing::warn!(error = error.chain(), "cannot send the node's status"),
@@ -232,6 +254,15 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
     }
 }
 
+/// Records the Events for the changes of the Node since `announced`.
+fn announce(context: &Context, announced: &mut Arc<Node>, is_first: bool) {
+    let Some(node) = context.node() else { return };
+    for (kind, reason, message) in events::of_change(announced, &node, is_first) {
+        context.node_event(kind, reason, message);
+    }
+    *announced = node;
+}
+
 async fn send(api: &Api<Node>, name: &str, old: Option<&NodeStatus>, new: &NodeStatus) -> Result<Node> {
     let mut value = serde_json::to_value(new).unwrap_or(Value::Null);
     if let Some(old) = old {
@@ -241,6 +272,7 @@ async fn send(api: &Api<Node>, name: &str, old: Option<&NodeStatus>, new: &NodeS
     if let Some(addresses) = value.get_mut("addresses").and_then(Value::as_array_mut) {
         addresses.insert(0, json!({"$patch": "replace"}));
     }
+    value["features"] = json!(new.features);
     let patch = json!({"status": value});
     let sent = api.patch_status(name, &PatchParams::default(), &Patch::Strategic(&patch)).await;
     sent.map_err(Error::api(format!("patch the status of node {name}")))
@@ -260,18 +292,81 @@ fn differs(old: Option<&NodeStatus>, new: &NodeStatus) -> bool {
         || resources::differ(old, new)
         || old.node_info.as_ref().map(|info| &info.boot_id)
             != new.node_info.as_ref().map(|info| &info.boot_id)
-        || old.images.as_ref().map_or(0, Vec::len) != new.images.as_ref().map_or(0, Vec::len)
+        || !image_names(old).eq(image_names(new))
+        || old.features != new.features
+        || !handler_features(old).eq(handler_features(new))
         || old.daemon_endpoints != new.daemon_endpoints
         || old.volumes_in_use.as_deref().unwrap_or_default()
             != new.volumes_in_use.as_deref().unwrap_or_default()
 }
 
-async fn image_list(context: &Context) -> runtime::Result<Vec<ContainerImage>> {
-    let mut images = context.runtime.list_images().await?;
-    images.sort_by_key(|image| std::cmp::Reverse(image.size));
-    let listed = images.into_iter().take(MAX_IMAGES).map(|image| ContainerImage {
-        names: Some(image.repo_digests.into_iter().chain(image.repo_tags).take(5).collect()),
-        size_bytes: i64::try_from(image.size).ok(),
-    });
-    Ok(listed.collect())
+fn image_names(status: &NodeStatus) -> impl Iterator<Item = &String> {
+    status.images.iter().flatten().flat_map(|image| image.names.iter().flatten())
+}
+
+fn handler_features(status: &NodeStatus) -> impl Iterator<Item = &Option<NodeRuntimeHandlerFeatures>> {
+    status.runtime_handlers.iter().flatten().map(|handler| &handler.features)
+}
+
+/// Asks the runtime for its images and its features.
+async fn inventory(context: &Context) -> runtime::Result<Inventory> {
+    let (images, features) = tokio::try_join!(context.runtime.list_images(), context.runtime.features())?;
+    Ok(Inventory::new(images, context.config.status_max_images, &features))
+}
+
+impl Inventory {
+    /// Lists the `max_images` largest images. A runtime that names no handlers is too old to report features.
+    fn new(mut images: Vec<cri::Image>, max_images: usize, features: &runtime::Features) -> Self {
+        images.sort_by(|a, b| (b.size, &a.id).cmp(&(a.size, &b.id)));
+        let images = images.into_iter().take(max_images).map(|mut image| {
+            image.repo_digests.sort();
+            image.repo_tags.sort();
+            let names: Vec<String> = image.repo_digests.into_iter().chain(image.repo_tags).take(5).collect();
+            ContainerImage { names: Some(names), size_bytes: i64::try_from(image.size).ok() }
+        });
+        let handler = |one: &cri::RuntimeHandler| {
+            let own = one.features.unwrap_or_default();
+            let features = NodeRuntimeHandlerFeatures {
+                recursive_read_only_mounts: Some(own.recursive_read_only_mounts),
+                user_namespaces: Some(own.user_namespaces),
+            };
+            NodeRuntimeHandler { name: Some(one.name.clone()), features: Some(features) }
+        };
+        let mut handlers: Vec<_> = features.handlers.iter().map(handler).collect();
+        handlers.sort_by(|a, b| a.name.cmp(&b.name));
+        let is_reported = features.supplemental_groups_policy || !handlers.is_empty();
+        let own = NodeFeatures { supplemental_groups_policy: Some(features.supplemental_groups_policy) };
+        Self { images: images.collect(), features: is_reported.then_some(own), handlers }
+    }
+
+    /// The inventory in a status, to be kept until the runtime responds.
+    fn of(status: NodeStatus) -> Self {
+        let handlers = status.runtime_handlers.unwrap_or_default();
+        Self { images: status.images.unwrap_or_default(), features: status.features, handlers }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_runtimes_features_and_largest_images_are_listed() {
+        let image =
+            |size: u64| cri::Image { size, repo_tags: vec![format!("i:{size}")], ..Default::default() };
+        let old = Inventory::new([1, 3, 2].map(image).into(), 2, &runtime::Features::default());
+        assert_eq!(
+            json!(old.images),
+            json!([{"names": ["i:3"], "sizeBytes": 3}, {"names": ["i:2"], "sizeBytes": 2}])
+        );
+        assert_eq!((old.features, old.handlers), (None, Vec::new()));
+        let features =
+            Some(cri::RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces: false });
+        let handlers = vec![cri::RuntimeHandler { name: "runc".into(), features }];
+        let new =
+            Inventory::new(Vec::new(), 2, &runtime::Features { supplemental_groups_policy: true, handlers });
+        assert_eq!(json!(new.features), json!({"supplementalGroupsPolicy": true}));
+        let features = json!({"recursiveReadOnlyMounts": true, "userNamespaces": false});
+        assert_eq!(json!(new.handlers), json!([{"name": "runc", "features": features}]));
+    }
 }

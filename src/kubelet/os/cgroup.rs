@@ -35,14 +35,7 @@ struct Limits {
     shares: i64,
     quota: i64,
     memory: i64,
-}
-
-fn limits(spec: &PodSpec) -> Limits {
-    Limits {
-        shares: cpu_shares(resources::pod_request(spec, "cpu")),
-        quota: resources::pod_limit(spec, "cpu").map_or(0, cpu_quota),
-        memory: resources::pod_limit(spec, "memory").map_or(0, |milli| milli / 1000),
-    }
+    pids: i64,
 }
 
 /// The cgroup hierarchies of this machine.
@@ -54,6 +47,10 @@ pub struct Cgroups {
     unified: bool,
     /// The directories of the mounted v1 controllers.
     controllers: Vec<PathBuf>,
+    /// Maximum number of processes of a pod; 0 for no limit.
+    pod_pids: i64,
+    /// Whether the CPU limits of pods are enforced.
+    cpu_quota: bool,
 }
 
 impl Cgroups {
@@ -69,7 +66,28 @@ impl Cgroups {
         let real = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         let v1 = real.filter(|entry| entry.path().join("cgroup.procs").exists());
         let controllers = if unified { Vec::new() } else { v1.map(|entry| entry.path()).collect() };
-        Self { names: names.clone(), mount: mount.to_owned(), unified, controllers }
+        Self {
+            names: names.clone(),
+            mount: mount.to_owned(),
+            unified,
+            controllers,
+            pod_pids: 0,
+            cpu_quota: true,
+        }
+    }
+
+    /// Applies `podPidsLimit` and `cpuCFSQuota` to the cgroups of pods.
+    pub(crate) fn with_pod_limits(self, pod_pids: i64, cpu_quota: bool) -> Self {
+        Self { pod_pids, cpu_quota, ..self }
+    }
+
+    fn limits(&self, spec: &PodSpec) -> Limits {
+        Limits {
+            shares: cpu_shares(resources::pod_request(spec, "cpu")),
+            quota: resources::pod_limit(spec, "cpu").filter(|_| self.cpu_quota).map_or(0, cpu_quota),
+            memory: resources::pod_limit(spec, "memory").map_or(0, |milli| milli / 1000),
+            pids: self.pod_pids,
+        }
     }
 
     /// Whether the machine uses cgroup v2.
@@ -90,7 +108,7 @@ impl Cgroups {
     /// When the hierarchy is not writable, or systemd refuses the request.
     pub async fn create(&self, uid: &str, spec: &PodSpec) -> io::Result<()> {
         let path = self.names.pod(resources::qos(spec), uid);
-        metrics::cgroup("create", self.write(&path, limits(spec))).await
+        metrics::cgroup("create", self.write(&path, self.limits(spec))).await
     }
 
     /// Creates the parent cgroup of all pods and limits it to these resources.
@@ -102,6 +120,7 @@ impl Cgroups {
             shares: cpu_shares(resources::amount(Some(all), "cpu")),
             quota: 0,
             memory: resources::units(Some(all), "memory"),
+            pids: resources::units(Some(all), "pid"),
         };
         self.write(&self.names.all(), limits).await
     }
@@ -165,7 +184,10 @@ impl Cgroups {
                     let limit = if limits.memory > 0 { limits.memory } else { -1 };
                     fs::write(group.join("memory.limit_in_bytes"), limit.to_string())?;
                 }
-                Some("pids") => fs::create_dir_all(&group)?,
+                Some("pids") => {
+                    fs::create_dir_all(&group)?;
+                    limit_pids(&group, limits.pids)?;
+                }
                 _ => {}
             }
         }
@@ -187,7 +209,8 @@ impl Cgroups {
         let quota = if limits.quota > 0 { limits.quota.to_string() } else { "max".into() };
         fs::write(group.join("cpu.max"), format!("{quota} {CPU_PERIOD}"))?;
         let memory = if limits.memory > 0 { limits.memory.to_string() } else { "max".into() };
-        fs::write(group.join("memory.max"), memory)
+        fs::write(group.join("memory.max"), memory)?;
+        limit_pids(&group, limits.pids)
     }
 
     /// Sets the CPU shares of the QoS cgroups: the sum of its pods' requests for Burstable, the minimum for
@@ -251,7 +274,13 @@ impl Cgroups {
     }
 }
 
-fn write_if_exists(file: &Path, value: i64) -> io::Result<()> {
+/// Only a limit needs the controller `pids`.
+fn limit_pids(group: &Path, limit: i64) -> io::Result<()> {
+    let file = group.join("pids.max");
+    if limit > 0 { fs::write(file, limit.to_string()) } else { write_if_exists(&file, "max") }
+}
+
+fn write_if_exists(file: &Path, value: impl ToString) -> io::Result<()> {
     if file.exists() { fs::write(file, value.to_string()) } else { Ok(()) }
 }
 
@@ -324,6 +353,20 @@ mod tests {
             fs::write(root.join("kubepods/poda/container/cgroup.procs"), process.id().to_string()).unwrap();
             assert!(!cgroups.kill("/kubepods/podb") && cgroups.kill("/kubepods/poda"));
             assert_eq!(process.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pods_cgroup_follows_the_settings() {
+        let spec = serde_json::json!({"containers": [{"name": "c", "resources": {"limits": {"cpu": "1"}}}]});
+        let (spec, mount) = (serde_json::from_value(spec).unwrap(), tempfile::tempdir().unwrap());
+        fs::write(mount.path().join("cgroup.controllers"), "").unwrap();
+        for (pids, quota, expect) in [(7, false, ["7", "max 100000"]), (0, true, ["max", "100000 100000"])] {
+            let cgroups = Cgroups::at(mount.path(), &Names::default()).with_pod_limits(pids, quota);
+            cgroups.create("u", &spec).await.unwrap();
+            let read =
+                |file| fs::read_to_string(mount.path().join("kubepods/burstable/podu").join(file)).unwrap();
+            assert_eq!(["pids.max", "cpu.max"].map(read), expect);
         }
     }
 

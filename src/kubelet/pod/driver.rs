@@ -117,7 +117,8 @@ impl Handle {
 #[must_use]
 pub fn new(context: Arc<Context>, resize_rejection: ResizeAdmission, pod: Arc<Pod>) -> (Handle, Driver) {
     let (send, receive) = unbounded_channel();
-    let (state, watched_version) = (State::new(pod.clone(), Now::read()), version(&pod));
+    let (mut state, watched_version) = (State::new(pod.clone(), Now::read()), version(&pod));
+    state.max_crash_backoff = context.config.max_restart_period;
     let is_new = pod.status.as_ref().is_none_or(|status| status.start_time.is_none());
     let snapshot = Snapshot {
         pod,

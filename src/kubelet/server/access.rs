@@ -76,7 +76,8 @@ fn token(request: &Request) -> Option<String> {
 
 /// Passes a request on, or responds 401 or 403; 500 if the API server cannot be queried.
 pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Body>, next: Next) -> Response {
-    let (certified, token) = (access.certificate_user(&request), token(&request));
+    let (certified, token) =
+        (access.certificate_user(&request), token(&request).filter(|_| access.config.token_webhook));
     let user = match certified {
         Some(user) => Some(user),
         None => OptionFuture::from(token.map(|token| access.reviews.user(token))).await.flatten(),

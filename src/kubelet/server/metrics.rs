@@ -21,7 +21,7 @@ use crate::{
     csi::Usage,
     manager::Manager,
     metrics,
-    node::{certificates, machine, usage as node},
+    node::{certificates, usage as node},
     os::cgroup::stats::Disk,
     podspec::{name, namespace, resources::CPU_PERIOD},
     runtime::{
@@ -234,7 +234,7 @@ pub async fn container_metrics(context: &Context, manager: &Manager) -> runtime:
     }
     let mut page = Exposition::default();
     page.metric("machine_cpu_cores", "gauge");
-    page.sample("machine_cpu_cores", &[], machine::cpus(), None);
+    page.sample("machine_cpu_cores", &[], crate::os::cpus::online(), None);
     let memory = node::memory();
     if let Some(memory) = memory {
         page.metric("machine_memory_bytes", "gauge");

@@ -164,7 +164,7 @@ pub(super) mod tests {
         runtime::samples::tests::stats,
     };
 
-    fn instance(id: &str, name: &str, run: InstanceState) -> Instance {
+    pub(crate) fn instance(id: &str, name: &str, run: InstanceState) -> Instance {
         Instance {
             id: id.into(),
             name: name.into(),

@@ -66,6 +66,7 @@ fn properties(limits: Limits) -> Properties<'static> {
         weight(limits.shares),
         ("CPUQuotaPerSecUSec", or_none(quota_per_second(limits.quota)).into()),
         ("MemoryMax", or_none(limits.memory).into()),
+        ("TasksMax", or_none(limits.pids).into()),
     ]
 }
 
@@ -85,9 +86,9 @@ mod tests {
     fn limits_in_systemds_terms() {
         assert_eq!([0, 1, 100, 5_000, 150_000].map(quota_per_second), [0, 10_000, 10_000, 50_000, 1_500_000]);
         let of = |limits: Limits| properties(limits).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
-        let none = Limits { shares: 2, quota: 0, memory: 0 };
-        assert_eq!(of(none), [Value::from(1_u64), u64::MAX.into(), u64::MAX.into()]);
-        let some = Limits { shares: 1024, quota: 50_000, memory: 1 << 20 };
-        assert_eq!(of(some)[1..], [Value::from(500_000_u64), (1_u64 << 20).into()]);
+        let none = Limits { shares: 2, quota: 0, memory: 0, pids: 0 };
+        assert_eq!(of(none), [Value::from(1_u64), u64::MAX.into(), u64::MAX.into(), u64::MAX.into()]);
+        let some = Limits { shares: 1024, quota: 50_000, memory: 1 << 20, pids: 7 };
+        assert_eq!(of(some)[1..], [Value::from(500_000_u64), (1_u64 << 20).into(), 7_u64.into()]);
     }
 }

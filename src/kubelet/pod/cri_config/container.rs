@@ -132,7 +132,7 @@ pub(crate) fn linux_resources(
     let limits_swap = context.cgroups.limits_swap(&pod_cgroup(context, pod));
     cri::LinuxContainerResources {
         cpu_period: CPU_PERIOD,
-        cpu_quota: resources::cpu_quota(limit),
+        cpu_quota: if context.config.cpu_quota { resources::cpu_quota(limit) } else { 0 },
         cpu_shares: resources::cpu_shares(request),
         memory_limit_in_bytes: memory,
         // The limit of memory plus swap, so a container with a limit does not swap.

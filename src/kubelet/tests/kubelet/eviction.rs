@@ -68,6 +68,31 @@ async fn memory_and_disk_pressure_evict_pods() {
     kubelet.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_running_containers_count_against_a_limit() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    let context = context_with(&machine, &api, "evictionHard: {memory.available: 1Mi}\n");
+    until_runtime_is_ready(&context).await;
+    let writing = |name: &str, mib: u32, seconds: u32| {
+        let script = format!("busybox dd if=/dev/zero of=/file bs=1M count={mib}; sleep {seconds}");
+        json!({"name": name, "image": "test.local/box:1", "command": ["sh", "-c", script],
+            "resources": {"limits": {"ephemeral-storage": "3Mi"}}})
+    };
+    let with_init = json!({"nodeName": "t1", "initContainers": [writing("i", 2, 0)], "containers": [writing("c", 2, 1000)]});
+    let kubelet = Kubelet::start(&context, vec![api.put(pod("within", with_init))]);
+    until("it runs", TIMEOUT, || status_of(&api, "within").ready).await;
+    let mut tasks = JoinSet::new();
+    kubelet::start_eviction(&context, &kubelet.manager, &mut tasks);
+    // The younger pod is measured no earlier than the other.
+    let greedy = api.put(pod("greedy", json!({"nodeName": "t1", "containers": [writing("c", 4, 1000)]})));
+    kubelet.manager.on_change(&client::Change { old: None, new: Some(Arc::new(greedy)) });
+    until("it is evicted", TIMEOUT, || phase(&api, "greedy") == "Failed").await;
+    assert!(status_of(&api, "within").ready);
+    tasks.shutdown().await;
+    kubelet.stop().await;
+}
+
 /// A pod with this number of processes; it is ready once all of them run.
 fn forking(processes: usize, priority: i32) -> Value {
     let script = format!("{} echo > /tmp/forked; wait", "sleep 1000 & ".repeat(processes));

@@ -115,7 +115,7 @@ async fn a_full_disk_loses_its_unused_images() {
         machine.import(&format!("test.local/{name}"), &["/bin/echo", name]);
     }
     let api = Arc::new(Api::default());
-    let more = "imageGCHighThresholdPercent: 50\nimageGCLowThresholdPercent: 10\nimageMinimumGCAge: 0s\n";
+    let more = "imageGCHighThresholdPercent: 50\nimageGCLowThresholdPercent: 10\nimageMinimumGCAge: 1ns\n";
     let mut context = context_with(&machine, &api, more);
     // A runtime lists an image by its full name only.
     Arc::get_mut(&mut context).unwrap().config.pause_image = Some("test.local/short".into());

@@ -4,6 +4,7 @@
 //! process, so they are ignored by default and run by themselves with `--ignored`.
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod admission;
 mod csi;
 mod disk;
 mod eviction;

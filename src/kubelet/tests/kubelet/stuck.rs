@@ -1,14 +1,14 @@
 //! Pods that the fake runtime cannot stop: they remain until they have really terminated, without delaying other
 //! pods. Also tests that the kubelet limits its rate of status patches when the API server discards them.
 
-use std::{process::Command, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use client::Change;
 use kubelet::context::Context;
 use serde_json::{Value, json};
 
 use crate::fake_runtime::{Fake, Fault};
-use crate::support::{Kubelet, TIMEOUT, api::Api, context_at, events::Events, phase, pod, until};
+use crate::support::{Kubelet, NodeDir, TIMEOUT, api::Api, context_at, events::Events, phase, pod, until};
 
 /// A kubelet with the pods `stuck` and `other`, both running.
 struct Node {
@@ -20,33 +20,16 @@ struct Node {
     _dir: NodeDir,
 }
 
-/// The node's directory. Its cgroups are real and are named after it.
-struct NodeDir(tempfile::TempDir);
-
-impl NodeDir {
-    fn name(&self) -> String {
-        self.0.path().file_name().unwrap().to_string_lossy().into_owned()
-    }
-}
-
-impl Drop for NodeDir {
-    fn drop(&mut self) {
-        let script =
-            format!("find /sys/fs/cgroup -depth -type d -path '*/{}*' -exec rmdir {{}} +", self.name());
-        let _ = Command::new("sh").args(["-c", &script]).output();
-    }
-}
-
 fn plain() -> Value {
     json!({"nodeName": "t1", "containers": [{"name": "c", "image": "i"}]})
 }
 
 impl Node {
     async fn start(stuck: Value) -> Self {
-        let place = NodeDir(tempfile::Builder::new().prefix("trk").tempdir().unwrap());
+        let place = NodeDir::new();
         let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::with_images(&["i"])));
         let arguments = [format!("--cgroup-root={}", place.name())];
-        let mut context = context_at(place.0.path(), "", &arguments, runtime.clone(), &api);
+        let mut context = context_at(place.path(), "", &arguments, runtime.clone(), &api);
         let events = Events::of(&mut context).await;
         let pods = [("stuck", stuck), ("other", plain())].map(|(name, spec)| api.put(pod(name, spec)));
         let kubelet = Kubelet::start(&context, pods.into());

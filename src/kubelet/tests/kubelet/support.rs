@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use self::api::Api;
 use machine::Machine;
-pub(crate) use node::{Kubelet, context_at, until};
+pub(crate) use node::{Kubelet, NodeDir, context_at, until};
 
 /// Timeout of every wait.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     path::Path,
+    process::Command,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -74,6 +75,31 @@ pub(crate) fn context_at(
         node: RwLock::new(None),
         config,
     })
+}
+
+/// The directory of a node with the fake runtime. Its cgroups are real and are named after it.
+pub(crate) struct NodeDir(tempfile::TempDir);
+
+impl NodeDir {
+    pub(crate) fn new() -> Self {
+        Self(tempfile::Builder::new().prefix("trk").tempdir().unwrap())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.0.path().file_name().unwrap().to_string_lossy().into_owned()
+    }
+}
+
+impl Drop for NodeDir {
+    fn drop(&mut self) {
+        let script =
+            format!("find /sys/fs/cgroup -depth -type d -path '*/{}*' -exec rmdir {{}} +", self.name());
+        let _ = Command::new("sh").args(["-c", &script]).output();
+    }
 }
 
 pub(crate) struct Kubelet {

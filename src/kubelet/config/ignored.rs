@@ -1,0 +1,153 @@
+//! The settings of upstream's KubeletConfiguration that this kubelet ignores. The manual has the same table, and
+//! `trireme doctor` names those that a node has set.
+
+use std::{fs, io, path::Path};
+
+use serde_json::Value;
+
+use crate::os::atomic_file;
+
+/// The file in the root directory that `trireme doctor` reads.
+const REPORT_FILE: &str = "ignored-settings";
+
+/// Settings, and what the kubelet does in their place. A setting is `PATH=VALUE|VALUE…`, with the values that need no
+/// report: upstream's default where it makes no difference, and the value that describes this kubelet.
+#[rustfmt::skip]
+const IGNORED: [(&str, &str); 21] = [
+    ("featureGates", "The features are those of Kubernetes' defaults"),
+    ("cpuManagerPolicy=none cpuManagerPolicyOptions cpuManagerReconcilePeriod=10s memoryManagerPolicy=None reservedMemory \
+      topologyManagerPolicy=none topologyManagerScope=container topologyManagerPolicyOptions",
+        "No container gets CPUs or NUMA nodes of its own"),
+    ("cgroupsPerQOS=true qosReserved cpuCFSQuotaPeriod=100ms memoryThrottlingFactor=0.9",
+        "Each QoS class and pod has a cgroup. Classes have no memory limit, and the CPU period is 100 ms"),
+    ("kubeletCgroups systemCgroups kubeReservedCgroup systemReservedCgroup", "Only the cgroups of pods are created and limited"),
+    ("failSwapOn=false memorySwap=NoSwap", "The kubelet starts on a node with swap, and containers get none"),
+    ("failCgroupV1=false protectKernelDefaults=false", "The kubelet starts with either cgroup version, and with any kernel settings"),
+    ("kernelMemcgNotification=false", "Memory is checked every 10 s"),
+    ("userNamespaces=65536", "A pod gets 65,536 IDs"),
+    ("staticPodURL staticPodURLHeader httpCheckFrequency=20s fileCheckFrequency=20s runOnce=false",
+        "Static pods come from files, which are read every second"),
+    ("syncFrequency=1m configMapAndSecretChangeDetectionStrategy=Watch|Get", "ConfigMaps and Secrets are requested every 30 s"),
+    ("imageServiceEndpoint runtimeRequestTimeout=2m", "Images are the container runtime's, and its requests time out after 2 minutes"),
+    ("containerLogMaxWorkers=1", "Logs are rotated one at a time"),
+    ("enableControllerAttachDetach=true volumePluginDir=/usr/libexec/kubernetes/kubelet-plugins/volume/exec/ volumeStatsAggPeriod=1m",
+        "The controller manager attaches volumes, there is no FlexVolume, and volumes are measured every minute"),
+    ("podCIDR hairpinMode=promiscuous-bridge|hairpin-veth makeIPTablesUtilChains=true|false iptablesMasqueradeBit=14 iptablesDropBit=15",
+        "The network is left to the Node's pod CIDR, the CNI plug-in and kube-proxy"),
+    ("kubeAPIQPS=50 kubeAPIBurst=100 eventRecordQPS=50 eventBurst=100 contentType=application/json|application/vnd.kubernetes.protobuf",
+        "Requests are JSON and have no rate limit"),
+    ("serverTLSBootstrap=true", "Without `tlsCertFile`, the serving certificate is always requested, because the API server verifies it"),
+    ("tlsMinVersion=VersionTLS12 tlsCipherSuites tlsCurvePreferences", "TLS 1.2 and 1.3, with forward secrecy and AEAD ciphers only"),
+    ("authentication.webhook.cacheTTL=2m authorization.webhook.cacheAuthorizedTTL=5m authorization.webhook.cacheUnauthorizedTTL=30s",
+        "The API server's answers are cached for 2 minutes, and its refusals for 10 s"),
+    ("readOnlyPort streamingConnectionIdleTimeout=4h", "No port serves pods without authentication, and the runtime closes idle streams"),
+    ("enableSystemLogHandler=true|false enableSystemLogQuery=false enableProfilingHandler=true|false enableContentionProfiling=false \
+      enableDebugFlagsHandler=true|false", "`/logs` and `/debug` are not served"),
+    ("logging=text|5s tracing showHiddenMetricsForVersion", "Logs are text, with the verbosity of `--v`. There are no traces or hidden metrics"),
+];
+
+/// The path and the harmless values of each setting of a row.
+fn settings(row: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    row.split_whitespace().map(|setting| setting.split_once('=').unwrap_or((setting, "")))
+}
+
+fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
+    IGNORED.iter().flat_map(|(row, _)| settings(row))
+}
+
+/// Whether the table has this top-level field.
+pub(super) fn is_listed(field: &str) -> bool {
+    all().any(|(path, _)| path == field)
+}
+
+/// The settings of a configuration that ask for something that this kubelet does not do.
+pub(super) fn find(file: &Value) -> Vec<&'static str> {
+    let value = |path: &str| path.split('.').fold(file, |parent, key| &parent[key]);
+    let asking = all().filter(|(path, harmless)| !is_harmless(value(path), harmless)).map(|(path, _)| path);
+    asking.filter(|path| *path != "serverTLSBootstrap" || file["tlsCertFile"].is_null()).collect()
+}
+
+/// Whether every part of the value is unset, or is one of `harmless`.
+fn is_harmless(value: &Value, harmless: &str) -> bool {
+    let text = match value {
+        Value::Null => return true,
+        Value::Array(list) => return list.iter().all(|item| is_harmless(item, harmless)),
+        Value::Object(map) => return map.values().all(|item| is_harmless(item, harmless)),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    let duration = |text: &str| serve::flags::duration(text).ok();
+    let is_same = |one: &str| one == text || duration(one).is_some_and(|one| Some(one) == duration(&text));
+    harmless.split('|').chain(["", "0"]).any(is_same)
+}
+
+/// Logs the ignored settings, and records them for `trireme doctor`.
+pub(crate) fn report(root: &Path, names: &[&str]) {
+    let path = root.join(REPORT_FILE);
+    let written = if names.is_empty() {
+        fs::remove_file(&path)
+            .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    } else {
+        tracing::warn!(
+            fields = names.join(", "),
+            "ignoring configuration fields that this kubelet does not implement"
+        );
+        fs::create_dir_all(root)
+            .and_then(|()| atomic_file::write(&path, (names.join("\n") + "\n").as_bytes()))
+    };
+    if let Err(error) = written {
+        tracing::warn!(path = %path.display(), %error, "cannot record the ignored settings");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_this_table() {
+        let row = |(row, instead): &(&'static str, &str)| {
+            let names: Vec<String> = settings(row).map(|(path, _)| format!("`{path}`")).collect();
+            format!("| {} | {instead} |\n", names.join(", "))
+        };
+        let table = format!(
+            "| Ignored setting | Behavior |\n|---|---|\n{}\n",
+            IGNORED.iter().map(row).collect::<String>()
+        );
+        let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md");
+        assert!(fs::read_to_string(manual).unwrap().contains(&table), "the manual must have:\n{table}");
+    }
+
+    #[test]
+    fn only_settings_that_ask_for_something_are_named() {
+        for (text, expect) in [
+            ("{maxPods: 20, failSwapOn: true, cgroupsPerQOS: true, logging: {}}", &["failSwapOn"][..]),
+            ("memorySwap: {swapBehavior: LimitedSwap}", &["memorySwap"]),
+            ("{memorySwap: {swapBehavior: NoSwap}, syncFrequency: 60s, readOnlyPort: 0}", &[]),
+            ("{readOnlyPort: 10255, featureGates: {A: false}}", &["featureGates", "readOnlyPort"]),
+            (
+                "authentication: {webhook: {enabled: true, cacheTTL: 1s}}",
+                &["authentication.webhook.cacheTTL"],
+            ),
+            ("logging: {format: json}", &["logging"]),
+            ("serverTLSBootstrap: false", &["serverTLSBootstrap"]),
+            ("{serverTLSBootstrap: false, tlsCertFile: /a}", &[]),
+            // As kubeadm writes them.
+            ("logging: {flushFrequency: 0, options: {json: {infoBufferSize: '0'}}, verbosity: 0}", &[]),
+            ("{authorization: {webhook: {cacheAuthorizedTTL: 0s}}, syncFrequency: 0s, memorySwap: {}}", &[]),
+        ] {
+            assert_eq!(find(&serde_saphyr::from_str(text).unwrap()), expect, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_report_follows_the_configuration() {
+        let root = tempfile::tempdir().unwrap();
+        let reported = |names: &[&str]| {
+            report(root.path(), names);
+            fs::read_to_string(root.path().join(REPORT_FILE)).ok()
+        };
+        assert_eq!(reported(&["a", "b"]).as_deref(), Some("a\nb\n"));
+        assert_eq!(reported(&[]), None);
+    }
+}
