@@ -32,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterator[Result]:
     selected = list(_playable(cases.select(options.only), upstream))
-    jobs, run_id, stop = min(options.jobs, len(selected)), secrets.token_hex(2), threading.Event()
+    jobs, stop = min(options.jobs, len(selected)), threading.Event()
     stages: SimpleQueue[Stage] = SimpleQueue()
 
     def one(case: cases.Case) -> Result:
@@ -45,7 +45,7 @@ def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterat
 
     @cache
     def namespace(job: int, cluster: Cluster) -> str:
-        return namespaces.enter_context(_namespace(cluster, f"kubelet-{run_id}-{job:02}"))
+        return namespaces.enter_context(_namespace(cluster, f"kubelet-{secrets.token_hex(2)}-{job:02}"))
 
     for job in range(jobs):
         stages.put(Stage(upstream, ours, partial(namespace, job), options, stop))

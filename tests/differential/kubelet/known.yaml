@@ -25,3 +25,7 @@
   manual: Raw block volumes have no events of their own
 - pattern: '^claims/local-inner-mount /2 inspect/main/(files|mounts)//v/disk\b'
   manual: includes the file systems that are mounted inside it
+- pattern: '^images/image-change-to-missing .* Warning BackOff: .*, Trireme null$'
+  manual: Also counts it as a crash
+- pattern: "^process/variables-from-file .*/A: Kubernetes \"'1'\", Trireme \"1\"$"
+  version: In Kubernetes 1.35, the values in a file of variables are in single quotes, which are removed.

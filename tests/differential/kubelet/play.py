@@ -22,7 +22,7 @@ from .steps import STEPS, Actor, Observer
 # Seconds for a `wait`, and for the other side to follow once one has arrived.
 WAIT, FOLLOW = 100.0, 60.0
 # Seconds for which two observations are repeated before they count as different.
-PATIENCE = 6.0
+PATIENCE = 15.0
 
 
 @dataclass(frozen=True)

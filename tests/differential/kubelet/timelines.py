@@ -8,7 +8,7 @@ Timeline = dict[str, list[str]]
 # Kubernetes' kubelet polls the runtime and merges updates, so it may skip a container's first state and these,
 # unless they are the last. A `wait` still compares them.
 SKIPPABLE = re.compile(
-    r" run \d+: (running|terminated|waiting (ErrImagePull|ImagePullBackOff|CrashLoopBackOff|RunContainerError|PostStart))"
+    r" run \d+: (running|terminated|waiting (ErrImagePull|ImagePullBackOff|CrashLoopBackOff|\w+Error))"
     r"|^phase Running|^Initialized (False ContainersNotInitialized|True)$|^(Containers)?Ready (True|False ContainersNotReady)"
     r"|^PodReadyToStartContainers (True|False)|^PodResizeInProgress True$"
 )

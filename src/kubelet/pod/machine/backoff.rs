@@ -109,5 +109,4 @@ pub(super) fn on_update(state: &mut State, old: &Pod) {
 pub(super) fn reset(state: &mut State, name: &str) {
     state.retries.remove(name);
     state.crashes.remove(name);
-    state.crashing.remove(name);
 }

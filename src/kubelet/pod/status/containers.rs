@@ -173,6 +173,7 @@ impl Subject<'_> {
     fn waiting(&self, otherwise: &str) -> ContainerState {
         let (state, name) = (self.state, &self.container.name);
         let (reason, message) = match (state.crashing.get(name), state.retries.get(name)) {
+            _ if state.is_dead() => (otherwise, None),
             (Some(delay), _) => {
                 let (delay, pod) = (go_duration(*delay), full_name(&state.pod));
                 let message = format!("back-off {delay} restarting failed container={name} pod={pod}");

@@ -209,6 +209,23 @@ fn a_completed_init_container_stays_so_when_the_runtime_loses_it() {
 }
 
 #[test]
+fn a_terminated_pod_shows_no_error_of_a_start() {
+    let mut state =
+        stored(&json!({"containers": [{"name": "a"}], "ephemeralContainers": [{"name": "d"}]}), &[]);
+    let (start, now) = (crate::pod::machine::Operation::Start("d".into()), state.since);
+    step(&mut state, Event::Done(start, Err(Failure::new("ErrImageNeverPull", "why"))), now);
+    let reason = |state: &mut State| {
+        store(state)["ephemeralContainerStatuses"][0]["state"]["waiting"]["reason"].clone()
+    };
+    assert_eq!(reason(&mut state), "ErrImageNeverPull");
+    let mut fresh = State::new(state.pod.clone(), now);
+    fresh.retries = state.retries;
+    step(&mut fresh, Event::Gone, now);
+    step(&mut fresh, Event::Seen(View::default()), now);
+    assert_eq!(reason(&mut fresh), "ContainerCreating");
+}
+
+#[test]
 fn a_rejected_pod_has_neither_conditions_nor_containers() {
     let mut known = state(None);
     let scheduled = json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "True"}]});

@@ -14,7 +14,7 @@ crash-loop:
 deleted-in-crash-loop:
   spec: {containers: [script: exit 1]}
   steps:
-    - nudge: main=CrashLoopBackOff main.restarts=1
+    - nudge: main=CrashLoopBackOff main.restarts=2
     - delete:
     - wait: gone
 

@@ -1,7 +1,7 @@
 # Probes and lifecycle hooks.
 .server: &server |
   mkdir -p /www/cgi-bin /www/folder
-  printf '#!/bin/sh\n(env | grep -E "^(HTTP_|REQUEST_URI)" | sed "s,/1\\.[0-9]*$,,"| sort) >/tmp/$PATH_INFO\necho' >/www/cgi-bin/record
+  printf '#!/bin/sh\n(env | grep -E "^(HTTP_|REQUEST_URI)" | sed "s,/1\\.[0-9]*$,,"| sort) >/www/$$\nmv /www/$$ "/tmp/$PATH_INFO"\necho' >/www/cgi-bin/record
   printf '#!/bin/sh\nsleep 5\necho' >/www/cgi-bin/slow
   printf '#!/bin/sh\necho "Status: 302"; echo "Location: http://other.test/"; echo; echo moved' >/www/cgi-bin/away
   chmod +x /www/cgi-bin/*
@@ -150,8 +150,11 @@ post-start-fails:
   steps: [wait: Failed !PodReadyToStartContainers]
 
 post-start-fails-again:
-  spec: {containers: [lifecycle: {postStart: {exec: {command: [sh, -c, sleep 1; echo why; exit 1]}}}]}
-  steps: [nudge: main=CrashLoopBackOff main.restarts=1]
+  spec:
+    containers:
+      - lifecycle:
+          postStart: {exec: {command: [sh, -c, 'sleep 1; echo >>/dev/shm/runs; test $(wc -l </dev/shm/runs) = 3']}}
+  steps: [nudge: main=CrashLoopBackOff main.restarts=1, wait: Ready]
 
 post-start-of-sidecar:
   spec:

@@ -115,8 +115,13 @@ missing-command:
     - logs: container=file
 
 missing-command-again:
-  spec: {containers: [command: [/missing]]}
-  steps: [nudge: main=CrashLoopBackOff main.restarts=1]
+  spec:
+    volumes: [{name: programs, hostPath: {path: <scratch>}}]
+    containers: [{command: [/programs/sleep, '3600'], volumeMounts: [{name: programs, mountPath: /programs}]}]
+  steps:
+    - nudge: main=CrashLoopBackOff main.restarts=2
+    - host: ln -s /bin/busybox sleep
+    - wait: Ready
 
 messages:
   spec:

@@ -71,6 +71,7 @@ fn a_container_that_cannot_start_is_in_a_crash_loop() {
         let expect = format!("CrashLoopBackOff: back-off {delay} restarting failed container=c pod=p_n(u)");
         assert_eq!(waiting(&state), expect);
         assert_eq!(step(&mut state, Event::Pod(with_image("other")), at(4)), [start("c", 2)]);
+        assert_eq!(waiting(&state), expect, "the status stays until the start has finished");
     }
 }
 
