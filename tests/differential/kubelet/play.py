@@ -123,7 +123,8 @@ class _Game:
 
     def _compare(self, title: str, observers: dict[Cluster, Observer]) -> None:
         """Observes until both sides agree, because one may only be slower. A difference is reported once."""
-        deadline = time.monotonic() + PATIENCE
+        # Kubernetes' kubelet sends its events one by one, so they lag on a busy node.
+        deadline = time.monotonic() + (FOLLOW if title.endswith("events") else PATIENCE)
         while observers:
             seen = {cluster: self.actors[cluster].side.neutral(_retried(look)) for cluster, look in observers.items()}
             expected = self.expected[title] = seen.get(self.stage.upstream, self.expected.get(title))
