@@ -24,6 +24,7 @@ use crate::{
     authn::Authenticator,
     authz,
     flow::{self, FlowControl, Ids, Seats},
+    heartbeat,
     metrics::requests,
     protocol::{encoding::Encoding, request::RequestInfo, request_info, respond},
     server::Server,
@@ -228,8 +229,10 @@ impl InFlight {
         let slot = seats.and_then(|seats| {
             let slot = InFlightGuard { count: server.metrics().inflight(reads), _seats: seats };
             let before = slot.count.fetch_add(1, Ordering::Relaxed);
-            // `system:masters` is exempt, so that administrators can diagnose an overload.
-            if !is_fair && limit > 0 && before >= limit && !user.in_group(MASTERS) {
+            // `system:masters` is exempt, so that administrators can diagnose an overload, and so are the
+            // Leases of leaders and nodes.
+            let is_exempt = || user.in_group(MASTERS) || heartbeat::is_own_lease(user, info);
+            if !is_fair && limit > 0 && before >= limit && !is_exempt() {
                 return Err(flow::too_many_requests());
             }
             Ok(slot)

@@ -245,7 +245,9 @@ async fn apply(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
         attempt += 1;
         match ctx.scope().target(name).guaranteed_update(&change).await {
             Ok(outcome) => return encode::object(ctx, StatusCode::OK, outcome.object()),
-            Err(status) if status.reason() != Reason::NotFound || !ctx.info.subresource.is_empty() => {
+            Err(status)
+                if !update::is_absent(&ctx.scope(), name, &status) || !ctx.info.subresource.is_empty() =>
+            {
                 return Err(status);
             }
             Err(_) => {}
