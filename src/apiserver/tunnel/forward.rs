@@ -47,6 +47,16 @@ pub(crate) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
     }
 }
 
+/// Whether a container runtime has refused the method or the protocols of a client's upgrade. A kubelet also
+/// answers 403, to an API server that it does not authorize, but with a text and without a list of protocols.
+pub(crate) fn refuses_handshake(answer: &Response) -> bool {
+    let has = |name: &str| answer.headers().contains_key(name);
+    match answer.status() {
+        StatusCode::FORBIDDEN => has("x-accepted-stream-protocol-versions") || !has("content-type"),
+        code => code == StatusCode::METHOD_NOT_ALLOWED,
+    }
+}
+
 /// An error status without a reason, as upstream returns when a node does not respond.
 pub(crate) fn backend_error(message: String) -> Status {
     Status::new(Reason::Unknown, message)

@@ -134,6 +134,7 @@ pub(super) async fn stream(
     let answer = forward::forward(&target, &path, request, server.stopping()).await?;
     match answer.status() {
         StatusCode::SWITCHING_PROTOCOLS => Ok(answer),
+        _ if forward::refuses_handshake(&answer) => Ok(answer),
         code => Err(error_of(code, answer).await),
     }
 }

@@ -7,9 +7,14 @@ use crate::common::{
     tls,
 };
 use apiserver::store::memory::Memory;
-use axum::{Router, body::Body, extract::Request, response::Response};
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    response::{IntoResponse, Response},
+};
 use futures::SinkExt;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
 use serve::Peer;
@@ -41,6 +46,9 @@ async fn kubelet(mut request: Request) -> Response {
     if !uri.starts_with("/exec/") && !uri.starts_with("/portForward/") {
         return Response::new(Body::from(format!("{} {uri}", request.method())));
     }
+    if let Some(refusal) = refusal(request.headers()) {
+        return refusal;
+    }
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let mut stream = TokioIo::new(upgrade.await.unwrap());
@@ -63,6 +71,20 @@ async fn kubelet(mut request: Request) -> Response {
         answer.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     answer
+}
+
+/// The 403 of a runtime or of the kubelet, for the protocols with which the test asks for one.
+fn refusal(headers: &HeaderMap) -> Option<Response> {
+    let protocol = headers.get("x-stream-protocol-version").or(headers.get(header::SEC_WEBSOCKET_PROTOCOL))?;
+    let accepted = [("x-accepted-stream-protocol-versions", "v4.channel.k8s.io")];
+    Some(match protocol.to_str().unwrap() {
+        "unknown" => (StatusCode::FORBIDDEN, accepted, "unable to negotiate protocol").into_response(),
+        "portforward.k8s.io" if headers[header::UPGRADE] == "websocket" => {
+            StatusCode::FORBIDDEN.into_response()
+        }
+        "unauthorized" => (StatusCode::FORBIDDEN, "Forbidden").into_response(),
+        _ => return None,
+    })
 }
 
 /// Emulates a runtime's SPDY server for a command that reads its standard input to the end and prints it
@@ -127,6 +149,13 @@ async fn inside() {
     let websocket = |protocol: &'static str| [("upgrade", "websocket"), ("sec-websocket-protocol", protocol)];
     assert_eq!(exec(&api, &websocket("v4.channel.k8s.io")).await.0, 101);
     assert_eq!(exec(&api, &websocket("v6.channel.k8s.io")).await.0, 400);
+    assert_eq!(exec(&api, &websocket("portforward.k8s.io")).await.0, 403);
+    for (protocol, code) in [("unknown", 403), ("unauthorized", 500)] {
+        assert_eq!(
+            exec(&api, &[("upgrade", "SPDY/3.1"), ("x-stream-protocol-version", protocol)]).await.0,
+            code
+        );
+    }
     websockets(&api).await;
 
     point_node(&api, "w1", kubelet("kube-apiserver").await).await;
