@@ -36,7 +36,7 @@ pub(crate) struct ServiceBackend<'a> {
     pub(crate) headers: HeaderMap,
 }
 
-/// Proxies a request to a ready endpoint of a Service, whose certificate must be valid for `NAME.NAMESPACE.svc`.
+/// Proxies a request to the server behind a Service, whose certificate must be valid for `NAME.NAMESPACE.svc`.
 pub(crate) async fn forward_to_service(
     server: &Server,
     backend: ServiceBackend<'_>,
@@ -44,7 +44,7 @@ pub(crate) async fn forward_to_service(
     request: Request,
 ) -> Result<Response, service::Error> {
     let ServiceBackend { namespace, name, port, tls, headers } = backend;
-    let endpoint = service::endpoint(server, namespace, &address::Name { https: true, name, port })?;
+    let endpoint = service::backend(server, namespace, &address::Name { https: true, name, port })?;
     let target = dial::Target {
         tls: Some(tls),
         server_name: Some(format!("{name}.{namespace}.svc")),
@@ -54,7 +54,7 @@ pub(crate) async fn forward_to_service(
     Ok(forward::forward(&target, path, request, server.stopping()).await?)
 }
 
-/// Connects to the host of a webhook's URL, or to a ready endpoint of its Service.
+/// Connects to the host of a webhook's URL, or to the server behind its Service.
 pub(crate) async fn to_webhook(server: &Server, endpoint: &Endpoint) -> Result<Box<dyn Io>, String> {
     let Some((namespace, name)) = &endpoint.service else {
         let (host, port) = (endpoint.host.clone(), endpoint.port);
@@ -62,6 +62,6 @@ pub(crate) async fn to_webhook(server: &Server, endpoint: &Endpoint) -> Result<B
         return target.dial().await;
     };
     let port = endpoint.port.to_string();
-    let target = service::endpoint(server, namespace, &address::Name { https: false, name, port: &port });
+    let target = service::backend(server, namespace, &address::Name { https: false, name, port: &port });
     target.map_err(|error| api::Status::from(error).message().to_owned())?.dial().await
 }

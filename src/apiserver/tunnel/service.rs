@@ -43,6 +43,18 @@ pub(crate) fn allowed_host(ip: IpAddr) -> api::Result<String> {
     if address::is_allowed(ip) { Ok(ip.to_string()) } else { Err(Status::bad_request("address not allowed")) }
 }
 
+/// The server of a webhook or an APIService: like [`endpoint`], or the host that an ExternalName Service names.
+/// The `proxy` subresource does not follow such names, because any user of the namespace could choose them.
+pub(crate) fn backend(server: &Server, namespace: &str, name: &Name<'_>) -> Result<Target, Error> {
+    let service = server.cached_get(&server.resource("", "services"), namespace, name.name);
+    match (service, name.port.parse()) {
+        (Some(service), Ok(port)) if service.str_at("spec.type") == "ExternalName" => {
+            Ok(Target { host: service.str_at("spec.externalName").to_owned(), port, ..Target::default() })
+        }
+        _ => endpoint(server, namespace, name),
+    }
+}
+
 /// A random ready endpoint of a Service.
 pub(crate) fn endpoint(server: &Server, namespace: &str, name: &Name<'_>) -> Result<Target, Error> {
     let services = server.resource("", "services");

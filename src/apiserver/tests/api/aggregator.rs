@@ -143,6 +143,7 @@ async fn inside() {
     discovery_is_not_behind_routing(&api, &bundle).await;
     openapi_v2_has_the_usable_parts(&api, &bundle).await;
     a_metrics_server_takes_over(&api, &bundle).await;
+    an_external_name_is_followed(&api, port).await;
     stop.cancel();
     api.stop().await;
 }
@@ -152,6 +153,25 @@ async fn a_websocket_is_relayed_without_its_token(api: &Api) {
     let headers = [("sec-websocket-protocol", offers.as_str()), ("x-forwarded-for", "10.1.1.1")];
     let mut socket = Socket::open(api, Some("admin"), WATCH, &headers).await.unwrap();
     assert_eq!(socket.next().await.unwrap().to_text().unwrap(), "kubernetes-admin 10.1.1.1, 127.0.0.1 x");
+}
+
+async fn an_external_name_is_followed(api: &Api, port: u16) {
+    let (services, merge) = ("/api/v1/namespaces/default/services", "application/merge-patch+json");
+    let spec = json!({"type": "ExternalName", "externalName": ADDRESS});
+    create(api, services, json!({"metadata": {"name": "outside"}, "spec": spec})).await;
+    let mut object = service("v1", "milk.example.com", "outside", "");
+    object["spec"]["insecureSkipTLSVerify"] = true.into();
+    object["spec"]["service"]["port"] = port.into();
+    create(api, SERVICES, object).await;
+    available(api, "v1.milk.example.com", "Passed").await;
+    let jugs = "/apis/milk.example.com/v1/jugs";
+    assert_eq!(get(api, jugs).await.1["path"], jugs);
+    assert_eq!(get(api, &format!("{services}/outside:{port}/proxy/")).await.0, 503);
+
+    let local = r#"{"spec": {"externalName": "localhost"}}"#;
+    assert_eq!(api.call("PATCH", &format!("{services}/outside"), merge, local).await.0, 200);
+    let condition = available(api, "v1.milk.example.com", "FailedDiscoveryCheck").await;
+    assert!(condition["message"].as_str().unwrap().ends_with("address not allowed"), "{condition}");
 }
 
 /// Another API server may set Available before this one has made its own check.
