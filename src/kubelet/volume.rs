@@ -24,6 +24,7 @@ mod ownership;
 mod payload;
 pub(crate) mod persistent;
 mod provisioned;
+mod setup;
 mod sharing;
 pub(crate) mod subpath;
 mod tree;
@@ -33,8 +34,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
+    sync::Arc,
 };
 
 use futures::future::BoxFuture;
@@ -52,76 +52,9 @@ use claim::Reference;
 use files::{PRIVATE, make_dir};
 pub(crate) use files::{chmod, make_private_dir, make_well_known_dirs};
 use mountpoints::is_mounted;
+pub(crate) use setup::Mounted;
+use setup::Setup;
 use tree::GroupAccess;
-
-/// A volume that can be mounted into containers.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Mounted {
-    /// Its name in the pod.
-    pub name: String,
-    /// The name of its PersistentVolume, or else its name in the pod. Directories on the node have this name.
-    pub spec_name: String,
-    /// The path on the node: a directory, a file or a block device; empty for an image.
-    pub path: PathBuf,
-    /// Whether containers must not write.
-    pub read_only: bool,
-    /// Whether the runtime may relabel it for SELinux.
-    pub managed: bool,
-    /// Whether it is refreshed periodically, because its content follows API objects.
-    pub live: bool,
-    /// A supplemental group for all containers of the pod.
-    pub group: Option<i64>,
-}
-
-/// The inputs for setting up one volume.
-pub(crate) struct Setup<'a> {
-    pub(crate) context: &'a Context,
-    pub(crate) pod: &'a Pod,
-    pub(crate) volume: &'a Volume,
-    /// The volume's own directory on the node. That of a claim depends on its PersistentVolume instead.
-    pub(crate) directory: PathBuf,
-    /// The pod's addresses, as far as they are known.
-    pub(crate) ips: &'a [String],
-}
-
-impl Setup<'_> {
-    fn pod_dir(&self) -> PathBuf {
-        self.context.config.pod_dir(uid(self.pod))
-    }
-
-    /// The link that records the pod's use of a path on the node.
-    fn link(&self) -> PathBuf {
-        links::path(&self.pod_dir(), &self.volume.name)
-    }
-
-    fn has_run(&self) -> bool {
-        users::has_run(self.pod, &self.volume.name)
-    }
-
-    /// The volume in its own directory.
-    fn mounted(&self, read_only: bool) -> Mounted {
-        let (name, path) = (self.volume.name.clone(), self.directory.clone());
-        Mounted { spec_name: name.clone(), name, path, read_only, managed: true, live: false, group: None }
-    }
-
-    /// Runs file operations on `path`, which may hang, on a separate thread.
-    async fn run_blocking<T: Send + 'static>(
-        &self,
-        path: &Path,
-        limit: Duration,
-        work: impl FnOnce(&Path, &AtomicBool) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let (caller, own) = (format!("{}/{}", uid(self.pod), self.volume.name), path.to_owned());
-        let done = blocking::call(path, &caller, limit, move |abandoned| work(&own, abandoned)).await;
-        done.map_err(Error::file("reach", path))?
-    }
-
-    /// Checks or creates a host path according to its type.
-    async fn prepare(&self, path: &Path, kind: Option<&str>) -> Result<()> {
-        let Some(kind) = kind.filter(|kind| !kind.is_empty()).map(str::to_owned) else { return Ok(()) };
-        self.run_blocking(path, blocking::TIMEOUT, move |path, _| host_path::prepare(path, &kind)).await
-    }
-}
 
 type SetUp = for<'a> fn(Setup<'a>) -> BoxFuture<'a, Result<Mounted>>;
 

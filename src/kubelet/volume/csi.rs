@@ -21,9 +21,9 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::{
-    Mounted, Setup,
     claim::{self, Reference},
     ownership::{self, group},
+    setup::{Mounted, Setup},
 };
 use crate::{
     Error,

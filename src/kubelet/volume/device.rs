@@ -4,7 +4,7 @@
 
 use std::{fs, io::Read, os::unix::fs::FileTypeExt, path::Path, process::Command, time::Duration};
 
-use super::{Setup, command, files::make_private_dir, mountpoints::is_mounted};
+use super::{command, files::make_private_dir, mountpoints::is_mounted, setup::Setup};
 use crate::{Error, error::Result, os::blocking};
 
 const DEFAULT_TYPE: &str = "ext4";

@@ -5,7 +5,7 @@ use std::{path::Path, sync::atomic::AtomicBool, time::Duration};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{
-    Setup,
+    setup::Setup,
     tree::{self, GroupAccess},
 };
 use crate::{Error, error::Result, os::blocking, podspec::spec};

@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::{
-    Mounted, Setup,
     atomic::{self, File, Files},
     files::make_dir,
     memory,
     ownership::{self, group},
+    setup::{Mounted, Setup},
     tree::GroupAccess,
     users,
 };

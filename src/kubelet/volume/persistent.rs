@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{
 use nix::mount::MsFlags;
 
 use super::{
-    Mounted, Setup, bind,
+    bind,
     claim::{self, Reference, Source},
     csi,
     device::{self, Filesystem},
@@ -23,7 +23,9 @@ use super::{
     files::make_private_dir,
     links, local,
     mountpoints::is_mounted,
-    nfs, ownership, provisioned, sharing, users,
+    nfs, ownership, provisioned,
+    setup::{Mounted, Setup},
+    sharing, users,
 };
 use crate::{
     Error,

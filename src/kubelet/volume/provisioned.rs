@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use meta::rules::storage::annotation;
 use serde_json::{Value, json};
 
-use super::{Setup, local, users};
+use super::{local, setup::Setup, users};
 use crate::{error::Result, os::blocking};
 
 /// The condition of a claim whose directory has existed.

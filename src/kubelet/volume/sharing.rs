@@ -17,9 +17,10 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 
 use super::{
-    Setup,
     links::{self, pending_marker},
-    ownership, tree,
+    ownership,
+    setup::Setup,
+    tree,
 };
 use crate::{Error, error::Result, os::blocking, podspec::uid};
 

@@ -1,6 +1,9 @@
 //! Tests of subPaths and of a pod's teardown, with real mounts in a private mount namespace.
 
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::{
+    os::unix::fs::{MetadataExt, symlink},
+    sync::atomic::AtomicBool,
+};
 
 use nix::{
     mount::{MsFlags, mount},

@@ -10,7 +10,13 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use kubelet::{context::Context, set_up_volumes};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sys::{
+        stat::{Mode, SFlag, mknod},
+        statvfs::{FsFlags, statvfs},
+    },
+};
 use serde_json::{Value, json};
 
 use crate::fake_runtime::Fake;
@@ -194,6 +200,41 @@ async fn a_claim_has_one_mount_that_is_read_only_if_nobody_writes() {
     }
     node.clean_up().await;
     assert_eq!(fs::read_to_string(node.context.config.root.join("local-volumes/pv1/file")).unwrap(), "x");
+}
+
+#[tokio::test]
+async fn only_mutable_objects_are_followed() {
+    let node = Node::new();
+    for (name, is_live) in [("settings", true), ("frozen", false)] {
+        let pod = mounting(&json!([{"name": "v", "configMap": {"name": name}}]), &json!({}));
+        assert_eq!(set_up_volumes(&node.context, &pod, &[]).await.unwrap()[0].live, is_live, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_secret_is_as_large_as_the_pods_memory() {
+    let node = Node::new();
+    let mut pod = mounting(&json!([{"name": "v", "secret": {"secretName": "keys"}}]), &json!({}));
+    let resources = serde_json::from_value(json!({"limits": {"memory": "32Mi"}})).unwrap();
+    pod.spec.as_mut().unwrap().containers[0].resources = resources;
+    let found = statvfs(&node.set_up(&pod).await.unwrap()[0]).unwrap();
+    assert_eq!(found.blocks() * found.fragment_size(), 32 << 20);
+    assert!(!found.flags().intersects(FsFlags::ST_NOSUID | FsFlags::ST_NODEV));
+}
+
+#[tokio::test]
+async fn a_raw_device_is_linked() {
+    let node = Node::new();
+    let device = node.folder.path().join("device");
+    mknod(&device, SFlag::S_IFBLK, Mode::empty(), 0).unwrap();
+    *node.api.data.lock() = device.display().to_string();
+    let container = json!({"name": "c", "volumeDevices": [{"name": "v", "devicePath": "/dev/v"}]});
+    let pod = pod("p", json!({"volumes": [claim("v", "raw", false)], "containers": [container]}));
+    let link = node.directory(&pod).join("volumeDevices/kubernetes.io~local-volume/pv-raw");
+    assert_eq!(fs::read_link(&node.set_up(&pod).await.unwrap()[0]).unwrap(), device);
+    assert!(link.is_symlink());
+    node.clean_up().await;
+    assert!(device.exists());
 }
 
 /// Detaches a loop device when it is dropped.

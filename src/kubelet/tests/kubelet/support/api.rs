@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 pub(crate) struct Api {
     pods: Mutex<HashMap<String, Pod>>,
-    /// The value in the ConfigMap `settings`.
+    /// The value in the ConfigMap `settings`, and in the immutable one `frozen`.
     pub(crate) greeting: Mutex<String>,
     /// The value in the Secret `keys`.
     pub(crate) password: Mutex<String>,
@@ -95,8 +95,8 @@ impl Cluster for Api {
 
     async fn config_map(&self, _: &str, name: &str) -> Result<Option<ConfigMap>> {
         let greeting = self.greeting.lock().clone();
-        let map = json!({"metadata": {"name": name}, "data": {"greeting": greeting}});
-        Ok((name == "settings").then(|| serde_json::from_value(map).unwrap()))
+        let map = json!({"metadata": {"name": name}, "data": {"greeting": greeting}, "immutable": name == "frozen"});
+        Ok(matches!(name, "settings" | "frozen").then(|| serde_json::from_value(map).unwrap()))
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>> {
@@ -130,9 +130,16 @@ impl Cluster for Api {
     }
 
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>> {
-        if name == "pv-nfs" {
-            let spec =
-                json!({"claimRef": {"uid": "c-nfs"}, "nfs": {"server": "127.0.0.1", "path": "/export"}});
+        let other = match name {
+            "pv-nfs" => {
+                Some(json!({"claimRef": {"uid": "c-nfs"}, "nfs": {"server": "127.0.0.1", "path": "/export"}}))
+            }
+            "pv-raw" => Some(
+                json!({"claimRef": {"uid": "c-raw"}, "volumeMode": "Block", "local": {"path": *self.data.lock()}}),
+            ),
+            _ => None,
+        };
+        if let Some(spec) = other {
             return Ok(Some(
                 serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap(),
             ));
