@@ -21,8 +21,6 @@ from .steps import STEPS, Actor, Observer
 
 # Seconds for a `wait`, and for the other side to follow once one has arrived.
 WAIT, FOLLOW = 100.0, 60.0
-# Seconds for which two observations are repeated before they count as different.
-PATIENCE = 15.0
 
 
 @dataclass(frozen=True)
@@ -34,6 +32,8 @@ class Stage:
     namespace: Callable[[Cluster], str]
     options: argparse.Namespace
     stop: threading.Event
+    # Seconds for which two observations are repeated before they count as different.
+    patience: float = 15.0
 
 
 class Stuck(Exception):
@@ -124,7 +124,7 @@ class _Game:
     def _compare(self, title: str, observers: dict[Cluster, Observer]) -> None:
         """Observes until both sides agree, because one may only be slower. A difference is reported once."""
         # Kubernetes' kubelet sends its events one by one, so they lag on a busy node.
-        deadline = time.monotonic() + (FOLLOW if title.endswith("events") else PATIENCE)
+        deadline = time.monotonic() + self.stage.patience * (4 if title.endswith("events") else 1)
         while observers:
             seen = {cluster: self.actors[cluster].side.neutral(_retried(look)) for cluster, look in observers.items()}
             expected = self.expected[title] = seen.get(self.stage.upstream, self.expected.get(title))

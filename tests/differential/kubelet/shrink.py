@@ -17,7 +17,7 @@ KEPT = {"name", "containers"}
 
 def shrink(case: Case, result: Result, stage: Stage) -> Result:
     """Returns the result with the smallest spec that still shows its first difference. Each attempt is a whole run."""
-    goal = result.differences[0].path
+    goal, stage = result.differences[0].path, replace(stage, patience=1)
     pending = deque(_children(case.spec, ()))
     while pending and not stage.stop.is_set():
         path = pending.popleft()
