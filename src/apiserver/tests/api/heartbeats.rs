@@ -1,4 +1,4 @@
-//! Leaders and nodes keep their Leases while a webhook that matches everything never answers.
+//! Leaders and nodes keep their Leases while a webhook or policy that matches everything is slow.
 
 use crate::common::{
     Api, call,
@@ -134,6 +134,53 @@ async fn other_writes_and_denials_are_not_affected() {
         code => Err(format!("a denied heartbeat got {code}")),
     })
     .await;
+    stop.cancel();
+    cluster.api.stop().await;
+}
+
+#[tokio::test]
+async fn heartbeats_exceed_the_limit_of_requests_in_flight() {
+    let stop = CancellationToken::new();
+    let flags = ["--enable-priority-and-fairness=false", "--max-mutating-requests-inflight=1"];
+    let cluster = Cluster::start(&flags, &stop).await;
+    cluster.register("validating", &["hang"], 30).await;
+    let lease = json!({"metadata": {"name": "operator"}});
+    let heartbeats = async {
+        let is_full = "apiserver_current_inflight_requests{request_kind=\"mutating\"} 1";
+        until(async || cluster.api.call("GET", "/metrics", "", "").await.1.contains(is_full)).await;
+        assert_eq!(cluster.send(OPERATOR, "POST", ELECTIONS, &lease).await, 429);
+        cluster.heartbeats().await
+    };
+    tokio::select! {
+        code = cluster.send(OPERATOR, "POST", ELECTIONS, &lease) => panic!("the webhook's timeout came first: {code}"),
+        codes = heartbeats => assert_eq!(codes, [201, 200, 200, 200]),
+    }
+    stop.cancel();
+    cluster.api.stop().await;
+}
+
+#[tokio::test]
+async fn a_heartbeat_does_not_wait_for_a_slow_policy() {
+    let stop = CancellationToken::new();
+    let cluster = Cluster::start(&[], &stop).await;
+    // Millions of steps, which take seconds, and then a denial.
+    let list = json!([0; 40].as_slice());
+    let mut validations =
+        vec![json!({"expression": format!("{list}.all(a, {list}.all(b, {list}.all(c, true)))")}); 64];
+    validations.push(json!({"expression": "false"}));
+    let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
+    for (plural, spec) in [
+        ("policies", json!({"matchConstraints": {"resourceRules": [rule]}, "validations": validations})),
+        ("policybindings", json!({"policyName": "slow", "validationActions": ["Deny"]})),
+    ] {
+        let path = format!("{CONFIGURATIONS}/validatingadmission{plural}");
+        let object = json!({"metadata": {"name": "slow"}, "spec": spec});
+        assert_eq!(cluster.send(ADMIN, "POST", &path, &object).await, 201, "{plural}");
+    }
+    cluster.api.cached().await;
+    let lease = json!({"metadata": {"name": "kube-scheduler"}});
+    assert_eq!(cluster.send(OPERATOR, "POST", ELECTIONS, &lease).await, 422);
+    assert_eq!(cluster.send(SCHEDULER, "POST", ELECTIONS, &lease).await, 201);
     stop.cancel();
     cluster.api.stop().await;
 }

@@ -10,13 +10,15 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use parking_lot::Mutex;
+use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// Requests, each followed by indented checks. A request is `METHOD PATH [BODY] [| ANSWERS]`, where `~` is the
 /// namespace and ANSWERS maps a webhook to its `patch` and other fields of its response. A check is a JSON pointer
-/// and a value: `null` is absent too, and `"*"` is anything else.
+/// and a value: `null` is absent too, and `"*"` is anything else. With `"node": NAME` in ANSWERS a node with all
+/// permissions sends the request. `$uid` is the UID in the last response, and `$request` a signing request.
 const TABLE: &str = include_str!("reviews.txt");
 
 #[derive(Default)]
@@ -63,9 +65,14 @@ async fn register(api: &Api, url: &str, pem: &str) {
     let again = json!({"reinvocationPolicy": "IfNeeded", "objectSelector": labelled("again")});
     let broken = json!({"objectSelector": labelled("broken"),
         "matchConditions": [{"name": "a", "expression": "object.missing == 1"}]});
+    let rule = json!({"operations": ["*"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["namespaces/status"]});
+    let selected = json!({"namespaceSelector": labelled("selected"), "rules": [rule]});
     for (kind, hooks) in [
         ("mutating", json!([hook("before", again.clone()), hook("mutate", json!({})), hook("after", again)])),
-        ("validating", json!([hook("validate", json!({})), hook("broken", broken)])),
+        (
+            "validating",
+            json!([hook("validate", json!({})), hook("broken", broken), hook("selected", selected)]),
+        ),
     ] {
         let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}webhookconfigurations");
         let configuration = json!({"metadata": {"name": "c"}, "webhooks": hooks}).to_string();
@@ -84,7 +91,12 @@ async fn observe(api: &Api, calls: &Shared, line: &str) -> Value {
     let path = path.replace('~', "namespaces/default");
     let path = if path.starts_with('/') { path } else { format!("/api/v1/{path}") };
     let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let request = http::Request::builder().method(method).uri(path).header("content-type", media);
+    let mut request = http::Request::builder().method(method).uri(path).header("content-type", media);
+    if let Some(node) = calls.lock().answers["node"].as_str() {
+        request = request.header("impersonate-user", format!("system:node:{node}"));
+        request =
+            request.header("impersonate-group", "system:nodes").header("impersonate-group", "system:masters");
+    }
     let response = send(&api.admin, request.body(body.as_bytes().to_vec().into()).unwrap()).await;
     let Calls { order, requests, .. } = std::mem::take(&mut *calls.lock());
     let mut seen = Value::Object(requests);
@@ -102,10 +114,14 @@ async fn webhooks_receive_what_kubernetes_sends() {
     let routes = Router::new().route("/{hook}", post(answer)).with_state(calls.clone());
     let (url, pem) = https("127.0.0.1", routes, &stop).await;
     register(&api, &url, &pem).await;
+    let signing_request = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap());
+    let signing_request = BASE64_STANDARD.encode(signing_request.unwrap().pem().unwrap());
     let (mut request, mut seen, mut wrong) = ("", Value::Null, Vec::new());
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let Some(check) = line.strip_prefix("  ") else {
-            (request, seen) = (line, observe(&api, &calls, line).await);
+            let uid = seen["body"]["metadata"]["uid"].as_str().unwrap_or_default();
+            let filled = line.replace("$uid", uid).replace("$request", &signing_request);
+            (request, seen) = (line, observe(&api, &calls, &filled).await);
             continue;
         };
         let (pointer, expect) = check.split_once(' ').expect(line);
