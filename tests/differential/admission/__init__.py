@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from cluster import Cluster
-from difference import Known, Result
+from difference import Known, Result, between
 
 from . import scenario
 from .side import Side
@@ -26,6 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterator[Result]:
     known = Known(FOLDER / "known.yaml")
+    is_control = options.control or options.plant
     scenarios = scenario.load(FOLDER / "scenarios", options.scenarios)
     with ExitStack() as stack:
         sides = [Side(upstream, stack, is_planted=False), Side(ours, stack, is_planted=options.plant)]
@@ -35,4 +36,5 @@ def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterat
             first, second = pool.map(Side.play, sides, [one, one])
             for step, expected, found in zip(one.steps, first, second, strict=True):
                 case = f"{one.name}/{step.name}"
-                yield Result(case, known.compare(case, expected, found), [json.dumps(expected)] if options.show else [])
+                differences = list(between(expected, found)) if is_control else known.compare(case, expected, found)
+                yield Result(case, differences, [json.dumps(expected)] if options.show else [])

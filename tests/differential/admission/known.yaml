@@ -2,7 +2,7 @@
   version: A binding clears the nominated node (ClearingNominatedNodeNameAfterBinding).
 
 # Calls
-- pattern: '^delete/(forced-at-once|unbound-graceful) /(calls|reviews/\w+#[23]):'
+- pattern: '^delete/(forced-at-once|unbound-graceful) /(calls|reviews/\w+#2):'
   manual: A pod that is deleted at once is reviewed once
 - pattern: '^update/(patch-)?stale /(calls|reviews/mutate#1):'
   manual: An update with an outdated `resourceVersion` gets 409 before any webhook is called

@@ -13,7 +13,7 @@ from cluster import Cluster, Failure, Json, wait
 from . import hooks, observation
 from .observation import Answer
 from .scenario import Options, Request, Scenario
-from .webhook import Webhook, signing_request
+from .webhook import Call, Webhook, signing_request
 
 MEDIA_TYPES = {
     "": "application/json",
@@ -73,7 +73,7 @@ class Side:
             variables["answers"][step.name] = answer.body
             if answer.code == 201 and request.method == "POST" and "/namespaces/" not in request.path:
                 self._remember(request.path, answer.body)
-            calls = [call for call in self.webhook.calls if not self._is_stale(call.old_metadata)]
+            calls = self._without_stale(self.webhook.calls)
             self._note_version(answer)
             if request.options.ignore_body:
                 answer = replace(answer, body=None)
@@ -86,9 +86,21 @@ class Side:
         if "uid" in metadata and "resourceVersion" in metadata:
             self.versions[metadata["uid"]] = int(metadata["resourceVersion"])
 
-    def _is_stale(self, metadata: Json) -> bool:
-        """A server first tries a write on the object in its cache, and so may review a state that has passed."""
-        return bool(metadata) and int(metadata["resourceVersion"]) < self.versions.get(metadata["uid"], 0)
+    def _without_stale(self, calls: list[Call]) -> list[Call]:
+        """A server first tries a write on the object in its cache, and so may review a state that has passed.
+
+        A state from before the last answer does not count. One that the request itself replaces counts once.
+        """
+        states = [
+            (call.old_metadata.get("uid", ""), int(call.old_metadata.get("resourceVersion", 0))) for call in calls
+        ]
+        kept: list[tuple[Call, tuple[str, int]]] = []
+        for call, (uid, version) in zip(calls, states, strict=True):
+            is_replaced = any(other == uid and later > version for other, later in states)
+            is_repeated = any(earlier.hook == call.hook and state == (uid, version) for earlier, state in kept)
+            if version >= self.versions.get(uid, 0) and not (is_replaced and is_repeated):
+                kept.append((call, (uid, version)))
+        return [call for call, _ in kept]
 
     def _namespace(self, scenario: str) -> str:
         name = f"{self.prefix}-{scenario}"
