@@ -70,7 +70,8 @@ struct Resources {
     api_groups: Vec<String>,
     resources: Vec<String>,
     cluster_scope: bool,
-    namespaces: Vec<String>,
+    /// Stored as null if the rule has only `clusterScope`.
+    namespaces: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -150,7 +151,7 @@ impl Resources {
         };
         let scope = match info.namespace.as_str() {
             "" => self.cluster_scope,
-            namespace => has(&self.namespaces, namespace),
+            namespace => has(self.namespaces.as_deref().unwrap_or_default(), namespace),
         };
         resource && scope && has(&self.verbs, info.verb) && has(&self.api_groups, &info.group)
     }
@@ -201,5 +202,12 @@ mod tests {
         check(&account("kube-system"), groups, pods, ["kube-system-service-accounts", "x"]);
         check(&account("x"), groups, pods, ["service-accounts", &account("x")]);
         check(&account("x"), groups, lease, ["workload-leader-election", &account("x")]);
+    }
+
+    #[test]
+    fn a_rule_without_namespaces_is_read() {
+        let rule = serde_json::json!({"clusterScope": true, "namespaces": null});
+        let stored = serde_json::json!({"spec": {"rules": [{"resourceRules": [rule]}]}});
+        assert!(Schema::read(&Object::try_from(stored).unwrap()).is_some());
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Record {
     answers: Mutex<HashMap<Key, Result<Answer, String>>>,
     audit: AuditContext,
     /// The end of the current phase, if the request is a heartbeat.
-    pub(in crate::admission) deadline: Mutex<Option<Instant>>,
+    pub(crate) deadline: Mutex<Option<Instant>>,
 }
 
 impl Record {

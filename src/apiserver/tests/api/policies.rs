@@ -166,8 +166,7 @@ async fn mutations(policies: &Policies) {
     let spec = json!({"reinvocationPolicy": "Never", "mutations":
         [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": rename}}]});
     policies.bind("v1beta1", "Mutating", spec, json!({})).await;
-    let why =
-        "policy 'p' with binding 'b' denied request: apiVersion, kind, name and namespace must not change";
+    let why = "policy 'p' with binding 'b' denied request: kind must not change";
     policies.refused(422, why).await;
     policies.forget("v1beta1", "Mutating").await;
 }
