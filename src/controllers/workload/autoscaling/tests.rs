@@ -308,14 +308,6 @@ fn metrics_of_other_kinds() {
         vec![reading("p0"), reading("p1")],
         (4, json!({"averageValue": "300m"})),
     );
-    let memory = BTreeMap::from([("web".into(), BTreeMap::from([("memory".into(), 10_485_760_000)]))]);
-    let target = json!({"type": "AverageValue", "averageValue": "10Mi"});
-    check(
-        json!({"type": "Resource", "resource": {"name": "memory", "target": target}}),
-        Query::Usage { namespace: namespace(), selector: selector() },
-        ["p0", "p1"].map(|pod| Reading { values: memory.clone(), ..reading(pod) }).into(),
-        (2, json!({"averageValue": "10Mi"})),
-    );
 }
 
 #[test]
@@ -415,4 +407,16 @@ fn targets_without_a_scale_are_reported() {
     };
     check("Deployment", "deployments.apps \"web\" not found");
     check("DaemonSet", "the server could not find the requested resource");
+}
+
+#[test]
+fn memory_is_reported_in_binary_units() {
+    let target = json!({"type": "AverageValue", "averageValue": "10Mi"});
+    let metric = json!({"type": "Resource", "resource": {"name": "memory", "target": target}});
+    let mut world = World::new(1, json!([metric]), |_| {
+        let values = BTreeMap::from([("web".into(), BTreeMap::from([("memory".into(), 10_485_760_000)]))]);
+        Answer::Metrics(vec![Reading { values, ..value("p0", 0) }])
+    });
+    assert_eq!(world.pass(NOON).0, 1);
+    assert_eq!(world.status()["currentMetrics"][0]["resource"]["current"], json!({"averageValue": "10Mi"}));
 }

@@ -1,0 +1,12 @@
+# A surge with pods that are unready, pending or slow to terminate.
+- {create: Node/$n1, together: true}
+- {create: Node/$n2}
+- {create: DaemonSet/ds, spec: {updateStrategy: {rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}}}}
+- {patch: DaemonSet/ds, image: unready}
+- {patch: DaemonSet/ds, image: stuck}
+- {delete: Pod/ds#0}
+- {patch: DaemonSet/ds, image: v2}
+- {report: Pod/ds#-1, state: failed}
+- {report: Pod/ds#-1, state: failed}
+- {patch: DaemonSet/ds, image: pending}
+- {report: Pod/ds#0, state: unready}

@@ -1,0 +1,14 @@
+# A DaemonSet with misscheduled, finished, duplicate and stray pods.
+- {create: Node/$n1, together: true}
+- {create: Node/$n2}
+- {create: DaemonSet/ds, pod: {hostNetwork: true}, metadata: {finalizers: [example.com/hold]}, spec: {revisionHistoryLimit: 0}}
+- {taint: Node/$n1, key: a, effect: NoSchedule}
+- {report: Pod/ds#-1, state: succeeded}
+- {patch: DaemonSet/ds, image: v2, spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 2}}}}
+- {untaint: Node/$n1, key: a}
+- {create: Pod/second, metadata: {labels: {app: ds}}, pod: {nodeName: $n1}}
+- {create: Pod/nowhere, metadata: {labels: {app: ds}}, pod: {schedulerName: none}}
+- {taint: Node/$n1, key: a, effect: NoSchedule}
+- {report: Pod/ds#0, state: failed}
+- {delete: DaemonSet/ds}
+- {report: Pod/ds#0, state: unready}

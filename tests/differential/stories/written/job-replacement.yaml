@@ -1,0 +1,12 @@
+# An indexed Job that waits for its terminating pods.
+- {create: Node/$n1, together: true}
+- {create: Node/$n2}
+- {create: Job/job, image: stuck, spec: {completionMode: Indexed, completions: 3, parallelism: 3, backoffLimitPerIndex: 1, maxFailedIndexes: 1, podReplacementPolicy: Failed}}
+- {delete: Pod/job#0}
+- {report: Pod/job#-1, state: failed}
+- {report: Pod/job#1, state: failed}
+- {patch: Job/job, spec: {suspend: true}}
+- {report: Pod/job#all, state: failed}
+- {patch: Job/job, spec: {suspend: false}}
+- {report: Pod/job#0, state: failed}
+- {patch: Job/job, spec: {completions: 2, parallelism: 2}}
