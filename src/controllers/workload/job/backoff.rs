@@ -34,6 +34,7 @@ pub(super) fn pod_outcome(view: &JobView<'_>, pod: &Pod) -> Option<PodOutcome> {
     match pods::phase(pod) {
         "Succeeded" => Some(PodOutcome::Succeeded),
         "Failed" => Some(PodOutcome::Failed),
+        _ if is_stopping(pod) && view.is_failing() => Some(PodOutcome::Failed),
         // An unscheduled pod has no kubelet to report a terminal phase, so it counts as failed at once.
         _ if is_stopping(pod) && !(view.replaces_only_failed_pods() && pods::node(pod).is_some()) => {
             Some(PodOutcome::Failed)

@@ -169,7 +169,11 @@ impl Counts {
             FailureAction::FailIndex => true,
             FailureAction::Count | FailureAction::FailJob => count(&e.pod, FAILURES) >= limit,
         };
-        let failed = of(PodOutcome::Failed).filter(is_last).filter_map(|e| view.index(&e.pod));
+        // A pod that is stopped because its Job has failed does not fail its index.
+        let is_own_fault =
+            |e: &&FinishedPod| !view.is_failing() || e.pod.metadata.deletion_timestamp.is_none();
+        let failed =
+            of(PodOutcome::Failed).filter(is_last).filter(is_own_fault).filter_map(|e| view.index(&e.pod));
         let failed: Vec<i32> = failed.filter(|index| !self.completed.has(*index)).collect();
         self.failed_indexes = self.failed_indexes.with(failed);
         let active = all.iter().filter(|p| pods::is_active(p)).filter_map(|p| view.index(p));

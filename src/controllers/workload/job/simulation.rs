@@ -7,7 +7,12 @@ use k8s_openapi::api::batch::v1::Job;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 
-use super::{Jobs, finished, view::is_tracked};
+use super::{
+    Jobs,
+    backoff::is_stopping,
+    finished,
+    view::{JobView, is_tracked},
+};
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
@@ -123,6 +128,12 @@ impl World {
 
     fn patch(&mut self, target: &Target, patch: &Value) -> Result<(), Stopped> {
         assert!(patch["metadata"]["resourceVersion"].is_string(), "an unconditional patch: {patch}");
+        let is_failing = JobView::of(&self.job()).unwrap().is_failing();
+        if let Some(pod) =
+            self.server.stores.pods.get(&target.key).filter(|pod| is_failing && is_stopping(pod))
+        {
+            self.end(&pod);
+        }
         self.server.patch(target, patch).map_err(|_| Stopped)
     }
 

@@ -424,3 +424,16 @@ fn the_backoff_outlasts_deleted_pods_and_ends_with_a_success() {
     check(pod("c", "Running", deleted()), Some(40));
     check(pod("d", "Succeeded", json!({"metadata": {"deletionTimestamp": "2026-01-01T12:00:01Z"}})), None);
 }
+
+#[test]
+fn the_stopped_pods_of_a_failing_job_count_at_once_and_fail_no_index() {
+    for policy in ["Failed", "TerminatingOrFailed"] {
+        let spec = json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 0,
+            "maxFailedIndexes": 0, "podReplacementPolicy": policy});
+        let target = condition("FailureTarget", "MaxFailedIndexesExceeded");
+        let status = begun(json!({"failed": 1, "failedIndexes": "0", "conditions": target}));
+        let stopping = pod("b:1", "Running", json!({"metadata": {"deletionTimestamp": NOON}}));
+        let counted = "status failed=1 terminating=1 failedIndexes=0 failed:uid-b FailureTarget(MaxFailedIndexesExceeded)";
+        check(spec, status, &[stopping], &[counted, "release b"]);
+    }
+}

@@ -46,6 +46,12 @@ impl<'a> JobView<'a> {
         self.job.metadata.deletion_timestamp.is_some()
     }
 
+    /// Whether the Job has the condition FailureTarget, and so is stopping its pods.
+    pub(super) fn is_failing(&self) -> bool {
+        let mut conditions = self.job.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.any(|condition| condition.type_ == "FailureTarget" && condition.status == "True")
+    }
+
     pub(super) fn parallelism(&self) -> i32 {
         self.spec.parallelism.unwrap_or(1)
     }
