@@ -110,7 +110,8 @@ fn a_foreground_deletion_shows_in_the_status() {
     let mut world = World::new(1);
     world.apply::<StatefulSet>(set(2, json!({})));
     run_until_idle(&mut world, |_| {});
-    world.edit::<StatefulSet>("web", &json!({"metadata": {"deletionTimestamp": NOON}}));
+    let deleted = json!({"deletionTimestamp": NOON, "finalizers": ["foregroundDeletion"]});
+    world.edit::<StatefulSet>("web", &json!({"metadata": deleted}));
     let revision = Key::of_meta(&world.all::<ControllerRevision>()[0].metadata);
     world.delete("ControllerRevision", &revision, None, None).unwrap();
     world.delete("Pod", &Key::new("ns", "web-1"), None, None).unwrap();
