@@ -101,26 +101,47 @@ fn slice_template(endpoints: &Endpoints) -> SliceTemplate<'static> {
     SliceTemplate { name, namespace, labels, annotations: Some(annotations), owner, changed_at: None }
 }
 
-/// The endpoints by IP family.
+/// The endpoints by IP family. Ports that have the same endpoints form one group, whichever subsets list them.
 fn groups(endpoints: &Endpoints) -> BTreeMap<&'static str, Groups> {
-    let mut families: BTreeMap<&'static str, Groups> = BTreeMap::new();
-    for subset in endpoints.subsets.iter().flatten() {
-        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-        let all = ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false)));
-        for (address, ready) in all.take(MAX_ADDRESSES_PER_SUBSET) {
-            // Skip invalid addresses.
-            let Ok(ip) = address.ip.parse::<IpAddr>() else { continue };
-            let groups = families.entry(if ip.is_ipv6() { "IPv6" } else { "IPv4" }).or_default();
-            groups.entry(ports(subset)).or_default().push(endpoint(address, ready));
+    let mut served: Vec<(Vec<Port>, Vec<Endpoint>)> = Vec::new();
+    for (port, list) in by_port(endpoints) {
+        match served.iter_mut().find(|(ports, same)| port.is_some() && !ports.is_empty() && *same == list) {
+            Some((ports, _)) => ports.extend(port),
+            None => served.push((Vec::from_iter(port), list)),
         }
     }
-    for group in families.values_mut().flat_map(BTreeMap::values_mut) {
-        // Of an address that is listed twice, the last entry counts.
-        group.reverse();
-        group.sort_by(|a, b| identity(a).cmp(&identity(b)));
-        group.dedup_by(|a, b| identity(a) == identity(b));
+    let mut families: BTreeMap<&'static str, Groups> = BTreeMap::new();
+    for (ports, list) in served {
+        for endpoint in list {
+            // Skip invalid addresses.
+            let Some(Ok(ip)) = endpoint.addresses.first().map(|ip| ip.parse::<IpAddr>()) else { continue };
+            let groups = families.entry(if ip.is_ipv6() { "IPv6" } else { "IPv4" }).or_default();
+            groups.entry(ports.clone()).or_default().push(endpoint);
+        }
     }
     families
+}
+
+/// The sorted endpoints of each port. `None` has those of the subsets without ports.
+fn by_port(endpoints: &Endpoints) -> BTreeMap<Option<Port>, Vec<Endpoint>> {
+    let mut found: BTreeMap<Option<Port>, Vec<Endpoint>> = BTreeMap::new();
+    for subset in endpoints.subsets.iter().flatten() {
+        let ready = subset.addresses.iter().flatten().map(|address| endpoint(address, true));
+        let unready = subset.not_ready_addresses.iter().flatten().map(|address| endpoint(address, false));
+        let listed: Vec<Endpoint> = ready.chain(unready).take(MAX_ADDRESSES_PER_SUBSET).collect();
+        let ports = ports(subset);
+        let none = ports.is_empty().then_some(None);
+        for port in ports.into_iter().map(Some).chain(none) {
+            found.entry(port).or_default().extend_from_slice(&listed);
+        }
+    }
+    for list in found.values_mut() {
+        // Of an address that is listed twice, the last entry counts.
+        list.reverse();
+        list.sort_by(|a, b| identity(a).cmp(&identity(b)));
+        list.dedup_by(|a, b| identity(a) == identity(b));
+    }
+    found
 }
 
 fn ports(subset: &EndpointSubset) -> Vec<Port> {
@@ -199,6 +220,10 @@ mod tests {
         check(json!({}), json!(null), &["IPv4 2 1", "IPv6 1 1"]);
         let twice = json!({"addresses": [{"ip": "10.0.0.1"}], "notReadyAddresses": [{"ip": "10.0.0.1"}]});
         check(json!({"subsets": [twice]}), json!(null), &["IPv4 1 0"]);
+        let subset = |ip: &str, port: u16| json!({"addresses": [{"ip": ip}], "ports": [{"port": port}]});
+        let (first, same, other) = (subset("10.0.0.1", 80), subset("10.0.0.1", 81), subset("10.0.0.2", 81));
+        check(json!({"subsets": [first, same]}), json!(null), &["IPv4 1 1"]);
+        check(json!({"subsets": [first, other]}), json!(null), &["IPv4 1 1", "IPv4 1 1"]);
         check(json!({"subsets": []}), json!(null), &["IPv4 0 0"]);
         check(json!({}), json!({"app": "db"}), &[]);
         check(json!({"metadata": {"labels": {SKIP_MIRROR_LABEL: "true"}}}), json!(null), &[]);
