@@ -100,6 +100,7 @@ impl<'a> Pass<'a> {
             if self.release_claims() {
                 return self.plan;
             }
+            self.reclaim();
             let halted = !self.ensure_replicas() && self.is_ordered();
             if halted || !self.scale_down() {
                 self.roll(halted);
@@ -131,6 +132,20 @@ impl<'a> Pass<'a> {
             .actions
             .extend(changed.map(|m| updated(self.set, &identity::pod_name(self.set, m.ordinal))));
         !ordinals.is_empty()
+    }
+
+    /// Corrects the owners of all replicas' claims. This waits for no pod: after a scale-down is undone, a claim that
+    /// its pod still owns would be deleted with that pod.
+    fn reclaim(&mut self) {
+        let (start, _, end) = self.bounds();
+        for member in self.pods.iter().filter(|m| (start..end).contains(&m.ordinal)) {
+            let patches =
+                claims::set_claim_owners(self.context, self.set, member.ordinal, &member.pod, false);
+            if !patches.is_empty() {
+                self.plan.actions.extend(patches);
+                self.plan.act(updated(self.set, &identity::pod_name(self.set, member.ordinal)));
+            }
+        }
     }
 
     /// Creates missing pods and replaces finished ones. Returns true if all replicas exist and, with OrderedReady, are
@@ -209,12 +224,17 @@ impl<'a> Pass<'a> {
     }
 
     /// Whether an ordinal keeps the current revision. A RollingUpdate strategy without `rollingUpdate` has no partition:
-    /// the number of other replicas with the current revision takes its place.
+    /// while an updated pod is unavailable, the number of other replicas with the current revision takes its place.
     fn is_held_back(&self, ordinal: i32) -> bool {
         let (start, first_updated, end) = self.bounds();
         let has_partition = self.spec().update_strategy.as_ref().is_some_and(|s| s.rolling_update.is_some());
         if has_partition || self.rolling().is_none() {
             return ordinal < first_updated;
+        }
+        let newest = history::name(self.newest);
+        let is_suspect = |m: &Member| !m.available && identity::revision(&m.pod) == newest;
+        if history::name(self.current) == newest || !self.pods.iter().any(is_suspect) {
+            return false;
         }
         let is_current =
             |m: &&Member| !m.terminating && identity::revision(&m.pod) == history::name(self.current);
@@ -222,7 +242,7 @@ impl<'a> Pass<'a> {
         usize::try_from(ordinal - start).is_ok_and(|index| others.filter(is_current).nth(index).is_some())
     }
 
-    /// Repairs a replica's claims and labels. Returns true if higher ordinals need not wait for it.
+    /// Restores a replica's missing claims and labels. Returns true if higher ordinals need not wait for it.
     fn repair_replica(&self, member: &Member, actions: &mut Vec<Action>) -> bool {
         let pod = &*member.pod;
         if member.terminating {
@@ -234,13 +254,9 @@ impl<'a> Pass<'a> {
         {
             actions.extend(claims);
         }
-        let before = actions.len();
         if let Some(labels) = identity::missing_labels(self.set, pod, member.ordinal) {
             let patch = json!({"metadata": {"uid": pod.metadata.uid, "labels": labels}});
             actions.push(Action::Patch { target: Target::of(pod), subresource: "", patch });
-        }
-        actions.extend(claims::set_claim_owners(self.context, self.set, member.ordinal, pod, false));
-        if actions.len() > before {
             actions.push(updated(self.set, &identity::pod_name(self.set, member.ordinal)));
         }
         member.available || !self.is_ordered()

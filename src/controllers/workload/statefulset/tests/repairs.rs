@@ -119,3 +119,42 @@ fn a_foreground_deletion_shows_in_the_status() {
     assert_eq!((status(&world).replicas, status(&world).current_replicas), (1, Some(1)));
     assert!(world.all::<ControllerRevision>().is_empty());
 }
+
+#[test]
+fn a_set_without_a_partition_recovers() {
+    for (policy, first, last) in [
+        ("OrderedReady", "web:1", "web:1"),
+        ("Parallel", "web:1", "web:1"),
+        ("OrderedReady", "broken", "web:2"),
+    ] {
+        let mut world = World::new(1);
+        let spec = json!({"podManagementPolicy": policy, "updateStrategy": {"rollingUpdate": null}, "template": template(first)});
+        world.apply::<StatefulSet>(set(3, json!({"spec": spec})));
+        run_until_idle(&mut world, |_| {});
+        world.broken = vec!["broken"];
+        if first == "broken" {
+            world.edit::<Pod>("web-0", &json!({"status": {"conditions": []}}));
+        } else {
+            world.edit::<StatefulSet>("web", &to("broken"));
+            run_until_idle(&mut world, |_| {});
+            world.delete("Pod", &Key::new("ns", "web-1"), None, None).unwrap();
+            run_until_idle(&mut world, |_| {});
+        }
+        world.edit::<StatefulSet>("web", &to(last));
+        run_until_idle(&mut world, |_| {});
+        assert_eq!(pods(&world), all(0..3, last), "{policy} {first}");
+    }
+}
+
+#[test]
+fn an_undone_scale_down_keeps_all_claims() {
+    let (mut world, controller) =
+        (with_claims(json!({"whenScaled": "Delete"}), Value::Null), StatefulSets::default());
+    world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 1}}));
+    act(&controller, &mut world);
+    assert_eq!(claim_owners(&world), ["", "Pod", "Pod"]);
+    world.edit::<Pod>("web-0", &json!({"status": {"conditions": []}}));
+    world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 3}}));
+    act(&controller, &mut world);
+    assert_eq!(claim_owners(&world), [""; 3]);
+}
