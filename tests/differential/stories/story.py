@@ -1,5 +1,6 @@
 """A story as plain data: a list of steps, each a map that prints as one line of YAML."""
 
+import json
 from pathlib import Path
 
 import yaml
@@ -10,7 +11,9 @@ Story = list[Step]
 
 
 def line(step: Step) -> str:
-    return str(yaml.safe_dump(step, default_flow_style=True, sort_keys=False, width=10_000)).strip()
+    # A copy shares no values, for which YAML would write anchors whose names repeat from line to line.
+    copy = json.loads(json.dumps(step))
+    return str(yaml.safe_dump(copy, default_flow_style=True, sort_keys=False, width=10_000)).strip()
 
 
 def dump(story: Story) -> str:
