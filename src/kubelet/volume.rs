@@ -124,7 +124,7 @@ fn find_plugin(volume: &Volume) -> Result<&'static Plugin> {
     found.ok_or_else(|| failure::no_plugin(&volume.name, &volume.name))
 }
 
-/// Sets up the volumes that the pod's containers use.
+/// Sets up the volumes that the pod's init and regular containers use.
 ///
 /// # Errors
 /// The first failure, in the wording of upstream's `FailedMount` event.
@@ -132,11 +132,13 @@ pub async fn set_up(context: &Context, pod: &Pod, ips: &[String]) -> Result<Vec<
     let directory = context.config.pod_dir(uid(pod));
     make_private_dir(&directory.join("volumes"))?;
     chmod(&directory, PRIVATE)?;
-    futures::future::try_join_all(users::volumes(pod).map(|volume| set_up_one(context, pod, ips, volume)))
-        .await
+    futures::future::try_join_all(
+        users::required_volumes(pod).map(|volume| set_up_one(context, pod, ips, volume)),
+    )
+    .await
 }
 
-/// Sets up a volume that no container used when the pod started, for an ephemeral container. Returns `None` if the pod
+/// Sets up a volume that only ephemeral containers use. Returns `None` if the pod
 /// has no such volume.
 pub(crate) async fn set_up_late(context: &Context, pod: &Pod, name: &str) -> Option<Result<Mounted>> {
     let volume = users::volumes(pod).find(|volume| volume.name == name)?;

@@ -14,7 +14,7 @@ use meta::rules::{
     storage::annotation,
 };
 
-use super::failure;
+use super::{failure, users};
 use crate::Error;
 
 /// The former place of a volume's `mountOptions`, which takes precedence over them.
@@ -37,7 +37,7 @@ pub(super) struct Reference {
 
 impl Reference {
     pub(super) fn new(pod: &Pod, volume: &Volume) -> Option<Self> {
-        let is_device = is_device(pod, &volume.name);
+        let is_device = users::is_device(pod, &volume.name);
         if let Some(source) = &volume.persistent_volume_claim {
             let (name, read_only) = (source.claim_name.clone(), source.read_only == Some(true));
             return Some(Self {
@@ -53,12 +53,6 @@ impl Reference {
         let name = format!("{pod}-{}", volume.name);
         Some(Self { volume: volume.name.clone(), name, read_only: false, is_ephemeral: true, is_device })
     }
-}
-
-fn is_device(pod: &Pod, volume: &str) -> bool {
-    let inits = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-    let mut all = inits.chain(pod.spec.iter().flat_map(|spec| &spec.containers));
-    all.any(|container| container.volume_devices.iter().flatten().any(|device| device.name == volume))
 }
 
 /// The source of a persistent volume.

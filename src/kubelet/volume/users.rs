@@ -32,6 +32,17 @@ pub(super) fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     all.filter(move |volume| containers(pod).any(|one| uses(&one, &volume.name)))
 }
 
+/// The volumes that an init or regular container uses. No other volume may keep such a container from starting.
+pub(super) fn required_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    let own = move || pod.spec.iter().flat_map(|spec| init_containers(spec).iter().chain(&spec.containers));
+    volumes(pod).filter(move |volume| own().any(|one| uses(one, &volume.name)))
+}
+
+/// Whether a container uses the volume as a raw block device.
+pub(super) fn is_device(pod: &Pod, volume: &str) -> bool {
+    containers(pod).any(|one| one.volume_devices.iter().flatten().any(|device| device.name == volume))
+}
+
 /// The statuses of the containers, except those that are known not to use the volume.
 pub(super) fn statuses<'a>(pod: &'a Pod, volume: &'a str) -> impl Iterator<Item = &'a ContainerStatus> {
     let lists = pod.status.iter().flat_map(|status| {
@@ -107,11 +118,13 @@ mod tests {
             "volumes": (["init", "device", "env", "unused", "debug"].map(|name| json!({"name": name}))),
             "initContainers": [{"name": "i", "volumeMounts": mount("init")}],
             "containers": [{"name": "c", "env": file, "volumeDevices": [{"name": "device", "devicePath": "/d"}]}],
-            "ephemeralContainers": [{"name": "e", "volumeMounts": mount("debug")}]});
+            "ephemeralContainers": [{"name": "e", "volumeDevices": [{"name": "debug", "devicePath": "/d"}]}]});
         let pod =
             pod(&spec, &json!({"initContainerStatuses": [{"name": "i", "containerID": "containerd://1"}]}));
         let names: Vec<&str> = volumes(&pod).map(|volume| volume.name.as_str()).collect();
         assert_eq!(names, ["init", "device", "env", "debug"]);
+        assert!(required_volumes(&pod).map(|volume| &volume.name).eq(["init", "device", "env"]));
+        assert_eq!(["init", "device", "debug"].map(|name| is_device(&pod, name)), [false, true, true]);
         assert!(has_run(&pod, "init") && !has_run(&pod, "debug"));
     }
 

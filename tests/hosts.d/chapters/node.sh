@@ -93,7 +93,7 @@ step "a container does not restart without its directory" eval 'on h2 mv $volume
     k exec db -- touch /tmp/exit; says Pod db "local volume $db is missing"'
 step "nor does a new pod, with a volume of an earlier release" eval 'k delete pod db && k annotate pv $db trireme.io/provisioned-for- &&
     k patch pvc db --subresource status --type merge --patch "{\"status\": {\"conditions\": null}}" && writer db &&
-    says Pod db "\"data\" : local volume $db is missing" && refused NotFound k get --raw /api/v1/nodes/h2/proxy/local-volumes/$db'
+    says Pod db "\"$db\" : local volume $db is missing" && refused NotFound k get --raw /api/v1/nodes/h2/proxy/local-volumes/$db'
 step "the event's command starts it empty" eval 'on h2 sh -c "$(events Pod db | grep -o "mkdir .*" | tail -1)" && runs 15 db &&
     lines db 1 && k get --raw /api/v1/nodes/h2/proxy/local-volumes/$db && k delete pod db new'
 
@@ -120,5 +120,5 @@ step "containerd wants another pause image, and has lost its own" eval 'on h2 ct
 target=10 step "h2 shuts down, with the cgroupfs driver" shuts_down h2
 target=10 step "h1 shuts down, with the systemd driver" shuts_down h1
 step "after a boot, the pods run again" eval 'each boot h1 h2 && until_true 60 reaches_h2'
-step "but not the one whose disk is not mounted" eval 'says Pod new "\"data\" : the disk of the local volumes is not mounted" &&
+step "but not the one whose disk is not mounted" eval 'says Pod new "\"$(volume_of new)\" : the disk of the local volumes is not mounted" &&
     [ -z "$(on h2 ls -A $volumes/)" ] && mount_disk && runs 30 new && lines new 3'

@@ -87,7 +87,7 @@ pub async fn config(
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: envs.collect(),
         mounts,
-        devices: mounts::devices(container, parts.volumes)?,
+        devices: mounts::devices(context, pod, container, parts.volumes).await?,
         labels,
         annotations: annotations(&spec, container, parts),
         log_path: format!("{}/{}.log", container.name, parts.restarts),

@@ -101,19 +101,26 @@ fn absolute(path: &str) -> String {
 }
 
 /// The raw block volumes of a container.
-pub(crate) fn devices(container: &Container, volumes: &[Mounted]) -> Result<Vec<cri::Device>, Failure> {
-    let device = |wanted: &VolumeDevice| {
-        let volume = volumes.iter().find(|volume| volume.name == wanted.name).ok_or_else(|| {
-            let (volume, name) = (&wanted.name, &container.name);
-            failure(format!("cannot find volume \"{volume}\" to pass into container \"{name}\""))
-        })?;
-        Ok(cri::Device {
-            container_path: wanted.device_path.clone(),
-            host_path: volume.path.to_string_lossy().into_owned(),
-            permissions: if volume.read_only { "r" } else { "mrw" }.into(),
-        })
-    };
-    container.volume_devices.iter().flatten().map(device).collect()
+pub(crate) async fn devices(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    volumes: &[Mounted],
+) -> Result<Vec<cri::Device>, Failure> {
+    let mut result = Vec::new();
+    for wanted in container.volume_devices.iter().flatten() {
+        let volume = find(context, pod, container, volumes, &wanted.name).await?;
+        result.push(device(wanted, &volume));
+    }
+    Ok(result)
+}
+
+fn device(wanted: &VolumeDevice, volume: &Mounted) -> cri::Device {
+    cri::Device {
+        container_path: wanted.device_path.clone(),
+        host_path: volume.path.to_string_lossy().into_owned(),
+        permissions: if volume.read_only { "r" } else { "mrw" }.into(),
+    }
 }
 
 fn propagation(wanted: &VolumeMount) -> cri::MountPropagation {
@@ -207,20 +214,14 @@ mod tests {
 
     #[test]
     fn block_volumes_are_devices() {
-        let check = |name: &str, read_only: bool, expect: Result<&str, &str>| {
-            let wanted = VolumeDevice { name: name.into(), device_path: "/dev/x".into() };
-            let container =
-                Container { name: "c".into(), volume_devices: Some(vec![wanted]), ..Container::default() };
-            let volume =
-                Mounted { name: "v".into(), path: "/dev/sdb".into(), read_only, ..Mounted::default() };
-            let got = devices(&container, &[volume]);
-            let got = got
-                .map(|all| format!("{} {} {}", all[0].host_path, all[0].container_path, all[0].permissions));
-            assert_eq!(got.as_deref().map_err(|failure| failure.message.as_str()), expect);
-        };
-        check("v", false, Ok("/dev/sdb /dev/x mrw"));
-        check("v", true, Ok("/dev/sdb /dev/x r"));
-        check("w", true, Err("cannot find volume \"w\" to pass into container \"c\""));
+        for (read_only, permissions) in [(false, "mrw"), (true, "r")] {
+            let wanted = VolumeDevice { name: "v".into(), device_path: "/dev/x".into() };
+            let got = device(&wanted, &Mounted { path: "/dev/sdb".into(), read_only, ..Mounted::default() });
+            assert_eq!(
+                [got.host_path, got.container_path, got.permissions],
+                ["/dev/sdb", "/dev/x", permissions]
+            );
+        }
     }
 
     #[test]
