@@ -118,7 +118,8 @@ impl Run {
             one_process: *layout == ProcessLayout::PerHost,
             master_nodes: self.workers == 0,
             upstream,
-            chaos: Some(ChaosConfig { upstream_timers, flags: self.flags.clone() }),
+            flags: self.flags.clone(),
+            chaos: Some(ChaosConfig { upstream_timers }),
             ..Spec::new(self.masters, self.workers, free_port()?, self.trireme.clone())
         };
         let logs = file.with_extension("logs");

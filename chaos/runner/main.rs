@@ -63,7 +63,7 @@ struct Options {
     #[arg(long, value_name = "DIR")]
     upstream: Option<PathBuf>,
     /// An additional flag for a component, for example kubelet=--self-fence-after=20s. Can be repeated.
-    #[arg(long = "flag", value_name = "COMPONENT=FLAG", value_parser = flag)]
+    #[arg(long = "flag", value_name = "COMPONENT=FLAG", value_parser = component::parse_flag)]
     flags: Vec<(String, String)>,
     /// Run each component in a process of its own [default: one process per host, as on real hosts, unless a
     /// fault or --upstream needs separate processes].
@@ -90,13 +90,6 @@ fn minutes(text: &str) -> std::result::Result<f64, String> {
         .ok()
         .filter(|minutes| (0.0..=1440.0).contains(minutes))
         .ok_or("give a number from 0 to 1440".into())
-}
-
-fn flag(text: &str) -> std::result::Result<(String, String), String> {
-    let names: Vec<&str> = component::names().collect();
-    let known = text.split_once('=').filter(|(component, _)| names.contains(component));
-    let (component, flag) = known.ok_or_else(|| format!("begin with one of {}, and =", names.join(", ")))?;
-    Ok((component.into(), flag.into()))
 }
 
 fn main() -> ExitCode {

@@ -16,8 +16,6 @@ pub struct ChaosConfig {
     /// Whether elections and node monitoring use the default timers of Kubernetes instead of Trireme's.
     #[serde(default)]
     pub upstream_timers: bool,
-    /// Additional flags: the component's name and the flag.
-    pub flags: Vec<(String, String)>,
 }
 
 /// Trireme's default election timers.
@@ -28,13 +26,10 @@ const ELECTION_FLAGS: [&str; 3] = [
 ];
 
 impl ChaosConfig {
-    /// The flags that a component gets in addition to those of a host.
-    pub(crate) fn flags_of(&self, component: &str, host: &Host) -> Vec<String> {
+    /// The flags that give upstream's scheduler and controller manager Trireme's election timers, if they are wanted.
+    pub(crate) fn flags_of(&self, component: &str, host: &Host) -> &'static [&'static str] {
         let elects = ["scheduler", "controller-manager"].contains(&component);
-        let is_tuned = elects && host.replaces(component) && !self.upstream_timers;
-        let timers = ELECTION_FLAGS.into_iter().filter(|_| is_tuned);
-        let given = self.flags.iter().filter(|(name, _)| name == component).map(|(_, flag)| flag.as_str());
-        timers.chain(given).map(String::from).collect()
+        if elects && host.replaces(component) && !self.upstream_timers { &ELECTION_FLAGS } else { &[] }
     }
 
     /// The cluster-wide settings: those that `trireme init` chooses, or upstream's default node timers.

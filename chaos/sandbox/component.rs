@@ -136,12 +136,15 @@ impl Component {
             .or((self.name == NETWORK.name).then_some("kube-proxy"))
     }
 
-    /// The program's arguments on `host`, including the flags that a chaos run adds.
+    /// The program's arguments on `host`, including additional flags.
     pub(crate) fn command_line(&self, layout: &Layout, host: &Host) -> Vec<String> {
         let mut arguments: Vec<String> = self.subcommand().map(String::from).into_iter().collect();
         arguments.extend((self.arguments)(layout, host));
         upstream::adapt_flags(self.name, host, &mut arguments);
-        arguments.extend(layout.spec.chaos.iter().flat_map(|chaos| chaos.flags_of(self.name, host)));
+        let timers = layout.spec.chaos.iter().flat_map(|chaos| chaos.flags_of(self.name, host));
+        arguments.extend(timers.map(|flag| (*flag).to_owned()));
+        let given = layout.spec.flags.iter().filter(|(name, _)| name == self.name);
+        arguments.extend(given.map(|(_, flag)| flag.clone()));
         arguments
     }
 
@@ -200,6 +203,14 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     COMPONENTS.iter().map(|r| r.name)
 }
 
+/// Parses the option `COMPONENT=FLAG`.
+pub fn parse_flag(text: &str) -> std::result::Result<(String, String), String> {
+    let names: Vec<&str> = names().collect();
+    let known = text.split_once('=').filter(|(component, _)| names.contains(component));
+    let (component, flag) = known.ok_or_else(|| format!("begin with one of {}, and =", names.join(", ")))?;
+    Ok((component.into(), flag.into()))
+}
+
 /// The components of a host with their flags, as `trireme all` takes them.
 fn shared_arguments(layout: &Layout, host: &Host) -> Vec<String> {
     let section = |component: &Component| {
@@ -221,12 +232,11 @@ fn flags(program: &str, layout: &Layout, host: &Host) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ChaosConfig, Spec};
+    use crate::Spec;
 
     fn layout(one_process: bool) -> Layout {
         let flags = vec![("store".into(), "--for-store".into()), ("kubelet".into(), "--for-kubelet".into())];
-        let chaos = Some(ChaosConfig { upstream_timers: false, flags });
-        let spec = Spec { one_process, master_nodes: true, chaos, ..Spec::new(1, 1, 1, "/x".into()) };
+        let spec = Spec { one_process, master_nodes: true, flags, ..Spec::new(1, 1, 1, "/x".into()) };
         Layout::new("/x".as_ref(), "x", spec).unwrap()
     }
 

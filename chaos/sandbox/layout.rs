@@ -34,6 +34,9 @@ pub struct Spec {
     /// Kubernetes' own programs, which replace some components.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Upstream>,
+    /// Additional flags: the component's name and the flag.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub flags: Vec<(String, String)>,
     /// The extra settings of a sandbox that is used for a chaos run.
     #[serde(default, rename = "rig", skip_serializing_if = "Option::is_none")]
     pub chaos: Option<ChaosConfig>,
@@ -50,6 +53,7 @@ impl Spec {
             one_process: false,
             master_nodes: false,
             upstream: None,
+            flags: Vec::new(),
             chaos: None,
         }
     }

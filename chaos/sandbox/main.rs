@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use sandbox::{Error, Options, Result, Sandbox, Spec, State, Steps, Upstream, error_chain};
+use sandbox::{Error, Options, Result, Sandbox, Spec, State, Steps, Upstream, component, error_chain};
 
 /// Run a cluster on this machine, with a network namespace for each host.
 #[derive(Parser)]
@@ -45,6 +45,9 @@ enum Action {
         /// The programs to take from that directory [default: all that it has].
         #[arg(value_name = "COMPONENT", requires = "upstream")]
         replaced: Vec<String>,
+        /// An additional flag for a component, for example kubelet=--max-pods=20. Can be repeated.
+        #[arg(long = "flag", value_name = "COMPONENT=FLAG", value_parser = component::parse_flag)]
+        flags: Vec<(String, String)>,
         /// Path of the trireme binary to run.
         #[arg(long, env = "TRIREME_BIN")]
         binary: PathBuf,
@@ -100,13 +103,14 @@ fn main() -> ExitCode {
 
 fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
     match action {
-        Action::Up { masters, workers, port, no_demo, one_process, upstream, replaced, binary } => {
+        Action::Up { masters, workers, port, no_demo, one_process, upstream, replaced, flags, binary } => {
             let found = binary.canonicalize();
             let binary = found.map_err(|source| Error::File { action: "find", path: binary, source })?;
             let upstream = upstream.map(|folder| Upstream::find(&folder, &replaced)).transpose()?;
             let spec = Spec {
                 one_process,
                 upstream,
+                flags,
                 master_nodes: workers == 0,
                 ..Spec::new(masters, workers, port, binary)
             };
