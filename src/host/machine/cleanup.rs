@@ -23,6 +23,7 @@ const KUBELET_NAMES: &[&str] = &[
     "config.yaml",
     "device-plugins",
     "fence",
+    "ignored-settings",
     "image-pulls",
     "pinned-images",
     "pki",
@@ -30,6 +31,7 @@ const KUBELET_NAMES: &[&str] = &[
     "plugins_registry",
     "pod-resources",
     "pods",
+    "static-pods.json",
 ];
 /// The directory of local volumes in the kubelet's root directory, and the prefix of the records about it.
 pub(crate) const LOCAL_VOLUMES: &str = "local-volumes";
