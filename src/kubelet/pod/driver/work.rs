@@ -124,8 +124,11 @@ impl Start {
         let spec = spec(&pod);
         let Some(container) = find_any(&spec, &self.name) else { return Ok(()) };
         let result = self.start(&shared, &pod, &container).await;
-        // A failed hook has its own event, which leaves out the hook's output.
-        if let Some(failure) = result.as_ref().err().filter(|failure| failure.reason != "PostStartHookError")
+        // A failed hook has its own event, which leaves out the hook's output. A cancelled start has not failed.
+        if let Some(failure) = result
+            .as_ref()
+            .err()
+            .filter(|failure| failure.reason != "PostStartHookError" && !shared.termination.is_cancelled())
         {
             let text = match failure.reason.as_str() {
                 "ErrImagePull" | "ErrImageNeverPull" | "InvalidImageName" => {

@@ -200,13 +200,8 @@ forced-deletion:
     - read: cat order
 
 one-second-of-grace:
-  spec:
-    terminationGracePeriodSeconds: 1
-    volumes: [{name: out, hostPath: {path: <scratch>}}]
-    containers:
-      - volumeMounts: *out
-        lifecycle: {preStop: {exec: {command: [sh, -c, echo hook >>/out/order]}}}
-  steps: [wait: Ready, delete: null, sleep: 4, read: cat order]
+  spec: {terminationGracePeriodSeconds: 1, containers: [lifecycle: {preStop: {exec: {command: ['false']}}}]}
+  steps: [wait: Ready, delete: null, wait: gone event=FailedPreStopHook]
 
 no-grace-period:
   spec: {terminationGracePeriodSeconds: 0, activeDeadlineSeconds: 3600}

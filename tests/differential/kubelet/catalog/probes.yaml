@@ -39,7 +39,7 @@ liveness:
           periodSeconds: 1
           timeoutSeconds: 20
           failureThreshold: 1
-          terminationGracePeriodSeconds: 2
+          terminationGracePeriodSeconds: 8
         lifecycle: {preStop: {exec: {command: [sh, -c, echo hook >/dev/termination-log]}}}
   steps:
     - wait: Ready
