@@ -52,6 +52,12 @@ fn is_terminal(phase: Option<&str>) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
+/// Whether the mirror can show the pod with this patch. One that has ended cannot show a pod that goes on.
+fn can_be_patched(mirror: &Pod, pod: &Pod, patch: &Value) -> bool {
+    let ends = has_ended(pod) || is_terminal(patch["status"]["phase"].as_str());
+    is_mirror_of(mirror, pod) && (ends || !has_ended(mirror))
+}
+
 /// Patches the status of a static pod's mirror, and returns the static pod with the mirror's status. A newly created
 /// mirror has an empty status, so the next patch sends all fields.
 pub(super) async fn patch_status(kube: &Client, pod: &Pod, patch: &Value) -> Result<Pod> {
@@ -62,9 +68,8 @@ pub(super) async fn patch_status(kube: &Client, pod: &Pod, patch: &Value) -> Res
         Err(error) if has_status_code(&error, 404) || has_status_code(&error, 403) => None,
         Err(error) => return Err(Error::api(format!("get mirror pod {}", name(pod)))(error)),
     };
-    let ends = has_ended(pod) || is_terminal(patch["status"]["phase"].as_str());
     let mirror = match found {
-        Some(mirror) if is_mirror_of(&mirror, pod) && (ends || !has_ended(&mirror)) => {
+        Some(mirror) if can_be_patched(&mirror, pod, patch) => {
             let mut patch = patch.clone();
             patch["metadata"]["uid"] = uid(&mirror).into();
             let sent = api.patch_status(name(pod), &PatchParams::default(), &Patch::Strategic(&patch)).await;
@@ -109,4 +114,33 @@ fn mirror(pod: &Pod, node: &Node) -> Pod {
     }]);
     mirror.status = None;
     mirror
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_mirror_is_replaced_unless_it_can_show_its_pod() {
+        let object = |value: Value| serde_json::from_value::<Pod>(value).unwrap();
+        let pod = object(json!({"metadata": {"name": "a", "uid": "hash"}}));
+        let node: Node = serde_json::from_value(json!({"metadata": {"name": "n", "uid": "u"}})).unwrap();
+        let fresh = json!(mirror(&pod, &node));
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u", "controller": true});
+        assert_eq!(fresh["metadata"]["ownerReferences"], json!([owner]));
+        for (key, value, shown, next, expect) in [
+            ("labels", json!({"added": "by a user"}), "Running", "Running", true),
+            ("annotations", json!({MIRROR_ANNOTATION: "older"}), "Running", "Running", false),
+            ("deletionTimestamp", json!("2026-01-01T00:00:00Z"), "Running", "Running", false),
+            ("labels", json!({}), "Failed", "Running", false),
+            ("labels", json!({}), "Succeeded", "Succeeded", true),
+        ] {
+            let mut mirror = fresh.clone();
+            (mirror["metadata"][key], mirror["status"]) = (value, json!({"phase": shown}));
+            let patch = json!({"status": {"phase": next}});
+            assert_eq!(can_be_patched(&object(mirror), &pod, &patch), expect, "{key} {shown} {next}");
+        }
+    }
 }

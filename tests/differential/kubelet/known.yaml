@@ -29,3 +29,7 @@
   manual: Also counts it as a crash
 - pattern: "^process/variables-from-file .*/A: Kubernetes \"'1'\", Trireme \"1\"$"
   version: In Kubernetes 1.35, the values in a file of variables are in single quotes, which are removed.
+- pattern: '^admission/over-\S+ /(1 wait/containerStatuses/\w+/(state/terminated/|containerID|imageID|restartCount|\w*[rR]esources)|timeline/\w+/run )'
+  manual: Mostly `ContainerStatusUnknown`, with one more restart
+- pattern: '^streams/log-options /14 logs/'
+  manual: A request for a log has the parameter `stream`
