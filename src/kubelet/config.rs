@@ -129,7 +129,7 @@ pub struct Config {
     pub image_limits: ImageLimits,
     /// Limits of image pulls, and the credential verification policy.
     pub pulls: crate::pulls::Settings,
-    /// How long an image may be unused before it is removed; `None` for no limit.
+    /// Maximum time for which an image is kept unused; `None` for no limit.
     pub image_max_age: Option<Duration>,
     /// The pause image, if a flag names it.
     pub pause_image: Option<String>,

@@ -25,9 +25,9 @@ use crate::{
     podspec::{full_name, name, resources, spec, uid},
 };
 
-/// How long the kubelet's copy of its Node may lag behind the scheduler's.
+/// Tolerated lag of the kubelet's copy of its Node behind the scheduler's.
 const NODE_LAG: Duration = Duration::from_secs(1);
-/// How long a pod waits for a preempted one beyond that pod's grace period.
+/// Longest wait for a preempted pod, beyond its grace period.
 const TERMINATION_MARGIN: Duration = Duration::from_secs(30);
 
 type Workers = HashMap<String, Handle>;

@@ -28,7 +28,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay of the scan that confirms a change.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a manifest must stay empty before its pod stops. A program may truncate a file long before it writes.
+/// Delay before the pod of an empty manifest stops. A program may truncate a file long before it writes.
 const EMPTY_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_MANIFEST_BYTES: u64 = 10 << 20;
 /// The file in the root directory with the text of each pod's UID, by manifest.

@@ -26,7 +26,7 @@ use crate::{Error, context::Context, error::Result, fence::Fence};
 
 /// Delay after a request that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long renewals go on after a session has ended. The limit lets the Lease expire if no session follows, and
+/// Time for which renewals go on after a session. The limit lets the Lease expire if no session follows, and
 /// nothing reports the node's status.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -60,6 +60,11 @@ pub(crate) fn labels(context: &Context) -> BTreeMap<String, String> {
     labels
 }
 
+/// The annotation without which the controller manager attaches no volumes to the node.
+fn annotations() -> BTreeMap<String, String> {
+    [("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned())].into()
+}
+
 fn addresses(context: &Context) -> Vec<NodeAddress> {
     let ips =
         context.host.ips.iter().map(|ip| NodeAddress { type_: "InternalIP".into(), address: ip.clone() });
@@ -78,10 +83,7 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Op
         metadata: ObjectMeta {
             name: Some(name.clone()),
             labels: Some(labels(context)),
-            annotations: Some(
-                [("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned())]
-                    .into(),
-            ),
+            annotations: Some(annotations()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
@@ -114,17 +116,23 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Op
     }
 }
 
-/// Updates the labels of the existing Node. A rejected label must not take a working node out of service.
+/// Updates the labels and annotations of the existing Node. A rejected label must not take a working node out of
+/// service.
 async fn relabel(context: &Context, api: &Api<Node>) -> Result<Node> {
-    let (name, patch) = (&context.config.node, json!({"metadata": {"labels": labels(context)}}));
+    let (name, params) = (&context.config.node, PatchParams::default());
+    let patch = json!({"metadata": {"labels": labels(context), "annotations": annotations()}});
     let failed = Error::api(format!("update the labels of node {name}"));
-    match api.patch(name, &PatchParams::default(), &Patch::Strategic(&patch)).await {
+    match api.patch(name, &params, &Patch::Strategic(&patch)).await {
         Err(error) if has_status_code(&error, 403) || has_status_code(&error, 422) => {
             tracing::error!(
                 error = failed(error).chain(),
                 "the node's labels were rejected: correct --node-labels"
             );
-            api.get(name).await.map_err(Error::api("get this node"))
+            let patch = Patch::Strategic(json!({"metadata": {"annotations": annotations()}}));
+            match api.patch(name, &params, &patch).await {
+                Ok(node) => Ok(node),
+                Err(_) => api.get(name).await.map_err(Error::api("get this node")),
+            }
         }
         patched => patched.map_err(failed),
     }
