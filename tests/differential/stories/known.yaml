@@ -6,7 +6,7 @@
   version: MaxUnavailableStatefulSet is on by default.
 - pattern: '/Node/.*/annotations/node\.alpha\.kubernetes\.io/ttl: Kubernetes "0", Trireme null'
   manual: Nodes do not get the annotation `node.alpha.kubernetes.io/ttl`
-- pattern: '^owner-versions /(objects/)?ConfigMap/(old|mixed): .*Trireme null$'
+- pattern: '^owner-\w+ /(objects/)?ConfigMap/(old|mixed|group|version): .*Trireme null$'
   manual: A reference names its owner by a version or kind that is not served
 - pattern: '^namespace-pods /Namespace/\$ns/status/conditions/'
   manual: A deleted namespace still has pods
