@@ -104,7 +104,7 @@ class _Game:
     def _await(self, title: str, words: str, nudges: bool = False) -> None:
         deadline = time.monotonic() + WAIT
         while late := [cluster for cluster, actor in self.actors.items() if not actor.reached(words)]:
-            deadline = min(deadline, time.monotonic() + FOLLOW) if len(late) == 1 else deadline
+            deadline = min(deadline, time.monotonic() + FOLLOW) if len(late) < len(self.actors) else deadline
             if time.monotonic() > deadline:
                 self._give_up(f"/{title} for {words}", late)
                 return
