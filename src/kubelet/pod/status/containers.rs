@@ -210,8 +210,9 @@ impl Subject<'_> {
     fn mounts(&self, instance: Option<&Instance>) -> Option<Vec<VolumeMountStatus>> {
         let status = |mount: &VolumeMount| {
             let read_only = mount.read_only.filter(|read_only| *read_only);
-            let is_recursive = mount.recursive_read_only.as_deref() == Some("Enabled")
-                || instance.is_some_and(|one| one.recursive_mounts.contains(&mount.mount_path));
+            let is_same =
+                |path: &String| path.trim_start_matches('/') == mount.mount_path.trim_start_matches('/');
+            let is_recursive = instance.is_some_and(|one| one.recursive_mounts.iter().any(is_same));
             let mode = if is_recursive { "Enabled" } else { "Disabled" };
             VolumeMountStatus {
                 name: mount.name.clone(),

@@ -241,7 +241,8 @@ fn a_rejected_pod_has_neither_conditions_nor_containers() {
 
 #[test]
 fn a_container_shows_its_user_its_mounts_and_its_resources() {
-    let mounts = json!([{"name": "v", "mountPath": "/a"}, {"name": "v", "mountPath": "/b", "readOnly": true},
+    let mounts = json!([{"name": "v", "mountPath": "/a"},
+        {"name": "v", "mountPath": "/b", "readOnly": true, "recursiveReadOnly": "Enabled"},
         {"name": "v", "mountPath": "/c", "readOnly": true, "recursiveReadOnly": "IfPossible"}]);
     let mut state =
         stored(&json!({"containers": [{"name": "a", "volumeMounts": mounts}, {"name": "b"}]}), &[("a", -1)]);
