@@ -57,11 +57,7 @@ impl Controller for Mirroring {
         let Some(endpoints) = endpoints.filter(|_| service.is_some()) else {
             return Plan::of(mirrors.iter().map(delete).collect());
         };
-        let (frame, mut wanted) = (slice_template(&endpoints), groups(&endpoints));
-        if wanted.values().all(BTreeMap::is_empty) {
-            // An empty placeholder slice shows that there are no endpoints.
-            wanted.insert("IPv4", Groups::new());
-        }
+        let (frame, wanted) = (slice_template(&endpoints), groups(&endpoints));
         let mut plan = Plan::none();
         for (family, groups) in wanted {
             let mine = mirrors.extract_if(.., |slice| slice.address_type == family).collect();
@@ -224,7 +220,7 @@ mod tests {
         let (first, same, other) = (subset("10.0.0.1", 80), subset("10.0.0.1", 81), subset("10.0.0.2", 81));
         check(json!({"subsets": [first, same]}), json!(null), &["IPv4 1 1"]);
         check(json!({"subsets": [first, other]}), json!(null), &["IPv4 1 1", "IPv4 1 1"]);
-        check(json!({"subsets": []}), json!(null), &["IPv4 0 0"]);
+        check(json!({"subsets": []}), json!(null), &[]);
         check(json!({}), json!({"app": "db"}), &[]);
         check(json!({"metadata": {"labels": {SKIP_MIRROR_LABEL: "true"}}}), json!(null), &[]);
         check(json!({"metadata": {"annotations": {LEADER_ANNOTATION: "{}"}}}), json!(null), &[]);

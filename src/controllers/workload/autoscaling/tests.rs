@@ -238,23 +238,25 @@ fn the_largest_proposal_wins_and_a_failed_metric_blocks_scale_down() {
     check(500, -1, (2, "ValidMetricFound"));
 }
 
+/// Checks the query for a metric, and the replicas and the current value that its readings give.
+fn check_metric(metric: Value, query: Query, readings: Vec<Reading>, expect: (i32, Value)) {
+    let mut world = World::new(2, json!([metric]), move |asked| {
+        assert_eq!(*asked, query);
+        Answer::Metrics(readings.clone())
+    });
+    assert_eq!(world.pass(NOON).0, expect.0, "{metric}");
+    let status = world.status()["currentMetrics"][0].clone();
+    let source = status["type"].as_str().unwrap();
+    let field = source[..1].to_lowercase() + &source[1..];
+    assert_eq!(status[field]["current"], expect.1, "{metric}");
+}
+
 #[test]
 fn metrics_of_other_kinds() {
-    let check = |metric: Value, query: Query, readings: Vec<Reading>, expect: (i32, Value)| {
-        let mut world = World::new(2, json!([metric]), move |asked| {
-            assert_eq!(*asked, query);
-            Answer::Metrics(readings.clone())
-        });
-        assert_eq!(world.pass(NOON).0, expect.0, "{metric}");
-        let status = world.status()["currentMetrics"][0].clone();
-        let source = status["type"].as_str().unwrap();
-        let field = source[..1].to_lowercase() + &source[1..];
-        assert_eq!(status[field]["current"], expect.1, "{metric}");
-    };
     let (namespace, selector, metric) = (|| "ns".to_owned(), || "app=web".to_owned(), || "m".to_owned());
     let name = json!({"name": "m", "selector": {"matchLabels": {"verb": "GET"}}});
     let (series, none) = (|| "verb=GET".to_owned(), String::new);
-    check(
+    check_metric(
         json!({"type": "Pods", "pods": {"metric": name, "target": {"type": "AverageValue", "averageValue": "1k"}}}),
         Query::Pods { namespace: namespace(), selector: selector(), metric: metric(), series: series() },
         vec![value("p0", 2_000_000), value("p1", 1_000_000)],
@@ -271,25 +273,25 @@ fn metrics_of_other_kinds() {
         metric: "m".into(),
         series: String::new(),
     };
-    check(
+    check_metric(
         object("v1", "Service", json!({"type": "Value", "value": "10"})),
         of("ns", "services"),
         vec![value("o", 20_000)],
         (4, json!({"value": "20"})),
     );
-    check(
+    check_metric(
         object("apps/v1", "Deployment", json!({"type": "AverageValue", "averageValue": "10"})),
         of("ns", "deployments.apps"),
         vec![value("o", 29_999)],
         (3, json!({"averageValue": "15"})),
     );
-    check(
+    check_metric(
         object("v1", "Namespace", json!({"type": "Value", "value": "10"})),
         of("ns", ""),
         vec![value("o", 10_500)],
         (2, json!({"value": "10500m"})),
     );
-    check(
+    check_metric(
         json!({"type": "External", "external": {"metric": {"name": "m"}, "target": {"type": "Value", "value": "10"}}}),
         Query::External { namespace: namespace(), metric: metric(), series: none() },
         vec![value("", 5_000), value("", 10_000)],
@@ -302,7 +304,7 @@ fn metrics_of_other_kinds() {
         values: BTreeMap::from([usage("web", 300), usage("log", 5000)]),
         ..value(pod, 0)
     };
-    check(
+    check_metric(
         json!({"type": "ContainerResource", "containerResource": {"name": "cpu", "container": "web", "target": target}}),
         Query::Usage { namespace: namespace(), selector: selector() },
         vec![reading("p0"), reading("p1")],
