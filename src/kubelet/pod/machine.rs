@@ -5,17 +5,13 @@
 //! - A healthy container is never restarted.
 //! - The API object is deleted only after all processes have exited and the volumes are unmounted.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::PodSpec;
 
 use super::{
     clock::Now,
-    view::{Instance, InstanceState, View},
+    view::{InstanceState, View},
 };
 use crate::podspec::spec;
 pub use types::{Cause, Change, Command, Event, Failure, Health, Operation, ProbeResult, Retry, Termination};
@@ -25,217 +21,15 @@ mod containers;
 mod kills;
 mod resize;
 mod sandbox;
+mod state;
 mod termination;
 mod types;
 
 use backoff::next_retry;
 pub(crate) use containers::{restarts_after, restarts_by_rule};
+pub use state::State;
+use state::begin;
 use termination::begin_termination;
-
-/// The state of one pod.
-#[derive(Debug, Clone)]
-pub struct State {
-    /// The API object.
-    pub pod: Arc<Pod>,
-    /// Its sandboxes and containers in the runtime.
-    pub view: View,
-    /// Whether a runtime view has been received since this process started.
-    pub seen: bool,
-    /// Probe results by container ID.
-    pub health: BTreeMap<String, Health>,
-    /// Failed starts by container name.
-    pub retries: BTreeMap<String, Retry>,
-    /// Containers in CrashLoopBackOff, with their current delay.
-    pub crashing: BTreeMap<String, Duration>,
-    /// The actuated resources of running instances, by container ID.
-    pub actuated: BTreeMap<String, ResourceRequirements>,
-    /// Why the resources of the spec cannot be allocated yet (PodResizePending).
-    pub resize_rejection: Option<Retry>,
-    /// The requested resources that `resize_rejection` refers to, by container.
-    refused: BTreeMap<String, ResourceRequirements>,
-    /// When the resize was first deferred, on the monotonic clock.
-    deferred_since: Duration,
-    /// Why allocated resources could not be actuated (PodResizeInProgress).
-    pub resize_retry: Option<Retry>,
-    /// Whether a resize is allocated and not completed.
-    pub is_resizing: bool,
-    /// Allocated resources by container.
-    pub allocated: BTreeMap<String, ResourceRequirements>,
-    /// The pod generation that requested the allocated resources.
-    pub allocated_generation: Option<i64>,
-    /// Set once the pod is terminating.
-    pub termination: Option<Termination>,
-    /// When this state was created.
-    pub since: Now,
-    /// The latest time for the next step, on the monotonic clock.
-    pub wake: Option<Duration>,
-    /// Whether the volumes are set up.
-    pub volumes: bool,
-    /// Whether the volumes and cgroups are removed.
-    pub torn_down: bool,
-    /// Whether the kubelet terminated the pod by eviction or node shutdown (DisruptionTarget).
-    pub disrupted: bool,
-    /// Whether the node has rejected the pod.
-    pub rejected: bool,
-    /// The longest delay between two restarts of a container.
-    pub max_crash_backoff: Duration,
-    /// Whether containers and files are removed as soon as the pod has terminated, not when it is deleted.
-    reclaim_on_exit: bool,
-    volume_retry: Option<Retry>,
-    sandbox_retry: Option<Retry>,
-    teardown_retry: Option<Retry>,
-    crashes: BTreeMap<String, backoff::CrashBackoff>,
-    /// How long the pod had been active when this state was created.
-    age: Duration,
-    /// When an instance was first seen exited, by container ID.
-    exited_at: BTreeMap<String, Duration>,
-    /// Instances that are being stopped for a restart, which happens regardless of their exit code.
-    pub restarting: BTreeSet<String>,
-    /// Instances whose preStop hook was started.
-    pre_stop_started: BTreeSet<String>,
-    /// The deadline for SIGKILL of each stopping instance, by container ID.
-    kills: BTreeMap<String, Duration>,
-    /// Failed stops of instances and sandboxes.
-    kill_retries: BTreeMap<Operation, Retry>,
-    /// Sandboxes whose stop succeeded. One that is merely not ready may still have its network.
-    stopped: BTreeSet<String>,
-    /// The restart count and the resources of containers that are being started, by name.
-    starting: BTreeMap<String, (u32, ResourceRequirements)>,
-    /// The changes of the resize in progress.
-    resizing: Vec<Change>,
-    busy: BTreeSet<Operation>,
-    gone: bool,
-    deleted: bool,
-    removed: bool,
-}
-
-impl State {
-    /// The initial state of a pod.
-    #[must_use]
-    pub fn new(pod: Arc<Pod>, now: Now) -> Self {
-        let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-        Self {
-            age: start.map_or(Duration::ZERO, |start| now.since(start.0)),
-            view: View::default(),
-            seen: false,
-            health: BTreeMap::new(),
-            retries: BTreeMap::new(),
-            crashing: BTreeMap::new(),
-            actuated: BTreeMap::new(),
-            resize_rejection: None,
-            refused: BTreeMap::new(),
-            deferred_since: Duration::ZERO,
-            resize_retry: None,
-            is_resizing: false,
-            allocated: resize::allocated(&pod),
-            allocated_generation: pod.metadata.generation,
-            termination: None,
-            since: now,
-            wake: None,
-            volumes: false,
-            torn_down: false,
-            disrupted: false,
-            rejected: false,
-            max_crash_backoff: backoff::MAX_CRASH_BACKOFF,
-            reclaim_on_exit: false,
-            volume_retry: None,
-            sandbox_retry: None,
-            teardown_retry: None,
-            crashes: BTreeMap::new(),
-            exited_at: BTreeMap::new(),
-            restarting: BTreeSet::new(),
-            pre_stop_started: BTreeSet::new(),
-            kills: BTreeMap::new(),
-            kill_retries: BTreeMap::new(),
-            stopped: BTreeSet::new(),
-            starting: BTreeMap::new(),
-            resizing: Vec::new(),
-            busy: BTreeSet::new(),
-            gone: false,
-            deleted: false,
-            removed: false,
-            pod,
-        }
-    }
-
-    /// The pod with its allocated resources, which differ from the spec while a resize is pending.
-    #[must_use]
-    pub fn allocated_pod(&self) -> Arc<Pod> {
-        resize::allocated_pod(&self.pod, &self.allocated)
-    }
-
-    /// When a pending resize was first deferred, on the monotonic clock.
-    #[must_use]
-    pub fn deferred_since(&self) -> Option<Duration> {
-        self.resize_rejection
-            .as_ref()
-            .filter(|retry| retry.failure.reason == "Deferred")
-            .map(|_| self.deferred_since)
-    }
-
-    /// Whether this operation is in progress.
-    #[must_use]
-    pub fn is_busy(&self, operation: &Operation) -> bool {
-        self.busy.contains(operation)
-    }
-
-    /// Whether the pod is terminating, has no live process, and has no start in progress.
-    #[must_use]
-    pub fn is_dead(&self) -> bool {
-        let starting =
-            self.busy.iter().any(|operation| matches!(operation, Operation::Start(_) | Operation::Sandbox));
-        self.termination.is_some() && self.seen && !starting && self.view.alive().next().is_none()
-    }
-
-    /// Whether the API server has the terminal phase. Until then, the exited containers are the only record of it.
-    #[must_use]
-    pub fn is_reported(&self) -> bool {
-        let phase = self.pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        matches!(phase, Some("Succeeded" | "Failed"))
-    }
-
-    /// Whether the API object is deleted or being deleted, so that status updates are pointless.
-    #[must_use]
-    pub fn is_deleting(&self) -> bool {
-        self.deleted || self.gone || self.busy.contains(&Operation::Delete)
-    }
-
-    /// The instances of a container whose start has finished, newest first.
-    pub fn started_instances<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
-        let starting = self.starting.get(name).map_or(u32::MAX, |(restarts, _)| *restarts);
-        self.view.of(name).filter(move |one| one.restarts < starting && one.state != InstanceState::Created)
-    }
-
-    /// Whether an instance is being stopped.
-    #[must_use]
-    pub fn is_stopping(&self, instance: &Instance) -> bool {
-        self.kills.contains_key(&instance.id)
-    }
-
-    /// A container's health; one without a startup probe counts as started while it runs.
-    #[must_use]
-    pub fn health_of(&self, container: &Container, instance: &Instance) -> Health {
-        let known = self.health.get(&instance.id).copied().unwrap_or_default();
-        let running = instance.state == InstanceState::Running
-            && !self.is_busy(&Operation::Start(instance.name.clone()));
-        let started = running && (container.startup_probe.is_none() || known.started);
-        Health { started, ready: started && (container.readiness_probe.is_none() || known.ready) }
-    }
-
-    fn wake_at(&mut self, time: Duration) {
-        self.wake = Some(self.wake.map_or(time, |wake| wake.min(time)));
-    }
-
-    fn due(&mut self, retry: &Option<Retry>, now: Now) -> bool {
-        match retry {
-            Some(retry) if retry.until > now.monotonic => {
-                self.wake_at(retry.until);
-                false
-            }
-            _ => true,
-        }
-    }
-}
 
 /// Applies an event to the state and returns the commands to execute.
 pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
@@ -384,31 +178,6 @@ fn on_probe(state: &mut State, id: &str, verdict: ProbeResult, now: Now, out: &m
     if instance.state == InstanceState::Running && state.termination.is_none() {
         let message = containers::kill_message(state, &instance.name, &format!("failed {what} probe"));
         containers::restart(state, &instance, grace, message, now, out);
-    }
-}
-
-/// Stops an instance, or repeats an earlier stop with a shorter grace period.
-fn stop(
-    state: &mut State,
-    instance: &Instance,
-    grace: i64,
-    message: String,
-    now: Now,
-    out: &mut Vec<Command>,
-) {
-    let kill = now.monotonic + Duration::from_secs(grace.unsigned_abs());
-    if state.kills.get(&instance.id).is_none_or(|known| kill + Duration::from_secs(1) <= *known) {
-        state.kills.insert(instance.id.clone(), kill);
-        state.busy.insert(Operation::Stop(instance.id.clone()));
-        let hook = state.pre_stop_started.insert(instance.id.clone());
-        let (name, id) = (instance.name.clone(), instance.id.clone());
-        out.push(Command::Stop { name, id, hook, grace, message });
-    }
-}
-
-fn begin(state: &mut State, operation: Operation, command: Command, out: &mut Vec<Command>) {
-    if state.busy.insert(operation) {
-        out.push(command);
     }
 }
 

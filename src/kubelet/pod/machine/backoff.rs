@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 
-use super::{Command, Failure, Retry, State};
+use super::{
+    state::State,
+    types::{Command, Failure, Retry},
+};
 use crate::{
     pod::{clock::Now, view::Instance},
     podspec::{find, full_name, init_containers, spec},
@@ -19,7 +22,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 /// The limit for every failure but a crash and a registry's refusal. The cause may be an outage of the API server, the
 /// runtime, a driver or a disk, and the pod must go on soon after its end.
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
-/// How long a failed pull shows as `ErrImagePull`, before it shows as `ImagePullBackOff`.
+/// The time for which a failed pull shows as `ErrImagePull`, before it shows as `ImagePullBackOff`.
 const PULL_ERROR_SHOWN: Duration = Duration::from_secs(5);
 
 /// The backoff state of a container's last restart.

@@ -7,7 +7,11 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::{Command, Failure, Operation, State, backoff, begin, next_retry, stop};
+use super::{
+    backoff::{self, next_retry},
+    state::{State, begin, stop},
+    types::{Command, Failure, Operation},
+};
 use crate::{
     pod::{
         clock::Now,

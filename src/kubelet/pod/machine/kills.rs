@@ -1,7 +1,12 @@
 //! Retries of failed container and sandbox stops. Each is retried with backoff until it succeeds or its target has
 //! disappeared, whether or not the pod is terminating.
 
-use super::{Command, Failure, Operation, State, begin, next_retry, termination::MIN_GRACE_SECONDS};
+use super::{
+    backoff::next_retry,
+    state::{State, begin},
+    termination::MIN_GRACE_SECONDS,
+    types::{Command, Failure, Operation},
+};
 use crate::pod::clock::Now;
 
 /// Records the result of a stop.

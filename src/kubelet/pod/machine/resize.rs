@@ -9,7 +9,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use serde_json::json;
 
-use super::{Change, Command, Failure, Operation, Retry, State, backoff, begin, containers, next_retry};
+use super::{
+    backoff::{self, next_retry},
+    containers,
+    state::{State, begin},
+    types::{Change, Command, Failure, Operation, Retry},
+};
 use crate::{
     pod::{clock::Now, view::InstanceState},
     podspec::{

@@ -6,7 +6,11 @@
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-use super::{Command, Operation, State, begin, containers};
+use super::{
+    containers,
+    state::{State, begin},
+    types::{Command, Operation},
+};
 use crate::{
     pod::{clock::Now, view::Instance},
     podspec::find,

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-use super::{Cause, Command, Operation, State, Termination, begin, stop};
+use super::{
+    state::{State, begin, stop},
+    types::{Cause, Command, Operation, Termination},
+};
 use crate::{
     pod::{clock::Now, view::Instance},
     podspec::{find_any, init_containers, resources::is_sidecar, spec},

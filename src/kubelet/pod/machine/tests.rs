@@ -3,8 +3,12 @@
 mod backoff;
 mod resize;
 
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+
 use super::*;
-use crate::pod::view::Sandbox;
+use crate::pod::view::{Instance, Sandbox};
 
 fn wall(seconds: u64) -> jiff::Timestamp {
     jiff::Timestamp::from_second(1_700_000_000 + i64::try_from(seconds).unwrap()).unwrap()
