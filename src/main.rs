@@ -73,7 +73,7 @@ enum Component {
     /// Run the controller manager.
     KubeControllerManager(Box<controllers::Flags>),
     /// Run the kubelet, the node agent.
-    Kubelet(kubelet::Flags),
+    Kubelet(Box<kubelet::Flags>),
     /// Run kube-proxy, which implements Services and NetworkPolicies.
     KubeProxy(proxy::Flags),
     /// Run the cluster DNS server.
@@ -144,7 +144,7 @@ impl Component {
             Self::KubeApiserver(flags) => boxed(apiserver::run(*flags, store, stop)),
             Self::KubeScheduler(flags) => boxed(scheduler::run(flags, stop)),
             Self::KubeControllerManager(flags) => boxed(controllers::run(*flags, stop)),
-            Self::Kubelet(flags) => boxed(kubelet::run(flags, stop)),
+            Self::Kubelet(flags) => boxed(kubelet::run(*flags, stop)),
             Self::KubeProxy(flags) => boxed(proxy::run(flags, stop)),
             Self::Dns(flags) => boxed(dns::run(flags, stop)),
             Self::Admin(flags) => boxed(admin::run(flags, stop)),
