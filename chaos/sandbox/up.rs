@@ -278,7 +278,7 @@ impl Sandbox {
         }
         let addon = |name: &str| text(&self.root.join("deploy/addons").join(name));
         // Create the StorageClass only in a new cluster, so that a user's later change or deletion is preserved.
-        // Its volumes need our controller manager and our kubelet.
+        // Local volumes need our controller manager and our kubelet.
         let has_provisioner = !self.replaces("controller-manager") && !self.replaces("kubelet");
         if has_provisioner && self.kubectl(&["get", "clusterrole", "kubeadm:get-nodes"]).is_err() {
             self.kubectl(&["apply", "-f", &addon("storage.yaml")])?;

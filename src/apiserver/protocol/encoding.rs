@@ -31,7 +31,7 @@ const INTERACTIVE_AGENTS: [&str; 3] = ["curl", "Wget", "Mozilla"];
 #[derive(Clone)]
 pub(crate) struct Relayed;
 
-/// How a client wants its response encoded.
+/// The encoding that a client has requested for its response.
 pub(crate) struct Encoding {
     /// The Accept header, which is parsed here only for an error.
     accept: Option<HeaderValue>,

@@ -1,4 +1,4 @@
-//! What the handlers of subresources share: the row of their table, the context of a request, and responses.
+//! The types that the handlers of subresources share: the row of their table, the context of a request, and responses.
 
 use crate::{
     admission::{Operation, scope::Scope},

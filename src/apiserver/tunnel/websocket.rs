@@ -46,7 +46,7 @@ const CLOSE: u8 = 255;
 const MAX_MESSAGE_BYTES: usize = 32 << 10;
 /// Maximum bytes of a message from a client that only has to listen, and the size of the buffer for it.
 const LISTENER_LIMITS: (usize, usize) = (64 << 10, 1 << 10);
-/// How long the closing handshake may take.
+/// The timeout of the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Sender = SplitSink<WebSocket, Message>;

@@ -34,7 +34,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 const MAX_TIMEOUT_SECONDS: u64 = 365 * 24 * 3600;
 /// Interval between bookmarks, for watchers that allow them.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
-/// How long after the timeout a WebSocket client may take to read the last events.
+/// The time that a WebSocket client has after the timeout to read the last events.
 const READ_GRACE: Duration = Duration::from_secs(10);
 /// Size in bytes of the length that precedes a protobuf event in a body.
 const LENGTH_BYTES: usize = 4;

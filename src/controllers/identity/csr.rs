@@ -107,7 +107,7 @@ impl ParsedRequest {
         self.usages.iter().any(|one| one == usage)
     }
 
-    /// Why the request is not valid for a client certificate, if it is not.
+    /// The reason why the request is not valid for a client certificate, if any.
     pub(crate) fn client_violation(&self) -> Option<String> {
         if !self.has_usage("client auth") {
             return Some("missing required usage for client certificate: client auth".into());

@@ -46,7 +46,7 @@ struct Timer {
     deadline: Option<Duration>,
 }
 
-/// How long a pod may stay on its node.
+/// The time for which a pod may stay on its node.
 enum Stay {
     Forever,
     For(Duration),
@@ -145,7 +145,7 @@ fn is_evicted(pod: &Pod) -> bool {
         || (pod.metadata.deletion_timestamp.is_some() && is_marked())
 }
 
-/// How long the pod has been on its node with all of the taints; zero if a taint does not say when it was added.
+/// The time that the pod has spent on its node with all of the taints; zero if a taint does not say when it was added.
 fn exposure(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Duration {
     let scheduled = pod.conditions().into_iter().find(|c| c.type_ == "PodScheduled");
     let arrived =

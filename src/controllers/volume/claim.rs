@@ -107,7 +107,7 @@ fn sync_prebound(stores: &Stores, claim: &PersistentVolumeClaim, name: &str) -> 
     }
 }
 
-/// Why a volume cannot be bound to a claim.
+/// The reason why a volume cannot be bound to a claim.
 fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     if volume.metadata.deletion_timestamp.is_some() {
         let name = volume.metadata.name.as_deref().unwrap_or_default();

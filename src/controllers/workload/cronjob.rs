@@ -244,7 +244,7 @@ impl<'a> Pass<'a> {
         update(&CronJob { status: Some(self.status.clone()), ..self.cron.clone() }, "status")
     }
 
-    /// How many Jobs with this terminal condition are kept.
+    /// The number of Jobs with this terminal condition that are kept.
     fn history_limit(&self, condition: &str) -> Option<usize> {
         let limit = match condition {
             "Complete" => self.spec.successful_jobs_history_limit,

@@ -21,7 +21,7 @@ pub(super) struct Manifest {
     pod: Pod,
     /// The pod in a form that does not depend on how the manifest is written.
     canonical: Object,
-    /// Why the pod must not start.
+    /// The reason why the pod must not start.
     pub(super) violation: Option<String>,
     /// The paths of the fields that a pod does not have.
     pub(super) unknown_fields: Vec<String>,

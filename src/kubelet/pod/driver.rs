@@ -76,7 +76,7 @@ pub struct Snapshot {
     pub allocated: Arc<Pod>,
     /// When its resize was first deferred, on the monotonic clock.
     pub deferred_since: Option<Duration>,
-    /// Its sandboxes and containers in the runtime.
+    /// The pod's sandboxes and containers in the runtime.
     pub view: View,
     /// Whether it has terminated and no longer holds resources.
     pub terminated: bool,

@@ -60,8 +60,8 @@ pub fn generate(state: &State, host: &Host, now: Timestamp) -> PodStatus {
     status
 }
 
-/// Why the kubelet has failed the pod. That shows only after the last container has exited; otherwise a replacement
-/// would run next to it.
+/// The reason why the kubelet has failed the pod. It shows only after the last container has exited; otherwise a
+/// replacement would run next to it.
 fn failure(state: &State) -> Option<&Failure> {
     match &state.termination.as_ref()?.cause {
         Cause::Failed(failure) if state.is_dead() => Some(failure),

@@ -14,7 +14,7 @@ use crate::{Error, context::Context, error::Result, os::blocking, podspec::uid};
 /// A volume that can be mounted into containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mounted {
-    /// Its name in the pod.
+    /// The volume's name in the pod.
     pub name: String,
     /// The name of its PersistentVolume, or else its name in the pod. Directories on the node have this name.
     pub spec_name: String,

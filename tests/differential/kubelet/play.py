@@ -25,7 +25,7 @@ WAIT, FOLLOW = 100.0, 60.0
 
 @dataclass(frozen=True)
 class Stage:
-    """Where one case at a time is played. `namespace` creates a side's namespace when it is first needed."""
+    """The place for one case at a time. `namespace` creates a side's namespace when it is first needed."""
 
     upstream: Cluster
     ours: Cluster

@@ -1,5 +1,5 @@
-//! What webhooks receive for each verb and subresource, and the effect of their patches. The expected values are those
-//! of kube-apiserver 1.34, from tests/differential/admission.
+//! The reviews that webhooks receive for each verb and subresource, and the effect of their patches. The expected values
+//! are those of kube-apiserver 1.34, from tests/differential/admission.
 
 use crate::common::{Api, kubelet::https, send};
 use apiserver::store::memory::Memory;

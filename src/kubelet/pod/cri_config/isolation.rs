@@ -99,7 +99,7 @@ pub(crate) fn sandbox_failure(why: &str) -> Failure {
     Failure::new("FailedCreatePodSandBox", message)
 }
 
-/// Why this node can never run the pod.
+/// The reason why this node can never run the pod.
 ///
 /// # Errors
 /// When the runtime cannot be queried.

@@ -22,7 +22,7 @@ use crate::pod::{
 pub struct State {
     /// The API object.
     pub pod: Arc<Pod>,
-    /// Its sandboxes and containers in the runtime.
+    /// The pod's sandboxes and containers in the runtime.
     pub view: View,
     /// Whether a runtime view has been received since this process started.
     pub seen: bool,
@@ -34,13 +34,13 @@ pub struct State {
     pub crashing: BTreeMap<String, Duration>,
     /// The actuated resources of running instances, by container ID.
     pub actuated: BTreeMap<String, ResourceRequirements>,
-    /// Why the resources of the spec cannot be allocated yet (PodResizePending).
+    /// The reason why the resources of the spec cannot be allocated yet (PodResizePending).
     pub resize_rejection: Option<Retry>,
     /// The requested resources that `resize_rejection` refers to, by container.
     pub(super) refused: BTreeMap<String, ResourceRequirements>,
     /// When the resize was first deferred, on the monotonic clock.
     pub(super) deferred_since: Duration,
-    /// Why allocated resources could not be actuated (PodResizeInProgress).
+    /// The reason why allocated resources could not be actuated (PodResizeInProgress).
     pub resize_retry: Option<Retry>,
     /// Whether a resize is allocated and not completed.
     pub is_resizing: bool,
@@ -70,7 +70,7 @@ pub struct State {
     pub(super) sandbox_retry: Option<Retry>,
     pub(super) teardown_retry: Option<Retry>,
     pub(super) crashes: BTreeMap<String, backoff::CrashBackoff>,
-    /// How long the pod had been active when this state was created.
+    /// The pod's active time when this state was created.
     pub(super) age: Duration,
     /// When an instance was first seen exited, by container ID.
     pub(super) exited_at: BTreeMap<String, Duration>,
