@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -31,17 +31,16 @@ use crate::{
     metrics,
     podspec::{ephemeral, spec, uid},
     runtime,
-    volume::Mounted,
 };
+use shared::Shared;
+pub use shared::{Input, ResizeAdmission};
 
 mod fencing;
 mod policy_gate;
 mod resizing;
+mod shared;
 mod stopping;
 mod work;
-
-/// Admission of a resize: returns why the pod's new resources do not fit on the node, or `None` if they do.
-pub type ResizeAdmission = Arc<dyn Fn(&Pod) -> Option<Failure> + Send + Sync>;
 
 /// Refresh interval of volumes with content from the API.
 const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -49,23 +48,6 @@ const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const VOLUME_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay after a failed runtime query, and after a status patch that failed or had to be repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A message to a pod worker.
-#[derive(Debug)]
-pub enum Input {
-    /// An event for the state machine.
-    Event(Event),
-    /// The pod's state in the runtime may have changed.
-    Inspect,
-    /// A new runtime view, and the number of operations that had finished before it was read.
-    Inspected(usize, runtime::Result<View>),
-    /// An operation has finished.
-    Finished(Operation, std::result::Result<(), Failure>),
-    /// The volumes were not refreshed because of an outage of the API server. A token may have expired.
-    RefreshFailed,
-    /// The result of a status patch.
-    Patched(Result<Option<Box<Pod>>>),
-}
 
 /// A pod's state, as its worker publishes it.
 #[derive(Debug, Clone)]
@@ -154,17 +136,6 @@ pub fn new(context: Arc<Context>, resize_rejection: ResizeAdmission, pod: Arc<Po
         first_seen: is_new.then(Instant::now),
     };
     (handle, driver)
-}
-
-/// State that all operations of one pod share.
-#[derive(Clone)]
-struct Shared {
-    context: Arc<Context>,
-    resize_rejection: ResizeAdmission,
-    send: UnboundedSender<Input>,
-    volumes: Arc<Mutex<Vec<Mounted>>>,
-    /// Cancelled when the pod begins to terminate, which aborts volume setup and image pulls.
-    termination: CancellationToken,
 }
 
 /// A pod worker.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::Shared;
+use super::shared::Shared;
 use crate::{fence::StartDecision, pod::events::record_event};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

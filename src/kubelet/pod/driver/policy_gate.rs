@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::Shared;
+use super::shared::Shared;
 use crate::{
     cluster::mirrors::is_static,
     podspec::{spec, uid},

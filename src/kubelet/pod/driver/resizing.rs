@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 
 use super::{
     super::machine::{Change, Failure},
-    Shared,
+    shared::Shared,
 };
 use crate::{
     context::Context,

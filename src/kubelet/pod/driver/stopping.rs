@@ -7,7 +7,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 
-use super::Shared;
+use super::shared::Shared;
 use crate::{
     pod::{events::record_event, machine::Failure, probe::handlers},
     podspec::{find_any, full_name, spec, uid},

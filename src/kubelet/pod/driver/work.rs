@@ -13,7 +13,12 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 
-use super::{Input, Shared, fencing::wait_until_allowed, policy_gate, stopping};
+use super::{
+    fencing::wait_until_allowed,
+    policy_gate,
+    shared::{Input, Shared},
+    stopping,
+};
 use crate::{
     error::Error,
     logs::log_dir,
