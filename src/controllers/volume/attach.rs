@@ -221,12 +221,7 @@ fn report_attached(node: &Node, volume: &str, has: bool) -> Option<Action> {
     Some(Action::Patch { target: Target::of(node), subresource: "status", patch })
 }
 
-fn report_all_attached(
-    pods: &[Arc<Pod>],
-    severity: Severity,
-    reason: &'static str,
-    text: &str,
-) -> Vec<Action> {
+fn record_for_pods(pods: &[Arc<Pod>], severity: Severity, reason: &'static str, text: &str) -> Vec<Action> {
     pods.iter().map(|pod| event(&**pod, severity, reason, text.to_owned())).collect()
 }
 
@@ -246,13 +241,13 @@ fn attached(
     if let (false, Some(error)) = (status.attached, &status.attach_error) {
         let why = error.message.as_deref().unwrap_or_default();
         let text = format!("AttachVolume.Attach failed for volume {:?} : {why}", disk.name);
-        return report_all_attached(pods, Severity::Warning, FAILED, &text);
+        return record_for_pods(pods, Severity::Warning, FAILED, &text);
     }
     let node = stores.nodes.named("", &attachment.spec.node_name).filter(|_| status.attached);
     let volume = csi_volume(&disk.source.driver, &disk.source.volume_handle);
     let Some(told) = node.and_then(|node| report_attached(&node, &volume, true)) else { return Vec::new() };
     let text = format!("AttachVolume.Attach succeeded for volume {:?} ", disk.name);
-    let events = report_all_attached(pods, Severity::Normal, "SuccessfulAttachVolume", &text);
+    let events = record_for_pods(pods, Severity::Normal, "SuccessfulAttachVolume", &text);
     [told].into_iter().chain(events).collect()
 }
 
@@ -290,7 +285,7 @@ impl Attacher {
                     told.insert(pod.metadata.uid.clone().unwrap_or_default(), key.clone()).is_none()
                 });
                 let text = conflict(disk, other);
-                plan.actions.extend(report_all_attached(
+                plan.actions.extend(record_for_pods(
                     &new.cloned().collect::<Vec<_>>(),
                     Severity::Warning,
                     FAILED,
