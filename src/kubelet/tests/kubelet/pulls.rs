@@ -48,11 +48,14 @@ async fn a_private_image_is_only_for_pods_with_credentials() {
 async fn with_docker_only_pulled_images_are_collected() {
     let folder = tempfile::tempdir().unwrap();
     let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::with_images(&["r.io/built:1"])));
-    let mut context = context_at(folder.path(), "imageMinimumGCAge: 0s", &[], runtime, &api);
+    let mut context = context_at(folder.path(), "imageMinimumGCAge: 1ns", &[], runtime, &api);
     Arc::get_mut(&mut context).unwrap().host.runtime = "docker".into();
     let (pod, sandbox) = (pod("p", json!({"containers": []})), cri::PodSandboxConfig::default());
     ensure(&context, &pod, "c", "r.io/pulled:1", None, &sandbox).await.unwrap();
-    ImageGc::new(context.clone()).remove_unused().await.unwrap();
+    // An image's age counts from the first pass.
+    let collector = ImageGc::new(context.clone());
+    collector.remove_unused().await.unwrap();
+    collector.remove_unused().await.unwrap();
     let left = context.runtime.list_images().await.unwrap();
     assert_eq!(left.into_iter().flat_map(|image| image.repo_tags).collect::<Vec<_>>(), ["r.io/built:1"]);
 }
