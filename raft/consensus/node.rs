@@ -427,6 +427,12 @@ impl Node {
         sleep(2 * PING_TIMEOUT).await;
     }
 
+    /// Whether a member answers, but declines to lead because its disk has stalled.
+    pub(crate) async fn declines_leadership(&self, id: u64) -> bool {
+        let answer = timeout(PING_TIMEOUT, self.send_to_member(id, &Request::Ping)).await;
+        matches!(answer, Ok(Some(Reply::Refused(_))))
+    }
+
     /// Transfers leadership. Pings the target first, because once the transfer starts this member accepts no
     /// more writes, even if the target does not take over.
     pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), NodeError> {

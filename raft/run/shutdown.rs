@@ -2,11 +2,14 @@
 
 use crate::{archive::Archiver, consensus::node::Node, error::Error};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// How long requests in flight may take at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
+/// The longest wait for a successor. A voter declines to lead for five seconds after its disk has stalled.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(6);
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Tasks that are stopped together.
 pub(super) struct Tasks {
@@ -28,6 +31,19 @@ impl Tasks {
     }
 }
 
+/// Chooses the voter to transfer leadership to. While the voters decline, this member keeps leading, because the writes
+/// in flight fail if it stops without a transfer.
+async fn choose_successor(node: &Node) -> Option<u64> {
+    let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+    let mut next = node.local.most_up_to_date()?;
+    while Instant::now() < deadline && node.declines_leadership(next).await {
+        sleep(SUCCESSOR_POLL_INTERVAL).await;
+        let other = node.local.successor(|id| id != next).map(|(id, _)| id);
+        next = other.or_else(|| node.local.most_up_to_date())?;
+    }
+    Some(next)
+}
+
 /// Graceful shutdown: transfers leadership, drains client requests, stops Raft, flushes the archive.
 pub(super) async fn shut_down(
     node: &Node,
@@ -36,7 +52,7 @@ pub(super) async fn shut_down(
     archive: Option<Archiver>,
 ) -> Result<(), Error> {
     if node.leader() == Some(node.local.id) {
-        match node.local.most_up_to_date() {
+        match choose_successor(node).await {
             None => tracing::info!("no reachable voter to transfer leadership to"),
             Some(next) => match node.transfer_leadership(next).await {
                 Ok(()) => tracing::info!(to = format!("{next:x}"), "transferred leadership"),
