@@ -12,7 +12,7 @@ job() {
     done
     JAVA_HOME=$prefix/lib/jvm timeout 600 spark-submit --deploy-mode cluster "${options[@]}" \
         --master "k8s://$(kubectl config view --output 'jsonpath={.clusters[0].cluster.server}')" \
-        --class org.apache.spark.examples.SparkPi "local://$(echo "$prefix"/lib/python3.12/site-packages/pyspark/examples/jars/spark-examples*.jar)"
+        "local://$prefix/lib/python3.12/site-packages/pyspark/examples/src/main/python/pi.py"
     prints 'Pi is roughly 3\.1' kubectl logs driver
     prints ProvisioningSucceeded kubectl get events
     kubectl delete pod driver
