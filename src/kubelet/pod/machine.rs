@@ -29,6 +29,7 @@ use backoff::next_retry;
 pub(crate) use containers::{restarts_after, restarts_by_rule};
 pub use state::State;
 use state::begin;
+pub(crate) use termination::MIN_GRACE_SECONDS;
 use termination::begin_termination;
 
 /// Applies an event to the state and returns the commands to execute.

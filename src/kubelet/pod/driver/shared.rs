@@ -18,6 +18,9 @@ use crate::{
     volume::Mounted,
 };
 
+/// The result of an operation.
+pub(super) type Outcome = std::result::Result<(), Failure>;
+
 /// Admission of a resize: returns why the pod's new resources do not fit on the node, or `None` if they do.
 pub type ResizeAdmission = Arc<dyn Fn(&Pod) -> Option<Failure> + Send + Sync>;
 

@@ -7,17 +7,17 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 
-use super::shared::Shared;
+use super::shared::{Outcome, Shared};
 use crate::{
-    pod::{events::record_event, machine::Failure, probe::handlers},
+    pod::{
+        events::record_event,
+        machine::{Failure, MIN_GRACE_SECONDS},
+        probe::handlers,
+    },
     podspec::{find_any, full_name, spec, uid},
     runtime::RuntimeError,
 };
 
-type Outcome = Result<(), Failure>;
-
-/// Minimum grace period in seconds after a preStop hook, as upstream.
-const MIN_GRACE_SECONDS: i64 = 2;
 /// A postStart hook has no timeout upstream; this limit only ends one that hangs.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::{
     fencing::wait_until_allowed,
     policy_gate,
-    shared::{Input, Shared},
+    shared::{Input, Outcome, Shared},
     stopping,
 };
 use crate::{
@@ -36,8 +36,6 @@ use crate::{
     runtime::{RuntimeError, cri},
     volume,
 };
-
-type Outcome = Result<(), Failure>;
 
 /// Rejects a new pod whose isolation this node lacks. If the runtime is away, the sandbox's creation checks again.
 pub(super) async fn admit(shared: &Shared, pod: &Pod) {

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Minimum grace period in seconds, even if earlier containers have used up the pod's.
-pub(super) const MIN_GRACE_SECONDS: i64 = 2;
+pub(crate) const MIN_GRACE_SECONDS: i64 = 2;
 
 /// Marks the pod as terminating. A later call can only shorten the grace period.
 pub(super) fn begin_termination(state: &mut State, cause: Cause, grace: Option<i64>, now: Now) {
