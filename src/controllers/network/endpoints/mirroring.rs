@@ -132,7 +132,7 @@ fn by_port(endpoints: &Endpoints) -> BTreeMap<Option<Port>, Vec<Endpoint>> {
         }
     }
     for list in found.values_mut() {
-        // Of an address that is listed twice, the last entry counts.
+        // The last entry wins if an address is listed twice.
         list.reverse();
         list.sort_by(|a, b| identity(a).cmp(&identity(b)));
         list.dedup_by(|a, b| identity(a) == identity(b));
