@@ -255,6 +255,15 @@ impl Queue {
         self.retry(uid, now);
     }
 
+    /// Retries without backoff the pods of a higher priority that the event may help.
+    pub(crate) fn retry_now_above(&mut self, priority: i32, event: &Event, now: Duration) {
+        let uids = self.waiting.iter().chain(&self.backoff).map(|(_, uid)| uid);
+        let is_helped = |entry: &Entry| entry.pod.priority() > priority && may_help(event, entry);
+        for uid in uids.filter(|uid| is_helped(&self.pods[*uid])).cloned().collect::<Vec<_>>() {
+            self.retry_now(&uid, now);
+        }
+    }
+
     /// The newest version of a pod; `None` once it is bound or deleted.
     pub(crate) fn pod(&self, uid: &str) -> Option<&Arc<PendingPod>> {
         self.pods.get(uid).map(|entry| &entry.pod)

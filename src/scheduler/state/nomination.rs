@@ -51,11 +51,14 @@ impl State {
         }
     }
 
-    /// Ends the backoff of the pods that have waited for a victim.
-    pub(super) fn on_room_freed(&mut self, gone: &PodInfo, now: Duration) {
+    /// Ends the backoff of the pods that have waited for a victim. Pods of higher priority have the first claim to
+    /// its room, so their backoff ends too.
+    pub(super) fn on_room_freed(&mut self, gone: &Arc<PodInfo>, now: Duration) {
         let here = |(node, _): &(&str, _)| gone.is_preempted() && gone.node_name() == Some(*node);
-        for (_, pod) in self.snapshot.nominated().filter(here) {
-            self.queue.retry_now(pod.uid(), now);
+        let waiting: Vec<_> = self.snapshot.nominated().filter(here).map(|(_, pod)| pod).collect();
+        waiting.iter().for_each(|pod| self.queue.retry_now(pod.uid(), now));
+        if let Some(lowest) = waiting.iter().map(|pod| pod.priority()).min() {
+            self.queue.retry_now_above(lowest, &Event::PodRemoved(gone.clone()), now);
         }
     }
 

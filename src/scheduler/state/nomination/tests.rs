@@ -250,6 +250,25 @@ fn the_end_of_a_victim_ends_the_backoff() {
 }
 
 #[test]
+fn the_room_of_a_victim_goes_to_the_highest_priority_also_during_its_backoff() {
+    for (priority, expect) in [(20, "p>a q@b x@a!"), (8, "p@b q>a x@a!")] {
+        let mut world = preempted(5);
+        let attempt = |world: &mut World| {
+            while let Some(action) = world.state.step(0, world.now) {
+                world.perform(action);
+            }
+        };
+        world.store(sized("q", "2", priority));
+        attempt(&mut world);
+        // The victim of the pod with the lower priority ends first.
+        let victim = world.pods.remove("y").unwrap();
+        world.state.pod(Some(&victim.info()), None, world.now);
+        attempt(&mut world);
+        world.check(expect);
+    }
+}
+
+#[test]
 fn a_pod_of_higher_priority_may_take_the_room() {
     let pods =
         [sized("x", "1", 1).on("a"), sized("y", "2", 5).on("b"), sized("p", "2", 10), sized("q", "1", 20)];
