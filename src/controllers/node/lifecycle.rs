@@ -190,15 +190,14 @@ impl Controller for Lifecycle {
         }
     }
 
-    /// A new leader restarts every node's grace period, because it may have been partitioned as a standby.
+    /// A new leader restarts every node's grace period, because it may have been partitioned as a standby. It
+    /// registers every node again, because one may have joined while there was no leader.
     fn begin(&self, stores: &Stores, uptime: Duration) {
         let mut state = self.state();
         state.evicted.clear();
         state.registered.clear();
         for node in stores.nodes.all() {
-            let name = Key::of_meta(&node.metadata).name;
-            state.of(&name, uptime).seen = uptime;
-            state.registered.insert(name, reference(&*node));
+            state.of(&Key::of_meta(&node.metadata).name, uptime).seen = uptime;
         }
     }
 

@@ -427,3 +427,13 @@ fn a_node_without_conditions_has_no_taints_and_beta_labels_follow_their_successo
     assert_eq!(BETA_LABELS.map(|(beta, _)| label(&node, beta)), [Some("linux"), Some("arm")]);
     assert_eq!(world.taints("a"), [] as [&str; 0]);
 }
+
+#[test]
+fn each_leader_registers_the_nodes_that_it_finds() {
+    let world = World::new();
+    world.put::<Node>(node("a", "True"));
+    for _ in 0..2 {
+        world.controller.begin(&world.stores, Duration::ZERO);
+        assert_eq!([reasons(&world.step("a")), reasons(&world.step("a"))].concat(), ["a RegisteredNode"]);
+    }
+}
