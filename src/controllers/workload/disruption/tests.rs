@@ -192,3 +192,14 @@ fn overlapping_budgets_are_all_updated_and_their_pods_get_a_warning() {
     load::<PodDisruptionBudget>(&world.stores, second);
     assert_eq!(outcome(), ["b", "c", "MultiplePodDisruptionBudgets"]);
 }
+
+#[test]
+fn a_budget_is_updated_when_a_pod_leaves_its_selector() {
+    let world = World::new(&json!({"minAvailable": 0}), 1, 1);
+    assert_eq!(world.status(NOON)["disruptionsAllowed"], 1);
+    let old = world.stores.pods.named("ns", "p0");
+    load::<Pod>(&world.stores, json!({"metadata": meta("p0"), "spec": {"containers": []}}));
+    let change = Change::Pod(Delta { old, new: world.stores.pods.named("ns", "p0") });
+    assert_eq!(Disruption::default().wake(&world.stores, &change), [Key::new("ns", "b")]);
+    assert_eq!(world.status(NOON)["disruptionsAllowed"], 0);
+}
