@@ -7,6 +7,7 @@ mod image_limits;
 mod overrides;
 mod pulls;
 mod resolver;
+mod server;
 pub(crate) mod shutdown_groups;
 pub(crate) mod thresholds;
 
@@ -25,8 +26,12 @@ use crate::{
 use file::File;
 pub use flags::Flags;
 use image_limits::ImageLimits;
+pub(crate) use server::Server;
 use shutdown_groups::Groups;
 use thresholds::{Settings, Thresholds};
+
+/// The directory in the root directory that holds one directory per pod.
+pub(crate) const POD_DIRECTORIES: &str = "pods";
 
 /// The validated configuration of the kubelet.
 #[derive(Debug, Clone)]
@@ -69,28 +74,10 @@ pub struct Config {
     pub policy_gate: Option<PathBuf>,
     /// File that contains the boot ID.
     pub boot_id_file: PathBuf,
-    /// Bind address of the HTTPS server.
-    pub address: String,
-    /// Whether the HTTPS server runs.
-    pub enable_server: bool,
-    /// Whether it serves logs, exec, attach and port forwarding.
-    pub debugging_handlers: bool,
-    /// Port of the HTTPS server.
-    pub port: u16,
-    /// Address and port of `/healthz` over plain HTTP; port 0 disables it.
-    pub healthz: (String, u16),
-    /// Serving certificate and key, if configured.
-    pub tls: Option<(PathBuf, PathBuf)>,
+    /// The settings of the kubelet's API.
+    pub server: Server,
     /// Whether the client certificate is rotated.
     pub rotate: bool,
-    /// The CA that verifies client certificates.
-    pub client_ca: Option<PathBuf>,
-    /// Whether anonymous requests are passed on to authorization.
-    pub anonymous: bool,
-    /// Whether bearer tokens are accepted.
-    pub token_webhook: bool,
-    /// Whether the authorization mode is `AlwaysAllow`.
-    pub always_allow: bool,
     /// How often the node status is computed.
     pub status_update: Duration,
     /// How often the node status is sent if it has not changed.
@@ -244,6 +231,11 @@ fn pressure_transition(file: &File) -> Result<Duration> {
     duration(file.eviction_pressure_transition_period.clone(), 300, "evictionPressureTransitionPeriod")
 }
 
+/// A negative value leaves the grace period to the pod.
+fn eviction_grace(file: &File) -> i64 {
+    Some(file.eviction_max_pod_grace_period).filter(|max| *max >= 0).unwrap_or(i64::MAX)
+}
+
 fn max_pods(file: &File) -> i64 {
     let by_cores = i64::try_from(cpus::online()).unwrap_or(1).saturating_mul(file.pods_per_core);
     file.max_pods.unwrap_or(110).min(if by_cores > 0 { by_cores } else { i64::MAX })
@@ -338,11 +330,9 @@ impl Config {
     ///
     /// # Errors
     /// Names the invalid flag or field and the expected value.
-    #[expect(clippy::too_many_lines, reason = "one line for each field")]
     pub fn new(flags: Flags) -> Result<Self> {
         let file = file::read(flags.config.as_deref(), flags.config_dir.as_deref(), &flags.overrides)?;
         let endpoint = flags.container_runtime_endpoint.clone().or(file.container_runtime_endpoint.clone());
-        let health_at = file.healthz_bind_address.clone().unwrap_or("127.0.0.1".into());
         let lease_seconds = file.node_lease_duration_seconds.unwrap_or(40).max(1);
         Ok(Self {
             node: node_name(&flags)?,
@@ -352,10 +342,7 @@ impl Config {
             fields: file.set_fields(),
             thresholds: thresholds(&file)?,
             pressure_transition: pressure_transition(&file)?,
-            // A negative value leaves the grace period to the pod.
-            eviction_grace: Some(file.eviction_max_pod_grace_period)
-                .filter(|max| *max >= 0)
-                .unwrap_or(i64::MAX),
+            eviction_grace: eviction_grace(&file),
             shutdown: shutdown(&file)?,
             reserved: reserved(&file)?,
             image_limits: image_limits(&flags, &file)?,
@@ -372,6 +359,7 @@ impl Config {
             enforce_allocatable: enforces_node_allocatable(&file),
             max_pods: max_pods(&file),
             max_restart_period: max_restart_period(&file)?,
+            server: Server::new(&file),
             pause_image: flags.pod_infra_container_image,
             kubeconfig: flags.kubeconfig,
             bootstrap_kubeconfig: flags.bootstrap_kubeconfig,
@@ -390,17 +378,7 @@ impl Config {
                 .boot_id_file
                 .or(file.boot_id_file)
                 .unwrap_or("/proc/sys/kernel/random/boot_id".into()),
-            enable_server: file.enable_server.unwrap_or(true),
-            debugging_handlers: file.enable_debugging_handlers.unwrap_or(true),
-            address: file.address.unwrap_or("0.0.0.0".into()),
-            port: file.port.unwrap_or(10250),
-            healthz: (health_at, file.healthz_port.unwrap_or(10248)),
-            tls: file.tls_cert_file.zip(file.tls_private_key_file),
             rotate: file.rotate_certificates.unwrap_or(true),
-            client_ca: file.authentication["x509"]["clientCAFile"].as_str().map(PathBuf::from),
-            anonymous: file.authentication["anonymous"]["enabled"] == true,
-            token_webhook: file.authentication["webhook"]["enabled"] != false,
-            always_allow: file.authorization["mode"] == "AlwaysAllow",
             status_update: interval(&file.node_status_update_frequency, 10, "nodeStatusUpdateFrequency")?,
             status_report: interval(&file.node_status_report_frequency, 300, "nodeStatusReportFrequency")?,
             status_max_images: usize::try_from(file.node_status_max_images.unwrap_or(50))
@@ -424,7 +402,7 @@ impl Config {
     /// The directory that holds one directory per pod.
     #[must_use]
     pub fn pods(&self) -> PathBuf {
-        self.root.join("pods")
+        self.root.join(POD_DIRECTORIES)
     }
 
     /// The directory of a pod's volumes and files.

@@ -57,7 +57,7 @@ pub(crate) async fn run(
     stop: &CancellationToken,
 ) -> Result<()> {
     let config = &context.config;
-    let (host, port) = &config.healthz;
+    let (host, port) = &config.server.healthz;
     let checks = checks(context);
     let checking = async {
         if *port == 0 {
@@ -75,10 +75,10 @@ pub(crate) async fn run(
     let mut names: Vec<String> = vec![config.node.clone()];
     names.extend(context.host.ips.iter().cloned());
     let renewing = async {
-        if !config.enable_server {
+        if !config.server.is_enabled {
             return stop.cancelled().await;
         }
-        if config.tls.is_some() {
+        if config.server.tls.is_some() {
             first.cancel();
             return stop.cancelled().await;
         }
@@ -102,15 +102,15 @@ async fn https(
         return Ok(());
     }
     let config = &context.config;
-    let address = format!("{}:{}", config.address, config.port);
+    let address = format!("{}:{}", config.server.address, config.server.port);
     let file = certificates::serving_file(config);
-    let (cert, key) = config.tls.clone().unwrap_or((file.clone(), file));
+    let (cert, key) = config.server.tls.clone().unwrap_or((file.clone(), file));
     let mut tls = serve::ServerTls::new(cert, key);
-    tls.client_ca_files = config.client_ca.iter().cloned().collect();
+    tls.client_ca_files = config.server.client_ca.iter().cloned().collect();
     tls.alpn = vec!["http/1.1"];
     let tls = serve::Tls::server(tls).map_err(|error| serve_error(error, &address))?;
     let listener = TcpListener::bind(&address).await.map_err(|error| serve_error(error, &address))?;
-    let access = access::Access::new(client.kube(), config.clone());
+    let access = access::Access::new(client.kube(), config);
     let disks = disks::Disks::default();
     let app = Arc::new(App { context: context.clone(), manager: manager.clone(), disks });
     let serving = serve::https(
@@ -132,7 +132,7 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/exec/{namespace}/{pod}/{container}", any(stream::exec))
         .route("/attach/{namespace}/{pod}/{container}", any(stream::attach))
         .route("/portForward/{namespace}/{pod}", any(stream::port_forward));
-    if app.context.config.debugging_handlers {
+    if app.context.config.server.debugging_handlers {
         debugging = debugging.route("/configz", get(configz));
     } else {
         let refuse = async |_: Request, _: Next| {
@@ -169,7 +169,7 @@ async fn configz(State(app): Shared) -> Response {
         ("apiVersion", json!("kubelet.config.k8s.io/v1beta1")),
         ("clusterDomain", json!(config.cluster_domain)),
         ("maxPods", json!(config.max_pods)),
-        ("port", json!(config.port)),
+        ("port", json!(config.server.port)),
         ("nodeLeaseDurationSeconds", json!(config.lease_seconds)),
         ("containerRuntimeEndpoint", json!(config.runtime_endpoint)),
         ("reserved", json!(config.reserved)),

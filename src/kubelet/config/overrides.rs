@@ -226,9 +226,9 @@ mod tests {
              --eviction-hard=memory.available<1Gi,nodefs.available<5%",
         )
         .unwrap();
-        assert_eq!((found.max_pods, found.anonymous, found.rotate), (200, true, false));
+        assert_eq!((found.max_pods, found.server.anonymous, found.rotate), (200, true, false));
         assert_eq!(json!(found.reserved), json!({"cpu": ["1", "2"], "pid": ["9"]}));
-        assert_eq!(found.client_ca, Some("/ca.crt".into()), "a neighbouring field stays");
+        assert_eq!(found.server.client_ca, Some("/ca.crt".into()), "a neighbouring field stays");
         assert_eq!(found.cluster_dns, ["10.0.0.1", "10.0.0.2"]);
         assert_ne!(found.thresholds, config("").unwrap().thresholds);
     }

@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::manifest::{self, Manifest};
 use crate::{
+    config::POD_DIRECTORIES,
     manager::Manager,
     os::atomic_file,
     podspec::{name, namespace, uid},
@@ -139,14 +140,15 @@ impl Manifests {
         }
         let new = Version::new(&self.node, path, text, manifest);
         let is_kept = |old: &Version| {
-            old.manifest.is_same_pod(&new.manifest) && (self.has_run(old) || !self.has_run(&new))
+            old.manifest.is_same_pod(&new.manifest)
+                && (has_run(&self.root, &old.pod) || !has_run(&self.root, &new.pod))
         };
         if file.version.as_ref().is_some_and(is_kept) {
             return Ok(());
         }
         match &new.manifest.violation {
             // An earlier release has started the pod.
-            Some(why) if self.has_run(&new) => {
+            Some(why) if has_run(&self.root, &new.pod) => {
                 tracing::warn!(path, why, "correct this static pod with its next change")
             }
             Some(why) => return Err(why.clone()),
@@ -156,17 +158,13 @@ impl Manifests {
         Ok(())
     }
 
-    fn has_run(&self, version: &Version) -> bool {
-        self.root.join("pods").join(uid(&version.pod)).exists()
-    }
-
     /// Chooses one file for each name: not a backup such as `a.yaml.bak`, then the one in use, then the first.
     fn choose(&mut self) {
         let mut best: BTreeMap<(&str, &str), (_, &String)> = BTreeMap::new();
         for (path, file) in &self.files {
             let Some(version) = &file.version else { continue };
             let is_backup = ![".yaml", ".yml", ".json"].iter().any(|end| path.ends_with(end));
-            let own = ((is_backup, !file.is_chosen, !self.has_run(version)), path);
+            let own = ((is_backup, !file.is_chosen, !has_run(&self.root, &version.pod)), path);
             let known = best.entry((namespace(&version.pod), name(&version.pod))).or_insert(own);
             if *known != own {
                 let (used, ignored) = (own.min(*known).1, own.max(*known).1);
@@ -196,6 +194,11 @@ impl Version {
         let uid = hex::encode(&Sha256::digest([node, path, text].join("\0"))[..16]);
         Self { text: text.to_owned(), pod: Arc::new(manifest.pod(&uid)), manifest }
     }
+}
+
+/// Whether a kubelet with this root directory has admitted the pod, possibly before its restart.
+pub(super) fn has_run(root: &Path, pod: &Pod) -> bool {
+    root.join(POD_DIRECTORIES).join(uid(pod)).exists()
 }
 
 /// Reads all manifests. Hidden files are skipped, because editors use them for temporary copies.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use client::Change;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Manager, manifest::HASH_ANNOTATION};
+use super::{Manager, manifest::HASH_ANNOTATION, manifests::has_run};
 use crate::{
     cluster::mirrors::{has_ended, is_mirror_of, is_static},
     pod::{
@@ -52,7 +52,8 @@ impl Manager {
         }
         self.rejected_static_pods.lock().retain(|id, _| is_wanted(id));
         let missing = wanted.iter().filter(|pod| !known.iter().any(|(_, known)| is_same(known, pod)));
-        let (resumed, new): (Vec<_>, Vec<_>) = missing.partition(|pod| self.has_run(pod));
+        let (resumed, new): (Vec<_>, Vec<_>) =
+            missing.partition(|pod| has_run(&self.context.config.root, pod));
         for pod in resumed.into_iter().chain(new) {
             match self.remove_other_versions(pod).await {
                 Ok(true) => self.start_static_pod(pod),
@@ -69,11 +70,6 @@ impl Manager {
         reason == Some("Terminated") && !self.context.health.is_shutting_down()
     }
 
-    /// Whether the pod was admitted before the kubelet restarted.
-    fn has_run(&self, pod: &Pod) -> bool {
-        self.context.config.pod_dir(uid(pod)).exists()
-    }
-
     /// Kills the versions of a pod that an earlier kubelet has left, and returns whether there are none. Other orphans
     /// wait for the API server, which may be this very pod.
     async fn remove_other_versions(&self, pod: &Pod) -> runtime::Result<bool> {
@@ -87,7 +83,7 @@ impl Manager {
 
     fn start_static_pod(&self, pod: &Arc<Pod>) {
         let mut pods = self.pods.lock();
-        let is_resumed = self.has_run(pod) && !self.context.health.is_shutting_down();
+        let is_resumed = has_run(&self.context.config.root, pod) && !self.context.health.is_shutting_down();
         match if is_resumed { Ok(Vec::new()) } else { self.admit(pod, &pods) } {
             Ok(predecessors) => self.start_worker(&mut pods, pod.clone(), Ok(predecessors)),
             Err(failure) => {

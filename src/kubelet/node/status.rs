@@ -13,7 +13,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use kube::{
-    Api,
+    Api, ResourceExt,
     api::{ObjectMeta, Patch, PatchParams, PostParams},
 };
 use serde_json::{Value, json};
@@ -77,13 +77,10 @@ fn addresses(context: &Context) -> Vec<NodeAddress> {
 /// # Errors
 /// When the API server is unreachable or rejects the request.
 pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Option<&Node>) -> Result<Node> {
-    let api: Api<Node> = Api::all(kube.clone());
-    let name = &context.config.node;
     let mut node = Node {
         metadata: ObjectMeta {
-            name: Some(name.clone()),
+            name: Some(context.config.node.clone()),
             labels: Some(labels(context)),
-            annotations: Some(annotations()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
@@ -102,15 +99,25 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Op
     if let Some(deleted) = deleted {
         deletion::inherit(&mut node, deleted);
     }
+    create_or_relabel(&Api::all(kube.clone()), node, &labels(context)).await
+}
+
+async fn create_or_relabel(
+    api: &Api<Node>,
+    mut node: Node,
+    labels: &BTreeMap<String, String>,
+) -> Result<Node> {
+    node.annotations_mut().extend(annotations());
+    let name = &node.name_any();
     match api.create(&PostParams::default(), &node).await {
         Ok(node) => {
             tracing::info!(node = name, "registered");
             Ok(node)
         }
-        Err(error) if has_status_code(&error, 409) => relabel(context, &api).await,
+        Err(error) if has_status_code(&error, 409) => relabel(api, name, labels).await,
         // Admission may reject a label before the API server checks whether the Node exists.
         Err(error) if has_status_code(&error, 403) && api.get(name).await.is_ok() => {
-            relabel(context, &api).await
+            relabel(api, name, labels).await
         }
         Err(error) => Err(Error::api(format!("register node {name}"))(error)),
     }
@@ -118,9 +125,9 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Op
 
 /// Updates the labels and annotations of the existing Node. A rejected label must not take a working node out of
 /// service.
-async fn relabel(context: &Context, api: &Api<Node>) -> Result<Node> {
-    let (name, params) = (&context.config.node, PatchParams::default());
-    let patch = json!({"metadata": {"labels": labels(context), "annotations": annotations()}});
+async fn relabel(api: &Api<Node>, name: &str, labels: &BTreeMap<String, String>) -> Result<Node> {
+    let params = PatchParams::default();
+    let patch = json!({"metadata": {"labels": labels, "annotations": annotations()}});
     let failed = Error::api(format!("update the labels of node {name}"));
     match api.patch(name, &params, &Patch::Strategic(&patch)).await {
         Err(error) if has_status_code(&error, 403) || has_status_code(&error, 422) => {
@@ -204,7 +211,7 @@ fn status(
         capacity: Some(context.capacity.clone()),
         conditions: Some(conditions.collect()),
         daemon_endpoints: Some(NodeDaemonEndpoints {
-            kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(context.config.port) }),
+            kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(context.config.server.port) }),
         }),
         images: Some(inventory.images),
         features: inventory.features,
@@ -356,7 +363,50 @@ impl Inventory {
 
 #[cfg(test)]
 mod tests {
+    use axum::{
+        Json, Router,
+        http::StatusCode,
+        routing::{get, post},
+    };
+
     use super::*;
+
+    /// Registers a node with an API server that answers its creation with `code`, and a patch of labels with
+    /// `relabel_code`. Returns the metadata of the request that it has accepted.
+    async fn accepted(code: u16, relabel_code: u16) -> ObjectMeta {
+        let answer = |code: u16, body: Value| {
+            let refusal = json!({"status": "Failure", "message": "no", "reason": "No", "code": code});
+            let body = if code < 300 { body } else { refusal };
+            std::future::ready((StatusCode::from_u16(code).unwrap(), Json(body)))
+        };
+        let patch = move |Json(patch): Json<Value>| {
+            answer(if patch["metadata"]["labels"].is_null() { 200 } else { relabel_code }, patch)
+        };
+        let routes = Router::new()
+            .route("/api/v1/nodes", post(move |Json(node): Json<Value>| answer(code, node)))
+            .route("/api/v1/nodes/n", get(move || answer(200, json!({"metadata": {}}))).patch(patch));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut config =
+            kube::Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
+        config.root_cert = Some(Vec::new());
+        let mut server = tokio::task::JoinSet::new();
+        server.spawn(async move { axum::serve(listener, routes).await });
+        let api = Api::all(client::Client::new(config, "kubelet").unwrap().kube());
+        let node = serde_json::from_value(json!({"metadata": {"name": "n", "labels": {"a": "b"}}})).unwrap();
+        create_or_relabel(&api, node, &[("a".into(), "b".into())].into()).await.unwrap().metadata
+    }
+
+    #[tokio::test]
+    async fn new_and_existing_nodes_ask_the_controller_manager_to_attach_volumes() {
+        for (code, relabel_code, has_labels) in
+            [(201, 200, true), (409, 200, true), (409, 422, false), (403, 403, false)]
+        {
+            let metadata = accepted(code, relabel_code).await;
+            let expect = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+            let got = (json!(metadata.annotations), metadata.labels.is_some());
+            assert_eq!(got, (expect, has_labels), "{code} {relabel_code}");
+        }
+    }
 
     #[test]
     fn the_runtimes_features_and_largest_images_are_listed() {

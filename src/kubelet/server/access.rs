@@ -14,7 +14,7 @@ use client::{Attributes, Reviews, User};
 use futures::future::OptionFuture;
 
 use super::app::text;
-use crate::Config;
+use crate::config::{Config, Server};
 
 /// Paths with their own subresource; all others need `nodes/proxy`.
 const SUBRESOURCES: [(&str, &[&str]); 8] = [
@@ -31,7 +31,8 @@ const SUBRESOURCES: [(&str, &[&str]); 8] = [
 /// Authenticates and authorizes requests.
 pub(super) struct Access {
     reviews: Reviews,
-    config: Config,
+    node: String,
+    config: Server,
 }
 
 /// The verb of a request, and the node subresources that allow it, the narrowest first.
@@ -51,8 +52,8 @@ fn attributes(method: &Method, path: &str) -> (&'static str, &'static [&'static 
 }
 
 impl Access {
-    pub(super) fn new(kube: kube::Client, config: Config) -> Self {
-        Self { reviews: Reviews::new(kube), config }
+    pub(super) fn new(kube: kube::Client, config: &Config) -> Self {
+        Self { reviews: Reviews::new(kube), node: config.node.clone(), config: config.server.clone() }
     }
 
     /// The identity of a verified client certificate.
@@ -64,7 +65,7 @@ impl Access {
     }
 
     async fn allows(&self, user: &User, verb: &'static str, subresource: &'static str) -> Option<bool> {
-        let attributes = || Attributes::Node { verb, name: self.config.node.clone(), subresource };
+        let attributes = || Attributes::Node { verb, name: self.node.clone(), subresource };
         if self.config.always_allow { Some(true) } else { self.reviews.allows(user, attributes()).await }
     }
 }

@@ -15,7 +15,7 @@ use crate::{
         probe::handlers,
     },
     podspec::{find_any, full_name, spec, uid},
-    runtime::RuntimeError,
+    runtime::{Runtime, RuntimeError},
 };
 
 /// A postStart hook has no timeout upstream; this limit only ends one that hangs.
@@ -31,7 +31,12 @@ pub(super) async fn post_start(
 ) -> Outcome {
     let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
     let Some(hook) = hook else { return Ok(()) };
-    let running = run_hook(shared, Target { pod, container, id, ips }, hook, POST_START_TIMEOUT);
+    let running = run_hook(
+        shared.context.runtime.as_ref(),
+        Target { pod, container, id, ips },
+        hook,
+        POST_START_TIMEOUT,
+    );
     let Some(Err(message)) = shared.termination.run_until_cancelled(running).await else { return Ok(()) };
     let name = container.name.clone();
     tracing::debug!(pod = %full_name(pod), container = name, message, "postStart hook failed");
@@ -51,7 +56,7 @@ struct Target<'a> {
 }
 
 async fn run_hook(
-    shared: &Shared,
+    runtime: &dyn Runtime,
     target: Target<'_>,
     hook: &LifecycleHandler,
     limit: Duration,
@@ -63,7 +68,7 @@ async fn run_hook(
     let action = async {
         if let Some(exec) = &hook.exec {
             let command = exec.command.as_deref().unwrap_or_default();
-            let done = handlers::exec_hook(shared.context.runtime.as_ref(), target.id, command, limit).await;
+            let done = handlers::exec_hook(runtime, target.id, command, limit).await;
             return done.map_err(|why| failed("Exec", &format!("[{}]", command.join(" ")), why));
         }
         if let Some(get) = &hook.http_get {
@@ -112,7 +117,7 @@ impl Stop {
         };
         let limit = Duration::from_secs(u64::try_from(self.grace).unwrap_or(1));
         let target = Target { pod: &pod, container, id: &self.id, ips: &self.ips };
-        if let Err(message) = run_hook(&shared, target, hook, limit).await {
+        if let Err(message) = run_hook(shared.context.runtime.as_ref(), target, hook, limit).await {
             tracing::debug!(pod = %full_name(&pod), container = self.name, message, "preStop hook failed");
             record_event(
                 &shared.context,
@@ -145,4 +150,38 @@ fn report_kill_failure(
         format!("error killing pod: failed to {action:?} for {target:?} with {action}Error: {error:?}");
     record_event(&shared.context, pod, None, true, "FailedKillPod", message.clone());
     Failure::new("FailedKillPod", message)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fake_runtime::Fake;
+
+    #[tokio::test]
+    async fn a_failed_hook_says_what_ran_and_how_it_ended() {
+        let runtime = Fake::default();
+        runtime.exit_execs_with(3);
+        let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let container = Container { name: "a".into(), ..Container::default() };
+        for (hook, what, why) in [
+            (
+                json!({"exec": {"command": ["sh", "-c", "work"]}}),
+                "Exec lifecycle hook ([sh -c work])",
+                "command 'sh -c work' exited with 3: err\n, message: \"out\\nerr\\n\"",
+            ),
+            (
+                json!({"httpGet": {"port": 1, "path": "/up"}}),
+                "HTTP lifecycle hook (/up)",
+                "Get \"http://127.0.0.1:1/up\": dial tcp 127.0.0.1:1: connect: connection refused",
+            ),
+        ] {
+            let target = Target { pod: &pod, container: &container, id: "c", ips: &["127.0.0.1".into()] };
+            let hook = serde_json::from_value(hook).unwrap();
+            let expect = format!("{what} for Container \"a\" in Pod \"p_n(u)\" failed - error: {why}");
+            assert_eq!(run_hook(&runtime, target, &hook, POST_START_TIMEOUT).await, Err(expect));
+        }
+    }
 }

@@ -34,6 +34,7 @@ struct Inner {
     failures: VecDeque<(&'static str, String)>,
     events: VecDeque<mpsc::Receiver<String>>,
     hangs: bool,
+    exec_answer: cri::ExecSyncResponse,
     faults: BTreeMap<String, Fault>,
     recovered: CancellationToken,
     calls: Vec<String>,
@@ -63,6 +64,12 @@ impl Fake {
     /// Makes every later `exec_sync` hang.
     pub(crate) fn hang(&self) {
         self.inner.lock().hangs = true;
+    }
+
+    /// Makes every later `exec_sync` print `out` and `err` to its two streams, and exit with this code.
+    pub(crate) fn exit_execs_with(&self, exit_code: i32) {
+        let (stdout, stderr) = (b"out\n".to_vec(), b"err\n".to_vec());
+        self.inner.lock().exec_answer = cri::ExecSyncResponse { stdout, stderr, exit_code };
     }
 
     /// Makes every stop of this container or sandbox, or pull of this image, fail until [`Self::recover`]. A
@@ -320,7 +327,7 @@ impl Runtime for Fake {
         if hangs {
             std::future::pending::<()>().await;
         }
-        Ok(cri::ExecSyncResponse::default())
+        Ok(self.inner.lock().exec_answer.clone())
     }
 
     async fn exec(&self, request: cri::ExecRequest) -> Result<String> {

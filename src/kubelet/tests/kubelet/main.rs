@@ -11,6 +11,7 @@ mod eviction;
 #[expect(dead_code, reason = "the unit tests use the rest")]
 mod fake_runtime;
 mod files;
+mod hooks;
 mod host;
 mod lifecycle;
 mod pulls;

@@ -60,6 +60,48 @@ async fn limits(context: &Context, id: &str) -> (u64, u64) {
     (numbers.next().unwrap(), numbers.next().unwrap())
 }
 
+fn resize(kubelet: &Kubelet, api: &Api, spec: Value) {
+    let mut resized = api.pod("app").unwrap();
+    resized.spec = serde_json::from_value(spec).unwrap();
+    let resized = Arc::new(api.put(resized));
+    kubelet.manager.on_change(&Change { old: Some(resized.clone()), new: Some(resized) });
+}
+
+/// The message of a resize that has failed, without the numbers of bytes in use.
+fn resize_error(api: &Api) -> Option<String> {
+    let mut conditions = api.pod("app")?.status?.conditions?.into_iter();
+    let failed =
+        conditions.find(|one| one.type_ == "PodResizeInProgress" && one.reason == Some("Error".into()));
+    let message = failed?.message?;
+    let parts = message.split("usage (").map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()));
+    Some(parts.collect::<Vec<_>>().join("usage ("))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_memory_limit_is_not_decreased_below_the_usage() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    let context = context(&machine, &api);
+    until_runtime_is_ready(&context).await;
+    let with_limit = |memory: &str| {
+        let resources = json!({"limits": {"cpu": "1", "memory": memory}, "requests": {"memory": "1Mi"}});
+        json!({"nodeName": "t1", "terminationGracePeriodSeconds": 1, "containers": [
+            {"name": "app", "image": "test.local/box:1", "command": ["sleep", "100000"], "resources": resources}]})
+    };
+    let kubelet = Kubelet::start(&context, vec![api.put(pod("app", with_limit("64Mi")))]);
+    until("the pod is ready", TIMEOUT, || status(&api).ready).await;
+    let fill = "busybox head -c 30000000 /dev/zero >/dev/shm/data; echo $?";
+    assert_eq!(output(&context, &id(&api), &["sh", "-c", fill]).await, "0");
+
+    resize(&kubelet, &api, with_limit("20Mi"));
+    until("the resize fails", TIMEOUT, || resize_error(&api).is_some()).await;
+    let expect = "cannot decrease memory limits: [attempting to set pod memory limit (20971520) below current \
+                  usage (), attempting to set container \"app\" memory limit (20971520) below current usage ()]";
+    assert_eq!(resize_error(&api).unwrap(), expect);
+    assert_eq!((limits(&context, &id(&api)).await.1, status(&api).restart_count), (64 << 20, 0));
+    kubelet.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_survives_its_sandbox() {
     let machine = Machine::start();
@@ -73,10 +115,7 @@ async fn a_pod_survives_its_sandbox() {
     until("the pod is ready", TIMEOUT, || status(&api).ready).await;
     assert_eq!(limits(&context, &id(&api)).await, (10_000, 64 << 20));
 
-    let mut resized = api.pod("app").unwrap();
-    resized.spec = serde_json::from_value(app(2)).unwrap();
-    let resized = Arc::new(api.put(resized));
-    kubelet.manager.on_change(&Change { old: Some(resized.clone()), new: Some(resized) });
+    resize(&kubelet, &api, app(2));
     until("the new limit is enacted", TIMEOUT, || cpu_limit(&api).as_deref() == Some("200m")).await;
     assert_eq!(limits(&context, &id(&api)).await, (20_000, 128 << 20));
     assert_eq!(status(&api).restart_count, 0);
