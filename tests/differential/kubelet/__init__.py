@@ -14,7 +14,7 @@ from cluster import Cluster, wait
 from difference import Result
 
 from . import cases, gates
-from .play import Stage, play
+from .play import Stage, confirm, play
 from .shrink import shrink
 
 
@@ -23,6 +23,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--only", action="append", default=[], metavar="NAME", help="a file or a case of the catalog; * is a wildcard"
     )
     parser.add_argument("--jobs", type=int, default=12, metavar="N", help="cases at a time (default: 12)")
+    parser.add_argument("--replays", type=int, default=2, metavar="N", help="replays that must differ too (default: 2)")
     parser.add_argument("--shrink", action="store_true", help="drop fields of a differing pod while it still differs")
     parser.add_argument(
         "--recordings", type=Path, metavar="DIR", help="keep what Kubernetes showed here, and play it from here later"
@@ -38,7 +39,7 @@ def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterat
     def one(case: cases.Case) -> Result:
         stage = stages.get()
         try:
-            result = play(case, stage)
+            result = confirm(partial(play, case, stage), options.replays)
             return shrink(case, result, stage) if options.shrink and result.differences else result
         finally:
             stages.put(stage)

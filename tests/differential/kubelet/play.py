@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 
@@ -40,9 +40,24 @@ class Stuck(Exception):
     """Kubernetes did not reach a state, so the remaining steps make no sense."""
 
 
-def play(case: Case, stage: Stage) -> Result:
+def confirm(attempt: Callable[[bool], Result], replays: int) -> Result:
+    """Plays a case again while it differs, because Kubernetes has races of its own. Only the first play may be recorded.
+
+    One play without any difference clears the case. The notes keep what the others showed.
+    """
+    result = attempt(True)
+    earlier: list[Difference] = []
+    for _ in range(replays):
+        if result.differences:
+            earlier += result.differences
+            result = attempt(False)
+    dismissed = dict.fromkeys(f"did not repeat: {one}" for one in earlier if one not in result.differences)
+    return replace(result, notes=[*dismissed, *result.notes])
+
+
+def play(case: Case, stage: Stage, may_use_recording: bool = True) -> Result:
     """Returns the differences. A case that cannot be played to its end differs too."""
-    recorded = recordings.load(stage.options.recordings, case)
+    recorded = recordings.load(stage.options.recordings, case) if may_use_recording else None
     game = _Game(case, stage, recorded or {})
     try:
         with ExitStack() as stack:

@@ -6,8 +6,11 @@ import re
 from cluster import Json
 
 STATUS_LISTS = ("initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses")
-# Events by chance: a kubelet's cache is slow, or a probe meets a container that has just exited.
-NOISE = re.compile(r"failed to sync \w+ cache|probe errored .*(no running task|CONTAINER_EXITED|stopped|not found$)")
+# Events by chance: a kubelet's cache or the node authorizer is slow, or a probe meets a container that has just exited.
+NOISE = re.compile(
+    r"failed to sync \w+ cache|no relationship found between node"
+    r"|probe errored .*(no running task|CONTAINER_EXITED|stopped|not found$)"
+)
 
 
 def containers(pod: Json) -> list[Json]:

@@ -16,3 +16,7 @@
   manual: Records the event `MissSchedule`
 - pattern: '^preemption.*(/volumesAttached: .*kubernetes.io/iscsi/.*|SuccessfulAttachVolume: Kubernetes true), Trireme null$'
   manual: 'Not supported for volumes: the types `iscsi`'
+- pattern: '^budget(s-\d+|-relabel) /events/PodDisruptionBudget/pdb/Normal NoPods: Kubernetes null,'
+  manual: A pod loses the label by which a PodDisruptionBudget selects it
+- pattern: '^budget-relabel /PodDisruptionBudget/pdb/status/.*, Trireme (0|"False"|"InsufficientPods")$'
+  manual: A pod loses the label by which a PodDisruptionBudget selects it

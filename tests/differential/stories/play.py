@@ -15,6 +15,7 @@ from difference import Difference, Known
 from stories import timers
 from stories.actions import Actor
 from stories.mirror import Mirror, Snapshot
+from stories.races import is_race
 from stories.recording import Take
 from stories.view import View
 from stories.stage import Stage
@@ -25,17 +26,6 @@ LAST_QUIET = 2.5
 # A side that creates this many objects without settling, or changes for this many seconds, never settles.
 RUNAWAY, RESTLESS = 60, 200
 STALLED = 90
-
-
-# Reasons of events that report a lost race or a retry, and so depend on timing.
-RACY_EVENTS = {
-    "CIDRAssignmentFailed",
-    "FailedDelete",
-    "FailedToCreateEndpoint",
-    "FailedToUpdateEndpoint",
-    "FailedToUpdateEndpointSlices",
-    "FailedUpdate",
-}
 
 
 class Interrupted(Exception):
@@ -200,12 +190,12 @@ class Play:
     def _compare(self, upstream: Json, ours: Json) -> list[Difference]:
         if upstream == ours:
             return []
-        return [one for one in self._judge.known.compare(self._name, upstream, ours) if self._counts(one)]
+        found = self._judge.known.compare(self._name, upstream, ours)
+        return [one for one in found if self._counts(one) and not is_race(one, upstream, ours)]
 
     def _counts(self, difference: Difference) -> bool:
-        is_racy = difference.path.startswith("/events/") and difference.path.rpartition(" ")[2] in RACY_EVENTS
         is_ignored = self._judge.ignore and self._judge.ignore.search(str(difference))
-        return not (is_racy or is_ignored or signature(difference) in self._reported)
+        return not (is_ignored or signature(difference) in self._reported)
 
     def _nudge(self, found: list[Difference]) -> None:
         """Makes Kubernetes look at its DaemonSets again, whose status it leaves stale after some changes of nodes."""

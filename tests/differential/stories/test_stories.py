@@ -8,6 +8,7 @@ from difference import Difference, between
 
 from stories import actions, manifests, story, subjects, verdict
 from stories.play import Outcome, signature
+from stories.races import is_race
 from stories.view import Names, View, essence, view
 
 FAULT = Difference("/Job/job/status/failed", 1, None)
@@ -51,6 +52,34 @@ class Verdict(unittest.TestCase):
         replays = iter([Outcome([(1, FAULT), (2, race)]), Outcome([(1, FAULT)])])
         outcome, dismissed = verdict.confirm(lambda _: next(replays), [], Outcome([(1, FAULT), (2, race)]), 2)
         self.assertEqual((outcome.findings, dismissed), ([(1, FAULT)], [race]))
+
+
+def _pod(*owners: str, deleted: str | None = "TIME") -> Json:
+    references = [{"kind": "Job", "name": name} for name in owners]
+    return {"Job/live": {}, "Pod/p": {"metadata": {"ownerReferences": references, "deletionTimestamp": deleted}}}
+
+
+def _events(*reasons: str) -> Json:
+    return {"events": {f"CronJob/c/Normal {reason}": True for reason in reasons}}
+
+
+class Races(unittest.TestCase):
+    def test_a_race_excuses_no_similar_difference(self) -> None:
+        for upstream, ours, expected in [
+            (_pod("a"), _pod("a", "b"), True),
+            (_pod("a"), _pod("b"), True),
+            (_pod(), _pod("a"), False),
+            (_pod("live"), _pod("live", "b"), False),
+            (_pod("a", deleted=None), _pod("a", "b", deleted=None), False),
+            (_events("MissingJob", "SuccessfulDelete"), _events("SuccessfulDelete"), True),
+            (_events("SuccessfulDelete"), _events("MissingJob", "SuccessfulDelete"), False),
+            (_events("MissingJob"), _events(), False),
+            ({"message": "exceeded quota: a, used: 1"}, {"message": "exceeded quota: b, used: 2"}, True),
+            ({"message": "exceeded quota: a, used: 1"}, {"message": "exceeded quota: a, used: 2"}, False),
+            ({"message": "exceeded quota: a, used: 1"}, {}, False),
+        ]:
+            with self.subTest(upstream=upstream, ours=ours):
+                self.assertEqual([is_race(one, upstream, ours) for one in between(upstream, ours)], [expected])
 
 
 def _side(prefix: str, digest: str, pods: dict[str, tuple[str, str]]) -> View:

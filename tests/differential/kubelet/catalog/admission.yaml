@@ -20,16 +20,18 @@ critical-without-victims:
   spec: {priorityClassName: system-node-critical, containers: [resources: {limits: {cpu: 1m, hugepages-2Mi: 2Mi}}]}
   steps: [wait: Failed UnexpectedAdmissionError]
 
+# These containers ignore SIGTERM. In Kubernetes, an evicted pod may succeed if they exit with 0.
 over-container-limit:
   spec:
     containers:
-      - {script: dd if=/dev/zero of=/file bs=1M count=4, resources: {limits: {ephemeral-storage: 3M}}}
-      - {name: other, resources: {limits: {ephemeral-storage: 50Mi}}}
+      - {script: dd if=/dev/zero of=/file bs=1M count=4; exec sleep 3600, resources: {limits: {ephemeral-storage: 3M}}}
+      - {name: other, script: exec sleep 3600, resources: {limits: {ephemeral-storage: 50Mi}}}
   steps: [wait: Failed Evicted !PodReadyToStartContainers]
 
 over-volume-limit:
   spec:
-    containers: [{script: dd if=/dev/zero of=/v/file bs=1M count=4, volumeMounts: [{name: v, mountPath: /v}]}]
+    containers:
+      - {script: dd if=/dev/zero of=/v/file bs=1M count=4; exec sleep 3600, volumeMounts: [{name: v, mountPath: /v}]}
     volumes: [{name: v, emptyDir: {sizeLimit: "3000000"}}]
   steps: [wait: Failed Evicted !PodReadyToStartContainers]
 
@@ -66,4 +68,5 @@ static:
     - sleep: 5
     - kubectl: [exec, agent-w1, --, ls, /mark]
     - host: rm <host>/manifests/<namespace>.yaml
-    - kubectl: [wait, --for=delete, pod/agent-w1, --timeout=50s, --output=name]
+    # kubectl prints the pod only if it still finds it.
+    - kubectl: [wait, --for=delete, pod/agent-w1, --timeout=50s, "--output=jsonpath={.none}"]

@@ -55,9 +55,10 @@ own-restart-policies:
     - exit: {on-failure: 0}
     - wait: Failed !PodReadyToStartContainers
 
+# With the pod's policy Never, Kubernetes' API server refuses the status of the restarted init container.
 init-restart-rules:
   spec:
-    restartPolicy: Never
+    restartPolicy: OnFailure
     initContainers:
       - name: init
         restartPolicy: Never

@@ -1,7 +1,7 @@
 # Probes and lifecycle hooks.
 .server: &server |
   mkdir -p /www/cgi-bin /www/folder
-  printf '#!/bin/sh\n(env | grep -E "^(HTTP_|REQUEST_URI)" | sed "s,/1\\.[0-9]*$,,"| sort) >/www/$$\nmv /www/$$ "/tmp/$PATH_INFO"\necho' >/www/cgi-bin/record
+  printf '#!/bin/sh\n(env | grep -E "^(HTTP_|REQUEST_URI)" | sed "s,/1\\.[0-9]*$,,"| sort) >"/www/$PATH_INFO"\nmv "/www/$PATH_INFO" "/tmp/$PATH_INFO"\necho' >/www/cgi-bin/record
   printf '#!/bin/sh\nsleep 5\necho' >/www/cgi-bin/slow
   printf '#!/bin/sh\necho "Status: 302"; echo "Location: http://other.test/"; echo; echo moved' >/www/cgi-bin/away
   chmod +x /www/cgi-bin/*

@@ -61,7 +61,7 @@ resize-below-usage:
   spec: {containers: [{script: dd if=/dev/zero of=/dev/shm/held bs=1M count=30, resources: *small}]}
   steps:
     - wait: Ready
-    - sleep: 3
+    - sleep: 30  # Kubernetes measures the pod's usage only now and then.
     - resize: {spec: {containers: [{name: main, resources: {limits: {memory: 20Mi}}}]}}
     - nudge: PodResizeInProgress=Error
 

@@ -23,10 +23,13 @@ def _fail(d: Draft) -> list[Step]:
 
 
 def _leave(d: Draft) -> list[Step]:
-    """The pods of a deleted node stay for a minute, so most nodes are emptied first."""
+    """The pods of a deleted node stay for a minute, so most nodes are emptied first.
+
+    Kubernetes then removes them in random order, and that order decides which pods a StatefulSet creates first.
+    """
     node = d.node()
     drain: list[Step] = [{"taint": node, "key": "drain", "effect": "NoExecute"}]
-    return [*d.pick(drain, drain, drain, []), {"delete": node}]
+    return [*d.pick(drain, drain, drain, drain if "StatefulSet" in d.apps.values() else []), {"delete": node}]
 
 
 def _retire(d: Draft) -> list[Step]:
