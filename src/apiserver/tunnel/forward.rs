@@ -47,14 +47,12 @@ pub(crate) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
     }
 }
 
-/// Whether a container runtime has refused the method or the protocols of a client's upgrade. A kubelet also
-/// answers 403, to an API server that it does not authorize, but with a text and without a list of protocols.
+/// Whether a container runtime has refused the protocols of a client's upgrade. A kubelet also answers 403,
+/// to an API server that it does not authorize, but with a text and without a list of protocols.
 pub(crate) fn refuses_handshake(answer: &Response) -> bool {
     let has = |name: &str| answer.headers().contains_key(name);
-    match answer.status() {
-        StatusCode::FORBIDDEN => has("x-accepted-stream-protocol-versions") || !has("content-type"),
-        code => code == StatusCode::METHOD_NOT_ALLOWED,
-    }
+    answer.status() == StatusCode::FORBIDDEN
+        && (has("x-accepted-stream-protocol-versions") || !has("content-type"))
 }
 
 /// An error status without a reason, as upstream returns when a node does not respond.

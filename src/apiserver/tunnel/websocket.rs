@@ -128,6 +128,16 @@ pub(crate) fn remote_command(
     })
 }
 
+/// Completes the handshake only to send a failure on the error channel, where clients expect it.
+pub(crate) fn refuse(upgrade: WebSocketUpgrade, status: &Status) -> Response {
+    let message = [vec![ERROR], serde_json::to_vec(status).unwrap_or_default()].concat();
+    upgraded(upgrade, async move |socket| {
+        let (mut client, from_client) = socket.split();
+        let _ = client.send(Message::Binary(message.into())).await;
+        close(client, from_client).await;
+    })
+}
+
 /// An exec or attach session: the client, the connection to the kubelet, and the SPDY stream of each channel.
 struct Session<'w> {
     client: Sender,

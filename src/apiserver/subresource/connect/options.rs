@@ -49,7 +49,7 @@ pub(super) fn container(pod: &Object, named: Option<&str>) -> api::Result<String
 }
 
 /// The kubelet's query for logs.
-pub(super) fn log(query: &Query) -> api::Result<String> {
+pub(super) fn log(pod: &str, query: &Query) -> api::Result<String> {
     let mut errors = Vec::new();
     let mut pairs = Vec::new();
     for flag in ["follow", "previous", "timestamps"] {
@@ -91,7 +91,7 @@ pub(super) fn log(query: &Query) -> api::Result<String> {
     if errors.is_empty() {
         Ok(encode(&pairs))
     } else {
-        Err(Status::invalid(&GroupKind { group: String::new(), kind: "PodLogOptions".into() }, "", errors))
+        Err(Status::invalid(&GroupKind { group: String::new(), kind: "PodLogOptions".into() }, pod, errors))
     }
 }
 
@@ -187,12 +187,13 @@ mod tests {
         let check = |found: api::Result<String>, expect: &str| assert_eq!(text(&found), expect);
         let q = Query::parse;
         check(
-            log(&q("follow=true&tailLines=10&timestamps=true&x=y")),
+            log("p", &q("follow=true&tailLines=10&timestamps=true&x=y")),
             "follow=true&timestamps=true&tailLines=10",
         );
-        check(log(&q("sinceTime=2026-01-01T00:00:00Z")), "sinceTime=2026-01-01T00%3A00%3A00Z");
-        assert!(
-            log(&q("tailLines=-1")).unwrap_err().message().contains("must be greater than or equal to 0")
+        check(log("p", &q("sinceTime=2026-01-01T00:00:00Z")), "sinceTime=2026-01-01T00%3A00%3A00Z");
+        assert_eq!(
+            log("p", &q("tailLines=-1")).unwrap_err().message(),
+            "PodLogOptions \"p\" is invalid: tailLines: Invalid value: -1: must be greater than or equal to 0"
         );
         check(
             streams(&q("command=sh&command=-c&command=a b&stdin=true&tty=true&stdout=1"), true),

@@ -40,7 +40,7 @@ pub(super) async fn log(
     if info.verb != "get" {
         return Err(Status::method_not_supported(&pods.group_resource(), info.verb));
     }
-    let query = options::log(&info.query)?;
+    let query = options::log(&info.name, &info.query)?;
     let pod = server.get(&pods, &info.namespace, &info.name).await?;
     let container = options::container(&pod, info.query.get("container"))?;
     let node = pod.str_at("spec.nodeName");
@@ -75,10 +75,19 @@ fn text_response(body: Body) -> Response {
     response
 }
 
+async fn error_text(answer: Response) -> String {
+    let bytes = axum::body::to_bytes(answer.into_body(), MAX_ERROR_BYTES).await.unwrap_or_default();
+    String::from_utf8_lossy(&bytes).trim().to_owned()
+}
+
+/// Whether the kubelet has refused the API server's credentials, which a client must not mistake for its own.
+fn refuses_server(answer: &Response) -> bool {
+    matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+}
+
 /// Converts the kubelet's error response to a Status.
 async fn error_of(code: StatusCode, answer: Response) -> Status {
-    let bytes = axum::body::to_bytes(answer.into_body(), MAX_ERROR_BYTES).await.unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes).trim().to_owned();
+    let text = error_text(answer).await;
     match code {
         StatusCode::BAD_REQUEST => Status::bad_request(text),
         StatusCode::NOT_FOUND => Status::new(Reason::NotFound, text),
@@ -124,7 +133,12 @@ pub(super) async fn stream(
         let upgrade = websocket::upgrade(request, &[protocol]).await?;
         let stopping = server.stopping().clone();
         return match forward::spdy(&target, &path, backend, server.stopping()).await? {
-            Err(refusal) => Err(error_of(refusal.status(), refusal).await),
+            Err(refusal) if refuses_server(&refusal) => Err(error_of(refusal.status(), refusal).await),
+            Err(refusal) if protocol == websocket::V5 => {
+                let why = format!("unable to upgrade connection: {}", error_text(refusal).await);
+                Ok(websocket::refuse(upgrade, &Status::internal(why)))
+            }
+            Err(refusal) => Ok(refusal),
             Ok(kubelet) if protocol == websocket::V5 => {
                 Ok(websocket::remote_command(upgrade, kubelet, websocket::channels(&query), stopping))
             }
@@ -132,11 +146,10 @@ pub(super) async fn stream(
         };
     }
     let answer = forward::forward(&target, &path, request, server.stopping()).await?;
-    match answer.status() {
-        StatusCode::SWITCHING_PROTOCOLS => Ok(answer),
-        _ if forward::refuses_handshake(&answer) => Ok(answer),
-        code => Err(error_of(code, answer).await),
+    if refuses_server(&answer) && !forward::refuses_handshake(&answer) {
+        return Err(error_of(answer.status(), answer).await);
     }
+    Ok(answer)
 }
 
 /// Requires the verb `create`. A WebSocket starts with a GET, which is authorized only as `get`.

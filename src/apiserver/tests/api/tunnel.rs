@@ -24,6 +24,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_util::sync::CancellationToken;
 
 const POD: &str = "/api/v1/namespaces/default/pods/p";
+const NOT_RUNNING: &str = "container not found (\"waiting\")";
 
 #[test]
 fn tunnels_reach_a_kubelet() {
@@ -42,6 +43,9 @@ async fn kubelet(mut request: Request) -> Response {
         ));
         *answer.status_mut() = StatusCode::BAD_REQUEST;
         return answer;
+    }
+    if uri.starts_with("/exec/default/p/waiting") {
+        return (StatusCode::INTERNAL_SERVER_ERROR, NOT_RUNNING).into_response();
     }
     if !uri.starts_with("/exec/") && !uri.starts_with("/portForward/") {
         return Response::new(Body::from(format!("{} {uri}", request.method())));
@@ -157,6 +161,7 @@ async fn inside() {
         );
     }
     websockets(&api).await;
+    refusals(&api).await;
 
     point_node(&api, "w1", kubelet("kube-apiserver").await).await;
     check(&api, &format!("{POD}/log?container=c"), 500, "does not belong to the kubelet of node w1").await;
@@ -206,6 +211,22 @@ async fn websockets(api: &Api) {
     assert_eq!(unknown.err(), Some(400));
 }
 
+/// The kubelet's refusal reaches the client unchanged, but for protocol v5, where it is a Status on the error
+/// channel.
+async fn refusals(api: &Api) {
+    for headers in [
+        [("upgrade", "SPDY/3.1"), ("x-stream-protocol-version", "v4.channel.k8s.io")],
+        [("upgrade", "websocket"), ("sec-websocket-protocol", "v4.channel.k8s.io")],
+    ] {
+        assert_eq!(exec_in(api, "waiting", &headers).await, (500, NOT_RUNNING.to_owned()));
+    }
+    let path = format!("{POD}/exec?container=waiting&command=ls&stdout=true");
+    let said = talk(api, &path, "v5.channel.k8s.io", &[]).await;
+    let status: serde_json::Value = serde_json::from_str(said[0].strip_prefix('\u{3}').unwrap()).unwrap();
+    let message = format!("Internal error occurred: unable to upgrade connection: {NOT_RUNNING}");
+    assert_eq!((&status["message"], &status["code"], said.len()), (&json!(message), &json!(500), 1));
+}
+
 /// Sends these messages over a WebSocket. Returns all messages until the server closes it. The server must
 /// select the first of the protocols.
 async fn talk(api: &Api, path: &str, protocols: &str, say: &[&'static [u8]]) -> Vec<String> {
@@ -243,14 +264,18 @@ async fn make_pod(api: &Api) {
     }
 }
 
-/// Upgrades an exec request and sends "ping". Returns the status code and the reply.
 async fn exec(api: &Api, headers: &[(&'static str, &'static str)]) -> (u16, String) {
+    exec_in(api, "c", headers).await
+}
+
+/// Upgrades an exec request and sends "ping". Returns the status code, and the reply or the refusal.
+async fn exec_in(api: &Api, container: &str, headers: &[(&'static str, &'static str)]) -> (u16, String) {
     let stream = tls(api, Some("admin"), &[]).await;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection.with_upgrades());
     let mut request = http::Request::builder()
         .method(if headers[0].1 == "websocket" { "GET" } else { "POST" })
-        .uri(format!("{POD}/exec?container=c&command=ls&stdout=true"))
+        .uri(format!("{POD}/exec?container={container}&command=ls&stdout=true"))
         .header("host", "localhost")
         .header("connection", "Upgrade");
     for (name, value) in headers {
@@ -259,7 +284,8 @@ async fn exec(api: &Api, headers: &[(&'static str, &'static str)]) -> (u16, Stri
     let mut answer = sender.send_request(request.body(Body::empty()).unwrap()).await.unwrap();
     let code = answer.status().as_u16();
     if code != 101 {
-        return (code, String::new());
+        let body = axum::body::to_bytes(Body::new(answer.into_body()), usize::MAX).await.unwrap();
+        return (code, String::from_utf8_lossy(&body).into_owned());
     }
     let mut stream = TokioIo::new(hyper::upgrade::on(&mut answer).await.unwrap());
     stream.write_all(b"ping").await.unwrap();
