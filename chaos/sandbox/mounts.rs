@@ -34,8 +34,10 @@ pub(crate) fn make_shared() -> Result<()> {
 
 /// The mount points below `folder` in the order in which they were mounted.
 fn mount_points_below(table: &str, folder: &Path) -> Vec<String> {
+    // The kernel lists paths without symbolic links.
+    let folder = folder.canonicalize().unwrap_or_else(|_| folder.into());
     let points = table.lines().filter_map(|l| l.split(' ').nth(4)).map(unescape);
-    points.filter(|p| Path::new(p).starts_with(folder)).collect()
+    points.filter(|p| Path::new(p).starts_with(&folder)).collect()
 }
 
 /// The kernel writes space, tab, newline and backslash as octal numbers.
@@ -52,5 +54,13 @@ mod tests {
         let table = "1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 8:1 / /s/w1/a rw - tmpfs t rw\n3 1 8:1 / /s/w10 rw - tmpfs t rw\n\
                      4 2 8:1 / /s/w1/a/b\\040c rw - tmpfs t rw\n";
         assert_eq!(mount_points_below(table, Path::new("/s/w1")), ["/s/w1/a", "/s/w1/a/b c"]);
+    }
+
+    #[test]
+    fn mount_points_are_found_through_a_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let link = folder.path().join("link");
+        std::os::unix::fs::symlink("/dev", &link).unwrap();
+        assert_eq!(mount_points_below("2 1 8:1 / /dev/a rw - tmpfs t rw\n", &link), ["/dev/a"]);
     }
 }
