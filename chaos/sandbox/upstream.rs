@@ -145,6 +145,8 @@ fn apiserver_flags(_: &Host) -> Vec<String> {
         "--requestheader-username-headers=X-Remote-User",
         "--requestheader-group-headers=X-Remote-Group",
         "--requestheader-extra-headers-prefix=X-Remote-Extra-",
+        // Open watches would otherwise delay the exit for longer than `stop` waits.
+        "--shutdown-watch-termination-grace-period=2s",
     ])
 }
 
