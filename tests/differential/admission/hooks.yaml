@@ -2,7 +2,7 @@
 webhook:
   sideEffects: None
   admissionReviewVersions: [v1]
-  timeoutSeconds: 30
+  timeoutSeconds: 20  # Kubernetes sends a webhook less once the request's own deadline is nearer.
   rules: &namespaced
     - &all {operations: ["*"], apiGroups: ["*"], apiVersions: ["*"], resources: ["*/*"], scope: Namespaced}
 policy:
