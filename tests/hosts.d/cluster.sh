@@ -213,8 +213,8 @@ unchanged() {
     shape | diff "$work/shape" - && by_name && well
 }
 
-# Three masters and a worker of the package /shared/NAME.deb get the demo app. They are upgraded, go back, and are upgraded again.
-back_and_forth() { # back_and_forth NAME [join_node]: with join_node, that release's masters are Nodes
+# Three masters and a worker of the package /shared/NAME.deb get the demo app.
+cluster_of() { # cluster_of NAME [join_node]: with join_node, that release's masters are Nodes
     local host on_master=${2:-on}
     observer=h1
     deb=/shared/$1.deb hosts h1 h2 h3 h4
@@ -224,10 +224,13 @@ back_and_forth() { # back_and_forth NAME [join_node]: with join_node, that relea
     step "h4: trireme join" eval 'join_node h4 $join'
     step "the demo app" eval 'demo && until_true 30 by_name && shape >"$work/shape"'
     step "h1 reaches root on the others" keys
+}
 
+# That cluster is upgraded, goes back, and is upgraded again. CHECK runs between the changes.
+back_and_forth() { # back_and_forth NAME CHECK…
     step "trireme upgrade, no request fails" polled app_polled h4 upgraded trireme
-    step "the cluster is as it was" until_true 30 unchanged
+    step "the cluster is as it was" "${@:2}"
     step "back to the $1 release, no request fails" polled app_polled h4 upgraded "$1"
-    step "the cluster is as it was" until_true 30 unchanged
+    step "the cluster is as it was" "${@:2}"
     step "trireme upgrade again, no request fails" polled app_polled h4 upgraded trireme
 }

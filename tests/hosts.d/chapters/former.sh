@@ -17,7 +17,8 @@ configured() { # configured TEXT: h1's configuration file is applied
 }
 
 step "the former package" cp "${TRIREME_FORMER:?names the package of commit 737672f}" "$shared/former.deb"
-back_and_forth former
+cluster_of former
+back_and_forth former until_true 30 unchanged
 
 step "with a setting that it lacks, going back is refused" eval 'configured "tls-san: [api.test]" && stays "additional names"'
 step "the setting is taken back" eval 'configured "tls-san: []" && until_true 30 unchanged'

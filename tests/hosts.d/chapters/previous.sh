@@ -1,7 +1,94 @@
-# A cluster of the last release (TRIREME_PREVIOUS) is upgraded and goes back and forth, and no container restarts.
+# A cluster of the last release (TRIREME_PREVIOUS) is upgraded and goes back and forth. Pods keep their containers and volumes.
 
 . tests/hosts.d/cluster.sh
 
+writable=(/claim /part /disk /memory)
+
+database() { # a pod on h4 with a volume of each kind
+    k apply -f - <<'EOT' && k wait --for=condition=Ready pod/db --timeout=90s
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: db}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: db}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: db}
+spec:
+  nodeSelector: {kubernetes.io/hostname: h4}
+  terminationGracePeriodSeconds: 1
+  securityContext: {runAsUser: 999, fsGroup: 999}
+  volumes:
+  - {name: claim, persistentVolumeClaim: {claimName: db}}
+  - {name: disk, emptyDir: {}}
+  - {name: memory, emptyDir: {medium: Memory}}
+  - {name: settings, configMap: {name: db}}
+  containers:
+  - name: main
+    image: trireme.local/pause:1
+    command: [sleep, "9999"]
+    volumeMounts:
+    - {name: claim, mountPath: /claim}
+    - {name: claim, mountPath: /part, subPath: part}
+    - {name: disk, mountPath: /disk}
+    - {name: memory, mountPath: /memory}
+    - {name: settings, mountPath: /settings}
+EOT
+}
+
+static_pod() {
+    on h4 install -D --mode 600 /dev/stdin /etc/kubernetes/manifests/agent.yaml <<'EOT' &&
+apiVersion: v1
+kind: Pod
+metadata: {name: agent}
+spec:
+  containers: [{name: main, image: "trireme.local/pause:1", command: [sleep, "9999"]}]
+EOT
+        until_true 60 k wait --for=condition=Ready pod/agent-h4 --timeout=1s
+}
+
+fill() {
+    k exec db -- sh -ec 'for folder; do echo kept >$folder/file; done' fill "${writable[@]}"
+}
+
+holds() { # holds FOLDER…: the database finds its file in each, and can write there
+    k exec db -- sh -ec 'for folder; do grep -x kept $folder/file; touch $folder/new; rm $folder/new; done' holds "$@"
+}
+
+containers() {
+    k get pods db agent-h4 --output 'jsonpath={range .items[*]}{.status.containerStatuses[*].containerID} {..state.running}{"\n"}{end}'
+}
+
+refreshed() { # the kubelet brings a change of the ConfigMap into the running container
+    local now=$EPOCHREALTIME
+    k patch configmap db --patch "{\"data\": {\"time\": \"$now\"}}" && until_true 90 k exec db -- grep -xF "$now" /settings/time
+}
+
+as_before() {
+    until_true 30 unchanged && refreshed && holds "${writable[@]}" && containers | diff "$work/containers" - &&
+        k exec db -- grep -q . /var/run/secrets/kubernetes.io/serviceaccount/token
+}
+
+pod_folder() {
+    k get pod db --output 'jsonpath=/var/lib/kubelet/pods/{.metadata.uid}'
+}
+
+found_by_agents() {
+    local volume
+    volume=$(k get pvc db --output 'jsonpath={.spec.volumeName}') &&
+        on h4 grep -x kept "$(pod_folder)/volumes/kubernetes.io~local-volume/$volume/file"
+}
+
+replaced() {
+    local folder
+    folder=$(pod_folder) && k delete pod db --timeout=60s && until_true 30 on h4 test ! -e "$folder" && database && holds /claim /part
+}
+
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
-back_and_forth previous join_node
-step "the cluster is as it was" until_true 30 unchanged
+cluster_of previous join_node
+step "a pod with volumes, and a static pod" eval 'database && fill && static_pod && containers >"$work/containers"'
+back_and_forth previous as_before
+step "the cluster is as it was" as_before
+step "the running pod's claim lies where backup agents look" found_by_agents
+step "the pod is replaced: its folder goes, the claim's data stays" replaced
