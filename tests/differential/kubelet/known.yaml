@@ -33,7 +33,3 @@
   manual: Mostly `ContainerStatusUnknown`, with one more restart
 - pattern: '^streams/log-options /14 logs/'
   manual: A request for a log has the parameter `stream`
-- pattern: '^streams/\S+ /\d+ \w+/stderr: Kubernetes "error: Internal error occurred: unable to upgrade connection: (.*)", Trireme "Error from server \(InternalError\): Internal error occurred: \1"$'
-  manual: comes as the HTTP response, and lacks the prefix
-- pattern: '^streams/log-options /7 logs/body: Kubernetes "PodLogOptions \S+ (.*)", Trireme "PodLogOptions \S+ \1"$'
-  manual: of a log request does not name the pod
