@@ -23,6 +23,7 @@ use crate::{
     work,
 };
 use openraft::entry::RaftEntry;
+use platform::threads;
 use segment::Header;
 use std::{
     io,
@@ -74,6 +75,7 @@ impl Archiver {
         let folder = folder.join(format!("{:016x}-{instance:016x}", config.id));
         let head = Header { cluster: config.cluster, member: config.id, instance };
         let (jobs, queue) = mpsc::channel::<Job>();
+        #[expect(clippy::disallowed_methods, reason = "the archive is not simulated")]
         let thread = std::thread::Builder::new().name("archive".into()).spawn(move || {
             let mut writer = None;
             while let Ok(job) = queue.recv() {
@@ -169,7 +171,7 @@ impl Archiver {
 
     async fn position(&self) -> io::Result<Position> {
         let machine = self.node.local.machine.clone();
-        tokio::task::spawn_blocking(move || machine.position()).await.map_err(io::Error::other)
+        threads::blocking(move || machine.position()).await
     }
 
     async fn base(&self) -> io::Result<()> {

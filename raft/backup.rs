@@ -22,11 +22,12 @@ pub use flags::{ArchiveFlags, NewMember, RestoreFlags, Snapshot, StatusFlags, To
 pub use import::{EtcdKey, EtcdSnapshot, EtcdSnapshotError};
 
 use file::SnapshotFile;
+use platform::threads;
 use tokio_util::sync::CancellationToken;
 
 /// Runs a tool and returns the text to print.
 pub async fn perform(tool: Tool, stop: CancellationToken) -> Result<String, BackupError> {
-    let work = tokio::task::spawn_blocking(move || match tool {
+    let work = threads::blocking(move || match tool {
         Tool::Snapshot(Snapshot::Status(flags)) => {
             let file = SnapshotFile::open(&flags.file, false)?;
             Ok(report::status(&file.status, flags.write_out))

@@ -9,6 +9,7 @@
 //! - `mvcc/`, which defines its effect on keys and leases.
 //!
 //! `maintenance/` monitors disk space and consistency. `backup/` and `archive/` save and restore the data.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 // Lets unit tests include the harness of `tests/integration`, which imports this crate by name.
 #[cfg(test)]

@@ -9,7 +9,6 @@
 mod bootstrap;
 mod data_dir;
 mod publish;
-mod runtime;
 mod shutdown;
 
 use crate::{
@@ -26,14 +25,18 @@ use crate::{
         transport::{Transport, listen},
     },
     services::{bind::bind, http, member::Member},
-    storage::{engine::OpenGuard, log::Log},
+    storage::log::Log,
 };
 use etcd::InProcess;
 use openraft::storage::RaftLogStorage;
-use runtime::RaftRuntime;
+use platform::{
+    disk::OpenGuard,
+    net::Listener,
+    threads::{self, Priority, RuntimeThread},
+};
 use shutdown::{Tasks, shut_down};
 use std::{error::Error as _, io, sync::Arc, time::Duration};
-use tokio::{net::TcpListener, sync::mpsc, time::timeout};
+use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 // The simulator starts its members with the same steps.
@@ -116,12 +119,13 @@ async fn run_member(
     let identity = move |config: &Config| found.map_or_else(|| create_identity(config), Ok);
     let metrics = Metrics::default();
     let (fsyncs, opened) = (metrics.clone(), move |fsyncs| open(&opening, identity, fsyncs, until_closed));
-    let (mut log, machine, applier, identity) = tokio::task::spawn_blocking(move || opened(fsyncs))
-        .await
-        .map_err(|error| Error::Stopped(error.to_string()))??;
+    let (mut log, machine, applier, identity) =
+        threads::blocking(move || opened(fsyncs)).await.map_err(stopped)??;
 
     let committed = log.read_committed().await.map_err(disk)?.map_or(0, |id| id.index);
-    let raft_runtime = RaftRuntime::new().map_err(disk)?;
+    // One thread, because switching threads costs more than the work itself. Its tasks never wait for a disk or
+    // for the state's lock.
+    let raft_runtime = RuntimeThread::start("raft", Priority::Normal).map_err(disk)?;
     let runtime = raft_runtime.handle().clone();
     let peers =
         Peers::new(config.cluster, config.id, machine.levels.clone(), transport.clone(), runtime.clone());
@@ -129,7 +133,7 @@ async fn run_member(
     let (id, disk_latency, entries) = (config.id, log.disk_latency(), log.clone());
     let started = raft_runtime.run(start(id, raft_config, factory, log, applier));
     let explained = |error| with_first_cause(error, &machine, &entries);
-    let raft = started.await?.map_err(|error| explained(Error::Stopped(error.to_string())))?;
+    let raft = started.await.map_err(stopped)?.map_err(|error| explained(stopped(error)))?;
     let local = Arc::new(Local::new(&identity, raft, machine.clone(), &peers, disk_latency));
     let removed = peers.removed().clone();
     let (node, reads) = Node::new(local.clone(), peers, config.request_timeout());
@@ -149,7 +153,7 @@ async fn run_member(
         internal.tracker.spawn(serve::http(listener, http::router(member.clone()), internal.stop.clone()));
     }
     let joining = join(config.clone(), node.clone(), transport.clone(), identity);
-    let joining = async { raft_runtime.run(joining).await.flatten() };
+    let joining = async { raft_runtime.run(joining).await.map_err(stopped)? };
     // Publish only after `join`. Otherwise the peers would report this member's own record back to it.
     let serving = async {
         joining.await?;
@@ -173,6 +177,10 @@ async fn run_member(
     .map_err(explained)
 }
 
+fn stopped(error: impl ToString) -> Error {
+    Error::Stopped(error.to_string())
+}
+
 /// If a failed disk write caused the member to stop, returns that failure instead of `error`. openraft may
 /// report only a consequence, such as a closed channel, and [`run`] needs the cause to recognize a full disk.
 fn with_first_cause(error: Error, machine: &StateMachine, log: &Log) -> Error {
@@ -182,7 +190,7 @@ fn with_first_cause(error: Error, machine: &StateMachine, log: &Log) -> Error {
     }
 }
 
-async fn listen_all(urls: &[String]) -> Result<Vec<TcpListener>, Error> {
+async fn listen_all(urls: &[String]) -> Result<Vec<Listener>, Error> {
     let mut listeners = Vec::new();
     for url in urls {
         listeners.push(listen(url).await?);

@@ -1,28 +1,26 @@
-//! The deterministic simulator: a cluster in one thread, with simulated disks, network and clocks.
+//! The store's deterministic simulator: a cluster of members in the crate `simulation`.
 //!
 //! Each seed runs in its own process and replays exactly; a failure prints the command for that.
 //! `TRIREME_SIM_SEEDS` sets the number of seeds and `TRIREME_SIM_FIRST` the first. `TRIREME_SIM_TRACE=1`
 //! prints all events, and `TRIREME_SIM_LOG=1` the members' logs. A run that exercises too little fails.
 //!
-//! `drive.rs` runs a seed, with `member.rs`, `client.rs`, `faults.rs` and the shared `world.rs`. The crate
+//! `drive.rs` runs a seed, with `hosts.rs`, `member.rs`, `client.rs`, `faults.rs` and the shared `world.rs`. The crate
 //! `guarantees` checks the clients' history from `recorder.rs`; `observer.rs` and `leases.rs` check what only the
 //! members know. `failover.rs` times the loss of a leader, and `mutant.rs` lists injected bugs. TLS, gRPC, paused
-//! processes and clock drift are not simulated; `chaos/` covers them.
+//! processes and clock drift are not simulated; `chaos/run simulate` covers them.
 
 mod call;
 mod client;
 mod drive;
 mod failover;
 mod faults;
+mod hosts;
 mod leases;
 pub(crate) mod mark;
 mod member;
 pub(crate) mod mutant;
-pub(crate) mod net;
 pub(crate) mod observer;
-mod random;
 mod recorder;
-pub(crate) mod work;
 mod world;
 
 use std::{
@@ -66,18 +64,6 @@ const RARE_EVENTS: [&str; 19] = [
     "revisions",
     "slow-disks",
 ];
-
-/// The first panic of a task, which tokio would otherwise swallow.
-static PANIC: Mutex<Option<String>> = Mutex::new(None);
-
-/// A panic to ignore: openraft's debug assertion about a leader that its own membership change has removed.
-/// In production that member exits a moment later.
-const IGNORED_PANIC: &str = "Only leader is allowed to call update_effective_membership()";
-
-fn check_panics() -> Result<(), String> {
-    let panic = PANIC.lock().take().filter(|panic| !panic.contains(IGNORED_PANIC));
-    panic.map_or(Ok(()), |panic| Err(format!("a task panicked: {panic}")))
-}
 
 /// Whether `TRIREME_SIM_TRACE` is set.
 fn is_tracing() -> bool {
@@ -123,22 +109,19 @@ fn one_seed() {
     if std::env::var_os("TRIREME_SIM_LOG").is_some() {
         tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).with_writer(std::io::stderr).init();
     }
-    let default_hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        PANIC.lock().get_or_insert(info.to_string().replace('\n', " "));
-        default_hook(info);
-    }));
     let memory = std::path::Path::new("/dev/shm");
     let folder = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
     let path = folder.path().to_owned();
-    let run = move || {
-        random::seed(seed);
-        if std::env::var_os(failover::VARIABLE).is_some() {
-            return failover::run(seed, &path);
-        }
-        drive::run(seed, &path).map(|report| report.to_string())
+    let run = async move || {
+        let world = world::World::new(seed, &path);
+        let result = match std::env::var_os(failover::VARIABLE) {
+            Some(_) => failover::run(&world).await,
+            None => drive::run(&world).await.map(|report| report.to_string()),
+        };
+        world.end();
+        result
     };
-    match std::thread::spawn(run).join().unwrap() {
+    match simulation::run(seed, run) {
         Ok(report) => println!("SIM {report}"),
         Err(problem) => {
             println!("SIM seed={seed} broken: {problem}");

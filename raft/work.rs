@@ -1,17 +1,12 @@
-//! Threads, blocking work and the clock: the one interface that the simulator replaces.
-//!
-//! In production a worker is a thread, blocking work goes to tokio's blocking pool, and mutants (the
-//! simulator's injected bugs) are compiled out. In a simulation everything runs as tasks of the simulated
-//! member, one at a time, so that a seed replays exactly.
+//! The store's worker threads, its wall clock, and the switch for the simulator's injected bugs.
 
 use std::{
     io,
     ops::ControlFlow,
-    sync::{OnceLock, mpsc::channel},
-    thread,
+    sync::OnceLock,
     time::{SystemTime, UNIX_EPOCH},
 };
-use tokio::{sync::mpsc, task};
+use tokio::sync::mpsc;
 
 /// Whether the simulator's injected bug of this name is on. Always `false` outside tests.
 #[cfg(not(test))]
@@ -30,12 +25,8 @@ macro_rules! mutant {
 
 pub(crate) use mutant;
 
-#[cfg(test)]
-use crate::sim::work as simulated;
-#[cfg(test)]
-pub(crate) use simulated::Sender;
-#[cfg(not(test))]
-pub(crate) use std::sync::mpsc::Sender;
+/// The sending end of a worker's queue.
+pub(crate) type Sender<T> = mpsc::UnboundedSender<T>;
 
 /// Takes the next item from a worker's queue without waiting.
 pub(crate) type More<'a, T> = &'a mut dyn FnMut() -> Option<T>;
@@ -69,75 +60,19 @@ pub(crate) fn spawn<T: Send + 'static>(
     name: &'static str,
     mut turn: impl FnMut(T, More<'_, T>) -> ControlFlow<()> + Send + 'static,
 ) -> io::Result<Sender<T>> {
-    #[cfg(test)]
-    if turmoil::in_simulation() {
-        return Ok(simulated::spawn(name, turn));
-    }
-    let (sender, queue) = channel();
-    let run = move || {
-        while let Ok(first) = queue.recv() {
+    let (sender, mut queue) = mpsc::unbounded_channel();
+    platform::threads::spawn(name, async move {
+        while let Some(first) = queue.recv().await {
             if turn(first, &mut || queue.try_recv().ok()).is_break() {
                 return;
             }
         }
-    };
-    thread::Builder::new().name(name.into()).spawn(run)?;
-    #[cfg(test)]
-    let sender = Sender::Thread(sender);
+    })?;
     Ok(sender)
-}
-
-/// Runs `work` once on a new thread.
-pub(crate) fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    #[cfg(test)]
-    if turmoil::in_simulation() {
-        task::spawn(async { work() });
-        return Ok(());
-    }
-    thread::Builder::new().name(name.into()).spawn(work).map(drop)
-}
-
-/// Sends on a bounded channel from a thread that may block. `false` if the receiver is dropped.
-pub(crate) fn send<T>(channel: &mpsc::Sender<T>, item: T) -> bool {
-    #[cfg(test)]
-    if turmoil::in_simulation() {
-        let sent = channel.try_send(item);
-        assert!(!matches!(sent, Err(mpsc::error::TrySendError::Full(_))), "simulated states are small");
-        return sent.is_ok();
-    }
-    channel.blocking_send(item).is_ok()
-}
-
-/// Runs slow or blocking work off the async threads.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    #[cfg(test)]
-    if turmoil::in_simulation() {
-        task::yield_now().await;
-        return Ok(work());
-    }
-    task::spawn_blocking(work).await.map_err(io::Error::other)
-}
-
-/// Runs briefly blocking work on the current thread.
-pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
-    #[cfg(test)]
-    if turmoil::in_simulation() {
-        return work();
-    }
-    task::block_in_place(work)
-}
-
-/// The wall clock; simulated in a simulation.
-pub(crate) fn clock() -> SystemTime {
-    #[cfg(test)]
-    if turmoil::in_simulation() {
-        return SystemTime::UNIX_EPOCH + turmoil::sim_elapsed().unwrap_or_default();
-    }
-    SystemTime::now()
 }
 
 /// Milliseconds since 1970, by this machine's clock.
 pub(crate) fn now() -> i64 {
-    let since = clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

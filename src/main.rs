@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use etcd::InProcess;
+use plane::BoxError;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
@@ -63,15 +64,9 @@ enum Component {
     /// The operator's commands.
     #[command(flatten)]
     Host(host::Command),
-    /// Run a member of the replicated store, which replaces etcd.
-    #[command(alias = "etcd")]
-    Store(Box<raft::Cli>),
-    /// Run the API server.
-    KubeApiserver(Box<apiserver::Flags>),
-    /// Run the scheduler.
-    KubeScheduler(scheduler::Flags),
-    /// Run the controller manager.
-    KubeControllerManager(Box<controllers::Flags>),
+    /// The control plane.
+    #[command(flatten)]
+    Plane(plane::Component),
     /// Run the kubelet, the node agent.
     Kubelet(Box<kubelet::Flags>),
     /// Run kube-proxy, which implements Services and NetworkPolicies.
@@ -108,7 +103,6 @@ enum Component {
     },
 }
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type ComponentFuture = Pin<Box<dyn Future<Output = Result<(), BoxError>>>>;
 
 /// Boxes a component's future and its error type.
@@ -117,11 +111,9 @@ fn boxed<E: Into<BoxError>>(work: impl Future<Output = Result<(), E>> + 'static)
 }
 
 impl Component {
-    /// If this component is a store, returns the handle through which an API server in the same process calls
-    /// it.
-    fn in_process(&self) -> Option<InProcess> {
+    fn of_plane(&self) -> Option<&plane::Component> {
         match self {
-            Self::Store(cli) => Some(cli.flags.in_process()),
+            Self::Plane(component) => Some(component),
             _ => None,
         }
     }
@@ -129,21 +121,7 @@ impl Component {
     /// Runs the component until `stop` is cancelled. `store` is the handle of this process's store member.
     fn run(self, store: InProcess, stop: CancellationToken) -> ComponentFuture {
         match self {
-            Self::Store(flags) => {
-                let tokens = |kubeconfig| client::Scrapers::with_kubeconfig(kubeconfig, "store");
-                let metrics = flags.serve_metrics(store.clone(), tokens);
-                boxed(async move {
-                    tokio::select! {
-                        // The port is bound first, so that a failure never interrupts a running member.
-                        biased;
-                        failed = metrics => failed,
-                        ended = raft::store(*flags, store, stop) => ended,
-                    }
-                })
-            }
-            Self::KubeApiserver(flags) => boxed(apiserver::run(*flags, store, stop)),
-            Self::KubeScheduler(flags) => boxed(scheduler::run(flags, stop)),
-            Self::KubeControllerManager(flags) => boxed(controllers::run(*flags, stop)),
+            Self::Plane(component) => component.run(store, stop),
             Self::Kubelet(flags) => boxed(kubelet::run(*flags, stop)),
             Self::KubeProxy(flags) => boxed(proxy::run(flags, stop)),
             Self::Dns(flags) => boxed(dns::run(flags, stop)),
@@ -165,7 +143,7 @@ impl Component {
     /// Rejects flag values that the parser accepts but the component would ignore.
     fn check(&self) -> Result<(), String> {
         match self {
-            Self::KubeControllerManager(flags) => controllers::check_names(&flags.controllers),
+            Self::Plane(component) => component.check(),
             Self::Kubelet(flags) => flags.check(),
             _ => Ok(()),
         }
@@ -176,16 +154,9 @@ impl Component {
         matches!(self, Self::Admin(_) | Self::Completion { .. } | Self::Host(_) | Self::Manual { .. })
     }
 
-    /// The number of Tokio worker threads. Each thread costs memory, so only the busy components get several.
+    /// The number of Tokio worker threads.
     fn threads(&self) -> usize {
-        let cpus = std::thread::available_parallelism().map_or(2, usize::from);
-        match self {
-            // Raft, the log and the state machine have their own threads, which need the other half of the
-            // CPUs.
-            Self::Store(_) => (cpus / 2).clamp(1, 4),
-            Self::KubeApiserver(_) => cpus.min(16),
-            _ => 1,
-        }
+        self.of_plane().map_or(1, plane::Component::threads)
     }
 }
 

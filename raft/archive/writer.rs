@@ -14,7 +14,6 @@ use crate::{
     work,
 };
 use bytes::Bytes;
-use nix::sys::statvfs::statvfs;
 use openraft::entry::RaftEntry;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
@@ -76,8 +75,8 @@ impl FolderWriter {
 
     /// Fails if the file system has less free space than the archive must leave.
     pub(crate) fn check_space(&self) -> io::Result<()> {
-        let (found, least) = (statvfs(&self.folder)?, self.limits.min_free);
-        if found.blocks_available().saturating_mul(found.fragment_size()) >= least {
+        let (found, least) = (platform::current().disk_space(&self.folder)?, self.limits.min_free);
+        if found.available >= least {
             return Ok(());
         }
         let why = format!("less than {least} bytes are free (--archive-min-free-bytes)");

@@ -120,6 +120,7 @@ impl Target {
         self.engine = None;
         self.open = None;
         while self.closed.try_recv() == Err(mpsc::error::TryRecvError::Empty) {
+            #[expect(clippy::disallowed_methods, reason = "only RocksDB takes time to close")]
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
     }
@@ -174,13 +175,13 @@ impl Target {
     fn write_state(&self, saved: &Saved) -> io::Result<()> {
         let engine = self.engine();
         let mut batch = engine.batch();
-        schema::clear(&mut batch, MEMBER)?;
-        schema::clear(&mut batch, ALARM)?;
+        schema::clear(&mut *batch, MEMBER)?;
+        schema::clear(&mut *batch, ALARM)?;
         batch.put(META, STATE, &codec::encode(saved))?;
         // Delete the time of the old cluster's last change. Otherwise the new cluster's archive would appear
         // to cover the whole period since that change.
         batch.delete(META, schema::TIME)?;
-        schema::mark_snapshot(&mut batch)?;
+        schema::mark_snapshot(&mut *batch)?;
         batch.write()?;
         engine.sync()
     }
@@ -193,7 +194,7 @@ impl Target {
         digest.update(saved.revision.to_be_bytes());
         digest.update(saved.compacted.to_be_bytes());
         for part in [KV, LEASE] {
-            self.engine().scan(part, &[], |key, value| {
+            self.engine().scan(part, &[], &mut |key, value| {
                 digest.update(u64::try_from(key.len() + value.len()).unwrap_or(u64::MAX).to_be_bytes());
                 digest.update(key);
                 digest.update(value);

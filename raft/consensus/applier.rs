@@ -11,13 +11,14 @@ use crate::{
     consensus::state_machine::StateMachine,
     storage::snapshot::{self, Snapshot, SnapshotData},
     types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
-    work::{self, More, Sender},
+    work::{More, Sender},
 };
 use futures::{Stream, TryStreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
 };
+use platform::threads;
 use std::{io, ops::ControlFlow, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -197,7 +198,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let machine = self.machine.clone();
         let asked = machine.clone();
-        if !work::blocking(move || asked.has_snapshot()).await.flatten()? {
+        if !threads::blocking(move || asked.has_snapshot()).await.flatten()? {
             return Ok(None);
         }
         snapshot::live(machine.engine.clone()).await.map(Some)
@@ -212,7 +213,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Applier {
         // openraft expects the snapshot to include the entries that are still queued.
         self.job(Job::Barrier).await?;
         let machine = self.machine.clone();
-        let saved = work::blocking(move || machine.sync()).await?;
+        let saved = threads::blocking(move || machine.sync()).await?;
         // openraft keeps only an error's text.
         let saved = saved.inspect_err(|error| self.machine.failure.set("the state", error))?;
         let mut snapshot = snapshot::live(self.machine.engine.clone()).await?;

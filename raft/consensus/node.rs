@@ -21,9 +21,10 @@ use crate::{
         messages::{Change, MemberFault, Refusal, Reply, Request},
         peers::Peers,
     },
-    work::{self, mutant},
+    work::mutant,
 };
 use openraft::ServerState;
+use platform::threads;
 use prometheus_client::metrics::counter::Counter;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
@@ -409,7 +410,7 @@ impl Node {
             return Ok(machine.range(&query)?);
         }
         let machine = machine.clone();
-        Ok(work::blocking(move || machine.range(&query)).await.flatten()?)
+        Ok(threads::blocking(move || machine.range(&query)).await.flatten()?)
     }
 
     /// Transfers leadership to a member for whose ID `is_eligible` returns `true`, if one is able to lead.

@@ -28,6 +28,7 @@ use crate::{
     work::{self, Failure, More, Sender, mutant},
 };
 use openraft::{EntryPayload, entry::RaftEntry};
+use platform::threads;
 use prometheus_client::metrics::histogram::Histogram;
 use std::{
     collections::BTreeSet,
@@ -211,7 +212,7 @@ impl StateMachine {
             self.engine.view()
         };
         let (mut records, mut bytes) = (Vec::<(Revision, KeyValue)>::new(), 0);
-        view.scan(KV, &Revision { main: from, sub: 0 }.to_bytes(), |key, value| {
+        view.scan(KV, &Revision { main: from, sub: 0 }.to_bytes(), &mut |key, value| {
             let at = revision_of(key)?;
             if bytes > HISTORY_BYTES && records.last().is_some_and(|(last, _)| last.main != at.main) {
                 return Ok(false);
@@ -256,7 +257,7 @@ impl StateMachine {
             return Ok(f(&inner.state));
         }
         let machine = self.clone();
-        work::blocking(move || f(&machine.read().state)).await
+        threads::blocking(move || f(&machine.read().state)).await
     }
 
     /// The members that have published their identity.
@@ -313,7 +314,7 @@ impl StateMachine {
         seen.sort_unstable();
         let mut seen = seen.into_iter().peekable();
         let mut hash = sha2::Sha256::new();
-        view.scan(KV, &[], |key, value| {
+        view.scan(KV, &[], &mut |key, value| {
             if seen.next_if_eq(&revision_of(key)?).is_some() {
                 hash.update(key);
                 hash.update(value);

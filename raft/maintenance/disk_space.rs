@@ -11,10 +11,8 @@ use crate::{
     mvcc::command::{Alarm, AlarmKind, Command},
 };
 use etcd::InProcess;
-use nix::{
-    fcntl::{FallocateFlags, fallocate},
-    sys::statvfs::statvfs,
-};
+use nix::fcntl::{FallocateFlags, fallocate};
+use platform::threads;
 use std::{
     fs::{self, File},
     io,
@@ -35,8 +33,6 @@ const RESERVE_DIVISOR: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum wait before a member restarts after a full disk.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
-/// A file system with fewer free inodes than this counts as full.
-const MIN_FREE_INODES: u64 = 16;
 /// Timeout for proposing an alarm.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -96,11 +92,9 @@ impl Disk {
     fn space(&self) -> io::Result<Space> {
         // The folder may not exist yet.
         let there = self.folder.ancestors().find(|folder| folder.exists());
-        let found = statvfs(there.unwrap_or(Path::new(".")))?;
-        let none = found.files() > 0 && found.files_available() < MIN_FREE_INODES;
-        let available = if none { 0 } else { found.blocks_available() * found.fragment_size() };
+        let found = platform::current().disk_space(there.unwrap_or(Path::new(".")))?;
         let ballast = fs::metadata(self.ballast()).map_or(0, |file| file.blocks() * 512);
-        Ok(Space { total: found.blocks() * found.fragment_size(), available, ballast })
+        Ok(Space { total: found.total, available: found.available, ballast })
     }
 
     fn create_ballast(&self, bytes: u64) -> io::Result<()> {
@@ -144,7 +138,7 @@ impl Disk {
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let disk = self.clone();
-        tokio::task::spawn_blocking(move || work(&disk)).await.map_err(io::Error::other)?
+        threads::blocking(move || work(&disk)).await?
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! Invariant: an entry is purged only after the state that includes it is on disk.
 
-use crate::{consensus::node::Node, maintenance::disk_space, storage::log::Log, work};
+use crate::{consensus::node::Node, maintenance::disk_space, storage::log::Log};
+use platform::threads;
 use std::{path::Path, time::Duration};
 use tokio::time::sleep;
 
@@ -27,7 +28,7 @@ pub(crate) async fn watch(folder: &Path, node: &Node, log: &Log) {
         // Sync the state first: after a restart openraft assumes that applied entries are on disk, which may
         // not be true yet.
         let machine = node.local.machine.clone();
-        let synced = match work::blocking(move || machine.sync()).await.flatten() {
+        let synced = match threads::blocking(move || machine.sync()).await.flatten() {
             Ok(saved) => saved.applied.map_or(0, |id| id.index),
             Err(error) => {
                 tracing::warn!(%error, size, "the log is large and cannot be purged");

@@ -10,12 +10,13 @@ use crate::{
     metrics::traffic,
     network::{
         messages::{Hello, Refusal, Replacement, Reply, Request, Roster},
-        transport::{Stream, Transport},
+        transport::Transport,
     },
     storage::codec,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
+use platform::net::Socket;
 use std::{
     collections::{HashMap, VecDeque},
     io,
@@ -146,7 +147,7 @@ struct Runner {
 
 type Pending = HashMap<u64, oneshot::Sender<Result<Reply, CallError>>>;
 /// A connection as a stream of messages.
-pub(super) type Frames = Framed<Box<dyn Stream>, LengthDelimitedCodec>;
+pub(super) type Frames = Framed<Socket, LengthDelimitedCodec>;
 
 impl Runner {
     async fn run(mut self) {
@@ -328,7 +329,7 @@ async fn with_write_timeout(write: impl Future<Output = io::Result<()>>) -> io::
 }
 
 /// Length-prefixed frames over a connection.
-pub(super) fn framed(stream: Box<dyn Stream>) -> Frames {
+pub(super) fn framed(stream: Socket) -> Frames {
     LengthDelimitedCodec::builder().max_frame_length(codec::LIMIT + 64).new_framed(stream)
 }
 

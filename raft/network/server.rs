@@ -16,17 +16,20 @@ use crate::{
     network::{
         connection::{Frames, first_frame, frame, framed, parse, parse_first},
         messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
-        transport::{Listener, PeerCertificate, Socket, Transport},
+        transport::{PeerCertificate, Transport},
     },
     storage::{
         codec,
         snapshot::{Snapshot, Spool},
     },
     types::{PeerNode, SnapshotMeta, Vote},
-    work,
 };
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt, poll, stream::SplitStream};
+use platform::{
+    net::{Listener, Socket},
+    threads,
+};
 use std::{collections::BTreeMap, io, pin::pin, sync::Arc, task::Poll, time::Duration};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -40,7 +43,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Answers peers until stopped.
 pub(crate) async fn serve(
-    listener: impl Listener,
+    listener: Listener,
     transport: Arc<Transport>,
     local: Arc<Local>,
     stop: CancellationToken,
@@ -52,7 +55,7 @@ pub(crate) async fn serve(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok(stream) => {
+            Ok((stream, _)) => {
                 let (transport, local, stop) = (transport.clone(), local.clone(), stop.clone());
                 let inner = tasks.clone();
                 tasks.spawn(async move {
@@ -75,7 +78,7 @@ pub(crate) async fn serve(
 }
 
 async fn serve_connection(
-    stream: impl Socket,
+    stream: Socket,
     transport: &Arc<Transport>,
     local: &Arc<Local>,
     tasks: &TaskTracker,
@@ -236,7 +239,7 @@ impl Session<'_> {
         match request {
             Request::Hello(_) => self.reply(id, &Reply::Done).await,
             Request::SnapshotBegin => {
-                let begun = work::block_in_place(|| Spool::new(&local.machine.spool));
+                let begun = threads::block_in_place(|| Spool::new(&local.machine.spool));
                 let reply = self.spooled(begun);
                 self.reply(id, &reply).await;
             }
@@ -287,7 +290,7 @@ impl Session<'_> {
     }
 
     fn chunk(&mut self, chunk: &[u8]) -> Reply {
-        match self.spool.as_mut().map(|spool| work::block_in_place(|| spool.add(chunk))) {
+        match self.spool.as_mut().map(|spool| threads::block_in_place(|| spool.add(chunk))) {
             Some(Ok(())) => Reply::Done,
             Some(Err(error)) => failed(&error),
             None => {
@@ -305,7 +308,7 @@ async fn install(local: &Local, vote: Vote, meta: SnapshotMeta, spool: Option<Sp
     let Some(spool) = spool else {
         return Reply::Refused(Refusal::Failed("a snapshot ended before it began".into()));
     };
-    let snapshot = match work::blocking(move || spool.finish()).await.flatten() {
+    let snapshot = match threads::blocking(move || spool.finish()).await.flatten() {
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };

@@ -5,6 +5,7 @@
 
 use crate::error::Error;
 use crate::metrics::traffic::Traffic;
+use platform::net::{self, Listener, Socket};
 use rustls::{
     ClientConfig,
     client::verify_server_name,
@@ -13,47 +14,12 @@ use rustls::{
 };
 use serve::{ServerTls, Tls, pem};
 use std::{io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream},
-};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 /// A TLS handshake takes longer only on a machine that is badly overloaded.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// A connection, encrypted or not.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-/// A TCP connection, real or simulated, before TLS.
-pub(crate) trait Socket: Stream + 'static {
-    /// Sets `TCP_NODELAY`.
-    fn set_nodelay(&self) -> io::Result<()>;
-}
-
-impl Socket for TcpStream {
-    fn set_nodelay(&self) -> io::Result<()> {
-        Self::set_nodelay(self, true)
-    }
-}
-
-/// A TCP listener, real or simulated.
-pub(crate) trait Listener: Send + Sync + 'static {
-    type Socket: Socket;
-
-    fn accept(&self) -> impl Future<Output = io::Result<Self::Socket>> + Send;
-}
-
-impl Listener for TcpListener {
-    type Socket = TcpStream;
-
-    async fn accept(&self) -> io::Result<TcpStream> {
-        Self::accept(self).await.map(|(stream, _)| stream)
-    }
-}
 
 /// The certificate that a caller presented, if any.
 pub(crate) type PeerCertificate = Option<CertificateDer<'static>>;
@@ -93,10 +59,9 @@ impl Transport {
     }
 
     /// Completes the TLS handshake, if any, of an inbound connection.
-    pub(crate) async fn accept(&self, stream: impl Socket) -> io::Result<(Box<dyn Stream>, PeerCertificate)> {
-        stream.set_nodelay()?;
+    pub(crate) async fn accept(&self, stream: Socket) -> io::Result<(Socket, PeerCertificate)> {
         match &self.server {
-            None => Ok((Box::new(stream), None)),
+            None => Ok((stream, None)),
             Some(tls) => {
                 let accept = TlsAcceptor::from(tls.current()).accept(stream);
                 let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accept).await??;
@@ -124,31 +89,21 @@ impl Transport {
 
     /// Opens and closes a TCP connection, to see whether the peer's port is open.
     pub(crate) async fn probe(&self, url: &str) -> io::Result<()> {
-        #[cfg(test)]
-        if turmoil::in_simulation() {
-            return crate::sim::net::connect(url, CONNECT_TIMEOUT).await.map(drop);
-        }
         connect_tcp(url).await.map(drop)
     }
 
-    pub(crate) async fn connect(&self, url: &str) -> io::Result<Box<dyn Stream>> {
-        #[cfg(test)]
-        if turmoil::in_simulation() {
-            return Ok(Box::new(crate::sim::net::connect(url, CONNECT_TIMEOUT).await?));
-        }
+    pub(crate) async fn connect(&self, url: &str) -> io::Result<Socket> {
         let stream = connect_tcp(url).await?;
-        let Some(files) = &self.files else { return Ok(Box::new(stream)) };
+        let Some(files) = &self.files else { return Ok(stream) };
         let name = ServerName::try_from(host_port(url)?.0).map_err(io::Error::other)?;
         let connect = TlsConnector::from(client_config(files)?).connect(name, stream);
         Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await??))
     }
 }
 
-async fn connect_tcp(url: &str) -> io::Result<TcpStream> {
+async fn connect_tcp(url: &str) -> io::Result<Socket> {
     let (host, port) = host_port(url)?;
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), port))).await??;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+    tokio::time::timeout(CONNECT_TIMEOUT, net::connect(&host, port, None)).await?
 }
 
 fn client_config(files: &PeerTls) -> io::Result<Arc<ClientConfig>> {
@@ -164,10 +119,10 @@ fn client_config(files: &PeerTls) -> io::Result<Arc<ClientConfig>> {
 }
 
 /// Listens on the port of a URL.
-pub(crate) async fn listen(url: &str) -> Result<TcpListener, Error> {
+pub(crate) async fn listen(url: &str) -> Result<Listener, Error> {
     let error = |source| Error::Listen { url: url.into(), source };
     let (host, port) = host_port(url).map_err(error)?;
-    TcpListener::bind((host, port)).await.map_err(error)
+    Listener::bind(&host, port).await.map_err(error)
 }
 
 /// The host and the port of a URL.

@@ -8,9 +8,10 @@ use crate::{
     maintenance::corruption,
     metrics::Metrics,
     network::transport::Transport,
-    storage::{engine::OpenGuard, log::Log},
+    storage::log::Log,
     types::PeerNode,
 };
+use platform::disk::OpenGuard;
 use std::sync::Arc;
 
 type Opened = (Log, Arc<StateMachine>, Applier, Identity);

@@ -14,6 +14,7 @@ use hyper::{
     service::Service,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use platform::net::{Listener, Socket};
 use prometheus_client::metrics::counter::Counter;
 use serve::Tls;
 use std::{
@@ -25,8 +26,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf, join},
-    net::{TcpListener, TcpStream},
+    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, BufWriter, ReadBuf, join, split},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -53,7 +53,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) struct Listeners {
     in_process: InProcess,
-    listeners: Vec<(TcpListener, Option<Arc<Tls>>)>,
+    listeners: Vec<(Listener, Option<Arc<Tls>>)>,
 }
 
 /// Binds the client URLs.
@@ -160,7 +160,7 @@ fn too_large(text: &str) -> Option<String> {
     Some(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
-async fn accept(listener: TcpListener, take: impl Fn(TcpStream)) {
+async fn accept(listener: Listener, take: impl Fn(Socket)) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => take(stream),
@@ -172,7 +172,7 @@ async fn accept(listener: TcpListener, take: impl Fn(TcpStream)) {
     }
 }
 
-async fn connection(stream: TcpStream, tls: Option<Arc<Tls>>, services: Services, stop: CancellationToken) {
+async fn connection(stream: Socket, tls: Option<Arc<Tls>>, services: Services, stop: CancellationToken) {
     let stream = match stop
         .run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, open(stream, tls, &services.0.metrics)))
         .await
@@ -216,20 +216,17 @@ async fn connection(stream: TcpStream, tls: Option<Arc<Tls>>, services: Services
 }
 
 /// Completes the TLS handshake, if any. Also returns whether the client uses HTTP/2, as gRPC does.
-async fn open(stream: TcpStream, tls: Option<Arc<Tls>>, metrics: &Metrics) -> io::Result<(Connection, bool)> {
-    stream.set_nodelay(true)?;
-    let (stream, grpc): (Box<dyn Io>, bool) = match tls {
+async fn open(stream: Socket, tls: Option<Arc<Tls>>, metrics: &Metrics) -> io::Result<(Connection, bool)> {
+    let (stream, grpc): (Socket, bool) = match tls {
         None => {
-            let mut first = [0];
+            let mut stream = BufReader::new(stream);
             // HTTP/2's preface starts with "P", and no HTTP/1 method served here does.
-            let grpc = stream.peek(&mut first).await? == 0 || first == *b"P";
-            let (read, write) = stream.into_split();
-            let stream: Box<dyn Io> = if grpc {
-                Box::new(join(AuthorityFix::new(read), write))
+            if stream.fill_buf().await?.first().is_none_or(|first| *first == b'P') {
+                let (read, write) = split(stream);
+                (Box::new(join(AuthorityFix::new(read), write)), true)
             } else {
-                Box::new(join(read, write))
-            };
-            (stream, grpc)
+                (Box::new(stream), false)
+            }
         }
         Some(tls) => {
             let stream = tokio_rustls::TlsAcceptor::from(tls.current()).accept(stream).await?;
@@ -250,13 +247,10 @@ async fn open(stream: TcpStream, tls: Option<Arc<Tls>>, metrics: &Metrics) -> io
     ))
 }
 
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
 /// A client connection that coalesces small writes. Before flushing few bytes it yields to other ready tasks,
 /// so that many responses or watch events go out in one write instead of one each.
 struct Connection {
-    stream: BufWriter<Box<dyn Io>>,
+    stream: BufWriter<Socket>,
     /// The current flush has already yielded.
     waited: bool,
     received: Counter,

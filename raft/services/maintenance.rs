@@ -17,6 +17,7 @@ use bytes::Bytes;
 use etcd::pb;
 use futures::{StreamExt, stream::BoxStream};
 use openraft::async_runtime::watch::WatchReceiver;
+use platform::threads;
 use std::{io, sync::Arc};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,8 +49,8 @@ impl Member {
 
     async fn hash_at(&self, revision: i64) -> Result<(u32, i64, i64), Status> {
         let machine = self.node.local.machine.clone();
-        let hashed = tokio::task::spawn_blocking(move || machine.hash(revision)).await;
-        Ok(hashed.map_err(io::Error::other).flatten().map_err(NodeError::from)??)
+        let hashed = threads::blocking(move || machine.hash(revision)).await;
+        Ok(hashed.flatten().map_err(NodeError::from)??)
     }
 
     fn status_response(&self) -> pb::StatusResponse {
@@ -153,8 +154,8 @@ impl pb::maintenance_server::Maintenance for Member {
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let machine = self.node.local.machine.clone();
         machine.wait_scrubbed().await.map_err(NodeError::from)?;
-        let shrunk = tokio::task::spawn_blocking(move || machine.engine.compact_range(schema::KV)).await;
-        shrunk.map_err(io::Error::other).flatten().map_err(NodeError::from)?;
+        let shrunk = threads::blocking(move || machine.engine.compact_range(schema::KV)).await;
+        shrunk.flatten().map_err(NodeError::from)?;
         self.measure();
         Ok(Response::new(pb::DefragmentResponse { header: self.header_now() }))
     }

@@ -21,11 +21,12 @@ use crate::{
         revision::KeyRange,
         state::{Change, Commit},
     },
-    work::{self, mutant},
+    work::mutant,
 };
 use bytes::Bytes;
 use etcd::pb;
 use futures::{Stream, StreamExt, stream::BoxStream};
+use platform::threads;
 use prost::Message;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -291,7 +292,7 @@ impl Session {
         if let Some(commits) = machine.hub().since(from) {
             return Ok(Ok(commits));
         }
-        let read = work::blocking(move || machine.history(from)).await;
+        let read = threads::blocking(move || machine.history(from)).await;
         match read.map_err(HistoryError::Disk).flatten() {
             Ok(commits) => Ok(Ok(commits.into_iter().map(Arc::new).collect())),
             Err(HistoryError::Compacted(revision)) => Ok(Err(revision)),

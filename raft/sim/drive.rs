@@ -4,23 +4,21 @@
 //! members must have the same data.
 
 use super::{
-    faults::{Faults, MAX_LATENCY},
-    leases, member, require,
-    world::{HOSTS, World, name},
+    faults::Faults,
+    hosts::Hosts,
+    leases, require,
+    world::{World, name},
 };
 use crate::{mvcc::record::Record, services::member::Member};
 use guarantees::history::{Call, Request, Span};
+use simulation::elapsed;
 use std::{
     fmt::{self, Display, Formatter},
-    path::Path,
     rc::Rc,
     sync::Arc,
     time::Duration,
 };
-use turmoil::Sim;
 
-/// One step of simulated time.
-const TICK: Duration = Duration::from_millis(2);
 /// Timeout for the first election.
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long faults are injected.
@@ -59,73 +57,43 @@ impl Display for Report {
 }
 
 /// Runs a seed. The error describes the violated guarantee.
-pub(super) fn run(seed: u64, folder: &Path) -> Result<Report, String> {
-    let world = World::new(seed, folder);
-    let mut run = Run { sim: simulation(&world), faults: Faults::new(seed), world: world.clone() };
-    let result = run.execute();
-    world.end();
-    result.map(|()| Report { world })
+pub(super) async fn run(world: &Rc<World>) -> Result<Report, String> {
+    Run { faults: Faults::new(Hosts::start(world)), world: world.clone() }.execute().await?;
+    Ok(Report { world: world.clone() })
 }
 
-/// Builds a simulation with all hosts, including those without a member.
-pub(super) fn simulation<'a>(world: &Rc<World>) -> Sim<'a> {
-    let mut builder = turmoil::Builder::new();
-    builder
-        .simulation_duration(Duration::from_secs(600))
-        .tick_duration(TICK)
-        .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(MAX_LATENCY)
-        .tcp_capacity(65_536)
-        .enable_random_order()
-        .rng_seed(world.seed);
-    let mut sim = builder.build();
-    for host in 0..HOSTS {
-        let world = world.clone();
-        sim.host(name(host), move || member::run(world.clone(), host));
-    }
-    sim
-}
-
-/// Runs one tick. Fails if a task has panicked or a guarantee was violated.
-pub(super) fn advance(sim: &mut Sim<'_>, world: &World) -> Result<(), String> {
-    sim.step().map_err(|error| error.to_string())?;
-    super::check_panics()?;
-    world.recorder.borrow_mut().now = sim.elapsed();
-    world.violation.take().map_or(Ok(()), Err)
-}
-
-struct Run<'a> {
-    sim: Sim<'a>,
+struct Run {
     faults: Faults,
     world: Rc<World>,
 }
 
-impl Run<'_> {
-    fn execute(&mut self) -> Result<(), String> {
+impl Run {
+    async fn execute(&mut self) -> Result<(), String> {
         let world = self.world.clone();
         self.run_until(FIRST_LEADER_TIMEOUT, "no first leader", |world| {
             require(!world.stats.borrow().leaders.is_empty(), String::new)
-        })?;
-        let end = self.sim.elapsed() + FAULT_DURATION;
-        while self.sim.elapsed() < end {
-            self.step(true)?;
+        })
+        .await?;
+        let end = elapsed() + FAULT_DURATION;
+        while elapsed() < end {
+            self.step(true).await?;
         }
         let healed = world.recorder.borrow_mut().tick(&"healed");
-        self.faults.heal(&mut self.sim, &world);
+        self.faults.heal();
         let after = "after all faults have ended";
-        self.run_until(RECOVERY_TIMEOUT, after, |world| check_serving(world, healed))?;
+        self.run_until(RECOVERY_TIMEOUT, after, |world| check_serving(world, healed)).await?;
         world.draining.set(true);
-        self.run_until(RECOVERY_TIMEOUT, after, |world| check_converged(world, healed))?;
+        self.run_until(RECOVERY_TIMEOUT, after, |world| check_converged(world, healed)).await?;
         check_history(&world)?;
         check_member_data(&world)
     }
 
-    fn step(&mut self, inject_faults: bool) -> Result<(), String> {
-        advance(&mut self.sim, &self.world)?;
+    async fn step(&mut self, inject_faults: bool) -> Result<(), String> {
+        self.faults.hosts.advance().await?;
         for server in self.world.running.borrow().iter().flatten() {
             self.record_leader(server);
         }
-        self.faults.step(&mut self.sim, &self.world, inject_faults);
+        self.faults.step(inject_faults);
         Ok(())
     }
 
@@ -139,18 +107,18 @@ impl Run<'_> {
         }
     }
 
-    fn run_until(
+    async fn run_until(
         &mut self,
         limit: Duration,
         what: &str,
         done: impl Fn(&World) -> Result<(), String>,
     ) -> Result<(), String> {
-        let end = self.sim.elapsed() + limit;
+        let end = elapsed() + limit;
         while let Err(missing) = done(&self.world) {
-            if self.sim.elapsed() > end {
+            if elapsed() > end {
                 return Err(format!("{what}: {missing}: {}", describe(&self.world)));
             }
-            self.step(false)?;
+            self.step(false).await?;
         }
         Ok(())
     }

@@ -3,34 +3,32 @@
 //! Every fault ends after a while or with [`Faults::heal`]. A member that stopped is restarted, as by a
 //! supervisor. A member without power goes silent; a killed one has its connections closed, as by its kernel.
 
-use super::world::{HOSTS, World, name};
-use crate::storage::engine::memory::{self, Crash};
+use super::{hosts::Hosts, world::HOSTS};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
+use simulation::{
+    disk, elapsed,
+    network::{Interception, Verdict, intercept},
+};
 use std::time::Duration;
-use turmoil::Sim;
 
 /// The active faults and their end times.
 pub(super) struct Faults {
+    pub(super) hosts: Hosts,
     random: SmallRng,
     next: Duration,
     /// The restart time of each member that is down.
     down: [Option<Duration>; HOSTS],
-    /// The members that are without power.
-    powered_off: [bool; HOSTS],
-    network: Option<Duration>,
+    network: Option<(Duration, Interception)>,
     disks: [Option<Duration>; HOSTS],
 }
 
-/// Maximum message latency of a healthy network.
-pub(super) const MAX_LATENCY: Duration = Duration::from_millis(8);
-
 impl Faults {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(hosts: Hosts) -> Self {
         Self {
-            random: SmallRng::seed_from_u64(seed ^ 0x000f_a017),
+            random: SmallRng::seed_from_u64(hosts.world.seed ^ 0x000f_a017),
+            hosts,
             next: Duration::ZERO,
             down: [None; HOSTS],
-            powered_off: [false; HOSTS],
             network: None,
             disks: [None; HOSTS],
         }
@@ -40,107 +38,78 @@ impl Faults {
         Duration::from_millis(self.random.random_range(from..to))
     }
 
-    fn random_member(&mut self, world: &World) -> usize {
-        let members = world.members();
+    fn random_member(&mut self) -> usize {
+        let members = self.hosts.world.members();
         members[self.random.random_range(0..members.len())]
     }
 
     /// Ends expired faults. With `inject_faults`, starts a new one at random intervals.
-    pub(super) fn step(&mut self, sim: &mut Sim<'_>, world: &World, inject_faults: bool) {
-        let now = sim.elapsed();
+    pub(super) fn step(&mut self, inject_faults: bool) {
+        let now = elapsed();
         for host in 0..HOSTS {
-            if self.down[host].is_some_and(|until| until <= now) {
-                self.start(sim, host);
+            if self.down[host].take_if(|until| *until <= now).is_some() {
+                self.hosts.restart(host);
             }
             if self.disks[host].is_some_and(|until| until <= now) {
-                self.heal_disk(world, host);
+                self.heal_disk(host);
             }
         }
-        for host in world.members() {
-            if self.down[host].is_none() && !sim.is_host_running(name(host)) {
-                self.crash(sim, world, host, false);
+        for host in self.hosts.world.members() {
+            if self.down[host].is_none() && !self.hosts.processes[host].is_alive() {
+                self.crash(host, false);
             }
         }
-        if self.network.is_some_and(|until| until <= now) {
-            self.heal_network(sim);
-        }
+        self.network.take_if(|(until, _)| *until <= now);
         if inject_faults && self.next <= now {
             self.next = now + self.millis(100, 900);
-            self.inject(sim, world);
+            self.inject();
         }
     }
 
     /// Ends all faults.
-    pub(super) fn heal(&mut self, sim: &mut Sim<'_>, world: &World) {
-        self.heal_network(sim);
-        (0..HOSTS).for_each(|host| self.heal_disk(world, host));
-        let now = sim.elapsed();
-        self.down.iter_mut().flatten().for_each(|until| *until = (*until).min(now));
+    pub(super) fn heal(&mut self) {
+        self.network = None;
+        (0..HOSTS).for_each(|host| self.heal_disk(host));
+        self.down.iter_mut().flatten().for_each(|until| *until = (*until).min(elapsed()));
     }
 
-    fn start(&mut self, sim: &mut Sim<'_>, host: usize) {
-        self.down[host] = None;
-        if std::mem::take(&mut self.powered_off[host]) {
-            self.heal_network(sim);
-        }
-        sim.bounce(name(host));
-    }
-
-    fn heal_disk(&mut self, world: &World, host: usize) {
+    fn heal_disk(&mut self, host: usize) {
         self.disks[host] = None;
-        world.disk(host).set(memory::Faults::default());
-        world.disk_latency[host].set(Duration::ZERO);
+        self.hosts.machines[host].disk().set(disk::Faults::default());
     }
 
-    fn inject(&mut self, sim: &mut Sim<'_>, world: &World) {
-        let host = self.random_member(world);
+    fn inject(&mut self) {
+        let (host, world) = (self.random_member(), self.hosts.world.clone());
         match self.random.random_range(0..20) {
-            0..3 => self.crash_all(sim, world, &[host], true, "power-cuts"),
-            3..6 => self.crash_all(sim, world, &[host], false, "kills"),
-            6..8 => self.crash_all(sim, world, &world.members(), true, "power-cuts-of-all"),
-            8 => self.crash_all(sim, world, &world.members()[1..], true, "power-cuts-of-most"),
+            0..3 => self.crash_all(&[host], true, "power-cuts"),
+            3..6 => self.crash_all(&[host], false, "kills"),
+            6..8 => self.crash_all(&world.members(), true, "power-cuts-of-all"),
+            8 => self.crash_all(&world.members()[1..], true, "power-cuts-of-most"),
             9..11 => {
-                let leader: Vec<usize> = world.leader().into_iter().collect();
-                let power = self.random.random();
-                self.crash_all(sim, world, &leader, power, "crashes-of-leader");
+                let (leader, power) = (Vec::from_iter(world.leader()), self.random.random());
+                self.crash_all(&leader, power, "crashes-of-leader");
             }
-            11 => self.disturb_disk(sim.elapsed(), world, host, true),
-            12..14 => self.disturb_disk(sim.elapsed(), world, host, false),
-            fault => self.disturb_network(sim, world, fault),
+            11 => self.disturb_disk(host, true),
+            12..14 => self.disturb_disk(host, false),
+            fault => self
+                .disturb_network(["partitions", "partitions", "mute", "deaf", "held", "delayed"][fault - 14]),
         }
     }
 
-    fn crash_all(
-        &mut self,
-        sim: &mut Sim<'_>,
-        world: &World,
-        hosts: &[usize],
-        power: bool,
-        fault: &'static str,
-    ) {
+    fn crash_all(&mut self, hosts: &[usize], power: bool, fault: &'static str) {
         let up: Vec<usize> = hosts.iter().copied().filter(|host| self.down[*host].is_none()).collect();
-        if up.is_empty() {
-            return;
+        if !up.is_empty() {
+            self.hosts.world.count(fault);
         }
-        world.count(fault);
-        for host in up {
-            self.crash(sim, world, host, power);
-        }
+        up.into_iter().for_each(|host| self.crash(host, power));
     }
 
-    fn crash(&mut self, sim: &mut Sim<'_>, world: &World, host: usize, power: bool) {
+    fn crash(&mut self, host: usize, power: bool) {
+        let world = self.hosts.world.clone();
+        let lost = if power { self.hosts.machines[host].power_off() } else { 0 };
+        self.hosts.kill(host);
         if power {
-            self.powered_off[host] = true;
-            (0..HOSTS)
-                .filter(|other| *other != host)
-                .for_each(|other| sim.partition(name(host), name(other)));
-        }
-        world.running.borrow_mut()[host] = None;
-        sim.crash(name(host));
-        let keep = if self.random.random() { 0 } else { self.random.random() };
-        let lost = world.disk(host).crash(if power { Crash::Power { keep } } else { Crash::Process });
-        if power {
-            world.cut_mark(host, keep);
+            world.cut_mark(host, self.random.random());
         }
         if lost > 0 {
             world.count("lost-writes");
@@ -148,53 +117,36 @@ impl Faults {
         if world.changing.get() == Some(host) {
             world.changing.set(None);
         }
-        self.heal_disk(world, host);
+        self.heal_disk(host);
         world.recorder.borrow_mut().tick(&("crash", host, power, lost));
-        self.down[host] = Some(sim.elapsed() + self.millis(5, 1200));
+        self.down[host] = Some(elapsed() + self.millis(5, 1200));
     }
 
-    fn disturb_disk(&mut self, now: Duration, world: &World, host: usize, fails: bool) {
-        if fails {
-            world.count("disk-errors");
-            let writes = self.random.random();
-            world.disk(host).set(memory::Faults { writes, syncs: !writes });
+    fn disturb_disk(&mut self, host: usize, fails: bool) {
+        self.hosts.world.count(if fails { "disk-errors" } else { "slow-disks" });
+        let (writes, healthy) = (self.random.random(), disk::Faults::default());
+        self.hosts.machines[host].disk().set(if fails {
+            disk::Faults { writes, syncs: !writes, ..healthy }
         } else {
-            world.count("slow-disks");
-            world.disk_latency[host].set(self.millis(2, 300));
-        }
-        self.disks[host] = Some(now + self.millis(200, 1500));
+            disk::Faults { latency: self.millis(2, 300), ..healthy }
+        });
+        self.disks[host] = Some(elapsed() + self.millis(200, 1500));
     }
 
     /// Cuts or delays one member's links, usually the leader's.
-    fn disturb_network(&mut self, sim: &mut Sim<'_>, world: &World, fault: u32) {
-        self.heal_network(sim);
-        let host =
-            world.leader().filter(|_| self.random.random()).unwrap_or_else(|| self.random_member(world));
-        for other in (0..HOSTS).filter(|other| *other != host).map(name) {
-            match fault {
-                14 | 15 => sim.partition(name(host), other),
-                16 => sim.partition_oneway(name(host), other),
-                17 => sim.partition_oneway(other, name(host)),
-                18 => sim.hold(name(host), other),
-                _ => {
-                    let max = self.millis(20, 200);
-                    sim.set_link_max_message_latency(name(host), other, max);
-                }
-            }
-        }
-        world.count(["partitions", "partitions", "mute", "deaf", "held", "delayed"][(fault - 14) as usize]);
-        self.network = Some(sim.elapsed() + self.millis(100, 2500));
-    }
-
-    fn heal_network(&mut self, sim: &mut Sim<'_>) {
-        self.network = None;
-        for one in 0..HOSTS {
-            for other in one + 1..HOSTS {
-                if !self.powered_off[one] && !self.powered_off[other] {
-                    sim.release(name(one), name(other));
-                }
-                sim.set_link_max_message_latency(name(one), name(other), MAX_LATENCY);
-            }
-        }
+    fn disturb_network(&mut self, fault: &'static str) {
+        let leader = self.hosts.world.leader().filter(|_| self.random.random());
+        let host = leader.unwrap_or_else(|| self.random_member());
+        let (victim, longest) = (self.hosts.machines[host], self.millis(20, 200));
+        let (until, mut random) = (elapsed() + self.millis(100, 2500), self.random.clone());
+        let interception =
+            intercept(move |packet| match (fault, packet.from == victim, packet.to == victim) {
+                (_, false, false) | ("mute", false, _) | ("deaf", _, false) => Verdict::Pass,
+                ("held", ..) => Verdict::Delay(until.saturating_sub(elapsed())),
+                ("delayed", ..) => Verdict::Delay(longest.mul_f64(random.random())),
+                _ => Verdict::Drop,
+            });
+        self.hosts.world.count(fault);
+        self.network = Some((until, interception));
     }
 }

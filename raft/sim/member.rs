@@ -51,8 +51,8 @@ fn config(world: &World, host: usize, joined: Option<&[usize]>) -> Config {
 }
 
 /// Runs the member on `host`, if there is one, until that member ends.
-pub(super) async fn run(world: Rc<World>, host: usize) -> turmoil::Result {
-    let Occupant::Member { joined } = world.occupants.borrow()[host].clone() else { return Ok(()) };
+pub(super) async fn run(world: Rc<World>, host: usize) {
+    let Occupant::Member { joined } = world.occupants.borrow()[host].clone() else { return };
     world.starts.borrow_mut()[host] += 1;
     world.recorder.borrow_mut().member_started(host);
     let ended = Box::pin(member(&world, host, joined.as_deref())).await;
@@ -72,7 +72,6 @@ pub(super) async fn run(world: Rc<World>, host: usize) -> turmoil::Result {
         }
         Err(error) => world.fail(format!("{} cannot run: {error}", name(host))),
     }
-    Ok(())
 }
 
 async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Result<(), Error> {
@@ -80,7 +79,6 @@ async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Res
     let transport = Arc::new(Transport::new(None)?);
     let stored_identity = real::resolve_ids(&mut config, &transport).await?;
     let config = Arc::new(config);
-    world.starting.set(host);
     let stored_identity = |config: &Config| stored_identity.map_or_else(|| real::create_identity(config), Ok);
     let opened = real::open(&config, stored_identity, Metrics::default(), mpsc::channel(1).0)?;
     let (log, machine, applier, identity) = opened;
@@ -97,7 +95,7 @@ async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Res
     let (node, reads) = Node::new(local.clone(), peers, REQUEST_TIMEOUT);
     let stop = CancellationToken::new();
     let _stopping = stop.clone().drop_guard();
-    let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await;
+    let listener = platform::net::Listener::bind("0.0.0.0", PORT).await;
     let listener = listener.map_err(|source| Error::Listen { url: url(host), source })?;
     tokio::spawn(network::server::serve(listener, transport.clone(), local, stop.clone()));
     let running = node.clone().run(reads, config.election());

@@ -123,7 +123,7 @@ pub(crate) fn installed(path: &Path) {
 
 /// Records the changes that a member applied.
 pub(crate) fn changed(path: &Path, commits: &[Commit]) {
-    let at = turmoil::sim_elapsed().unwrap_or_default();
+    let at = simulation::elapsed();
     observe(path, |world| {
         commits.iter().try_for_each(|commit| world.observer.borrow_mut().record_commit(commit, at))
     });

@@ -1,7 +1,7 @@
 //! Records the clients' calls and watches as a history for `guarantees`, and hashes all events into a trace.
 //!
 //! Invariant: a simulation does one thing at a time and numbers its events. The numbers are the history's times,
-//! because the simulated clocks of two hosts do not order the events within one step.
+//! because many events share one simulated moment.
 
 use guarantees::history::{Answer, Call, History, Mark, MemberEvent, Request, Watch, WatchResponse};
 use std::{
@@ -24,8 +24,6 @@ pub(super) struct Recorder {
     pub(super) open_watches: BTreeSet<usize>,
     /// For each watch, the revision up to which it has caught up.
     pub(super) watched_up_to: Vec<i64>,
-    /// The simulated time, for events outside of a host.
-    pub(super) now: Duration,
     clock: u64,
     trace: DefaultHasher,
 }
@@ -33,7 +31,7 @@ pub(super) struct Recorder {
 impl Recorder {
     /// Adds an event to the trace and returns its number.
     pub(super) fn tick(&mut self, what: &impl Debug) -> u64 {
-        let now = self.now();
+        let now = simulation::elapsed();
         self.clock += 1;
         let text = format!("{what:?}");
         (now, &text).hash(&mut self.trace);
@@ -41,10 +39,6 @@ impl Recorder {
             eprintln!("{:6} {:9.3} {text}", self.clock, now.as_secs_f64());
         }
         self.clock
-    }
-
-    fn now(&self) -> Duration {
-        turmoil::sim_elapsed().unwrap_or(self.now)
     }
 
     /// A hash of all events.
@@ -73,7 +67,7 @@ impl Recorder {
         let invoked = self.tick(&("call", index, member, &request));
         let answer = Answer::Unknown { text: "no response".into() };
         self.history.calls.push(Call { client, member, invoked, returned: u64::MAX, request, answer });
-        self.starts.push(self.now());
+        self.starts.push(simulation::elapsed());
         self.pending_calls.insert(index);
         index
     }

@@ -1,14 +1,13 @@
 //! The shared state of a simulation: hosts, their disks and members, and the records of the run.
 
 use super::{observer::Observer, recorder::Recorder};
-use crate::{services::member::Member, storage::engine::memory::Disk};
+use crate::services::member::Member;
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     rc::Rc,
     sync::Arc,
-    time::Duration,
 };
 
 /// The number of hosts.
@@ -43,14 +42,10 @@ pub(super) struct World {
     pub(super) snapshot_count: u64,
     /// The folder for files outside the databases.
     folder: PathBuf,
-    /// The members' disks, and how often each was replaced.
-    pub(super) disks: RefCell<[(Disk, u64); HOSTS]>,
+    /// How often the disk of each host was replaced.
+    disks: RefCell<[u64; HOSTS]>,
     /// The versions of each mark file since its last sync.
     pub(super) marks: RefCell<BTreeMap<PathBuf, Vec<Vec<u8>>>>,
-    /// The latency of each disk.
-    pub(super) disk_latency: [Cell<Duration>; HOSTS],
-    /// The host whose member is being started.
-    pub(super) starting: Cell<usize>,
     /// The occupant of each host.
     pub(super) occupants: RefCell<[Occupant; HOSTS]>,
     /// Members that run.
@@ -88,8 +83,6 @@ impl World {
             folder: folder.into(),
             disks: RefCell::default(),
             marks: RefCell::default(),
-            disk_latency: Default::default(),
-            starting: Cell::new(0),
             occupants: RefCell::new(std::array::from_fn(member)),
             running: RefCell::default(),
             starts: RefCell::default(),
@@ -101,7 +94,6 @@ impl World {
             failover: Cell::new(false),
             violation: RefCell::default(),
         });
-        (0..HOSTS).for_each(|host| world.replace_disk(host));
         WORLD.set(Some(world.clone()));
         world
     }
@@ -119,7 +111,7 @@ impl World {
 
     /// The data directory on a host's current disk.
     pub(super) fn data_dir(&self, host: usize) -> PathBuf {
-        self.folder.join(format!("{}-{}", name(host), self.disks.borrow()[host].1))
+        self.folder.join(format!("{}-{}", name(host), self.disks.borrow()[host]))
     }
 
     /// The host whose member has its data at a path.
@@ -129,14 +121,7 @@ impl World {
 
     /// Gives a host a new, empty disk.
     pub(super) fn replace_disk(&self, host: usize) {
-        let disk = Disk::default();
-        let old = self.disks.borrow()[host].1;
-        self.disks.borrow_mut()[host] = (disk.clone(), old + 1);
-        disk.mount(&self.data_dir(host));
-    }
-
-    pub(super) fn disk(&self, host: usize) -> Disk {
-        self.disks.borrow()[host].0.clone()
+        self.disks.borrow_mut()[host] += 1;
     }
 
     /// Counts an event for the statistics.

@@ -1,27 +1,20 @@
-//! The key-value databases under the log and the state: RocksDB, or in tests a simulated disk.
+//! The key-value databases under the log and the state: RocksDB, unless the platform has an engine of its own.
 //!
 //! Invariants:
-//! - A batch is atomic. Synced batches survive a power loss; unsynced ones are lost newest first.
 //! - Only `log.rs` writes the log's database, and it syncs before it acknowledges.
 //! - The state's database may lose recent batches in a crash, because the log replays them. It is synced
 //!   before the log is purged.
 
-#[cfg(test)]
-mod either;
-#[cfg(test)]
-pub(crate) mod memory;
-mod rocksdb;
+pub(crate) mod rocksdb;
 mod torn;
 
-#[cfg(test)]
-pub(crate) use either::{Batch, Engine};
-#[cfg(not(test))]
-pub(crate) use rocksdb::{Batch, Engine};
+use platform::disk::{ColumnFamily, Database};
+use std::{io, path::Path, sync::Arc};
 
-/// A guard that each open database holds. The process waits on the receiver until all guards are dropped.
-pub(crate) type OpenGuard = tokio::sync::mpsc::Sender<std::convert::Infallible>;
+/// A handle to an open database.
+pub(crate) type Engine = Arc<dyn Database>;
 
-/// What a database is for.
+/// The purpose of a database.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Usage {
     /// The log: a write reaches the file and is durable only after a sync.
@@ -30,5 +23,8 @@ pub(crate) enum Usage {
     State,
 }
 
-/// The name of a column family.
-pub(crate) type ColumnFamily = &'static str;
+/// Opens or creates the database in a folder.
+pub(crate) fn open(path: &Path, families: &'static [ColumnFamily], usage: Usage) -> io::Result<Engine> {
+    let own = platform::current().open_database(path, families);
+    own.unwrap_or_else(|| Ok(Arc::new(rocksdb::RocksDb::open(path, families, usage)?)))
+}

@@ -6,38 +6,41 @@
 //! - After a failed write the member stops, because it is unknown which bytes are on disk.
 //! - The log has no gaps; this is checked at startup.
 
+mod writer;
+
 use crate::{
     mvcc::command::{Batch, Command, RECOVERY_REVISION_BUMP},
     storage::{
         disk_latency::DiskLatency,
         durable_mark::{Mark, Marker},
-        engine::{Engine, OpenGuard, Usage},
+        engine::{self, Engine, Usage},
         frozen::{self, Frozen},
         tail::Tail,
     },
     types::{Entry, LogId, PeerNode, TypeConfig, Vote},
-    work::{self, Failure, More, Sender, mutant},
+    work::{Failure, Sender, mutant},
 };
 use openraft::{
     RaftLogReader,
     entry::RaftEntry,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use platform::{disk::OpenGuard, threads};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
     io,
-    ops::{Bound, ControlFlow, RangeBounds},
+    ops::{Bound, RangeBounds},
     path::Path,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
 };
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
+use writer::{Done, Write, write_queued};
 
 const META: &str = "meta";
 const LOG: &str = "log";
@@ -47,8 +50,6 @@ const COMMITTED: &[u8] = b"committed";
 
 /// Bytes of entries read for one message to a peer.
 const MAX_READ_BYTES: usize = 2 << 20;
-/// Maximum number of writes per fsync.
-const MAX_GROUP_WRITES: usize = 4096;
 
 /// Handle to the log; clones are readers and writers of the same one.
 #[derive(Clone)]
@@ -70,25 +71,14 @@ struct Shared {
     failure: Failure,
 }
 
-/// A request to the writer thread.
-enum Write {
-    Append { entries: Vec<(u64, Vec<u8>)>, committed: Option<LogId>, done: IOFlushed<TypeConfig> },
-    Vote { vote: Vec<u8>, done: Done },
-    Barrier(Done),
-    Truncate { from: u64, done: Done },
-    Purge { upto: LogId, done: Done },
-}
-
-type Done = oneshot::Sender<io::Result<()>>;
-
 impl Log {
     /// Opens or creates the log, checks it and starts its writer. `fsync` gets the duration of each fsync.
     pub(crate) fn open(
         path: &Path,
         fsync: impl Fn(std::time::Duration) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let engine = Engine::open(path, &[META, LOG], Usage::Log)?;
-        let mut marker = Marker::open(&path.with_extension("mark"))?;
+        let engine = engine::open(path, &[META, LOG], Usage::Log)?;
+        let marker = Marker::open(&path.with_extension("mark"))?;
         let first = check(&engine, &marker.mark)?;
         let shared = Arc::new(Shared {
             tail: RwLock::default(),
@@ -101,8 +91,8 @@ impl Log {
             failure: Failure::default(),
         });
         shared.disk_latency.set_durable(last(&shared.engine)?.map_or(0, |id| id.index));
-        let thread = shared.clone();
-        let writer = work::spawn("log", move |first, more| write_next(&thread, &mut marker, first, more))?;
+        let (writer, queue) = mpsc::unbounded_channel();
+        threads::spawn("log", write_queued(shared.clone(), marker, queue))?;
         Ok(Self { shared, writer })
     }
 
@@ -208,7 +198,7 @@ fn check(engine: &Engine, mark: &Mark) -> io::Result<u64> {
     let purged: Option<LogId> = read_meta(engine, PURGED)?;
     let mut expect = purged.map(|id| id.index + 1);
     let first = expect.unwrap_or_default();
-    engine.scan(LOG, &first.to_be_bytes(), |key, bytes| {
+    engine.scan(LOG, &first.to_be_bytes(), &mut |key, bytes| {
         let index = index_of(key)?;
         frozen::decode::<Entry>(bytes)?;
         if expect.is_some_and(|expect| expect != index) {
@@ -227,107 +217,6 @@ fn index_of(key: &[u8]) -> io::Result<u64> {
     key.try_into()
         .map(u64::from_be_bytes)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "bad log key"))
-}
-
-fn write_next(shared: &Shared, marker: &mut Marker, first: Write, more: More<'_, Write>) -> ControlFlow<()> {
-    let mut group = vec![first];
-    while group.len() < MAX_GROUP_WRITES {
-        let Some(next) = more() else { break };
-        group.push(next);
-    }
-    shared.disk_latency.begin();
-    let mut mark = marker.mark.clone();
-    let result = write_group(shared, &group, marker, &mut mark);
-    shared.disk_latency.end();
-    let failed = |error: &io::Error| shared.failure.set("the log", error);
-    let _ = result.as_ref().inspect_err(|error| failed(error));
-    for write in group {
-        acknowledge(shared, write, &result);
-    }
-    // The mark may lag behind the log, so it is written after the acknowledgements.
-    let marked = result.is_ok().then(|| marker.set(mark).inspect_err(failed));
-    if let Some(Ok(())) = marked { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-}
-
-/// Writes and syncs a group, and advances `mark` accordingly.
-fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut Mark) -> io::Result<()> {
-    // Barriers alone need no sync, because every record is synced before the next is written. For the same
-    // reason a power loss can tear only the last record.
-    if group.iter().all(|write| matches!(write, Write::Barrier(_))) {
-        return Ok(());
-    }
-    let mut batch = shared.engine.batch();
-    for write in group {
-        advance(mark, write)?;
-        match write {
-            Write::Append { entries, committed, .. } => {
-                for (index, bytes) in entries {
-                    batch.put(LOG, &index.to_be_bytes(), bytes)?;
-                }
-                if let Some(committed) = committed {
-                    batch.put(META, COMMITTED, &frozen::encode(&Some(*committed)))?;
-                }
-            }
-            Write::Vote { vote, .. } => batch.put(META, VOTE, vote)?,
-            Write::Barrier(_) => {}
-            Write::Truncate { from, .. } => {
-                marker.lower(*from)?;
-                batch.delete_range(LOG, &from.to_be_bytes(), &u64::MAX.to_be_bytes())?;
-            }
-            Write::Purge { upto, .. } => {
-                batch.put(META, PURGED, &frozen::encode(upto))?;
-            }
-        }
-    }
-    batch.write()?;
-    let start = Instant::now();
-    let synced = if mutant!(AcknowledgesEarly) { Ok(()) } else { shared.engine.sync() };
-    if !mutant!(IgnoresSyncErrors) {
-        synced?;
-    }
-    (shared.fsync)(start.elapsed());
-    for write in group {
-        if let Write::Purge { upto, .. } = write {
-            // Purged entries in a file that also has newer ones are never read. A later purge deletes them.
-            shared.engine.delete_files_before(LOG, &(upto.index + 1).to_be_bytes())?;
-        }
-    }
-    Ok(())
-}
-
-/// Updates the mark for one write.
-fn advance(mark: &mut Mark, write: &Write) -> io::Result<()> {
-    match write {
-        Write::Append { entries, .. } => mark.last = entries.last().map(|(index, _)| *index).or(mark.last),
-        Write::Vote { vote, .. } => mark.vote = Some(frozen::decode(vote)?),
-        Write::Truncate { from, .. } => mark.last = mark.last.min(from.checked_sub(1)),
-        Write::Purge { upto, .. } => mark.last = mark.last.max(Some(upto.index)),
-        Write::Barrier(_) => {}
-    }
-    Ok(())
-}
-
-fn acknowledge(shared: &Shared, write: Write, result: &io::Result<()>) {
-    let result = || match result {
-        Ok(()) => Ok(()),
-        Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
-    };
-    match write {
-        Write::Append { entries, done, .. } => {
-            if let Some((last, _)) = entries.last() {
-                shared.tail().written(*last);
-                shared.disk_latency.set_durable(*last);
-            }
-            done.io_completed(result());
-        }
-        Write::Barrier(done)
-        | Write::Vote { done, .. }
-        | Write::Truncate { done, .. }
-        | Write::Purge { done, .. } => {
-            // The caller may have given up.
-            let _ = done.send(result());
-        }
-    }
 }
 
 impl Shared {
@@ -366,7 +255,7 @@ impl Shared {
     fn read_disk(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut budget = limit;
-        self.engine.scan(LOG, &from.to_be_bytes(), |key, bytes| {
+        self.engine.scan(LOG, &from.to_be_bytes(), &mut |key, bytes| {
             if index_of(key)? >= to || (bytes.len() > budget && !entries.is_empty()) {
                 return Ok(false);
             }
@@ -399,7 +288,7 @@ impl Log {
             return Ok(entries);
         }
         let shared = self.shared.clone();
-        work::blocking(move || shared.read(from, to, limit)).await.flatten()
+        threads::blocking(move || shared.read(from, to, limit)).await.flatten()
     }
 
     /// The first [`MAX_READ_BYTES`] of the entries in `[from, to)`. Purged entries are omitted.

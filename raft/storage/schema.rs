@@ -12,12 +12,13 @@ use crate::{
     },
     storage::{
         codec,
-        engine::{Batch, Engine, Usage},
+        engine::{self, Engine, Usage},
         frozen,
     },
     types::{LogId, Membership},
     work::mutant,
 };
+use platform::disk::Batch;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, io, path::Path};
 
@@ -63,17 +64,17 @@ impl Default for Saved {
 }
 
 /// Records that the state came from a snapshot.
-pub(crate) fn mark_snapshot(batch: &mut Batch<'_>) -> io::Result<()> {
+pub(crate) fn mark_snapshot(batch: &mut dyn Batch) -> io::Result<()> {
     batch.put(META, SNAPSHOT, &[])
 }
 
 /// Opens or creates the state's database in a member's folder.
 pub(crate) fn open(folder: &Path) -> io::Result<Engine> {
-    Engine::open(&folder.join("state"), &[KV, LEASE, MEMBER, META, ALARM], Usage::State)
+    engine::open(&folder.join("state"), &[KV, LEASE, MEMBER, META, ALARM], Usage::State)
 }
 
 /// Deletes all keys of a column family.
-pub(crate) fn clear(batch: &mut Batch<'_>, family: &'static str) -> io::Result<()> {
+pub(crate) fn clear(batch: &mut dyn Batch, family: &'static str) -> io::Result<()> {
     // This bound sorts after every key, since all keys are shorter.
     batch.delete_range(family, &[], &[0xff; 32])
 }
@@ -145,22 +146,22 @@ pub(crate) fn load(engine: &Engine) -> io::Result<(State, Saved)> {
     if let Some(bytes) = engine.get(META, LEVEL)? {
         state.level = codec::decode(&bytes)?;
     }
-    engine.scan(LEASE, &[], |key, value| {
+    engine.scan(LEASE, &[], &mut |key, value| {
         let id = key.try_into().map(i64::from_be_bytes).map_err(io::Error::other)?;
         let grant = Grant { ttl: codec::decode(value)?, number: 0 };
         state.leases.insert(id, Lease { grant, ..Lease::default() });
         Ok(true)
     })?;
-    engine.scan(MEMBER, &[], |_, value| {
+    engine.scan(MEMBER, &[], &mut |_, value| {
         let member: Member = codec::decode(value)?;
         state.members.insert(member.id, member);
         Ok(true)
     })?;
-    engine.scan(ALARM, &[], |key, _| {
+    engine.scan(ALARM, &[], &mut |key, _| {
         state.alarms.insert(codec::decode(key)?);
         Ok(true)
     })?;
-    engine.scan(KV, &[], |key, value| {
+    engine.scan(KV, &[], &mut |key, value| {
         state.index.restore(revision_of(key)?, &record::decode(value)?);
         Ok(true)
     })?;

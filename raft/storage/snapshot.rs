@@ -13,9 +13,10 @@ use crate::{
         schema::{self, ALARM, INSTALLING, KV, LEASE, LEVEL, MEMBER, META, STATE, Saved, TIME},
     },
     types::{SnapshotMeta, TypeConfig},
-    work::{self, mutant},
+    work::mutant,
 };
 use bytes::Bytes;
+use platform::{disk::View, threads};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::File,
@@ -65,10 +66,10 @@ struct Installing {
 pub(crate) async fn live(engine: Engine) -> io::Result<Snapshot> {
     let (chunks, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
     let (begun, meta) = oneshot::channel();
-    work::start("snapshot", move || {
-        if let Err(error) = stream_chunks(&engine, begun, &chunks) {
+    threads::spawn("snapshot", async move {
+        if let Err(error) = stream_chunks(&engine, begun, &chunks).await {
             // The receiver may have given up.
-            let _ = work::send(&chunks, Err(error));
+            let _ = chunks.send(Err(error)).await;
         }
     })?;
     let saved: Saved = meta.await.map_err(|_| io::Error::other("the snapshot could not be started"))??;
@@ -76,7 +77,7 @@ pub(crate) async fn live(engine: Engine) -> io::Result<Snapshot> {
     Ok(Snapshot { meta, snapshot: SnapshotData::Live(receiver) })
 }
 
-fn stream_chunks(
+async fn stream_chunks(
     engine: &Engine,
     begun: oneshot::Sender<io::Result<Saved>>,
     chunks: &mpsc::Sender<io::Result<Bytes>>,
@@ -89,33 +90,36 @@ fn stream_chunks(
     if begun.send(saved).is_err() {
         return Ok(());
     }
+    let send = async |chunk: Chunk| chunks.send(Ok(codec::encode(&chunk).into())).await.is_ok();
     let mut total = 0;
     for (number, family) in (0u8..).zip(COLUMN_FAMILIES) {
-        let mut items = Vec::new();
-        let mut bytes = 0;
-        view.scan(family, &[], |key, value| {
-            if family == META && ![LEVEL, STATE, TIME].contains(&key) {
-                return Ok(true);
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            let items;
+            (items, next) = read_chunk(&*view, family, &from)?;
+            total += items.len() as u64;
+            if !items.is_empty() && !send(Chunk::Items { family: number, items }).await {
+                return Ok(());
             }
-            total += 1;
-            bytes += key.len() + value.len();
-            items.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            if bytes < CHUNK_BYTES {
-                return Ok(true);
-            }
-            bytes = 0;
-            send(chunks, &Chunk::Items { family: number, items: std::mem::take(&mut items) })
-        })?;
-        if !items.is_empty() && !send(chunks, &Chunk::Items { family: number, items })? {
-            return Ok(());
         }
     }
-    send(chunks, &Chunk::End { items: total }).map(|_| ())
+    send(Chunk::End { items: total }).await;
+    Ok(())
 }
 
-/// `false` if the receiver is dropped.
-fn send(chunks: &mpsc::Sender<io::Result<Bytes>>, chunk: &Chunk) -> io::Result<bool> {
-    Ok(work::send(chunks, Ok(codec::encode(chunk).into())))
+/// Reads the items of one chunk, from a key on. Also returns the first key of the next chunk.
+fn read_chunk(view: &dyn View, family: &'static str, from: &[u8]) -> io::Result<(Items, Option<Vec<u8>>)> {
+    let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
+    view.scan(family, from, &mut |key, value| {
+        if bytes >= CHUNK_BYTES {
+            next = Some(key.to_vec());
+        } else if family != META || [LEVEL, STATE, TIME].contains(&key) {
+            bytes += key.len() + value.len();
+            items.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        }
+        Ok(next.is_none())
+    })?;
+    Ok((items, next))
 }
 
 /// The temporary file of an incoming snapshot.
@@ -237,7 +241,7 @@ pub(crate) fn install(engine: &Engine, meta: &SnapshotMeta, file: &Path) -> io::
 fn replace(engine: &Engine, marker: &Installing) -> io::Result<()> {
     let mut batch = engine.batch();
     for family in [KV, LEASE, MEMBER, ALARM].into_iter().filter(|_| !mutant!(KeepsOldState)) {
-        schema::clear(&mut batch, family)?;
+        schema::clear(&mut *batch, family)?;
     }
     batch.write()?;
     let mut saved = Saved::default();
@@ -261,7 +265,7 @@ fn replace(engine: &Engine, marker: &Installing) -> io::Result<()> {
     let mut batch = engine.batch();
     batch.put(META, STATE, &codec::encode(&saved))?;
     batch.delete(META, INSTALLING)?;
-    schema::mark_snapshot(&mut batch)?;
+    schema::mark_snapshot(&mut *batch)?;
     batch.write()?;
     engine.sync()?;
     std::fs::remove_file(&marker.file)

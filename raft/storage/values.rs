@@ -33,7 +33,8 @@ impl Values for Disk<'_> {
         let dense = order.windows(2).filter(near).count() * 4 >= order.len() * 3;
         let mut records = vec![None; revisions.len()];
         let mut reader = Reader::new(revisions.len());
-        let keep = |at: usize, value: Option<&[u8]>| {
+        let keys: Vec<&[u8]> = keys.iter().map(<[u8; 12]>::as_slice).collect();
+        let keep = &mut |at: usize, value: Option<&[u8]>| {
             records[order[at]] = value.map(|bytes| reader.read(bytes)).transpose()?;
             Ok(())
         };

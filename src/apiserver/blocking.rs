@@ -2,16 +2,10 @@
 //! requests, including Lease renewals, so other tasks move to another thread for the duration.
 
 use std::{future::poll_fn, panic::resume_unwind, pin::Pin, thread};
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    task::block_in_place,
-};
 
 /// Runs `work`. If `long` is set, other tasks move to another thread until it returns.
 pub(crate) fn run<T>(long: bool, work: impl FnOnce() -> T) -> T {
-    let can_block =
-        || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if long && can_block() { block_in_place(work) } else { work() }
+    if long { platform::threads::block_in_place(work) } else { work() }
 }
 
 /// Like [`run`], for each poll of a future.

@@ -4,6 +4,7 @@
 //! a client may switch between them at any request, because a read without a resourceVersion sees every write
 //! that any server acknowledged before the read began. Kind-specific logic is in the crate `strategy`; access
 //! control is in `authn`, `authz` and `admission`.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod admission;
 mod aggregator;

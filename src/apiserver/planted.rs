@@ -13,6 +13,8 @@ pub(crate) enum Bug {
     LostEvent,
     /// A pod that has a node can be bound again.
     DoubleBinding,
+    /// A starting server answers before it has read the store, and so shows an empty cluster.
+    EmptyStart,
 }
 
 impl Bug {

@@ -17,7 +17,7 @@ use etcd::InProcess;
 use serve::config_file::FileError;
 use serve::{ServerTls, ShutdownPhases, Tls};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// How long in-flight requests may continue after the server stops accepting connections.
@@ -96,7 +96,7 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     let mut tls = ServerTls::new(certificate, key);
     tls.client_ca_files = client_cas(&config);
     let tls = Tls::server(tls)?;
-    let listener = TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+    let listener = platform::listen(address).await.map_err(|source| Error::Listen { address, source })?;
     let stopping = stop.child_token();
     let events = Some(&config.event_servers).filter(|servers| !servers.is_empty());
     let events = events.map(|servers| connect(&config.flags, servers, InProcess::default())).transpose()?;

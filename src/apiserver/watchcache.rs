@@ -71,7 +71,7 @@ pub(crate) struct WatchCache {
 
 #[derive(Default)]
 struct Topology {
-    shards: foldhash::HashMap<String, Arc<Shard>>,
+    shards: platform::hash::HashMap<String, Arc<Shard>>,
     /// Keys that belong to no known resource. A CRD that appears later takes its keys from here.
     raw: BTreeMap<String, KeyValue>,
     /// Revision of the last change of `raw`, which may be ahead of `applied` for a moment.
@@ -235,7 +235,7 @@ impl WatchCache {
 
     /// Waits until the cache is filled and has reached a revision. Returns `false` on timeout.
     pub(crate) async fn wait_for_revision(&self, revision: u64) -> bool {
-        let revision = revision.max(1);
+        let revision = if crate::planted::Bug::EmptyStart.is_planted() { revision } else { revision.max(1) };
         if self.applied() >= revision {
             return true;
         }

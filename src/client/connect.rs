@@ -10,12 +10,13 @@ use crate::{
 };
 use http::{HeaderName, HeaderValue, header::USER_AGENT};
 use hyper_timeout::TimeoutConnector;
-use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioExecutor};
+use hyper_util::rt::TokioExecutor;
 use kube::{
     client::ConfigExt,
     config::{Config, KubeConfigOptions, Kubeconfig, KubeconfigError},
 };
 use meta::epoch::EPOCH_HEADER;
+use platform::net::{Connector, KeepAlive};
 use rustls::crypto::CryptoProvider;
 use std::{path::Path, sync::Arc, time::Duration};
 use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
@@ -23,11 +24,13 @@ use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
 /// An unreachable host must be detected before a two-second Lease expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// TCP keepalive: idle time, probe interval and number of probes.
-const TCP_KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(3), Duration::from_secs(1), 5);
-/// `TCP_USER_TIMEOUT`: the connection is closed if sent data stays unacknowledged for this long. The kernel
-/// retransmits after 0.2, 0.6, 1.4, 3 and 6.2 s, so a longer timeout would add a longer pause.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(8);
+/// The kernel retransmits after 0.2, 0.6, 1.4, 3 and 6.2 s, so a longer user timeout would add a longer pause.
+const KEEP_ALIVE: KeepAlive = KeepAlive {
+    idle: Duration::from_secs(3),
+    interval: Duration::from_secs(1),
+    probes: 5,
+    user_timeout: Some(Duration::from_secs(8)),
+};
 
 /// A client of the API server; cheap to clone.
 #[derive(Clone)]
@@ -128,14 +131,7 @@ fn build_kube_client(config: &Config, outages: Arc<OutageLog>) -> kube::Result<k
         // Fails only if another thread has just installed a provider.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     }
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    let (silence, interval, times) = TCP_KEEPALIVE;
-    tcp.set_keepalive(Some(silence));
-    tcp.set_keepalive_interval(Some(interval));
-    tcp.set_keepalive_retries(Some(times));
-    tcp.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT));
+    let tcp = Connector(Some(KEEP_ALIVE));
     let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_write_timeout(config.write_timeout);

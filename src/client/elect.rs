@@ -8,9 +8,7 @@
 
 mod hold;
 
-use crate::{
-    Client, Decoded, Error, RawObject, RequestError, raw_api, runtime_thread::RuntimeThread, watch::watch,
-};
+use crate::{Client, Decoded, Error, RawObject, RequestError, raw_api, watch::watch};
 use futures::StreamExt;
 use hold::{Held, RenewalLatency, seconds};
 use jiff::Timestamp;
@@ -24,6 +22,7 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use meta::epoch::EPOCH_ANNOTATION;
+use platform::threads::{Priority, RuntimeThread};
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -101,7 +100,8 @@ where
 {
     // Renewals never wait behind the component's other work: they have a thread and connections of their own.
     // A term counts from when its request was sent, so no request is repeated.
-    let thread = RuntimeThread::start("election").map_err(|source| Error::Thread { source })?;
+    let thread =
+        RuntimeThread::start("election", Priority::High).map_err(|source| Error::Thread { source })?;
     let api = Api::namespaced(thread.within(|| client.without_retries())?.kube(), &config.namespace);
     let candidate = Arc::new(Candidate::new(config, api));
     loop {

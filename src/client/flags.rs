@@ -90,7 +90,7 @@ impl ServingFlags {
             listen: (port != 0).then_some(SocketAddr::new(self.bind_address, port)),
             certificate: self.tls_cert_file.zip(self.tls_private_key_file),
             client_ca: self.client_ca_file,
-            host: std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned(),
+            host: platform::current().hostname(),
         }
     }
 }

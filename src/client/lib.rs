@@ -4,6 +4,7 @@
 //! - A component learns the cluster's state only through the API, over TLS.
 //! - An informer's cache never goes back to an older state.
 //! - A component that has lost leadership cannot write as the leader.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod backoff;
 mod clock;
@@ -21,7 +22,6 @@ mod metrics;
 mod queue;
 mod retry;
 mod reviews;
-mod runtime_thread;
 mod scrapers;
 mod store;
 mod watch;
@@ -40,7 +40,6 @@ pub use kinds::Decode;
 pub use metrics::register;
 pub use queue::{Backoff, WorkQueue};
 pub use reviews::{Attributes, Reviews, User};
-pub use runtime_thread::RuntimeThread;
 pub use scrapers::Scrapers;
 pub use store::{Indexer, NamespacedName, Store, version};
 pub use watch::{WatchStream, watch_metadata};

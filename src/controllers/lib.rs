@@ -8,6 +8,7 @@
 //! - Controllers only compute plans, and the runner only executes them.
 //! - Only the elected leader writes, through a client fenced by its epoch.
 //! - A standby keeps its informer stores in sync, as the leader does.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod common;
 mod error;

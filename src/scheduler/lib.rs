@@ -9,6 +9,7 @@
 //! - A pod is never lost between being queued, assumed and bound.
 //! - Only the elected leader writes, through a client that is fenced by its epoch.
 //! - A standby's caches are as current as the leader's.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod args;
 mod cycle;

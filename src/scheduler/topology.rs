@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use platform::hash::HashMap;
 
 use crate::pod::PodInfo;
 use crate::selector::Labels;

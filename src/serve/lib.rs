@@ -4,6 +4,7 @@
 //! Invariants: [`Routes`] gets each request with its [`Peer`], whose certificate was verified against the
 //! client CA. A stopping listener finishes requests in flight. New connections use a replaced certificate
 //! file.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod coalesce;
 pub mod config_file;

@@ -8,10 +8,10 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use platform::net::{Listener, Socket};
 use std::{convert::Infallible, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream},
     time::Instant,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -67,13 +67,13 @@ impl From<CancellationToken> for ShutdownPhases {
 
 /// Serves `router` over TLS until `shutdown`, then lets open connections finish for at most `grace`.
 pub async fn https(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     tls: Arc<Tls>,
     router: impl Routes,
     shutdown: impl Into<ShutdownPhases>,
     grace: Duration,
 ) -> Result<(), Error> {
-    accept(listener, shutdown.into(), grace, move |stream, address, stop| {
+    accept(listener.into(), shutdown.into(), grace, move |stream, address, stop| {
         let (tls, router) = (tls.clone(), router.clone());
         async move {
             let acceptor = tokio_rustls::TlsAcceptor::from(tls.current());
@@ -97,21 +97,25 @@ pub async fn https(
 }
 
 /// Serves `router` over plain HTTP until `stop`, for health and metrics on loopback.
-pub async fn http(listener: TcpListener, router: Router, stop: CancellationToken) -> Result<(), Error> {
-    accept(listener, stop.into(), Duration::from_secs(1), move |stream, address, stop| {
+pub async fn http(
+    listener: impl Into<Listener>,
+    router: Router,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    accept(listener.into(), stop.into(), Duration::from_secs(1), move |stream, address, stop| {
         connection(stream, Peer::new(address, Vec::new()), router.clone(), stop)
     })
     .await
 }
 
 async fn accept<F, Fut>(
-    listener: TcpListener,
+    listener: Listener,
     ShutdownPhases { closing, closed }: ShutdownPhases,
     grace: Duration,
     serve: F,
 ) -> Result<(), Error>
 where
-    F: Fn(TcpStream, SocketAddr, CancellationToken) -> Fut,
+    F: Fn(Socket, SocketAddr, CancellationToken) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
     let connections = TaskTracker::new();
@@ -123,8 +127,6 @@ where
         };
         match accepted {
             Ok((stream, address)) => {
-                // Small frames (watch events, keystrokes) must not wait for more.
-                let _ = stream.set_nodelay(true);
                 let work = serve(stream, address, closing.clone());
                 let abort = abort.clone();
                 connections.spawn(async move {

@@ -17,8 +17,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use platform::net::Listener;
 use prometheus_client::registry::Registry;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{Error, Peer, ServerTls, Tls, health, https, metrics, slis};
@@ -78,9 +78,8 @@ impl Status {
     async fn bind(
         &self,
         address: SocketAddr,
-    ) -> Result<(TcpListener, Arc<Tls>, Option<InMemoryCertificate>), Error> {
-        let listener =
-            TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+    ) -> Result<(Listener, Arc<Tls>, Option<InMemoryCertificate>), Error> {
+        let listener = platform::listen(address).await.map_err(|source| Error::Listen { address, source })?;
         let (certificate, key, temporary) = match self.certificate.clone() {
             Some((certificate, key)) => (certificate, key, None),
             None => {

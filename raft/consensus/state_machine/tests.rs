@@ -6,13 +6,7 @@ use crate::{
         command::{Batch, Command, Put},
         record::Record,
     },
-    storage::{
-        engine::{
-            OpenGuard,
-            memory::{Disk, Faults},
-        },
-        log::Log,
-    },
+    storage::{engine::rocksdb::RocksDb, log::Log},
     types::TypeConfig,
 };
 use openraft::{
@@ -20,6 +14,8 @@ use openraft::{
     storage::{RaftLogStorage, RaftStateMachine},
     testing::log::StoreBuilder,
 };
+use platform::disk::OpenGuard;
+use simulation::disk::{Disk, Faults};
 use std::{
     convert::Infallible,
     time::{Duration, Instant},
@@ -142,8 +138,8 @@ fn machine_with(dir: &TestDir, entries: u64) -> (Arc<StateMachine>, Applier) {
 fn entries_are_not_applied_at_once_while_the_disk_lags() {
     let dir = TestDir::new();
     let (machine, _applier) = machine_with(&dir, 3);
-    let crate::storage::engine::Engine::RocksDb(engine) = &machine.engine else { panic!("it is on a disk") };
-    engine.sync().unwrap();
+    let engine: &RocksDb = (&*machine.engine as &dyn std::any::Any).downcast_ref().unwrap();
+    machine.engine.sync().unwrap();
     assert!(machine.try_apply(vec![(entry(3, "k", "v"), None)]).unwrap().is_none());
     engine.stall(KV, true);
     let back = machine.try_apply(vec![(entry(4, "k", "v"), None)]).unwrap();
@@ -155,9 +151,10 @@ fn entries_are_not_applied_at_once_while_the_disk_lags() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_failed_write_nothing_is_written_and_errors_name_the_cause() {
-    let dir = TestDir::in_memory();
+    let (dir, disk) = (TestDir::new(), Disk::default());
+    disk.mount(dir.folder.path());
     let (mut log, (machine, mut applier)) = (dir.log().unwrap(), dir.machine().unwrap());
-    Disk::mounted(dir.folder.path()).unwrap().set(Faults { writes: true, syncs: false });
+    disk.set(Faults { writes: true, ..Faults::default() });
     let vote = crate::types::Vote::new(1, 1);
     let cause = log.save_vote(&vote).await.unwrap_err();
     let later = log.save_vote(&vote).await.unwrap_err();

@@ -12,7 +12,7 @@ use crate::{
         messages::Refusal,
     },
     run::start,
-    storage::{codec, engine::memory::Disk, log::Log},
+    storage::{codec, log::Log},
 };
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt, stream::SplitSink};
@@ -118,7 +118,7 @@ fn answer(request: &Request) -> Reply {
 
 /// Starts member 1 as the leader of the peers, which have IDs 2 and 3.
 async fn leader(folder: &std::path::Path, peers: &[Arc<Peer>]) -> Arc<Local> {
-    Disk::default().mount(folder);
+    simulation::disk::Disk::default().mount(folder);
     let log = Log::open(&folder.join("log"), |_| {}).unwrap();
     let (machine, applier) = StateMachine::open(folder, level::NEWEST).unwrap();
     let transport = Arc::new(Transport::new(None).unwrap());
@@ -144,7 +144,7 @@ async fn leader(folder: &std::path::Path, peers: &[Arc<Peer>]) -> Arc<Local> {
 #[tokio::test]
 async fn membership_is_known_immediately_after_startup() {
     let folder = tempfile::tempdir().unwrap();
-    Disk::default().mount(folder.path());
+    simulation::disk::Disk::default().mount(folder.path());
     for known in 0..2 {
         let (open, mut closed) = mpsc::channel(1);
         let log = Log::open(&folder.path().join("log"), |_| {}).unwrap();

@@ -5,7 +5,8 @@
 //! - The state's database has no write-ahead log; atomic flushes keep it consistent on disk.
 //! - Memory is bounded by a small block cache and small memtables.
 
-use super::{ColumnFamily, OpenGuard, Usage, torn};
+use super::{Usage, torn};
+use platform::disk::{Batch, ColumnFamily, Database, OpenGuard, View, VisitEntry, VisitValue};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, FlushOptions,
     Options, ReadOptions, WriteBatch, WriteOptions, properties,
@@ -33,13 +34,12 @@ const BLOCK_BYTES: usize = 16 << 10;
 const MAX_STEPS: usize = 4;
 
 /// A database with named column families.
-#[derive(Clone)]
-pub(crate) struct Engine {
-    db: Arc<DB>,
+pub(crate) struct RocksDb {
+    db: DB,
     usage: Usage,
     families: &'static [ColumnFamily],
     /// Must be declared after `db`, so that it is dropped after the database is closed.
-    open: Arc<OnceLock<OpenGuard>>,
+    open: OnceLock<OpenGuard>,
 }
 
 /// RocksDB's messages for files from a newer RocksDB or a newer store. It reports most of them as corruption.
@@ -73,7 +73,7 @@ fn is_damage(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
 }
 
-impl Engine {
+impl RocksDb {
     pub(crate) fn open(path: &Path, families: &'static [ColumnFamily], usage: Usage) -> io::Result<Self> {
         let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES / 2);
         let mut options = Options::default();
@@ -100,36 +100,40 @@ impl Engine {
             Err(error) if usage == Usage::Log && is_damage(&error) && torn::truncate(path)? => open()?,
             opened => opened?,
         };
-        Ok(Self { db: Arc::new(db), usage, families, open: Arc::default() })
+        Ok(Self { db, usage, families, open: OnceLock::new() })
     }
 
-    /// Holds the guard until the database is closed.
-    pub(crate) fn hold_guard(&self, open: OpenGuard) {
-        // One guard is enough.
-        let _ = self.open.set(open);
+    /// Turns a write stall on or off. The stall begins after the next sync.
+    #[cfg(test)]
+    pub(crate) fn stall(&self, family: ColumnFamily, stalls: bool) {
+        let (most, merged) = if stalls { ("1", "1000") } else { ("36", "4") };
+        let options = [
+            ("level0_stop_writes_trigger", most),
+            ("level0_slowdown_writes_trigger", most),
+            ("level0_file_num_compaction_trigger", merged),
+        ];
+        self.db.set_options_cf(&self.handle(family).unwrap(), &options).unwrap();
     }
 
-    pub(crate) fn get(&self, family: ColumnFamily, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    fn handle(&self, family: ColumnFamily) -> io::Result<Arc<rocksdb::BoundColumnFamily<'_>>> {
+        self.db
+            .cf_handle(family)
+            .ok_or_else(|| io::Error::other(format!("the database has no column family {family:?}")))
+    }
+}
+
+impl View for RocksDb {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.db.get_cf(&self.handle(family)?, key).map_err(to_io_error)
     }
 
-    /// Visits the entries from a key on, in order, until `visit` returns `false`.
-    pub(crate) fn scan(
-        &self,
-        family: ColumnFamily,
-        from: &[u8],
-        visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
-    ) -> io::Result<()> {
+    fn scan(&self, family: ColumnFamily, from: &[u8], visit: VisitEntry<'_>) -> io::Result<()> {
         visit_all(self.db.iterator_cf(&self.handle(family)?, from_key(from)), visit)
     }
+}
 
-    /// Looks up sorted keys. `visit` gets each key's index in the list and its value.
-    pub(crate) fn get_all<K: AsRef<[u8]>>(
-        &self,
-        family: ColumnFamily,
-        keys: &[K],
-        mut visit: impl FnMut(usize, Option<&[u8]>) -> io::Result<()>,
-    ) -> io::Result<()> {
+impl Database for RocksDb {
+    fn get_all(&self, family: ColumnFamily, keys: &[&[u8]], visit: VisitValue<'_>) -> io::Result<()> {
         let values =
             self.db.batched_multi_get_cf_opt(&self.handle(family)?, keys, true, &ReadOptions::default());
         for (place, value) in values.into_iter().enumerate() {
@@ -138,15 +142,10 @@ impl Engine {
         Ok(())
     }
 
-    /// As [`Engine::get_all`], for mostly adjacent keys: steps an iterator instead of looking each one up.
-    pub(crate) fn walk<K: AsRef<[u8]>>(
-        &self,
-        family: ColumnFamily,
-        keys: &[K],
-        mut visit: impl FnMut(usize, Option<&[u8]>) -> io::Result<()>,
-    ) -> io::Result<()> {
+    /// Steps an iterator instead of looking each key up.
+    fn walk(&self, family: ColumnFamily, keys: &[&[u8]], visit: VisitValue<'_>) -> io::Result<()> {
         let mut at = self.db.raw_iterator_cf(&self.handle(family)?);
-        for (place, key) in keys.iter().map(AsRef::as_ref).enumerate() {
+        for (place, key) in keys.iter().copied().enumerate() {
             let mut steps = 0;
             while at.key().is_none_or(|found| found < key) {
                 // An invalid iterator is at its end or was never positioned.
@@ -165,8 +164,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The last key and value of a column family.
-    pub(crate) fn last(&self, family: ColumnFamily) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+    fn last(&self, family: ColumnFamily) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let found = self.db.iterator_cf(&self.handle(family)?, rocksdb::IteratorMode::End).next();
         found
             .transpose()
@@ -174,18 +172,15 @@ impl Engine {
             .map_err(to_io_error)
     }
 
-    /// A view that later writes do not affect.
-    pub(crate) fn view(&self) -> View<'_> {
-        View { engine: self, snapshot: self.db.snapshot() }
+    fn view(&self) -> Box<dyn View + '_> {
+        Box::new(Snapshot { engine: self, snapshot: self.db.snapshot() })
     }
 
-    pub(crate) fn batch(&self) -> Batch<'_> {
-        Batch { engine: self, batch: WriteBatch::default() }
+    fn batch(&self) -> Box<dyn Batch + '_> {
+        Box::new(Writes { engine: self, batch: WriteBatch::default() })
     }
 
-    /// Makes all writes durable. After an error the caller must stop writing: it is unknown which writes are
-    /// on disk.
-    pub(crate) fn sync(&self) -> io::Result<()> {
+    fn sync(&self) -> io::Result<()> {
         match self.usage {
             Usage::Log => self.db.flush_wal(true).map_err(to_io_error),
             Usage::State => {
@@ -197,14 +192,13 @@ impl Engine {
         }
     }
 
-    /// Deletes the files that hold only keys before `to`. Such keys in other files remain.
-    pub(crate) fn delete_files_before(&self, family: ColumnFamily, to: &[u8]) -> io::Result<()> {
+    fn delete_files_before(&self, family: ColumnFamily, to: &[u8]) -> io::Result<()> {
         self.db.delete_file_in_range_cf(&self.handle(family)?, &[][..], to).map_err(to_io_error)
     }
 
-    /// Whether the next write may block on the disk. A running flush counts, because a write that fills the
+    /// A running flush counts, because a write that fills the
     /// last of the [`MAX_MEMTABLES`] meanwhile would block.
-    pub(crate) fn may_stall(&self) -> bool {
+    fn may_stall(&self) -> bool {
         let is_zero = |name| matches!(self.db.property_int_value(name), Ok(Some(0)));
         let is_flushed = |family: &ColumnFamily| {
             self.handle(family).is_ok_and(|family| {
@@ -219,20 +213,7 @@ impl Engine {
             && self.families.iter().all(is_flushed))
     }
 
-    /// Turns a write stall on or off. The stall begins after the next sync.
-    #[cfg(test)]
-    pub(crate) fn stall(&self, family: ColumnFamily, stalls: bool) {
-        let (most, merged) = if stalls { ("1", "1000") } else { ("36", "4") };
-        let options = [
-            ("level0_stop_writes_trigger", most),
-            ("level0_slowdown_writes_trigger", most),
-            ("level0_file_num_compaction_trigger", merged),
-        ];
-        self.db.set_options_cf(&self.handle(family).unwrap(), &options).unwrap();
-    }
-
-    /// Bytes on disk, and bytes of them in use.
-    pub(crate) fn size(&self, family: ColumnFamily) -> (u64, u64) {
+    fn size(&self, family: ColumnFamily) -> (u64, u64) {
         let number = |name: &str| {
             let handle = self.handle(family).ok()?;
             self.db.property_int_value_cf(&handle, name).ok().flatten()
@@ -243,16 +224,14 @@ impl Engine {
         (total, live.min(total))
     }
 
-    /// Reclaims the space of deleted keys. Reads and writes continue meanwhile.
-    pub(crate) fn compact_range(&self, family: ColumnFamily) -> io::Result<()> {
+    fn compact_range(&self, family: ColumnFamily) -> io::Result<()> {
         self.db.compact_range_cf(&self.handle(family)?, None::<&[u8]>, None::<&[u8]>);
         Ok(())
     }
 
-    fn handle(&self, family: ColumnFamily) -> io::Result<Arc<rocksdb::BoundColumnFamily<'_>>> {
-        self.db
-            .cf_handle(family)
-            .ok_or_else(|| io::Error::other(format!("the database has no column family {family:?}")))
+    fn hold_guard(&self, open: OpenGuard) {
+        // One guard is enough.
+        let _ = self.open.set(open);
     }
 }
 
@@ -304,51 +283,44 @@ fn column_family_options(usage: Usage, cache: &Cache) -> Options {
 }
 
 /// A point-in-time view of a database.
-pub(crate) struct View<'a> {
-    engine: &'a Engine,
+struct Snapshot<'a> {
+    engine: &'a RocksDb,
     snapshot: rocksdb::SnapshotWithThreadMode<'a, DB>,
 }
 
-impl View<'_> {
-    pub(crate) fn get(&self, family: ColumnFamily, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+impl View for Snapshot<'_> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.snapshot.get_cf(&self.engine.handle(family)?, key).map_err(to_io_error)
     }
 
-    /// Visits the entries from a key on, in order, until `visit` returns `false`.
-    pub(crate) fn scan(
-        &self,
-        family: ColumnFamily,
-        from: &[u8],
-        visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
-    ) -> io::Result<()> {
+    fn scan(&self, family: ColumnFamily, from: &[u8], visit: VisitEntry<'_>) -> io::Result<()> {
         visit_all(self.snapshot.iterator_cf(&self.engine.handle(family)?, from_key(from)), visit)
     }
 }
 
 /// An atomic batch of writes.
-pub(crate) struct Batch<'a> {
-    engine: &'a Engine,
+struct Writes<'a> {
+    engine: &'a RocksDb,
     batch: WriteBatch,
 }
 
-impl Batch<'_> {
-    pub(crate) fn put(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) -> io::Result<()> {
+impl Batch for Writes<'_> {
+    fn put(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.batch.put_cf(&self.engine.handle(family)?, key, value);
         Ok(())
     }
 
-    pub(crate) fn delete(&mut self, family: ColumnFamily, key: &[u8]) -> io::Result<()> {
+    fn delete(&mut self, family: ColumnFamily, key: &[u8]) -> io::Result<()> {
         self.batch.delete_cf(&self.engine.handle(family)?, key);
         Ok(())
     }
 
-    /// Removes the values of `[from, to)`.
-    pub(crate) fn delete_range(&mut self, family: ColumnFamily, from: &[u8], to: &[u8]) -> io::Result<()> {
+    fn delete_range(&mut self, family: ColumnFamily, from: &[u8], to: &[u8]) -> io::Result<()> {
         self.batch.delete_range_cf(&self.engine.handle(family)?, from, to);
         Ok(())
     }
 
-    pub(crate) fn write(self) -> io::Result<()> {
+    fn write(self: Box<Self>) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(self.engine.usage == Usage::State);
         self.engine.db.write_opt(self.batch, &options).map_err(to_io_error)
@@ -361,8 +333,8 @@ mod tests {
 
     const PARTS: [&[ColumnFamily]; 2] = [&["p"], &["p", "new"]];
 
-    fn open(path: &Path, families: &'static [ColumnFamily]) -> Result<Engine, io::ErrorKind> {
-        Engine::open(path, families, Usage::State).map_err(|error| error.kind())
+    fn open(path: &Path, families: &'static [ColumnFamily]) -> Result<Arc<RocksDb>, io::ErrorKind> {
+        RocksDb::open(path, families, Usage::State).map(Arc::new).map_err(|error| error.kind())
     }
 
     fn written(path: &Path, families: &'static [ColumnFamily]) {

@@ -98,7 +98,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::engine::{Usage, rocksdb::Engine};
+    use crate::storage::engine::{self, Usage};
 
     const PART: &str = "p";
 
@@ -106,7 +106,7 @@ mod tests {
     /// Returns the copy, its write-ahead log and the offset of the last record.
     fn written(sizes: &[usize]) -> (tempfile::TempDir, PathBuf, usize) {
         let (open, left) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let engine = Engine::open(open.path(), &[PART], Usage::Log).unwrap();
+        let engine = engine::open(open.path(), &[PART], Usage::Log).unwrap();
         let length = || fs::metadata(newest(open.path()).unwrap().unwrap()).unwrap().len();
         let mut begin = 0;
         for (key, size) in (0u8..).zip(sizes) {
@@ -130,10 +130,10 @@ mod tests {
         let mut bytes = fs::read(&log).unwrap();
         harm(&mut bytes, begin);
         fs::write(&log, bytes).unwrap();
-        let engine = Engine::open(folder.path(), &[PART], Usage::Log).map_err(|error| error.kind())?;
+        let engine = engine::open(folder.path(), &[PART], Usage::Log).map_err(|error| error.kind())?;
         let mut found = 0;
         engine
-            .scan(PART, &[], |_, _| {
+            .scan(PART, &[], &mut |_, _| {
                 found += 1;
                 Ok(true)
             })

@@ -233,7 +233,7 @@ async fn evaluate<C: Send + 'static, V: Send + 'static>(
     cases: Vec<C>,
     work: fn(&C) -> V,
 ) -> api::Result<Vec<(C, V)>> {
-    let judged = tokio::task::spawn_blocking(move || {
+    let judged = platform::threads::blocking(move || {
         let judged = cases.into_iter().map(|case| {
             let verdict = work(&case);
             (case, verdict)

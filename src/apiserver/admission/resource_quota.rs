@@ -28,14 +28,15 @@ use tokio::sync::{Mutex, MutexGuard};
 
 /// Locks, by hash of the namespace, that serialize writes counted by the same quotas. Otherwise only one of
 /// the concurrent transactions would succeed and all others would have to retry.
-static NAMESPACE_LOCKS: [Mutex<()>; 64] = [const { Mutex::const_new(()) }; 64];
+#[derive(Default)]
+struct NamespaceLocks([Mutex<()>; 32]);
 
 /// Takes the lock of a namespace, if one of its quotas limits the resource.
-pub(crate) async fn lock_namespace(
-    server: &Server,
+pub(crate) async fn lock_namespace<'a>(
+    server: &'a Server,
     resource: &Resource,
     namespace: &str,
-) -> Option<MutexGuard<'static, ()>> {
+) -> Option<MutexGuard<'a, ()>> {
     let counts = |quota: &Arc<Object>| {
         let resource = resource.group_resource().to_string();
         quota.map_at("spec.hard").into_iter().flatten().any(|(name, _)| resource_of(name) == resource)
@@ -45,8 +46,8 @@ pub(crate) async fn lock_namespace(
     }
     let mut hasher = DefaultHasher::new();
     namespace.hash(&mut hasher);
-    let slot = usize::try_from(hasher.finish() % 64).unwrap_or_default();
-    Some(NAMESPACE_LOCKS[slot].lock().await)
+    let NamespaceLocks(locks) = server.extension();
+    Some(locks[hasher.finish() as usize % locks.len()].lock().await)
 }
 
 /// The quotas of a namespace from the watch cache, sorted by name.

@@ -95,7 +95,7 @@ async fn conditions_match(review: &Review<'_>, hook: &Arc<Hook>, request: &Value
     }
     // An expression can be slow, or wait for an authorization webhook. It must not delay other requests.
     let (inputs, own) = (request::inputs(review, request.clone())?, hook.clone());
-    let verdict = tokio::task::spawn_blocking(move || own.conditions.verdict(&inputs.variables()));
+    let verdict = platform::threads::blocking(move || own.conditions.verdict(&inputs.variables()));
     let Some(verdict) = within(review.deadline(), verdict).await else { return Ok(false) };
     match verdict.unwrap_or_else(|error| Err(vec![format!("evaluation failed: {error}")])).map_err(aggregate)
     {

@@ -81,11 +81,11 @@ impl Log {
 impl Sink for Log {
     async fn write(&mut self, events: Vec<Bytes>, _: &CancellationToken) -> Result<(), String> {
         let output = self.0.clone();
-        let written = tokio::task::spawn_blocking(move || {
+        let written = platform::threads::blocking(move || {
             let mut output = output.lock();
             output.write(&events)
         });
-        let written = written.await.map_err(io::Error::other).flatten();
+        let written = written.await.flatten();
         written.map_err(|error| format!("cannot write the audit log: {error}"))
     }
 }
@@ -173,7 +173,9 @@ impl Files {
         }
         if self.limits.compress {
             let files = self.clone();
-            std::thread::spawn(move || files.compress());
+            if let Err(error) = platform::threads::spawn("audit", async move { files.compress() }) {
+                tracing::warn!(%error, "cannot compress the rotated audit logs");
+            }
         }
     }
 

@@ -59,7 +59,7 @@ pub(crate) struct Requests {
     durations: [Durations; 2],
     terminations: Family<ResponseLabels, Counter>,
     /// Keyed by the joined label values, so that a request need not allocate a label set.
-    series: RwLock<foldhash::HashMap<String, Series>>,
+    series: RwLock<platform::hash::HashMap<String, Series>>,
 }
 
 tokio::task_local! {

@@ -11,6 +11,7 @@ use super::{
     link::{Link, Remote, RpcResult},
 };
 use etcd::{InProcess, pb};
+use platform::net::Connector;
 use prost::Message;
 use std::{
     path::{Path, PathBuf},
@@ -190,7 +191,14 @@ impl Members {
     async fn connect(&self, member: usize) -> Result<Remote, String> {
         let url = &self.config.endpoints[member];
         let endpoint = endpoint(&self.config, url).map_err(|error| serve::error::chain(&error))?;
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT * 2, endpoint.connect()).await;
+        let connecting = async {
+            if url.starts_with("unix:") {
+                #[expect(clippy::disallowed_methods, reason = "Unix sockets are not simulated")]
+                return endpoint.connect().await;
+            }
+            endpoint.connect_with_connector(Connector::default()).await
+        };
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT * 2, connecting).await;
         let connected = connected.map_err(|_| format!("connecting to {url} took too long"))?;
         connected.map(Remote::from).map_err(|error| serve::error::chain(&error))
     }
@@ -270,7 +278,6 @@ fn endpoint(config: &EtcdConfig, url: &str) -> Result<Endpoint, SetupError> {
     let ping = config.keep_alive.unwrap_or(DEFAULT_KEEP_ALIVE);
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(ping)
         .keep_alive_timeout(ping)
         .keep_alive_while_idle(true)

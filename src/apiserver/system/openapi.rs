@@ -70,7 +70,7 @@ impl Documents {
             return Ok(document.clone());
         }
         let (catalog, name) = (catalog.clone(), name.to_owned());
-        let work = tokio::task::spawn_blocking(move || {
+        let work = platform::threads::blocking(move || {
             let document = Document::new(make(&catalog)?);
             made.documents.insert(name, (parts, document.clone()));
             Some(document)

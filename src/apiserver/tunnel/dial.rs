@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
+use platform::net::{self, Socket};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -65,13 +65,11 @@ impl Target {
     pub(crate) async fn dial(&self) -> Result<Box<dyn Io>, String> {
         let addresses = self.resolve().await?;
         let address = addresses[0];
-        let stream = match timeout(DIAL_TIMEOUT, TcpStream::connect(addresses.as_slice())).await {
+        let stream = match timeout(DIAL_TIMEOUT, connect_to_any(&addresses)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(format!("dial tcp {address}: connect: {}", reason(&error))),
             Err(_) => return Err(format!("dial tcp {address}: i/o timeout")),
         };
-        // Interactive sessions send single characters.
-        let _ = stream.set_nodelay(true);
         match &self.tls {
             None => Ok(Box::new(stream)),
             Some(config) => self.handshake(config, stream).await,
@@ -94,7 +92,7 @@ impl Target {
         if found.is_empty() { Err("address not allowed".to_owned()) } else { Ok(found) }
     }
 
-    async fn handshake(&self, config: &Arc<ClientConfig>, stream: TcpStream) -> Result<Box<dyn Io>, String> {
+    async fn handshake(&self, config: &Arc<ClientConfig>, stream: Socket) -> Result<Box<dyn Io>, String> {
         let name = self.server_name.as_ref().unwrap_or(&self.host);
         let name = ServerName::try_from(name.clone())
             .map_err(|_| format!("tls: {name} is not a valid host name"))?;
@@ -114,6 +112,18 @@ impl Target {
         }
         Ok(Box::new(stream))
     }
+}
+
+/// Tries the addresses in turn. Fails with the error of the last one.
+async fn connect_to_any(addresses: &[SocketAddr]) -> std::io::Result<Socket> {
+    let mut connected = Err(std::io::ErrorKind::AddrNotAvailable.into());
+    for address in addresses {
+        connected = net::connect(&address.ip().to_string(), address.port(), None).await;
+        if connected.is_ok() {
+            break;
+        }
+    }
+    connected
 }
 
 /// Whether the certificate belongs to this node's kubelet. The cluster CA also signs the API server's

@@ -2,7 +2,7 @@
 //!
 //! Unused parts stay proportional to the parts in use, however fast objects change.
 
-use foldhash::HashSet;
+use platform::hash::HashSet;
 use std::sync::Arc;
 
 /// Bookkeeping overhead per part, in bytes.

@@ -8,7 +8,7 @@ use crate::{
     blocking,
     store::{KeyValue, KvError, KvResult, Range, prefix_end},
 };
-use foldhash::HashMap;
+use platform::hash::HashMap;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Keys per request.

@@ -65,14 +65,18 @@ pub struct Timeouts {
     /// HAProxy's `tcp-ut`: closes a connection whose server stops acknowledging or accepting data. Unsuitable
     /// for user streams such as `kubectl exec -i`, whose reader may pause.
     unacknowledged: Option<&'static str>,
-    connect: &'static str,
-    keep_alive: &'static str,
-    inter: &'static str,
+    /// The limit for connecting to a server.
+    pub connect: &'static str,
+    /// The idle time before TCP probes a server, and the time between two probes.
+    pub keep_alive: &'static str,
+    /// The check interval of a healthy server.
+    pub inter: &'static str,
     /// The check interval after a failed check.
-    fast_inter: &'static str,
-    down_inter: &'static str,
+    pub fast_inter: &'static str,
+    /// The check interval of a server that is marked down.
+    pub down_inter: &'static str,
     /// The number of failed checks that marks a server down.
-    fall: u8,
+    pub fall: u8,
 }
 
 impl Timeouts {

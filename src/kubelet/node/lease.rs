@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{Client, RuntimeThread};
+use client::Client;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::coordination::v1::{Lease, LeaseSpec},
@@ -19,6 +19,7 @@ use k8s_openapi::{
 };
 use kube::{Api, api::PostParams};
 use meta::rules::fencing::set_promise;
+use platform::threads::{Priority, RuntimeThread};
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -66,7 +67,7 @@ impl Heartbeat {
         holder: Holder,
         client: &Client,
     ) -> std::result::Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        let thread = RuntimeThread::start("lease")?;
+        let thread = RuntimeThread::start("lease", Priority::High)?;
         let api = Api::namespaced(thread.within(|| client.separate())?.kube(), "kube-node-lease");
         Ok(Self { _task: thread.run(holder.renew(api)), _thread: thread })
     }
@@ -197,7 +198,7 @@ mod tests {
         let mut config =
             kube::Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
         config.root_cert = Some(Vec::new());
-        let server = RuntimeThread::start("server").unwrap();
+        let server = RuntimeThread::start("server", Priority::Normal).unwrap();
         let _serving = server
             .run(async { axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), routes).await });
         let (renew, renewed) = mpsc::channel();

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use foldhash::HashSet;
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
+use platform::hash::HashSet;
 
 use super::interface::{Context, MAX_SCORE, Plugin, Reject};
 use super::{affinity, taint};

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use rustls::ClientConfig;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::{net::TcpStream, sync::Mutex, time::Instant};
+use tokio::{sync::Mutex, time::Instant};
 
 use crate::{authn::bearer, webhook};
 
@@ -124,7 +124,7 @@ impl KeySet {
         let request = Request::get(uri).header(header::ACCEPT, "application/json").body(Full::default());
         let request = request.map_err(|error| error.to_string())?;
         let connecting =
-            async { TcpStream::connect((host.as_str(), port)).await.map_err(|error| error.to_string()) };
+            async { platform::net::connect(&host, port, None).await.map_err(|error| error.to_string()) };
         match webhook::send(connecting, &self.tls, &host, request, MAX_DOCUMENT_BYTES).await? {
             (status, body) if status.is_success() => Ok(body),
             (status, _) => Err(status.to_string()),

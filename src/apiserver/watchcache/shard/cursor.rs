@@ -5,7 +5,7 @@
 
 use super::{Shard, TooOld};
 use crate::watchcache::entry::Event;
-use foldhash::HashMap;
+use platform::hash::HashMap;
 use std::sync::{
     Arc, Weak,
     atomic::{AtomicU64, Ordering},

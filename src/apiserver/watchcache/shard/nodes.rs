@@ -1,7 +1,7 @@
 //! An index of objects by `spec.nodeName`. Every kubelet lists its own pods, and the node authorizer reads them.
 
 use crate::watchcache::Entry;
-use foldhash::HashMap;
+use platform::hash::HashMap;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The keys of the objects on each node.

@@ -1,0 +1,56 @@
+//! The simulated hosts with their members' processes, and the steps in which a run advances.
+
+use super::{
+    member,
+    world::{HOSTS, World, name},
+};
+use simulation::{Host, Process, network};
+use std::{net::Ipv4Addr, ops::Range, rc::Rc, time::Duration};
+
+/// The time between two looks at the members.
+const STEP: Duration = Duration::from_millis(2);
+/// The latency of a healthy network.
+const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(8);
+
+/// A panic to ignore: openraft's debug assertion about a leader that its own membership change has removed.
+/// In production that member exits a moment later.
+const IGNORED_PANIC: &str = "Only leader is allowed to call update_effective_membership()";
+
+/// All hosts, including those without a member.
+pub(super) struct Hosts {
+    pub(super) world: Rc<World>,
+    pub(super) machines: [Host; HOSTS],
+    pub(super) processes: [Process; HOSTS],
+}
+
+impl Hosts {
+    pub(super) fn start(world: &Rc<World>) -> Self {
+        network::set_latency(LATENCY);
+        let machines =
+            std::array::from_fn(|host| Host::new(&name(host), Ipv4Addr::new(10, 0, 0, host as u8 + 1)));
+        let processes = std::array::from_fn(|host| spawn(world, machines[host], host));
+        Self { world: world.clone(), machines, processes }
+    }
+
+    pub(super) fn restart(&mut self, host: usize) {
+        self.machines[host].power_on();
+        self.processes[host] = spawn(&self.world, self.machines[host], host);
+    }
+
+    pub(super) fn kill(&self, host: usize) {
+        self.world.running.borrow_mut()[host] = None;
+        self.processes[host].kill();
+    }
+
+    /// Lets one step pass. Fails if a task has panicked or a guarantee was violated.
+    pub(super) async fn advance(&self) -> Result<(), String> {
+        simulation::delay(STEP).await;
+        let panic = simulation::take_panics().into_iter().find(|panic| !panic.text.contains(IGNORED_PANIC));
+        let panic = panic.map(|panic| format!("a task panicked: {}", panic.text));
+        panic.or_else(|| self.world.violation.take()).map_or(Ok(()), Err)
+    }
+}
+
+fn spawn(world: &Rc<World>, machine: Host, host: usize) -> Process {
+    machine.spawn("member", member::run(world.clone(), host))
+}
