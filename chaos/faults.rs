@@ -8,19 +8,23 @@ mod network;
 mod operations;
 mod processes;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rand::Rng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use sandbox::{Host, interrupt};
+use tokio::sync::oneshot;
 
-use crate::Result;
 use crate::plan::{Action, Step};
-use crate::runner::testbed::Testbed;
+use crate::runner::testbed::{Testbed, flatten};
+use crate::script::Cluster;
+use crate::workloads::goals::GoalResult;
+use crate::{Error, Result};
 
 /// One fault while it is being injected.
 pub(crate) struct Injection<'a> {
-    testbed: &'a Testbed,
+    testbed: &'a Arc<Testbed>,
     victims: &'a [Host],
     hold: Duration,
     /// Whether the fault lasts beyond `hold`, until the other masters have taken over.
@@ -28,17 +32,30 @@ pub(crate) struct Injection<'a> {
     random: StdRng,
 }
 
+// The faults block, so each has a thread. The checks block only the thread that waits for them.
+impl Cluster for Arc<Testbed> {
+    async fn inject(&self, step: &Step, victims: &[Host], await_failover: bool) -> Result<String> {
+        let (testbed, step, victims) = (self.clone(), step.clone(), victims.to_vec());
+        let (done, proof) = oneshot::channel();
+        // tokio's blocking threads may be in the clients' network namespace.
+        let thread = std::thread::spawn(move || done.send(inject(&testbed, &step, &victims, await_failover)));
+        let proof = proof.await;
+        drop(thread.join().expect("a panic of a fault is passed on"));
+        proof.expect("a fault that has not panicked has a result")
+    }
+
+    async fn store_health(&self) -> GoalResult {
+        flatten(self.sandbox.store_health())
+    }
+
+    async fn stores_agree(&self) -> GoalResult {
+        flatten(self.sandbox.store_hash()).map(drop)
+    }
+}
+
 /// Injects a fault, holds it and undoes it. Returns how it was verified.
-pub(crate) fn inject(
-    testbed: &Testbed,
-    step: &Step,
-    victims: &[Host],
-    await_failover: bool,
-) -> Result<String> {
-    // The low bits of the seed were already used to choose the victims, so rotate it.
-    let random = StdRng::seed_from_u64(step.seed.rotate_left(32));
-    let await_failover = await_failover && step.kind.loses_one_master();
-    let it = &mut Injection { testbed, victims, hold: step.hold, await_failover, random };
+fn inject(testbed: &Arc<Testbed>, step: &Step, victims: &[Host], await_failover: bool) -> Result<String> {
+    let it = &mut Injection { testbed, victims, hold: step.hold, await_failover, random: step.random() };
     match step.kind.action {
         Action::Kill(components) => processes::kill(it, components),
         Action::Stop(components) => processes::stop(it, components),
@@ -60,8 +77,18 @@ pub(crate) fn inject(
         Action::ReplaceMember => operations::replace_member(it),
         Action::Restore => operations::restore(it),
         Action::RollingRestart => operations::rolling_restart(it),
+        Action::Compact => operations::compact(it),
         Action::Overload => load::overload(it),
         Action::Starve => load::starve(it),
+        Action::SlowSyncs
+        | Action::Distance
+        | Action::CrashAtRequest(_)
+        | Action::LagInformers
+        | Action::LoseAnswers
+        | Action::Outage
+        | Action::LongOutage => {
+            Err(Error::NoEffect(format!("{} exists only in the simulator", step.kind.name)))
+        }
     }
 }
 
@@ -75,7 +102,7 @@ impl<'a> Injection<'a> {
     fn hold(&self) {
         let start = Instant::now();
         if self.await_failover {
-            self.testbed.check_failover(&self.victim().name);
+            self.testbed.block_on(self.testbed.script.check_failover(&self.victim().name));
         }
         self.testbed.sleep(self.hold.saturating_sub(start.elapsed()));
     }

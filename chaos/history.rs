@@ -68,6 +68,8 @@ records! {
     containers: Containers,
     jobs: JobCount,
     dependents: Dependent,
+    counts: Count,
+    cron_runs: CronRun,
     restarts: Restart,
     panics: Panic,
     checks: Check,
@@ -240,6 +242,36 @@ pub(crate) enum DeletionState {
     Alive,
     Terminating,
     Gone,
+}
+
+/// A number that must not exceed a limit.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Count {
+    pub(crate) at: Time,
+    pub(crate) limit: Limit,
+    /// The things that were counted, such as "pods in namespace a".
+    pub(crate) subject: String,
+    pub(crate) count: usize,
+    pub(crate) allowed: usize,
+}
+
+/// The reason why a number is limited.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Limit {
+    Quota,
+    DisruptionBudget,
+    /// The objects' namespace or definition has been deleted.
+    Deletion,
+}
+
+/// A Job that a CronJob has created.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct CronRun {
+    pub(crate) at: Time,
+    /// The Job's name, which ends in its scheduled time.
+    pub(crate) name: String,
+    pub(crate) uid: String,
 }
 
 /// A component exited by itself and was restarted.

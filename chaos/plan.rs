@@ -4,7 +4,6 @@
 //! store's leader; a role is resolved to a host only when the fault begins.
 
 mod kinds;
-pub(crate) mod layout;
 pub(crate) mod victims;
 
 use std::time::Duration;
@@ -14,8 +13,8 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::{Error, Result};
-pub(crate) use kinds::{Action, CONTROL_PLANE, Target};
-pub use kinds::{FAULT_KINDS, FaultKind};
+pub(crate) use kinds::{Action, CLOCK_JUMPS, CONTROL_PLANE, Target};
+pub use kinds::{FAULT_KINDS, FaultKind, Stage};
 
 /// The scenario in which all faults occur, up to three at a time.
 pub const EVERYTHING: &str = "everything";
@@ -36,19 +35,39 @@ pub(crate) struct Step {
     pub(crate) seed: u64,
 }
 
+impl Step {
+    /// The source of the choices within the fault. The seed's low bits choose the victims, so it is rotated.
+    pub(crate) fn random(&self) -> StdRng {
+        StdRng::seed_from_u64(self.seed.rotate_left(32))
+    }
+}
+
 /// Rounds of faults. The faults of a round overlap; rounds do not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub(crate) seed: u64,
     pub(crate) rounds: Vec<Vec<Step>>,
+    /// The reason why each component has a process of its own; `None` for one process per host, as on real hosts.
+    pub(crate) separation: Option<String>,
+}
+
+/// The choice of the faults in a plan.
+#[derive(Clone, Copy, Debug)]
+pub struct Selection<'a> {
+    /// The names of scenarios or of single faults.
+    pub names: &'a [String],
+    /// The kind of cluster.
+    pub stage: Stage,
+    /// The option that asks for one process per component, if one was given.
+    pub separating_option: Option<&'a str>,
 }
 
 impl Plan {
     /// Plans enough faults to last about `length`, but at least one fault. Every selected fault occurs once
     /// before any occurs again.
-    pub fn new(scenarios: &[String], seed: u64, length: Duration) -> Result<Self> {
-        let kinds = select(scenarios)?;
-        let overlap = scenarios.iter().any(|name| name == EVERYTHING);
+    pub fn new(selection: Selection<'_>, seed: u64, length: Duration) -> Result<Self> {
+        let kinds = selection.kinds()?;
+        let overlap = selection.names.iter().any(|name| name == EVERYTHING);
         let mut random = StdRng::seed_from_u64(seed);
         let (mut rounds, mut remaining, mut planned) = (Vec::new(), Vec::new(), Duration::ZERO);
         while planned < length || rounds.is_empty() {
@@ -63,27 +82,73 @@ impl Plan {
                 + ROUND_PAUSE;
             rounds.push(round);
         }
-        Ok(Self { seed, rounds })
+        Ok(Self { seed, rounds, separation: selection.separation().map(String::from) })
     }
 
     /// The number of faults.
     pub fn steps(&self) -> usize {
         self.rounds.iter().map(Vec::len).sum()
     }
+
+    /// Keeps only the faults with these numbers, which count from 1.
+    pub fn retain(&mut self, numbers: &[usize]) {
+        let mut all = 1..;
+        for round in &mut self.rounds {
+            round.retain(|_| all.next().is_some_and(|number| numbers.contains(&number)));
+        }
+        self.rounds.retain(|round| !round.is_empty());
+    }
+
+    /// The names of the faults, in order.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.rounds.iter().flatten().map(|step| step.kind.name.as_str())
+    }
 }
 
-/// The faults that the names select. A name is a scenario or a single fault.
-fn select(names: &[String]) -> Result<Vec<&'static FaultKind>> {
-    let selects = |name: &str, kind: &FaultKind| [EVERYTHING, kind.scenario, &kind.name].contains(&name);
-    if let Some(name) = names.iter().find(|name| !FAULT_KINDS.iter().any(|kind| selects(name, kind))) {
-        return Err(Error::Invalid(format!("there is no scenario or fault {name:?}: see chaos/run list")));
+/// Parses the length of a plan.
+pub fn parse_minutes(text: &str) -> std::result::Result<f64, String> {
+    let minutes = text.parse().ok().filter(|minutes| (0.0..=1440.0).contains(minutes));
+    minutes.ok_or("give a number from 0 to 1440".into())
+}
+
+impl Selection<'_> {
+    /// The option or the name that needs one process per component. `everything` and `network` do not.
+    fn separation(&self) -> Option<&str> {
+        let separates = |name: &&str| {
+            *name == "components"
+                || FaultKind::named(name).is_some_and(|kind| kind.action.needs_separate_processes())
+        };
+        self.separating_option.or(self.names.iter().map(String::as_str).find(separates))
     }
-    let kinds: Vec<_> =
-        FAULT_KINDS.iter().filter(|kind| names.iter().any(|name| selects(name, kind))).collect();
-    if kinds.is_empty() {
-        Err(Error::Invalid("no scenario was given: see chaos/run list".into()))
-    } else {
-        Ok(kinds)
+
+    /// The selected faults. A scenario has those of its faults that the cluster can have.
+    fn kinds(&self) -> Result<Vec<&'static FaultKind>> {
+        let selects = |name: &str, kind: &FaultKind| [EVERYTHING, kind.scenario, &kind.name].contains(&name);
+        let is_possible = |kind: &&FaultKind| {
+            // In a shared process, the API server reaches its store member without a connection.
+            kind.only_in().is_none_or(|stage| stage == self.stage)
+                && (kind.action != Action::CutStore || self.separation().is_some())
+        };
+        let possible = || FAULT_KINDS.iter().filter(is_possible);
+        if let Some(name) = self.names.iter().find(|name| !possible().any(|kind| selects(name, kind))) {
+            let problem =
+                match FAULT_KINDS.iter().find(|kind| selects(name, kind)).and_then(FaultKind::only_in) {
+                    Some(Stage::Simulator) => {
+                        format!("{name} exists only in the simulator: use chaos/run simulate")
+                    }
+                    Some(Stage::Sandbox) => {
+                        format!("{name} is not simulated: use chaos/run without simulate")
+                    }
+                    None => format!("there is no scenario or fault {name:?}: see chaos/run list"),
+                };
+            return Err(Error::Invalid(problem));
+        }
+        match Vec::from_iter(possible().filter(|kind| self.names.iter().any(|name| selects(name, kind)))) {
+            kinds if kinds.is_empty() => {
+                Err(Error::Invalid("no scenario was given: see chaos/run list".into()))
+            }
+            kinds => Ok(kinds),
+        }
     }
 }
 
@@ -111,8 +176,14 @@ mod tests {
 
     use super::*;
 
-    fn plan(scenario: &str, seed: u64, minutes: u64) -> Plan {
-        Plan::new(&[scenario.into()], seed, Duration::from_secs(60 * minutes)).unwrap()
+    fn plan_on(stage: Stage, names: &str, seed: u64, minutes: u64) -> Result<Plan> {
+        let names: Vec<String> = names.split(' ').map(String::from).collect();
+        let selection = Selection { names: &names, stage, separating_option: None };
+        Plan::new(selection, seed, Duration::from_secs(60 * minutes))
+    }
+
+    fn plan(names: &str, seed: u64, minutes: u64) -> Plan {
+        plan_on(Stage::Sandbox, names, seed, minutes).unwrap()
     }
 
     #[test]
@@ -134,7 +205,9 @@ mod tests {
     #[test]
     fn everything_overlaps_except_what_must_run_alone() {
         let rounds = plan(EVERYTHING, 3, 60).rounds;
-        let names: BTreeSet<_> = rounds.iter().flatten().map(|step| &step.kind.name).collect();
+        let others = [plan_on(Stage::Simulator, EVERYTHING, 3, 60).unwrap(), plan("cut-store", 3, 0)];
+        let steps = rounds.iter().chain(others.iter().flat_map(|plan| &plan.rounds)).flatten();
+        let names: BTreeSet<_> = steps.map(|step| &step.kind.name).collect();
         assert_eq!(names.len(), FAULT_KINDS.len(), "all faults occur, and their names differ");
         assert!(rounds.iter().any(|round| round.len() == 3));
         for round in rounds.iter().filter(|round| round.len() > 1) {
@@ -146,7 +219,42 @@ mod tests {
     fn a_name_selects_a_scenario_or_one_fault() {
         assert!(plan("kill-store", 0, 1).rounds.iter().all(|round| round[0].kind.name == "kill-store"));
         assert_eq!(plan("nodes", 0, 0).steps(), 1);
-        let error = Plan::new(&["master".into()], 0, Duration::ZERO).unwrap_err();
-        assert_eq!(error.to_string(), "there is no scenario or fault \"master\": see chaos/run list");
+    }
+
+    #[test]
+    fn a_name_that_selects_nothing_is_explained() {
+        let table = [
+            (Stage::Sandbox, "master", "there is no scenario or fault \"master\": see chaos/run list"),
+            (Stage::Sandbox, "outages", "outages exists only in the simulator: use chaos/run simulate"),
+            (Stage::Simulator, "kill-proxy", "kill-proxy is not simulated: use chaos/run without simulate"),
+        ];
+        for (stage, name, error) in table {
+            assert_eq!(plan_on(stage, name, 0, 0).unwrap_err().to_string(), error);
+        }
+    }
+
+    #[test]
+    fn components_share_a_process_unless_a_name_aims_at_one() {
+        let table = [
+            ("masters nodes network disks clocks operations load everything", None),
+            ("kill-containerd stop-haproxy pause-containerd", None),
+            ("network cut-store", Some("cut-store")),
+            ("masters pause-store", Some("pause-store")),
+            ("components", Some("components")),
+            ("stop-kubelet", Some("stop-kubelet")),
+        ];
+        for (names, reason) in table {
+            let plan = plan(names, 1, 60);
+            assert_eq!(plan.separation.as_deref(), reason, "{names}");
+            assert_eq!(plan.names().any(|name| name == "cut-store"), names.contains("cut-store"), "{names}");
+        }
+    }
+
+    #[test]
+    fn a_shrunk_plan_keeps_the_chosen_faults_as_they_were() {
+        let (whole, mut shrunk) = (plan(EVERYTHING, 1, 5), plan(EVERYTHING, 1, 5));
+        shrunk.retain(&[2, 7]);
+        let steps: Vec<_> = whole.rounds.concat();
+        assert_eq!(shrunk.rounds, [[steps[1].clone()], [steps[6].clone()]]);
     }
 }

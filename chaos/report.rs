@@ -59,6 +59,13 @@ impl Report {
         Ok(report)
     }
 
+    /// Writes the report of the run in `dir`, prints its summary, and returns whether the run passed.
+    pub fn print(dir: &Path) -> Result<bool> {
+        let report = Self::write(dir)?;
+        host::print(&format!("\n{}\n", report.to_string().trim_end()))?;
+        Ok(report.passed())
+    }
+
     /// Whether Trireme broke no rule.
     pub fn passed(&self) -> bool {
         self.trireme.verdict == Verdict::Pass

@@ -3,10 +3,12 @@
 //! Invariant: a rule reports only what no correct cluster can produce. If a history leaves doubt, it is
 //! legal.
 
+mod calm;
 mod chain;
 mod cluster;
 mod durable;
 mod facts;
+mod limits;
 mod linearizable;
 mod lists;
 mod nodes;
@@ -60,7 +62,7 @@ impl Rule {
 
 /// All rules, in the order of the report.
 #[rustfmt::skip]
-pub(crate) static RULES: [Rule; 14] = [
+pub(crate) static RULES: [Rule; 19] = [
     Rule::new("durable", durable::check, "No acknowledged write is lost."),
     Rule::new("linearizable", linearizable::check, "Each read and write takes effect at one moment between its request and its response."),
     Rule::new("monotonic-versions", revisions::check, "Resource versions never decrease, and no two writes share one."),
@@ -68,10 +70,15 @@ pub(crate) static RULES: [Rule; 14] = [
     Rule::new("watch-replay", watches::check, "A watch delivers every change exactly once and in order."),
     Rule::new("fencing", cluster::fencing, "No write of a deposed leader is accepted.").only_trireme(),
     Rule::new("never-two", cluster::never_two, "At most one container runs for each ordinal of a StatefulSet."),
-    Rule::new("unique-assignment", cluster::unique_assignment, "No address or port has two holders, and no pod is bound to two nodes."),
+    Rule::new("unique-assignment", cluster::unique_assignment, "No address, port or volume has two holders, and no pod is bound to two nodes."),
     Rule::new("job-count", cluster::job_count, "A Job counts each of its pods once."),
     Rule::new("live-owners", cluster::live_owners, "No object is deleted while its owner exists, or removed while it has a finalizer."),
+    Rule::new("cron-once", limits::cron_once, "A CronJob creates at most one Job for each scheduled time."),
+    Rule::new("quota", limits::quota, "A namespace never has more objects than its quota allows.").only_trireme(),
+    Rule::new("disruption-budget", limits::disruption_budget, "Evictions never exceed a disruption budget."),
+    Rule::new("no-leftovers", limits::no_leftovers, "No object outlives its namespace or its definition.").only_trireme(),
     Rule::new("undisturbed-nodes", nodes::check, "Nodes that no fault touches stay Ready, and their Services answer."),
+    Rule::new("calm", calm::check, "No leader changes while all masters are merely slow.").only_trireme(),
     Rule::new("convergence", run::convergence, "After the last fault, all servers agree, the desired state is reached, and writes end."),
     Rule::new("no-panics", run::no_panics, "No component panics."),
     Rule::new("enough-load", run::enough_load, "The run has enough requests, observations and verified faults to prove something."),

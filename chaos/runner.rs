@@ -4,7 +4,6 @@
 //! Invariants: the sandbox is removed also when the run fails or is interrupted.
 
 mod containers;
-mod rounds;
 mod supervisor;
 pub(crate) mod testbed;
 
@@ -12,24 +11,20 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sandbox::{CONTROL_PLANE, ChaosConfig, Options, Sandbox, Spec, Steps, Upstream, interrupt, power};
 use tokio_util::sync::CancellationToken;
 
-use crate::history::{Check, Goal, LeaderRole, Panic, Record, Recorder, Setup};
-use crate::plan::layout::{Constraints, ProcessLayout};
-use crate::plan::{Plan, ROUND_PAUSE};
+use crate::history::{Goal, LeaderRole, Panic, Recorder, Setup};
+use crate::plan::Plan;
 use crate::report::HISTORIES;
-use crate::workloads::{Group, Workloads};
+use crate::script::{SUPERVISOR_INTERVAL, Settings};
 use crate::{Error, Result};
-use supervisor::Supervisor;
 use testbed::Testbed;
 
-/// The name of the run's sandbox.
-const SANDBOX: &str = "chaos";
-/// How often the supervisor runs and processes are polled.
-const SUPERVISOR_INTERVAL: Duration = Duration::from_millis(200);
+/// The name of the run's sandbox, unless another is given.
+pub const SANDBOX: &str = "chaos";
 
 /// The settings of a chaos run.
 pub struct Run {
@@ -51,8 +46,8 @@ pub struct Run {
     pub upstream: Option<PathBuf>,
     /// Additional flags: the component's name and the flag.
     pub flags: Vec<(String, String)>,
-    /// Whether each component gets a process of its own, even if the plan does not need that.
-    pub separate_processes: bool,
+    /// The name of the sandbox.
+    pub name: String,
     /// Whether the loss of one master lasts until the other masters have started a new pod.
     pub await_failover: bool,
     /// How long the cluster may take for each step of its recovery.
@@ -72,7 +67,7 @@ impl Run {
         self.check_program()?;
         let upstream =
             self.upstream.as_ref().map(|folder| Upstream::find(folder, &CONTROL_PLANE)).transpose()?;
-        let _lock = lock(&self.root)?;
+        let _lock = lock(&self.root, &self.name)?;
         interrupt::catch_signals()?;
         fs::create_dir_all(&self.out).map_err(Error::file("create", &self.out))?;
         HISTORIES.iter().try_for_each(|file| power::remove(&self.out.join(file)))?;
@@ -81,13 +76,13 @@ impl Run {
             System { name: "Kubernetes", upstream: upstream.clone(), upstream_timers: true },
             System { name: "Kubernetes, our timers", upstream, upstream_timers: false },
         ];
-        let layout = self.process_layout()?;
+        let separation = self.separation()?;
         let count = if self.upstream.is_some() { systems.len() } else { 1 };
         for (system, file) in systems.into_iter().zip(HISTORIES).take(count) {
             // Remove any sandbox that a killed run has left behind.
-            Sandbox::down(&self.root, SANDBOX)?;
-            let done = self.run_on(system, &layout, &self.out.join(file));
-            let removed = Steps::printed().step("sandbox removed", |_| Sandbox::down(&self.root, SANDBOX));
+            Sandbox::down(&self.root, &self.name)?;
+            let done = self.run_on(system, separation, &self.out.join(file));
+            let removed = Steps::printed().step("sandbox removed", |_| Sandbox::down(&self.root, &self.name));
             removed.and(interrupt::check()).and(done)?;
         }
         Ok(())
@@ -99,23 +94,26 @@ impl Run {
         self.trireme.is_file().then_some(()).ok_or_else(missing)
     }
 
-    fn process_layout(&self) -> Result<ProcessLayout> {
-        // This only parses flags.
+    /// The reason why each component has a process of its own, if there is one.
+    fn separation(&self) -> Result<Option<&str>> {
+        // This only parses flags. A binary that lacks the command cannot run a host in one process.
         let check = sandbox::output(&self.trireme.to_string_lossy(), &["all", "--check", "kube-scheduler"])?;
-        let (forced, upstream) = (self.separate_processes, self.upstream.is_some());
-        Ok(ProcessLayout::choose(&self.plan, Constraints { forced, upstream, old_binary: !check.success }))
+        Ok(self.plan.separation.as_deref().or((!check.success).then_some("an old binary")))
     }
 
-    fn run_on(&self, system: System, layout: &ProcessLayout, file: &Path) -> Result<()> {
+    fn run_on(&self, system: System, separation: Option<&str>, file: &Path) -> Result<()> {
         let System { name: system, upstream, upstream_timers } = system;
         let (steps, is_upstream) = (Steps::printed(), upstream.is_some());
+        let layout = separation.map_or("one process per host".into(), |reason| {
+            format!("one process per component because of {reason}")
+        });
         host::print(&format!(
             "{system}: {} faults from seed {}, {layout}\n",
             self.plan.steps(),
             self.plan.seed
         ))?;
         let spec = Spec {
-            one_process: *layout == ProcessLayout::PerHost,
+            one_process: separation.is_none(),
             master_nodes: self.workers == 0,
             upstream,
             flags: self.flags.clone(),
@@ -124,107 +122,79 @@ impl Run {
         };
         let logs = file.with_extension("logs");
         let options = Options { spec, demo: false };
-        let sandbox = steps.step("cluster", |_| Sandbox::up(&self.root, SANDBOX, &options, &Steps::quiet()));
+        let sandbox =
+            steps.step("cluster", |_| Sandbox::up(&self.root, &self.name, &options, &Steps::quiet()));
         let sandbox = sandbox.inspect_err(|_| {
-            let _ = Sandbox::open(&self.root, SANDBOX).and_then(|sandbox| save_logs(&sandbox, &logs));
+            let _ = Sandbox::open(&self.root, &self.name).and_then(|sandbox| save_logs(&sandbox, &logs));
         })?;
-        let (sandbox, recorder) = (Arc::new(sandbox), Arc::new(Recorder::create(file)?));
-        let testbed = Testbed {
-            workloads: Workloads::deploy(&sandbox, recorder.clone())?,
-            supervisor: Supervisor::new(sandbox.clone(), recorder.clone()),
-            sandbox,
-            recorder,
+        let recorder = Arc::new(Recorder::create(file)?);
+        let settings = Settings {
             await_failover: self.await_failover,
-            recovery_timeout: self.recovery_timeout,
+            patience: self.recovery_timeout,
+            pace: 1,
+            is_quiet: false,
         };
-        let done = steps.step("applications", |_| testbed.wait_for_applications()).and_then(|()| {
-            testbed.recorder.restart_clock();
-            testbed.recorder.record(Record::Setup(Setup {
+        let testbed = Arc::new(Testbed::new(sandbox, recorder.clone(), settings)?);
+        let volumes = testbed.sandbox.layout.folder.join("volumes");
+        let deployed = steps.step("applications", |_| testbed.block_on(testbed.script.deploy(&volumes)));
+        let done = deployed.and_then(|()| {
+            recorder.restart_clock();
+            let setup = Setup {
                 system: system.into(),
                 upstream: is_upstream,
-                one_process: testbed.sandbox.spec().one_process,
-                version: testbed.workloads.anchor()?,
                 command: self.command.clone(),
-                seed: self.plan.seed,
-                planned: self.plan.steps(),
-                hosts: testbed.sandbox.hosts().into_iter().map(|host| host.name).collect(),
-            }));
+                ..Setup::default()
+            };
+            testbed.block_on(testbed.script.begin(&self.plan, setup))?;
             self.run_plan(&testbed, &steps);
             Ok(())
         });
-        let at = testbed.recorder.now();
+        let at = recorder.now();
         for (log, text) in save_logs(&testbed.sandbox, &logs)? {
-            panics(&text).for_each(|text| testbed.recorder.record(Panic { at, log: log.clone(), text }));
+            panics(&text).for_each(|text| recorder.record(Panic { at, log: log.clone(), text }));
         }
-        done.and(testbed.recorder.close())
+        done.and(recorder.close())
     }
 
-    fn run_plan(&self, testbed: &Testbed, steps: &Steps) {
-        let ended = CancellationToken::new();
+    fn run_plan(&self, testbed: &Arc<Testbed>, steps: &Steps) {
+        let (script, ended) = (&testbed.script, CancellationToken::new());
         let repeat = |action: &mut dyn FnMut()| {
             while !ended.is_cancelled() {
                 action();
                 std::thread::sleep(SUPERVISOR_INTERVAL);
             }
         };
-        testbed.workloads.start();
         std::thread::scope(|scope| {
             let _end = ended.clone().drop_guard();
             scope.spawn(|| repeat(&mut || testbed.supervisor.restart_exited()));
             scope.spawn(|| {
                 repeat(&mut || {
-                    testbed.workloads.observe_leader(LeaderRole::Store, testbed.sandbox.store_leader())
+                    script.workloads.observe_leader(LeaderRole::Store, testbed.sandbox.store_leader())
                 })
             });
-            scope.spawn(|| repeat(&mut containers::sampler(&testbed.sandbox, &testbed.recorder)));
-            rounds::inject_all(testbed, &self.plan);
-            recover(testbed, steps);
-        });
-        // Requests that are still open may be writes, which the history must contain.
-        for group in [Group::Clients, Group::Observers] {
-            testbed.workloads.stop(group);
-            let _ = testbed.wait("the end of the clients", || Ok(testbed.workloads.has_ended(group)));
-        }
-    }
-}
-
-/// Waits for each goal in turn, and records the results.
-fn recover(testbed: &Testbed, steps: &Steps) {
-    let (workloads, start) = (&testbed.workloads, Instant::now());
-    workloads.stop(Group::Apps);
-    for (goal, text) in Goal::ALL.into_iter().take_while(|_| !interrupt::is_set()) {
-        if goal == Goal::ApiServersAgree {
-            // Keep the clients running until the end of the period in which outages caused by the last fault
-            // are measured.
-            testbed.sleep((2 * ROUND_PAUSE).saturating_sub(start.elapsed()));
-            workloads.stop(Group::Clients);
-        }
-        let check = || match goal {
-            Goal::DesiredState => Ok(workloads.desired_state()),
-            Goal::WorkFinishes => Ok(workloads.has_ended(Group::Apps)),
-            Goal::ApiServersAgree => {
-                Ok(workloads.has_ended(Group::Clients).and_then(|()| workloads.api_servers_agree()))
+            scope.spawn(|| repeat(&mut containers::sampler(&testbed.sandbox, &script.recorder)));
+            let last_fault = testbed.block_on(script.inject_all(testbed, &self.plan));
+            for (goal, text) in Goal::ALL.into_iter().take_while(|_| !interrupt::is_set()) {
+                // The history has the result.
+                let _ = steps.step(text, |_| testbed.block_on(script.reach(testbed, goal, last_fault)));
             }
-            Goal::WatchesCatchUp => Ok(workloads.watches_catch_up()),
-            Goal::StoresAgree => Ok(testbed.sandbox.store_hash()?.map(drop)),
-            Goal::WritesEnd => Ok(workloads.writes_end()),
-        };
-        let missing = steps.step(text, |_| testbed.poll(check)).err();
-        testbed.recorder.record(Check { at: testbed.recorder.now(), goal, missing });
+        });
+        testbed.block_on(script.end());
     }
 }
 
-fn lock(root: &Path) -> Result<File> {
+fn lock(root: &Path, name: &str) -> Result<File> {
     let folder = root.join(".sandbox");
-    let path = folder.join("chaos.lock");
+    let path = folder.join(format!("{name}.lock"));
     let file = fs::create_dir_all(folder)
         .and_then(|()| File::create(&path))
         .map_err(Error::file("create", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(_) => {
-            Err(Error::Invalid(format!("another chaos run holds {}: wait for its end", path.display())))
-        }
+        Err(_) => Err(Error::Invalid(format!(
+            "another chaos run holds {}: wait for its end, or use --name",
+            path.display()
+        ))),
     }
 }
 

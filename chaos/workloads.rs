@@ -1,34 +1,39 @@
 //! The work that runs on the cluster during a chaos run, and the clients that record what they observe.
 //!
-//! All of it runs outside the cluster, on one thread in the switch's network namespace. From there it reaches every
-//! API server directly, also one that is partitioned from the other hosts.
+//! All of it runs outside the cluster, on one thread. From there it reaches every API server directly, also one that
+//! is partitioned from the other hosts.
 
 mod api;
 mod apps;
 mod client;
 mod contests;
-mod goals;
+mod deletions;
+mod flood;
+pub(crate) mod goals;
 mod keys;
+mod limits;
 mod observers;
 mod operator;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use sandbox::layout::SWITCH;
-use sandbox::{Sandbox, namespace, network};
-use tokio::runtime::{Builder, Runtime};
+use sandbox::Host;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::history::{BALANCER, LeaderRole, Recorder};
 use crate::{Error, Result};
 pub(crate) use api::{Api, Query};
-pub(crate) use client::Progress;
-use client::{Client, Shared};
+use client::Shared;
+pub(crate) use client::{Client, Progress};
+pub(crate) use flood::Flood;
+pub(crate) use observers::NODE_PORT;
 
 /// Groups the workloads by when they are stopped. The groups are stopped in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +61,7 @@ type Round = for<'a> fn(&'a Client) -> BoxFuture<'a, Option<()>>;
 
 /// The workloads: name, group, servers, the pause between rounds in milliseconds, and the round.
 #[rustfmt::skip]
-const WORKLOADS: [(&str, Group, Servers, u64, Round); 16] = [
+const WORKLOADS: [(&str, Group, Servers, u64, Round); 23] = [
     ("keys", Group::Clients, Servers::Balancer(3), 30, |client| keys::request(client).boxed()),
     ("keys", Group::Clients, Servers::EachMaster, 30, |client| keys::request(client).boxed()),
     ("operator", Group::Apps, Servers::Balancer(2), 200, |client| operator::campaign(client).boxed()),
@@ -68,6 +73,13 @@ const WORKLOADS: [(&str, Group, Servers, u64, Round); 16] = [
     ("StatefulSet", Group::Apps, Servers::Balancer(1), 5000, |client| apps::replace_ordinal(client).boxed()),
     ("Job", Group::Apps, Servers::Balancer(1), 5000, |client| apps::count_job(client).boxed()),
     ("owners", Group::Apps, Servers::Balancer(1), 500, |client| apps::collect_dependent(client).boxed()),
+    ("DaemonSet", Group::Apps, Servers::Balancer(1), 15_000, |client| apps::roll_daemons(client).boxed()),
+    ("quota", Group::Apps, Servers::Balancer(1), 5000, |client| limits::exceed_quota(client).boxed()),
+    ("evictions", Group::Apps, Servers::Balancer(1), 5000, |client| limits::exceed_budget(client).boxed()),
+    ("volumes", Group::Apps, Servers::Balancer(1), 5000, |client| limits::claim_volumes(client).boxed()),
+    ("namespaces", Group::Apps, Servers::Balancer(1), 10_000, |client| deletions::namespace(client).boxed()),
+    ("definitions", Group::Apps, Servers::Balancer(1), 15_000, |client| deletions::definition(client).boxed()),
+    ("CronJob", Group::Observers, Servers::Balancer(1), 1000, |client| observers::cron_runs(client).boxed()),
     ("watch", Group::Observers, Servers::Balancer(1), 20, |client| keys::watch(client).boxed()),
     ("watch", Group::Observers, Servers::EachMaster, 20, |client| keys::watch(client).boxed()),
     ("Service probe", Group::Observers, Servers::EachNode, 250, |client| observers::service(client).boxed()),
@@ -77,9 +89,8 @@ const WORKLOADS: [(&str, Group, Servers, u64, Round); 16] = [
 
 /// The running workloads.
 pub(crate) struct Workloads {
-    runtime: Runtime,
     /// The client for setup and checks.
-    client: Client,
+    pub(crate) client: Client,
     groups: [Arc<Tasks>; 3],
     /// Cancelled and replaced when the cluster is restored from a backup.
     timeline: Arc<Mutex<CancellationToken>>,
@@ -92,32 +103,27 @@ struct Tasks {
     running: Mutex<BTreeSet<(&'static str, usize)>>,
 }
 
-/// A runtime whose one worker thread is in the switch's network namespace.
-pub(crate) fn client_runtime(sandbox: &Sandbox) -> Result<Runtime> {
-    namespace::within(&sandbox.layout.namespace(SWITCH), || {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        runtime.map_err(Error::file("start", "the clients' runtime"))
-    })
-}
-
 impl Workloads {
-    /// Deploys the applications. No workload runs yet.
-    pub(crate) fn deploy(sandbox: &Sandbox, recorder: Arc<Recorder>) -> Result<Self> {
-        network::connect_clients(&sandbox.layout)?;
-        let disks = sandbox.layout.folder.join("volumes");
-        let manifests = include_str!("workloads/apps.yaml").replace("VOLUMES", &disks.to_string_lossy());
-        sandbox.kubectl_with_input(&["create", "-f", "-"], &manifests)?;
-        let runtime = client_runtime(sandbox)?;
-        let tls = runtime.block_on(api::connector(&sandbox.kubeconfig()))?;
-        let shared = Arc::new(Shared::new(sandbox.hosts(), tls, runtime.handle().clone(), recorder));
-        let client = Client::new(shared, BALANCER, 0);
-        Ok(Self { runtime, client, groups: Default::default(), timeline: Arc::default() })
+    /// Prepares the clients, which will run on `runtime`. No workload runs yet.
+    pub(crate) async fn new(
+        hosts: Vec<Host>,
+        kubeconfig: &Path,
+        runtime: Handle,
+        recorder: Arc<Recorder>,
+    ) -> Result<Self> {
+        let shared = Arc::new(Shared::new(hosts, api::connector(kubeconfig).await?, runtime, recorder));
+        Ok(Self {
+            client: Client::new(shared, BALANCER, 0),
+            groups: Default::default(),
+            timeline: Arc::default(),
+        })
     }
 
-    /// Starts all workloads.
-    pub(crate) fn start(&self) {
+    /// Starts all workloads. `pace` multiplies the pauses of those that pause for less than a second.
+    pub(crate) fn start(&self, pace: u32) {
         let shared = &self.client.shared;
         for (name, group, servers, pause, round) in WORKLOADS {
+            let pause = Duration::from_millis(pause) * if pause < 1000 { pace } else { 1 };
             let servers: Vec<&str> = match servers {
                 Servers::Balancer(count) => vec![BALANCER; count],
                 Servers::EachMaster => shared.masters().collect(),
@@ -125,7 +131,7 @@ impl Workloads {
             };
             for (index, server) in servers.into_iter().enumerate() {
                 let client = Client::new(shared.clone(), server, index);
-                self.repeat(name, group, Duration::from_millis(pause), client, round);
+                self.repeat(name, group, pause, client, round);
             }
         }
     }
@@ -133,7 +139,7 @@ impl Workloads {
     fn repeat(&self, name: &'static str, group: Group, pause: Duration, client: Client, round: Round) {
         let (tasks, timeline) = (self.groups[group as usize].clone(), self.timeline.clone());
         tasks.running.lock().insert((name, client.id));
-        self.runtime.spawn(async move {
+        client.shared.runtime.clone().spawn(async move {
             while !tasks.stop.is_cancelled() {
                 // An application's round may wait for a change that a restore has undone.
                 let restored =
@@ -166,43 +172,11 @@ impl Workloads {
         std::mem::take(&mut *self.timeline.lock()).cancel();
     }
 
-    pub(crate) fn desired_state(&self) -> goals::GoalResult {
-        self.runtime.block_on(goals::desired_state(&self.client))
-    }
-
-    pub(crate) fn api_servers_agree(&self) -> goals::GoalResult {
-        self.runtime.block_on(goals::api_servers_agree(&self.client))
-    }
-
-    pub(crate) fn watches_catch_up(&self) -> goals::GoalResult {
-        self.runtime.block_on(goals::watches_catch_up(&self.client))
-    }
-
-    pub(crate) fn writes_end(&self) -> goals::GoalResult {
-        self.runtime.block_on(goals::writes_end(&self.client))
-    }
-
-    pub(crate) fn api_servers_are_ready(&self) -> goals::GoalResult {
-        self.runtime.block_on(goals::api_servers_are_ready(&self.client))
-    }
-
-    /// Creates the Deployment `name` unless it exists, and succeeds if its pod is ready. The pod avoids `node`.
-    pub(crate) fn deploy_avoiding(&self, name: &str, node: &str) -> goals::GoalResult {
-        self.runtime.block_on(goals::deploy_avoiding(&self.client, name, node))
-    }
-
-    pub(crate) fn delete_deployment(&self, name: &str) -> goals::GoalResult {
-        self.runtime.block_on(goals::delete_deployment(&self.client, name))
-    }
-
     /// Creates the key that never changes, and returns the API server's version.
-    pub(crate) fn anchor(&self) -> Result<String> {
-        let version = self.runtime.block_on(async {
-            keys::anchor(&self.client).await?;
-            self.client.api.object("/version").await
-        });
-        let version =
-            version.map_err(|failure| Error::Invalid(format!("the first write failed: {failure}")))?;
+    pub(crate) async fn anchor(&self) -> Result<String> {
+        let failed = |failure| Error::Invalid(format!("the first write failed: {failure}"));
+        keys::anchor(&self.client).await.map_err(failed)?;
+        let version = self.client.api.object("/version").await.map_err(failed)?;
         Ok(version["gitVersion"].as_str().unwrap_or_default().to_owned())
     }
 

@@ -12,6 +12,7 @@ use sandbox::network::{BRIDGE, batch};
 use sandbox::{api, namespace};
 
 use super::{Injection, Undo};
+use crate::script::counted;
 use crate::{Error, Result, exec};
 
 pub(super) fn partition(it: &Injection<'_>) -> Result<String> {
@@ -59,10 +60,7 @@ fn drop_at_switch(it: &Injection<'_>, rules: &[String]) -> Result<u64> {
 }
 
 fn proof(dropped: u64) -> Result<String> {
-    match dropped {
-        0 => Err(Error::NoEffect("no packet was dropped".into())),
-        _ => Ok(format!("{dropped} packets were dropped")),
-    }
+    counted(dropped, "packets were dropped")
 }
 
 /// An nftables table that belongs to one fault.

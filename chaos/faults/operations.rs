@@ -1,23 +1,17 @@
 //! Maintenance operations on a running cluster, which follow the steps in `docs/store.md`.
 
 use std::fs;
+use std::time::Duration;
 
 use sandbox::{Host, on_each, power};
 
 use super::{Injection, Undo, processes};
 use crate::plan::CONTROL_PLANE;
+use crate::script::counted;
 use crate::{Error, Result, exec};
 
-fn peer_url(host: &Host) -> String {
-    format!("https://{}:2380", host.address)
-}
-
-/// Succeeds if the store has enough healthy members to survive the loss of one member's data.
 pub(super) fn require_redundancy(it: &Injection<'_>) -> Result<()> {
-    match it.testbed.sandbox.masters().len() {
-        ..3 => Err(Error::NoEffect("a store with fewer than three members cannot lose one".into())),
-        _ => it.testbed.wait_for_store(),
-    }
+    it.testbed.block_on(it.testbed.script.require_redundancy(it.testbed))
 }
 
 pub(super) fn replace_member(it: &Injection<'_>) -> Result<String> {
@@ -35,7 +29,7 @@ pub(super) fn replace_member(it: &Injection<'_>) -> Result<String> {
 pub(super) fn re_add_member(it: &Injection<'_>) -> Result<(u64, u64)> {
     let (sandbox, host) = (&it.testbed.sandbox, it.victim());
     let others: Vec<Host> = sandbox.masters().into_iter().filter(|master| master != host).collect();
-    let url = peer_url(host);
+    let url = host.peer_url();
     let id =
         || sandbox.members(&others).map(|all| Some(all.iter().find(|it| it.peer_urls.contains(&url))?.id));
     let old = it.testbed.wait("the member list", || Ok(id()?.ok_or("the member is not listed".into())))?;
@@ -62,7 +56,7 @@ pub(super) fn restore(it: &Injection<'_>) -> Result<String> {
     let snapshot = it.victim().path("snapshot.db");
     sandbox.etcdctl(&it.victims[..1], &["snapshot", "save", &snapshot])?;
     let _restart_work = Undo(|| {
-        testbed.workloads.abandon_rounds();
+        testbed.script.workloads.abandon_rounds();
         Ok(())
     });
     it.hold();
@@ -72,18 +66,9 @@ pub(super) fn restore(it: &Injection<'_>) -> Result<String> {
     if !sandbox.spec().one_process {
         on_each(it.victims, |host| processes::shut_down(it, host, &["store"]))?;
     }
-    let members: Vec<String> =
-        it.victims.iter().map(|host| format!("{}={}", host.name, peer_url(host))).collect();
     on_each(it.victims, |host| {
         power::remove(&host.store_data())?;
-        let flags = [
-            format!("--data-dir={}", host.store_data().display()),
-            format!("--name={}", host.name),
-            format!("--initial-cluster={}", members.join(",")),
-            format!("--initial-cluster-token={}", sandbox.layout.name),
-            format!("--initial-advertise-peer-urls={}", peer_url(host)),
-        ];
-        let words = [&["store", "snapshot", "restore", &snapshot].map(String::from)[..], &flags].concat();
+        let words = sandbox.layout.restore_command(host, &snapshot);
         Ok(exec::run(&sandbox.spec().binary.display().to_string(), &words).map(drop)?)
     })?;
     drop(down);
@@ -91,12 +76,22 @@ pub(super) fn restore(it: &Injection<'_>) -> Result<String> {
     Ok(format!("{} members were restored from one snapshot", it.victims.len()))
 }
 
+pub(super) fn compact(it: &mut Injection<'_>) -> Result<String> {
+    let (sandbox, mut compactions) = (&it.testbed.sandbox, 0);
+    it.pulses(Duration::from_secs(2), |_| {
+        // Another fault may have taken the quorum.
+        compactions += u32::from(sandbox.compact_store().is_ok());
+        Ok(())
+    })?;
+    counted(compactions.into(), "compactions succeeded")
+}
+
 pub(super) fn rolling_restart(it: &Injection<'_>) -> Result<String> {
     for host in it.victims {
         let down = it.testbed.supervisor.keep_down(std::slice::from_ref(host), CONTROL_PLANE);
         processes::shut_down(it, host, CONTROL_PLANE)?;
         drop(down);
-        it.testbed.wait_for_control_plane()?;
+        it.testbed.block_on(it.testbed.script.wait_for_control_plane(it.testbed))?;
     }
     Ok(format!("{} masters were restarted", it.victims.len()))
 }

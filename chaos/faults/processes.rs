@@ -8,10 +8,8 @@ use rand::seq::IndexedRandom;
 use sandbox::{Host, State, clock, component, on_each, power, process};
 
 use super::{Injection, Undo};
+use crate::plan::CLOCK_JUMPS;
 use crate::{Error, Result};
-
-/// Steps of the clock in seconds. Backward steps are small: the sandbox's certificates are only minutes old.
-const JUMPS: [i64; 4] = [-60, 30, 600, 3600];
 
 pub(super) fn kill(it: &Injection<'_>, components: &[&'static str]) -> Result<String> {
     let _down = it.testbed.supervisor.keep_down(it.victims, components);
@@ -109,7 +107,7 @@ pub(super) fn jump_clock(it: &mut Injection<'_>) -> Result<String> {
             host.name
         )));
     }
-    let offset = *JUMPS.choose(&mut it.random).expect("there are jumps");
+    let offset = *CLOCK_JUMPS.choose(&mut it.random).expect("there are jumps");
     let _back = Undo(|| clock::set_offset(host, 0));
     clock::set_offset(host, offset)?;
     it.hold();

@@ -20,6 +20,15 @@ pub struct FaultKind {
     pub(crate) hold: RangeInclusive<u64>,
 }
 
+/// The kind of cluster that a plan runs on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// Real processes and containers.
+    Sandbox,
+    /// The control plane in a simulation.
+    Simulator,
+}
+
 /// The action that a fault applies to its hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -47,6 +56,19 @@ pub(crate) enum Action {
     RollingRestart,
     Overload,
     Starve,
+    /// Every sync of the masters' disks takes 200 ms.
+    SlowSyncs,
+    /// Packets between masters take 50 ms.
+    Distance,
+    Compact,
+    /// The process of the named component is killed right after one of its requests.
+    CrashAtRequest(&'static str),
+    LagInformers,
+    LoseAnswers,
+    /// Power loss for minutes, after which the hosts return one by one.
+    Outage,
+    /// The same for days.
+    LongOutage,
 }
 
 /// How the victims are chosen. Roles are resolved to hosts when the fault begins.
@@ -60,6 +82,8 @@ pub(crate) enum Target {
     /// The store's leader and as many followers as it takes to lose the quorum.
     Majority,
     AllMasters,
+    /// All masters and nodes.
+    AllHosts,
     AnyMaster,
     ActiveScheduler,
     ActiveControllerManager,
@@ -73,12 +97,36 @@ impl Action {
     /// Whether it needs a healthy cluster and no other fault beside it. Losing the data of one member while another
     /// is down would exceed what three members can tolerate.
     pub(crate) fn runs_alone(self) -> bool {
-        use Action::{DamageDisk, ReplaceMember, Restore, RollingRestart, Starve, WipeDisk};
-        matches!(self, DamageDisk | WipeDisk | ReplaceMember | Restore | RollingRestart | Starve)
+        use Action::{DamageDisk, ReplaceMember, Restore, RollingRestart, WipeDisk};
+        self.is_outage()
+            || self.only_slows()
+            || matches!(self, DamageDisk | WipeDisk | ReplaceMember | Restore | RollingRestart)
     }
 
-    /// Whether it separates one Trireme component from the others of its host. Any other fault of a component hits
-    /// the process that the host's components share, as it does on a real host.
+    /// Whether it slows all masters alike, so that no election could help.
+    pub(crate) fn only_slows(self) -> bool {
+        matches!(self, Self::Starve | Self::SlowSyncs | Self::Distance)
+    }
+
+    /// Whether it stops the cluster for much longer than the time for which it is planned.
+    pub(crate) fn is_outage(self) -> bool {
+        matches!(self, Self::Outage | Self::LongOutage)
+    }
+
+    /// The only kind of cluster that can have it; `None` if both can.
+    pub(crate) fn only_in(self) -> Option<Stage> {
+        use Action::{CrashAtRequest, Kill, LagInformers, LongOutage, LoseAnswers, Outage, Pause, Stop};
+        match self {
+            CrashAtRequest(_) | LagInformers | LoseAnswers | Outage | LongOutage => Some(Stage::Simulator),
+            Self::SlowSyncs | Self::Distance => Some(Stage::Simulator),
+            Kill([name]) | Stop([name]) | Pause([name]) if ["containerd", "proxy"].contains(name) => {
+                Some(Stage::Sandbox)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether it aims at one Trireme component. In a process that the host's components share, it hits all of them.
     pub(crate) fn needs_separate_processes(self) -> bool {
         match self {
             Self::Kill([name]) | Self::Stop([name]) | Self::Pause([name]) => component::is_trireme(name),
@@ -96,7 +144,11 @@ impl Action {
                 components.iter().any(|name| ["kubelet", "containerd"].contains(name))
             }
             other => {
-                matches!(other, PauseHost | PowerOff | Partition | OneWay | CutBetween | Flap | Loss | Delay)
+                other.is_outage()
+                    || matches!(
+                        other,
+                        PauseHost | PowerOff | Partition | OneWay | CutBetween | Flap | Loss | Delay
+                    )
             }
         }
     }
@@ -104,6 +156,9 @@ impl Action {
 
 /// The control plane of a master, in the order in which it starts.
 pub(crate) const CONTROL_PLANE: &[&str] = &["store", "apiserver", "scheduler", "controller-manager"];
+
+/// Steps of the clock in seconds. Backward steps are small: the sandbox's certificates are only minutes old.
+pub(crate) const CLOCK_JUMPS: [i64; 4] = [-60, 30, 600, 3600];
 
 /// Long enough for every election.
 const SHORT_HOLD: RangeInclusive<u64> = 3..=7;
@@ -147,7 +202,16 @@ const ROWS: &[Row] = {
         ("operations", "replace-member", ReplaceMember, AnyMaster, 1..=3, "remove a store member and add an empty one in its place"),
         ("operations", "restore", Restore, AllMasters, SHORT_HOLD, "save a snapshot, keep working, then restore the cluster from it"),
         ("operations", "rolling-restart", RollingRestart, AllMasters, 12..=12, "restart the control plane on one master after another"),
+        ("operations", "compact", Compact, Cluster, SHORT_HOLD, "compact the store up to its newest revision, again and again"),
+        ("controllers", "crash-controller-manager", CrashAtRequest("controller-manager"), ActiveControllerManager, SHORT_HOLD, "kill the active controller manager between two of its requests"),
+        ("controllers", "crash-scheduler", CrashAtRequest("scheduler"), ActiveScheduler, SHORT_HOLD, "kill the active scheduler between two of its requests"),
+        ("controllers", "lag-informers", LagInformers, Cluster, 6..=10, "hold back the events of some watches of the controller managers and schedulers"),
+        ("controllers", "lose-answers", LoseAnswers, Cluster, 6..=10, "reset some of their connections in place of an answer"),
+        ("outages", "outage", Outage, AllMasters, 12..=12, "cut the power of all masters for minutes; they return one by one"),
+        ("outages", "long-outage", LongOutage, AllHosts, 12..=12, "cut the power of all masters and nodes for days; they return one by one"),
         ("load", "overload", Overload, Cluster, 8..=12, "list all pods in 400 concurrent loops, as an ordinary user"),
+        ("load", "slow-syncs", SlowSyncs, AllMasters, 30..=30, "make each sync of the masters' disks take 200 ms"),
+        ("load", "distance", Distance, AllMasters, 30..=30, "delay the packets between the masters by 50 ms each way"),
         ("load", "starve", Starve, Cluster, 30..=30, "run 40 busy processes for each core"),
     ]
 };
@@ -193,6 +257,11 @@ pub static FAULT_KINDS: LazyLock<Vec<FaultKind>> = LazyLock::new(|| {
 });
 
 impl FaultKind {
+    /// The only kind of cluster that can have the fault; `None` if both can.
+    pub fn only_in(&self) -> Option<Stage> {
+        self.action.only_in()
+    }
+
     /// Whether it takes away the whole control plane of exactly one master.
     pub(crate) fn loses_one_master(&self) -> bool {
         use Action::{Kill, Partition, PauseHost, PowerOff, Stop};

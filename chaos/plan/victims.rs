@@ -24,12 +24,14 @@ pub(crate) fn choose(
         Target::Pair => (Some(LeaderRole::Store), 2, 2),
         Target::Majority => (Some(LeaderRole::Store), masters / 2 + 1, 1),
         Target::AllMasters => (None, masters, 1),
+        Target::AllHosts => (None, hosts.len(), 1),
         Target::ActiveScheduler => (Some(LeaderRole::Scheduler), 1, 1),
         Target::ActiveControllerManager => (Some(LeaderRole::ControllerManager), 1, 1),
         Target::AnyMaster | Target::AnyNode | Target::Balancer => (None, 1, 1),
     };
     let qualifies = |host: &&Host| match target {
         Target::AnyNode => host.node,
+        Target::AllHosts => host.role != Role::Balancer,
         Target::Balancer => host.role == Role::Balancer,
         _ => host.role == Role::Master,
     };

@@ -10,12 +10,12 @@ use crate::history::{Binding, Container, DeletionState, FencedWrite, JobCount, T
 
 /// Returns the records that no restore from a snapshot affects, each with its era: the number of restores
 /// before it.
-fn judged<'h, T>(facts: &Facts<'_>, records: &'h [T], at: fn(&T) -> Time) -> Vec<(usize, &'h T)> {
+pub(super) fn judged<'h, T>(facts: &Facts<'_>, records: &'h [T], at: fn(&T) -> Time) -> Vec<(usize, &'h T)> {
     records.iter().filter_map(|record| Some((facts.restores.era(at(record))?, record))).collect()
 }
 
 /// An observation as a line of evidence.
-fn line(at: Time, text: String) -> String {
+pub(super) fn line(at: Time, text: String) -> String {
     format!("{:.4} s: {text}", seconds(at))
 }
 

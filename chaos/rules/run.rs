@@ -2,7 +2,8 @@
 
 use super::facts::Facts;
 use super::tally::Tally;
-use crate::history::{Change, Check, Failover, Goal, History, SECOND};
+use crate::history::{Change, Check, Failover, Fault, Goal, History, SECOND, Time};
+use crate::plan::FaultKind;
 
 pub(super) fn convergence(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) {
     tally.checked = history.checks.len() + history.failovers.len();
@@ -50,7 +51,10 @@ pub(super) fn enough_load(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) 
 
 /// Lists the activities that a run must contain, each with its actual count and the required minimum.
 fn load(history: &History) -> [(&'static str, usize, usize); 10] {
-    let one_per_second = history.end().div_ceil(SECOND).max(1) as usize;
+    let is_outage =
+        |fault: &&Fault| FaultKind::named(&fault.kind).is_some_and(|kind| kind.action.is_outage());
+    let outages = history.faults.iter().filter(is_outage).map(|fault| fault.end.saturating_sub(fault.start));
+    let one_per_second = outages.fold(history.end(), Time::saturating_sub).div_ceil(SECOND).max(1) as usize;
     let writes = history.calls.iter().filter(|call| call.is_acknowledged_write());
     let reads = history.calls.iter().filter(|call| !call.is_write() && call.failure().is_none());
     let events = history.watches.iter().flat_map(|watch| &watch.events);

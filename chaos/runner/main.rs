@@ -1,12 +1,13 @@
 //! The command line of `chaos/run`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
-use chaos::plan::{EVERYTHING, FAULT_KINDS, Plan};
+use chaos::plan::{EVERYTHING, FAULT_KINDS, FaultKind, Plan, Selection, Stage};
 use chaos::report::Report;
-use chaos::runner::Run;
+use chaos::runner::{Run, SANDBOX};
+use chaos::simulator;
 use chaos::{Error, Result};
 use clap::{Args, Parser, Subcommand, value_parser};
 use sandbox::{component, error_chain};
@@ -29,6 +30,8 @@ struct Arguments {
 enum Action {
     /// List the scenarios and their faults.
     List,
+    /// Run the control plane in a simulator, where a seed replays exactly. It needs neither root nor containers.
+    Simulate(Box<simulator::Options>),
     /// Check the recorded results of an earlier run again, and rewrite its report.
     Report {
         /// The output directory of the earlier run (see --out).
@@ -47,7 +50,7 @@ struct Options {
     #[arg(long)]
     seed: Option<u64>,
     /// Keep injecting faults for about this many minutes. At least one fault is always injected.
-    #[arg(long, default_value_t = 2.0, value_parser = minutes)]
+    #[arg(long, default_value_t = 2.0, value_parser = chaos::plan::parse_minutes)]
     minutes: f64,
     /// The number of masters.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=9))]
@@ -65,8 +68,8 @@ struct Options {
     /// An additional flag for a component, for example kubelet=--self-fence-after=20s. Can be repeated.
     #[arg(long = "flag", value_name = "COMPONENT=FLAG", value_parser = component::parse_flag)]
     flags: Vec<(String, String)>,
-    /// Run each component in a process of its own [default: one process per host, as on real hosts, unless a
-    /// fault or --upstream needs separate processes].
+    /// Run each component in a process of its own [default: one process per host, as on real hosts, unless
+    /// --upstream is given, or the scenario `components` or one of its faults].
     #[arg(long)]
     separate_processes: bool,
     /// Make each loss of one master last until the other masters have started a pod of a new Deployment. The
@@ -80,24 +83,25 @@ struct Options {
     /// target/chaos].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// The name of the run's sandbox. Runs with different names can share a machine.
+    #[arg(long, default_value = SANDBOX)]
+    name: String,
     /// The root directory of the repository.
     #[arg(long, env = "TRIREME_ROOT", default_value = ".", hide = true)]
     root: PathBuf,
 }
 
-fn minutes(text: &str) -> std::result::Result<f64, String> {
-    text.parse()
-        .ok()
-        .filter(|minutes| (0.0..=1440.0).contains(minutes))
-        .ok_or("give a number from 0 to 1440".into())
-}
+/// The simulator allocates as much as the whole control plane does.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let Arguments { action, options } = Arguments::parse();
     let done = match action {
         Some(Action::List) => host::print(&list()).map(|()| true).map_err(Error::from),
-        Some(Action::Report { dir }) => report(&dir),
-        None => options.into_run().and_then(|run| run.execute().and_then(|()| report(&run.out))),
+        Some(Action::Simulate(options)) => options.execute(),
+        Some(Action::Report { dir }) => Report::print(&dir),
+        None => options.into_run().and_then(|run| run.execute().and_then(|()| Report::print(&run.out))),
     };
     match done {
         Ok(passed) => ExitCode::from(u8::from(!passed)),
@@ -110,17 +114,16 @@ fn main() -> ExitCode {
 
 fn list() -> String {
     let scenarios = FAULT_KINDS.chunk_by(|a, b| a.scenario == b.scenario).map(|kinds| {
+        let note = |kind: &FaultKind| match kind.only_in() {
+            Some(Stage::Simulator) => " (only simulated)",
+            Some(Stage::Sandbox) => " (not simulated)",
+            None => "",
+        };
         let faults: String =
-            kinds.iter().map(|kind| format!("  {:<26}{}\n", kind.name, kind.about)).collect();
+            kinds.iter().map(|kind| format!("  {:<26}{}{}\n", kind.name, kind.about, note(kind))).collect();
         format!("{}\n{faults}", kinds[0].scenario)
     });
     scenarios.chain([format!("{EVERYTHING}\n  all of these, up to three at a time\n")]).collect()
-}
-
-fn report(dir: &Path) -> Result<bool> {
-    let report = Report::write(dir)?;
-    host::print(&format!("\n{}\n", report.to_string().trim_end()))?;
-    Ok(report.passed())
 }
 
 fn find(path: PathBuf) -> Result<PathBuf> {
@@ -133,15 +136,19 @@ impl Options {
         let (command, root) = (self.command(seed), find(self.root)?);
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let beside_this = || std::env::current_exe().unwrap_or_default().with_file_name("trireme");
+        let options =
+            [(self.separate_processes, "--separate-processes"), (self.upstream.is_some(), "--upstream")];
+        let separating_option = options.into_iter().find_map(|(is_given, name)| is_given.then_some(name));
+        let selection = Selection { names: &self.scenarios, stage: Stage::Sandbox, separating_option };
         Ok(Run {
-            plan: Plan::new(&self.scenarios, seed, Duration::from_secs_f64(self.minutes * 60.0))?,
+            plan: Plan::new(selection, seed, Duration::from_secs_f64(self.minutes * 60.0))?,
             out: self.out.unwrap_or_else(|| root.join(format!("target/chaos/{now}"))),
             trireme: find(self.trireme.unwrap_or_else(beside_this))?,
             upstream: self.upstream.map(find).transpose()?,
             masters: self.masters,
             workers: self.workers,
             flags: self.flags,
-            separate_processes: self.separate_processes,
+            name: self.name,
             await_failover: self.await_failover,
             recovery_timeout: Duration::from_secs(self.recovery_timeout.into()),
             command,

@@ -2,15 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use sandbox::{Host, Sandbox, State, component, power, process};
 
 use crate::history::{Recorder, Restart};
-
-/// `RestartSec` of the hosts' units.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
+use crate::script::RESTART_DELAY;
 
 /// The name of a host, and the name of a component on it.
 type Unit = (String, &'static str);

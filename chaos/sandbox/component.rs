@@ -136,6 +136,11 @@ impl Component {
             .or((self.name == NETWORK.name).then_some("kube-proxy"))
     }
 
+    /// The program's name and its arguments on `host`.
+    pub fn command(&self, layout: &Layout, host: &Host) -> Vec<String> {
+        [vec![self.program.to_owned()], self.command_line(layout, host)].concat()
+    }
+
     /// The program's arguments on `host`, including additional flags.
     pub(crate) fn command_line(&self, layout: &Layout, host: &Host) -> Vec<String> {
         let mut arguments: Vec<String> = self.subcommand().map(String::from).into_iter().collect();
@@ -213,9 +218,7 @@ pub fn parse_flag(text: &str) -> std::result::Result<(String, String), String> {
 
 /// The components of a host with their flags, as `trireme all` takes them.
 fn shared_arguments(layout: &Layout, host: &Host) -> Vec<String> {
-    let section = |component: &Component| {
-        [vec![component.program.to_owned()], component.command_line(layout, host)].concat()
-    };
+    let section = |component: &Component| component.command(layout, host);
     let sections: Vec<_> =
         COMPONENTS.iter().filter(|component| component.is_shared_on(host)).map(section).collect();
     sections.join(&"--".to_owned())

@@ -78,11 +78,19 @@ impl Sandbox {
         self.etcdctl(&masters, &["endpoint", "health"]).map(|_| Ok(()))
     }
 
+    /// Compacts the store up to its current revision.
+    pub fn compact_store(&self) -> Result<()> {
+        self.etcdctl(&self.masters(), &["compact", &self.store_revision()?.to_string()]).map(drop)
+    }
+
+    fn store_revision(&self) -> Result<u64> {
+        Ok(self.etcdctl_json::<Range>(&self.masters(), &["get", "/"])?.header.revision)
+    }
+
     /// Checks that all members have the same data hash at the current revision, and returns that hash. A
     /// member that has not reached this revision answers with an error.
     pub fn store_hash(&self) -> Result<std::result::Result<String, String>> {
-        let masters = self.masters();
-        let revision = self.etcdctl_json::<Range>(&masters, &["get", "/"])?.header.revision;
+        let (masters, revision) = (self.masters(), self.store_revision()?);
         let text = self.etcdctl(&masters, &["endpoint", "hashkv", "--rev", &revision.to_string()])?;
         let hashes: Vec<&str> = text.lines().filter_map(|line| line.split(", ").nth(1)).collect();
         Ok(if hashes.len() == masters.len() && hashes.iter().all(|hash| *hash == hashes[0]) {

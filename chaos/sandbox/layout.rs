@@ -120,6 +120,11 @@ impl Host {
         self.disk().map_or_else(|| self.folder.clone(), |disk| disk.mount_point).join("store")
     }
 
+    /// The URL at which the other store members reach its member.
+    pub fn peer_url(&self) -> String {
+        format!("https://{}:2380", self.address)
+    }
+
     /// The file that exists if its store member was added to a running cluster.
     pub fn joined_marker(&self) -> PathBuf {
         self.folder.join("joined")
@@ -270,8 +275,22 @@ impl Layout {
         self.folder.join("admin.conf")
     }
 
+    /// The arguments of `trireme` that restore the store member of `host` from a snapshot.
+    pub fn restore_command(&self, host: &Host, snapshot: &str) -> Vec<String> {
+        let member = |master: &Host| format!("{}={}", master.name, master.peer_url());
+        let members: Vec<String> = self.with_role(Role::Master).iter().map(member).collect();
+        let flags = [
+            format!("--data-dir={}", host.store_data().display()),
+            format!("--name={}", host.name),
+            format!("--initial-cluster={}", members.join(",")),
+            format!("--initial-cluster-token={}", self.name),
+            format!("--initial-advertise-peer-urls={}", host.peer_url()),
+        ];
+        ["store", "snapshot", "restore", snapshot].map(String::from).into_iter().chain(flags).collect()
+    }
+
     /// The API endpoint that the hosts use.
-    pub(crate) fn endpoint(&self) -> String {
+    pub fn endpoint(&self) -> String {
         format!("https://{}:{API_PORT}", self.balancer().address)
     }
 }

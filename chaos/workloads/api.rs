@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use sandbox::{api, error_chain};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -110,8 +109,13 @@ impl Api {
     }
 
     /// Makes the next request use a new connection.
-    pub(super) fn disconnect(&self, failure: Failure) -> Failure {
+    pub(crate) fn close(&self) {
         self.connection.lock().take();
+    }
+
+    /// Closes the connection because of a failure, and returns that.
+    pub(super) fn disconnect(&self, failure: Failure) -> Failure {
+        self.close();
         failure
     }
 
@@ -177,6 +181,23 @@ impl Api {
         }
     }
 
+    /// Creates an object whose name nobody else uses, and returns it, also if an earlier attempt has created it.
+    pub(super) async fn create(&self, collection: &str, object: &Value) -> Option<Value> {
+        match self.send_with_retry(&Query::new(Method::POST, collection, object)).await {
+            None => self.send_with_retry(&Query::get(format!("{collection}/{}", name(object)))).await,
+            created => created,
+        }
+    }
+
+    /// Deletes an object until it is removed: a create that timed out may bring it back.
+    pub(super) async fn remove(&self, path: &str, period: Duration) {
+        let delete = Query::new(Method::DELETE, path, &Value::Object(Default::default()));
+        while self.send_with_retry(&Query::get(path)).await.is_some() {
+            self.send_with_retry(&delete).await;
+            sleep(period).await;
+        }
+    }
+
     /// Polls an object until it meets a condition. Returns `None` if the object does not exist.
     pub(super) async fn poll_until(
         &self,
@@ -195,8 +216,7 @@ impl Api {
 }
 
 async fn connect(address: SocketAddr, tls: TlsConnector) -> std::io::Result<Sender> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
+    let stream = platform::net::connect(&address.ip().to_string(), address.port(), None).await?;
     let name = ServerName::try_from("kubernetes").map_err(std::io::Error::other)?;
     let stream = TokioIo::new(tls.connect(name, stream).await?);
     let (sender, connection) =

@@ -9,7 +9,7 @@ use super::api::{Query, has_condition, is_terminating, items};
 use super::client::{APPS, CONFIG_MAPS, Client, JOBS, PODS};
 use crate::history::{DeletionState, Dependent, JobCount};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(400);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// A finalizer that keeps objects in the API until the workload has inspected them.
 const FINALIZER: &str = "chaos.trireme.io/witness";
 
@@ -31,19 +31,28 @@ pub(super) fn is_complete(object: &Value) -> bool {
     is_observed(object) && ["replicas", "updatedReplicas", "readyReplicas"].iter().all(is_desired)
 }
 
+/// Whether a DaemonSet has an updated and ready pod on each of its nodes.
+pub(super) fn covers_nodes(set: &Value) -> bool {
+    let is_desired = |field: &&str| set["status"][field] == set["status"]["desiredNumberScheduled"];
+    is_observed(set) && ["updatedNumberScheduled", "numberReady"].iter().all(is_desired)
+}
+
 /// Triggers a rolling update of the Deployment, and waits until it is complete.
 pub(super) async fn roll(client: &Client) -> Option<()> {
-    let path = format!("{APPS}/deployments/web");
-    let metadata = json!({"annotations": {"rollout": client.unique().to_string()}});
-    client
-        .api
-        .send_with_retry(&Query::new(
-            Method::PATCH,
-            &path,
-            &json!({"spec": {"template": {"metadata": metadata}}}),
-        ))
-        .await?;
-    client.api.poll_until(&path, POLL_INTERVAL, is_complete).await.map(drop)
+    roll_out(client, "deployments/web", is_complete).await
+}
+
+/// The same for a DaemonSet.
+pub(super) async fn roll_daemons(client: &Client) -> Option<()> {
+    roll_out(client, "daemonsets/agent", covers_nodes).await
+}
+
+async fn roll_out(client: &Client, app: &str, is_done: fn(&Value) -> bool) -> Option<()> {
+    let (path, metadata) =
+        (format!("{APPS}/{app}"), json!({"annotations": {"rollout": client.unique().to_string()}}));
+    let patch = json!({"spec": {"template": {"metadata": metadata}}});
+    client.api.send_with_retry(&Query::new(Method::PATCH, &path, &patch)).await?;
+    client.api.poll_until(&path, POLL_INTERVAL, is_done).await.map(drop)
 }
 
 /// Deletes a pod of the StatefulSet and waits for its replacement.

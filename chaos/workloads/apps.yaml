@@ -3,6 +3,10 @@
 ---
 {apiVersion: v1, kind: Namespace, metadata: {name: chaos-keys}}
 ---
+{apiVersion: v1, kind: Namespace, metadata: {name: chaos-quota}}
+---
+{apiVersion: v1, kind: ResourceQuota, metadata: {name: services, namespace: chaos-quota}, spec: {hard: {services: 2}}}
+---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: operator, namespace: chaos}}
 ---
 {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: operator, namespace: chaos}, spec: {}}
@@ -34,6 +38,34 @@ spec:
     spec:
       terminationGracePeriodSeconds: 1
       containers: [{name: web, image: "demo.local/web:1"}]
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: agent, namespace: chaos}
+spec:
+  selector: {matchLabels: {app: agent}}
+  updateStrategy: {rollingUpdate: {maxUnavailable: 100%}}
+  template:
+    metadata: {labels: {app: agent}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers: [{name: web, image: "demo.local/web:1"}]
+---
+# Its Jobs have no pods. They are deleted at their deadline, so that a second Job of the same name is possible.
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: tick, namespace: chaos}
+spec:
+  schedule: "* * * * *"
+  successfulJobsHistoryLimit: 0
+  failedJobsHistoryLimit: 0
+  jobTemplate:
+    metadata: {labels: {workload: cron}}
+    spec:
+      activeDeadlineSeconds: 3
+      parallelism: 0
+      template:
+        spec: {restartPolicy: Never, containers: [{name: main, image: "demo.local/web:1"}]}
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -1,6 +1,6 @@
 //! The client of a workload: its connection, and the state that all workloads share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,7 @@ pub(super) const JOBS: &str = "/apis/batch/v1/namespaces/chaos/jobs";
 pub(super) const APPS: &str = "/apis/apps/v1/namespaces/chaos";
 
 /// One instance of a workload.
-pub(super) struct Client {
+pub(crate) struct Client {
     pub(super) shared: Arc<Shared>,
     pub(super) api: Api,
     /// The name of the server that `api` connects to.
@@ -53,6 +53,8 @@ pub(super) struct Shared {
     pub(super) watches: Mutex<BTreeMap<String, u64>>,
     /// The node of each pod in the last census, by the pod's UID.
     pub(super) placements: Mutex<BTreeMap<String, String>>,
+    /// The UIDs of the CronJob's Jobs that have been recorded.
+    pub(super) cron_runs: Mutex<BTreeSet<String>>,
 }
 
 /// The requests of the key workload in a period.
@@ -80,6 +82,7 @@ impl Shared {
             keys: Mutex::default(),
             watches: Mutex::default(),
             placements: Mutex::default(),
+            cron_runs: Mutex::default(),
         }
     }
 
@@ -150,6 +153,11 @@ impl Client {
             self.shared.progress.lock().count(call);
         }
         self.shared.recorder.record(record);
+    }
+
+    /// One more connection to each API server, for requests that compete.
+    pub(super) fn rivals(&self) -> Vec<Api> {
+        self.shared.masters().map(|master| self.shared.connect(master)).collect()
     }
 
     /// Removes what a workload's earlier rounds have left in a collection. Objects are deleted by name, so that a

@@ -1,6 +1,7 @@
-//! The checks, through the API, that a cluster has recovered. Each returns what is still missing.
+//! The checks, through the API, that a cluster has started or recovered. Each returns what is still missing.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use http::Method;
@@ -8,8 +9,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::api::{Query, items, name, revision};
-use super::apps::is_complete;
-use super::client::{APPS, Client, JOBS};
+use super::apps::{covers_nodes, is_complete};
+use super::client::{APPS, Client, JOBS, PODS};
 use super::{keys, observers};
 use crate::history::{Outcome, Request};
 
@@ -23,7 +24,31 @@ async fn read(client: &Client, path: &str) -> Result<Value, String> {
     client.api.object(path).await.map_err(|failure| format!("cannot read {path}: {failure}"))
 }
 
-pub(super) async fn api_servers_are_ready(client: &Client) -> GoalResult {
+/// Creates the objects of `apps.yaml` that do not exist yet. Their volumes lie in the folder `volumes`.
+pub(crate) async fn applications_exist(client: &Client, volumes: &Path) -> GoalResult {
+    let manifests = include_str!("apps.yaml").replace("VOLUMES", &volumes.to_string_lossy());
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&manifests).map_err(|error| error.to_string())?;
+    for object in objects {
+        let path = collection(&object);
+        match client.api.json(&Query::new(Method::POST, &path, &object)).await {
+            Ok((201 | 409, _)) => {}
+            Ok((code, status)) => return Err(format!("cannot create an object in {path}: {code} {status}")),
+            Err(failure) => return Err(format!("cannot create an object in {path}: {failure}")),
+        }
+    }
+    Ok(())
+}
+
+/// The path of an object's collection, for a kind whose plural ends in a simple "s".
+fn collection(object: &Value) -> String {
+    let (version, kind) =
+        (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default());
+    let root = if version == "v1" { "api" } else { "apis" };
+    let namespace = object["metadata"]["namespace"].as_str().map(|name| format!("namespaces/{name}/"));
+    format!("/{root}/{version}/{}{}s", namespace.unwrap_or_default(), kind.to_lowercase())
+}
+
+pub(crate) async fn api_servers_are_ready(client: &Client) -> GoalResult {
     for master in client.shared.masters() {
         match client.shared.connect(master).exchange(&Query::get("/readyz")).await {
             Ok((200, _)) => {}
@@ -34,7 +59,7 @@ pub(super) async fn api_servers_are_ready(client: &Client) -> GoalResult {
     Ok(())
 }
 
-pub(super) async fn desired_state(client: &Client) -> GoalResult {
+pub(crate) async fn desired_state(client: &Client) -> GoalResult {
     api_servers_are_ready(client).await?;
     if let Some(node) = observers::unready(&read(client, "/api/v1/nodes").await?).first() {
         return Err(format!("node {node} is not Ready"));
@@ -45,6 +70,12 @@ pub(super) async fn desired_state(client: &Client) -> GoalResult {
             return Err(format!("{app} is not complete: {}", object["status"]));
         }
     }
+    let (set, nodes) =
+        (read(client, &format!("{APPS}/daemonsets/agent")).await?, client.shared.nodes().count());
+    let pods = items(&read(client, &format!("{PODS}?labelSelector=app%3Dagent")).await?).len();
+    if !covers_nodes(&set) || pods != nodes {
+        return Err(format!("daemonsets/agent has {pods} pods on {nodes} nodes: {}", set["status"]));
+    }
     for node in client.shared.nodes() {
         let fetched = client.shared.runtime.spawn(observers::fetch_page(node.address)).await;
         let fetched = fetched.map_err(|error| error.to_string())?;
@@ -53,7 +84,7 @@ pub(super) async fn desired_state(client: &Client) -> GoalResult {
     Ok(())
 }
 
-pub(super) async fn deploy_avoiding(client: &Client, name: &str, node: &str) -> GoalResult {
+pub(crate) async fn deploy_avoiding(client: &Client, name: &str, node: &str) -> GoalResult {
     let labels = json!({"probe": name});
     let elsewhere = json!({"key": "kubernetes.io/hostname", "operator": "NotIn", "values": [node]});
     let required = json!({"nodeSelectorTerms": [{"matchExpressions": [elsewhere]}]});
@@ -75,12 +106,12 @@ pub(super) async fn deploy_avoiding(client: &Client, name: &str, node: &str) -> 
     }
 }
 
-pub(super) async fn delete_deployment(client: &Client, name: &str) -> GoalResult {
+pub(crate) async fn delete_deployment(client: &Client, name: &str) -> GoalResult {
     let query = Query::new(Method::DELETE, format!("{APPS}/deployments/{name}"), &json!({}));
     client.api.json(&query).await.map(drop).map_err(|failure| failure.to_string())
 }
 
-pub(super) async fn api_servers_agree(client: &Client) -> GoalResult {
+pub(crate) async fn api_servers_agree(client: &Client) -> GoalResult {
     let mut first = None;
     for master in client.shared.masters() {
         let client = Client::new(client.shared.clone(), master, 0);
@@ -96,7 +127,7 @@ pub(super) async fn api_servers_agree(client: &Client) -> GoalResult {
     Ok(())
 }
 
-pub(super) async fn watches_catch_up(client: &Client) -> GoalResult {
+pub(crate) async fn watches_catch_up(client: &Client) -> GoalResult {
     let Outcome::List { items, .. } = keys::call(client, Request::List).await else {
         return Err("the keys cannot be listed".into());
     };
@@ -111,7 +142,7 @@ pub(super) async fn watches_catch_up(client: &Client) -> GoalResult {
 
 /// Succeeds if no object changes for the duration `QUIET_PERIOD`. Leases and the status of nodes are ignored,
 /// because heartbeats change them all the time.
-pub(super) async fn writes_end(client: &Client) -> GoalResult {
+pub(crate) async fn writes_end(client: &Client) -> GoalResult {
     let before = versions(client).await?;
     sleep(QUIET_PERIOD).await;
     match versions(client).await?.symmetric_difference(&before).next() {
@@ -121,15 +152,29 @@ pub(super) async fn writes_end(client: &Client) -> GoalResult {
 }
 
 async fn versions(client: &Client) -> Result<BTreeSet<(String, Option<u64>)>, String> {
-    let core = ["pods", "services", "endpoints", "configmaps", "persistentvolumeclaims", "persistentvolumes"];
-    let apps =
-        ["deployments", "replicasets", "statefulsets", "daemonsets"].map(|kind| format!("{APPS}/{kind}"));
-    let others = [JOBS, "/apis/discovery.k8s.io/v1/endpointslices"].map(String::from);
-    let mut versions = BTreeSet::new();
-    for path in core.map(|kind| format!("/api/v1/{kind}")).into_iter().chain(apps).chain(others) {
-        let list = read(client, &path).await?;
-        versions
-            .extend(items(&list).iter().map(|object| (format!("{path}/{}", name(object)), revision(object))));
+    let version = |(path, object): &(String, Value)| (format!("{path}/{}", name(object)), revision(object));
+    Ok(objects(client).await?.iter().map(version).collect())
+}
+
+/// The objects of the kinds that the workloads use, each with the path of its collection.
+pub(crate) async fn objects(client: &Client) -> Result<Vec<(String, Value)>, String> {
+    let groups = [
+        (
+            "/api/v1",
+            "namespaces pods services endpoints configmaps resourcequotas persistentvolumeclaims persistentvolumes",
+        ),
+        (APPS, "deployments replicasets statefulsets daemonsets"),
+        ("/apis/policy/v1", "poddisruptionbudgets"),
+        ("/apis/discovery.k8s.io/v1", "endpointslices"),
+        ("/apis/apiextensions.k8s.io/v1", "customresourcedefinitions"),
+    ];
+    let paths =
+        groups.iter().flat_map(|(group, kinds)| kinds.split(' ').map(move |kind| format!("{group}/{kind}")));
+    let mut objects = Vec::new();
+    // The CronJob keeps creating Jobs.
+    for path in paths.chain([format!("{JOBS}?labelSelector=workload%21%3Dcron")]) {
+        objects
+            .extend(items(&read(client, &path).await?).iter().map(|object| (path.clone(), object.clone())));
     }
-    Ok(versions)
+    Ok(objects)
 }

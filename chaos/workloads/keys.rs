@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use http::Method;
 use http_body_util::BodyExt;
 use rand::Rng;
@@ -19,10 +20,13 @@ const LIVE_KEYS: usize = 8;
 /// The server ends each watch after this time, so that resuming is tested also without faults.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates the key that every list must contain.
+/// Creates the key that every list must contain, and waits until the cache of each API server has it.
 pub(super) async fn anchor(client: &Client) -> ApiResult<()> {
     match call(client, Request::Create { key: ANCHOR, value: client.unique() }).await {
-        Outcome::Object(_) => Ok(()),
+        Outcome::Object(Version { revision, .. }) => {
+            let (path, servers) = (format!("{KEYS}?resourceVersion={revision}"), client.rivals());
+            try_join_all(servers.iter().map(|api| api.object(&path))).await.map(drop)
+        }
         Outcome::Failed(failure) => Err(failure),
         other => Err(Failure::Refused(format!("{other:?}"))),
     }

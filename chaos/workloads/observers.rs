@@ -7,16 +7,15 @@ use std::time::Duration;
 use http::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::api::{Query, REQUEST_TIMEOUT, has_condition, is_terminating, items, name};
 use super::apps::{is_observed, pod_spec};
-use super::client::{APPS, Client, PODS};
-use crate::history::{Binding, Census, Failure, Holdings, LeaderRole, Probe, ProbeTarget};
+use super::client::{APPS, Client, JOBS, PODS};
+use crate::history::{Binding, Census, CronRun, Failure, Holdings, LeaderRole, Probe, ProbeTarget};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The node port of the Service in `apps.yaml`.
-const NODE_PORT: u16 = 30090;
+pub(crate) const NODE_PORT: u16 = 30090;
 
 /// Creates a pod that fits no node, and waits until the scheduler says so.
 pub(super) async fn scheduler(client: &Client) -> Option<()> {
@@ -54,7 +53,8 @@ pub(super) async fn service(client: &Client) -> Option<()> {
 /// Fetches a page from the NodePort of `node`. Must run on the clients' runtime, because it opens a socket.
 pub(super) async fn fetch_page(node: Ipv4Addr) -> Result<(), Failure> {
     let exchange = async {
-        let (mut stream, mut response) = (TcpStream::connect((node, NODE_PORT)).await?, String::new());
+        let mut stream = platform::net::connect(&node.to_string(), NODE_PORT, None).await?;
+        let mut response = String::new();
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
         stream.read_to_string(&mut response).await.map(|_| response)
     };
@@ -91,6 +91,18 @@ pub(super) async fn census(client: &Client) -> Option<()> {
     let before = std::mem::replace(&mut *client.shared.placements.lock(), now.clone());
     let changed = now.into_iter().filter(|(pod, node)| before.get(pod) != Some(node));
     changed.for_each(|(pod, node)| client.record(Binding { at, pod, node }));
+    Some(())
+}
+
+/// Records each Job of the CronJob once.
+pub(super) async fn cron_runs(client: &Client) -> Option<()> {
+    let jobs = client.api.object(&format!("{JOBS}?labelSelector=workload%3Dcron")).await.ok()?;
+    for job in items(&jobs) {
+        let uid = job["metadata"]["uid"].as_str()?;
+        if client.shared.cron_runs.lock().insert(uid.into()) {
+            client.record(CronRun { at: client.now(), name: name(job).into(), uid: uid.into() });
+        }
+    }
     Some(())
 }
 

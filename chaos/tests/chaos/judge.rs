@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::plan::Plan;
+use chaos::plan::{Plan, Selection, Stage};
 use chaos::store::disk::FakeSync;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -84,7 +84,8 @@ fn assert_planted_bug_is_caught(bug: &str, fault: &str, rule: &str) {
 fn assert_passes(name: &str, faults: &str, seed: u64, options: &str) -> Value {
     let faults: Vec<String> = faults.split_whitespace().map(String::from).collect();
     // Every fault takes at least six seconds of a plan, so no number of faults is skipped.
-    let steps = |tenths: u32| Plan::new(&faults, seed, Duration::from_secs(6) * tenths).unwrap().steps();
+    let selection = Selection { names: &faults, stage: Stage::Sandbox, separating_option: None };
+    let steps = |tenths: u32| Plan::new(selection, seed, Duration::from_secs(6) * tenths).unwrap().steps();
     let minutes = f64::from((0..1000).find(|tenths| steps(*tenths) == faults.len()).unwrap()) / 10.0;
     let mut command = chaos_run(&format!("{} --seed {seed} --minutes {minutes} {options}", faults.join(" ")));
     assert_eq!(run(name, &mut command, drop), Some(0));

@@ -1,0 +1,54 @@
+//! The rule `calm`: no leader changes while all masters are merely slow, because a new one would be just as slow.
+
+use std::collections::BTreeMap;
+
+use super::facts::Facts;
+use super::tally::Tally;
+use crate::history::{Fault, Leader, SECOND, Time};
+use crate::plan::FaultKind;
+
+/// The time after another fault in which it can still cause an election: the longest Lease, and a margin.
+const AFTERMATH: Time = 20 * SECOND;
+
+pub(super) fn check(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) {
+    let only_slows =
+        |fault: &&Fault| FaultKind::named(&fault.kind).is_some_and(|kind| kind.action.only_slows());
+    let (slow, others): (Vec<&Fault>, Vec<&Fault>) = history.faults.iter().partition(only_slows);
+    tally.checked = slow.len();
+    let mut known = BTreeMap::new();
+    for Leader { at, office, host } in &history.leaders {
+        // A slow leader may fail to answer the observer, so only another leader counts.
+        let Some(host) = host else { continue };
+        let Some(former) = known.insert(office, host).filter(|former| *former != host) else { continue };
+        let is_explained =
+            others.iter().any(|fault| (fault.start..=fault.end.saturating_add(AFTERMATH)).contains(at));
+        if let Some(fault) = slow.iter().find(|fault| (fault.start..=fault.end).contains(at) && !is_explained)
+        {
+            tally.report(
+                *at,
+                format!("{office:?} leadership moved from {former} to {host} during {}", fault.kind),
+                &[],
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::LeaderRole;
+    use crate::rules::testing::{Script, fault};
+
+    #[test]
+    fn only_another_fault_explains_a_new_leader() {
+        let leader = |at, host: Option<&str>| Leader {
+            at: at * SECOND,
+            office: LeaderRole::Store,
+            host: host.map(String::from),
+        };
+        let slow = || Script::new().with(fault("slow-syncs", 10, 40)).with(leader(0, Some("m1")));
+        slow().with(leader(20, None)).with(leader(21, Some("m1"))).with(leader(41, Some("m2"))).obeys("calm");
+        slow().with(leader(20, Some("m2"))).violates("calm", "from m1 to m2 during slow-syncs");
+        slow().with(leader(20, Some("m2"))).with(fault("kill-all", 1, 7)).obeys("calm");
+    }
+}

@@ -1,0 +1,157 @@
+//! A model of HAProxy with the configuration of a master (`src/host/config/balancer.rs`): round robin, health checks,
+//! and the closing of all connections to a server that is marked down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use host::{API_PORT, Timeouts};
+use parking_lot::Mutex;
+use platform::net::{self, KeepAlive, Listener, Socket};
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::script::Script;
+use crate::workloads::{Api, Query};
+
+const TIMEOUTS: Timeouts = Timeouts::MASTER;
+/// `timeout check`.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The first attempt to connect, and `retries`.
+const ATTEMPTS: usize = 4;
+/// `error-limit`: this many failed connections in a row mark a server down.
+const ERROR_LIMIT: u8 = 2;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Health {
+    #[default]
+    Up,
+    /// It is shutting down, and gets no new connections.
+    Draining,
+    Down,
+}
+
+#[derive(Default)]
+struct Server {
+    address: String,
+    health: Health,
+    failed_checks: u8,
+    failed_connections: u8,
+    /// Cancelled when the server is marked down.
+    sessions: CancellationToken,
+}
+
+struct Servers {
+    all: Vec<Server>,
+    next: usize,
+}
+
+type Shared = Arc<Mutex<Servers>>;
+
+fn time(setting: &str) -> Duration {
+    serve::flags::duration(setting).expect("HAProxy's times are durations")
+}
+
+impl Server {
+    fn mark_down(&mut self) {
+        if std::mem::replace(&mut self.health, Health::Down) != Health::Down {
+            tracing::info!(server = self.address, "marked down");
+            std::mem::take(&mut self.sessions).cancel();
+        }
+    }
+
+    /// Records the result of a health check, and returns the pause until the next one.
+    fn checked(&mut self, passed: Option<Health>) -> Duration {
+        self.failed_checks = if passed.is_some() { 0 } else { self.failed_checks.saturating_add(1) };
+        match passed {
+            Some(Health::Draining) if self.health == Health::Down => {}
+            Some(health) => self.health = health,
+            None if self.failed_checks >= TIMEOUTS.fall => self.mark_down(),
+            None => {}
+        }
+        time(match (self.health, self.failed_checks) {
+            (Health::Down, _) => TIMEOUTS.down_inter,
+            (_, 0) => TIMEOUTS.inter,
+            _ => TIMEOUTS.fast_inter,
+        })
+    }
+
+    fn connected(&mut self, has_succeeded: bool) {
+        self.failed_connections = if has_succeeded { 0 } else { self.failed_connections.saturating_add(1) };
+        if self.failed_connections >= ERROR_LIMIT {
+            self.failed_connections = 0;
+            self.mark_down();
+        }
+    }
+}
+
+impl Servers {
+    /// The next server, and the token that ends its connection. If none is up, all serve as unchecked backups.
+    fn choose(&mut self) -> (usize, Option<CancellationToken>) {
+        let count = self.all.len();
+        let up =
+            (1..=count).map(|step| (self.next + step) % count).find(|at| self.all[*at].health == Health::Up);
+        self.next = up.unwrap_or((self.next + 1) % count);
+        (self.next, up.map(|index| self.all[index].sessions.clone()))
+    }
+}
+
+/// The main function of the balancer's process.
+pub(super) fn run(script: &Script) -> impl Future<Output = ()> + use<> {
+    let apis: Vec<Api> = script.masters().map(|master| script.workloads.connect(&master.name)).collect();
+    let all =
+        script.masters().map(|master| Server { address: master.address.to_string(), ..Server::default() });
+    let servers = Arc::new(Mutex::new(Servers { all: all.collect(), next: 0 }));
+    async move {
+        let Ok(listener) = Listener::bind("0.0.0.0", API_PORT).await else { return };
+        let checks = apis.into_iter().enumerate().map(|(index, api)| check_forever(&servers, index, api));
+        let accept = async {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(forward(client, servers.clone()));
+            }
+        };
+        tokio::join!(join_all(checks), accept);
+    }
+}
+
+async fn check_forever(servers: &Shared, index: usize, api: Api) {
+    let (api, address) = (api.on(Handle::current()), servers.lock().all[index].address.clone());
+    loop {
+        let passed = check(&address, &api).await;
+        let pause = servers.lock().all[index].checked(passed);
+        sleep(pause).await;
+    }
+}
+
+/// A plain connection shows that the host is up, and then a new TLS connection asks the server.
+async fn check(address: &str, api: &Api) -> Option<Health> {
+    let limit = time(TIMEOUTS.inter).min(time(TIMEOUTS.connect));
+    timeout(limit, net::connect(address, API_PORT, None)).await.ok()?.ok()?;
+    let answer = timeout(CHECK_TIMEOUT, api.exchange(&Query::get("/readyz?shutdown=404"))).await;
+    api.close();
+    match answer.ok()?.ok()? {
+        (200, _) => Some(Health::Up),
+        (404, _) => Some(Health::Draining),
+        _ => None,
+    }
+}
+
+async fn forward(mut client: Socket, servers: Shared) {
+    let idle = time(TIMEOUTS.keep_alive);
+    let keep_alive = Some(KeepAlive { idle, interval: idle, probes: 2, user_timeout: None });
+    for _ in 0..ATTEMPTS {
+        let (index, sessions) = servers.lock().choose();
+        let address = servers.lock().all[index].address.clone();
+        let connected = timeout(time(TIMEOUTS.connect), net::connect(&address, API_PORT, keep_alive)).await;
+        let connected = connected.ok().and_then(Result::ok);
+        if sessions.is_some() {
+            servers.lock().all[index].connected(connected.is_some());
+        }
+        if let Some(mut server) = connected {
+            let copying = tokio::io::copy_bidirectional(&mut client, &mut server);
+            sessions.unwrap_or_default().run_until_cancelled(copying).await;
+            return;
+        }
+    }
+}
