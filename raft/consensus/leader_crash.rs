@@ -1,18 +1,20 @@
-//! Fast failover: when the leader's process dies, an election starts without waiting for the election
+//! Fast failover: when the leader's process or host dies, an election starts without waiting for the election
 //! timeout.
 //!
-//! Invariant: the election starts early only if a connection from the leader closed and its host refuses new
-//! ones. A slow, paused or partitioned leader is left to the election timeout. The usual voting rules apply,
-//! so a false alarm (a leader dialled at a new URL before it has moved) costs an election but no data.
+//! Invariants:
+//! - An election starts early only on the word of the leader's kernel, which answers also for a slow or paused
+//!   process: it refuses connections, or it is silent. A slow or paused leader is left to the election timeout.
+//! - Silence needs a majority: a member that alone is cut off from the leader loses its pre-vote.
+//! - The usual voting rules apply, so a false alarm costs an election but no data.
 
 use crate::{
     consensus::{applier::Raft, local::Local},
-    network::transport::Transport,
+    network::{peers::Peers, transport::Transport},
     types::Vote,
 };
 use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
-use std::{sync::Arc, time::Duration};
-use tokio::time::sleep;
+use std::{pin::pin, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How many times the leader's port is probed. A dying process closes its connections before its listener,
 /// which may still accept for a while on a busy machine. The pause between probes doubles, up to half a
@@ -23,6 +25,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(4);
 const CAMPAIGN_STAGGER: Duration = Duration::from_millis(60);
 /// If there is still no leader, a member campaigns once more, at least this many [`CAMPAIGN_STAGGER`]s later.
 const RETRY_STAGGERS: u32 = 3;
+/// The time for the other members to notice the same silence.
+const SILENCE_SKEW: Duration = Duration::from_millis(10);
 
 /// Called when an inbound connection from `peer` closes. Starts an election if `peer` led and has died.
 pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport>, peer: u64) {
@@ -49,6 +53,69 @@ pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport
     if let Err(error) = stood {
         tracing::debug!(%error, "no election: this member is stopping");
     }
+}
+
+/// Watches each leader that this member follows for the silence of its host. Never returns.
+pub(crate) async fn watch_host(local: &Local, peers: &Peers) {
+    loop {
+        sleep(local.heartbeat()).await;
+        let leader = local.raft.metrics().borrow_watched().current_leader.filter(|id| *id != local.id);
+        let Some((leader, url)) = leader.and_then(|id| Some((id, local.url(id)?))) else { continue };
+        if let Some(vote) = wait_for_silence(local, &peers.transport, leader, &url).await {
+            tracing::info!(
+                leader = format!("{leader:x}"),
+                "the leader's host is silent: asking for an election"
+            );
+            if campaign_with_others(local, leader, vote).await {
+                // The requests that were forwarded to it would wait for the connection's own timeout.
+                peers.get(leader, &url).forward.close();
+            }
+        }
+    }
+}
+
+/// Returns the leader's vote once a heartbeat is overdue and its host has ignored a connection. Returns `None` if
+/// there is another leader first.
+async fn wait_for_silence(local: &Local, transport: &Transport, leader: u64, url: &str) -> Option<Vote> {
+    let (vote, start) = (leader_vote(&local.raft, leader)?, Instant::now());
+    // A host that has never answered is not judged, and a distant one gets more time.
+    transport.probe(url).await.ok()?;
+    let patience = local.heartbeat() + 2 * start.elapsed();
+    while leader_vote(&local.raft, leader) == Some(vote) {
+        if local.hears_leader() {
+            sleep(local.heartbeat_overdue().saturating_sub(local.since_leader_contact())).await;
+        } else if timeout(patience, transport.probe(url)).await.is_ok() {
+            sleep(local.heartbeat()).await;
+        } else if !local.hears_leader() {
+            return leader_vote(&local.raft, leader).filter(|current| *current == vote);
+        }
+    }
+    None
+}
+
+/// Gives up the leader's lease, and campaigns with a pre-vote, which only members that have done the same grant.
+/// Returns whether another leader was elected.
+async fn campaign_with_others(local: &Local, leader: u64, vote: Vote) -> bool {
+    // A transfer to another member only ends the lease. These calls fail only while this member is stopping.
+    let _ = local.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await;
+    let mut changes = local.raft.server_metrics();
+    let mut replaced = pin!(async {
+        while changes.borrow_watched().current_leader.is_none_or(|current| current == leader) {
+            changes.changed().await.ok()?;
+        }
+        Some(())
+    });
+    let mut pause = CAMPAIGN_STAGGER * campaign_rank(local, leader) + SILENCE_SKEW;
+    for _ in 0..RETRY_STAGGERS {
+        if timeout(pause, &mut replaced).await.is_ok() {
+            return true;
+        }
+        if !local.hears_leader() && stands(local) {
+            let _ = local.raft.trigger().elect(true).await;
+        }
+        pause = CAMPAIGN_STAGGER * RETRY_STAGGERS;
+    }
+    false
 }
 
 fn stands(local: &Local) -> bool {

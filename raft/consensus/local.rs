@@ -23,7 +23,7 @@ use openraft::{
     ReadPolicy,
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, RaftError},
-    raft::AppendEntriesResponse,
+    raft::{AppendEntriesResponse, VoteResponse},
 };
 use std::{
     sync::{
@@ -102,6 +102,21 @@ impl Local {
         self.started.elapsed().saturating_sub(heard)
     }
 
+    /// `--heartbeat-interval`.
+    pub(crate) fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.raft.config().heartbeat_interval)
+    }
+
+    /// The time without contact after which a heartbeat is overdue.
+    pub(crate) fn heartbeat_overdue(&self) -> Duration {
+        self.heartbeat() * 3 / 2
+    }
+
+    /// Whether a leader's last heartbeat has arrived.
+    pub(crate) fn hears_leader(&self) -> bool {
+        self.contact.load(Ordering::Relaxed) > 0 && self.since_leader_contact() < self.heartbeat_overdue()
+    }
+
     fn record_leader_contact(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.contact.store(now, Ordering::Relaxed);
@@ -129,6 +144,10 @@ impl Local {
                 #[cfg(test)]
                 crate::sim::observer::voted(self.id, &reply);
                 reply.map_or_else(|e| failed(&e), Reply::Vote)
+            }
+            // openraft never renews a lease that `leader_crash.rs` has given up in a false alarm.
+            Request::PreVote(_) if self.hears_leader() => {
+                Reply::Vote(VoteResponse::new(self.raft.metrics().borrow_watched().vote, None, false))
             }
             Request::PreVote(vote) => self.raft.pre_vote(vote).await.map_or_else(|e| failed(&e), Reply::Vote),
             Request::Ping if self.disk_latency.is_slow() => stalls(),

@@ -8,6 +8,7 @@
 
 use crate::{
     consensus::{
+        leader_crash,
         local::Local,
         members::{self},
         proposals::{self, Cork, Proposal, Queue},
@@ -121,6 +122,7 @@ impl Node {
             () = self.serve_reads(queues.reads) => "the read queue closed".into(),
             () = self.expire_leases() => "the lease expiry task ended".into(),
             () = self.promote() => "the learner promotion task ended".into(),
+            () = leader_crash::watch_host(&self.local, &self.peers) => "the watch of the leader ended".into(),
             () = self.watch_disk_latency(election) => "the disk latency monitor ended".into(),
         }
     }

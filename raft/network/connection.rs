@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, oneshot, watch},
+    sync::{Notify, mpsc, oneshot, watch},
     time::{Instant, MissedTickBehavior},
 };
 use tokio_util::{
@@ -60,6 +60,7 @@ pub(crate) enum CallError {
 #[derive(Clone)]
 pub(crate) struct Connection {
     calls: mpsc::UnboundedSender<Call>,
+    closing: Arc<Notify>,
 }
 
 struct Call {
@@ -82,8 +83,14 @@ impl Connection {
     ) -> Self {
         let (calls, queue) = mpsc::unbounded_channel();
         let traffic = transport.traffic.with(hello.to);
-        runtime.spawn(Runner { url, hello, levels, transport, removed, queue, traffic }.run());
-        Self { calls }
+        let closing = Arc::new(Notify::new());
+        runtime.spawn(Runner { url, hello, levels, transport, removed, queue, traffic }.run(closing.clone()));
+        Self { calls, closing }
+    }
+
+    /// Closes the connection, if it is open. The requests in flight fail as lost.
+    pub(crate) fn close(&self) {
+        self.closing.notify_waiters();
     }
 
     /// Sends a request and waits for its reply.
@@ -150,13 +157,13 @@ type Pending = HashMap<u64, oneshot::Sender<Result<Reply, CallError>>>;
 pub(super) type Frames = Framed<Socket, LengthDelimitedCodec>;
 
 impl Runner {
-    async fn run(mut self) {
+    async fn run(mut self, closing: Arc<Notify>) {
         while let Some(call) = self.queue.recv().await {
             if call.reply.is_closed() {
                 continue;
             }
             match self.connect().await {
-                Ok(frames) => self.run_connected(frames, call).await,
+                Ok(frames) => self.run_connected(frames, call, &closing).await,
                 Err(error) => self.refuse(call, &error),
             }
         }
@@ -192,9 +199,12 @@ impl Runner {
         }
     }
 
-    async fn run_connected(&mut self, mut frames: Frames, first: Call) {
+    async fn run_connected(&mut self, mut frames: Frames, first: Call, closing: &Notify) {
         let mut pending = Pending::new();
-        let error = self.exchange(&mut frames, first, &mut pending).await;
+        let error = tokio::select! {
+            ended = self.exchange(&mut frames, first, &mut pending) => ended,
+            () = closing.notified() => Err(io::Error::other("the peer's host is silent")),
+        };
         let Err(error) = error else { return };
         tracing::debug!(peer = *self.url.borrow(), %error, "connection to a peer ended");
         for (_, reply) in pending {

@@ -1,8 +1,8 @@
 //! Times a failover on the simulated clock, where a busy machine cannot stretch it.
 //!
 //! A healthy cluster with default flags loses its leader for good. Every surviving member must then
-//! acknowledge a new write within one and a half election timeouts (1.5 s): one until the election starts
-//! (`run::raft_config`), and half of one for the election and the write.
+//! acknowledge a new write within half an election timeout (0.5 s), if the leader's kernel refuses connections or is
+//! silent. If the leader only hangs, one election timeout passes first (`run::raft_config`).
 
 use super::{drive, hosts::Hosts, world::World};
 use guarantees::history::Call;
@@ -44,7 +44,8 @@ pub(super) async fn run(world: &Rc<World>) -> Result<String, String> {
         1 => Loss::Partitioned,
         _ => Loss::Hung,
     };
-    let bound = election.ok_or("the leader does not run")? * 3 / 2;
+    let bound =
+        election.ok_or("the leader does not run")? * if matches!(loss, Loss::Hung) { 3 } else { 1 } / 2;
     let mut _partition = None;
     match (loss, cluster.machines[leader]) {
         (Loss::Killed, _) => cluster.kill(leader),
