@@ -20,10 +20,9 @@ pub(crate) mod websocket;
 use crate::{server::Server, webhook::Endpoint};
 use axum::{extract::Request, response::Response};
 use http::HeaderMap;
+use platform::net::Socket;
 use rustls::ClientConfig;
 use std::sync::Arc;
-
-pub(crate) use dial::Io;
 
 /// An extension API server behind a Service.
 pub(crate) struct ServiceBackend<'a> {
@@ -55,7 +54,7 @@ pub(crate) async fn forward_to_service(
 }
 
 /// Connects to the host of a webhook's URL, or to the server behind its Service.
-pub(crate) async fn to_webhook(server: &Server, endpoint: &Endpoint) -> Result<Box<dyn Io>, String> {
+pub(crate) async fn to_webhook(server: &Server, endpoint: &Endpoint) -> Result<Socket, String> {
     let Some((namespace, name)) = &endpoint.service else {
         let (host, port) = (endpoint.host.clone(), endpoint.port);
         let target = dial::Target { host, port, loopback: true, ..Default::default() };

@@ -11,7 +11,6 @@ use platform::net::{self, Socket};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use sha2::{Digest, Sha256};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -22,10 +21,6 @@ use super::address;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A byte stream.
-pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Where to connect to, and how.
 #[derive(Default)]
@@ -62,7 +57,7 @@ impl Target {
     }
 
     /// Connects. Errors use the messages of Go's dialer, which clients recognize.
-    pub(crate) async fn dial(&self) -> Result<Box<dyn Io>, String> {
+    pub(crate) async fn dial(&self) -> Result<Socket, String> {
         let addresses = self.resolve().await?;
         let address = addresses[0];
         let stream = match timeout(DIAL_TIMEOUT, connect_to_any(&addresses)).await {
@@ -92,7 +87,7 @@ impl Target {
         if found.is_empty() { Err("address not allowed".to_owned()) } else { Ok(found) }
     }
 
-    async fn handshake(&self, config: &Arc<ClientConfig>, stream: Socket) -> Result<Box<dyn Io>, String> {
+    async fn handshake(&self, config: &Arc<ClientConfig>, stream: Socket) -> Result<Socket, String> {
         let name = self.server_name.as_ref().unwrap_or(&self.host);
         let name = ServerName::try_from(name.clone())
             .map_err(|_| format!("tls: {name} is not a valid host name"))?;

@@ -8,9 +8,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use platform::net::Socket;
 use tokio_util::sync::CancellationToken;
 
-use super::dial::{Io, Target};
+use super::dial::Target;
 use crate::audit::body::Session;
 use crate::protocol::{
     encoding::Relayed,
@@ -101,7 +102,7 @@ pub(crate) async fn spdy(
     path: &str,
     protocol: &'static str,
     stopping: &CancellationToken,
-) -> api::Result<Result<Box<dyn Io>, Response>> {
+) -> api::Result<Result<Socket, Response>> {
     let stream = target.dial().await.map_err(|why| backend_error(format!("error dialing backend: {why}")))?;
     let mut request = Request::new(Body::empty());
     *request.method_mut() = http::Method::POST;
@@ -122,7 +123,7 @@ pub(crate) async fn spdy(
 
 /// Like [`forward`], over an existing connection.
 pub(crate) async fn exchange(
-    stream: Box<dyn Io>,
+    stream: Socket,
     target: &Target,
     path: &str,
     mut request: Request,
@@ -165,7 +166,7 @@ fn outgoing(
 }
 
 async fn send(
-    stream: TokioIo<Box<dyn Io>>,
+    stream: TokioIo<Socket>,
     request: http::Request<Body>,
     upgrade: bool,
     stopping: &CancellationToken,
@@ -272,7 +273,7 @@ mod tests {
     /// A proxy that sends every request to the backend.
     fn front(backend: Router) -> Router {
         Router::new().fallback(move |request: Request| {
-            let stream: Box<dyn Io> = Box::new(serve(backend.clone()));
+            let stream: Socket = Box::new(serve(backend.clone()));
             async move {
                 let done =
                     exchange(stream, &target(), "/there?a=b", request, &CancellationToken::new()).await;

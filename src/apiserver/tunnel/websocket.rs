@@ -17,12 +17,12 @@ use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, Stream, StreamExt, stream};
 use http::{HeaderValue, request::Parts};
+use platform::net::Socket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::Mutex;
 use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
 
-use super::dial::Io;
 use super::forward::grace_period_over;
 use super::spdy::{self, Frame, Frames, Opener};
 use crate::{audit, protocol::upgrade::subprotocols};
@@ -107,7 +107,7 @@ fn upgraded<F: Future<Output = ()> + Send + 'static>(
 /// closes.
 pub(crate) fn remote_command(
     upgrade: WebSocketUpgrade,
-    kubelet: Box<dyn Io>,
+    kubelet: Socket,
     channels: Vec<(u8, &'static str)>,
     stopping: CancellationToken,
 ) -> Response {
@@ -141,7 +141,7 @@ pub(crate) fn refuse(upgrade: WebSocketUpgrade, status: &Status) -> Response {
 /// An exec or attach session: the client, the connection to the kubelet, and the SPDY stream of each channel.
 struct Session<'w> {
     client: Sender,
-    writer: &'w Mutex<WriteHalf<Box<dyn Io>>>,
+    writer: &'w Mutex<WriteHalf<Socket>>,
     streams: Vec<(u8, u32)>,
 }
 
@@ -161,7 +161,7 @@ impl Session<'_> {
     /// Relays the command's output until it ends. Returns an error message if the output was cut short.
     async fn relay_output(
         &mut self,
-        mut frames: FramedRead<ReadHalf<Box<dyn Io>>, Frames>,
+        mut frames: FramedRead<ReadHalf<Socket>, Frames>,
     ) -> Option<&'static str> {
         let mut open: Vec<u8> =
             self.streams.iter().map(|s| s.0).filter(|c| matches!(*c, STDOUT | STDERR | ERROR)).collect();
@@ -224,7 +224,7 @@ async fn close(mut client: Sender, mut from_client: Receiver) {
 
 /// Sends bytes to the kubelet and flushes. If the socket is full, TLS buffers the rest until the next write
 /// or flush.
-async fn send(kubelet: &mut WriteHalf<Box<dyn Io>>, bytes: &[u8]) -> std::io::Result<()> {
+async fn send(kubelet: &mut WriteHalf<Socket>, bytes: &[u8]) -> std::io::Result<()> {
     kubelet.write_all(bytes).await?;
     kubelet.flush().await
 }
@@ -232,7 +232,7 @@ async fn send(kubelet: &mut WriteHalf<Box<dyn Io>>, bytes: &[u8]) -> std::io::Re
 /// Relays the client's input until the client disconnects.
 async fn relay_input(
     client: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin),
-    writer: &Mutex<WriteHalf<Box<dyn Io>>>,
+    writer: &Mutex<WriteHalf<Socket>>,
     streams: &[(u8, u32)],
 ) {
     while let Some(Ok(message)) = client.next().await {
@@ -260,7 +260,7 @@ async fn relay_input(
 /// Completes the handshake and relays the SPDY bytes in the client's messages to the kubelet, and back.
 pub(crate) fn port_forward(
     upgrade: WebSocketUpgrade,
-    kubelet: Box<dyn Io>,
+    kubelet: Socket,
     stopping: CancellationToken,
 ) -> Response {
     upgraded(upgrade, async move |socket| {
@@ -341,7 +341,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn closing_stdin_flushes_buffered_input() {
         let (near, mut far) = tokio::io::duplex(1 << 10);
-        let kubelet: Box<dyn Io> = Box::new(BufWriter::new(near));
+        let kubelet: Socket = Box::new(BufWriter::new(near));
         let writer = Mutex::new(tokio::io::split(kubelet).1);
         let messages = [vec![STDIN, b'x'], vec![CLOSE, STDIN]].map(|bytes| Ok(Message::Binary(bytes.into())));
         relay_input(&mut futures::stream::iter(messages), &writer, &[(STDIN, 3)]).await;
