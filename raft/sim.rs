@@ -223,7 +223,7 @@ fn passes_without_mutant(seed: u64) -> bool {
 }
 
 #[test]
-#[ignore = "takes minutes: tests/run simulator"]
+#[ignore = "takes minutes: tests/run judge"]
 fn mutants_are_caught() {
     let (tries, caught) = (env_number("TRIREME_SIM_TRIES", 300), AtomicU64::new(0));
     let verdicts = Mutex::new(Vec::new());

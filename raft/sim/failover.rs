@@ -20,11 +20,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How the leader is lost.
 #[derive(Clone, Copy, Debug)]
 enum Loss {
-    /// Its process is killed, which closes its connections.
+    /// The leader's process is killed, which closes its connections.
     Killed,
-    /// Messages from and to it are dropped.
+    /// Packets from and to the leader are dropped.
     Partitioned,
-    /// Its process is paused, so its kernel still accepts connections.
+    /// The leader's process is paused. The kernel still accepts new connections to it.
     Hung,
 }
 
