@@ -143,7 +143,8 @@ impl Archiver {
         let asked = work::now();
         let confirmed = ask && matches!(timeout(SYNC_TIMEOUT, self.node.linearize()).await, Ok(Ok(())));
         let at = self.position().await?;
-        if at.index == 0 {
+        // An empty store has no time of its own. Only a quorum can confirm that the cluster is still empty.
+        if at.index == 0 || (at.time == 0 && !confirmed) {
             return Ok(());
         }
         // Remove outdated files first, because that may free the space needed for the writes below.
@@ -154,9 +155,9 @@ impl Archiver {
             Ok(writer.end().is_some() && writer.has_base(age, at.index)?)
         };
         if !self.run_job(has_base).await? {
-            self.base().await?;
+            self.base(asked).await?;
         }
-        let end = self.entries(at.index).await?;
+        let end = self.entries(at.index, asked).await?;
         if end == Some(at.index) {
             // Every write acknowledged before `asked` is now in the archive.
             if confirmed {
@@ -174,26 +175,27 @@ impl Archiver {
         threads::blocking(move || machine.position()).await
     }
 
-    async fn base(&self) -> io::Result<()> {
+    /// Writes a base. If the store is empty, the base gets the time `asked`.
+    async fn base(&self, asked: i64) -> io::Result<()> {
         let SnapshotData::Live(chunks) =
             snapshot::live(self.node.local.machine.engine.clone()).await?.snapshot
         else {
             return Err(io::Error::other("a live snapshot is not a file"));
         };
-        let at = self.run_job(|writer| writer.base(chunks)).await?;
+        let at = self.run_job(move |writer| writer.base(chunks, asked)).await?;
         tracing::info!(revision = at.revision, "wrote a base of the archive");
         Ok(())
     }
 
     /// Archives the entries up to `last`. Returns the last archived index.
-    async fn entries(&self, last: u64) -> io::Result<Option<u64>> {
+    async fn entries(&self, last: u64, asked: i64) -> io::Result<Option<u64>> {
         let mut end = self.run_job(|writer| Ok(writer.end())).await?;
         while let Some(from) = end.map(|end| end + 1).filter(|from| *from <= last) {
             let entries = self.log.read_limited(from, last + 1).await?;
             if entries.first().is_none_or(|entry| entry.index() != from) {
                 tracing::warn!(from, "the log is purged past the archive's end: writing a new base");
                 self.run_job(FolderWriter::close_at_gap).await?;
-                self.base().await?;
+                self.base(asked).await?;
                 return self.run_job(|writer| Ok(writer.end())).await;
             }
             end = self.run_job(|writer| writer.append(entries)).await?;

@@ -11,7 +11,6 @@ use crate::{
     backup::file::{Framing, SnapshotFile},
     mvcc::revision::Position,
     types::Entry,
-    work,
 };
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
@@ -153,9 +152,14 @@ impl FolderWriter {
         rename(&self.folder, first, self.end.filter(|end| *end >= first))
     }
 
-    /// Writes a base and verifies the file.
-    pub(crate) fn base(&mut self, mut chunks: mpsc::Receiver<io::Result<Bytes>>) -> io::Result<Position> {
-        let (part, begun) = (self.folder.join(PARTIAL_BASE), work::now());
+    /// Writes a base and verifies the file. An empty store has no time, so its base gets `empty_at`. That time must
+    /// precede the snapshot, or the base would seem to hold later writes.
+    pub(crate) fn base(
+        &mut self,
+        mut chunks: mpsc::Receiver<io::Result<Bytes>>,
+        empty_at: i64,
+    ) -> io::Result<Position> {
+        let part = self.folder.join(PARTIAL_BASE);
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
         let (mut file, mut framing) = (BufWriter::new(file), Framing::default());
         while let Some(chunk) = chunks.blocking_recv() {
@@ -167,9 +171,7 @@ impl FolderWriter {
         file.get_ref().sync_all()?;
         let status = SnapshotFile::open(&part, false).map_err(io::Error::other)?.status;
         let index = status.saved.applied.map_or(0, |id| id.index);
-        // An empty store has no timestamp. Its base gets the time at which writing began, so that changes
-        // made while the file was being synced count as later than the base.
-        let time = if status.time == 0 { begun } else { status.time };
+        let time = if status.time == 0 { empty_at } else { status.time };
         let at = Position { index, revision: status.saved.revision, time };
         self.close_segment()?;
         fs::rename(&part, self.folder.join(base_name(at)))?;

@@ -57,7 +57,8 @@ impl<'a> Replay<'a> {
     pub(crate) fn new(engine: &'a Engine, plan: &RestorePlan) -> Result<Self, BackupError> {
         let (state, saved) = schema::load(engine).map_err(|source| damaged(&plan.base.path, source))?;
         let at = saved.applied.map_or(0, |id| id.index);
-        let complete_until = state.time;
+        // The base of an empty store has its time only in its name.
+        let complete_until = plan.base.at.time;
         let effects = Effects::default();
         Ok(Self { engine, state, saved, at, effects, pending: 0, complete_until, head: None, observer: None })
     }

@@ -46,6 +46,23 @@ async fn keys_are_read_at_a_point_in_time() {
     assert!(keys(Some(Timestamp::MAX)).unwrap_err().contains("the last moment before it is 2"));
 }
 
+/// The archive of a member that stopped between its first base and its first segment.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_base_of_an_empty_store_restores_its_own_time() {
+    let place = tempfile::tempdir_in(fast_temp_dir()).unwrap();
+    let archive = place.path().join("archive");
+    let (mut cluster, metrics) = archiving(&archive, "").await;
+    until_archived(metrics, 1).await;
+    write(&cluster, metrics, "a", "b").await;
+    cluster.stop(0).await;
+    for file in std::fs::read_dir(locate(&[&archive], None).unwrap().folder).unwrap().flatten() {
+        if file.file_name().to_string_lossy().starts_with("log-") {
+            std::fs::remove_file(file.path()).unwrap();
+        }
+    }
+    assert_eq!(locate(&[&archive], None).unwrap().keys(place.path(), |_| true).unwrap(), []);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn archiving_pauses_below_the_minimum_of_free_space() {
     let place = tempfile::tempdir_in(fast_temp_dir()).unwrap();
