@@ -5,8 +5,8 @@
 
 use std::future::pending;
 
-use etcd::InProcess;
-use plane::BoxError;
+use plane::{BoxError, Shared};
+use platform::threads::{Priority, raise_priority};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -20,7 +20,7 @@ const STACK_BYTES: usize = 8 << 20;
 /// Runs the components until one exits or the process receives SIGTERM or SIGINT. Returns whether all exited
 /// without an error; errors have already been logged.
 pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
-    let store = plane::local_store(components.iter().filter_map(Component::of_plane))?;
+    let shared = Shared::among(components.iter().filter_map(Component::of_plane))?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     // From here on, signals are handled and no longer kill the process. `trireme run` is the exception: it would
     // lose a handled signal when it replaces the process, and systemd would wait for its timeout.
@@ -34,22 +34,31 @@ pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
             _ = interrupt.recv() => tracing::info!("stopping"),
         }
     };
-    let start = |component, stop| start(component, store.clone(), stop);
+    let is_alone = components.len() == 1;
+    let start = |component: Component, stop| {
+        let priority =
+            component.of_plane().filter(|_| !is_alone).map_or(Priority::Normal, plane::Component::priority);
+        start(component, priority, shared.clone(), stop)
+    };
     Ok(runtime.block_on(plane::run_together(components, start, signalled))?)
 }
 
 /// Starts a component on its own threads. The future returns whether it exited without an error.
 fn start(
     component: Component,
-    store: InProcess,
+    priority: Priority,
+    shared: Shared,
     stop: CancellationToken,
 ) -> std::io::Result<impl Future<Output = bool>> {
     let (is_command, (exit, exited)) = (component.is_interactive(), oneshot::channel());
     let work = move || {
+        if priority == Priority::High {
+            raise_priority();
+        }
         let mut threads = Builder::new_multi_thread();
         let runtime = threads.worker_threads(component.threads()).thread_name("trireme").enable_all().build();
         let done =
-            runtime.map_err(BoxError::from).and_then(|runtime| runtime.block_on(component.run(store, stop)));
+            runtime.map_err(BoxError::from).and_then(|runtime| runtime.block_on(component.run(shared, stop)));
         let done = done.inspect_err(|failure| match serve::error::chain(failure.as_ref()) {
             text if is_command => eprintln!("error: {text}"),
             text => tracing::error!("{text}"),

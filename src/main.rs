@@ -11,7 +11,6 @@ use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use etcd::InProcess;
 use plane::BoxError;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
@@ -118,10 +117,10 @@ impl Component {
         }
     }
 
-    /// Runs the component until `stop` is cancelled. `store` is the handle of this process's store member.
-    fn run(self, store: InProcess, stop: CancellationToken) -> ComponentFuture {
+    /// Runs the component until `stop` is cancelled.
+    fn run(self, shared: plane::Shared, stop: CancellationToken) -> ComponentFuture {
         match self {
-            Self::Plane(component) => component.run(store, stop),
+            Self::Plane(component) => component.run(shared, stop),
             Self::Kubelet(flags) => boxed(kubelet::run(*flags, stop)),
             Self::KubeProxy(flags) => boxed(proxy::run(flags, stop)),
             Self::Dns(flags) => boxed(dns::run(flags, stop)),

@@ -244,10 +244,10 @@ impl script::Cluster for Cluster {
 
 /// The main function of a master's process. Each component has a thread, as in the binary.
 async fn run_components(components: Vec<(String, plane::Component)>, stop: CancellationToken) {
-    let store = plane::local_store(components.iter().map(|(_, component)| component)).unwrap_or_default();
+    let shared = plane::Shared::among(components.iter().map(|(_, component)| component)).unwrap_or_default();
     let start = |(name, component): (String, plane::Component), stop| {
         let thread = RuntimeThread::start(&name, Priority::Normal)?;
-        let running = thread.run(component.run(store.clone(), stop));
+        let running = thread.run(component.run(shared.clone(), stop));
         io::Result::Ok(async move {
             let (ended, _thread) = (running.await, thread);
             let logged =

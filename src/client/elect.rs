@@ -4,12 +4,15 @@
 //! - `lead` runs only while this process holds the Lease. Its future is dropped before the Lease expires by
 //!   the holder's clock. A paused process cannot notice expiry, so the API server also rejects stale epochs.
 //! - A clean shutdown releases the Lease, so that a standby takes over at once.
-//! - A standby waits at least the configured duration for a renewal, whatever the clocks say.
+//! - A standby waits at least the configured duration for a renewal, whatever the clocks say, unless probes
+//!   show that the holder has died.
 
 mod hold;
+mod observed;
+mod probe;
 
 use crate::{Client, Decoded, Error, RawObject, RequestError, raw_api, watch::watch};
-use futures::StreamExt;
+use futures::{StreamExt, stream::FuturesUnordered};
 use hold::{Held, RenewalLatency, seconds};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -22,12 +25,19 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use meta::epoch::EPOCH_ANNOTATION;
+use observed::{Observed, holder};
 use platform::threads::{Priority, RuntimeThread};
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
+
+/// The maximum number of overlapping attempts to read, acquire or renew the Lease.
+const MAX_REQUESTS_IN_FLIGHT: u32 = 4;
 
 /// The settings of a leader election.
 #[derive(Clone, Debug)]
@@ -36,7 +46,7 @@ pub struct ElectionConfig {
     pub namespace: String,
     /// Name of the Lease, e.g. `kube-scheduler`.
     pub name: String,
-    /// Unique name of this candidate: the host name and a random suffix.
+    /// Unique name of this candidate: the host name, a random suffix, and the address at which standbys probe it.
     pub identity: String,
     /// The Lease expires after this long without renewal, in whole seconds. A holder whose renewals are slow
     /// requests a longer duration.
@@ -48,14 +58,14 @@ pub struct ElectionConfig {
 }
 
 impl ElectionConfig {
-    /// The default settings for component `name`: lease duration 2 s, renew deadline 1.5 s, retry period 0.5
-    /// s.
+    /// The default settings for component `name`: lease duration 2 s, renew deadline 1.5 s, retry period
+    /// 0.5 s. `address` is a port on which this process listens until it exits.
     #[must_use]
-    pub fn new(name: &str, host: &str) -> Self {
+    pub fn new(name: &str, host: &str, address: Option<SocketAddr>) -> Self {
         Self {
             namespace: "kube-system".into(),
             name: name.into(),
-            identity: format!("{host}_{:016x}", rand::random::<u64>()),
+            identity: probe::identity(host, address),
             lease: Duration::from_secs(2),
             renew: Duration::from_millis(1500),
             retry: Duration::from_millis(500),
@@ -138,15 +148,6 @@ struct Candidate {
     latency: Mutex<RenewalLatency>,
 }
 
-/// The last observed Lease, and when this version was first seen by the local clock.
-#[derive(Clone, Debug)]
-struct Observed {
-    lease: Lease,
-    since: Instant,
-    /// Whether this is the first version seen, and was renewed long ago, as after a power cut of all masters.
-    is_abandoned: bool,
-}
-
 impl Candidate {
     fn new(config: ElectionConfig, api: Api<Lease>) -> Self {
         Self { config, stored: raw_api(api.clone()), api, latency: Mutex::default() }
@@ -165,52 +166,56 @@ impl Candidate {
     }
 
     /// Waits until this candidate has acquired the Lease. Watches the Lease, so that a release is seen at
-    /// once.
+    /// once, and probes its holder.
     async fn wait_until_acquired(&self) -> Held {
         let fields = format!("metadata.name={}", self.config.name);
         let mut events = watch(self.stored.clone(), watcher::Config::default().fields(&fields));
         let mut observed: Option<Observed> = None;
-        let mut watch_pause = Instant::now();
+        let (mut next_attempt, mut next_watch) = (Instant::now(), Instant::now());
         loop {
-            let now = Instant::now();
-            let wait = self.expires_in(observed.as_ref(), now);
-            if wait.is_zero() {
-                match self.acquire(observed.as_ref().map(|o| &o.lease)).await {
-                    Ok(held) => return held,
-                    Err(error) => {
-                        tracing::debug!(error = %RequestError::from(error), "did not get the lease")
+            let expiry =
+                Instant::now() + observed.as_ref().map_or(Duration::ZERO, |o| o.expires_in(&self.config));
+            let event = async {
+                sleep_until(next_watch).await;
+                events.next().await
+            };
+            let current = tokio::select! {
+                () = sleep_until(expiry.max(next_attempt)) => {
+                    match self.overlapped(|| self.acquire(observed.as_ref().map(|o| &o.lease))).await {
+                        Ok(held) => return held,
+                        Err(error) => tracing::debug!(error = %RequestError::from(error), "did not get the lease"),
+                    }
+                    let current = self.overlapped(|| self.read()).await;
+                    next_attempt = Instant::now() + self.config.retry;
+                    let Ok(current) = current else { continue };
+                    current
+                }
+                () = Observed::probe(&mut observed) => continue,
+                event = event => match event {
+                    Some(Ok(Event::Apply(new) | Event::InitApply(new))) => {
+                        next_attempt = Instant::now();
+                        Some(decode_lease(new))
+                    }
+                    Some(Ok(Event::Delete(_))) => None,
+                    Some(Ok(_)) => continue,
+                    Some(Err(_)) | None => {
+                        next_watch = Instant::now() + self.config.retry;
+                        continue;
                     }
                 }
-                // Read the Lease to learn its current holder before retrying.
-                if let Ok(current) = self.read().await {
-                    observe(&mut observed, current);
-                }
-            }
-            let pause = if wait.is_zero() { self.config.retry } else { wait };
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                event = events.next(), if watch_pause <= Instant::now() => match event {
-                    Some(Ok(Event::Apply(new) | Event::InitApply(new))) => observe(&mut observed, Some(decode_lease(new))),
-                    Some(Ok(Event::Delete(_))) => observed = None,
-                    Some(Ok(_)) => {}
-                    Some(Err(_)) | None => watch_pause = Instant::now() + self.config.retry,
-                }
-            }
+            };
+            observed = current.map(|lease| Observed::after(observed.take(), lease, &self.config));
         }
     }
 
-    /// The time until another holder's Lease expires, by the local clock.
-    fn expires_in(&self, observed: Option<&Observed>, now: Instant) -> Duration {
-        let Some(observed) = observed else { return Duration::ZERO };
-        let spec = observed.lease.spec.as_ref();
-        let holder = spec.and_then(|s| s.holder_identity.as_deref()).unwrap_or_default();
-        if holder.is_empty() || holder == self.config.identity {
-            return Duration::ZERO;
-        }
-        // An extended duration protects a slow holder, and would only prolong the outage after a dead one.
-        let term = duration(&observed.lease);
-        let term = if observed.is_abandoned { term.min(self.config.lease) } else { term };
-        (observed.since + term).saturating_duration_since(now)
+    /// Sends a request, and again while there is no response, because its API server may have died. Returns the
+    /// first response.
+    async fn overlapped<F: Future>(&self, request: impl Fn() -> F) -> F::Output {
+        let send = async |number: u32| {
+            sleep(self.config.retry / 2 * number).await;
+            request().await
+        };
+        (0..MAX_REQUESTS_IN_FLIGHT).map(send).collect::<FuturesUnordered<_>>().select_next_some().await
     }
 
     async fn acquire(&self, current: Option<&Lease>) -> kube::Result<Held> {
@@ -260,8 +265,7 @@ impl Candidate {
     }
 
     fn holds(&self, lease: &Lease) -> bool {
-        let holder = lease.spec.as_ref().and_then(|s| s.holder_identity.as_deref());
-        holder == Some(self.config.identity.as_str())
+        holder(lease) == self.config.identity
     }
 
     /// The term of leadership that `lease` represents. API servers other than Trireme's assign no epochs, so
@@ -282,64 +286,5 @@ fn decode_lease(stored: RawObject) -> Lease {
     match stored.decode() {
         Decoded::Object(lease) => lease,
         Decoded::Undecodable(undecodable) => Lease { metadata: undecodable.meta, spec: None },
-    }
-}
-
-fn duration(lease: &Lease) -> Duration {
-    let seconds = lease.spec.as_ref().and_then(|s| s.lease_duration_seconds).unwrap_or_default();
-    Duration::from_secs(u64::try_from(seconds).unwrap_or_default())
-}
-
-/// Whether a Lease expired by the wall clock, with its duration as a margin for skew. Only a Lease with an epoch
-/// can count as expired: if the clocks differ by more, its holder's writes are fenced.
-fn has_long_expired(lease: &Lease) -> bool {
-    let epoch = lease.metadata.annotations.as_ref().and_then(|all| all.get(EPOCH_ANNOTATION));
-    let renewed = lease.spec.as_ref().and_then(|s| s.renew_time.as_ref());
-    let age = renewed.and_then(|time| Duration::try_from(Timestamp::now().duration_since(time.0)).ok());
-    epoch.is_some_and(|epoch| !epoch.is_empty()) && age.is_some_and(|age| age > 2 * duration(lease))
-}
-
-/// Records the current Lease. Its age counts from when this version was first seen.
-fn observe(observed: &mut Option<Observed>, lease: Option<Lease>) {
-    let Some(lease) = lease else {
-        *observed = None;
-        return;
-    };
-    let version = |l: &Lease| l.metadata.resource_version.clone();
-    if observed.as_ref().is_none_or(|o| version(&o.lease) != version(&lease)) {
-        let is_abandoned = observed.is_none() && has_long_expired(&lease);
-        *observed = Some(Observed { lease, since: Instant::now(), is_abandoned });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_extended_lease_of_a_long_dead_holder_is_not_waited_out() {
-        let unused = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("unused"));
-        let api = Api::namespaced(kube::Client::new(unused, "ns"), "ns");
-        let candidate = Candidate::new(ElectionConfig::new("x", "host"), api);
-        let check = |epoch: &str, ages: &[i64], expect: u64| {
-            let mut observed = None;
-            for age in ages {
-                let renewed = MicroTime(Timestamp::now() - jiff::SignedDuration::from_secs(*age));
-                let lease = json!({
-                    "metadata": {"resourceVersion": age.to_string(), "annotations": {EPOCH_ANNOTATION: epoch}},
-                    "spec": {"holderIdentity": "other", "leaseDurationSeconds": 15, "renewTime": renewed},
-                });
-                observe(&mut observed, Some(serde_json::from_value(lease).unwrap()));
-            }
-            assert_eq!(candidate.expires_in(observed.as_ref(), Instant::now()).as_secs(), expect, "{ages:?}");
-        };
-        check("7", &[3 * 24 * 3600], 2);
-        check("7", &[40], 2);
-        check("7", &[20], 15);
-        check("7", &[-3600], 15);
-        // The holder renews, so its clock is behind.
-        check("7", &[3600, 3599], 15);
-        check("", &[3600], 15);
     }
 }

@@ -47,7 +47,7 @@ impl Elected {
     /// # Errors
     /// See [`ElectionFlags::config`].
     pub fn new(name: &'static str, flags: ElectionFlags, status: serve::Status) -> Result<Self, ConfigError> {
-        Ok(Self { name, election: flags.config(name, &status.host)?, status })
+        Ok(Self { name, election: flags.config(name, &status)?, status })
     }
 
     /// Creates a client with the component's name as User-Agent.

@@ -33,15 +33,19 @@ pub struct ElectionFlags {
 }
 
 impl ElectionFlags {
-    /// The election settings for `component` on `host`; `None` if leader election is disabled.
+    /// The election settings for `component`, which serves `status`; `None` if leader election is disabled.
     ///
     /// # Errors
     /// When the retry period, renew deadline and lease duration are not strictly increasing.
-    pub fn config(self, component: &str, host: &str) -> Result<Option<ElectionConfig>, ConfigError> {
+    pub fn config(
+        self,
+        component: &str,
+        status: &serve::Status,
+    ) -> Result<Option<ElectionConfig>, ConfigError> {
         if self.leader_elect == Some(false) {
             return Ok(None);
         }
-        let usual = ElectionConfig::new(component, host);
+        let usual = ElectionConfig::new(component, &status.host, status.advertised);
         let lease = self.leader_elect_lease_duration.unwrap_or(usual.lease);
         let renew = self.leader_elect_renew_deadline.unwrap_or(usual.renew);
         let retry = self.leader_elect_retry_period.unwrap_or(usual.retry);
@@ -63,6 +67,10 @@ pub struct ServingFlags {
     /// IP address to listen on for --secure-port.
     #[arg(long, default_value = "0.0.0.0")]
     pub bind_address: IpAddr,
+    /// IP address at which standbys reach --secure-port, to take over as soon as this process or its host dies
+    /// (default: that of an API server in the same process, or else --bind-address).
+    #[arg(long)]
+    pub advertise_address: Option<IpAddr>,
     /// Serving certificate for HTTPS. If unset, a self-signed certificate is generated.
     #[arg(long, requires = "tls_private_key_file")]
     pub tls_cert_file: Option<PathBuf>,
@@ -86,8 +94,11 @@ impl ServingFlags {
     /// The settings of the health and metrics server on `port`. Port 0 disables the server.
     #[must_use]
     pub fn status(self, port: u16) -> serve::Status {
+        let on = |address: IpAddr| (port != 0).then_some(SocketAddr::new(address, port));
+        let advertised = Some(self.advertise_address.unwrap_or(self.bind_address));
         serve::Status {
-            listen: (port != 0).then_some(SocketAddr::new(self.bind_address, port)),
+            listen: on(self.bind_address),
+            advertised: advertised.filter(|ip| !ip.is_unspecified() && !ip.is_loopback()).and_then(on),
             certificate: self.tls_cert_file.zip(self.tls_private_key_file),
             client_ca: self.client_ca_file,
             host: platform::current().hostname(),
@@ -104,12 +115,31 @@ mod tests {
     struct Line {
         #[command(flatten)]
         election: ElectionFlags,
+        #[command(flatten)]
+        serving: ServingFlags,
+    }
+
+    #[test]
+    fn only_an_address_that_others_can_reach_is_advertised() {
+        let check = |flag: &str, port: u16, expect: &str| {
+            let status = Line::parse_from(["x", flag]).serving.status(port);
+            assert_eq!(status.advertised, expect.parse().ok(), "{flag} {port}");
+        };
+        check("--advertise-address=10.0.0.1", 7, "10.0.0.1:7");
+        check("--advertise-address=10.0.0.1", 0, "none");
+        check("--bind-address=fd00::1", 7, "[fd00::1]:7");
+        check("--bind-address=127.0.0.1", 7, "none");
+        check("--leader-elect", 7, "none");
     }
 
     #[test]
     fn elections() {
         let check = |flag: &str, expect: &str| {
-            let got = match Line::try_parse_from(["x", flag]).unwrap().election.config("x", "m1") {
+            let got = match Line::try_parse_from(["x", flag])
+                .unwrap()
+                .election
+                .config("x", &serve::Status::default())
+            {
                 Ok(Some(e)) => {
                     format!("{}/{} {:?} {:?} {:?}", e.namespace, e.name, e.lease, e.renew, e.retry)
                 }

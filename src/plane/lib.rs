@@ -6,8 +6,12 @@
 
 mod together;
 
+use std::net::IpAddr;
+
+use client::ServingFlags;
 use etcd::InProcess;
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
+use platform::threads::Priority;
 use tokio_util::sync::CancellationToken;
 
 pub use together::run_together;
@@ -30,13 +34,22 @@ pub enum Component {
 }
 
 impl Component {
-    /// Runs the component until `stop` is cancelled. `store` is the result of [`local_store`].
-    pub fn run(self, store: InProcess, stop: CancellationToken) -> BoxFuture<'static, Result<(), BoxError>> {
+    /// Runs the component until `stop` is cancelled.
+    pub fn run(self, shared: Shared, stop: CancellationToken) -> BoxFuture<'static, Result<(), BoxError>> {
+        let Shared { store, address } = shared;
+        let advertise =
+            |flags: &mut ServingFlags| flags.advertise_address = flags.advertise_address.or(address);
         match self {
             Self::Store(flags) => run_store(*flags, store, stop).err_into().boxed(),
             Self::KubeApiserver(flags) => apiserver::run(*flags, store, stop).err_into().boxed(),
-            Self::KubeScheduler(flags) => scheduler::run(*flags, stop).err_into().boxed(),
-            Self::KubeControllerManager(flags) => controllers::run(*flags, stop).err_into().boxed(),
+            Self::KubeScheduler(mut flags) => {
+                advertise(&mut flags.serving);
+                scheduler::run(*flags, stop).err_into().boxed()
+            }
+            Self::KubeControllerManager(mut flags) => {
+                advertise(&mut flags.serving);
+                controllers::run(*flags, stop).err_into().boxed()
+            }
         }
     }
 
@@ -46,6 +59,12 @@ impl Component {
             Self::KubeControllerManager(flags) => controllers::check_names(&flags.controllers),
             _ => Ok(()),
         }
+    }
+
+    /// The priority of its threads among those of other components. If the store waits for the CPU behind an API
+    /// server that is retrying requests, it misses heartbeats, and that causes more retries.
+    pub fn priority(&self) -> Priority {
+        if matches!(self, Self::Store(_)) { Priority::High } else { Priority::Normal }
     }
 
     /// The number of Tokio worker threads. Each thread costs memory, so only the busy components get several.
@@ -61,15 +80,30 @@ impl Component {
     }
 }
 
-/// The handle through which an API server calls the store member among the components of its process.
-pub fn local_store<'a>(components: impl IntoIterator<Item = &'a Component>) -> Result<InProcess, BoxError> {
-    let mut stores = components.into_iter().filter_map(|component| match component {
-        Component::Store(cli) => Some(cli.flags.in_process()),
-        _ => None,
-    });
-    match (stores.next(), stores.next()) {
-        (store, None) => Ok(store.unwrap_or_default()),
-        _ => Err("a process can run only one store: run the others in separate processes".into()),
+/// What the components of one process share.
+#[derive(Clone, Default)]
+pub struct Shared {
+    /// The handle through which the API server calls the store member.
+    store: InProcess,
+    /// The API server's `--advertise-address`.
+    address: Option<IpAddr>,
+}
+
+impl Shared {
+    /// Fails if there are several store members.
+    pub fn among<'a>(components: impl IntoIterator<Item = &'a Component>) -> Result<Self, BoxError> {
+        let (mut stores, mut address) = (Vec::new(), None);
+        for component in components {
+            match component {
+                Component::Store(cli) => stores.push(cli.flags.in_process()),
+                Component::KubeApiserver(flags) => address = flags.advertise_address,
+                Component::KubeScheduler(_) | Component::KubeControllerManager(_) => {}
+            }
+        }
+        if stores.len() > 1 {
+            return Err("a process can run only one store: run the others in separate processes".into());
+        }
+        Ok(Self { store: stores.pop().unwrap_or_default(), address })
     }
 }
 

@@ -95,7 +95,8 @@ pub(crate) fn start_os_runtime(name: &str, priority: Priority) -> io::Result<Run
     Ok(RuntimeThread::new(runtime.handle().clone(), Background(Some(runtime))))
 }
 
-fn raise_priority() {
+/// Gives [`Priority::High`] to this thread, and to the threads that it starts from now on.
+pub fn raise_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, HIGH_PRIORITY) {
         tracing::debug!(%error, "cannot raise the priority of a thread");
     }

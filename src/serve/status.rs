@@ -34,6 +34,8 @@ pub type Tokens =
 pub struct Status {
     /// The listen address; `None` disables the server.
     pub listen: Option<SocketAddr>,
+    /// The address at which other hosts reach the server, if it is known.
+    pub advertised: Option<SocketAddr>,
     /// Serving certificate and key. If unset, a self-signed certificate is generated for `host`.
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// CA of the client certificates that may read metrics.

@@ -2,7 +2,7 @@
 //! busy machine keeps its leader. Otherwise the configured duration applies, and failover is as fast as
 //! configured.
 
-use super::Candidate;
+use super::{Candidate, MAX_REQUESTS_IN_FLIGHT};
 use crate::RequestError;
 use futures::{StreamExt, stream::FuturesUnordered};
 use jiff::Timestamp;
@@ -11,8 +11,6 @@ use kube::api::PostParams;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The maximum number of renewals in flight.
-const MAX_RENEWALS_IN_FLIGHT: usize = 4;
 /// The cap on the extended lease duration, equal to upstream's default.
 const MAX_LEASE_DURATION: Duration = Duration::from_secs(15);
 /// The lease duration is extended by this multiple of the slowest recent renewal's latency.
@@ -113,7 +111,7 @@ impl Candidate {
                     Outcome::Failed => {}
                 },
                 () = sleep_until(held.until) => return self.record(self.config.renew),
-                () = sleep_until(next), if attempts.len() < MAX_RENEWALS_IN_FLIGHT => {
+                () = sleep_until(next), if attempts.len() < MAX_REQUESTS_IN_FLIGHT as usize => {
                     // Scheduling delay of this thread counts as latency too.
                     self.record(next.elapsed());
                     attempts.push(self.renewal(held.lease.clone()));

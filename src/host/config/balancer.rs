@@ -93,10 +93,10 @@ impl Timeouts {
     /// For a master, which serves all clients, including users' `kubectl exec` and `kubectl logs -f`.
     pub const MASTER: Self = Self {
         unacknowledged: None,
-        connect: "1s",
+        connect: "250ms",
         keep_alive: "2s",
         inter: "500ms",
-        fast_inter: "500ms",
+        fast_inter: "100ms",
         down_inter: "1s",
         fall: 3,
     };
@@ -330,7 +330,7 @@ mod tests {
         check(
             master_config(address(100), &cluster.masters, &host),
             &[
-                "timeout connect 1s",
+                "timeout connect 250ms",
                 "bind 10.0.0.100:6443 transparent",
                 "server m1 10.0.0.1:6443",
                 "server m2 10.0.0.2:6443",

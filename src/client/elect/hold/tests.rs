@@ -63,7 +63,7 @@ fn world(holder: &str) -> (Shared, Candidate) {
         async move { Ok::<_, std::convert::Infallible>(serve(shared, request).await) }
     });
     let api = Api::namespaced(kube::Client::new(service, "kube-system"), "kube-system");
-    let config = ElectionConfig { identity: "me".into(), ..ElectionConfig::new("x", "host") };
+    let config = ElectionConfig { identity: "me".into(), ..ElectionConfig::new("x", "host", None) };
     (server, Candidate::new(config, api))
 }
 
