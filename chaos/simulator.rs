@@ -15,6 +15,8 @@ mod kubelet;
 mod logs;
 mod search;
 mod store;
+#[cfg(test)]
+mod stories;
 mod table;
 
 use std::fs;

@@ -29,6 +29,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::history::{BALANCER, LeaderRole, Recorder};
 use crate::{Error, Result};
+#[cfg(test)]
+pub(crate) use api::items;
 pub(crate) use api::{Api, Query};
 use client::Shared;
 pub(crate) use client::{Client, Progress};

@@ -11,7 +11,8 @@ use crate::history::{BALANCER, Call, Failure, Fault, Goal, History, SECOND, Setu
 use crate::rules::Finding;
 
 /// How long after the end of a fault its effects are still attributed to it.
-pub(super) const AFTERMATH: Time = 3 * SECOND;
+/// It is shorter than the pause between two faults, so that the gap of the next one is not counted.
+pub(super) const AFTERMATH: Time = 2 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]

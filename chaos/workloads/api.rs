@@ -47,7 +47,7 @@ impl Query {
     }
 
     /// A request with a JSON body. A PATCH is a merge patch.
-    pub(super) fn new(method: Method, path: impl Into<String>, body: &Value) -> Self {
+    pub(crate) fn new(method: Method, path: impl Into<String>, body: &Value) -> Self {
         let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         Self { method, body: body.to_string().into(), ..Self::get(path) }.header("Content-Type", kind.into())
     }
@@ -152,7 +152,7 @@ impl Api {
 
     /// Like [`Api::exchange`], but returns a failure for a status code that says nothing about the object's
     /// state.
-    pub(super) async fn json(&self, query: &Query) -> ApiResult<(u16, Value)> {
+    pub(crate) async fn json(&self, query: &Query) -> ApiResult<(u16, Value)> {
         let (code, body) = self.exchange(query).await?;
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let text = || format!("{code} {}", body["message"].as_str().unwrap_or_default());
@@ -172,7 +172,7 @@ impl Api {
     }
 
     /// Repeats a request until it is answered. Returns the object, or `None` for 404, 409 and 422.
-    pub(super) async fn send_with_retry(&self, query: &Query) -> Option<Value> {
+    pub(crate) async fn send_with_retry(&self, query: &Query) -> Option<Value> {
         loop {
             match self.json(query).await {
                 Ok((code, body)) => return (code < 300).then_some(body),
@@ -244,7 +244,7 @@ pub(super) fn name(object: &Value) -> &str {
 }
 
 /// The items of a list, or of any array in an object.
-pub(super) fn items(array: &Value) -> &[Value] {
+pub(crate) fn items(array: &Value) -> &[Value] {
     array.get("items").unwrap_or(array).as_array().map_or(&[], Vec::as_slice)
 }
 
