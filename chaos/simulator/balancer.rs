@@ -124,12 +124,14 @@ async fn check_forever(servers: &Shared, index: usize, api: Api) {
     }
 }
 
-/// A plain connection shows that the host is up, and then a new TLS connection asks the server.
+/// A plain connection shows that the host is up, and then a lasting TLS connection asks the server.
 async fn check(address: &str, api: &Api) -> Option<Health> {
     let limit = time(TIMEOUTS.inter).min(time(TIMEOUTS.connect));
     timeout(limit, net::connect(address, API_PORT, None)).await.ok()?.ok()?;
     let answer = timeout(CHECK_TIMEOUT, api.exchange(&Query::get("/readyz?shutdown=404"))).await;
-    api.close();
+    if answer.is_err() {
+        api.close();
+    }
     match answer.ok()?.ok()? {
         (200, _) => Some(Health::Up),
         (404, _) => Some(Health::Draining),

@@ -30,7 +30,7 @@ use prometheus_client::metrics::counter::Counter;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 /// Pause before retrying after a refusal that had no effect.
@@ -123,7 +123,7 @@ impl Node {
             () = self.expire_leases() => "the lease expiry task ended".into(),
             () = self.promote() => "the learner promotion task ended".into(),
             () = leader_crash::watch_host(&self.local, &self.peers) => "the watch of the leader ended".into(),
-            () = self.watch_disk_latency(election) => "the disk latency monitor ended".into(),
+            () = self.watch_latency(election) => "the latency monitor ended".into(),
         }
     }
 
@@ -268,15 +268,26 @@ impl Node {
     /// Keeps a member with a stalled disk from leading or campaigning while others are healthy. A peer is
     /// healthy if it acknowledges entries during the stall. When all disks stall, as on one machine,
     /// leadership stays.
-    async fn watch_disk_latency(&self, election: Duration) {
+    ///
+    /// A member that lacks CPU time campaigns late too, because it would be no better leader. It stays leader, because
+    /// its writes may only seem to stall.
+    async fn watch_latency(&self, election: Duration) {
         let disk_latency = &self.local.disk_latency;
         disk_latency.set_threshold(election / 2);
-        let mut noted = None;
+        let (mut noted, mut starved_until) = (None, Instant::now());
         loop {
-            sleep(LEADER_POLL_INTERVAL).await;
-            let stands = !disk_latency.is_slow() || self.local.since_leader_contact() > election * 3;
-            self.local.raft.runtime_config().elect(stands);
-            if !(disk_latency.stalls() && self.leader() == Some(self.local.id)) {
+            let due = Instant::now() + LEADER_POLL_INTERVAL;
+            sleep_until(due).await;
+            if due.elapsed() > election / 4 {
+                starved_until = Instant::now() + election * 10;
+            }
+            let is_starved = Instant::now() < starved_until;
+            let is_slow = is_starved || disk_latency.is_slow();
+            self.local
+                .raft
+                .runtime_config()
+                .elect(!is_slow || self.local.since_leader_contact() > election * 3);
+            if is_starved || !(disk_latency.stalls() && self.leader() == Some(self.local.id)) {
                 noted = None;
                 continue;
             }

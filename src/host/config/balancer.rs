@@ -30,21 +30,23 @@ use crate::{
 /// Timeout for probing whether an address is unused. The kernel sends three ARP requests, one per second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// HAProxy's health check. A dead host fails it within HAProxy's `inter` interval, while a slow API server
-/// gets as long as `timeout check` to pass it.
+/// HAProxy's health check. A dead host fails its first step within `timeout connect`, while a slow API server gets
+/// as long as `timeout check` to pass the others.
 ///
-/// HAProxy applies `timeout check` only from the first `expect` on, so `option httpchk` would limit the TLS
-/// handshake to `inter`. The check therefore begins with a plain connection, on which any reply will do. The
-/// last rule turns the 404 of a server that is shutting down into the state in which it drains.
-const HEALTH_CHECK: &str = r#"  option tcp-check
+/// HAProxy limits a check's TLS handshake to `timeout connect` too. So the request goes in plain HTTP to `relay`, a
+/// socket of HAProxy itself, which keeps a TLS connection to each server. The port is required but unused. The last
+/// rule turns the 404 of a server that is shutting down into the state in which it drains.
+fn health_check(relay: &str) -> String {
+    format!(
+        r#"  option tcp-check
   tcp-check connect
-  tcp-check send "GET / HTTP/1.0\r\n\r\n"
-  tcp-check expect rbinary .
-  tcp-check connect default
-  tcp-check send "GET /readyz?shutdown=404 HTTP/1.1\r\nHost: kubernetes\r\n\r\n"
+  tcp-check connect addr {relay} port 1
+  tcp-check send-lf "GET /readyz?shutdown=404 HTTP/1.1\r\nHost: kubernetes\r\nServer: %[srv_name]\r\n\r\n"
   tcp-check expect rstring "^HTTP/1.1 (200|404) " min-recv 13
   tcp-check expect rstring "^HTTP/1.1 200 " error-status L7OKC
-"#;
+"#
+    )
+}
 
 /// HAProxy's configuration.
 pub struct Balancer {
@@ -128,23 +130,31 @@ impl Balancer {
         // Each server is listed a second time as a backup without health checks, which HAProxy uses when all
         // servers are marked down. This helps because a server that is shutting down keeps serving until it
         // exits, and one that is too slow for the checks may still serve requests.
-        let checked = self.servers.iter().map(|(name, rest)| format!("{name} {rest}"));
+        let checked: Vec<String> = self.servers.iter().map(|(name, rest)| format!("{name} {rest}")).collect();
         let unchecked =
             self.servers.iter().map(|(name, rest)| format!("{name}-unchecked {rest} no-check backup"));
-        let servers: Vec<String> = checked.chain(unchecked).collect();
+        let servers: Vec<String> = checked.iter().cloned().chain(unchecked).collect();
+        // Sandboxes share a network namespace, so the name of the abstract socket includes the listen address.
+        let address = self.binds.first().and_then(|bind| bind.split(' ').next()).unwrap_or_default();
+        let relay = format!("abns@trireme-{}", address.replace([':', '[', ']'], "-"));
         format!(
             "global\n  maxconn 8192\n  log stdout format raw local0 notice\n{global}defaults\n  mode tcp\n  log global\n  \
              timeout connect {connect}\n  timeout check 3s\n  timeout client 24h\n  timeout server 24h\n  \
              timeout tunnel 24h\n  timeout client-fin 5s\n  timeout server-fin 5s\n  retries 3\n  option redispatch 1\n  \
              option clitcpka\n  option srvtcpka\n  srvtcpka-idle {keep_alive}\n  srvtcpka-intvl {keep_alive}\n  \
              srvtcpka-cnt 2\nfrontend api\n{binds}  default_backend masters\nbackend masters\n  balance roundrobin\n  \
-             option allbackups\n{HEALTH_CHECK}  default-server check check-ssl verify required verifyhost kubernetes \
-             ca-file {ca} inter {inter} fastinter {fast_inter} downinter {down_inter} fall {fall} rise 1 \
-             observe layer4 error-limit 2 on-error mark-down on-marked-down shutdown-sessions\n{servers}",
+             option allbackups\n{check}  default-server check inter {inter} fastinter {fast_inter} \
+             downinter {down_inter} fall {fall} rise 1 observe layer4 error-limit 2 on-error mark-down \
+             on-marked-down shutdown-sessions\n{servers}listen checks\n  mode http\n  no log\n  bind {relay}\n  \
+             timeout connect 3s\n  timeout server 3s\n  retries 0\n  http-reuse always\n  \
+             use-server %[req.hdr(server)] if TRUE\n  \
+             default-server ssl verify required verifyhost kubernetes ca-file {ca}\n{relayed}",
             global = self.global,
             binds = lines("bind", &self.binds, ""),
+            check = health_check(&relay),
             ca = self.authority.display(),
             servers = lines("server", &servers, &limit),
+            relayed = lines("server", &checked, ""),
         )
     }
 }
@@ -336,6 +346,10 @@ mod tests {
                 "server m2 10.0.0.2:6443",
                 "server m1-unchecked 10.0.0.1:6443 no-check backup",
                 "server m2-unchecked 10.0.0.2:6443 no-check backup",
+                "bind abns@trireme-10.0.0.100-6443",
+                "timeout connect 3s",
+                "server m1 10.0.0.1:6443",
+                "server m2 10.0.0.2:6443",
             ],
         );
         check(
@@ -347,6 +361,10 @@ mod tests {
                 "server m2 10.0.0.2:6443 tcp-ut 1s",
                 "server m1-unchecked 10.0.0.1:6443 no-check backup tcp-ut 1s",
                 "server m2-unchecked 10.0.0.2:6443 no-check backup tcp-ut 1s",
+                "bind abns@trireme-127.0.0.1-6443",
+                "timeout connect 3s",
+                "server m1 10.0.0.1:6443",
+                "server m2 10.0.0.2:6443",
             ],
         );
     }
