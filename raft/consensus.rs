@@ -10,4 +10,5 @@ pub(crate) mod members;
 pub(crate) mod node;
 mod proposals;
 pub(crate) mod rejoin;
+mod slowness;
 pub(crate) mod state_machine;

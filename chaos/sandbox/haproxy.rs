@@ -53,7 +53,7 @@ mod tests {
         let spec = Spec::new(3, 0, 7443, "/x".into());
         let text = config(&Layout::new(std::path::Path::new("/repo"), "default", spec).unwrap());
         let servers: Vec<_> = text.lines().filter(|l| l.starts_with("  server ")).collect();
-        assert_eq!(servers.len(), 9, "each with checks, without, and behind the checks' relay");
+        assert_eq!(servers.len(), 12, "each as a server and as a backup, and for the checks of both");
         assert!(servers.iter().all(|l| l.contains(" namespace trireme-default-lb")), "{text}");
         assert!(text.contains("bind 127.0.0.1:7443\n"), "{text}");
     }

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use host::{API_PORT, Timeouts};
 use parking_lot::Mutex;
 use platform::net::{self, KeepAlive, Listener, Socket};
+use sandbox::Host;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -32,9 +33,11 @@ enum Health {
     Down,
 }
 
+/// A master as an active server, or as a backup, which only needs an open port.
 #[derive(Default)]
 struct Server {
     address: String,
+    is_backup: bool,
     health: Health,
     failed_checks: u8,
     failed_connections: u8,
@@ -56,7 +59,7 @@ fn time(setting: &str) -> Duration {
 impl Server {
     fn mark_down(&mut self) {
         if std::mem::replace(&mut self.health, Health::Down) != Health::Down {
-            tracing::info!(server = self.address, "marked down");
+            tracing::info!(server = self.address, self.is_backup, "marked down");
             std::mem::take(&mut self.sessions).cancel();
         }
     }
@@ -71,7 +74,7 @@ impl Server {
             None => {}
         }
         time(match (self.health, self.failed_checks) {
-            (Health::Down, _) => TIMEOUTS.down_inter,
+            (Health::Down, _) if !self.is_backup => TIMEOUTS.down_inter,
             (_, 0) => TIMEOUTS.inter,
             _ => TIMEOUTS.fast_inter,
         })
@@ -79,7 +82,7 @@ impl Server {
 
     fn connected(&mut self, has_succeeded: bool) {
         self.failed_connections = if has_succeeded { 0 } else { self.failed_connections.saturating_add(1) };
-        if self.failed_connections >= ERROR_LIMIT {
+        if self.failed_connections >= ERROR_LIMIT && !self.is_backup {
             self.failed_connections = 0;
             self.mark_down();
         }
@@ -87,22 +90,29 @@ impl Server {
 }
 
 impl Servers {
-    /// The next server, and the token that ends its connection. If none is up, all serve as unchecked backups.
-    fn choose(&mut self) -> (usize, Option<CancellationToken>) {
+    /// The next server that is up, or else the next backup.
+    fn choose(&mut self) -> Option<usize> {
         let count = self.all.len();
-        let up =
-            (1..=count).map(|step| (self.next + step) % count).find(|at| self.all[*at].health == Health::Up);
-        self.next = up.unwrap_or((self.next + 1) % count);
-        (self.next, up.map(|index| self.all[index].sessions.clone()))
+        let up = (1..=count)
+            .map(|step| (self.next + step) % count)
+            .filter(|at| self.all[*at].health == Health::Up);
+        self.next = up.min_by_key(|at| self.all[*at].is_backup)?;
+        Some(self.next)
     }
 }
 
 /// The main function of the balancer's process.
 pub(super) fn run(script: &Script) -> impl Future<Output = ()> + use<> {
-    let apis: Vec<Api> = script.masters().map(|master| script.workloads.connect(&master.name)).collect();
-    let all =
-        script.masters().map(|master| Server { address: master.address.to_string(), ..Server::default() });
-    let servers = Arc::new(Mutex::new(Servers { all: all.collect(), next: 0 }));
+    let both = |master: &Host| {
+        [Some(script.workloads.connect(&master.name)), None].map(|api| {
+            (
+                Server { address: master.address.to_string(), is_backup: api.is_none(), ..Server::default() },
+                api,
+            )
+        })
+    };
+    let (all, apis): (Vec<Server>, Vec<Option<Api>>) = script.masters().flat_map(both).unzip();
+    let servers = Arc::new(Mutex::new(Servers { all, next: 0 }));
     async move {
         let Ok(listener) = Listener::bind("0.0.0.0", API_PORT).await else { return };
         let checks = apis.into_iter().enumerate().map(|(index, api)| check_forever(&servers, index, api));
@@ -115,24 +125,23 @@ pub(super) fn run(script: &Script) -> impl Future<Output = ()> + use<> {
     }
 }
 
-async fn check_forever(servers: &Shared, index: usize, api: Api) {
-    let (api, address) = (api.on(Handle::current()), servers.lock().all[index].address.clone());
+async fn check_forever(servers: &Shared, index: usize, api: Option<Api>) {
+    let (api, address) =
+        (api.map(|api| api.on(Handle::current())), servers.lock().all[index].address.clone());
     loop {
-        let passed = check(&address, &api).await;
+        let passed = check(&address, api.as_ref()).await;
         let pause = servers.lock().all[index].checked(passed);
         sleep(pause).await;
     }
 }
 
-/// A plain connection shows that the host is up, and then a lasting TLS connection asks the server.
-async fn check(address: &str, api: &Api) -> Option<Health> {
+/// A plain connection shows that the port is open, and then a lasting TLS connection asks the server.
+async fn check(address: &str, api: Option<&Api>) -> Option<Health> {
     let limit = time(TIMEOUTS.inter).min(time(TIMEOUTS.connect));
     timeout(limit, net::connect(address, API_PORT, None)).await.ok()?.ok()?;
+    let Some(api) = api else { return Some(Health::Up) };
     let answer = timeout(CHECK_TIMEOUT, api.exchange(&Query::get("/readyz?shutdown=404"))).await;
-    if answer.is_err() {
-        api.close();
-    }
-    match answer.ok()?.ok()? {
+    match answer.inspect_err(|_| api.close()).ok()?.ok()? {
         (200, _) => Some(Health::Up),
         (404, _) => Some(Health::Draining),
         _ => None,
@@ -143,16 +152,16 @@ async fn forward(mut client: Socket, servers: Shared) {
     let idle = time(TIMEOUTS.keep_alive);
     let keep_alive = Some(KeepAlive { idle, interval: idle, probes: 2, user_timeout: None });
     for _ in 0..ATTEMPTS {
-        let (index, sessions) = servers.lock().choose();
-        let address = servers.lock().all[index].address.clone();
+        let Some(index) = servers.lock().choose() else { return };
+        let (address, sessions) = {
+            let server = &servers.lock().all[index];
+            (server.address.clone(), server.sessions.clone())
+        };
         let connected = timeout(time(TIMEOUTS.connect), net::connect(&address, API_PORT, keep_alive)).await;
         let connected = connected.ok().and_then(Result::ok);
-        if sessions.is_some() {
-            servers.lock().all[index].connected(connected.is_some());
-        }
+        servers.lock().all[index].connected(connected.is_some());
         if let Some(mut server) = connected {
-            let copying = tokio::io::copy_bidirectional(&mut client, &mut server);
-            sessions.unwrap_or_default().run_until_cancelled(copying).await;
+            sessions.run_until_cancelled(tokio::io::copy_bidirectional(&mut client, &mut server)).await;
             return;
         }
     }

@@ -12,6 +12,7 @@ use crate::{
         local::Local,
         members::{self},
         proposals::{self, Cork, Proposal, Queue},
+        slowness,
     },
     mvcc::{
         command::{Command, Commands, Fault, Outcome, Range, RangeResult},
@@ -30,7 +31,7 @@ use prometheus_client::metrics::counter::Counter;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// Pause before retrying after a refusal that had no effect.
@@ -123,7 +124,7 @@ impl Node {
             () = self.expire_leases() => "the lease expiry task ended".into(),
             () = self.promote() => "the learner promotion task ended".into(),
             () = leader_crash::watch_host(&self.local, &self.peers) => "the watch of the leader ended".into(),
-            () = self.watch_latency(election) => "the latency monitor ended".into(),
+            () = slowness::watch(&self, election) => "the latency monitor ended".into(),
         }
     }
 
@@ -261,39 +262,6 @@ impl Node {
                 // A leader change or another membership change may interfere; the next round tries again.
                 let _ = timeout(Duration::from_secs(5), self.local.leave_joint_config(&mut half)).await;
                 let _ = timeout(Duration::from_secs(5), self.local.promote_ready()).await;
-            }
-        }
-    }
-
-    /// Keeps a member with a stalled disk from leading or campaigning while others are healthy. A peer is
-    /// healthy if it acknowledges entries during the stall. When all disks stall, as on one machine,
-    /// leadership stays.
-    ///
-    /// A member that lacks CPU time campaigns late too, because it would be no better leader. It stays leader, because
-    /// its writes may only seem to stall.
-    async fn watch_latency(&self, election: Duration) {
-        let disk_latency = &self.local.disk_latency;
-        disk_latency.set_threshold(election / 2);
-        let (mut noted, mut starved_until) = (None, Instant::now());
-        loop {
-            let due = Instant::now() + LEADER_POLL_INTERVAL;
-            sleep_until(due).await;
-            if due.elapsed() > election / 4 {
-                starved_until = Instant::now() + election * 10;
-            }
-            let is_starved = Instant::now() < starved_until;
-            let is_slow = is_starved || disk_latency.is_slow();
-            self.local
-                .raft
-                .runtime_config()
-                .elect(!is_slow || self.local.since_leader_contact() > election * 3);
-            if is_starved || !(disk_latency.stalls() && self.leader() == Some(self.local.id)) {
-                noted = None;
-                continue;
-            }
-            let Some((_, at)) = self.local.successor(|_| true) else { continue };
-            if at > disk_latency.durable().max(*noted.get_or_insert(at)) {
-                self.yield_leadership("the disk stalls", |_| true).await;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Detects a slow log disk without waiting for it. `consensus/node.rs` acts on the result.
+//! Detects a slow log disk without waiting for it. `consensus/slowness.rs` acts on the result.
 //!
 //! A slow write is detected while it is still in progress, and remembered for [`SLOW_PERIOD`], because stalls
 //! tend to recur.

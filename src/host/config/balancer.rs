@@ -127,12 +127,15 @@ impl Balancer {
         let lines = |keyword: &str, all: &[String], end: &str| {
             all.iter().map(|line| format!("  {keyword} {line}{end}\n")).collect::<String>()
         };
-        // Each server is listed a second time as a backup without health checks, which HAProxy uses when all
-        // servers are marked down. This helps because a server that is shutting down keeps serving until it
-        // exits, and one that is too slow for the checks may still serve requests.
+        // Each server is listed a second time as a backup, which HAProxy uses when all servers are marked down. This
+        // helps because a server that is shutting down keeps serving until it exits, and one that is too slow for the
+        // checks may still serve requests. A backup only needs an open port. Without that check, connections that
+        // were made during a loss of quorum would outlive their host.
         let checked: Vec<String> = self.servers.iter().map(|(name, rest)| format!("{name} {rest}")).collect();
-        let unchecked =
-            self.servers.iter().map(|(name, rest)| format!("{name}-unchecked {rest} no-check backup"));
+        let unchecked = self
+            .servers
+            .iter()
+            .map(|(name, rest)| format!("{name}-unready {rest} no-check backup track ports/{name}"));
         let servers: Vec<String> = checked.iter().cloned().chain(unchecked).collect();
         // Sandboxes share a network namespace, so the name of the abstract socket includes the listen address.
         let address = self.binds.first().and_then(|bind| bind.split(' ').next()).unwrap_or_default();
@@ -145,16 +148,18 @@ impl Balancer {
              srvtcpka-cnt 2\nfrontend api\n{binds}  default_backend masters\nbackend masters\n  balance roundrobin\n  \
              option allbackups\n{check}  default-server check inter {inter} fastinter {fast_inter} \
              downinter {down_inter} fall {fall} rise 1 observe layer4 error-limit 2 on-error mark-down \
-             on-marked-down shutdown-sessions\n{servers}listen checks\n  mode http\n  no log\n  bind {relay}\n  \
+             on-marked-down shutdown-sessions\n{servers}backend ports\n  \
+             default-server check inter {inter} fastinter {fast_inter} downinter {fast_inter} fall {fall} rise 1\n\
+             {plain}listen checks\n  mode http\n  no log\n  bind {relay}\n  \
              timeout connect 3s\n  timeout server 3s\n  retries 0\n  http-reuse always\n  \
              use-server %[req.hdr(server)] if TRUE\n  \
-             default-server ssl verify required verifyhost kubernetes ca-file {ca}\n{relayed}",
+             default-server ssl verify required verifyhost kubernetes ca-file {ca}\n{plain}",
             global = self.global,
             binds = lines("bind", &self.binds, ""),
             check = health_check(&relay),
             ca = self.authority.display(),
             servers = lines("server", &servers, &limit),
-            relayed = lines("server", &checked, ""),
+            plain = lines("server", &checked, ""),
         )
     }
 }
@@ -344,8 +349,10 @@ mod tests {
                 "bind 10.0.0.100:6443 transparent",
                 "server m1 10.0.0.1:6443",
                 "server m2 10.0.0.2:6443",
-                "server m1-unchecked 10.0.0.1:6443 no-check backup",
-                "server m2-unchecked 10.0.0.2:6443 no-check backup",
+                "server m1-unready 10.0.0.1:6443 no-check backup track ports/m1",
+                "server m2-unready 10.0.0.2:6443 no-check backup track ports/m2",
+                "server m1 10.0.0.1:6443",
+                "server m2 10.0.0.2:6443",
                 "bind abns@trireme-10.0.0.100-6443",
                 "timeout connect 3s",
                 "server m1 10.0.0.1:6443",
@@ -359,8 +366,10 @@ mod tests {
                 "bind 127.0.0.1:6443",
                 "server m1 10.0.0.1:6443 tcp-ut 1s",
                 "server m2 10.0.0.2:6443 tcp-ut 1s",
-                "server m1-unchecked 10.0.0.1:6443 no-check backup tcp-ut 1s",
-                "server m2-unchecked 10.0.0.2:6443 no-check backup tcp-ut 1s",
+                "server m1-unready 10.0.0.1:6443 no-check backup track ports/m1 tcp-ut 1s",
+                "server m2-unready 10.0.0.2:6443 no-check backup track ports/m2 tcp-ut 1s",
+                "server m1 10.0.0.1:6443",
+                "server m2 10.0.0.2:6443",
                 "bind abns@trireme-127.0.0.1-6443",
                 "timeout connect 3s",
                 "server m1 10.0.0.1:6443",
