@@ -1,7 +1,8 @@
 //! Tests `trireme all` with the real binary: a store and an API server in one process, used through kubectl,
 //! and how the process exits.
 
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -131,6 +132,69 @@ fn a_single_process_master_keeps_its_data_across_a_restart() {
     master.wait_ready(&mut running);
     let kept = master.kubectl(&["get", "configmap", "kept", "-o", "jsonpath={.data.a}"]);
     assert_eq!(kept.stdout, b"b", "{kept:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn only_the_stores_threads_have_a_high_priority() {
+    let master = Master::new();
+    let mut running = master.start();
+    master.wait_ready(&mut running);
+    let words = ["-L", "-o", "comm=,nice=", "-p", &running.0.id().to_string()];
+    let threads = String::from_utf8(Command::new("ps").args(words).output().unwrap().stdout).unwrap();
+    let has = |name: &str, nice: &str| threads.lines().any(|line| line.split_whitespace().eq([name, nice]));
+    assert!(has("raft", "-10") && has("trireme", "-10") && has("trireme", "0"), "{threads}");
+}
+
+/// Forwards each connection to a port after a second. Returns the port that it listens on.
+fn forward_slowly(port: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let own = listener.local_addr().unwrap().port();
+    let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+        let _ = std::io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Both);
+    };
+    let forward = move |client: TcpStream| {
+        std::thread::sleep(Duration::from_secs(1));
+        let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else { return };
+        std::thread::scope(|scope| {
+            scope.spawn(|| copy(&client, &server));
+            copy(&server, &client);
+        });
+    };
+    std::thread::spawn(move || {
+        listener.incoming().flatten().for_each(|client| drop(std::thread::spawn(move || forward(client))));
+    });
+    own
+}
+
+#[test]
+#[ignore = "needs HAProxy"]
+fn the_load_balancer_keeps_a_slow_server_until_it_dies() {
+    let master = Master::new();
+    let mut running = master.start();
+    master.wait_ready(&mut running);
+    let balancer = host::Balancer {
+        binds: vec![format!("127.0.0.1:{}", port::free().unwrap())],
+        servers: vec![("m1".into(), format!("127.0.0.1:{}", forward_slowly(master.api)))],
+        authority: master.folder.path().join("pki/ca.crt"),
+        timeouts: host::Timeouts::MASTER,
+        global: "",
+    };
+    let file = master.folder.path().join("haproxy.cfg");
+    std::fs::write(&file, balancer.config()).unwrap();
+    let haproxy =
+        Command::new("/usr/sbin/haproxy").args(["-db", "-f"]).arg(file).stdout(Stdio::piped()).spawn();
+    let mut haproxy = Running(haproxy.unwrap());
+    let (log, (sender, failures)) =
+        (BufReader::new(haproxy.0.stdout.take().unwrap()), std::sync::mpsc::channel());
+    let is_failure = |line: &String| line.contains("masters/m1 is DOWN");
+    std::thread::spawn(move || {
+        log.lines().map_while(Result::ok).filter(is_failure).try_for_each(|line| sender.send(line))
+    });
+    assert_eq!(failures.recv_timeout(Duration::from_secs(4)).ok(), None);
+    drop(running);
+    failures.recv_timeout(PROCESS_TIMEOUT).unwrap();
 }
 
 /// kubeadm writes a different `--initial-cluster` on each master, so the flag may differ from the membership.
