@@ -13,7 +13,7 @@ mod effect;
 mod limit_ranger;
 mod matching;
 mod mutated;
-mod namespace_lifecycle;
+pub(crate) mod namespace_lifecycle;
 mod node_restriction;
 mod persistent_volume_claim_resize;
 mod pod_security;

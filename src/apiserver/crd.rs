@@ -5,7 +5,7 @@
 //! Invariants:
 //! - A CRD is served while it holds its names, and by every API server before it becomes Established.
 //! - A CRD never loses an accepted name to another CRD.
-//! - Deleting a CRD deletes its objects.
+//! - Deleting a CRD deletes its objects, and never those of a later CRD with the same name.
 
 mod names;
 mod resource;
@@ -19,7 +19,7 @@ use crate::{
     server::{Preconditions, Server},
     store::{self, Compare, Extra, Op},
     system::openapi::Documents,
-    verbs::{Change, Plan, own::OwnWrites},
+    verbs::{Change, Plan, own::OwnWrites, parents::LiveDefinitions},
     watchcache::{Entry, Shard},
 };
 use api::{
@@ -90,6 +90,7 @@ impl Requeue {
 #[derive(Clone, Debug)]
 struct CrdState {
     name: String,
+    uid: String,
     revision: u64,
     generation: i64,
     group: String,
@@ -112,6 +113,7 @@ impl CrdState {
         let refusal = conditions.filter(|c| c["type"] == "NamesAccepted" && c["status"] == "False");
         let mut known = CrdState {
             name: definition.name().to_owned(),
+            uid: definition.uid().to_owned(),
             revision,
             generation: definition.generation(),
             group: definition.str_at("spec.group").to_owned(),
@@ -175,6 +177,9 @@ impl Controller {
 
     /// Puts the served CRDs into the catalog, sorted by group name and then by Kubernetes' version priority.
     async fn install(&self) {
+        let alive = self.known.values().filter(|known| !known.is_terminating);
+        let revisions = alive.map(|known| (known.name.clone(), known.revision)).collect();
+        *self.server.extension::<LiveDefinitions>().0.write() = revisions;
         let mut all: Vec<_> = self.known.values().flat_map(|known| &known.resources).cloned().collect();
         all.sort_by_cached_key(|r| {
             (r.group.clone(), std::cmp::Reverse(resource::version_priority(&r.version)), r.plural.clone())
@@ -291,9 +296,14 @@ impl Controller {
         if let Some(r) = known.resources.iter().find(|r| r.is_storage()) {
             self.server.cache().wait_until_fresh().await?;
             let objects = stream::iter(self.server.cache().list(r, "").0.into_iter().map(Ok));
+            // If the CRD still exists after that list, the objects are its own.
+            if self.shard.get(&known.name).is_none_or(|entry| entry.uid != known.uid) {
+                return Ok(());
+            }
             let delete = |entry: Arc<Entry>| async move {
                 let (namespace, name) = entry.key.split_once('/').unwrap_or(("", &entry.key));
-                match self.server.delete(r, namespace, name, Preconditions::default()).await {
+                let same = Preconditions { uid: Some(entry.uid.clone()), resource_version: None };
+                match self.server.delete(r, namespace, name, same).await {
                     Err(status) if status.code() != 404 => Err(status),
                     _ => Ok(()),
                 }
@@ -318,7 +328,9 @@ impl Controller {
         known: &CrdState,
         change: impl Fn(Object) -> api::Result<Object> + Send + Sync,
     ) -> api::Result<()> {
-        match self.server.update_with(&self.definitions, "", &known.name, change).await {
+        let if_same =
+            |current: Object| if current.uid() == known.uid { change(current) } else { Ok(current) };
+        match self.server.update_with(&self.definitions, "", &known.name, if_same).await {
             Err(status) if status.reason() != Reason::NotFound => Err(status),
             _ => Ok(()),
         }

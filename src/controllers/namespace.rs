@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A namespace is finalized only after a list of every currently served resource was empty.
+//! - Content is deleted only after a live read has found the same namespace, and not a later one with its name.
 //! - Pods are deleted before the objects that they may need for a graceful shutdown.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -12,7 +13,9 @@ use k8s_openapi::{
 };
 
 use crate::framework::{
-    controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, elapsed, update},
+    controller::{
+        Action, Answer, Context, Controller, Key, Plan, Question, Resource, Target, elapsed, update,
+    },
     store::{Change, Stores},
 };
 
@@ -69,7 +72,20 @@ pub(crate) fn reconcile(context: &Context<'_>, namespace: &Namespace) -> Plan {
             let report = report(context, namespace, &content).filter(|_| stays);
             Plan::of(vec![report.unwrap_or_else(|| finalize(namespace))])
         }
-        Ok(content) => delete_content(context, namespace, &content),
+        Ok(content) => {
+            let question = Question::Get(Target::of(namespace));
+            match context.answers.get(&question) {
+                None => Plan::ask(vec![question]),
+                Some(Answer::Meta(live)) if live.uid == namespace.metadata.uid => {
+                    delete_content(context, namespace, &content)
+                }
+                Some(_) => {
+                    let mut plan = Plan::none();
+                    plan.requeue_in(MIN_REQUEUE_DELAY);
+                    plan
+                }
+            }
+        }
     }
 }
 
@@ -236,6 +252,10 @@ mod tests {
     }
 
     fn run(going: bool, content: &[(Resource, Vec<ObjectMeta>)]) -> Plan {
+        run_with_live_uid("uid-gone", going, content)
+    }
+
+    fn run_with_live_uid(uid: &str, going: bool, content: &[(Resource, Vec<ObjectMeta>)]) -> Plan {
         let stores = Stores::default();
         let mut value = json!({"metadata": cluster_meta("gone"), "spec": {"finalizers": ["kubernetes"]},
             "status": {"phase": "Terminating"}});
@@ -245,6 +265,8 @@ mod tests {
         let namespace: Namespace = load(&stores, value);
         let resources: Vec<Resource> = content.iter().map(|(r, _)| r.clone()).collect();
         let mut answers = HashMap::from([(Question::Discover, Answer::Resources(resources, vec![]))]);
+        let live = ObjectMeta { uid: Some(uid.into()), ..Default::default() };
+        answers.insert(Question::Get(Target::of(&namespace)), Answer::Meta(Box::new(live)));
         for (resource, list) in content {
             let question = Question::List { resource: resource.clone(), namespace: "gone".into() };
             answers.insert(question, Answer::Metas(list.clone()));
@@ -274,9 +296,19 @@ mod tests {
         let plan = reconcile(&context(&stores, &answers, at(NOON)), &namespace);
         assert_eq!(plan.questions.len(), 1);
         answers.insert(Question::Discover, Answer::Resources(vec![], vec!["metrics.k8s.io/v1".into()]));
+        answers.insert(
+            Question::Get(Target::of(&namespace)),
+            Answer::Meta(Box::new(namespace.metadata.clone())),
+        );
         let plan = reconcile(&context(&stores, &answers, at(NOON)), &namespace);
         // A group whose discovery failed may hold content, so the namespace is not finalized.
         assert!(matches!(&plan.actions[..], [Action::Update { subresource: "status", .. }]));
+    }
+
+    #[test]
+    fn a_stale_cache_does_not_empty_a_later_namespace_of_the_same_name() {
+        let plan = run_with_live_uid("later", true, &[(Resource::of::<Pod>(), vec![meta("a", false)])]);
+        assert_eq!(plan.actions, []);
     }
 
     #[test]

@@ -2,9 +2,12 @@
 //! namespaces.
 
 use crate::registry::Reads;
-use api::meta::status::Status;
+use api::{Object, meta::status::Status};
 
-use super::review::{Operation, Plugin, Review};
+use super::{
+    review::{Operation, Plugin, Review},
+    scope::Scope,
+};
 
 pub(crate) struct NamespaceLifecycle;
 
@@ -29,30 +32,30 @@ impl Plugin for NamespaceLifecycle {
         }
         let namespaces = review.scope.server.resource("", "namespaces");
         let terminating = match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
-            Some(namespace) => namespace.str_at("status.phase") == "Terminating",
+            Some(namespace) => is_terminating(&namespace),
             // The cache may not have a new namespace yet.
-            None => {
-                let namespace = review.scope.server.get(&namespaces, "", review.scope.namespace).await?;
-                namespace.str_at("status.phase") == "Terminating"
-            }
+            None => is_terminating(&review.scope.server.get(&namespaces, "", review.scope.namespace).await?),
         };
         if terminating && review.operation == Operation::Create {
-            Err(terminating_error(review))
+            Err(with_cause(review.scope, |why| review.forbidden(why)))
         } else {
             Ok(())
         }
     }
 }
 
-fn terminating_error(review: &Review<'_>) -> Status {
-    let namespace = review.scope.namespace;
-    review
-        .forbidden(format!(
-            "unable to create new content in namespace {namespace} because it is being terminated"
-        ))
-        .with_cause(
-            "NamespaceTerminating",
-            &format!("namespace {namespace} is being terminated"),
-            "metadata.namespace",
-        )
+pub(crate) fn is_terminating(namespace: &Object) -> bool {
+    namespace.str_at("status.phase") == "Terminating"
+}
+
+/// The error for the create of `name` in a terminating namespace.
+pub(crate) fn terminating_error(scope: &Scope<'_>, name: &str) -> Status {
+    with_cause(scope, |why| Status::forbidden(&scope.resource.group_resource(), name, why))
+}
+
+fn with_cause(scope: &Scope<'_>, forbidden: impl FnOnce(String) -> Status) -> Status {
+    let namespace = scope.namespace;
+    let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
+    let cause = format!("namespace {namespace} is being terminated");
+    forbidden(why).with_cause("NamespaceTerminating", &cause, "metadata.namespace")
 }

@@ -6,6 +6,7 @@ use crate::{
     store::memory::Memory,
 };
 use serde_json::json;
+use tokio::task::JoinHandle;
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
     for _ in 0..500 {
@@ -17,42 +18,69 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     panic!("never: {what}");
 }
 
-#[tokio::test]
-async fn a_deleted_crd_leaves_no_state_behind() {
-    let stop = CancellationToken::new();
+/// Starts a server with its CRD controller, and defines `things`. Returns the server, the resource of CRDs, and the task
+/// that ends after `stop`.
+async fn start(stop: &CancellationToken) -> (Arc<Server>, Arc<Resource>, JoinHandle<((), ())>) {
     let config = Config::try_from(flags(&[])).unwrap();
     let server = Server::new(config, Arc::new(Memory::new()), None, stop.clone()).unwrap();
-    let feed = tokio::spawn(server.cache().clone().feed(stop.clone()));
-    let follow = tokio::spawn(run(server.clone(), stop.clone()));
+    let (feed, follow) = (server.cache().clone().feed(stop.clone()), run(server.clone(), stop.clone()));
+    let task = tokio::spawn(futures::future::join(feed, follow));
     server.cache().wait_until_fresh().await.unwrap();
     let definitions = server.resource("apiextensions.k8s.io", "customresourcedefinitions");
-    let object = |value| Object::try_from(value).unwrap();
-    let definition = object(json!({
+    let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "things.example.com"},
         "spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
             "versions": [{"name": "v1", "served": true, "storage": true,
-                "schema": {"openAPIV3Schema": {"type": "object"}}}]}}));
-    server.create(&definitions, definition).await.unwrap();
-    let made = || server.catalog().find("example.com", "v1", "things").cloned();
-    until("it is served", || made().is_some()).await;
-    let thing = made().unwrap();
+                "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
+    server.create(&definitions, Object::try_from(definition).unwrap()).await.unwrap();
+    until("it is served", || things(&server).is_some()).await;
+    (server, definitions, task)
+}
+
+fn things(server: &Server) -> Option<Arc<Resource>> {
+    server.catalog().find("example.com", "v1", "things").cloned()
+}
+
+fn one_thing() -> Object {
+    Object::try_from(json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "t"}}))
+        .unwrap()
+}
+
+#[tokio::test]
+async fn the_late_cleanup_of_a_crd_spares_a_later_one_of_the_same_name() {
+    let stop = CancellationToken::new();
+    let (server, definitions, _task) = start(&stop).await;
+    let thing = things(&server).unwrap();
+    server.create(&thing, one_thing()).await.unwrap();
+    let (later, revision) = registry::read(&server, &definitions, "", "things.example.com").await.unwrap();
+    let earlier = CrdState { uid: "earlier".into(), ..CrdState::read(&later, revision, None) };
+    let shard = server.cache().shard(&definitions).unwrap();
+    let lagging = Controller { server: server.clone(), definitions, shard, known: BTreeMap::new() };
+    lagging.clean_up(&earlier).await.unwrap();
+    registry::read(&server, &thing, "", "t").await.unwrap();
+    stop.cancel();
+}
+
+#[tokio::test]
+async fn a_deleted_crd_leaves_no_state_behind() {
+    let stop = CancellationToken::new();
+    let (server, definitions, task) = start(&stop).await;
+    let thing = things(&server).unwrap();
     let mut watcher = server.cache().shard(&thing).unwrap().follow();
-    let object = object(json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "t"}}));
-    server.create(&thing, object).await.unwrap();
+    server.create(&thing, one_thing()).await.unwrap();
     server.cache().wait_until_fresh().await.unwrap();
     assert_eq!(watcher.read(9).unwrap().len(), 1);
     let (resource, shard) = (Arc::downgrade(&thing), Arc::downgrade(&server.cache().shard(&thing).unwrap()));
     drop(thing);
     server.delete(&definitions, "", "things.example.com", Preconditions::default()).await.unwrap();
     until("the definition is gone", || server.cached_list(&definitions, None).is_empty()).await;
-    until("it is not served", || made().is_none()).await;
+    until("it is not served", || things(&server).is_none()).await;
     watcher.wait().await;
     assert!(watcher.read(9).is_err(), "its watches end");
     drop(watcher);
     until("its memory is free", || resource.upgrade().is_none() && shard.upgrade().is_none()).await;
     assert!(server.cache().others("example.com/").is_empty(), "its objects are deleted");
     stop.cancel();
-    feed.await.unwrap();
-    follow.await.unwrap();
+    task.await.unwrap();
 }

@@ -1,6 +1,6 @@
 //! The `create` verb. The name is given, or generated from `generateName`.
 
-use super::{context::Context, decode, encode, managed_fields, owners};
+use super::{context::Context, decode, encode, managed_fields, owners, parents};
 use crate::{
     admission::{Operation, resource_quota, scope::Scope},
     protocol::respond,
@@ -124,8 +124,10 @@ async fn try_insert(scope: &Scope<'_>, sent_name: &str, mut object: Object) -> a
             object.clone_from(unallocated);
             allocations = allocate_and_admit(scope, sent_name, &mut object).await?;
         }
+        let parents = parents::compares(scope, &name, race == 0).await?;
         let quota_lock = resource_quota::lock_namespace(scope.server, scope.resource, scope.namespace).await;
-        let extra = resource_quota::charge(scope, &object, None, allocations.clone()).await?;
+        let mut extra = resource_quota::charge(scope, &object, None, allocations.clone()).await?;
+        extra.compare.extend(parents);
         if let Some(value) = scope.target(&name).insert(&mut object, value.clone(), extra).await? {
             return Ok((object, value));
         }

@@ -116,6 +116,35 @@ async fn a_lagging_server_does_not_report_a_new_kind_as_not_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lagging_server_creates_nothing_in_a_deleted_namespace_or_definition() {
+    let store = Arc::new(Memory::new());
+    let slow = Slow::new(store.clone());
+    let (first, api) = tokio::join!(Api::start(store, &[]), Api::start(slow.clone(), &[]));
+    let things = define(&first, &definition("example.com", json!({}))).await;
+    let (namespace, maps) = ("/api/v1/namespaces/doomed", "/api/v1/namespaces/doomed/configmaps");
+    create(&api, "/api/v1/namespaces", json!({"metadata": {"name": "doomed"}})).await;
+    for path in [namespace, things.as_str()] {
+        crate::common::custom::until(&api, path, |code, _| code == 200).await;
+    }
+    slow.hold(true);
+
+    let label = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
+    assert_eq!(first.call("PATCH", namespace, "application/merge-patch+json", &label).await.0, 200);
+    create(&api, maps, json!({"metadata": {"name": "after-an-edit"}})).await;
+
+    assert_eq!(first.call("DELETE", namespace, JSON, "").await.0, 200);
+    let (code, text) = api.call("POST", maps, JSON, r#"{"metadata": {"name": "late"}}"#).await;
+    assert!(code == 403 && text.contains("NamespaceTerminating"), "{text}");
+
+    let path = format!("{DEFINITIONS}/things.example.com");
+    assert_eq!(first.call("DELETE", &path, JSON, "").await.0, 200);
+    crate::common::custom::until(&first, &path, |code, _| code == 404).await;
+    let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "late"}});
+    let (code, text) = api.call("POST", &things, JSON, &thing.to_string()).await;
+    assert_eq!(code, 404, "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_api_service_is_in_discovery_at_once() {
     let api = Api::start(Arc::new(Memory::new()), &[]).await;
     let service = json!({"metadata": {"name": "v1.tea.example.com"}, "spec": {"group": "tea.example.com",
