@@ -7,9 +7,12 @@
 //! - A standby waits at least the configured duration for a renewal, whatever the clocks say, unless probes
 //!   show that the holder has died.
 
+mod config;
 mod hold;
 mod observed;
 mod probe;
+
+pub use config::ElectionConfig;
 
 use crate::{Client, Decoded, Error, RawObject, RequestError, raw_api, watch::watch};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -27,7 +30,7 @@ use kube::{
 use meta::epoch::EPOCH_ANNOTATION;
 use observed::{Observed, holder};
 use platform::threads::{Priority, RuntimeThread};
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -38,40 +41,6 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of overlapping attempts to read, acquire or renew the Lease.
 const MAX_REQUESTS_IN_FLIGHT: u32 = 4;
-
-/// The settings of a leader election.
-#[derive(Clone, Debug)]
-pub struct ElectionConfig {
-    /// Namespace of the Lease, usually `kube-system`.
-    pub namespace: String,
-    /// Name of the Lease, e.g. `kube-scheduler`.
-    pub name: String,
-    /// Unique name of this candidate: the host name, a random suffix, and the address at which standbys probe it.
-    pub identity: String,
-    /// The Lease expires after this long without renewal, in whole seconds. A holder whose renewals are slow
-    /// requests a longer duration.
-    pub lease: Duration,
-    /// A leader that could not renew for this long steps down; shorter than `lease`.
-    pub renew: Duration,
-    /// Time between renewals.
-    pub retry: Duration,
-}
-
-impl ElectionConfig {
-    /// The default settings for component `name`: lease duration 2 s, renew deadline 1.5 s, retry period
-    /// 0.5 s. `address` is a port on which this process listens until it exits.
-    #[must_use]
-    pub fn new(name: &str, host: &str, address: Option<SocketAddr>) -> Self {
-        Self {
-            namespace: "kube-system".into(),
-            name: name.into(),
-            identity: probe::identity(host, address),
-            lease: Duration::from_secs(2),
-            renew: Duration::from_millis(1500),
-            retry: Duration::from_millis(500),
-        }
-    }
-}
 
 /// Proof of one term of leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]

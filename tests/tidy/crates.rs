@@ -31,7 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/host", &["admin", "api", "client", "cri", "encryption", "etcd", "meta", "raft", "serve"]),
     ("raft/histogram", &[]),
     // The start of components.
-    ("src/plane", &["apiserver", "client", "controllers", "etcd", "raft", "scheduler"]),
+    ("src/plane", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),
     // Harnesses.
     ("chaos/sandbox", &["host"]),
     ("chaos/guarantees", &[]),

@@ -1,7 +1,7 @@
 //! What a standby knows about the Lease and its holder, and when it may take over.
 
 use super::{
-    ElectionConfig,
+    config::ElectionConfig,
     probe::{Probe, Verdict, is_predecessor},
 };
 use jiff::Timestamp;
