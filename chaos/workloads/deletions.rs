@@ -37,14 +37,15 @@ pub(super) async fn definition(client: &Client) -> Option<()> {
     let spec = json!({"group": group, "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": [version]});
     let (definition, path) =
         (json!({"metadata": {"name": name}, "spec": spec}), format!("{DEFINITIONS}/{name}"));
-    let define = async || {
-        client.api.create(DEFINITIONS, &definition).await?;
-        client.api.poll_until(&path, POLL_INTERVAL, |it| has_condition(it, "Established")).await
-    };
-    define().await?;
+    let established = || client.api.poll_until(&path, POLL_INTERVAL, |it| has_condition(it, "Established"));
+    client.api.create(DEFINITIONS, &definition).await?;
+    established().await?;
     let thing = json!({"apiVersion": format!("{group}/v1"), "kind": "Thing"});
-    if remove_while_creating(client, &path, &objects, thing).await {
-        define().await?;
+    // An earlier create of the definition that timed out may have brought it back, and then its objects are new.
+    if remove_while_creating(client, &path, &objects, thing).await
+        && client.api.send_with_retry(&Query::new(Method::POST, DEFINITIONS, &definition)).await.is_some()
+    {
+        established().await?;
         count_leftovers(client, &objects, format!("objects of the deleted definition {name}")).await;
     }
     client.api.remove(&path, POLL_INTERVAL).await;
