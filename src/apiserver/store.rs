@@ -35,8 +35,6 @@ pub struct KeyValue {
     pub key: String,
     /// The value, which does not pin a larger buffer in memory. Empty for a keys-only range.
     pub value: Bytes,
-    /// Revision at which the key was created.
-    pub create_revision: u64,
     /// Revision of the last change.
     pub mod_revision: u64,
     /// Number of changes since the key was created, starting at 1.

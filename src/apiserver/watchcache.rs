@@ -4,8 +4,8 @@
 //! 1. The cached state of a resource is the store's state at some revision. It never moves backwards, even
 //!    after a lost connection or a compaction.
 //! 2. A list reports its revision, and a watch from that revision delivers every later change of the resource
-//!    exactly once, in revision order. If a compaction overtakes this server, the missed changes are merged
-//!    into one per object, and watches that start before the compaction are rejected as too old.
+//!    exactly once, in revision order. If a compaction overtakes this server, it lists the store again, and
+//!    all watches end as too old.
 //! 3. A bookmark's revision is never ahead of the events that its watcher has received.
 //! 4. [`WatchCache::wait_until_fresh`] returns only when every write acknowledged before the call is visible in the
 //!    cache.
@@ -13,7 +13,7 @@
 //! 6. Changes leave the history after five minutes. A watch may start at a resource's last change or any
 //!    later revision, however old that change is.
 //! 7. No watch starts before the first list or continues across it. When the store is restored to an earlier
-//!    state, the cache loads that state and ends the watches of every resource that was rolled back.
+//!    state, the cache loads that state and ends all watches.
 //! 8. When a value becomes decryptable, no watch of its resource continues or resumes without a new list.
 //!
 //! An object's JSON is kept as stored, in one copy for the cache and all watchers. Parts that several objects

@@ -141,7 +141,6 @@ impl State {
                 let kv = KeyValue {
                     key: key.clone(),
                     value: value.clone(),
-                    create_revision: old.map_or(revision, |kv| kv.create_revision),
                     mod_revision: revision,
                     version: old.map_or(1, |kv| kv.version + 1),
                     lease: *lease,

@@ -43,7 +43,6 @@ fn key_value(kv: pb::KeyValue) -> KeyValue {
     KeyValue {
         key: text(&kv.key),
         value: kv.value,
-        create_revision: kv.create_revision as u64,
         mod_revision: kv.mod_revision as u64,
         version: kv.version as u64,
         lease: kv.lease,

@@ -105,9 +105,9 @@ mod tests {
         let mut watch = cache.shard(maps).unwrap().since(first).unwrap();
         change(Op::Put { key: key(2 * PAGE_SIZE), value: old.into(), lease: 0 }).await;
         change(Op::Delete { key: key(PAGE_SIZE) }).await;
-        cache.relist().await.unwrap();
-        let events = watch.read(9).unwrap();
-        let seen: Vec<_> = events.iter().map(|e| (&*e.old.as_ref().unwrap().key, e.new.is_some())).collect();
-        assert_eq!(seen, [("a/2000", true), ("a/1000", false)]);
+        let second = cache.relist().await.unwrap();
+        assert!(watch.read(9).is_err());
+        let revision = |name| cache.get(maps, "a", name).map(|entry| entry.revision);
+        assert_eq!((revision("2000"), revision("1000")), (Some(second - 1), None));
     }
 }

@@ -354,7 +354,6 @@ impl State {
     fn drop_first(&mut self) {
         if let Some((_, event)) = self.window.pop_front() {
             self.bytes -= weight(&event);
-            // Events derived from a relist can be older than `start`.
             self.start = self.start.max(event.revision);
             self.first += 1;
         }

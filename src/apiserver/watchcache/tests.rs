@@ -272,6 +272,11 @@ fn a_watch_from_before_a_relist_is_too_old() {
     shard.reset(shard.prepare(&[("a/b", &map(5))]), 9);
     shard.sweep(Instant::now() + MAX_EVENT_AGE, 0);
     assert_eq!(shard.since(8).err(), Some(super::TooOld(9)));
+    // An object may have been created and deleted since, so even an equal list ends the watches.
+    let mut watcher = shard.since(9).unwrap();
+    shard.reset(shard.prepare(&[("a/b", &map(5))]), 20);
+    assert!(watcher.read(9).is_err());
+    assert_eq!(shard.since(9).err(), Some(super::TooOld(20)));
 }
 
 #[test]
