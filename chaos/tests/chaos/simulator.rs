@@ -69,7 +69,7 @@ fn assert_caught(bug: &str, options: &str, rule: &str) -> String {
 fn planted_bugs_are_caught() {
     assert_caught("NoFence", "kill-scheduler --minutes 0.1 --pace 2 --no-shrink", "fencing");
     assert_caught("StaleCache", "partition --minutes 0.1 --no-shrink", "linearizable");
-    assert_caught("LostEvent", "kill-scheduler --minutes 0.1 --no-shrink", "watch-replay");
+    assert_caught("LostEvent", "kill-scheduler --minutes 0.1 --pace 1 --no-shrink", "watch-replay");
     assert_caught("DoubleBinding", "kill-scheduler --minutes 0.1 --no-shrink", "unique-assignment");
 }
 

@@ -22,7 +22,17 @@ impl Ages {
 
     /// The age of the timestamp `since`. A different timestamp for the same key restarts the measurement.
     pub(crate) fn of(&self, context: &Context<'_>, key: &Key, since: Timestamp) -> Duration {
-        let first = (since, elapsed(since, context.now), context.uptime);
+        self.measure(context, key, since, elapsed(since, context.now))
+    }
+
+    /// The time since the timestamp `since` was first observed. Unlike its age, that is never too long if the clocks
+    /// of two hosts differ.
+    pub(crate) fn observed_for(&self, context: &Context<'_>, key: &Key, since: Timestamp) -> Duration {
+        self.measure(context, key, since, Duration::ZERO)
+    }
+
+    fn measure(&self, context: &Context<'_>, key: &Key, since: Timestamp, initial: Duration) -> Duration {
+        let first = (since, initial, context.uptime);
         let mut known = self.entries();
         let seen = known.entry(key.clone()).or_insert(first);
         if seen.0 != since {

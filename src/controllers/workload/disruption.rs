@@ -4,6 +4,7 @@
 //! Invariants:
 //! - A budget that cannot be evaluated allows no disruptions.
 //! - A pod whose eviction was granted counts as unhealthy until it is deleted, or for two minutes if it is not.
+//!   They count from when this process first sees the grant, because the API server's clock may differ.
 
 mod scale;
 #[cfg(test)]
@@ -203,7 +204,8 @@ fn disrupted(
     for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let Some(at) = granted.and_then(|granted| granted.get(name)) else { continue };
-        let left = DELETION_TIMEOUT.saturating_sub(ages.of(context, &Key::of_meta(&pod.metadata), at.0));
+        let left =
+            DELETION_TIMEOUT.saturating_sub(ages.observed_for(context, &Key::of_meta(&pod.metadata), at.0));
         if left.is_zero() {
             let key = Key::of_meta(&budget.metadata);
             let text = format!("Pod was expected by PDB {key} to be deleted but it wasn't");

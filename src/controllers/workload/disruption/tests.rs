@@ -15,13 +15,15 @@ use crate::framework::{
 struct World {
     stores: Stores,
     answers: HashMap<Question, Answer>,
+    controller: Disruption,
 }
 
 impl World {
     /// Creates a budget with `spec`, a Deployment with 4 replicas, and `pods` pods, of which `ready` are
     /// ready.
     fn new(spec: &Value, ready: usize, pods: usize) -> Self {
-        let world = Self { stores: Stores::default(), answers: HashMap::new() };
+        let world =
+            Self { stores: Stores::default(), answers: HashMap::new(), controller: Disruption::default() };
         load::<Deployment>(
             &world.stores,
             json!({"metadata": meta("web"), "spec": {"replicas": 4,
@@ -51,7 +53,7 @@ impl World {
     }
 
     fn run(&self, now: &str) -> Plan {
-        Disruption::default().reconcile(&context(&self.stores, &self.answers, at(now)), &Key::new("ns", "b"))
+        self.controller.reconcile(&context(&self.stores, &self.answers, at(now)), &Key::new("ns", "b"))
     }
 
     /// Applies the controller's status update and returns the status.
@@ -115,11 +117,12 @@ fn a_granted_eviction_counts_until_the_pod_is_deleted_or_two_minutes_pass() {
         "desiredHealthy": 2, "disruptionsAllowed": 1, "expectedPods": 4}}),
     );
     load::<PodDisruptionBudget>(&world.stores, budget);
-    assert_eq!(world.run("2026-01-01T12:00:30Z").requeue, Some(Duration::from_secs(90)));
-    let status = world.status("2026-01-01T12:00:30Z");
+    // The controller's clock is an hour ahead of the API server's.
+    assert_eq!(world.run("2026-01-01T13:00:00Z").requeue, Some(Duration::from_secs(120)));
+    let status = world.status("2026-01-01T13:00:30Z");
     assert_eq!((&status["currentHealthy"], &status["disruptionsAllowed"]), (&json!(3), &json!(1)));
     assert_eq!(status["disruptedPods"], json!({"p0": NOON}));
-    let status = world.status("2026-01-01T12:02:00Z");
+    let status = world.status("2026-01-01T13:02:00Z");
     assert_eq!((&status["currentHealthy"], status.get("disruptedPods")), (&json!(4), None));
 }
 
