@@ -11,7 +11,7 @@ mod names;
 mod resource;
 
 use crate::{
-    admission::scope::Scope,
+    admission::{parents::LiveDefinitions, scope::Scope},
     background::masters,
     blocking,
     conversion::Conversions,
@@ -19,7 +19,7 @@ use crate::{
     server::{Preconditions, Server},
     store::{self, Compare, Extra, Op},
     system::openapi::Documents,
-    verbs::{Change, Plan, own::OwnWrites, parents::LiveDefinitions},
+    verbs::{Change, Plan, own::OwnWrites},
     watchcache::{Entry, Shard},
 };
 use api::{

@@ -20,7 +20,6 @@ pub(crate) mod managed_fields;
 mod options;
 pub(crate) mod own;
 mod owners;
-pub(crate) mod parents;
 pub(crate) mod patch;
 mod scope;
 mod select;

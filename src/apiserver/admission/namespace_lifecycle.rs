@@ -44,12 +44,12 @@ impl Plugin for NamespaceLifecycle {
     }
 }
 
-pub(crate) fn is_terminating(namespace: &Object) -> bool {
+pub(super) fn is_terminating(namespace: &Object) -> bool {
     namespace.str_at("status.phase") == "Terminating"
 }
 
 /// The error for the create of `name` in a terminating namespace.
-pub(crate) fn terminating_error(scope: &Scope<'_>, name: &str) -> Status {
+pub(super) fn terminating_error(scope: &Scope<'_>, name: &str) -> Status {
     with_cause(scope, |why| Status::forbidden(&scope.resource.group_resource(), name, why))
 }
 

@@ -1,8 +1,8 @@
 //! The `create` verb. The name is given, or generated from `generateName`.
 
-use super::{context::Context, decode, encode, managed_fields, owners, parents};
+use super::{context::Context, decode, encode, managed_fields, owners};
 use crate::{
-    admission::{Operation, resource_quota, scope::Scope},
+    admission::{Operation, parents, resource_quota, scope::Scope},
     protocol::respond,
     registry,
     server::Server,

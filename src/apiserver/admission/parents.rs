@@ -3,8 +3,8 @@
 //! Invariant: a create commits only while its parents are unchanged since they were seen alive. Otherwise a slow
 //! request, or one to a server whose cache lags, could add an object after the deletion of a parent has emptied it.
 
+use super::{namespace_lifecycle, scope::Scope};
 use crate::{
-    admission::{namespace_lifecycle, scope::Scope},
     registry,
     store::{Compare, keys::key},
 };
@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(crate) struct LiveDefinitions(pub(crate) RwLock<BTreeMap<String, u64>>);
 
 /// The compares for the create of `name`. The first attempt trusts the cache, and later ones read the store.
-pub(super) async fn compares(scope: &Scope<'_>, name: &str, is_first: bool) -> api::Result<Vec<Compare>> {
+pub(crate) async fn compares(scope: &Scope<'_>, name: &str, is_first: bool) -> api::Result<Vec<Compare>> {
     let all = [namespace(scope, name, is_first).await?, definition(scope, is_first).await?];
     Ok(all.into_iter().flatten().collect())
 }
