@@ -80,7 +80,7 @@ impl Component {
     }
 }
 
-/// What the components of one process share.
+/// The store handle and the advertised address, which the components of one process share.
 #[derive(Clone, Default)]
 pub struct Shared {
     /// The handle through which the API server calls the store member.

@@ -1,4 +1,4 @@
-//! How soon a standby scheduler takes over, and that a deposed one binds nothing.
+//! The scheduler's leader election: the time until a standby takes over, and the fencing of a deposed leader.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a standby knows about the Lease and its holder, and when it may take over.
+//! The Lease as a standby has observed it, and the time at which the standby may acquire it.
 
 use super::{
     config::ElectionConfig,
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 #[derive(Clone, Debug)]
 pub(super) struct Observed {
     pub(super) lease: Lease,
-    /// When this version was first seen, by the local clock.
+    /// The local time at which this resourceVersion was first observed.
     since: Instant,
     /// Whether no renewal has been seen yet, as after a power cut of all masters.
     is_first: bool,

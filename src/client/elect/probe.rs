@@ -34,13 +34,13 @@ pub(super) fn is_predecessor(holder: &str, candidate: &str) -> bool {
     location(holder).is_some_and(|place| Some(place) == location(candidate))
 }
 
-/// What the probes have shown about a holder.
+/// The state of a Lease's holder, according to the probes of its health port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Unknown,
-    /// It has never answered.
+    /// The holder has never accepted a connection.
     Unreachable,
-    /// It has answered, and no longer does.
+    /// The holder has accepted a connection before, and now fails the probes.
     Dead,
 }
 
