@@ -166,6 +166,9 @@ pub(crate) struct Leader {
     pub(crate) at: Time,
     pub(crate) office: LeaderRole,
     pub(crate) host: Option<String>,
+    /// The `leaseTransitions` of the leader's Lease. It also grows when the same process acquires the Lease again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) term: Option<i64>,
 }
 
 /// A sample of the state of the pods and nodes, as the API reports it.

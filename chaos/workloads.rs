@@ -189,12 +189,13 @@ impl Workloads {
 
     /// The hosts of the current leaders.
     pub(crate) fn leaders(&self) -> BTreeMap<LeaderRole, String> {
-        self.client.shared.leaders.lock().clone()
+        let leaders = self.client.shared.leaders.lock();
+        leaders.values().filter_map(|leader| Some((leader.office, leader.host.clone()?))).collect()
     }
 
     /// Records a leader, if it has changed.
     pub(crate) fn observe_leader(&self, office: LeaderRole, host: Option<String>) {
-        self.client.shared.observe_leader(office, host);
+        self.client.shared.observe_leader(office, host, None);
     }
 
     /// Returns statistics of the requests made since this method was last called.

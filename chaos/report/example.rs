@@ -49,7 +49,7 @@ pub(super) fn history(faults: u64) -> History {
             proof,
         });
         for office in [LeaderRole::Store, LeaderRole::Scheduler, LeaderRole::ControllerManager] {
-            history.add(Leader { at, office, host: Some(host.clone()) });
+            history.add(Leader { at, office, host: Some(host.clone()), term: None });
         }
         history.add(Census { at, ready_pods: 9, unready_nodes: vec![host.clone()] });
         history.add(Restart { at, host, component: "scheduler".into() });

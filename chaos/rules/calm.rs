@@ -1,4 +1,4 @@
-//! The rule `calm`: no leader changes while all masters are merely slow, because a new one would be just as slow.
+//! The rule `calm`: no election while all masters are merely slow, because a new leader would be just as slow.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,11 @@ pub(super) fn check(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) {
     let (slow, others): (Vec<&Fault>, Vec<&Fault>) = history.faults.iter().partition(only_slows);
     tally.checked = slow.len();
     let mut known = BTreeMap::new();
-    for Leader { at, office, host } in &history.leaders {
-        // A slow leader may fail to answer the observer, so only another leader counts.
+    for Leader { at, office, host, term } in &history.leaders {
+        // A slow leader may fail to answer the observer, so only another leader or term counts.
         let Some(host) = host else { continue };
-        let Some(former) = known.insert(office, host).filter(|former| *former != host) else { continue };
+        let before = known.insert(office, (host, term));
+        let Some((former, _)) = before.filter(|before| *before != (host, term)) else { continue };
         let is_explained =
             others.iter().any(|fault| (fault.start..=fault.end.saturating_add(AFTERMATH)).contains(at));
         if let Some(fault) = slow.iter().find(|fault| (fault.start..=fault.end).contains(at) && !is_explained)
@@ -45,10 +46,13 @@ mod tests {
             at: at * SECOND,
             office: LeaderRole::Store,
             host: host.map(String::from),
+            term: None,
         };
         let slow = || Script::new().with(fault("slow-syncs", 10, 40)).with(leader(0, Some("m1")));
         slow().with(leader(20, None)).with(leader(21, Some("m1"))).with(leader(41, Some("m2"))).obeys("calm");
         slow().with(leader(20, Some("m2"))).violates("calm", "from m1 to m2 during slow-syncs");
+        let again = Leader { term: Some(1), ..leader(20, Some("m1")) };
+        slow().with(again).violates("calm", "from m1 to m1 during slow-syncs");
         slow().with(leader(20, Some("m2"))).with(fault("kill-all", 1, 7)).obeys("calm");
     }
 }

@@ -46,7 +46,7 @@ pub(super) struct Shared {
     progress: Mutex<Progress>,
     /// Cancelled when the run ends.
     pub(super) closing: CancellationToken,
-    pub(super) leaders: Mutex<BTreeMap<LeaderRole, String>>,
+    pub(super) leaders: Mutex<BTreeMap<LeaderRole, Leader>>,
     /// The keys that probably exist, each with the revision that was seen last.
     pub(super) keys: Mutex<BTreeMap<u64, u64>>,
     /// For each server, the revision from which its watch resumes.
@@ -100,13 +100,11 @@ impl Shared {
         Api::new(SocketAddr::from((host.address, API_PORT)), self.tls.clone(), self.runtime.clone())
     }
 
-    pub(super) fn observe_leader(&self, office: LeaderRole, host: Option<String>) {
-        let before = match &host {
-            Some(host) => self.leaders.lock().insert(office, host.clone()),
-            None => self.leaders.lock().remove(&office),
-        };
-        if before != host {
-            self.recorder.record(Leader { at: self.recorder.now(), office, host });
+    pub(super) fn observe_leader(&self, office: LeaderRole, host: Option<String>, term: Option<i64>) {
+        let leader = Leader { at: self.recorder.now(), office, host, term };
+        let before = self.leaders.lock().insert(office, leader.clone());
+        if before.map_or((None, None), |before| (before.host, before.term)) != (leader.host.clone(), term) {
+            self.recorder.record(leader);
         }
     }
 

@@ -116,7 +116,8 @@ pub(super) async fn leaders(client: &Client) -> Option<()> {
     ] {
         let lease = items(&leases).iter().find(|it| name(it) == lease);
         let holder = lease.and_then(|lease| lease["spec"]["holderIdentity"].as_str()?.split_once('_'));
-        client.shared.observe_leader(office, holder.map(|(host, _)| host.into()));
+        let term = lease.map(|lease| lease["spec"]["leaseTransitions"].as_i64().unwrap_or(0));
+        client.shared.observe_leader(office, holder.map(|(host, _)| host.into()), term);
     }
     Some(())
 }
