@@ -15,10 +15,13 @@ use nix::unistd::Pid;
 use super::component::{Component, NetworkNamespace};
 use super::layout::Layout;
 use super::{clock, namespace, upstream};
-use crate::{Error, Host, Result, State};
+use crate::{Error, Host, Result, Role, State};
 
 /// The nice value of the load balancer's session, which gives it about nine times the CPU weight of others.
 const BALANCER_NICENESS: &str = "-10";
+/// The nice value of a master's shared process, which gives it the weight of four sessions, as its components have
+/// when they are separate. On real hosts, its slice has the weight of a hundred.
+const MASTER_NICENESS: &str = "-6";
 
 /// A process, as read from `/proc`.
 struct ProcessInfo {
@@ -183,13 +186,23 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
     {
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
-    if component.namespace == NetworkNamespace::Machine {
-        // Without CPU time, HAProxy's health checks time out and mark healthy servers down. On real hosts it is in a
-        // slice with a high CPU weight. The file is missing on kernels without automatic scheduling groups.
-        let _ = fs::write(format!("/proc/{}/autogroup", child.id()), BALANCER_NICENESS);
+    if let Some(niceness) = niceness(host, component) {
+        // The file is missing on kernels without automatic scheduling groups.
+        let _ = fs::write(format!("/proc/{}/autogroup", child.id()), niceness);
     }
     std::thread::spawn(move || child.wait());
     Ok(())
+}
+
+/// The nice value of a component's session, unless it is the default.
+fn niceness(host: &Host, component: &Component) -> Option<&'static str> {
+    match component.namespace {
+        // Without CPU time, HAProxy's health checks time out and mark healthy servers down.
+        NetworkNamespace::Machine => Some(BALANCER_NICENESS),
+        NetworkNamespace::Host => {
+            (host.role == Role::Master && component.subcommand() == Some("all")).then_some(MASTER_NICENESS)
+        }
+    }
 }
 
 /// Waits briefly, and fails if the component that was just started has exited.
