@@ -35,8 +35,9 @@ pub(crate) fn start_thread(location: Location) -> (usize, Handle) {
     let (handle, metrics) = (runtime.handle().clone(), runtime.metrics());
     world::with(|world| {
         world.next_thread += 1;
-        world.threads.insert(world.next_thread, Thread { location, runtime, metrics, is_stopped: false });
-        (world.next_thread, handle)
+        let id = world.next_thread;
+        world.threads.push(Thread { id, location, runtime, metrics, is_stopped: false });
+        (id, handle)
     })
 }
 
@@ -66,13 +67,13 @@ enum Step {
 impl World {
     fn next_step(&mut self) -> Step {
         let mut woken = Vec::new();
-        for (&id, thread) in &self.threads {
+        for (index, thread) in self.threads.iter().enumerate() {
             match self.life(thread.location.process) {
                 life if life == Life::Dead || thread.is_stopped => {
                     self.current = Some(thread.location.clone());
-                    return self.threads.remove(&id).map_or(Step::Nothing, Step::Drop);
+                    return Step::Drop(self.threads.remove(index));
                 }
-                Life::Running if thread.metrics.global_queue_depth() > 0 => woken.push(id),
+                Life::Running if thread.metrics.global_queue_depth() > 0 => woken.push(thread.id),
                 _ => {}
             }
         }
@@ -88,7 +89,7 @@ impl World {
         let Some(event) = self.events.first_entry().filter(|event| event.key().0 < self.next_tick) else {
             c_library::advance_to(self.next_tick);
             self.next_tick += self.tick;
-            let mut ids: Vec<usize> = self.threads.keys().copied().collect();
+            let mut ids: Vec<usize> = self.threads.iter().map(|thread| thread.id).collect();
             let first = self.random.random_range(0..ids.len());
             ids.rotate_left(first);
             return Step::Tick(ids);
@@ -103,13 +104,14 @@ impl World {
 
     /// Makes a thread the current one, and returns its runtime, if the thread may run.
     fn enter(&mut self, id: usize) -> Option<Rc<tokio::runtime::Runtime>> {
-        let thread = self.threads.get(&id)?;
-        if thread.is_stopped || self.life(thread.location.process) != Life::Running {
+        let thread = self.thread(id).filter(|thread| !thread.is_stopped)?;
+        let (location, runtime) = (thread.location.clone(), thread.runtime.clone());
+        if self.life(location.process) != Life::Running {
             return None;
         }
-        self.current = Some(thread.location.clone());
+        self.current = Some(location);
         c_library::set_clock_offset(self.current_host().clock_offset);
-        Some(thread.runtime.clone())
+        Some(runtime)
     }
 }
 

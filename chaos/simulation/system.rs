@@ -71,6 +71,6 @@ struct StopOnDrop(usize);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        world::try_with(|world| world.threads.get_mut(&self.0).map(|thread| thread.is_stopped = true));
+        world::try_with(|world| world.thread(self.0).map(|thread| thread.is_stopped = true));
     }
 }

@@ -21,8 +21,8 @@ thread_local! {
 pub(crate) struct World {
     pub(crate) hosts: Vec<HostState>,
     pub(crate) processes: Vec<ProcessState>,
-    /// The threads that exist, by an ID that only grows.
-    pub(crate) threads: BTreeMap<usize, Thread>,
+    /// The threads that exist, sorted by an ID that only grows.
+    pub(crate) threads: Vec<Thread>,
     pub(crate) next_thread: usize,
     /// The thread that runs now, or that ran last.
     pub(crate) current: Option<Location>,
@@ -71,6 +71,7 @@ pub(crate) struct Location {
 
 /// A tokio runtime, which stands for a thread or a pool of threads.
 pub(crate) struct Thread {
+    pub(crate) id: usize,
     pub(crate) location: Location,
     pub(crate) runtime: Rc<tokio::runtime::Runtime>,
     pub(crate) metrics: RuntimeMetrics,
@@ -88,7 +89,7 @@ impl World {
         Self {
             hosts: Vec::new(),
             processes: Vec::new(),
-            threads: BTreeMap::new(),
+            threads: Vec::new(),
             next_thread: 0,
             current: None,
             network: Network::default(),
@@ -121,6 +122,11 @@ impl World {
 
     pub(crate) fn life(&self, process: Process) -> Life {
         self.processes[process.0].life
+    }
+
+    pub(crate) fn thread(&mut self, id: usize) -> Option<&mut Thread> {
+        let index = self.threads.binary_search_by_key(&id, |thread| thread.id).ok()?;
+        self.threads.get_mut(index)
     }
 }
 
