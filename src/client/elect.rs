@@ -1,8 +1,8 @@
 //! Leader election over a Lease, with an epoch that fences the leader's writes.
 //!
 //! Invariants:
-//! - `lead` runs only while this process holds the Lease. Its future is dropped before the Lease expires by
-//!   the holder's clock. A paused process cannot notice expiry, so the API server also rejects stale epochs.
+//! - The API server rejects the writes of `lead` as soon as another candidate holds the Lease. With an API server that
+//!   assigns no epochs, the future of `lead` is dropped before the Lease expires by the holder's clock.
 //! - A clean shutdown releases the Lease, so that a standby takes over at once.
 //! - A standby waits at least the configured duration for a renewal, whatever the clocks say, unless probes
 //!   show that the holder has died.

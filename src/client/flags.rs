@@ -18,7 +18,8 @@ pub struct ElectionFlags {
     /// Duration after which the Lease expires unless renewed (default 2s).
     #[arg(long, value_parser = serve::flags::duration)]
     pub leader_elect_lease_duration: Option<Duration>,
-    /// Duration after which a leader that cannot renew the Lease steps down (default 1.5s).
+    /// Duration after which a leader that cannot renew the Lease steps down (default 1.5s). A leader whose writes are
+    /// fenced goes on for at least 5s.
     #[arg(long, value_parser = serve::flags::duration)]
     pub leader_elect_renew_deadline: Option<Duration>,
     /// Interval between attempts to acquire or renew the Lease (default 500ms).

@@ -15,7 +15,7 @@ pub struct ElectionConfig {
     /// The Lease expires after this long without renewal, in whole seconds. A holder whose renewals are slow
     /// requests a longer duration.
     pub lease: Duration,
-    /// A leader that could not renew for this long steps down; shorter than `lease`.
+    /// A leader that could not renew for this long steps down, or after 5 s if it is fenced; shorter than `lease`.
     pub renew: Duration,
     /// Time between renewals.
     pub retry: Duration,

@@ -2,17 +2,20 @@
 //! busy machine keeps its leader. Otherwise the configured duration applies, and failover is as fast as
 //! configured.
 
-use super::{Candidate, MAX_REQUESTS_IN_FLIGHT};
+use super::{Candidate, MAX_REQUESTS_IN_FLIGHT, observed::is_fenced};
 use crate::RequestError;
 use futures::{StreamExt, stream::FuturesUnordered};
 use jiff::Timestamp;
 use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::MicroTime};
 use kube::api::PostParams;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// The cap on the extended lease duration, equal to upstream's default.
 const MAX_LEASE_DURATION: Duration = Duration::from_secs(15);
+/// The shortest time for which a fenced leader goes on without a renewal, so that a sudden overload causes no election.
+/// It is well below a node's grace period, which only a new term starts again after an outage.
+const MIN_FENCED_HOLD: Duration = Duration::from_secs(5);
 /// The lease duration is extended by this multiple of the slowest recent renewal's latency.
 const LATENCY_FACTOR: u32 = 8;
 /// The recorded latency decays by half in this time.
@@ -21,7 +24,7 @@ const LATENCY_HALF_LIFE: Duration = Duration::from_secs(5);
 /// A Lease that this process holds.
 pub(super) struct Held {
     pub(super) lease: Lease,
-    /// No other candidate can acquire the Lease before this time.
+    /// The time at which the holder steps down, unless it has renewed the Lease.
     pub(super) until: Instant,
     /// When to renew it.
     next: Instant,
@@ -70,7 +73,7 @@ enum Outcome {
 
 impl Candidate {
     fn record(&self, took: Duration) {
-        // Cap the sample at the renew deadline: beyond it, leadership is lost however long the delay is.
+        // The cap keeps one long outage from extending the Lease for minutes.
         let took = took.min(self.config.renew);
         self.latency.lock().record(took, Instant::now());
     }
@@ -81,15 +84,16 @@ impl Candidate {
         latency.term(self.config.lease, self.config.retry / 2, Instant::now())
     }
 
-    /// Computes when to renew `lease` and until when it is safely held, given that it was requested at `sent`
+    /// Computes when to renew `lease` and until when it is held, given that it was requested at `sent`
     /// with duration `term`.
     pub(super) fn held(&self, lease: Lease, sent: Instant, term: Duration) -> Held {
         let margin = self.config.lease.saturating_sub(self.config.renew);
         let pause = self.config.retry.mul_f64(term.div_duration_f64(self.config.lease));
-        Held { lease, until: sent + term.saturating_sub(margin), next: sent + pause }
+        let shortest = if is_fenced(&lease) { MIN_FENCED_HOLD } else { Duration::ZERO };
+        Held { lease, until: sent + term.saturating_sub(margin).max(shortest), next: sent + pause }
     }
 
-    /// Renews the Lease until it is lost or may have expired.
+    /// Renews the Lease until it is lost, or no renewal has succeeded in time.
     pub(super) async fn hold(&self, mut held: Held) {
         let mut attempts = FuturesUnordered::new();
         let mut next = held.next;
@@ -114,7 +118,10 @@ impl Candidate {
                 () = sleep_until(next), if attempts.len() < MAX_REQUESTS_IN_FLIGHT as usize => {
                     // Scheduling delay of this thread counts as latency too.
                     self.record(next.elapsed());
-                    attempts.push(self.renewal(held.lease.clone()));
+                    // The first attempt is never given up, because it is ahead of every standby's.
+                    let patience = self.config.renew.max(self.term() / 2);
+                    let deadline = if attempts.is_empty() { held.until } else { Instant::now() + patience };
+                    attempts.push(self.renewal(held.lease.clone(), deadline));
                     // Retry without waiting for the response: its API server may have died.
                     next = Instant::now() + self.config.retry / 2;
                 }
@@ -122,21 +129,20 @@ impl Candidate {
         }
     }
 
-    async fn renewal(&self, mut lease: Lease) -> Outcome {
+    async fn renewal(&self, mut lease: Lease, deadline: Instant) -> Outcome {
         let (sent, term) = (Instant::now(), self.term());
         if let Some(spec) = lease.spec.as_mut() {
             spec.renew_time = Some(MicroTime(Timestamp::now()));
             spec.lease_duration_seconds = Some(seconds(term));
         }
         let (name, post) = (&self.config.name, PostParams::default());
-        let patience = self.config.renew.max(term / 2);
-        match tokio::time::timeout(patience, self.api.replace(name, &post, &lease)).await {
+        match timeout_at(deadline, self.api.replace(name, &post, &lease)).await {
             Ok(Ok(lease)) => {
                 self.record(sent.elapsed());
                 Outcome::Renewed(self.held(lease, sent, term))
             }
             Ok(Err(kube::Error::Api(status))) if status.code == 409 => {
-                match tokio::time::timeout(patience, self.read()).await {
+                match timeout_at(deadline, self.read()).await {
                     Ok(Ok(Some(current))) if self.holds(&current) => Outcome::Behind(current),
                     Ok(Ok(_)) => Outcome::Lost,
                     Ok(Err(_)) | Err(_) => Outcome::Failed,

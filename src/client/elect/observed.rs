@@ -71,7 +71,7 @@ fn duration(lease: &Lease) -> Duration {
 }
 
 /// Whether the Lease has an epoch, which API servers other than Trireme's do not assign.
-fn is_fenced(lease: &Lease) -> bool {
+pub(super) fn is_fenced(lease: &Lease) -> bool {
     let epoch = lease.metadata.annotations.as_ref().and_then(|all| all.get(EPOCH_ANNOTATION));
     epoch.is_some_and(|epoch| !epoch.is_empty())
 }

@@ -102,6 +102,17 @@ async fn rising_latency_does_not_lose_leadership() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fenced_leader_outlasts_a_sudden_overload_but_not_an_outage() {
+    for (delay, losing, expect) in [(2, 0, 60), (0, usize::MAX, 5)] {
+        let (server, candidate) = world("me");
+        server.lock().lease["metadata"]["annotations"] = json!({meta::epoch::EPOCH_ANNOTATION: "7"});
+        server.lock().delay = Duration::from_secs(delay);
+        server.lock().losing = losing;
+        assert_eq!(holds(&server, &candidate).await, expect);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_response_does_not_lose_leadership() {
     let (server, candidate) = world("me");
     server.lock().losing = 1;
