@@ -127,12 +127,14 @@ impl Target<'_> {
             return if found.is_some() { Err(exists()) } else { Ok(Some(value)) };
         }
         let put = Op::Put { key: self.key(), value: value.clone(), lease: self.lease().await? };
-        let (done, found) = self.commit(0, put, extra).await?;
+        let has_one_compare = extra.compare.is_empty() && self.scope.fence.is_none();
+        let (done, _) = self.commit(0, put, extra).await?;
         if done.succeeded {
             object.set_resource_version(&done.revision.to_string());
             return Ok(Some(value));
         }
-        if done.results.is_empty() || found.is_some() { Err(exists()) } else { Ok(None) }
+        let is_taken = has_one_compare || store::get(self.kv(), &self.key()).await?.0.is_some();
+        if is_taken { Err(exists()) } else { Ok(None) }
     }
 
     /// Plans and commits a change, and retries on conflicts.
@@ -268,8 +270,8 @@ impl Target<'_> {
         Ok(Some(self.encode(object).await?).filter(differs))
     }
 
-    /// Runs one transaction on the object's key. On failure, also returns the key's current value. A create
-    /// without other compares skips that read: it can only fail because the key exists.
+    /// Runs one transaction on the object's key. A failed update also returns the key's current value. A create
+    /// does not, because it rarely fails, and the store puts fewer transactions into a batch if they may read.
     async fn commit(&self, revision: u64, op: Op, extra: Extra) -> api::Result<(Done, Option<KeyValue>)> {
         let (server, key) = (self.scope.server, self.key());
         let Extra { mut compare, mut then } = extra;
@@ -283,10 +285,10 @@ impl Target<'_> {
             if !done.succeeded {
                 self.check_epoch(done.results.first())?;
                 let (found, _) = store::get(self.kv(), &key).await?;
-                return Ok((Done { results: vec![OpResult::Get(found.clone())], ..done }, found));
+                return Ok((done, found));
             }
         }
-        let read = (revision > 0 || !compare.is_empty()).then(|| Op::Get { key: key.clone() });
+        let read = (revision > 0).then(|| Op::Get { key: key.clone() });
         compare.insert(0, Compare::ModRevision { key, revision });
         then.insert(0, op);
         let done =
@@ -294,11 +296,12 @@ impl Target<'_> {
         if done.succeeded {
             return Ok((done, None));
         }
-        self.check_epoch(done.results.get(1))?;
-        let found = done.results.first().and_then(|r| match r {
-            OpResult::Get(kv) => kv.clone(),
+        let mut results = done.results.iter();
+        let found = match (revision > 0).then(|| results.next()).flatten() {
+            Some(OpResult::Get(kv)) => kv.clone(),
             _ => None,
-        });
+        };
+        self.check_epoch(results.next())?;
         Ok((done, found))
     }
 
