@@ -2,6 +2,7 @@
 
 pub mod cron;
 pub mod fencing;
+pub mod load_balancer;
 pub mod placement;
 pub mod qos;
 pub mod quota;

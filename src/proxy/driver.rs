@@ -15,12 +15,14 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::runtime::watcher;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
+use crate::addresses::{self, View};
 use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
 use crate::health::{Health, Metrics};
+use crate::liveness::{self, Silent};
 use crate::nft::{Applied, KernelTable, drops_forwarded};
 use crate::quarantine::Quarantine;
 use crate::routes::{self, Routes};
@@ -44,6 +46,10 @@ pub(crate) struct Driver {
     checks: ServiceHealthServer,
     /// The frontends at the time of the last deletion of stale conntrack entries.
     cleaned: Frontends,
+    silent: watch::Sender<Silent>,
+    /// The cluster as it was when the rules were last applied.
+    view: watch::Sender<View>,
+    recorder: Recorder,
     health: Health,
     metrics: Metrics,
 }
@@ -93,9 +99,12 @@ impl Driver {
             changed,
             nodes_changed,
             kernel: KernelTable::default(),
-            quarantine: Quarantine::new(recorder),
+            quarantine: Quarantine::new(recorder.clone()),
             checks: ServiceHealthServer::new(health.clone()),
             cleaned: Frontends::default(),
+            silent: watch::Sender::default(),
+            view: watch::Sender::default(),
+            recorder,
             health,
             metrics,
         }
@@ -109,9 +118,12 @@ impl Driver {
             .to_services(config.service_cidr.filter(|_| config.proxy_services || config.manage_routes));
         let (nodes, nodes_changed, period) =
             (self.nodes.clone(), self.nodes_changed.clone(), config.sync_period);
-        let replaced = Notify::new();
+        let (replaced, config, recorder) = (Notify::new(), config.clone(), self.recorder.clone());
+        let (silent, views) = (self.silent.clone(), self.view.subscribe());
         tokio::join!(
             self.sync_loop(&replaced),
+            probe_nodes(&config, &nodes, &silent),
+            addresses::run(views, config.hook.as_deref(), &recorder),
             routes.sync_loop(&nodes, &nodes_changed),
             host_ports::restore_loop(&replaced),
             watch_firewall(period),
@@ -122,6 +134,7 @@ impl Driver {
     /// because the program that removed the table may have removed other rules too.
     async fn sync_loop(&mut self, replaced: &Notify) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
+        let mut silent = self.silent.subscribe();
         loop {
             if !self.sync(replaced).await {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -131,6 +144,7 @@ impl Driver {
             tokio::select! {
                 biased;
                 () = self.kernel.wait_until_lost() => tracing::warn!("the rules were removed from the kernel, restoring them"),
+                _ = silent.changed() => {}
                 _ = tokio::time::timeout(self.config.sync_period, self.changed.notified()) => {}
             }
         }
@@ -153,7 +167,10 @@ impl Driver {
 
     async fn sync_rules(&mut self, own: Option<&Node>, replaced: &Notify) -> bool {
         let labels = own.and_then(|n| n.metadata.labels.as_ref());
+        let (nodes, silent) = (self.nodes.list(), self.silent.borrow().clone());
+        let is_silent = |node: &&Arc<Node>| routes::internal_ip(node).is_some_and(|ip| silent.contains(&ip));
         let node = NodeView {
+            silent: nodes.iter().filter(is_silent).filter_map(|node| node.metadata.name.clone()).collect(),
             name: self.config.hostname.clone(),
             zone: labels.and_then(|l| l.get("topology.kubernetes.io/zone")).cloned(),
         };
@@ -164,6 +181,7 @@ impl Driver {
         let options = options(&self.config, own);
         let places = node_port_addresses(&options, &local_addresses());
         let checks = service_health::plan(&services, &slices, &node.name);
+        let view = View::new(&services, &slices, &nodes, own, silent);
         let plan = |services: &[_]| {
             if !self.config.proxy_services {
                 return (base_chains::pod_table(&options), Frontends::default());
@@ -174,6 +192,9 @@ impl Driver {
         let applied = self.quarantine.apply(&mut self.kernel, services, plan).await;
         // A health check passes only after the rules are there.
         self.checks.sync(&checks, &places).await;
+        if applied.is_ok() {
+            self.view.send_replace(view);
+        }
         match applied {
             Ok((Applied::Everything, frontends)) => {
                 tracing::info!(services = self.services.len(), "applied all rules");
@@ -221,6 +242,17 @@ impl Driver {
                 false
             }
         }
+    }
+}
+
+/// Keeps `silent` current, unless the probes are turned off.
+async fn probe_nodes(config: &Config, nodes: &Informer<Node>, silent: &watch::Sender<Silent>) {
+    let is_other = |node: &&Arc<Node>| node.metadata.name.as_ref() != Some(&config.hostname);
+    let others =
+        || nodes.list().iter().filter(is_other).filter_map(|node| routes::internal_ip(node)).collect();
+    if config.probe_nodes {
+        let error = liveness::run(others, silent).await;
+        tracing::warn!(%error, "cannot ping other nodes, so a dead one gets connections until it is marked NotReady");
     }
 }
 

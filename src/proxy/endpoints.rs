@@ -2,7 +2,7 @@
 //!
 //! Invariants: terminating endpoints that are still serving receive traffic only if no endpoint is ready;
 //! other unready endpoints never do. A topology preference (same node or zone) is ignored if it would leave
-//! no endpoints.
+//! no endpoints, and so is the silence of nodes.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -19,6 +19,8 @@ pub struct NodeView {
     pub name: String,
     /// Value of its zone label.
     pub zone: Option<String>,
+    /// The names of the nodes that no longer answer this one.
+    pub silent: BTreeSet<String>,
 }
 
 /// The selected endpoints of a Service port.
@@ -37,15 +39,19 @@ struct Candidate<'a> {
     endpoint: &'a Endpoint,
 }
 
-impl Candidate<'_> {
-    fn ready(&self) -> bool {
-        self.endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
-    }
+pub(crate) fn is_ready(endpoint: &Endpoint) -> bool {
+    endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
+}
 
-    fn is_serving_terminating(&self) -> bool {
-        let conditions = self.endpoint.conditions.as_ref();
-        let ending = conditions.and_then(|c| c.terminating).unwrap_or(false);
-        ending && conditions.and_then(|c| c.serving).unwrap_or(true)
+pub(crate) fn is_serving_terminating(endpoint: &Endpoint) -> bool {
+    let conditions = endpoint.conditions.as_ref();
+    let ending = conditions.and_then(|c| c.terminating).unwrap_or(false);
+    ending && conditions.and_then(|c| c.serving).unwrap_or(true)
+}
+
+impl Candidate<'_> {
+    fn is_silent(&self, node: &NodeView) -> bool {
+        self.endpoint.node_name.as_ref().is_some_and(|name| node.silent.contains(name))
     }
 
     fn on(&self, node: &NodeView) -> bool {
@@ -71,21 +77,19 @@ pub(crate) fn choose(
     node: &NodeView,
     prefer_same_node: bool,
 ) -> Targets {
-    let all = candidates(slices, port);
+    let mut all = candidates(slices, port);
+    all.retain(|c| is_ready(c.endpoint) || is_serving_terminating(c.endpoint));
+    if all.iter().any(|c| !c.is_silent(node)) {
+        all.retain(|c| !c.is_silent(node));
+    }
     let usable = |on: &dyn Fn(&Candidate<'_>) -> bool| -> Vec<&Candidate<'_>> {
-        let ready: Vec<_> = all.iter().filter(|c| on(c) && c.ready()).collect();
-        if ready.is_empty() {
-            all.iter().filter(|c| on(c) && c.is_serving_terminating()).collect()
-        } else {
-            ready
-        }
+        let ready: Vec<_> = all.iter().filter(|c| on(c) && is_ready(c.endpoint)).collect();
+        if ready.is_empty() { all.iter().filter(|c| on(c)).collect() } else { ready }
     };
     let everywhere = usable(&|_| true);
     let addresses = |from: Vec<&Candidate<'_>>| from.into_iter().map(|c| c.address).collect();
     Targets {
-        serving: Endpoints::new(
-            all.iter().filter(|c| c.ready() || c.is_serving_terminating()).map(|c| c.address).collect(),
-        ),
+        serving: Endpoints::new(all.iter().map(|c| c.address).collect()),
         local: addresses(usable(&|c| c.on(node))),
         cluster: addresses(prefer_near(service, everywhere, node, prefer_same_node)),
     }
@@ -162,7 +166,11 @@ mod tests {
         let slice = json!({"metadata": {"name": "s-1"}, "addressType": "IPv4", "endpoints": endpoints,
             "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]});
         let slice = serde_json::from_value(slice).unwrap();
-        let node = NodeView { name: "w1".to_owned(), zone: Some("zone-w2".to_owned()) };
+        let node = NodeView {
+            name: "w1".to_owned(),
+            zone: Some("zone-w2".to_owned()),
+            silent: ["dead".to_owned()].into(),
+        };
         let got = choose(&service, &[&slice], ("http", "TCP"), &node, same_node);
         let text = |set: &std::collections::BTreeSet<std::net::SocketAddrV4>| -> Vec<String> {
             set.iter().map(|a| a.ip().to_string()).collect()
@@ -190,6 +198,18 @@ mod tests {
         let unstated = endpoint("10.0.0.5", "w1", json!({"ready": false, "terminating": true}));
         check(json!({}), &[unstated], false, &["10.0.0.5"], &["10.0.0.5"]);
         check(json!({}), &[], false, &[], &[]);
+    }
+
+    #[test]
+    fn a_silent_node_gets_connections_only_if_no_other_serves() {
+        let dead = || endpoint("10.0.0.1", "dead", json!({"ready": true}));
+        for (conditions, expect) in [
+            (json!({"ready": true}), "10.0.0.2"),
+            (json!({"ready": false, "terminating": true}), "10.0.0.2"),
+            (json!({"ready": false}), "10.0.0.1"),
+        ] {
+            check(json!({}), &[dead(), endpoint("10.0.0.2", "w2", conditions)], false, &[expect], &[]);
+        }
     }
 
     #[test]

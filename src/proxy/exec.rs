@@ -1,6 +1,6 @@
-//! Runs the programs that change the kernel: `nft`, `ip`, `bridge` and `portmap`.
+//! Runs the programs that change the kernel: `nft`, `ip`, `bridge` and `portmap`, and the hook of load balancers.
 //!
-//! No shell is involved. Arguments are constants, interface names, or addresses that were parsed and
+//! No shell is involved. Arguments are constants, interface names, this node's name, or addresses that were parsed and
 //! formatted again. Text from an API object is never passed as an argument.
 
 use std::process::Stdio;

@@ -75,6 +75,13 @@ pub struct Flags {
     /// flag of the same name. It must be in a directory that a reboot clears, such as /run.
     #[arg(long)]
     pub network_policy_gate_file: Option<PathBuf>,
+    /// Trireme only: ping the other nodes, and send no new connections to the pods of a node that has stopped answering.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
+    pub probe_nodes: bool,
+    /// Trireme only: program that routes a load balancer address to this node, in the place of ARP. Its arguments are
+    /// the address and the node's name.
+    #[arg(long, value_name = "FILE")]
+    pub load_balancer_hook: Option<PathBuf>,
     /// Remove all rules and routes of this proxy, and exit.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub cleanup: bool,
@@ -103,6 +110,8 @@ pub struct Config {
     pub(crate) proxy_services: bool,
     pub(crate) enforce_network_policy: bool,
     pub(crate) gate: Option<PathBuf>,
+    pub(crate) probe_nodes: bool,
+    pub(crate) hook: Option<PathBuf>,
     pub(crate) cleanup: bool,
 }
 
@@ -173,6 +182,8 @@ impl Config {
             proxy_services: flags.proxy_services,
             enforce_network_policy: flags.enforce_network_policy,
             gate: flags.network_policy_gate_file,
+            probe_nodes: flags.probe_nodes && flags.proxy_services,
+            hook: flags.load_balancer_hook,
             cleanup: flags.cleanup,
         })
     }

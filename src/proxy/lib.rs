@@ -4,15 +4,17 @@
 //! informers ─► rules::plan ──► Ruleset ─► quarantine ─► nft: one transaction ─► conntrack: stale entries
 //! informers ─► policy::plan ─► Table ───► quarantine ─► nft: one transaction ─► gate: pods may start
 //! informer ──► routes::plan ─► Changes ─► ip
+//! informers, liveness ─► addresses: ARP, or a hook
 //! ```
 //!
 //! Invariants:
 //! - A connection to a Service reaches a ready endpoint or is refused.
-//! - An endpoint gets no new connections once it is removed from its EndpointSlice.
+//! - An endpoint gets no new connections once it is removed from its EndpointSlice, or its node is silent.
 //! - An object whose rules are rejected does not affect the rules of other objects.
 //! - Rules change atomically, are restored when another program removes them, and stay when the proxy exits.
 //! - Session affinity outlasts a restart of the proxy, and any other replacement of the table by the proxy.
 
+mod addresses;
 mod affinity;
 mod base_chains;
 mod conntrack;
@@ -24,6 +26,7 @@ mod frontends;
 mod health;
 mod host_ports;
 mod latency;
+mod liveness;
 mod netlink;
 mod nft;
 mod overlay;
@@ -103,7 +106,7 @@ pub enum Error {
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let config = Config::new(flags)?;
     if config.cleanup {
-        for table in [TABLE, base_chains::POD_TABLE, policy::TABLE] {
+        for table in [TABLE, base_chains::POD_TABLE, policy::TABLE, addresses::TABLE] {
             nft::remove(table).await?;
         }
         return routes::cleanup().await;

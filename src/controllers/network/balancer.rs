@@ -1,10 +1,11 @@
-//! Load balancers without a cloud provider: LoadBalancer Services get the nodes' addresses, where kube-proxy forwards
-//! their ports. Services with another loadBalancerClass are ignored. There are no external resources, so no finalizer
-//! is needed. The API server clears the addresses when the type changes.
+//! Load balancers without a cloud provider: a LoadBalancer Service gets an address of the cluster's `pool`, or else the
+//! addresses of the `nodes`, and kube-proxy forwards its ports. Services with another loadBalancerClass are ignored. There
+//! are no external resources, so no finalizer is needed. The API server clears the addresses when the type changes.
 //!
-//! Invariants: a Service gets addresses only if it has all its ports (`ports`), and keeps a port against later users.
+//! Invariants: a Service gets the nodes' addresses only if it has all its `ports`, and keeps a port against later users.
 
 mod nodes;
+mod pool;
 mod ports;
 
 use std::{
@@ -13,12 +14,17 @@ use std::{
     time::Duration,
 };
 
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, PortStatus, Service};
+use k8s_openapi::{
+    api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, PortStatus, Service},
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+};
+use meta::rules::load_balancer::{ASSIGNED, assigned};
 use parking_lot::Mutex;
 
 use self::{
     nodes::{Placement, address, host_ports, is_local, is_master},
-    ports::{Grant, Port, RESERVED, has_our_class, ingress, is_ours, reservation},
+    pool::{Assignment, Pool},
+    ports::{Grant, Port, RESERVED, has_our_class, ingress, is_ours, requested},
 };
 use crate::framework::{
     controller::{Action, Context, Controller, Key, Plan, Severity, elapsed, event, update},
@@ -40,21 +46,24 @@ impl Controller for Balancer {
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         let all = stores.services.all();
         all.iter()
-            .filter(|s| has_our_class(s) || reservation(s).is_some())
+            .filter(|s| has_our_class(s) || record(s).is_some())
             .map(|s| Key::of_meta(&s.metadata))
             .collect()
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
         match change {
-            // Other Services may be waiting for this Service's ports.
-            Change::Service(d) if d.differs(|s| (&s.spec, &s.metadata.uid, is_ours(s), reservation(s))) => {
+            // Other Services may be waiting for this Service's ports or its address.
+            Change::Service(d)
+                if d.differs(|s| (&s.spec, &s.metadata.uid, is_ours(s), record(s), pool::inputs(s))) =>
+            {
                 let mut keys = self.keys(stores);
                 keys.push(d.key());
                 keys
             }
             Change::Service(d) => vec![d.key()],
             Change::Node(d) if d.differs(|node| (address(node), is_master(node))) => self.keys(stores),
+            Change::ClusterInfo => self.keys(stores),
             Change::Pod(d) if d.differs(host_ports) => self.keys(stores),
             Change::EndpointSlice(d) => {
                 let named = d.both().filter_map(|slice| {
@@ -70,8 +79,14 @@ impl Controller for Balancer {
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let (mut plan, mut warnings) = (Plan::none(), Vec::new());
+        let pool = Pool::of(context.stores);
         match context.stores.services.get(key) {
-            Some(service) if is_ours(&service) => balance(context, &service, &mut plan, &mut warnings),
+            Some(service) if pool.serves(&service) => {
+                if let Some(assignment) = pool.assign(context.stores).remove(key) {
+                    assign(context, &service, assignment, &mut plan, &mut warnings);
+                }
+            }
+            Some(service) if is_ours(&service) => balance(context, &service, &pool, &mut plan, &mut warnings),
             Some(service) => plan.actions.extend(release(&service)),
             None => {}
         }
@@ -92,24 +107,65 @@ fn is_same(a: &Action, b: &Action) -> bool {
     matches!((a, b), (Action::Event(a), Action::Event(b)) if a.about.uid == b.about.uid && a.message == b.message)
 }
 
-/// Plans the status of one of this controller's Services, and collects the warnings that apply to it.
-fn balance(context: &Context<'_>, service: &Service, plan: &mut Plan, warnings: &mut Vec<Action>) {
-    let grant = Grant::of(service, &context.stores.services.all(), context.now);
-    let Placement { addresses, conflict, shadowed } = match &grant.conflict {
-        None => nodes::place(context.stores, service, &grant),
-        conflict => Placement { conflict: conflict.clone(), ..Placement::default() },
+/// Plans the status of a Service that the pool serves.
+fn assign(
+    context: &Context<'_>,
+    service: &Service,
+    assignment: Assignment,
+    plan: &mut Plan,
+    warnings: &mut Vec<Action>,
+) {
+    let condition = |address: &Ipv4Addr| match record(service) {
+        Some(known) if assigned(service) == Some(*address) => known.clone(),
+        _ => Condition {
+            type_: ASSIGNED.into(),
+            status: "True".into(),
+            reason: "Assigned".into(),
+            message: address.to_string(),
+            last_transition_time: Time(context.now),
+            observed_generation: None,
+        },
     };
-    let changed = with_status(service, Some(&addresses), Some(&grant));
-    if (ingress(&changed), reservation(&changed)) != (ingress(service), reservation(service)) {
-        plan.act(update(&changed, "status"));
+    let entries = entries(assignment.iter(), &requested(service));
+    publish(service, &with_status(service, Some(entries), assignment.iter().map(condition).next()), plan);
+    warnings.extend(assignment.err().map(|why| failure(service, &why)));
+}
+
+/// Writes the status of `changed`, unless `service` has it already.
+fn publish(service: &Service, changed: &Service, plan: &mut Plan) {
+    if (ingress(changed), record(changed)) != (ingress(service), record(service)) {
+        plan.act(update(changed, "status"));
     }
-    if !addresses.is_empty() && ingress(&changed) != ingress(service) {
+    if !ingress(changed).is_empty() && ingress(changed) != ingress(service) {
         let (reason, message) = match ingress(service) {
             [] => ("EnsuredLoadBalancer", "Ensured load balancer"),
             _ => ("UpdatedLoadBalancer", "Updated load balancer with new hosts"),
         };
         plan.act(event(service, Severity::Normal, reason, message.into()));
     }
+}
+
+fn failure(service: &Service, why: &str) -> Action {
+    let message = format!("Error syncing load balancer: {why}");
+    event(service, Severity::Warning, "SyncLoadBalancerFailed", message)
+}
+
+/// Plans the status of a Service that gets the nodes' addresses, and collects the warnings that apply to it.
+fn balance(
+    context: &Context<'_>,
+    service: &Service,
+    pool: &Pool,
+    plan: &mut Plan,
+    warnings: &mut Vec<Action>,
+) {
+    let uses_nodes = |other: &Service| is_ours(other) && !pool.serves(other);
+    let grant = Grant::of(service, &context.stores.services.all(), uses_nodes, context.now);
+    let Placement { addresses, conflict, shadowed } = match &grant.conflict {
+        None => nodes::place(context.stores, service, &grant),
+        conflict => Placement { conflict: conflict.clone(), ..Placement::default() },
+    };
+    let entries = entries(addresses.iter(), &grant.ports.keys().cloned().collect());
+    publish(service, &with_status(service, Some(entries), grant.condition()), plan);
     for (pod, port) in shadowed {
         let message = format!(
             "hostPort {port} gets no traffic: Service {} had it first",
@@ -121,47 +177,66 @@ fn balance(context: &Context<'_>, service: &Service, plan: &mut Plan, warnings: 
         return;
     }
     let age = service.metadata.creation_timestamp.as_ref().map(|at| elapsed(at.0, context.now));
-    let warning = |reason, message| event(service, Severity::Warning, reason, message);
     match (
         conflict,
         age.and_then(|age| ENDPOINTS_GRACE_PERIOD.checked_sub(age)).filter(|left| !left.is_zero()),
     ) {
-        (Some(taken), _) => {
-            warnings.push(warning("SyncLoadBalancerFailed", format!("Error syncing load balancer: {taken}")))
-        }
+        (Some(taken), _) => warnings.push(failure(service, &taken)),
         (None, Some(left)) => plan.requeue_in(left),
-        (None, None) => warnings.push(warning("UnAvailableLoadBalancer", NO_NODES.to_owned())),
+        (None, None) => {
+            warnings.push(event(service, Severity::Warning, "UnAvailableLoadBalancer", NO_NODES.into()))
+        }
     }
 }
 
-/// Removes the reservation of a Service that has changed its type or is being deleted. The addresses of another
-/// load balancer stay.
+/// Removes the record of a Service that has changed its type or is being deleted. The addresses of another load
+/// balancer stay.
 fn release(service: &Service) -> Option<Action> {
-    reservation(service)?;
-    let none = BTreeSet::new();
-    Some(update(&with_status(service, has_our_class(service).then_some(&none), None), "status"))
+    record(service)?;
+    Some(update(&with_status(service, has_our_class(service).then(Vec::new), None), "status"))
 }
 
-/// The Service with the reservation of `grant` in its status, and with these addresses unless they are `None`.
-fn with_status(service: &Service, addresses: Option<&BTreeSet<Ipv4Addr>>, grant: Option<&Grant>) -> Service {
-    let mut status = service.status.clone().unwrap_or_default();
-    let wanted = grant.and_then(Grant::condition);
-    if reservation(service) != wanted.as_ref() {
-        let others = status.conditions.into_iter().flatten().filter(|condition| condition.type_ != RESERVED);
-        status.conditions = Some(others.chain(wanted).collect::<Vec<_>>()).filter(|all| !all.is_empty());
-    }
-    // kube-proxy serves only the listed ports, so that an edit of the spec cannot take a port from its user.
+fn is_record(condition: &Condition) -> bool {
+    [RESERVED, ASSIGNED].contains(&condition.type_.as_str())
+}
+
+/// The condition with the Service's ports of the nodes, or with its address of the pool.
+fn record(service: &Service) -> Option<&Condition> {
+    service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| is_record(condition))
+}
+
+/// The entries of `status.loadBalancer`. kube-proxy serves only the listed ports, so that an edit of the spec cannot
+/// take a port from its user.
+fn entries<'a>(
+    addresses: impl Iterator<Item = &'a Ipv4Addr>,
+    ports: &BTreeSet<Port>,
+) -> Vec<LoadBalancerIngress> {
     let port = |port: &Port| PortStatus { port: port.number, protocol: port.protocol.clone(), error: None };
-    let one = |address: &Ipv4Addr| LoadBalancerIngress {
+    let entry = |address: &Ipv4Addr| LoadBalancerIngress {
         ip: Some(address.to_string()),
         ip_mode: Some("VIP".into()),
-        ports: grant.map(|grant| grant.ports.keys().map(port).collect()),
+        ports: Some(ports.iter().map(port).collect()),
         hostname: None,
     };
-    let wanted = addresses.map(|addresses| addresses.iter().map(one).collect::<Vec<_>>());
-    if let Some(wanted) = wanted.filter(|wanted| wanted.as_slice() != ingress(service)) {
+    addresses.map(entry).collect()
+}
+
+/// The Service with `wanted` as its record, and with these entries unless they are `None`.
+fn with_status(
+    service: &Service,
+    entries: Option<Vec<LoadBalancerIngress>>,
+    wanted: Option<Condition>,
+) -> Service {
+    let mut status = service.status.clone().unwrap_or_default();
+    let mut conditions = status.conditions.take().unwrap_or_default();
+    if !conditions.iter().filter(|condition| is_record(condition)).eq(&wanted) {
+        conditions.retain(|condition| !is_record(condition));
+        conditions.extend(wanted);
+    }
+    status.conditions = Some(conditions).filter(|all| !all.is_empty());
+    if let Some(entries) = entries.filter(|entries| entries.as_slice() != ingress(service)) {
         status.load_balancer =
-            Some(LoadBalancerStatus { ingress: Some(wanted).filter(|all| !all.is_empty()) });
+            Some(LoadBalancerStatus { ingress: Some(entries).filter(|all| !all.is_empty()) });
     }
     Service { status: Some(status), ..service.clone() }
 }

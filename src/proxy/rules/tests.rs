@@ -21,7 +21,7 @@ fn endpoints(list: &[(&str, &str)]) -> Value {
 }
 
 fn rules(service: &Value, endpoints: &Value) -> Ruleset {
-    let node = NodeView { name: "w1".to_owned(), zone: None };
+    let node = NodeView { name: "w1".to_owned(), ..NodeView::default() };
     let options = Options { cluster_cidr: Some("10.244.0.0/16".parse().unwrap()), ..Options::default() };
     let service = Arc::new(serde_json::from_value(service.clone()).unwrap());
     let slice = Arc::new(serde_json::from_value(endpoints.clone()).unwrap());

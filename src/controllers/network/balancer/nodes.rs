@@ -18,6 +18,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use meta::rules::load_balancer::EXCLUDED;
 
 use super::ports::{Grant, Port, in_use_message, ingress, requested, reserved};
 use crate::{
@@ -29,8 +30,6 @@ use crate::{
     node,
 };
 
-/// Label that excludes a node.
-pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Taint of nodes that the cluster autoscaler is about to delete.
 const AUTOSCALER_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Label of masters.

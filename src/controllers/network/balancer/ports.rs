@@ -16,11 +16,14 @@ use k8s_openapi::{
     api::core::v1::{LoadBalancerIngress, Service, ServicePort},
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
+use meta::rules::load_balancer::assigned;
 
 use crate::framework::controller::Key;
 
-/// The loadBalancerClass of this controller. It also handles Services without a class.
+/// The loadBalancerClass of Services that get the nodes' addresses even if the cluster has a pool.
 pub(super) const CLASS: &str = "trireme.io/node";
+/// The loadBalancerClass of Services that wait for an address of the pool even if the cluster has none.
+pub(super) const POOL_CLASS: &str = "trireme.io/pool";
 /// The type of the condition whose message lists the reserved ports. A port that was reserved after the condition's
 /// lastTransitionTime has its own time: `80/TCP, 443/TCP since 2026-01-01T12:00:00Z`.
 pub(super) const RESERVED: &str = "trireme.io/PortsReserved";
@@ -64,11 +67,14 @@ pub(super) fn in_use_message(port: &Port, user: &str) -> String {
     format!("port {port} of the nodes is taken by {user}")
 }
 
-/// Whether a Service is of type LoadBalancer and has this controller's class.
+pub(super) fn class(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.load_balancer_class.as_deref()
+}
+
+/// Whether a Service is of type LoadBalancer, and has one of this controller's classes or none.
 pub(super) fn has_our_class(service: &Service) -> bool {
-    let spec = service.spec.as_ref();
-    spec.and_then(|s| s.type_.as_deref()) == Some("LoadBalancer")
-        && spec.and_then(|s| s.load_balancer_class.as_deref()).is_none_or(|class| class == CLASS)
+    service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer")
+        && class(service).is_none_or(|class| [CLASS, POOL_CLASS].contains(&class))
 }
 
 /// Whether this controller gives the Service addresses.
@@ -91,7 +97,7 @@ pub(super) fn requested(service: &Service) -> BTreeSet<Port> {
 }
 
 /// The condition that records the Service's reservation.
-pub(super) fn reservation(service: &Service) -> Option<&Condition> {
+fn reservation(service: &Service) -> Option<&Condition> {
     service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == RESERVED)
 }
 
@@ -108,7 +114,7 @@ pub(super) fn reserved(service: &Service) -> BTreeMap<Port, Option<Timestamp>> {
             };
             condition.message.split(", ").filter_map(read).collect()
         }
-        None if ingress(service).is_empty() => BTreeMap::new(),
+        None if ingress(service).is_empty() || assigned(service).is_some() => BTreeMap::new(),
         None => requested.into_iter().map(|port| (port, None)).collect(),
     }
 }
@@ -122,9 +128,14 @@ pub(super) struct Grant {
 }
 
 impl Grant {
-    /// Distributes the ports among `all` Services, and returns the share of `service`.
-    pub(super) fn of(service: &Service, all: &[Arc<Service>], now: Timestamp) -> Self {
-        let (users, key) = (users(all), Key::of_meta(&service.metadata));
+    /// Distributes the ports among those of `all` Services that use the nodes, and returns the share of `service`.
+    pub(super) fn of(
+        service: &Service,
+        all: &[Arc<Service>],
+        uses_nodes: impl Fn(&Service) -> bool,
+        now: Timestamp,
+    ) -> Self {
+        let (users, key) = (users(all, uses_nodes), Key::of_meta(&service.metadata));
         // The API keeps whole seconds.
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
         let (reserved, mut ports, mut conflict) = (reserved(service), BTreeMap::new(), None);
@@ -177,13 +188,13 @@ impl PortOwner {
     }
 }
 
-fn users(all: &[Arc<Service>]) -> BTreeMap<Port, PortOwner> {
+fn users(all: &[Arc<Service>], uses_nodes: impl Fn(&Service) -> bool) -> BTreeMap<Port, PortOwner> {
     let host = |(number, protocol, name): &(i32, &str, &str)| {
         (Port::new(*number, Some(protocol)), PortOwner { service: None, name: (*name).to_owned() })
     };
     let mut users: BTreeMap<Port, PortOwner> =
         all.iter().flat_map(|service| node_ports(service)).chain(HOST_PORTS.iter().map(host)).collect();
-    let mut ours: Vec<&Service> = all.iter().map(Arc::as_ref).filter(|service| is_ours(service)).collect();
+    let mut ours: Vec<&Service> = all.iter().map(Arc::as_ref).filter(|service| uses_nodes(service)).collect();
     // Two Services have a reservation for the same port only if one was written from an outdated cache.
     ours.sort_by_cached_key(|service| {
         let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);

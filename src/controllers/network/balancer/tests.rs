@@ -1,9 +1,12 @@
 //! Addresses and reservations for given Services, nodes and pods.
 
+mod pool;
+
 use k8s_openapi::api::{apps::v1::DaemonSet, core::v1::Node, discovery::v1::EndpointSlice};
+use meta::rules::load_balancer::EXCLUDED;
 use serde_json::{Value, json};
 
-use super::{nodes::EXCLUDED, ports::CLASS, *};
+use super::{ports::CLASS, *};
 use crate::common::slim_pod::Pod;
 use crate::framework::testing::{NOON, at, cluster_meta, context, load, merge, meta};
 
@@ -191,7 +194,7 @@ fn a_failed_edit_does_not_release_the_other_ports() {
     assert_eq!([addresses(&stores, "web"), addresses(&stores, "old")], [NONE, NONE]);
     edit(&stores, "web", json!({"spec": {"type": "ClusterIP"}}));
     addresses(&stores, "web");
-    assert_eq!(reservation(&stores.services.named("ns", "web").unwrap()), None);
+    assert_eq!(record(&stores.services.named("ns", "web").unwrap()), None);
     assert_eq!(addresses(&stores, "old"), BOTH);
 }
 
@@ -228,7 +231,7 @@ fn each_port_has_its_own_time_of_reservation() {
     edit(&stores, "web", with_ports(&[80, 443]));
     assert_eq!(sync(&Balancer::default(), &stores, "web", EVENING).0, BOTH[..1]);
     let web = stores.services.named("ns", "web").unwrap();
-    assert_eq!(reservation(&web).unwrap().message, format!("80/TCP, 443/TCP since {EVENING}"));
+    assert_eq!(record(&web).unwrap().message, format!("80/TCP, 443/TCP since {EVENING}"));
     assert_eq!(addresses(&stores, "web"), BOTH[..1], "the times are read from the condition");
 }
 

@@ -180,7 +180,7 @@ fn check(tables: impl Fn(&mut Random) -> [Table; 2] + Sync) {
 #[test]
 fn any_services_make_valid_rules() {
     check(|random| {
-        let (node, options) = (NodeView { name: "node".into(), zone: None }, random.options());
+        let (node, options) = (NodeView { name: "node".into(), ..NodeView::default() }, random.options());
         [(); 2].map(|()| {
             let (services, slices): (Vec<_>, Vec<_>) = (0..10).map(|index| random.service(index)).unzip();
             plan(&read(services), &read(slices), &node, &options).table

@@ -39,7 +39,7 @@ fn ruleset(spec: Value, endpoints: &[(&str, &str)], options: &Options) -> Rulese
     let slice = json!({"metadata": {"name": "web-1", "namespace": "default",
         "labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4", "endpoints": list,
         "ports": [{"port": 8080, "protocol": protocol}]});
-    let node = NodeView { name: "node".to_owned(), zone: None };
+    let node = NodeView { name: "node".to_owned(), ..NodeView::default() };
     let service = Arc::new(serde_json::from_value(service).unwrap());
     let slice = Arc::new(serde_json::from_value(slice).unwrap());
     plan(&[service], &[slice], &node, options)

@@ -1,0 +1,50 @@
+//! Keeps TCP connections alive when an address leaves a live node: its successor passes their packets on to it.
+//!
+//! Only the former node knows the endpoints of these connections. It answers the clients directly.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use crate::nft::KernelTable;
+use crate::table::Table;
+
+pub(crate) const TABLE: &str = "trireme-handover";
+const CHAIN: &str = "prerouting";
+const MAP: &str = "predecessors";
+/// The packets of connections that this node has not seen begin. Other invalid ones may belong to a connection that it
+/// knows, which the former node would reset.
+const UNKNOWN: [&str; 2] =
+    ["tcp flags & syn == 0 ct state new", "tcp flags & (fin | rst) != 0 ct state invalid"];
+
+/// The table in the kernel.
+#[derive(Default)]
+pub(super) struct Handover {
+    kernel: KernelTable,
+    /// `None` until the table of an earlier run has been replaced.
+    applied: Option<BTreeMap<Ipv4Addr, Ipv4Addr>>,
+}
+
+impl Handover {
+    /// Sets the former node of each address. A failure only breaks connections, so it does not delay the move.
+    pub(super) async fn set(&mut self, predecessors: BTreeMap<Ipv4Addr, Ipv4Addr>) {
+        if self.applied.as_ref() == Some(&predecessors) {
+            return;
+        }
+        self.kernel.check();
+        if let Err(error) = self.kernel.apply(table(&predecessors)).await {
+            tracing::warn!(%error, "cannot pass connections on to an address's former node, so a move resets them");
+        }
+        self.applied = Some(predecessors);
+    }
+}
+
+fn table(predecessors: &BTreeMap<Ipv4Addr, Ipv4Addr>) -> Table {
+    // The chain runs after connection tracking, and before NAT.
+    let chain = format!("add chain ip {TABLE} {CHAIN} {{ type filter hook prerouting priority mangle ; }}");
+    let rule = |packets| format!("add rule ip {TABLE} {CHAIN} {packets} dup to ip daddr map @{MAP} drop");
+    let base = [chain].into_iter().chain(UNKNOWN.map(rule)).collect();
+    let mut table = Table { name: TABLE, main: CHAIN, base, ..Table::default() };
+    table.declare(MAP, "map", "{ type ipv4_addr : ipv4_addr ; }");
+    predecessors.iter().for_each(|(address, node)| table.put(MAP, address.to_string(), &node.to_string()));
+    table
+}

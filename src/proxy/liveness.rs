@@ -1,0 +1,195 @@
+//! Finds the nodes that are dead or cut off from this one, by ICMP echo requests.
+//!
+//! A node's kernel answers, so the result depends neither on the masters nor on the components of that node.
+//!
+//! Invariant: a node that has never answered is not called silent, because a firewall may be in the way.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+/// The time between two requests to one node.
+const ROUND: Duration = Duration::from_millis(300);
+/// The shortest time between any two requests. With more than 60 nodes, a round takes longer.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+/// The number of unanswered requests in a row after which a node is silent.
+const MAX_MISSES: u8 = 4;
+/// The time for which a node that answers again still counts as silent: after a reboot, its kubelet must first report
+/// that the pods are not ready.
+const HOLD_DOWN: Duration = Duration::from_secs(10);
+/// ICMP message types.
+const ECHO_REPLY: u8 = 0;
+const ECHO_REQUEST: u8 = 8;
+
+/// The addresses of the silent nodes.
+pub(crate) type Silent = BTreeSet<Ipv4Addr>;
+
+/// The answers of one node.
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    /// The number of requests since its last answer; `None` if it has never answered.
+    requests: Option<u8>,
+    /// The end of its hold-down.
+    trusted_at: Option<Instant>,
+}
+
+impl Peer {
+    fn record_request(&mut self) {
+        self.requests = self.requests.map(|count| count.saturating_add(1));
+    }
+
+    fn record_answer(&mut self, now: Instant) {
+        if self.has_missed() {
+            self.trusted_at = Some(now + HOLD_DOWN);
+        }
+        self.requests = Some(0);
+    }
+
+    /// The latest request is not a miss yet.
+    fn has_missed(&self) -> bool {
+        self.requests.is_some_and(|count| count > MAX_MISSES)
+    }
+
+    fn is_silent(&self, now: Instant) -> bool {
+        self.has_missed() || self.trusted_at.is_some_and(|at| now < at)
+    }
+}
+
+/// Probes the addresses that `nodes` returns, and keeps `silent` current. Returns only if it cannot open its socket.
+pub(crate) async fn run(nodes: impl Fn() -> Vec<Ipv4Addr>, silent: &watch::Sender<Silent>) -> io::Error {
+    let echo = match Echo::open() {
+        Ok(echo) => echo,
+        Err(error) => return error,
+    };
+    let mut peers: BTreeMap<Ipv4Addr, Peer> = BTreeMap::new();
+    loop {
+        let known = |address| (address, peers.get(&address).copied().unwrap_or_default());
+        peers = nodes().into_iter().map(known).collect();
+        silent.send_if_modified(|all| all.extract_if(.., |address| !peers.contains_key(address)).count() > 0);
+        let pause = MIN_PAUSE.max(ROUND / u32::try_from(peers.len().max(1)).unwrap_or(u32::MAX));
+        if peers.is_empty() {
+            tokio::time::sleep(ROUND).await;
+        }
+        for address in Vec::from_iter(peers.keys().copied()) {
+            let peer = peers.entry(address).or_default();
+            if echo.send(address) {
+                peer.record_request();
+            }
+            publish(silent, address, peer.is_silent(Instant::now()));
+            let next = Instant::now() + pause;
+            while let Some(from) = echo.receive_until(next).await {
+                peers.entry(from).and_modify(|peer| peer.record_answer(Instant::now()));
+            }
+        }
+    }
+}
+
+fn publish(silent: &watch::Sender<Silent>, node: Ipv4Addr, is_silent: bool) {
+    match (
+        is_silent,
+        silent.send_if_modified(|all| if is_silent { all.insert(node) } else { all.remove(&node) }),
+    ) {
+        (true, true) => {
+            tracing::warn!(%node, "a node no longer answers pings, so its pods get no new connections")
+        }
+        (false, true) => tracing::info!(%node, "a node answers pings again"),
+        (_, false) => {}
+    }
+}
+
+/// A raw ICMP socket, and the request that it sends.
+struct Echo {
+    /// A raw socket has the same calls as one for UDP.
+    socket: UdpSocket,
+    request: [u8; 16],
+}
+
+impl Echo {
+    fn open() -> io::Result<Self> {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let raw = socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::ICMP))?;
+        Ok(Self { socket: UdpSocket::from_std(raw.into())?, request: request(rand::random()) })
+    }
+
+    /// Returns false if the socket's buffer is full, which says nothing about this node.
+    fn send(&self, to: Ipv4Addr) -> bool {
+        let sent = self.socket.try_send_to(&self.request, (to, 0).into());
+        !sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// The sender of the next reply; `None` at the deadline.
+    async fn receive_until(&self, deadline: Instant) -> Option<Ipv4Addr> {
+        let mut packet = [0; 128];
+        loop {
+            let received = tokio::select! {
+                received = self.socket.recv_from(&mut packet) => received,
+                () = sleep_until(deadline) => return None,
+            };
+            if let Ok((length, from)) = received
+                && let IpAddr::V4(from) = from.ip()
+                && is_reply(&packet[..length], &self.request)
+            {
+                return Some(from);
+            }
+        }
+    }
+}
+
+/// An echo request. Its identifier, sequence number and data are random, so that a pod cannot answer for a dead node.
+fn request(random: [u8; 12]) -> [u8; 16] {
+    let mut message = [0; 16];
+    message[0] = ECHO_REQUEST;
+    message[4..].copy_from_slice(&random);
+    let words = message.as_chunks().0.iter().map(|word| u16::from_be_bytes(*word));
+    let sum = words.fold(0, |sum: u16, word| {
+        let (sum, carry) = sum.overflowing_add(word);
+        sum + u16::from(carry)
+    });
+    message[2..4].copy_from_slice(&(!sum).to_be_bytes());
+    message
+}
+
+/// Whether an IP packet is the reply to `request`.
+fn is_reply(packet: &[u8], request: &[u8; 16]) -> bool {
+    let message = packet.first().and_then(|first| packet.get(usize::from(first & 0xf) * 4..));
+    message
+        .is_some_and(|message| message.first() == Some(&ECHO_REPLY) && message.get(4..) == request.get(4..))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_silent_from_its_fourth_miss_until_it_has_answered_for_a_while() {
+        let (mut peer, now) = (Peer::default(), Instant::now());
+        let ask = |peer: &mut Peer, times: u16| {
+            (0..times).for_each(|_| peer.record_request());
+            peer.is_silent(now)
+        };
+        assert!(!ask(&mut peer, 300), "it has never answered");
+        peer.record_answer(now);
+        assert!(!ask(&mut peer, 4));
+        peer.record_answer(now);
+        assert!(ask(&mut peer, 5) && ask(&mut peer, 300));
+        peer.record_answer(now);
+        assert_eq!([now, now + HOLD_DOWN].map(|time| peer.is_silent(time)), [true, false]);
+    }
+
+    #[test]
+    fn only_the_reply_to_our_request_counts() {
+        let request = request([0xff; 12]);
+        assert_eq!(request[..4], [8, 0, 0xf7, 0xff]);
+        let packet = |kind: u8, data: u8| [&[0x45; 20][..], &[kind, 0, 0, 0], &[data; 12]].concat();
+        assert!(is_reply(&packet(ECHO_REPLY, 0xff), &request));
+        for other in [packet(ECHO_REQUEST, 0xff), packet(ECHO_REPLY, 1), vec![0x4f; 30], Vec::new()] {
+            assert!(!is_reply(&other, &request), "{other:?}");
+        }
+    }
+}
