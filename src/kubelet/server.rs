@@ -148,7 +148,10 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/metrics/probes", get(metrics::probes))
         .route("/metrics/resource", get(metrics::resource))
         .route("/stats/summary", get(stats::summary))
-        .route("/local-volumes/{name}", delete(local_volumes::remove).get(local_volumes::check))
+        .route(
+            "/local-volumes/{name}",
+            delete(local_volumes::remove).get(local_volumes::check).put(local_volumes::restore),
+        )
         .with_state(app)
         .merge(health::slis_router(checks.clone()))
         .merge(health::router(checks))

@@ -27,6 +27,7 @@ mod provisioned;
 mod setup;
 mod sharing;
 pub(crate) mod subpath;
+mod trash;
 mod tree;
 mod users;
 

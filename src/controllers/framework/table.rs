@@ -142,7 +142,10 @@ const CONTROLLERS: &[Row] = &[
         // volume from being bound twice.
         workers: |_| 10,
         make: |p| {
-            enabled(volume::binder::Binder { provisions: p.config.flags.volumes.enable_dynamic_provisioning })
+            let flags = &p.config.flags.volumes;
+            let (provisions, retention) =
+                (flags.enable_dynamic_provisioning, flags.deleted_local_volume_retention);
+            enabled(volume::binder::Binder { provisions, retention })
         },
     },
     Row {

@@ -2,7 +2,7 @@
 //!
 //! Any change that could let a pending claim bind enqueues that claim. Namespaced keys are claims; others are volumes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use meta::rules::storage::{
@@ -19,6 +19,8 @@ use crate::framework::{
 pub(crate) struct Binder {
     /// `--enable-dynamic-provisioning`.
     pub(crate) provisions: bool,
+    /// `--deleted-local-volume-retention`.
+    pub(crate) retention: Duration,
 }
 
 impl Controller for Binder {
@@ -51,7 +53,8 @@ impl Controller for Binder {
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         if key.namespace.is_empty() {
             let volume = context.stores.pvs.get(key);
-            return volume.map_or_else(Plan::none, |volume| reclaim::reconcile(context, &volume));
+            return volume
+                .map_or_else(Plan::none, |volume| reclaim::reconcile(context, &volume, self.retention));
         }
         let claim = context.stores.pvcs.get(key);
         claim.map_or_else(Plan::none, |claim| claim::reconcile(context, &claim, self.provisions))

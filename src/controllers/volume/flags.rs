@@ -10,6 +10,9 @@ pub struct VolumeFlags {
     /// Enable dynamic provisioning of PersistentVolumes according to a claim's StorageClass.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub enable_dynamic_provisioning: bool,
+    /// Trireme only: time for which a node keeps the data of a deleted local volume, unless its disk runs short.
+    #[arg(long, default_value = "0s", value_parser = serve::flags::duration)]
+    pub deleted_local_volume_retention: Duration,
     /// Number of pods with generic ephemeral volumes that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_ephemeralvolume_syncs: usize,

@@ -29,12 +29,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const FAILED: &str = "VolumeFailedDelete";
 
-/// Plans the next step for a volume.
-pub(super) fn reconcile(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
+/// Plans the next step for a volume. Its node keeps the data of a deleted local volume for `retention`.
+pub(super) fn reconcile(context: &Context<'_>, volume: &PersistentVolume, retention: Duration) -> Plan {
     if let Some(action) = sync_deletion_finalizer(volume) {
         return Plan::of(vec![action]);
     }
-    let Some(claim) = claim_of(volume) else { return sync_unclaimed(context, volume) };
+    let Some(claim) = claim_of(volume) else { return sync_unclaimed(context, volume, retention) };
     let Some(uid) = claim.uid.as_deref().filter(|uid| !uid.is_empty()) else {
         return plan_of(set_phase(volume, "Available", None));
     };
@@ -42,8 +42,8 @@ pub(super) fn reconcile(context: &Context<'_>, volume: &PersistentVolume) -> Pla
         Key::new(claim.namespace.as_deref().unwrap_or_default(), claim.name.as_deref().unwrap_or_default());
     let known = context.stores.pvcs.get(&key).filter(|c| c.metadata.uid.as_deref() == Some(uid));
     match known {
-        Some(claim) => sync_claimed(context, volume, &claim),
-        None => sync_missing_claim(context, volume, key, uid),
+        Some(claim) => sync_claimed(context, volume, &claim, retention),
+        None => sync_missing_claim(context, volume, key, uid, retention),
     }
 }
 
@@ -66,16 +66,21 @@ fn sync_deletion_finalizer(volume: &PersistentVolume) -> Option<Action> {
     changes.then(|| set_finalizer(volume, DELETION_FINALIZER, wanted))
 }
 
-fn sync_unclaimed(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
+fn sync_unclaimed(context: &Context<'_>, volume: &PersistentVolume, retention: Duration) -> Plan {
     if volume.metadata.deletion_timestamp.is_some() && has_finalizer(volume, DELETION_FINALIZER) {
-        return delete_local(context, volume);
+        return delete_local(context, volume, retention);
     }
     plan_of(set_phase(volume, "Available", None))
 }
 
 /// Handles a volume whose claim exists: the claim is bound to this volume, not yet bound, or bound to another
 /// one.
-fn sync_claimed(context: &Context<'_>, volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
+fn sync_claimed(
+    context: &Context<'_>,
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+    retention: Duration,
+) -> Plan {
     match volume_name(claim) {
         Some(name) if Some(name) == volume.metadata.name.as_deref() => {
             plan_of(set_phase(volume, "Bound", None))
@@ -83,7 +88,7 @@ fn sync_claimed(context: &Context<'_>, volume: &PersistentVolume, claim: &Persis
         // Reconciling the claim completes the binding.
         None => Plan::of(mode_mismatch(volume, claim)),
         Some(_) if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
-            sync_released(context, volume)
+            sync_released(context, volume, retention)
         }
         Some(_) => Plan::of(vec![unbind(volume)]),
     }
@@ -125,17 +130,25 @@ fn unbind(volume: &PersistentVolume) -> Action {
 
 /// Handles a volume whose claim is not in the cache. It is released only if a live read confirms the claim's
 /// deletion.
-fn sync_missing_claim(context: &Context<'_>, volume: &PersistentVolume, key: Key, uid: &str) -> Plan {
+fn sync_missing_claim(
+    context: &Context<'_>,
+    volume: &PersistentVolume,
+    key: Key,
+    uid: &str,
+    retention: Duration,
+) -> Plan {
     let question = Question::Get(Target { resource: Resource::of::<PersistentVolumeClaim>(), key });
     match context.answers.get(&question) {
         None => Plan::ask(vec![question]),
-        Some(Answer::Absent) => sync_released(context, volume),
-        Some(Answer::Meta(live)) if live.uid.as_deref() != Some(uid) => sync_released(context, volume),
+        Some(Answer::Absent) => sync_released(context, volume, retention),
+        Some(Answer::Meta(live)) if live.uid.as_deref() != Some(uid) => {
+            sync_released(context, volume, retention)
+        }
         Some(_) => Plan { requeue: Some(RETRY_DELAY), ..Plan::none() },
     }
 }
 
-fn sync_released(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
+fn sync_released(context: &Context<'_>, volume: &PersistentVolume, retention: Duration) -> Plan {
     if !matches!(phase(volume), "Released" | "Failed") {
         return plan_of(set_phase(volume, "Released", None));
     }
@@ -145,7 +158,7 @@ fn sync_released(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
         ("Recycle", _) => {
             mark_failed(volume, "VolumeFailedRecycle", "No recycler plugin found for the volume!")
         }
-        ("Delete", Some(LOCAL_PROVISIONER)) => delete_local(context, volume),
+        ("Delete", Some(LOCAL_PROVISIONER)) => delete_local(context, volume, retention),
         ("Delete", None) if !is_csi => mark_failed(volume, FAILED, &why_undeletable(volume)),
         // The volume is retained, or its external provisioner deletes it.
         _ => Plan::none(),
@@ -173,7 +186,7 @@ pub(super) fn is_silent(node: &Node) -> bool {
 }
 
 /// Deletes the directory through the node's kubelet, then the volume.
-fn delete_local(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
+fn delete_local(context: &Context<'_>, volume: &PersistentVolume, retention: Duration) -> Plan {
     let mut plan = Plan::none();
     let host = host_of(volume);
     let nodes = context.stores.nodes.all();
@@ -186,7 +199,11 @@ fn delete_local(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
         }
         plan.act(Action::DeleteAtNode {
             node: name,
-            path: format!("local-volumes/{}", volume.metadata.name.as_deref().unwrap_or_default()),
+            path: format!(
+                "local-volumes/{}?keep={}",
+                Key::of_meta(&volume.metadata).name,
+                retention.as_secs()
+            ),
             about: reference(volume),
             failed: FAILED,
         });

@@ -302,7 +302,7 @@ fn volumes_without_their_claim() {
         &["volume v Failed a"],
         &["VolumeFailedDelete: host_path deleter only supports /tmp/.+ but received provided /data"],
     );
-    check(&[left("Delete", true), ("Node", "n", node())], &[], &["DELETE n local-volumes/v"]);
+    check(&[left("Delete", true), ("Node", "n", node())], &[], &["DELETE n local-volumes/v?keep=60"]);
     check(&[left("Delete", true)], &[], &[]);
     let mut silent = node();
     silent["status"] = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});

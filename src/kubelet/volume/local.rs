@@ -3,19 +3,22 @@
 //! Invariants:
 //! - A directory is removed only while no pod uses it, and cannot be mounted once its removal has begun.
 //! - While the disk of the volumes is not mounted, no directory is used, created or reported as removed.
+//! - A removed directory may wait in the `trash`. It is taken back if a volume of its name is needed again.
 //! - Usage is recorded by `links` in the pods' directories, so it survives a kubelet restart.
 
 use std::{
     fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use meta::rules::storage::{LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
 use parking_lot::Mutex;
 
-use super::{disk, links, tree};
+use super::{disk, links, trash::Trash, tree};
 use crate::{Error, error::Result};
 
 /// The parent of all volume directories, below the root directory.
@@ -49,7 +52,7 @@ pub(crate) fn folder(root: &Path, name: &str) -> PathBuf {
 pub(super) fn acquire(root: &Path, name: &str, link: &Path, is_new: bool) -> Result<PathBuf> {
     let _turn = CHANGE_LOCK.lock();
     let folder = folder(root, name);
-    match check(root, name) {
+    match take_back(root, name) {
         Err(Error::Volume(_)) if is_new => {
             create(&root.join(FOLDER), name)
                 .map_err(Error::file("create the directory of local volume", &folder))?;
@@ -101,6 +104,44 @@ pub(crate) fn check(root: &Path, name: &str) -> Result<()> {
     )))
 }
 
+/// Whether the trash has the volume's directory.
+pub(crate) fn is_in_trash(root: &Path, name: &str) -> bool {
+    Trash::of(&root.join(FOLDER)).find(name).is_some()
+}
+
+/// As [`check`], but takes a missing directory out of the trash first.
+pub(crate) fn restore(root: &Path, name: &str) -> Result<()> {
+    let _turn = CHANGE_LOCK.lock();
+    take_back(root, name)
+}
+
+fn take_back(root: &Path, name: &str) -> Result<()> {
+    let (checked, all) = (check(root, name), root.join(FOLDER));
+    let is_missing = matches!(checked, Err(Error::Volume(_)));
+    let Some(kept) = is_missing.then(|| Trash::of(&all).find(name)).flatten() else { return checked };
+    let moved = fs::rename(&kept, all.join(name)).and_then(|()| fs::File::open(&all)?.sync_all());
+    moved.map_err(Error::file("take back", &kept))?;
+    tracing::info!(volume = name, "took a deleted local volume back");
+    Ok(())
+}
+
+/// Deletes the directories in the trash that have expired, and then the oldest ones while `is_short` holds for their
+/// file system.
+pub(crate) fn purge(root: &Path, now: Timestamp, is_short: impl Fn(&Path) -> bool) -> io::Result<()> {
+    let all = root.join(FOLDER);
+    let trash = Trash::of(&all);
+    loop {
+        let turn = CHANGE_LOCK.lock();
+        let Some(entry) = trash.oldest().filter(|entry| entry.expires <= now || is_short(&all)) else {
+            return Ok(());
+        };
+        let doomed = trash.condemn(&entry)?;
+        drop(turn);
+        tracing::info!(volume = entry.name, expires = %entry.expires, "deleting the data of a deleted local volume");
+        tree::remove(&doomed)?;
+    }
+}
+
 /// Checks that the path of a `local` PersistentVolume that an administrator has created exists.
 pub(super) fn check_static(path: &Path) -> Result<()> {
     disk::check_static(path)?;
@@ -127,11 +168,16 @@ pub(crate) enum RemoveError {
     Failed(io::Error),
 }
 
-/// Removes a volume's directory with its content.
+/// Moves a volume's directory to the trash for the time `keep`. If that is zero, removes it with its content.
 ///
 /// # Errors
 /// When a pod uses it, or the removal fails partway; the next call then continues.
-pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> std::result::Result<(), RemoveError> {
+pub(crate) fn remove(
+    root: &Path,
+    pods: &Path,
+    name: &str,
+    keep: Duration,
+) -> std::result::Result<(), RemoveError> {
     let all = root.join(FOLDER);
     disk::check_local(root, &all).map_err(RemoveError::Disk)?;
     let (folder, doomed) = (all.join(name), all.join(REMOVING_DIR).join(name));
@@ -141,6 +187,10 @@ pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> std::result::Resul
         let _turn = CHANGE_LOCK.lock();
         if let Some((pod, _)) = links::users(pods, &folder).map_err(RemoveError::Failed)?.pop() {
             return Err(RemoveError::InUse(pod));
+        }
+        if folder.exists() && !keep.is_zero() {
+            let expires = Timestamp::now().saturating_add(keep).unwrap_or(Timestamp::MAX);
+            return Trash::of(&all).put(name, expires).map_err(RemoveError::Failed);
         }
         if folder.exists() {
             fs::create_dir_all(all.join(REMOVING_DIR)).map_err(RemoveError::Failed)?;
@@ -175,6 +225,34 @@ mod tests {
     }
 
     #[test]
+    fn a_removed_volume_is_kept_until_it_expires_or_the_disk_is_short() {
+        let place = tempfile::tempdir().unwrap();
+        let (root, pods, hour) = (place.path(), place.path().join("pods"), Duration::from_secs(3600));
+        for (name, hours) in [("c", 1), ("b", 3), ("a", 5), ("d", 7)] {
+            create(&root.join(FOLDER), name).unwrap();
+            fs::write(folder(root, name).join("file"), name).unwrap();
+            remove(root, &pods, name, hour * hours).unwrap();
+            // The provisioner repeats a request whose answer was lost.
+            remove(root, &pods, name, hour).unwrap();
+            assert!(check(root, name).is_err());
+        }
+        let kept =
+            || ["a", "b", "c", "d"].into_iter().filter(|name| is_in_trash(root, name)).collect::<String>();
+        purge(root, Timestamp::now() + hour * 2, |_| false).unwrap();
+        assert_eq!(kept(), "abd");
+        purge(root, Timestamp::now(), |_| kept().len() > 2).unwrap();
+        assert_eq!(kept(), "ad");
+        assert!(restore(root, "b").unwrap_err().to_string().contains("is missing"));
+        restore(root, "a").unwrap();
+        acquire(root, "d", &links::path(&pods.join("uid-1"), "data"), false).unwrap();
+        purge(root, Timestamp::MAX, |_| true).unwrap();
+        assert_eq!(
+            ["a", "d"].map(|name| fs::read_to_string(folder(root, name).join("file")).unwrap()),
+            ["a", "d"]
+        );
+    }
+
+    #[test]
     fn a_folder_lives_as_long_as_a_pod_uses_it() {
         let place = tempfile::tempdir().unwrap();
         let (root, pods) = (place.path(), place.path().join("pods"));
@@ -188,18 +266,20 @@ mod tests {
         assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
         fs::write(folder.join("file"), "x").unwrap();
         assert_eq!(acquire(root, "pvc-1", &link, false).unwrap(), folder);
-        assert!(matches!(remove(root, &pods, "pvc-1"), Err(RemoveError::InUse(pod)) if pod == "uid-1"));
-        assert!(remove(root, &pods, "pvc-2").is_ok(), "removing a missing volume succeeds");
+        assert!(
+            matches!(remove(root, &pods, "pvc-1", Duration::ZERO), Err(RemoveError::InUse(pod)) if pod == "uid-1")
+        );
+        assert!(remove(root, &pods, "pvc-2", Duration::ZERO).is_ok(), "removing a missing volume succeeds");
 
         tree::remove(&pods.join("uid-1")).unwrap();
         assert_eq!(fs::read_to_string(folder.join("file")).unwrap(), "x");
         // As if the kubelet had been killed while removing a directory of this name.
         let removed = root.join(FOLDER).join(REMOVING_DIR);
         fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
-        remove(root, &pods, "pvc-1").unwrap();
+        remove(root, &pods, "pvc-1", Duration::ZERO).unwrap();
         assert!(!folder.exists() && fs::read_dir(&removed).unwrap().count() == 0);
         fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
-        remove(root, &pods, "pvc-1").unwrap();
+        remove(root, &pods, "pvc-1", Duration::ZERO).unwrap();
         assert!(fs::read_dir(&removed).unwrap().count() == 0);
     }
 }

@@ -176,11 +176,14 @@ fn local_volumes_wait_for_their_disk() {
             let error = local::acquire(root, name, &link, is_new).unwrap_err().to_string();
             assert!(error.contains(&format!("is not mounted: mount it at {}.", all.display())), "{error}");
         }
-        assert!(matches!(local::remove(root, &pods, "old"), Err(local::RemoveError::Disk(_))));
+        assert!(matches!(
+            local::remove(root, &pods, "old", std::time::Duration::ZERO),
+            Err(local::RemoveError::Disk(_))
+        ));
         assert_eq!(fs::read_dir(&all).unwrap().count(), 1);
         bind(&disk, &all);
         assert_eq!(fs::read_to_string(all.join("old/file")).unwrap(), "x");
-        local::remove(root, &pods, "old").unwrap();
+        local::remove(root, &pods, "old", std::time::Duration::ZERO).unwrap();
 
         nix::mount::umount(&all).unwrap();
         fs::remove_file(root.join("local-volumes.mount")).unwrap();

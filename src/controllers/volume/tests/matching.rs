@@ -93,5 +93,6 @@ fn a_lost_claim_is_reconciled_when_its_volume_returns() {
     let mut back = volume("1Gi", json!({}));
     back["metadata"] = json!({"name": "v"});
     let change = stores.put(serde_json::from_value::<PersistentVolume>(back).unwrap());
-    assert_eq!(Binder { provisions: true }.wake(&stores, &change), [Key::new("", "v"), Key::new("ns", "a")]);
+    let binder = Binder { provisions: true, retention: std::time::Duration::ZERO };
+    assert_eq!(binder.wake(&stores, &change), [Key::new("", "v"), Key::new("ns", "a")]);
 }

@@ -79,7 +79,7 @@ impl World {
     /// Runs the controllers until nothing changes.
     pub(super) fn run_until_idle(&mut self) {
         let controllers: [&dyn Controller; 5] = [
-            &Binder { provisions: true },
+            &Binder { provisions: true, retention: std::time::Duration::from_secs(60) },
             &protection::Claims,
             &protection::Volumes,
             &protection::AttributesClasses,

@@ -1,0 +1,71 @@
+//! The directories of deleted local volumes, which wait as `.deleted/NAME@EXPIRY` beside the others. EXPIRY is in seconds
+//! since 1970.
+//!
+//! Invariant: a directory whose removal has begun has the expiry 0, and is never found again.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use jiff::Timestamp;
+
+const FOLDER: &str = ".deleted";
+
+pub(super) struct Trash<'a> {
+    /// The parent of all volume directories.
+    volumes: &'a Path,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Entry {
+    pub(super) expires: Timestamp,
+    pub(super) name: String,
+}
+
+impl<'a> Trash<'a> {
+    pub(super) fn of(volumes: &'a Path) -> Self {
+        Self { volumes }
+    }
+
+    pub(super) fn put(&self, name: &str, expires: Timestamp) -> io::Result<()> {
+        fs::create_dir_all(self.volumes.join(FOLDER))?;
+        fs::rename(self.volumes.join(name), self.path(name, expires))
+    }
+
+    /// The directory of the volume that was last deleted under this name.
+    pub(super) fn find(&self, name: &str) -> Option<PathBuf> {
+        let entry = self
+            .entries()
+            .filter(|entry| entry.name == name && entry.expires > Timestamp::UNIX_EPOCH)
+            .max()?;
+        Some(self.path(name, entry.expires))
+    }
+
+    /// The entry that expires first.
+    pub(super) fn oldest(&self) -> Option<Entry> {
+        self.entries().min()
+    }
+
+    /// Marks an entry for removal, and returns its new path.
+    pub(super) fn condemn(&self, entry: &Entry) -> io::Result<PathBuf> {
+        let doomed = self.path(&entry.name, Timestamp::UNIX_EPOCH);
+        fs::rename(self.path(&entry.name, entry.expires), &doomed)?;
+        fs::File::open(self.volumes.join(FOLDER))?.sync_all().map(|()| doomed)
+    }
+
+    fn path(&self, name: &str, expires: Timestamp) -> PathBuf {
+        self.volumes.join(FOLDER).join(format!("{name}@{}", expires.as_second()))
+    }
+
+    fn entries(&self) -> impl Iterator<Item = Entry> {
+        fs::read_dir(self.volumes.join(FOLDER)).into_iter().flatten().filter_map(|file| {
+            let file = file.ok()?.file_name();
+            let (name, seconds) = file.to_str()?.split_once('@')?;
+            Some(Entry {
+                expires: Timestamp::from_second(seconds.parse().ok()?).ok()?,
+                name: name.to_owned(),
+            })
+        })
+    }
+}
