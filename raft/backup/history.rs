@@ -103,6 +103,23 @@ fn goal(time: Option<Timestamp>) -> Goal {
 }
 
 impl Moment {
+    /// The earliest moment from which the folder has every change until this one.
+    ///
+    /// # Errors
+    ///
+    /// When the folder cannot be read.
+    pub fn earliest(&self) -> Result<Self, BackupError> {
+        let listing = Listing::read(&self.folder).map_err(|source| plan::read(&self.folder, source))?;
+        for time in listing.bases.iter().map(|base| base.at.time) {
+            let end = plan::plan(&listing, Goal::Time(time))?.map(|plan| plan.end.time);
+            if end >= Some(self.time.as_millisecond()) {
+                let time = Timestamp::from_millisecond(time).unwrap_or_default().min(self.time);
+                return Ok(Self { folder: self.folder.clone(), time });
+            }
+        }
+        Ok(self.clone())
+    }
+
     /// The `wanted` keys and their values at this time. The state is rebuilt under `scratch` and then
     /// removed.
     ///

@@ -16,3 +16,4 @@ pub(crate) mod reachability;
 pub(crate) mod rolling;
 pub(crate) mod skew;
 pub(crate) mod store_members;
+pub(crate) mod volumes;

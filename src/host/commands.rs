@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod certs;
 pub(crate) mod clean;
 pub(crate) mod config;
+pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod init;
 pub(crate) mod join;

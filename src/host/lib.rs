@@ -6,11 +6,13 @@
 //! - systemd, containerd and the components keep a host running; no command has to stay running.
 
 mod agent;
+mod archive;
 mod backup;
 mod cluster;
 mod commands;
 mod config;
 mod error;
+mod history;
 mod interrupt;
 mod machine;
 mod status;
@@ -40,6 +42,7 @@ pub use backup::{
 pub use cluster::rolling::Ssh;
 pub use commands::backup::BackupFlags;
 pub use commands::config::ConfigCommand;
+pub use commands::history::{Format, HistoryFlags};
 pub use commands::image::ImageCommand;
 pub use commands::init::InitFlags;
 pub use commands::join::JoinFlags;
@@ -62,8 +65,9 @@ pub use config::components::{
 pub use config::kubelet::kubelet_config;
 pub use config::options::Options;
 pub use config::registries::Registry;
-pub use config::settings::{NetworkPlugin, Settings};
+pub use config::settings::{Ingress, NetworkPlugin, Settings};
 pub use error::{Error, Result};
+pub use history::names::Selector;
 pub use machine::consent::Consent;
 pub use machine::runtime::Runtime;
 pub use machine::{exec, images};
@@ -120,6 +124,8 @@ pub enum Command {
     Restore(Box<RestoreFlags>),
     /// Revert deletions and changes in a namespace since a given time, while the cluster runs.
     Undo(UndoFlags),
+    /// Show how an object has changed, or print objects as they were at a time.
+    History(HistoryFlags),
     /// Recover from the permanent loss of a majority of the masters, by making this host the only master.
     Recover(RecoverFlags),
     /// Show when this host's certificates expire, renew them, or rotate the CAs.
@@ -220,6 +226,7 @@ fn perform(
         Command::Backup(flags) => commands::backup::backup(&flags, &steps, handle),
         Command::Restore(flags) => restore::restore(&flags, &steps, handle),
         Command::Undo(flags) => commands::undo::undo(&flags, &steps, handle),
+        Command::History(flags) => commands::history::history(&flags, handle),
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
         Command::Certs { what: Some(CertsCommand::Renew), .. } => certs::renew_all(),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {

@@ -1,7 +1,7 @@
 //! Undoing deletions and changes in one namespace of a running cluster.
 //!
 //! ```text
-//! archive ─► past::Source::read ─┐
+//! archive ─► past::read ─────────┐
 //! API ─────► Cluster::read ──────┴─► State ─► plan::plan (pure) ─► write::perform ─► API
 //! ```
 //!

@@ -1,5 +1,5 @@
 //! Applies the objects in this master's manifest files with server-side apply, and applies them again when
-//! they drift. Nothing is ever deleted.
+//! they drift. Only the objects of the built-in Ingress controller are ever deleted, when it is turned off.
 //!
 //! An object is applied again only when its manifest or its resourceVersion has changed, so a pass over
 //! up-to-date add-ons only reads metadata. An empty folder causes no passes.
@@ -15,8 +15,8 @@ use std::{
 use client::RequestError;
 use jiff::Timestamp;
 use kube::{
-    Api, Client,
-    api::{ApiResource, DynamicObject, Patch, PatchParams},
+    Api, Client, ResourceExt,
+    api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
     core::GroupVersionKind,
     discovery::{Scope, pinned_kind},
 };
@@ -26,12 +26,12 @@ use crate::{
     Error, Result,
     cluster::{
         addons::{
-            Claim, FIELD_MANAGER, FOLDER, Failure, Record, Records,
+            Claim, FIELD_MANAGER, FOLDER, Failure, Record, Records, ingress,
             manifest::{Manifest, Object},
         },
         api::connect,
     },
-    config::setup::Setup,
+    config::{settings::Ingress, setup::Setup},
     machine::watched_dir::{self, FileVersion},
 };
 
@@ -42,6 +42,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The request timeout, longer than an admission webhook may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
+const NO_SUCH_KIND: &str = "the cluster has no such kind";
 
 /// The folder's files by relative path.
 type Files = BTreeMap<String, (FileVersion, Arc<Manifest>)>;
@@ -63,7 +64,13 @@ impl Addons {
     pub(super) async fn tick(&mut self) -> Result<()> {
         let known = self.files.clone();
         let files = tokio::task::spawn_blocking(move || read(Path::new(FOLDER), &known, Timestamp::now()));
-        let files = files.await.map_err(Error::api("read the manifests"))??;
+        let mut files = files.await.map_err(Error::api("read the manifests"))??;
+        if Setup::read()?.cluster.settings.ingress == Ingress::Traefik {
+            files.insert(
+                ingress::FILE.into(),
+                (FileVersion::built_in(ingress::MODIFIED), ingress::MANIFEST.clone()),
+            );
+        }
         if !stamps(&files).eq(stamps(&self.files)) {
             (self.files, self.last_pass, self.pause) = (files, None, Duration::ZERO);
         }
@@ -94,7 +101,10 @@ impl Addons {
         self.applied.retain(|key, _| plan.claims.contains_key(key));
         let mut stale = Vec::new();
         for (key, object) in std::mem::take(&mut plan.objects) {
-            if !self.is_current(&key, object, &mut kinds).await {
+            let is_built_in = plan.claims[&key].file == ingress::FILE;
+            if !(self.is_current(&key, object, &mut kinds).await
+                || is_built_in && is_official(object, &mut kinds).await)
+            {
                 stale.push((key, object));
             }
         }
@@ -103,6 +113,12 @@ impl Addons {
         let mut records = with_timeout(Records::read(&client, &host)).await?;
         let former = records.0.get(&host.name).cloned().unwrap_or_default();
         plan.keep_claims_of_invalid_files(&former);
+        if !files.contains_key(ingress::FILE)
+            && former.claims.values().any(|claim| claim.file == ingress::FILE)
+        {
+            let is_wanted = |key: &str| plan.claims.contains_key(key) || records.has_file_for(key);
+            with_timeout(remove_ingress(is_wanted, &mut kinds)).await?;
+        }
         let claimed = Record { claims: plan.claims.clone(), failures: former.failures.clone() };
         with_timeout(records.publish(&client, &host.name, &claimed)).await?;
         for (key, object) in stale {
@@ -146,6 +162,38 @@ impl Addons {
         }
         Ok(())
     }
+}
+
+/// Whether the object is a definition that the operator has installed from the Gateway API's release, or may be one.
+async fn is_official(object: &Object, kinds: &mut DiscoveryCache) -> bool {
+    let (true, Ok(api)) = (ingress::is_definition(object), kinds.api(object).await) else { return false };
+    match timeout(REQUEST_TIMEOUT, api.get_metadata_opt(&object.name)).await {
+        Ok(Ok(found)) => {
+            found.is_some_and(|found| found.annotations().contains_key(ingress::OFFICIAL_DEFINITION))
+        }
+        _ => true,
+    }
+}
+
+/// Deletes the objects of the built-in Ingress controller, except for those whose key `is_wanted`.
+async fn remove_ingress(is_wanted: impl Fn(&str) -> bool, kinds: &mut DiscoveryCache) -> Result<()> {
+    for object in ingress::MANIFEST.objects.iter().rev().filter(|object| !ingress::is_definition(object)) {
+        let api = match kinds.api(object).await {
+            Ok(api) => api,
+            Err(why) if why.contains(NO_SUCH_KIND) => continue,
+            Err(why) => return Err(Error::Refused(format!("cannot remove the Ingress controller: {why}"))),
+        };
+        let key = object.key(kinds.is_cluster_scoped(object));
+        if is_wanted(&key) {
+            continue;
+        }
+        match api.delete(&object.name, &DeleteParams::background()).await {
+            Ok(_) => tracing::info!(object = key, "deleted an object of the Ingress controller"),
+            Err(kube::Error::Api(status)) if status.is_not_found() => {}
+            Err(error) => return Err(Error::api("remove the Ingress controller")(error)),
+        }
+    }
+    Ok(())
 }
 
 async fn with_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
@@ -198,7 +246,8 @@ struct Plan<'a> {
 impl<'a> Plan<'a> {
     fn new(files: &'a Files, is_cluster_scoped: impl Fn(&Object) -> bool) -> Self {
         let mut plan = Self::default();
-        for (file, (stamp, manifest)) in files {
+        let (built_in, others): (Vec<_>, Vec<_>) = files.iter().partition(|(file, _)| *file == ingress::FILE);
+        for (file, (stamp, manifest)) in others.into_iter().chain(built_in) {
             plan.failures.extend(manifest.errors.iter().map(|error| (file.clone(), error.clone())));
             for object in &manifest.objects {
                 let key = object.key(is_cluster_scoped(object));
@@ -208,7 +257,8 @@ impl<'a> Plan<'a> {
                         free.insert(Claim { file, modified: stamp.modified, digest });
                         plan.objects.push((key, object));
                     }
-                    Entry::Occupied(first) if first.get().digest == object.digest => {}
+                    Entry::Occupied(first)
+                        if first.get().digest == object.digest || file == ingress::FILE => {}
                     Entry::Occupied(first) => {
                         let message = format!("{key} is already defined differently in {}", first.get().file);
                         plan.failures.push((file.clone(), message));
@@ -254,7 +304,7 @@ impl DiscoveryCache {
                     || matches!(&error, kube::Error::Api(status) if status.code == 404);
                 if is_unknown {
                     format!(
-                        "the cluster has no such kind in {}: is its CustomResourceDefinition missing?",
+                        "{NO_SUCH_KIND} in {}: is its CustomResourceDefinition missing?",
                         object.kind.api_version()
                     )
                 } else {
@@ -301,6 +351,18 @@ mod tests {
             plan.failures,
             [("c.yaml".into(), "Widget w is already defined differently in a.yaml".into())]
         );
+    }
+
+    #[test]
+    fn a_file_overrides_an_object_of_the_built_in_ingress_controller() {
+        let built_in = object("Pod", "a", "size: 1") + &object("Pod", "b", "");
+        let files = files(&[(ingress::FILE, built_in), ("z.yaml", object("Pod", "a", "size: 2"))]);
+        let plan = Plan::new(&files, |_| false);
+        assert_eq!(
+            plan.claims.values().map(|claim| &claim.file).collect::<Vec<_>>(),
+            ["z.yaml", ingress::FILE]
+        );
+        assert_eq!(plan.failures, []);
     }
 
     #[test]

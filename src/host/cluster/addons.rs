@@ -21,6 +21,7 @@ use crate::{
     config::components::{Host, Master},
 };
 
+pub(crate) mod ingress;
 pub(crate) mod manifest;
 
 /// Where a master's manifests are.
@@ -113,9 +114,16 @@ impl Records {
         claims.max_by_key(|(master, claim)| (claim.modified, *master))
     }
 
+    /// Whether a file of any master, other than the built-in one, defines an object.
+    pub(crate) fn has_file_for(&self, key: &str) -> bool {
+        self.0.values().filter_map(|record| record.claims.get(key)).any(|claim| claim.file != ingress::FILE)
+    }
+
+    /// The files that lose against another master's. The built-in one is meant to be overridden.
     pub(crate) fn overridden(&self) -> BTreeSet<Overridden<'_>> {
         let claims =
             self.0.iter().flat_map(|(master, record)| record.claims.iter().map(move |c| (master, c)));
+        let claims = claims.filter(|(_, (_, claim))| claim.file != ingress::FILE);
         let lost = claims.filter_map(|(master, (key, claim))| {
             let (by_master, winner) = self.winner(key).filter(|(_, winner)| winner.digest != claim.digest)?;
             Some(Overridden { master, file: &claim.file, by_master, by_file: &winner.file })

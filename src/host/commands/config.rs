@@ -1,11 +1,13 @@
 //! `trireme config`: validates and applies a host's configuration.
 
 use std::{
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use k8s_openapi::api::core::v1::Node;
+use kube::{Api, ResourceExt, api::ListParams};
 use tokio::{runtime::Handle, time::timeout};
 
 use crate::{
@@ -22,6 +24,7 @@ use crate::{
         sources::{self, CONFIG, Sources},
         units::Unit,
     },
+    machine::address,
 };
 
 /// Timeout for reading and updating the cluster's settings.
@@ -53,7 +56,7 @@ fn check_files(file: Option<&Path>) -> Result<String> {
     let name = file.unwrap_or(Path::new(CONFIG)).display().to_string();
     let options = sources.options().unwrap_or_default();
     let setup = if Setup::exists() { Setup::read()? } else { planned_setup(&options) };
-    let config_errors = check::validate_for_command(&sources, &setup, &check::parse_with_component);
+    let config_errors = validate(&sources, &setup, &[]);
     if !config_errors.is_empty() {
         let listed = check::format_errors(&config_errors).replace(CONFIG, &name);
         return Err(Error::Refused(format!("the configuration is invalid:\n{listed}")));
@@ -66,8 +69,38 @@ fn check_files(file: Option<&Path>) -> Result<String> {
         check::validate_against_settings(&options, &setup.cluster.settings).iter().map(note).collect();
     let absent =
         (!Path::new(&name).exists()).then(|| format!("note: there is no {name}, so the defaults apply\n"));
-    let notes = absent.unwrap_or(notes);
+    let notes = absent.unwrap_or(notes)
+        + &warnings(&options).iter().map(|text| format!("{text}\n")).collect::<String>();
     Ok(format!("{notes}The configuration is valid.\n"))
+}
+
+/// All errors in the files. `nodes` has the names and addresses of the cluster's Nodes.
+fn validate(sources: &Sources, setup: &Setup, nodes: &[(String, IpAddr)]) -> Vec<check::ConfigError> {
+    let mut found = check::validate_for_command(sources, setup, &check::parse_with_component);
+    let options = sources.options().unwrap_or_default();
+    if !options.load_balancer_addresses.is_empty() {
+        found.extend(check::pool::conflicts(setup, &options, nodes).iter().map(|one| one.locate(sources)));
+    }
+    found
+}
+
+fn warnings(options: &Options) -> Vec<String> {
+    check::pool::unreachable(options, &address::subnets())
+        .iter()
+        .map(|text| format!("warning: {text}"))
+        .collect()
+}
+
+/// The names and addresses of the Nodes; none if the API does not answer, or if this host is no master.
+async fn node_addresses(setup: &Setup) -> Option<Vec<(String, IpAddr)>> {
+    let client = api::connect(&setup.host.paths.config.join("admin.conf")).await.ok()?;
+    let nodes =
+        timeout(SETTINGS_TIMEOUT, Api::<Node>::all(client).list(&ListParams::default())).await.ok()?.ok()?;
+    let of = |node: &Node| {
+        let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        addresses.filter_map(|one| Some((node.name_any(), one.address.parse().ok()?))).collect::<Vec<_>>()
+    };
+    Some(nodes.iter().flat_map(of).collect())
 }
 
 /// Returns the setup that `init` would create. It is used to validate the configuration of a host that is not
@@ -82,10 +115,13 @@ fn planned_setup(options: &Options) -> Setup {
 
 fn apply(steps: &Steps, handle: &Handle) -> Result<String> {
     let (mut setup, sources) = (Setup::read()?, Sources::for_command()?);
-    steps.step("checks", |_| {
-        check::ensure_valid(&check::validate_for_command(&sources, &setup, &check::parse_with_component))
-    })?;
     let options = sources.options().unwrap_or_default();
+    steps.step("checks", |progress| {
+        let has_pool = !options.load_balancer_addresses.is_empty();
+        let nodes = has_pool.then(|| handle.block_on(node_addresses(&setup))).flatten();
+        warnings(&options).iter().for_each(|text| progress.note(text));
+        check::ensure_valid(&validate(&sources, &setup, &nodes.unwrap_or_default()))
+    })?;
     let mut is_changed = false;
     steps.step("the cluster's settings", |progress| {
         let exchanged = handle
@@ -108,7 +144,7 @@ fn apply(steps: &Steps, handle: &Handle) -> Result<String> {
         )));
     }
     let others = if is_changed {
-        "The cluster's settings have changed. Other masters pick up new certificate names automatically; for any \
+        "The cluster's settings have changed. tls-san, load-balancer-addresses and ingress need nothing more; for any \
          other setting, run trireme config apply on each other host.\n"
     } else {
         ""
@@ -121,9 +157,14 @@ async fn sync_settings(setup: &Setup, options: &Options, sources: &Sources) -> R
     let settings =
         info::get_as_host(&setup.host).await?.settings.unwrap_or_else(|| setup.cluster.settings.clone());
     let mut wanted = options.apply_to(&settings);
-    if sources.line_of("tls-san", "").is_some() {
-        // An empty list removes the names.
-        wanted.tls_san.clone_from(&options.tls_san);
+    // An empty list removes the values.
+    for (key, list, given) in [
+        ("tls-san", &mut wanted.tls_san, &options.tls_san),
+        ("load-balancer-addresses", &mut wanted.load_balancer_addresses, &options.load_balancer_addresses),
+    ] {
+        if sources.line_of(key, "").is_some() {
+            list.clone_from(given);
+        }
     }
     if setup.host.role == Role::Worker || wanted == settings {
         return Ok((settings, false));

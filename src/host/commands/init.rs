@@ -22,7 +22,7 @@ use crate::{
     },
     commands::{certs, node, token},
     config::{
-        balancer,
+        balancer, check,
         components::{API_PORT, Cluster, Master, Role, url},
         keys, leftovers, obstacles,
         options::Options,
@@ -110,6 +110,9 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
             address::alternatives_note(setup.host.address).filter(|_| options.address.is_none())
         {
             progress.note(&text);
+        }
+        for text in check::pool::unreachable(options, &address::subnets()) {
+            progress.note(&format!("warning: {text}"));
         }
         preflight::changes(&setup, flags.consent, progress)
     })?;

@@ -1,10 +1,6 @@
 //! `trireme undo`: shows what was deleted or changed in a namespace since a time, and brings it back.
 
-use std::{
-    collections::BTreeMap,
-    io::IsTerminal,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, io::IsTerminal, path::PathBuf};
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -12,16 +8,16 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    backup::{folder::Folder, time},
+    archive::{self, Archive},
+    backup::time,
     cluster::api::connect,
     commands::reset::confirmed,
-    config::{components::Role, options::Options, setup::Setup},
     steps::print,
     undo::{
         cluster::{Cluster, Outcome},
         later::{self, Version},
         object::{Id, is_terminating, text},
-        past::{self, Past, Source},
+        past::{self, Past},
         plan::{plan, protections, with_protections},
         report,
         state::{Action, Selection, State, Step},
@@ -67,10 +63,12 @@ struct Findings {
 
 /// Undoes the changes that the flags select. Fails if any object could not be restored.
 pub(crate) fn undo(flags: &UndoFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let setup = Setup::read().ok().filter(|setup| setup.host.role == Role::Master);
-    let setup = setup
-        .ok_or_else(|| Error::Refused("only masters have the archive: run this on one, as root".into()))?;
-    let Past { objects, unreadable, later, gap } = read_past(flags, &setup, handle)?;
+    let setup = archive::master()?;
+    let archive = Archive::open(&setup, flags.encryption_provider_config.as_deref())?;
+    let Past { objects, unreadable, later, gap } =
+        past::read(&archive, &flags.namespace, flags.since, handle)?;
+    // The scratch directory has the encryption keys, and the question below may wait for long.
+    drop(archive);
     let last = later.iter().filter_map(|(id, versions)| Some((id.clone(), versions.last()?.value.clone())));
     let mut state = State { past: objects, last: last.collect(), ..State::default() };
     let cluster = handle.block_on(async {
@@ -131,23 +129,6 @@ fn conclude(
 
 fn objects_are(count: usize) -> String {
     if count == 1 { "1 object is".into() } else { format!("{count} objects are") }
-}
-
-fn read_past(flags: &UndoFlags, setup: &Setup, handle: &Handle) -> Result<Past> {
-    let (options, pki) = (Options::current().backup, setup.host.paths.config.join("pki"));
-    let folder = Folder::of(options.dir(), &pki)?;
-    if !folder.archive().exists() {
-        return Err(Error::Refused(format!(
-            "this master has no archive in {}, so past states are not available. To enable the archive, set \
-             backup.interval in /etc/trireme/config.yaml and run trireme config apply",
-            folder.path.display()
-        )));
-    }
-    let encryption =
-        flags.encryption_provider_config.clone().unwrap_or_else(|| pki.join(admin::ENCRYPTION_CONFIG_FILE));
-    let (scratch, _lock) = past::scratch_in(setup.host.paths.store.parent().unwrap_or(Path::new("/")))?;
-    let source = Source { folder: &folder, encryption: &encryption, scratch: scratch.path() };
-    source.read(&flags.namespace, flags.since, handle)
 }
 
 /// Plans the objects that the command line selects, and looks for what a later time would bring back.

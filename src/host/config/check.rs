@@ -1,6 +1,7 @@
 //! Finds the errors in a host's configuration, each with its file and line.
 
 mod files;
+pub(crate) mod pool;
 mod rules;
 #[cfg(test)]
 mod tests;

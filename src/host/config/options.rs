@@ -13,7 +13,7 @@ use crate::{
         components::{Host, HostPaths, Role},
         list::{comma_separated, one_or_many},
         registries::Registry,
-        settings::{NetworkPlugin, Settings},
+        settings::{Ingress, NetworkPlugin, Settings},
     },
     machine::runtime::Runtime,
 };
@@ -71,6 +71,10 @@ pub struct Options {
     #[arg(long = "registry", alias = "registries", help_heading = HOST_HEADING, value_name = "HOST[:PORT],…")]
     #[serde(deserialize_with = "one_or_many")]
     pub registries: Vec<Registry>,
+    /// Program that routes a load balancer address to this node, for networks that ignore ARP. Its arguments are the
+    /// address and the node's name.
+    #[arg(long, help_heading = HOST_HEADING, value_name = "FILE")]
+    pub load_balancer_hook: Option<PathBuf>,
 
     /// Name or address at which hosts and users reach the API. It cannot change later. If you give an unused
     /// address in the hosts' subnet, the masters serve it as a virtual IP. Any other address must point to a
@@ -101,6 +105,14 @@ pub struct Options {
     /// true].
     #[arg(long, help_heading = CLUSTER_HEADING, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub service_proxy: Option<bool>,
+    /// Free addresses for LoadBalancer Services, which move between the nodes (repeatable): an address, FIRST-LAST or a
+    /// CIDR, optionally after the name of a pool and "=" [default: none; Services get the nodes' own addresses].
+    #[arg(long, help_heading = CLUSTER_HEADING, value_name = "RANGE", value_delimiter = ',')]
+    #[serde(deserialize_with = "comma_separated")]
+    pub load_balancer_addresses: Vec<String>,
+    /// Ingress controller that the cluster runs and upgrades [default: none].
+    #[arg(long, help_heading = CLUSTER_HEADING, value_enum)]
+    pub ingress: Option<Ingress>,
 
     /// Extra flag for the store.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
@@ -186,10 +198,13 @@ impl Options {
         })
     }
 
-    /// `settings` with these options' `pod-failover`, `network-plugin` and `service-proxy` applied.
+    /// `settings` with the options applied that can change, other than `tls-san`.
     pub(crate) fn apply_to(&self, settings: &Settings) -> Settings {
         let failover = self.pod_failover.as_deref().and_then(|text| failover_seconds(text).ok());
+        let pool = Some(&self.load_balancer_addresses).filter(|pool| !pool.is_empty());
         Settings {
+            load_balancer_addresses: pool.unwrap_or(&settings.load_balancer_addresses).clone(),
+            ingress: self.ingress.unwrap_or(settings.ingress),
             pod_failover_seconds: failover.unwrap_or(settings.pod_failover_seconds),
             network_plugin: self.network_plugin.unwrap_or(settings.network_plugin),
             service_proxy: self.service_proxy.unwrap_or(settings.service_proxy),
@@ -201,7 +216,17 @@ impl Options {
     pub(crate) fn component_flags(&self, program: &str, settings: &Settings) -> Vec<String> {
         match program {
             "store" => self.backup.store_flags(settings, &HostPaths::standard().config.join("pki")),
+            "kube-controller-manager" => {
+                let retention = self.backup.policy(settings).archive;
+                Vec::from_iter(
+                    retention.map(|time| format!("--deleted-local-volume-retention={}s", time.as_secs())),
+                )
+            }
             "kubelet" => self.kubelet_flags(),
+            "kube-proxy" => {
+                let hook = self.load_balancer_hook.as_ref();
+                Vec::from_iter(hook.map(|hook| format!("--load-balancer-hook={}", hook.display())))
+            }
             _ => Vec::new(),
         }
     }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The flags that are not added to `config.yaml`, because `host.json` or the cluster keeps their values.
-const UNSAVED_FLAGS: [&str; 10] = [
+const UNSAVED_FLAGS: [&str; 12] = [
     "name",
     "no-kubelet",
     "endpoint",
@@ -36,6 +36,8 @@ const UNSAVED_FLAGS: [&str; 10] = [
     "pod-failover",
     "network-plugin",
     "service-proxy",
+    "load-balancer-addresses",
+    "ingress",
 ];
 /// The record that lets `reset` remove the added flags from `config.yaml`.
 pub(crate) const ADDED_FLAGS_FILE: &str = "/var/lib/trireme/config/added-flags.json";
@@ -98,9 +100,10 @@ impl Request {
         )
     }
 
-    /// Like [`Self::check_settings`], and refuses networks that collide with this host's routes.
+    /// Like [`Self::check_settings`], and refuses networks that collide with this host's addresses or routes.
     pub(crate) fn check(&self, setup: &Setup) -> Result<()> {
         self.check_settings(setup)?;
+        self.refuse(check::pool::conflicts(setup, &self.options, &[]).into_iter())?;
         let routes = exec::run("ip", &["-json", "-4", "route", "show"])?;
         let routes = without_pod_routes(serde_json::from_str(&routes).unwrap_or_default(), setup);
         self.refuse(check::validate_against_routes(&setup.cluster.settings, &routes.into()).into_iter())

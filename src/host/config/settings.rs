@@ -16,6 +16,17 @@ pub enum NetworkPlugin {
     None,
 }
 
+/// The built-in Ingress controller.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Ingress {
+    /// Traefik on every node, for Ingresses and the Gateway API.
+    Traefik,
+    /// None, or one that you install.
+    #[default]
+    None,
+}
+
 /// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -34,6 +45,10 @@ pub struct Settings {
     pub network_plugin: NetworkPlugin,
     /// Whether kube-proxy writes the rules of Services.
     pub service_proxy: bool,
+    /// The pool of addresses for LoadBalancer Services. The controller manager reads it from cluster-info.
+    pub load_balancer_addresses: Vec<String>,
+    /// The built-in Ingress controller.
+    pub ingress: Ingress,
     /// Whether masters make backups unless their configuration says otherwise.
     pub scheduled_backups: bool,
     /// The flags that all masters keep from the control plane that was taken over, by component.
@@ -51,6 +66,8 @@ impl Default for Settings {
             pod_failover_seconds: None,
             network_plugin: NetworkPlugin::Trireme,
             service_proxy: true,
+            load_balancer_addresses: Vec::new(),
+            ingress: Ingress::None,
             scheduled_backups: false,
             inherited_flags: BTreeMap::new(),
         }

@@ -188,6 +188,16 @@ fn has_servers(text: &str) -> bool {
     servers.map(str::trim).any(|server| server.parse::<IpAddr>().is_ok_and(|address| !address.is_loopback()))
 }
 
+/// The IPv4 subnets to which this host is attached.
+pub(crate) fn subnets() -> Vec<ipnet::Ipv4Net> {
+    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let subnet = |one: nix::ifaddrs::InterfaceAddress| {
+        ipnet::Ipv4Net::with_netmask(one.address?.as_sockaddr_in()?.ip(), one.netmask?.as_sockaddr_in()?.ip())
+            .ok()
+    };
+    all.filter_map(subnet).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -35,6 +35,11 @@ impl FileVersion {
         }
     }
 
+    /// The version of a file that is part of this program.
+    pub(crate) fn built_in(modified: Timestamp) -> Self {
+        Self { modified, ..Self::default() }
+    }
+
     /// Whether the writer seems to have finished.
     pub(crate) fn is_stable(self, now: Timestamp) -> bool {
         now.duration_since(self.changed).abs() >= DEBOUNCE

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     backup::health::Health,
     cluster::{
-        addons::{FOLDER, Overridden, Records},
+        addons::{FOLDER, Overridden, Records, ingress},
         membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
     },
     config::{
@@ -119,6 +119,11 @@ fn nodes_problem(report: &Report) -> Option<Problem> {
 pub(super) fn addon_problems(records: &Records) -> Vec<Problem> {
     let failures = records.0.iter().flat_map(|(master, record)| {
         record.failures.iter().map(|failure| {
+            if failure.file == ingress::FILE {
+                let what = printable(&format!("{}: {}", failure.file, failure.message));
+                let remedy = "delete an object of that name that you have installed, or set ingress: none";
+                return problem(master, what, Some(failure.since), remedy);
+            }
             let what = printable(&format!("{FOLDER}/{}: {}", failure.file, failure.message));
             problem(master, what, Some(failure.since), "correct the file there, or move it out of the folder")
         })

@@ -12,7 +12,13 @@ use super::{
     deadline::{Answer, ask},
     problem::{Outcome, printable, problem, some_of},
 };
-use crate::{Error, Result, cluster::conflicts::is_ready};
+use crate::{
+    Error, Result,
+    cluster::{
+        conflicts::is_ready,
+        volumes::{Directory, directory},
+    },
+};
 
 const PROVISIONER: (&str, &str) = ("pv.kubernetes.io/provisioned-by", "trireme.io/local");
 /// The annotation with the UID of the claim that a volume was provisioned for.
@@ -34,6 +40,7 @@ struct Volume<'a> {
 
 enum State {
     Present,
+    Kept,
     Missing,
     NotMounted,
     /// The Node was deleted.
@@ -90,18 +97,12 @@ fn used<'a>(
 }
 
 async fn state(client: &Client, node: &Node, volume: &str) -> Result<State> {
-    let path = format!("/api/v1/nodes/{}/proxy/local-volumes/{volume}", node.name_any());
-    let request = http::Request::get(path).body(Vec::new()).map_err(Error::api("build a request"))?;
-    match client.request_text(request).await {
-        Ok(_) => Ok(State::Present),
-        Err(kube::Error::Api(status)) if status.code == 404 && status.message.contains("is missing") => {
-            Ok(State::Missing)
-        }
-        Err(kube::Error::Api(status)) if status.code == 503 && status.message.contains("not mounted") => {
-            Ok(State::NotMounted)
-        }
-        Err(error) => Err(Error::api("ask the kubelet")(error)),
-    }
+    Ok(match directory(client, &node.name_any(), volume).await? {
+        Directory::Present => State::Present,
+        Directory::Kept => State::Kept,
+        Directory::Missing => State::Missing,
+        Directory::NotMounted => State::NotMounted,
+    })
 }
 
 fn evaluate<'a>(states: impl Iterator<Item = (Volume<'a>, Answer<State>)>) -> Outcome {
@@ -109,6 +110,10 @@ fn evaluate<'a>(states: impl Iterator<Item = (Volume<'a>, Answer<State>)>) -> Ou
     for (Volume { name, claim, path, host }, state) in states {
         let (what, remedy) = match state {
             Ok(State::Present) => continue,
+            Ok(State::Kept) => (
+                "was deleted, and its node keeps the data only for a while".into(),
+                "start a pod with the claim, which takes them back",
+            ),
             Ok(State::Missing) => (
                 format!("is missing: there is no folder {path}"),
                 "mount its disk, or put the folder back from your backup; its pods wait for that. An empty folder \

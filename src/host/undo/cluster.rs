@@ -18,16 +18,19 @@ use super::{
     state::{Selection, State},
     volumes,
 };
-use crate::{Error, Result};
+use crate::{
+    Error, Result,
+    cluster::volumes::{Directory, directory},
+};
 
 /// The timeout for asking a kubelet whether a local volume's directory exists.
-const KUBELET_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const KUBELET_TIMEOUT: Duration = Duration::from_secs(3);
 /// The kinds that are listed even if the past has none, because they decide whether data are at risk.
 const STORAGE_KINDS: [&str; 2] = [CLAIM, VOLUME];
 
 /// A namespace of the running cluster.
 pub(crate) struct Cluster {
-    client: Client,
+    pub(super) client: Client,
     pub(super) namespace: String,
     /// The API resources of each `apiVersion` that past objects and their owners use. Unserved versions are
     /// absent.
@@ -182,17 +185,14 @@ impl Cluster {
             .filter_map(|(id, volume)| Some((id.name.clone(), volumes::local_node(volume)?.to_owned())))
             .collect();
         let ask = |(name, node): (String, String)| async move {
-            let request = http::Request::get(format!("/api/v1/nodes/{node}/proxy/local-volumes/{name}"));
-            let answer = self.client.request_text(request.body(Vec::new()).ok()?);
-            match tokio::time::timeout(KUBELET_TIMEOUT, answer).await.ok()? {
-                Ok(_) => Some((name, true)),
-                // An unknown node and another kubelet answer 404 too.
-                Err(kube::Error::Api(status))
-                    if status.code == 404 && status.message.contains("is missing") =>
-                {
-                    Some((name, false))
-                }
-                Err(_) => None,
+            match tokio::time::timeout(KUBELET_TIMEOUT, directory(&self.client, &node, &name))
+                .await
+                .ok()?
+                .ok()?
+            {
+                Directory::Present | Directory::Kept => Some((name, true)),
+                Directory::Missing => Some((name, false)),
+                Directory::NotMounted => None,
             }
         };
         futures::future::join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()

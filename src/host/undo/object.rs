@@ -79,7 +79,7 @@ pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 }
 
 /// The list at a JSON pointer; empty if there is none.
-pub(super) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
 }
 
 /// Sets or removes the field at a JSON pointer. Setting creates missing parents.
-pub(super) fn set(value: &mut Value, pointer: &str, new: Option<&Value>) {
+pub(crate) fn set(value: &mut Value, pointer: &str, new: Option<&Value>) {
     let Some((parent, key)) = pointer.rsplit_once('/') else { return };
     if new.is_some() && value.pointer(parent).is_none_or(Value::is_null) {
         set(value, parent, Some(&Value::Object(serde_json::Map::new())));

@@ -8,16 +8,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    cluster::{Cluster, Outcome, core, error_message},
+    cluster::{Cluster, KUBELET_TIMEOUT, Outcome, core, error_message},
     kinds::{self, FIELD_MANAGER},
     object::{CLAIM, Id, VOLUME, is_terminating, items, owners, set, text, uid},
     state::{Action, Step},
     volumes::{self, VOLUME_NAME},
 };
-use crate::steps::StepProgress;
+use crate::{cluster::volumes::take_back, steps::StepProgress};
 
 /// The total time that all steps may wait for deletions in progress.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -112,6 +112,11 @@ impl Writer<'_> {
         }
         let remark = self.release(&step.past).await?;
         self.reserve(volume, &step.past).await?;
+        if let Some(node) = volumes::local_node(volume) {
+            // A node that does not answer takes the data back when a pod needs them.
+            let _ =
+                timeout(KUBELET_TIMEOUT, take_back(&self.cluster.client, node, &Id::of(volume).name)).await;
+        }
         self.write(&step.past, step.doomed.as_deref()).await.map(|_| remark)
     }
 

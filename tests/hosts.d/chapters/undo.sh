@@ -1,4 +1,4 @@
-# A namespace is changed and deleted by mistake, and trireme undo brings it back into the running cluster. In a second one, undo
+# A namespace is changed and deleted by mistake; trireme history shows that, and trireme undo brings it back. In a second one, undo
 # meets claims that are being deleted, finished work and a leader's lock.
 
 . tests/hosts.d/cluster.sh
@@ -7,6 +7,7 @@ namespace=shop
 k() { on h1 kubectl --namespace $namespace "$@"; }
 k_yaml() { { echo ---; cat; } | k "$@" --filename -; } # kubectl reads text that begins with a brace as JSON
 undo() { on h1 trireme undo --namespace $namespace "$@"; }
+past() { on h1 trireme history --namespace $namespace "$@"; }
 field() { k get "$1" --output "jsonpath={$2}"; }
 is() { [ "$(field "$1" "$2")" = "$3" ] || { echo "$1 has $2 = $(field "$1" "$2"), not $3"; return 1; }; }
 
@@ -44,8 +45,7 @@ EOF
             uid: $(field database/orders .metadata.uid)}]}}" &&
         until_true 20 k run bare --image=trireme.local/pause:1 --command -- /bin/sh -c 'trap exit TERM; sleep 9999 & wait' &&
         k create job "done" --image=trireme.local/pause:1 -- /bin/sh -c true && k wait --for=condition=Complete job/done &&
-        k rollout status deployment/web --timeout=60s && k exec deployment/web -- sh -c 'echo kept >/data/file' &&
-        k patch pv "$(field pvc/data .spec.volumeName)" --patch '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
+        k rollout status deployment/web --timeout=60s && k exec deployment/web -- sh -c 'echo kept >/data/file'
 }
 
 says() { # says TEXT COMMAND…: the command must succeed and print TEXT
@@ -105,6 +105,14 @@ step "an immutable object does not stop the others" eval 'refused "Delete the ob
 
 step "the namespace is deleted, and another Service takes an address" eval 'k delete namespace shop &&
     on h1 kubectl create service clusterip taker --tcp=80 --clusterip "$taken"'
+step "its volume is deleted" until_true 20 eval '! k get pv | grep shop/data'
+step "trireme history shows a deleted object's changes" eval 'says "changed by kubectl-patch$" past cm/settings &&
+    grep -F "+ data.colour: \"blue\"" "$work/said" && tail -1 "$work/said" | grep "Z  deleted$"'
+step "and the objects of an earlier time" eval 'says "colour: red" past --at "$before" && grep "kind: Database" "$work/said" &&
+    says "^database.example.com/orders$" past --at "$before" databases --output name'
+step "but no Secret's value" eval 'says "data.password: .\(hidden\)" past secret/orders && past --at "$before" secrets >>"$work/said" &&
+    ! grep -e swordfish -e "$(printf swordfish | base64)" "$work/said"'
+step "an unknown object is refused" refused "had no such object" past deployment/none
 step "trireme undo" says "service/other: with a new address" undo --since "$before" --yes
 step "the Secret is back, with its owner" eval 'is secret/orders .data.password "$(printf swordfish | base64)" &&
     is secret/orders ".metadata.ownerReferences[0].uid" "$(field database/orders .metadata.uid)"'
@@ -151,6 +159,7 @@ step "a time before the namespace lists later ones" eval 'k delete secret brief 
 before=$(now)
 step "the set is deleted with its claims while a pod is slow to stop" eval 'k exec db-0 -- touch /data/slow && k delete statefulset db &&
     until_true 20 eval "! k get pv --output yaml | grep data-db-1"'
+step "the node's disk has run short" on h1 rm -r /var/lib/kubelet/local-volumes/.deleted
 step "undo saves the one volume, and says that the other is deleted" eval 'says "data-db-1 +WITHOUT ITS DATA" undo --since "$before" --yes &&
     on h1 rm "$folder/slow" && until_true 40 is statefulset/db .status.readyReplicas 2 && has_data'
 step "a retained volume without its directory is not started empty" eval 'k delete statefulset db --cascade=foreground &&

@@ -1,5 +1,5 @@
 //! The claims of a restored cluster whose local volumes lack their data. Backups do not include volumes, so a claim
-//! that was deleted after the restored time comes back without its directory.
+//! that was deleted after the restored time comes back without its directory, unless its node still keeps that.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -8,7 +8,10 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use meta::rules::storage::{HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
 
-use crate::{Error, Result};
+use crate::{
+    Error, Result,
+    cluster::volumes::{Directory, take_back},
+};
 
 /// The timeout for querying the kubelets of other nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,12 +50,12 @@ pub(super) async fn report(client: &Client, own: &str) -> Result<String> {
         let is_here = Path::new(LOCAL_VOLUMES).join(&volume.name).is_dir();
         let state = match (volume.node == own, is_here) {
             (true, true) => State::Present,
-            (true, false) => State::Missing,
-            _ if nodes.contains(&volume.node) => {
-                tokio::time::timeout_at(deadline, query(client, &volume)).await.unwrap_or(State::Unknown)
+            (is_own, _) if is_own || nodes.contains(&volume.node) => {
+                let answer = tokio::time::timeout_at(deadline, query(client, &volume)).await;
+                answer.ok().flatten().unwrap_or(if is_own { State::Missing } else { State::Unknown })
             }
-            (false, true) => State::Renamed,
-            (false, false) => State::WithoutNode,
+            (_, true) => State::Renamed,
+            (_, false) => State::WithoutNode,
         };
         (volume, state)
     };
@@ -60,16 +63,11 @@ pub(super) async fn report(client: &Client, own: &str) -> Result<String> {
     Ok(describe(&found.collect::<Vec<_>>().await))
 }
 
-/// Queries the kubelet of a volume's node.
-async fn query(client: &Client, Volume { name, node, .. }: &Volume) -> State {
-    let path = format!("/api/v1/nodes/{node}/proxy/local-volumes/{name}");
-    let Ok(request) = http::Request::get(path).body(Vec::new()) else { return State::Unknown };
-    match client.request_text(request).await {
-        Ok(_) => State::Present,
-        Err(kube::Error::Api(status)) if status.code == 404 && status.message.contains("is missing") => {
-            State::Missing
-        }
-        Err(_) => State::Unknown,
+/// Queries the kubelet of a volume's node, which takes back the data if it keeps them.
+async fn query(client: &Client, Volume { name, node, .. }: &Volume) -> Option<State> {
+    match take_back(client, node, name).await.ok()? {
+        Directory::Present => Some(State::Present),
+        Directory::Kept | Directory::Missing | Directory::NotMounted => Some(State::Missing),
     }
 }
 
@@ -109,7 +107,7 @@ const HEADINGS: [(State, &str); 4] = [
     (
         State::Unknown,
         "These claims could not be checked, because their nodes have not answered. One that was deleted after the \
-         restored time has no directory: its pod waits, and kubectl describe pod says what to do:",
+         restored time may have no directory: its pod then waits, and kubectl describe pod says what to do:",
     ),
 ];
 

@@ -52,6 +52,12 @@ pub(crate) fn missing_files(options: &Options, sources: &Sources, setup: &Setup)
             line.map_or((Location::Option, "backup-"), |line| (Location::Config(Some(line)), ""));
         found.extend(path.as_deref().and_then(|path| missing(location, &format!("{prefix}{key}"), path)));
     }
+    let location = sources
+        .line_of("load-balancer-hook", "")
+        .map_or(Location::Option, |line| Location::Config(Some(line)));
+    found.extend(
+        options.load_balancer_hook.as_deref().and_then(|path| missing(location, "load-balancer-hook", path)),
+    );
     let is_master = setup.host.role == Role::Master;
     if let Some(why) = is_master.then(|| options.backup.check_encryption().err()).flatten() {
         found

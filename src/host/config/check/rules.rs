@@ -3,7 +3,10 @@
 use std::{fmt::Display, net::IpAddr, path::Path};
 
 use ipnet::Ipv4Net;
-use meta::name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdomain};
+use meta::{
+    name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdomain},
+    rules::load_balancer::AddressRange,
+};
 use serde_json::Value;
 
 use crate::{
@@ -39,7 +42,7 @@ fn invalid_option(key: &'static str, value: impl Display, why: impl Into<String>
 }
 
 /// Applies `rule` to each value of an option, and collects the invalid ones.
-fn validate_each<'a, T: Display + 'a>(
+pub(super) fn validate_each<'a, T: Display + 'a>(
     key: &'static str,
     values: impl IntoIterator<Item = &'a T>,
     rule: impl Fn(&T) -> Option<String>,
@@ -50,12 +53,19 @@ fn validate_each<'a, T: Display + 'a>(
 /// The values that are invalid on any host.
 pub(super) fn validate_values(options: &Options) -> Vec<InvalidOption> {
     let data_dir = options.data_dir.as_ref().map(|path| path.display().to_string());
+    let hook = options.load_balancer_hook.as_ref().map(|path| path.display().to_string());
     let unless = |is_valid: bool, why: &str| (!is_valid).then(|| why.to_owned());
     [
         validate_each("node-label", &options.node_label, |text| label(text)),
         validate_each("node-taint", &options.node_taint, |text| taint(text)),
         validate_each("data-dir", &data_dir, |path| {
             unless(Path::new(path).is_absolute(), "must be an absolute path")
+        }),
+        validate_each("load-balancer-hook", &hook, |path| {
+            unless(Path::new(path).is_absolute(), "must be an absolute path")
+        }),
+        validate_each("load-balancer-addresses", &options.load_balancer_addresses, |text| {
+            text.parse::<AddressRange>().err()
         }),
         validate_each("container-runtime-endpoint", &options.container_runtime_endpoint, |url| {
             unless(
@@ -177,6 +187,7 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
 pub(crate) fn validate_against_settings(options: &Options, settings: &Settings) -> Vec<InvalidOption> {
     let wanted = options.apply_to(settings);
     let differs = |is_different: bool| is_different.then(|| "the cluster has another value".to_owned());
+    let ingress = options.ingress.map(|ingress| format!("{ingress:?}").to_lowercase());
     let plugin = options.network_plugin.map(|plugin| format!("{plugin:?}").to_lowercase());
     [
         validate_each("pod-failover", &options.pod_failover, |_| {
@@ -185,6 +196,10 @@ pub(crate) fn validate_against_settings(options: &Options, settings: &Settings) 
         validate_each("network-plugin", &plugin, |_| {
             differs(wanted.network_plugin != settings.network_plugin)
         }),
+        validate_each("load-balancer-addresses", options.load_balancer_addresses.first(), |_| {
+            differs(wanted.load_balancer_addresses != settings.load_balancer_addresses)
+        }),
+        validate_each("ingress", &ingress, |_| differs(wanted.ingress != settings.ingress)),
         validate_each("service-proxy", &options.service_proxy, |_| {
             differs(wanted.service_proxy != settings.service_proxy)
         }),

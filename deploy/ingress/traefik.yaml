@@ -1,0 +1,130 @@
+# The objects of `ingress: traefik`; see docs/ingress.md. After a change, raise MODIFIED in src/host/cluster/addons/ingress.rs.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: traefik, namespace: kube-system}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: "trireme:traefik"}
+rules:
+- apiGroups: [""]
+  resources: [configmaps, namespaces, nodes, secrets, services]
+  verbs: [get, list, watch]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  verbs: [list, watch]
+- apiGroups: [networking.k8s.io]
+  resources: [ingressclasses, ingresses]
+  verbs: [get, list, watch]
+- apiGroups: [networking.k8s.io]
+  resources: [ingresses/status]
+  verbs: [update]
+- apiGroups: [gateway.networking.k8s.io, traefik.io]
+  resources: ["*"]
+  verbs: [get, list, watch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources: ["*/status"]
+  verbs: [update]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: "trireme:traefik"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "trireme:traefik"}
+subjects:
+- {kind: ServiceAccount, name: traefik, namespace: kube-system}
+---
+apiVersion: networking.k8s.io/v1
+kind: IngressClass
+metadata:
+  name: traefik
+  annotations: {ingressclass.kubernetes.io/is-default-class: "true"}
+spec: {controller: traefik.io/ingress-controller}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata: {name: traefik}
+spec: {controllerName: traefik.io/gateway-controller}
+---
+# Traefik's install configuration. The operator's ConfigMap `traefik` overrides it.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: traefik-defaults, namespace: kube-system}
+data:
+  TRAEFIK_GLOBAL_CHECKNEWVERSION: "false"
+  TRAEFIK_ENTRYPOINTS_WEB_ADDRESS: ":80"
+  TRAEFIK_ENTRYPOINTS_WEB_ASDEFAULT: "true"
+  TRAEFIK_ENTRYPOINTS_WEBSECURE_ADDRESS: ":443"
+  TRAEFIK_ENTRYPOINTS_WEBSECURE_ASDEFAULT: "true"
+  TRAEFIK_ENTRYPOINTS_WEBSECURE_HTTP_TLS: "true"
+  TRAEFIK_PING: "true"
+  TRAEFIK_PROVIDERS_KUBERNETESINGRESS_INGRESSENDPOINT_PUBLISHEDSERVICE: kube-system/traefik
+  TRAEFIK_PROVIDERS_KUBERNETESGATEWAY_STATUSADDRESS_SERVICE_NAME: traefik
+  TRAEFIK_PROVIDERS_KUBERNETESGATEWAY_STATUSADDRESS_SERVICE_NAMESPACE: kube-system
+  # Each request is a new connection to a Service's cluster IP. So kube-proxy chooses the pod, and avoids a dead node
+  # long before the EndpointSlices do.
+  TRAEFIK_SERVERSTRANSPORT_MAXIDLECONNSPERHOST: "-1"
+  TRAEFIK_PROVIDERS_KUBERNETESINGRESS_NATIVELBBYDEFAULT: "true"
+  TRAEFIK_PROVIDERS_KUBERNETESGATEWAY_NATIVELBBYDEFAULT: "true"
+---
+# One pod on each node, so that any node can take the address, and applications see their clients' addresses.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: traefik
+  namespace: kube-system
+  labels: {app.kubernetes.io/name: traefik}
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: traefik}
+  updateStrategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: traefik}
+    spec:
+      serviceAccountName: traefik
+      priorityClassName: system-cluster-critical
+      # Traefik would read the variables of its own Service as settings.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+        # A Gateway's listeners must name the ports on which Traefik listens.
+        sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "0"}]
+      containers:
+      - name: traefik
+        image: docker.io/library/traefik:v3.7.1
+        envFrom:
+        - configMapRef: {name: traefik-defaults}
+        - configMapRef: {name: traefik, optional: true}
+        ports:
+        - {name: web, containerPort: 80}
+        - {name: websecure, containerPort: 443}
+        resources:
+          requests: {cpu: 50m, memory: 64Mi}
+        # Traefik answers the probe before it has read the routes.
+        readinessProbe:
+          httpGet: {path: /ping, port: 8080}
+          initialDelaySeconds: 5
+          periodSeconds: 2
+          timeoutSeconds: 3
+        lifecycle:
+          preStop:
+            sleep: {seconds: 5}
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: {drop: [ALL]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: traefik, namespace: kube-system}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  selector: {app.kubernetes.io/name: traefik}
+  ports:
+  - {name: web, port: 80, targetPort: web}
+  - {name: websecure, port: 443, targetPort: websecure}

@@ -1,0 +1,156 @@
+# A pool of addresses and Traefik from config.yaml. The application is polled through a moving address during rollouts, a drain,
+# restarts and losses of power.
+
+. tests/hosts.d/cluster.sh
+
+site=10.92.0.200 plain=10.92.0.210 taken=10.92.0.211
+
+configure() { # configure POOL INGRESS: h1's file
+    printf 'load-balancer-addresses: [%s]\ningress: %s\n' "$1" "$2" | on h1 install -D --mode 600 /dev/stdin /etc/trireme/config.yaml
+}
+
+# An image with the name of Traefik's own, which has only the program, its loader and its libraries.
+traefik_image() {
+    local root=$work/image/root program=$TRIREME_TRAEFIK name host
+    name=$(sed -n 's/^ *image: //p' "$repository/deploy/ingress/traefik.yaml") &&
+        "$program" version | grep -F "${name##*:v}" && install -D "$program" "$root/traefik" &&
+        { ldd "$program"; readelf --program-headers "$program"; true; } | { grep -o '/lib[^] ]*' || true; } |
+        xargs -r cp --dereference --parents --target-directory "$root" &&
+        tar -C "$root" -cf "$work/image/layer.tar" . &&
+        printf '{"architecture": "%s", "os": "linux", "config": {"Entrypoint": ["/traefik"]}, "rootfs": {"type": "layers",
+            "diff_ids": ["sha256:%s"]}}' "$(dpkg --print-architecture)" "$(sha256sum <"$work/image/layer.tar" | cut -d' ' -f1)" \
+            >"$work/image/config.json" &&
+        echo "[{\"Config\": \"config.json\", \"Layers\": [\"layer.tar\"], \"RepoTags\": [\"$name\"]}]" >"$work/image/manifest.json" &&
+        tar -C "$work/image" -cf "$shared/traefik.tar" manifest.json config.json layer.tar || return 1
+    for host in $(booted); do on "$host" ctr --namespace k8s.io images import /shared/traefik.tar || return 1; done
+}
+
+routes() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout "$shared/tls.key" -out "$shared/tls.crt" \
+        -addext subjectAltName=DNS:shop.example.com,DNS:gateway.example.com &&
+        k create secret tls shop --cert /shared/tls.crt --key /shared/tls.key &&
+        k create ingress shop --rule 'shop.example.com/*=web:80,tls=shop' && k apply -f - <<'END'
+---
+{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: shop}, spec: {gatewayClassName: traefik, listeners: [
+  {name: http, protocol: HTTP, port: 80}, {name: https, protocol: HTTPS, port: 443, tls: {certificateRefs: [{name: shop}]}}]}}
+---
+{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: shop}, spec: {parentRefs: [{name: shop}],
+  hostnames: [gateway.example.com], rules: [{backendRefs: [{name: web, port: 80}]}]}}
+END
+}
+
+page() { # page URL: a client outside the cluster, for which all names have the site's address
+    ip netns exec "$switch" curl --silent --show-error --fail --max-time 3 --cacert "$shared/tls.crt" --connect-to "::$site:" "$1" | grep '^web-'
+}
+
+plain_page() { ip netns exec "$switch" curl --silent --show-error --fail --max-time 3 "http://$1/" | grep '^web-'; }
+has_address() { k get "${@:2}" --output yaml | grep -E "(ip|value): $1$"; }
+traefik_ready() { k --namespace kube-system rollout status daemonset traefik --timeout=120s; }
+
+holders() { # holders ADDRESS: the hosts that answer ARP requests for it
+    local host
+    ip netns exec "$switch" busybox arping -b -w 1 -I br0 "$1" >"$work/arping"
+    for host in $(booted); do
+        ! grep -qF "[$(ip -n "$switch-$host" -brief link show eth0 | awk '{ print $3 }')]" "$work/arping" || echo "$host"
+    done | xargs
+}
+
+one_holder() { holder=$(holders "$1") && [[ $holder == h? ]]; }
+
+site_polled() { # site_polled COMMAND…: meanwhile no request fails, on new connections or on one that stays open
+    answered open 10 "https://shop.example.com/?[1-100000]" --connect-to "::$site:" -- \
+        answered new 10 "http://shop.example.com/?[1-100000]" --connect-to "::$site:" --header 'Connection: close' -- \
+        answered plain 10 "http://$plain/?[1-100000]" -- "$@"
+}
+
+drained() { # the site's holder is drained, and the address leaves it
+    local before=$holder
+    k drain "$before" --ignore-daemonsets --timeout=90s && until_true 10 eval 'one_holder $site && [ $holder != $before ]' &&
+        rolled_out && k uncordon "$before"
+}
+
+restarted() {
+    local host
+    for host in h1 h2 h3; do on $host trireme config apply || return 1; done
+}
+
+# outage LIMIT HOST: the host loses power while both addresses get ten requests a second, each with a second to succeed. No
+# request fails that begins more than LIMIT seconds later.
+outage() {
+    python3 - "$switch" "$2" "$1" $site $plain <<'END' >"$work/outage"
+import concurrent.futures, ctypes, http.client, subprocess, sys, time
+switch, host, limit, *addresses = sys.argv[1:]
+assert ctypes.CDLL(None).setns((namespace := open(f"/run/netns/{switch}")).fileno(), 0) == 0
+def request(address):
+    begun, connection = time.monotonic(), http.client.HTTPConnection(address, timeout=1)
+    try:
+        connection.request("GET", "/", headers={"Host": "shop.example.com"})
+        return address, begun, connection.getresponse().status == 200
+    except OSError:
+        return address, begun, False
+with concurrent.futures.ThreadPoolExecutor(40) as pool:
+    sent = []
+    for step in range(110):
+        if step == 10:
+            subprocess.run(["ip", "link", "set", host, "down"], check=True)
+            cut = time.monotonic()
+        sent += [pool.submit(request, address) for address in addresses]
+        time.sleep(0.1)
+for address in addresses:
+    results = [(begun - cut, ok) for to, begun, ok in (one.result() for one in sent) if to == address]
+    first, last = min(at for at, ok in results if ok and at > 0), max([0] + [at for at, ok in results if not ok])
+    print(f"{address} answers after {first:.1f} s; the last failed request began after {last:.1f} s")
+    assert last <= float(limit), results
+END
+    local status=$?
+    while read -r line; do note "$line"; done <"$work/outage"
+    crash "$2" && return $status
+}
+
+observer=h1
+hosts h1 h2 h3
+step "Traefik's image" traefik_image
+configure 10.92.0.1-10.92.0.9 traefik
+step "a pool with a host's address is refused" refused "line 1: load-balancer-addresses" on h1 trireme init
+configure 10.92.0.99-10.92.0.101 traefik
+step "so is one with the API's" refused "the API's endpoint" on h1 trireme init --endpoint $endpoint
+configure "$site, shop=$plain-$taken" traefik
+three_masters --endpoint $endpoint
+step "Traefik runs on each node" eval 'traefik_ready && has_address $site --namespace kube-system service traefik'
+step "an Ingress, a Gateway and an HTTPRoute" routes
+for url in {http,https}://{shop,gateway}.example.com/; do step "$url answers" until_true 30 page "$url"; done
+step "their status has the address" until_true 20 eval 'has_address $site ingress shop && has_address $site gateway shop'
+step "requests reach all pods" until_true 20 eval '[ "$(for _ in {1..20}; do page http://shop.example.com/; done | sort -u | wc -l)" = 3 ]'
+step "a route that Traefik could not read is refused" refused "must be of type integer" k patch httproute shop --type json \
+    --patch '[{"op": "replace", "path": "/spec/rules/0/backendRefs/0/port", "value": "80"}]'
+step "the pool is used up" eval 'k expose deployment web --name plain --type LoadBalancer --port 80 --target-port http &&
+    until_true 20 eval "k describe service plain | grep \"has no free address\""'
+step "a Service names another pool" eval 'k annotate service plain metallb.io/address-pool=shop && until_true 20 plain_page $plain'
+step "no port of a host is open at the address" eval '! ip netns exec $switch curl --insecure --max-time 2 https://$plain:10250/'
+step "another machine's address is left to it" eval 'ip -n $switch address add $taken/32 dev br0 &&
+    k expose deployment web --name taken --type LoadBalancer --port 80 --load-balancer-ip $taken &&
+    until_true 30 eval "k describe service taken | grep AddressInUse" && k delete service taken'
+
+step "one node answers" until_true 10 one_holder $site
+step "the application rolls, no request fails" site_polled eval 'k rollout restart deployment web && rolled_out'
+step "Traefik rolls with another setting, no request fails" site_polled eval \
+    'k --namespace kube-system create configmap traefik --from-literal TRAEFIK_ACCESSLOG=true &&
+    k --namespace kube-system rollout restart daemonset traefik && traefik_ready'
+step "it logs the clients' own addresses" eval 'one_holder $site &&
+    k --namespace kube-system logs --selector app.kubernetes.io/name=traefik | grep "^$gateway "'
+step "$holder is drained, no request fails" site_polled drained
+step "each host restarts its components, no request fails" site_polled restarted
+step "a pod on each node again" until_true 30 eval 'spread && one_holder $site'
+first=$holder
+step "$first has the address and loses power" outage 5 "$first"
+step "it returns, and one node answers" eval 'boot $first && until_true 120 eval "traefik_ready && well" && spread && one_holder $site'
+
+configure "$site, shop=$plain-$taken" none
+step "ingress: none removes Traefik, and keeps the routes" eval 'on h1 trireme config apply && until_true 60 eval \
+    "! k get daemonsets,services,ingressclasses --all-namespaces | grep traefik && k get httproute shop && well"'
+configure "$site, shop=$plain-$taken" traefik
+step "ingress: traefik brings it back" eval 'on h1 trireme config apply && until_true 120 traefik_ready &&
+    until_true 30 page https://gateway.example.com/ && one_holder $site'
+second=$(printf '%s\n' h1 h2 h3 | grep -v "$holder" | head -1)
+step "$second loses power" outage 5 "$second"
+step "the next holder too: the address moves without a quorum" eval 'one_holder $site && outage 5 $holder'
