@@ -5,6 +5,7 @@
 
 mod calls;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -61,6 +62,7 @@ records! {
     terms: Term,
     fenced_writes: FencedWrite,
     probes: Probe,
+    responders: Responders,
     leaders: Leader,
     censuses: Census,
     holdings: Holdings,
@@ -141,6 +143,8 @@ pub(crate) enum ProbeTarget {
     Controllers,
     /// The NodePort of this node, which leads to a pod on the same node.
     Service(String),
+    /// The address of a LoadBalancer Service, which leads to a pod on any node.
+    Address,
 }
 
 /// A completed probe.
@@ -149,6 +153,13 @@ pub(crate) struct Probe {
     pub(crate) at: Time,
     pub(crate) subject: ProbeTarget,
     pub(crate) failure: Option<Failure>,
+}
+
+/// The machines that answered ARP requests for the load balancer address during the second before `at`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Responders {
+    pub(crate) at: Time,
+    pub(crate) macs: BTreeSet<String>,
 }
 
 /// A role that has one leader.

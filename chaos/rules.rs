@@ -3,6 +3,7 @@
 //! Invariant: a rule reports only what no correct cluster can produce. If a history leaves doubt, it is
 //! legal.
 
+mod address;
 mod calm;
 mod chain;
 mod cluster;
@@ -62,7 +63,7 @@ impl Rule {
 
 /// All rules, in the order of the report.
 #[rustfmt::skip]
-pub(crate) static RULES: [Rule; 19] = [
+pub(crate) static RULES: [Rule; 21] = [
     Rule::new("durable", durable::check, "No acknowledged write is lost."),
     Rule::new("linearizable", linearizable::check, "Each read and write takes effect at one moment between its request and its response."),
     Rule::new("monotonic-versions", revisions::check, "Resource versions never decrease, and no two writes share one."),
@@ -78,7 +79,9 @@ pub(crate) static RULES: [Rule; 19] = [
     Rule::new("disruption-budget", limits::disruption_budget, "Evictions never exceed a disruption budget."),
     Rule::new("no-leftovers", limits::no_leftovers, "No object outlives its namespace or its definition.").only_trireme(),
     Rule::new("undisturbed-nodes", nodes::check, "Nodes that no fault touches stay Ready, and their Services answer."),
-    Rule::new("calm", calm::check, "No leader changes while all masters are merely slow.").only_trireme(),
+    Rule::new("one-holder", address::one_holder, "One node answers for a load balancer address while no node has a fault.").only_trireme(),
+    Rule::new("address-gap", address::gap, "A load balancer address answers again within 5 s, unless all nodes have a fault.").only_trireme(),
+    Rule::new("calm", calm::check, "There is no election while all masters are merely slow.").only_trireme(),
     Rule::new("convergence", run::convergence, "After the last fault, all servers agree, the desired state is reached, and writes end."),
     Rule::new("no-panics", run::no_panics, "No component panics."),
     Rule::new("enough-load", run::enough_load, "The run has enough requests, observations and verified faults to prove something."),

@@ -4,6 +4,7 @@
 //! Invariants: the sandbox is removed also when the run fails or is interrupted.
 
 mod containers;
+mod responders;
 mod supervisor;
 pub(crate) mod testbed;
 
@@ -20,6 +21,7 @@ use crate::history::{Goal, LeaderRole, Panic, Recorder, Setup};
 use crate::plan::Plan;
 use crate::report::HISTORIES;
 use crate::script::{SUPERVISOR_INTERVAL, Settings};
+use crate::workloads::address;
 use crate::{Error, Result};
 use testbed::Testbed;
 
@@ -96,9 +98,14 @@ impl Run {
 
     /// The reason why each component has a process of its own, if there is one.
     fn separation(&self) -> Result<Option<&str>> {
-        // This only parses flags. A binary that lacks the command cannot run a host in one process.
-        let check = sandbox::output(&self.trireme.to_string_lossy(), &["all", "--check", "kube-scheduler"])?;
-        Ok(self.plan.separation.as_deref().or((!check.success).then_some("an old binary")))
+        let is_old = !self.accepts(&["kube-scheduler"])?;
+        Ok(self.plan.separation.as_deref().or(is_old.then_some("an old binary")))
+    }
+
+    /// Whether the binary could run this component in a shared process. This only parses the flags.
+    fn accepts(&self, component: &[&str]) -> Result<bool> {
+        Ok(sandbox::output(&self.trireme.to_string_lossy(), &[&["all", "--check"], component].concat())?
+            .success)
     }
 
     fn run_on(&self, system: System, separation: Option<&str>, file: &Path) -> Result<()> {
@@ -135,8 +142,8 @@ impl Run {
             is_quiet: false,
         };
         let testbed = Arc::new(Testbed::new(sandbox, recorder.clone(), settings)?);
-        let volumes = testbed.sandbox.layout.folder.join("volumes");
-        let deployed = steps.step("applications", |_| testbed.block_on(testbed.script.deploy(&volumes)));
+        let has_pool = !is_upstream && self.accepts(&["kube-proxy", "--probe-nodes"])?;
+        let deployed = steps.step("applications", |_| testbed.deploy(has_pool));
         let done = deployed.and_then(|()| {
             recorder.restart_clock();
             let setup = Setup {
@@ -146,7 +153,7 @@ impl Run {
                 ..Setup::default()
             };
             testbed.block_on(testbed.script.begin(&self.plan, setup))?;
-            self.run_plan(&testbed, &steps);
+            self.run_plan(&testbed, &steps, has_pool);
             Ok(())
         });
         let at = recorder.now();
@@ -156,7 +163,7 @@ impl Run {
         done.and(recorder.close())
     }
 
-    fn run_plan(&self, testbed: &Arc<Testbed>, steps: &Steps) {
+    fn run_plan(&self, testbed: &Arc<Testbed>, steps: &Steps, has_pool: bool) {
         let (script, ended) = (&testbed.script, CancellationToken::new());
         let repeat = |action: &mut dyn FnMut()| {
             while !ended.is_cancelled() {
@@ -173,6 +180,10 @@ impl Run {
                 })
             });
             scope.spawn(|| repeat(&mut containers::sampler(&testbed.sandbox, &script.recorder)));
+            if has_pool {
+                address::poll(&script.workloads.client);
+                scope.spawn(|| repeat(&mut || responders::sample(&testbed.sandbox, &script.recorder)));
+            }
             let last_fault = testbed.block_on(script.inject_all(testbed, &self.plan));
             for (goal, text) in Goal::ALL.into_iter().take_while(|_| !interrupt::is_set()) {
                 // The history has the result.

@@ -3,6 +3,7 @@
 //! All of it runs outside the cluster, on one thread. From there it reaches every API server directly, also one that
 //! is partitioned from the other hosts.
 
+pub(crate) mod address;
 mod api;
 mod apps;
 mod client;

@@ -85,10 +85,13 @@ pub(super) enum Gap {
     Client,
     Scheduler,
     Controllers,
+    /// Requests to a load balancer address. Only a sandbox with Trireme has one.
+    Address,
 }
 
 impl Gap {
-    pub(super) const ALL: [Self; 4] = [Self::Write, Self::Client, Self::Scheduler, Self::Controllers];
+    pub(super) const ALL: [Self; 5] =
+        [Self::Write, Self::Client, Self::Scheduler, Self::Controllers, Self::Address];
 
     pub(super) fn title(self) -> &'static str {
         match self {
@@ -96,6 +99,7 @@ impl Gap {
             Self::Client => "Client gap",
             Self::Scheduler => "Scheduler gap",
             Self::Controllers => "Controller gap",
+            Self::Address => "Address gap",
         }
     }
 
@@ -111,6 +115,7 @@ impl Gap {
             Self::Client => Successes::new(writes.filter(|call| call.server == BALANCER).map(attempt)),
             Self::Scheduler => probes(ProbeTarget::Scheduler),
             Self::Controllers => probes(ProbeTarget::Controllers),
+            Self::Address => probes(ProbeTarget::Address),
         }
     }
 }

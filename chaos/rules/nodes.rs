@@ -58,20 +58,20 @@ fn check_services(facts: &Facts<'_>, tally: &mut Tally) {
 
 /// Whether an injected fault may be disturbing `node` at time `at`. A fault of an unknown kind is assumed to
 /// disturb its victims.
-fn is_touched(faults: &[Fault], node: &str, at: Time) -> bool {
+pub(super) fn is_touched(faults: &[Fault], node: &str, at: Time) -> bool {
     in_effect(faults, at, RECOVERY_PERIOD)
         .filter(|fault| fault.victims.iter().any(|victim| victim == node))
         .any(|fault| FaultKind::named(&fault.kind).is_none_or(|kind| kind.action.disturbs_node()))
 }
 
 /// Whether a fault makes the whole machine slow.
-fn is_loaded(faults: &[Fault], at: Time) -> bool {
+pub(super) fn is_loaded(faults: &[Fault], at: Time) -> bool {
     in_effect(faults, at, BACKLOG_PERIOD)
         .filter_map(|fault| FaultKind::named(&fault.kind))
         .any(|kind| matches!(kind.action, Action::Starve | Action::Overload))
 }
 
-fn in_effect(faults: &[Fault], at: Time, grace: Time) -> impl Iterator<Item = &Fault> {
+pub(super) fn in_effect(faults: &[Fault], at: Time, grace: Time) -> impl Iterator<Item = &Fault> {
     faults.iter().filter(move |fault| (fault.start..=fault.end.saturating_add(grace)).contains(&at))
 }
 

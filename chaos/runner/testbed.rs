@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::supervisor::Supervisor;
 use crate::history::Recorder;
 use crate::script::{self, Script, Settings};
-use crate::workloads::Workloads;
+use crate::workloads::{Workloads, address};
 use crate::{Error, Result};
 
 /// The result of a check, or the reason why its condition is not met yet.
@@ -45,6 +45,16 @@ impl Testbed {
 
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.block_on(work)
+    }
+
+    /// Creates the applications and waits until they run, with `has_pool` also behind a load balancer address.
+    pub(super) fn deploy(&self, has_pool: bool) -> Result<()> {
+        self.block_on(self.script.deploy(&self.sandbox.layout.folder.join("volumes")))?;
+        if !has_pool {
+            return Ok(());
+        }
+        let publish = async || address::publish(&self.script.workloads.client).await;
+        self.block_on(self.script.wait("the load balancer address", publish))
     }
 
     pub(crate) fn is_upstream(&self) -> bool {

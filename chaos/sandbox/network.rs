@@ -91,7 +91,8 @@ pub(crate) fn reset(host: &Host) -> Result<()> {
     configure(host)
 }
 
-/// Drops traffic between `hosts` and all other hosts at the bridge. Replaces any existing partition.
+/// Drops traffic between `hosts` and all other hosts at the bridge. Replaces any existing partition. The switch's
+/// clients still reach `hosts`, but are on the other side for an address that moves.
 pub(crate) fn partition(layout: &Layout, hosts: &[Host]) -> Result<()> {
     rules(layout, &partition_rules(hosts))
 }
@@ -103,10 +104,12 @@ pub(crate) fn heal(layout: &Layout) -> Result<()> {
 
 fn partition_rules(hosts: &[Host]) -> String {
     let ports = hosts.iter().map(|h| format!("\"{}\"", h.port())).collect::<Vec<_>>().join(", ");
+    let addresses = hosts.iter().map(|h| h.address.to_string()).collect::<Vec<_>>().join(", ");
     format!(
         "add table bridge faults\ndelete table bridge faults\ntable bridge faults {{\n chain forward {{\n  type filter \
          hook forward priority 0; policy accept;\n  iifname {{ {ports} }} oifname != {{ {ports} }} drop\n  iifname != \
-         {{ {ports} }} oifname {{ {ports} }} drop\n }}\n}}\n"
+         {{ {ports} }} oifname {{ {ports} }} drop\n }}\n chain input {{\n  type filter hook input priority 0; policy accept;\n  \
+         iifname {{ {ports} }} arp saddr ip != {{ {addresses} }} drop\n }}\n}}\n"
     )
 }
 

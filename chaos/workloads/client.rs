@@ -41,7 +41,7 @@ pub(super) struct Shared {
     hosts: Vec<Host>,
     tls: TlsConnector,
     pub(super) runtime: Handle,
-    recorder: Arc<Recorder>,
+    pub(super) recorder: Arc<Recorder>,
     counter: AtomicU64,
     progress: Mutex<Progress>,
     /// Cancelled when the run ends.

@@ -77,7 +77,8 @@ pub(crate) async fn desired_state(client: &Client) -> GoalResult {
         return Err(format!("daemonsets/agent has {pods} pods on {nodes} nodes: {}", set["status"]));
     }
     for node in client.shared.nodes() {
-        let fetched = client.shared.runtime.spawn(observers::fetch_page(node.address)).await;
+        let fetched =
+            client.shared.runtime.spawn(observers::fetch_page(node.address, observers::NODE_PORT)).await;
         let fetched = fetched.map_err(|error| error.to_string())?;
         fetched.map_err(|failure| format!("the Service on {}: {failure}", node.name))?;
     }

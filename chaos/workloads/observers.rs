@@ -45,15 +45,15 @@ pub(super) async fn controllers(client: &Client) -> Option<()> {
 /// Requests a page through one node's port.
 pub(super) async fn service(client: &Client) -> Option<()> {
     let node = client.shared.nodes().nth(client.index)?;
-    let failure = fetch_page(node.address).await.err();
+    let failure = fetch_page(node.address, NODE_PORT).await.err();
     client.record(Probe { at: client.now(), subject: ProbeTarget::Service(node.name.clone()), failure });
     Some(())
 }
 
-/// Fetches a page from the NodePort of `node`. Must run on the clients' runtime, because it opens a socket.
-pub(super) async fn fetch_page(node: Ipv4Addr) -> Result<(), Failure> {
+/// Fetches a page. Must run on the clients' runtime, because it opens a socket.
+pub(super) async fn fetch_page(address: Ipv4Addr, port: u16) -> Result<(), Failure> {
     let exchange = async {
-        let mut stream = platform::net::connect(&node.to_string(), NODE_PORT, None).await?;
+        let mut stream = platform::net::connect(&address.to_string(), port, None).await?;
         let mut response = String::new();
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
         stream.read_to_string(&mut response).await.map(|_| response)
