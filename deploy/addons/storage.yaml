@@ -1,5 +1,4 @@
-# The default StorageClass: directories on the nodes' local disks. A pod with such a volume is bound to that
-# node.
+# The default StorageClass: volumes on the nodes' local disks. A pod with such a volume is bound to that node.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:

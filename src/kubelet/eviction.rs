@@ -5,7 +5,6 @@
 //! - Pods are evicted for pressure one at a time; the next check waits until the pod's containers are removed.
 //! - Pods that exceed their own storage limits are evicted regardless of node pressure.
 
-mod deleted_volumes;
 pub(crate) mod image_gc;
 mod limits;
 mod observation;
@@ -63,12 +62,7 @@ struct Evictor {
 pub(crate) async fn run(context: Arc<Context>, manager: Arc<Manager>, images: Arc<ImageGc>) {
     let thresholds = context.config.thresholds.list(context.config.enforce_allocatable);
     let (tracker, evicted, count_at) = (Tracker::default(), HashSet::new(), Instant::now());
-    let purges = deleted_volumes::run(context.clone(), thresholds.clone());
-    let evictor = Evictor { context, manager, images, thresholds, tracker, evicted, count_at };
-    tokio::join!(evict(evictor), purges);
-}
-
-async fn evict(mut evictor: Evictor) {
+    let mut evictor = Evictor { context, manager, images, thresholds, tracker, evicted, count_at };
     loop {
         let (gone, grace) = evictor.check().await;
         if gone.is_empty() {
@@ -143,7 +137,7 @@ impl Evictor {
 
     /// Removes deleted local volumes, dead containers and unused images.
     async fn reclaim(&self) {
-        deleted_volumes::purge(&self.context, &self.thresholds).await;
+        crate::node::volumes::tidy(&self.context).await;
         self.manager.broadcast(|| Input::Event(Event::Reclaim));
         tokio::time::sleep(RECLAIM_DELAY).await;
         if let Err(error) = self.images.remove_unused().await {

@@ -326,7 +326,11 @@ async fn renumber_pods(context: Arc<Context>, changed: Arc<Notify>) {
 
 fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {
     let (of, kube, notify) = (context.clone(), client.kube(), changed.clone());
-    tasks.spawn(async move { node::status::run(&of, &kube, &notify).await });
+    tasks.spawn(async move {
+        // The first volumes would otherwise be directories.
+        node::volumes::publish(&of, &kube).await;
+        tokio::join!(node::status::run(&of, &kube, &notify), node::volumes::run(&of, &kube));
+    });
 }
 
 /// Creates the CSINode, then registers CSI drivers.

@@ -12,3 +12,4 @@ pub(crate) mod reserved;
 mod resources;
 pub(crate) mod status;
 pub(crate) mod usage;
+pub(crate) mod volumes;

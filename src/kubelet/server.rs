@@ -23,7 +23,7 @@ use axum::{
     http::StatusCode,
     middleware::{self, Next},
     response::{IntoResponse, Response},
-    routing::{any, delete, get},
+    routing::{any, get},
 };
 use client::Client;
 use serde_json::json;
@@ -148,10 +148,7 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/metrics/probes", get(metrics::probes))
         .route("/metrics/resource", get(metrics::resource))
         .route("/stats/summary", get(stats::summary))
-        .route(
-            "/local-volumes/{name}",
-            delete(local_volumes::remove).get(local_volumes::check).put(local_volumes::restore),
-        )
+        .nest("/local-volumes/{name}", local_volumes::router())
         .with_state(app)
         .merge(health::slis_router(checks.clone()))
         .merge(health::router(checks))

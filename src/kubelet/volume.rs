@@ -27,7 +27,6 @@ mod provisioned;
 mod setup;
 mod sharing;
 pub(crate) mod subpath;
-mod trash;
 mod tree;
 mod users;
 

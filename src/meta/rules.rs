@@ -3,6 +3,7 @@
 pub mod cron;
 pub mod fencing;
 pub mod load_balancer;
+pub mod local_volume;
 pub mod placement;
 pub mod qos;
 pub mod quota;

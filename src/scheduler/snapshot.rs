@@ -58,9 +58,9 @@ impl NodeInfo {
         &self.labels
     }
 
-    /// The size of the node's disk for local volumes.
-    pub(crate) fn disk(&self) -> Option<meta::quantity::Quantity> {
-        self.node.as_deref().and_then(meta::rules::storage::local_disk)
+    /// The node's disk for local volumes.
+    pub(crate) fn disk(&self) -> meta::rules::local_volume::Disk {
+        self.node.as_deref().map(meta::rules::local_volume::Disk::of).unwrap_or_default()
     }
 
     /// The node's domain for a topology key.

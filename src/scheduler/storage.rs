@@ -15,10 +15,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use meta::quantity::Quantity;
+use meta::rules::local_volume::{self, Disk, Kind, image_bytes};
 use meta::rules::storage::{
-    LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, best_match, claim_of, class_of_claim,
-    class_of_volume, fits_disk, has_claim_ref_to, is_bound, requested, volume_name, waits_for_consumer,
+    HOSTNAME, LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, best_match, claim_of,
+    class_of_claim, class_of_volume, has_claim_ref_to, is_bound, requested, volume_name, waits_for_consumer,
 };
 use smallvec::SmallVec;
 
@@ -196,7 +196,7 @@ impl Storage {
         };
         // The volume of a claim that was just bound may not be in the cache yet.
         if !needs.is_missing
-            && let Err(why) = needs.on(node, labels, None)
+            && let Err(why) = needs.on(node, labels, Disk::default())
         {
             return Progress::Failed(why.join(", "));
         }
@@ -228,6 +228,27 @@ impl Storage {
                 version(&volume.metadata) >= written && !has_claim_ref_to(volume, claim)
             }),
         }
+    }
+
+    /// The kind of local volume that a claim would get on a disk; `None` if it has another provisioner.
+    fn local_kind(&self, claim: &PersistentVolumeClaim, disk: Disk) -> Option<Kind> {
+        let class = self.classes.get(class_of_claim(claim))?;
+        (class.provisioner == LOCAL_PROVISIONER).then(|| Kind::for_new(class, disk))
+    }
+
+    /// The size of the local volumes' images on a node: those that exist, those that are reserved, and those of `chosen`.
+    fn reserved(&self, node: &str, labels: &Labels, disk: Disk, chosen: &[(ClaimKey, Choice)]) -> u64 {
+        let promised = self.promises.iter().map(|(key, promise)| (key, &promise.choice));
+        let coming =
+            promised.chain(chosen.iter().map(|(key, choice)| (key, choice))).filter_map(|(key, choice)| {
+                let claim =
+                    self.claims.get(key).filter(|_| matches!(choice, Choice::MadeOn(on) if on == node))?;
+                let is_coming = !self.volumes.contains_key(&local_volume::volume_name(claim));
+                (is_coming && self.local_kind(claim, disk)? == Kind::Image)
+                    .then(|| image_bytes(requested(claim)))
+            });
+        let host = labels.get(HOSTNAME).map_or(node, String::as_str);
+        coming.fold(local_volume::reserved(self.volumes.values().map(Arc::as_ref), host), u64::saturating_add)
     }
 
     /// Volumes that are not bound, pre-bound or reserved.
@@ -290,13 +311,12 @@ impl<'a> VolumeConstraints<'a> {
         self.open.is_empty() && self.node.is_none() && !self.is_missing
     }
 
-    /// Selects volumes for the unbound claims on a node. `disk` is the size of the node's disk for local
-    /// volumes; `Err` has the reasons to reject the node.
+    /// Selects volumes for the unbound claims on a node. `Err` has the reasons to reject the node.
     pub(crate) fn on(
         &self,
         node: &str,
         labels: &Labels,
-        disk: Option<Quantity>,
+        disk: Disk,
     ) -> Result<Vec<(ClaimKey, Choice)>, SmallVec<[&'static str; 2]>> {
         let is_elsewhere = || !self.has.iter().all(|volume| matches_node_affinity(volume, node, labels));
         let conflict =
@@ -311,7 +331,7 @@ impl<'a> VolumeConstraints<'a> {
         &self,
         node: &str,
         labels: &Labels,
-        disk: Option<Quantity>,
+        disk: Disk,
     ) -> Result<Vec<(ClaimKey, Choice)>, &'static str> {
         if self.node.is_some_and(|other| other != node) {
             return Err(NO_VOLUME);
@@ -323,7 +343,13 @@ impl<'a> VolumeConstraints<'a> {
             self.storage.free().filter(|volume| matches_node_affinity(volume, node, labels)).collect();
         let mut chosen = Vec::new();
         for claim in &self.open {
-            let choice = self.choose(claim, node, labels, disk, &free)?;
+            let choice = self.choose(claim, node, labels, &free)?;
+            let is_new =
+                annotation(&claim.metadata, SELECTED_NODE).is_none() && matches!(choice, Choice::MadeOn(_));
+            if let Some(kind) = self.storage.local_kind(claim, disk).filter(|_| is_new) {
+                let reserved = self.storage.reserved(node, labels, disk, &chosen);
+                disk.fit(kind, claim, reserved).map_err(|_| NO_CAPACITY)?;
+            }
             if let Choice::Volume(name) = &choice {
                 free.retain(|volume| volume.metadata.name.as_ref() != Some(name));
             }
@@ -338,7 +364,6 @@ impl<'a> VolumeConstraints<'a> {
         claim: &PersistentVolumeClaim,
         node: &str,
         labels: &Labels,
-        disk: Option<Quantity>,
         free: &[&Arc<PersistentVolume>],
     ) -> Result<Choice, &'static str> {
         let made = || Choice::MadeOn(node.to_owned());
@@ -356,12 +381,7 @@ impl<'a> VolumeConstraints<'a> {
         if class.provisioner == NO_PROVISIONER || !allowed {
             return Err(NO_VOLUME);
         }
-        let fits = class.provisioner != LOCAL_PROVISIONER || disk.is_none_or(|size| fits_disk(claim, size));
-        if fits && self.storage.csi.has_capacity(class, claim, labels) {
-            Ok(made())
-        } else {
-            Err(NO_CAPACITY)
-        }
+        if self.storage.csi.has_capacity(class, claim, labels) { Ok(made()) } else { Err(NO_CAPACITY) }
     }
 }
 

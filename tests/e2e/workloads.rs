@@ -178,11 +178,9 @@ pub(crate) fn ephemeral_volume(demo: &Demo) {
     // The claim is bound before the pod is.
     demo.wait_prints(&["get", "pod/scratch", "-o", "jsonpath={.status.phase}"], "Running");
     let node = demo.sandbox.host(&field("pod/scratch", "{.spec.nodeName}")).expect("the worker exists");
-    let folder = node.folder.join("kubelet/local-volumes").join(name);
-    demo.wait("the container's file in the volume's folder", || {
-        let text = std::fs::read_to_string(folder.join("note")).unwrap_or_else(|error| error.to_string());
-        Ok(if text == "written\n" { Ok(()) } else { Err(format!("{}: {text}", folder.display())) })
-    });
+    let folder = node.folder.join("kubelet/local-volumes").join(name + ".image");
+    assert!(folder.join("image").is_file(), "{} has no image", folder.display());
+    demo.wait_prints(&["exec", "scratch", "--", "busybox", "cat", "/data/note"], "written");
     demo.kubectl(&["delete", "pod", "scratch"]);
     demo.wait_prints(&["get", "pvc/scratch-data", &volume, "--ignore-not-found", "-o", "name"], "");
     demo.wait("the removal of the volume's folder", || {

@@ -222,8 +222,8 @@ pub(crate) const CONTROLLERS: &[Row] = &[
             rule(&["patch", "update"], CORE, &["persistentvolumeclaims/status", "persistentvolumes/status"]),
             rule(&["get", "list", "patch", "update", "watch"], CORE, &["persistentvolumeclaims"]),
             rule(READ, CORE, &["nodes", "pods"]),
-            // A local volume's folder is deleted by the kubelet of its node.
-            rule(&["delete"], CORE, &["nodes/proxy"]),
+            // A local volume's folder is deleted and enlarged by the kubelet of its node.
+            rule(&["delete", "patch"], CORE, &["nodes/proxy"]),
             rule(READ, STORAGE, &["storageclasses"]),
             RECORD_EVENTS,
         ]

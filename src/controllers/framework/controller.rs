@@ -187,8 +187,9 @@ pub(crate) enum Action {
     },
     /// Delete all objects of a resource in a namespace.
     DeleteCollection { resource: Resource, namespace: String },
-    /// Send a DELETE request to a node's kubelet.
-    DeleteAtNode {
+    /// Send a request without a body to a node's kubelet.
+    AtNode {
+        method: http::Method,
         node: String,
         /// The path in the kubelet's API, without the leading slash.
         path: String,

@@ -184,8 +184,8 @@ impl Api {
             Action::DeleteCollection { resource, namespace } => {
                 self.delete_collection(&resource, &namespace).await
             }
-            Action::DeleteAtNode { node, path, about, failed } => {
-                self.delete_at_node(&node, &path, about, failed).await
+            Action::AtNode { method, node, path, about, failed } => {
+                self.at_node(method, &node, &path, about, failed).await
             }
             Action::Scale { target, from, to } => self.rescale(&target, from, to).await,
             Action::Batch(actions) => Box::pin(self.batch(actions)).await,

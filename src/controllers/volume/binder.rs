@@ -5,11 +5,12 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use meta::rules::local_volume::{hostname, hosts};
 use meta::rules::storage::{
     SELECTED_NODE, annotation, claim_of, class_of_claim, class_of_volume, is_bound, volume_name,
 };
 
-use super::{claim, provision, reclaim, reclaim::is_silent};
+use super::{claim, reclaim, reclaim::is_silent};
 use crate::common::slim_pod::Pod;
 use crate::framework::{
     controller::{Context, Controller, Key, Plan},
@@ -113,9 +114,9 @@ fn waiting(stores: &Stores, wanted: impl Fn(&PersistentVolumeClaim) -> bool) -> 
 /// pending claims for which the scheduler has selected the node.
 fn on_node(stores: &Stores, delta: &Delta<Node>) -> Vec<Key> {
     let node = delta.latest();
-    let hosts = provision::hostname(node);
+    let host = hostname(node).unwrap_or_default();
     let all = stores.pvs.all();
-    let here = all.iter().filter(|v| super::phase(v) == "Released" && provision::host_of(v) == hosts);
+    let here = all.iter().filter(|v| super::phase(v) == "Released" && hosts(v) == [host]);
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let mut keys = waiting(stores, |claim| annotation(&claim.metadata, SELECTED_NODE) == Some(name));
     keys.extend(here.map(|volume| Key::of_meta(&volume.metadata)));

@@ -9,6 +9,7 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
+use meta::rules::local_volume::{FILL, FILL_FROM_DATA_SOURCE};
 use meta::rules::storage::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, CLASS, DEFAULT_CLASS, SELECTED_NODE, annotation, best_match,
     check_match, claim_of, class_of_claim, has_claim_ref_to, named_class, volume_name, waits_for_consumer,
@@ -36,6 +37,13 @@ pub(super) fn reconcile(context: &Context<'_>, claim: &PersistentVolumeClaim, pr
         return sync_prebound(context.stores, claim, name);
     }
     match find(context.stores, claim) {
+        // A user may delete the data source as soon as the claim is bound.
+        Some(volume) if annotation(&volume.metadata, FILL) == Some(FILL_FROM_DATA_SOURCE) => claim_event(
+            claim,
+            Severity::Normal,
+            "Provisioning",
+            "waiting for a master to copy the data source",
+        ),
         Some(volume) => bind(claim, &volume),
         None if provisions => sync_unmatched(context, claim),
         None => Plan::none(),

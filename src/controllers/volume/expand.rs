@@ -1,27 +1,27 @@
-//! Expansion of local volumes. A directory has no size, so nothing changes on the node. CSI volumes are expanded by
+//! Expansion of local volumes. The kubelet enlarges an image, and a directory has no size. CSI volumes are expanded by
 //! external-resizer.
 //!
 //! Invariants:
-//! - The volume's capacity is updated before the claim's status.
+//! - The image grows before the volume's capacity, and that before the claim's status.
 //! - A volume is never expanded beyond the size of its node's disk.
 
 use std::time::Duration;
 
+use http::Method;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use meta::rules::storage::{
-    LOCAL_PROVISIONER, PROVISIONED_BY, annotation, capacity, fits_disk, local_disk, requested,
+use meta::rules::{
+    local_volume::{self, Disk, Kind, hostname, hosts, image_bytes},
+    storage::{LOCAL_PROVISIONER, PROVISIONED_BY, annotation, capacity, requested},
 };
 
-use super::{
-    plan_of,
-    provision::{host_of, hostname},
-};
+use super::{plan_of, reclaim::is_silent};
 use crate::framework::{
-    controller::{Plan, Severity, event, update},
+    controller::{Action, Key, Plan, Severity, event, reference, update},
     store::Stores,
 };
 
-/// Retry delay for a request that is larger than the disk: the disk may be enlarged.
+const FAILED: &str = "VolumeResizeFailed";
+/// Retry delay for a request that the node cannot meet now.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The next step for a bound claim.
@@ -55,20 +55,40 @@ fn name(volume: &PersistentVolume) -> &str {
 }
 
 fn grow(stores: &Stores, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
-    let (nodes, host) = (stores.nodes.all(), host_of(volume).unwrap_or_default());
-    let disk = nodes.iter().find(|node| hostname(node) == Some(host)).and_then(|node| local_disk(node));
-    if let Some(size) = disk.filter(|size| !fits_disk(claim, *size)) {
-        let (name, wanted) = (name(volume), requested(claim));
-        let text = format!(
-            "cannot expand volume {name}: {wanted} requested, the disk of node {host} has {size}; request less, or \
-             enlarge the disk"
-        );
-        let refusal = event(claim, Severity::Warning, "VolumeResizeFailed", text);
-        return Plan { requeue: Some(RETRY_DELAY), ..Plan::of(vec![refusal]) };
+    let (nodes, volumes) = (stores.nodes.all(), stores.pvs.all());
+    let host = hosts(volume).first().map_or("", String::as_str);
+    let node = nodes.iter().find(|node| hostname(node) == Some(host));
+    let folder = local_volume::folder(volume).unwrap_or_default();
+    let refuse = |why: String| {
+        let refusal =
+            event(claim, Severity::Warning, FAILED, format!("cannot expand volume {}: {why}", name(volume)));
+        Plan { requeue: Some(RETRY_DELAY), ..Plan::of(vec![refusal]) }
+    };
+    let others = volumes.iter().map(AsRef::as_ref).filter(|other| name(other) != name(volume));
+    let disk = node.map(|node| Disk::of(node)).unwrap_or_default();
+    if let Err(size) = disk.fit(Kind::of(folder), claim, local_volume::reserved(others, host)) {
+        let wanted = requested(claim);
+        return refuse(format!(
+            "{wanted} requested, the disk of node {host} has {size}; request less, or enlarge the disk"
+        ));
+    }
+    let mut plan = Plan::none();
+    if Kind::of(folder) == Kind::Image {
+        let Some(node) = node.filter(|node| !is_silent(node)) else {
+            return refuse(format!("node {host} does not answer"));
+        };
+        plan.act(Action::AtNode {
+            method: Method::PATCH,
+            node: Key::of_meta(&node.metadata).name,
+            path: format!("local-volumes/{folder}?bytes={}", image_bytes(requested(claim))),
+            about: reference(claim),
+            failed: FAILED,
+        });
     }
     let wanted = claim.spec.as_ref().and_then(|s| s.resources.as_ref()?.requests.as_ref()?.get("storage"));
     let mut new = volume.clone();
     let sizes = new.spec.get_or_insert_default().capacity.get_or_insert_default();
     sizes.extend(wanted.map(|size| ("storage".to_owned(), size.clone())));
-    Plan::of(vec![update(&new, "")])
+    plan.act(update(&new, ""));
+    plan
 }

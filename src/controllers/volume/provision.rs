@@ -1,17 +1,25 @@
 //! Dynamic provisioning: creates local volumes and delegates other classes to external provisioners.
 //!
 //! A local volume is placed on the node that the scheduler selected for the claim's first pod. It is named after the
-//! claim's UID, so it is created only once. The kubelet creates the directory at the first mount.
+//! claim's UID, so it is created only once. The kubelet creates its folder at the first mount, unless the claim has a
+//! data source: a master then has the folder filled, and the volume is bound after that.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, TypedObjectReference},
     storage::v1::StorageClass,
 };
-use meta::rules::storage::{
-    HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, annotation,
-    class_of_claim, fits_disk, has_foreign_kubelet, local_disk, requested,
+use meta::quantity::Quantity;
+use meta::rules::{
+    local_volume::{
+        self, DIRECTORY_PARAMETER, Disk, FILL, FILL_FROM_DATA_SOURCE, Kind, PROVISIONED_FOR, SNAPSHOT_GROUP,
+        UNSIZED, hostname,
+    },
+    storage::{
+        HOSTNAME, LOCAL_PROVISIONER, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, annotation,
+        class_of_claim, has_foreign_kubelet, requested,
+    },
 };
 use serde_json::json;
 
@@ -25,8 +33,6 @@ use crate::framework::store::Stores;
 /// The claim annotations that name the responsible external provisioner.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-/// The annotation of a local volume with the UID of its first claim. The kubelet creates the directory only for that claim.
-const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
 /// Retry delay for a claim that is larger than every disk: a node with a larger one may join.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -65,7 +71,7 @@ fn external(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
     plan
 }
 
-/// Returns the reason why a local volume (a directory on one node's disk) cannot satisfy `claim`, if any.
+/// Returns the reason why a local volume cannot satisfy `claim`, if any.
 fn unsupported_reason(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<String> {
     let spec = claim.spec.as_ref()?;
     let modes = spec.access_modes.as_deref().unwrap_or_default();
@@ -80,10 +86,13 @@ fn unsupported_reason(claim: &PersistentVolumeClaim, class: &StorageClass) -> Op
             "volumeMode Block: only Filesystem is supported".into(),
         ),
         (spec.selector.is_some(), "the claim has a selector, which only existing volumes can satisfy".into()),
-        (spec.data_source_ref.is_some(), "the claim has a dataSource, which is not supported".into()),
         (
-            class.parameters.as_ref().is_some_and(|p| !p.is_empty()),
-            format!("StorageClass {name:?} has parameters, which are not supported"),
+            spec.data_source_ref.as_ref().is_some_and(|source| !is_copyable(source)),
+            "its dataSource is neither a claim nor a VolumeSnapshot of its namespace".into(),
+        ),
+        (
+            class.parameters.iter().flatten().any(|(key, value)| (&**key, &**value) != DIRECTORY_PARAMETER),
+            format!("StorageClass {name:?} has parameters, of which only \"type: directory\" is supported"),
         ),
         (
             class.mount_options.as_ref().is_some_and(|o| !o.is_empty()),
@@ -91,6 +100,25 @@ fn unsupported_reason(claim: &PersistentVolumeClaim, class: &StorageClass) -> Op
         ),
     ];
     checks.into_iter().find(|(applies, _)| *applies).map(|(_, text)| text)
+}
+
+fn is_copyable(source: &TypedObjectReference) -> bool {
+    let kind = (source.api_group.as_deref().unwrap_or_default(), source.kind.as_str());
+    source.namespace.is_none()
+        && matches!(kind, ("", "PersistentVolumeClaim") | (SNAPSHOT_GROUP, "VolumeSnapshot"))
+}
+
+/// Checks that a node has space for the claim's volume. The error is the space that it has.
+fn fit(
+    stores: &Stores,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: &Node,
+) -> Result<(), Quantity> {
+    let (disk, volumes) = (Disk::of(node), stores.pvs.all());
+    let reserved =
+        local_volume::reserved(volumes.iter().map(Arc::as_ref), hostname(node).unwrap_or_default());
+    disk.fit(Kind::for_new(class, disk), claim, reserved)
 }
 
 fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageClass) -> Plan {
@@ -110,25 +138,37 @@ fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageCl
     let Some(host) = hostname(&node) else {
         return refused(format!("node {name} has no label {HOSTNAME}"));
     };
-    if let Some(size) = local_disk(&node).filter(|size| !fits_disk(claim, *size)) {
-        let (class, wanted) = (class_of_claim(claim), requested(claim));
+    if let Err(size) = fit(context.stores, claim, class, &node) {
+        let (class_name, wanted) = (class_of_claim(claim), requested(claim));
         let text = if has_foreign_kubelet(&node) {
             foreign(&format!("node {name}"))
         } else {
             format!(
-                "failed to provision volume with StorageClass {class:?}: {wanted} requested, the disk of node {name} has {size}"
+                "failed to provision volume with StorageClass {class_name:?}: {wanted} requested, the disk of node {name} has {size}"
             )
         };
-        return handle_too_small_node(context, claim, text);
+        return handle_too_small_node(context, claim, class, text);
     }
     let outcome_events = OutcomeEvents {
         about: reference(claim),
         done: ("ProvisioningSucceeded", "Successfully provisioned volume {}".into()),
         failed: ("ProvisioningFailed", "Error creating provisioned PV object: {}".into()),
     };
-    let object = volume(claim, class, host);
+    let object = volume(claim, class, host, Kind::for_new(class, Disk::of(&node)));
     let resource = Resource::of::<PersistentVolume>();
-    Plan::of(vec![Action::Create { resource, object, outcome_events: Some(outcome_events), exists_ok: true }])
+    let mut plan = Plan::of(vec![Action::Create {
+        resource,
+        object,
+        outcome_events: Some(outcome_events),
+        exists_ok: true,
+    }]);
+    if let Some(why) = annotation(&node.metadata, UNSIZED).filter(|_| class.parameters.is_none()) {
+        let text = format!(
+            "the volume is a directory without a size limit or snapshots, because on node {name} {why}"
+        );
+        plan.act(event(claim, Severity::Warning, "SizeNotEnforced", text));
+    }
+    plan
 }
 
 fn foreign(nodes: &str) -> String {
@@ -150,9 +190,17 @@ pub(super) fn note_on_nodes(stores: &Stores, class: &StorageClass) -> Option<Str
 
 /// Handles a claim that its node cannot hold. The selected node is kept unless another node can; otherwise scheduler
 /// and binder would pass the claim back and forth forever.
-fn handle_too_small_node(context: &Context<'_>, claim: &PersistentVolumeClaim, text: String) -> Plan {
+fn handle_too_small_node(
+    context: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    text: String,
+) -> Plan {
     let nodes = context.stores.nodes.all();
-    if nodes.iter().any(|other| local_disk(other).is_some_and(|size| fits_disk(claim, size))) {
+    if nodes
+        .iter()
+        .any(|other| Disk::of(other).size.is_some() && fit(context.stores, claim, class, other).is_ok())
+    {
         return reschedule(claim, text);
     }
     Plan {
@@ -182,14 +230,18 @@ fn without_node(context: &Context<'_>, claim: &PersistentVolumeClaim, name: &str
     }
 }
 
-fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, host: &str) -> serde_json::Value {
-    let name = format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default());
+fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, host: &str, kind: Kind) -> serde_json::Value {
+    let name = local_volume::volume_name(claim);
     let spec = claim.spec.as_ref();
     let storage = spec.and_then(|s| s.resources.as_ref()?.requests.as_ref()?.get("storage"));
     let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
-    let here = json!({"key": HOSTNAME, "operator": "In", "values": [host]});
     let finalizers: &[&str] = if policy == "Delete" { &[DELETION_FINALIZER] } else { &[] };
-    let annotations = json!({(PROVISIONED_BY): LOCAL_PROVISIONER, (PROVISIONED_FOR): claim.metadata.uid});
+    let annotations = match spec.and_then(|spec| spec.data_source_ref.as_ref()) {
+        None => json!({(PROVISIONED_BY): LOCAL_PROVISIONER, (PROVISIONED_FOR): claim.metadata.uid}),
+        Some(_) => {
+            json!({(PROVISIONED_BY): LOCAL_PROVISIONER, (PROVISIONED_FOR): "", (FILL): FILL_FROM_DATA_SOURCE})
+        }
+    };
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -201,21 +253,8 @@ fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, host: &str) -> se
             "persistentVolumeReclaimPolicy": policy,
             "storageClassName": class.metadata.name,
             "claimRef": reference(claim),
-            "local": {"path": format!("{LOCAL_VOLUMES}/{name}")},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
+            "local": {"path": local_volume::path(&kind.folder(&name))},
+            "nodeAffinity": local_volume::affinity(&[host]),
         },
     })
-}
-
-/// The node's `kubernetes.io/hostname` label, by which local volumes refer to it.
-pub(super) fn hostname(node: &Node) -> Option<&str> {
-    node.metadata.labels.as_ref()?.get(HOSTNAME).map(String::as_str)
-}
-
-/// The hostname label of the node that a local volume is on.
-pub(super) fn host_of(volume: &PersistentVolume) -> Option<&str> {
-    let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
-    let requirements = required.node_selector_terms.iter().flat_map(|t| t.match_expressions.iter().flatten());
-    let mut here = requirements.filter(|r| r.key == HOSTNAME && r.operator == "In");
-    here.next()?.values.as_ref()?.first().map(String::as_str)
 }

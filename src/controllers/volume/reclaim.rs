@@ -2,20 +2,18 @@
 //!
 //! Invariants:
 //! - A volume is released only after a live read confirms that its claim no longer exists.
-//! - A local volume is deleted after its directory, unless its node was removed.
+//! - A local volume is deleted after its folder, unless its node was removed.
 
 use std::time::Duration;
 
+use http::Method;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim};
+use meta::rules::local_volume::{self, hostname, hosts};
 use meta::rules::storage::{
     BOUND_BY_CONTROLLER, LOCAL_PROVISIONER, PROVISIONED_BY, annotation, claim_of, volume_name,
 };
 
-use super::{
-    DELETION_FINALIZER, has_finalizer, phase, plan_of,
-    provision::{host_of, hostname},
-    set_finalizer, set_phase,
-};
+use super::{DELETION_FINALIZER, has_finalizer, phase, plan_of, set_finalizer, set_phase};
 use crate::{
     framework::controller::{
         Action, Answer, Context, Key, Plan, Question, Resource, Severity, Target, delete, event, reference,
@@ -185,10 +183,10 @@ pub(super) fn is_silent(node: &Node) -> bool {
     ready(node) == "Unknown"
 }
 
-/// Deletes the directory through the node's kubelet, then the volume.
+/// Deletes the folder through the node's kubelet, then the volume.
 fn delete_local(context: &Context<'_>, volume: &PersistentVolume, retention: Duration) -> Plan {
     let mut plan = Plan::none();
-    let host = host_of(volume);
+    let host = hosts(volume).first().map(String::as_str);
     let nodes = context.stores.nodes.all();
     if let Some(node) = nodes.iter().find(|n| host.is_some() && hostname(n) == host) {
         let name = node.metadata.name.clone().unwrap_or_default();
@@ -197,13 +195,12 @@ fn delete_local(context: &Context<'_>, volume: &PersistentVolume, retention: Dur
             let text = format!("node {name} does not answer; the volume's data is deleted when it is back");
             return Plan::of(vec![event(volume, Severity::Warning, FAILED, text)]);
         }
-        plan.act(Action::DeleteAtNode {
+        let own = Key::of_meta(&volume.metadata).name;
+        let folder = local_volume::folder(volume).unwrap_or(&own);
+        plan.act(Action::AtNode {
+            method: Method::DELETE,
             node: name,
-            path: format!(
-                "local-volumes/{}?keep={}",
-                Key::of_meta(&volume.metadata).name,
-                retention.as_secs()
-            ),
+            path: format!("local-volumes/{folder}?keep={}", retention.as_secs()),
             about: reference(volume),
             failed: FAILED,
         });

@@ -1,5 +1,6 @@
 //! Tests of the state that the volume controllers converge to, for given claims, volumes, classes and nodes.
 
+mod images;
 mod matching;
 mod world;
 
@@ -155,7 +156,7 @@ fn volumes_are_provisioned() {
         json!({"accessModes": ["ReadWriteMany"]}),
         json!({"volumeMode": "Block"}),
         json!({"selector": {"matchLabels": {"a": "b"}}}),
-        json!({"dataSourceRef": {"kind": "PersistentVolumeClaim", "name": "b"}}),
+        json!({"dataSourceRef": {"apiGroup": "example.com", "kind": "Backup", "name": "b"}}),
     ] {
         check(
             &[local(), ("Node", "n", node()), (PVC, "a", selected(of_class(wrong)))],

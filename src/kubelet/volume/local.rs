@@ -1,79 +1,141 @@
-//! The volume directories of the `trireme.io/local` provisioner, below the kubelet's root directory.
+//! The folders of the `trireme.io/local` provisioner's volumes, below the kubelet's root directory.
 //!
 //! Invariants:
-//! - A directory is removed only while no pod uses it, and cannot be mounted once its removal has begun.
-//! - While the disk of the volumes is not mounted, no directory is used, created or reported as removed.
-//! - A removed directory may wait in the `trash`. It is taken back if a volume of its name is needed again.
-//! - Usage is recorded by `links` in the pods' directories, so it survives a kubelet restart.
+//! - A folder is removed only while nothing uses it, and cannot be mounted once its removal has begun.
+//! - While the disk of the volumes is not mounted, no folder is used, created or reported as removed.
+//! - A removed folder may wait in the `trash`. It is taken back if a volume of its name is needed again.
+//! - A pod's use is recorded by `links` in its directory, so it survives a kubelet restart.
+
+pub(crate) mod copy;
+pub(crate) mod image;
+pub(crate) mod space;
+mod trash;
 
 use std::{
     fs, io,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolume;
-use meta::rules::storage::{LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
+use meta::rules::local_volume::{IMAGE_DATA, Kind};
 use parking_lot::Mutex;
 
-use super::{disk, links, trash::Trash, tree};
+use self::{image::Image, trash::Trash};
+use super::{disk, links, mountpoints, tree};
 use crate::{Error, error::Result};
 
-/// The parent of all volume directories, below the root directory.
+/// The parent of all folders, below the root directory.
 const FOLDER: &str = "local-volumes";
-/// Subdirectories for volumes that are being created or removed. Neither is a valid volume name.
+/// Subdirectories for folders that are being created or removed. Neither is a valid name of a folder.
 const CREATING_DIR: &str = ".new";
 const REMOVING_DIR: &str = ".removed";
 
-/// Serializes taking and removing a volume directory.
-static CHANGE_LOCK: Mutex<()> = Mutex::new(());
+/// The folders that have a [`Hold`]. The lock also serializes taking, mounting and removing a folder.
+static HELD: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// The directory name, if the volume was created by this provisioner.
-pub(super) fn name<'a>(volume: &PersistentVolume, path: &'a str) -> Option<&'a str> {
-    let by = volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
-    let name = path.strip_prefix(LOCAL_VOLUMES)?.strip_prefix('/')?;
-    (by.is_some_and(|by| by == LOCAL_PROVISIONER) && is_name(name)).then_some(name)
+/// The kubelet's own use of a folder, which is neither unmounted nor removed until this is dropped.
+struct Hold(PathBuf);
+
+impl Hold {
+    /// Holds an existing folder, and mounts its image.
+    fn open(root: &Path, name: &str) -> Result<Self> {
+        let (mut held, folder) = (HELD.lock(), folder(root, name));
+        match Kind::of(name) {
+            // A restore of the cluster can bring back the object of a deleted snapshot.
+            Kind::Snapshot => take_back(root, name)?,
+            Kind::Image => check(root, name).and_then(|()| Image(&folder).mount())?,
+            Kind::Directory => check(root, name)?,
+        }
+        held.push(folder.clone());
+        Ok(Self(folder))
+    }
+
+    /// Holds a folder that is to be created; `None` if it exists.
+    fn create(root: &Path, name: &str) -> Result<Option<Self>> {
+        let (mut held, folder) = (HELD.lock(), folder(root, name));
+        match take_back(root, name) {
+            Err(Error::Volume(_)) if held.contains(&folder) => {
+                Err(Error::Volume(format!("local volume {name} is still being created")))
+            }
+            Err(Error::Volume(_)) => {
+                held.push(folder.clone());
+                Ok(Some(Self(folder)))
+            }
+            checked => checked.map(|()| None),
+        }
+    }
 }
 
-/// Whether this is a valid directory name: one path component that does not start with a dot.
-#[must_use]
-pub(crate) fn is_name(name: &str) -> bool {
-    meta::name::dns1123_subdomain(name).is_empty()
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut held = HELD.lock();
+        if let Some(index) = held.iter().position(|folder| *folder == self.0) {
+            held.swap_remove(index);
+        }
+    }
 }
 
-/// The directory of the volume with this name.
+/// The folder with this name.
 pub(crate) fn folder(root: &Path, name: &str) -> PathBuf {
     root.join(FOLDER).join(name)
 }
 
-/// Records that a pod uses the volume. Its directory is created only if the volume `is_new`.
-pub(super) fn acquire(root: &Path, name: &str, link: &Path, is_new: bool) -> Result<PathBuf> {
-    let _turn = CHANGE_LOCK.lock();
-    let folder = folder(root, name);
-    match take_back(root, name) {
-        Err(Error::Volume(_)) if is_new => {
-            create(&root.join(FOLDER), name)
-                .map_err(Error::file("create the directory of local volume", &folder))?;
-        }
-        checked => checked?,
-    }
-    links::set(link, &folder).map_err(Error::file("record the use of", &folder))?;
-    record_disk(root);
-    Ok(folder)
+/// The directory that pods get of a folder.
+fn data(folder: &Path) -> PathBuf {
+    if kind(folder) == Kind::Image { folder.join(IMAGE_DATA) } else { folder.to_owned() }
 }
 
-fn create(all: &Path, name: &str) -> io::Result<()> {
-    fs::create_dir_all(all)?;
-    fs::set_permissions(all, fs::Permissions::from_mode(0o750))?;
-    // The directory appears with its final mode; otherwise a crash could leave it inaccessible to most users.
-    let fresh = all.join(CREATING_DIR).join(name);
-    fs::create_dir_all(&fresh)?;
-    fs::set_permissions(&fresh, fs::Permissions::from_mode(0o777))?;
-    fs::rename(&fresh, all.join(name))?;
-    // The directory must survive a loss of power, because it is not created twice.
-    all.ancestors().take(2).try_for_each(|directory| fs::File::open(directory)?.sync_all())
+fn kind(folder: &Path) -> Kind {
+    Kind::of(&folder.to_string_lossy())
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// Records that a pod uses the volume in an existing folder, and returns its directory.
+pub(super) fn acquire(root: &Path, name: &str, link: &Path) -> Result<PathBuf> {
+    let (_turn, folder) = (HELD.lock(), folder(root, name));
+    take_back(root, name)?;
+    if Kind::of(name) == Kind::Image {
+        Image(&folder).mount()?;
+    }
+    links::set(link, &data(&folder)).map_err(Error::file("record the use of", &folder))?;
+    record_disk(root);
+    Ok(data(&folder))
+}
+
+/// Unmounts the images that nothing uses, and removes what an interrupted copy has left.
+pub(crate) fn tidy(root: &Path, pods: &Path) -> Result<()> {
+    let all = root.join(FOLDER);
+    for partial in entries(&all.join(CREATING_DIR)) {
+        let name = partial.file_name().unwrap_or_default().to_string_lossy();
+        if let Ok(Some(_hold)) = Hold::create(root, &name) {
+            discard(&partial)?;
+        }
+    }
+    for folder in entries(&all).filter(|folder| kind(folder) == Kind::Image && data(folder).exists()) {
+        let is_unused = || links::users(pods, &data(&folder)).is_ok_and(|users| users.is_empty());
+        if is_unused() {
+            // Otherwise the unmount would write the data while it has the lock.
+            Image(&folder).sync()?;
+        }
+        let held = HELD.lock();
+        if !held.contains(&folder) {
+            Image(&folder).remove_snapshots()?;
+            if is_unused() {
+                mountpoints::unmount(&folder)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes a folder that was not completed.
+fn discard(partial: &Path) -> Result<()> {
+    mountpoints::unmount(partial)?;
+    tree::remove(partial).map_err(Error::file("remove", partial))
 }
 
 /// Records on which disk the volumes are, if there are any and their disk is mounted.
@@ -87,10 +149,10 @@ pub(crate) fn record_disk(root: &Path) {
     }
 }
 
-/// Checks that the volume's directory exists.
+/// Checks that a folder exists.
 ///
 /// # Errors
-/// [`Error::DiskMissing`] if its disk is not mounted, and [`Error::Volume`] if only the directory is missing.
+/// [`Error::DiskMissing`] if its disk is not mounted, and [`Error::Volume`] if only the folder is missing.
 pub(crate) fn check(root: &Path, name: &str) -> Result<()> {
     disk::check_local(root, &root.join(FOLDER))?;
     let folder = folder(root, name);
@@ -98,20 +160,26 @@ pub(crate) fn check(root: &Path, name: &str) -> Result<()> {
         return Ok(());
     }
     let folder = folder.display();
+    let advice = match Kind::of(name) {
+        Kind::Directory => {
+            format!("To start with an empty volume instead, run on the node: mkdir -p -m 777 {folder}")
+        }
+        Kind::Image => "To get it from a backup, run on a master: trireme volume restore".into(),
+        Kind::Snapshot => "A snapshot has no backup".into(),
+    };
     Err(Error::Volume(format!(
-        "local volume {name} is missing: {folder} does not exist on the node. Mount its disk, or copy its data there. To \
-         start with an empty volume instead, run on the node: mkdir -p -m 777 {folder}"
+        "local volume {name} is missing: {folder} does not exist on the node. Mount its disk, or copy its data there. {advice}"
     )))
 }
 
-/// Whether the trash has the volume's directory.
+/// Whether the trash has a folder.
 pub(crate) fn is_in_trash(root: &Path, name: &str) -> bool {
     Trash::of(&root.join(FOLDER)).find(name).is_some()
 }
 
-/// As [`check`], but takes a missing directory out of the trash first.
+/// As [`check`], but takes a missing folder out of the trash first.
 pub(crate) fn restore(root: &Path, name: &str) -> Result<()> {
-    let _turn = CHANGE_LOCK.lock();
+    let _turn = HELD.lock();
     take_back(root, name)
 }
 
@@ -125,14 +193,13 @@ fn take_back(root: &Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the directories in the trash that have expired, and then the oldest ones while `is_short` holds for their
-/// file system.
-pub(crate) fn purge(root: &Path, now: Timestamp, is_short: impl Fn(&Path) -> bool) -> io::Result<()> {
+/// Deletes the folders in the trash that have expired, and then the oldest ones while the disk `is_short`.
+fn purge(root: &Path, now: Timestamp, is_short: impl Fn() -> bool) -> io::Result<()> {
     let all = root.join(FOLDER);
     let trash = Trash::of(&all);
     loop {
-        let turn = CHANGE_LOCK.lock();
-        let Some(entry) = trash.oldest().filter(|entry| entry.expires <= now || is_short(&all)) else {
+        let turn = HELD.lock();
+        let Some(entry) = trash.oldest().filter(|entry| entry.expires <= now || is_short()) else {
             return Ok(());
         };
         let doomed = trash.condemn(&entry)?;
@@ -157,18 +224,18 @@ pub(crate) fn release(pod: &Path) {
     links::release(pod);
 }
 
-/// Why a volume directory was not removed.
+/// Why a folder was not removed.
 #[derive(Debug)]
 pub(crate) enum RemoveError {
-    /// The pod with this UID uses it.
+    /// It is in use; the text says by what.
     InUse(String),
-    /// The volume's disk is not mounted, so the directory would seem to be removed already.
+    /// The volume's disk is not mounted, so the folder would seem to be removed already, or its image stays mounted.
     Disk(Error),
     /// It could not be removed.
     Failed(io::Error),
 }
 
-/// Moves a volume's directory to the trash for the time `keep`. If that is zero, removes it with its content.
+/// Moves a folder to the trash for the time `keep`. If that is zero, removes it with its content.
 ///
 /// # Errors
 /// When a pod uses it, or the removal fails partway; the next call then continues.
@@ -184,9 +251,15 @@ pub(crate) fn remove(
     // The remains of an earlier call would block the rename. Removing them may be slow, so the lock is not held.
     tree::remove(&doomed).map_err(RemoveError::Failed)?;
     {
-        let _turn = CHANGE_LOCK.lock();
-        if let Some((pod, _)) = links::users(pods, &folder).map_err(RemoveError::Failed)?.pop() {
-            return Err(RemoveError::InUse(pod));
+        let held = HELD.lock();
+        if let Some((pod, _)) = links::users(pods, &data(&folder)).map_err(RemoveError::Failed)?.pop() {
+            return Err(RemoveError::InUse(format!("the pod with uid {pod}")));
+        }
+        if held.contains(&folder) {
+            return Err(RemoveError::InUse("a copy".into()));
+        }
+        if Kind::of(name) == Kind::Image {
+            mountpoints::unmount(&folder).map_err(RemoveError::Disk)?;
         }
         if folder.exists() && !keep.is_zero() {
             let expires = Timestamp::now().saturating_add(keep).unwrap_or(Timestamp::MAX);
@@ -201,85 +274,4 @@ pub(crate) fn remove(
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn only_directories_of_the_local_provisioner_are_managed() {
-        let check = |by: &str, path: &str, expect: Option<&str>| {
-            let metadata = json!({"name": "pv1", "annotations": {PROVISIONED_BY: by}});
-            let volume = serde_json::from_value(json!({"metadata": metadata})).unwrap();
-            assert_eq!(name(&volume, path), expect, "{by} {path}");
-        };
-        check("trireme.io/local", "/var/lib/kubelet/local-volumes/pvc-1", Some("pvc-1"));
-        check("example.com/local", "/var/lib/kubelet/local-volumes/pvc-1", None);
-        for path in ["/srv/pvc-1", "/var/lib/kubelet/local-volumes/", "/var/lib/kubelet/local-volumes/../pki"]
-        {
-            check("trireme.io/local", path, None);
-        }
-        for name in ["", ".", "..", "a/b", ".removed", "a/../b", "A"] {
-            assert!(!is_name(name), "{name}");
-        }
-    }
-
-    #[test]
-    fn a_removed_volume_is_kept_until_it_expires_or_the_disk_is_short() {
-        let place = tempfile::tempdir().unwrap();
-        let (root, pods, hour) = (place.path(), place.path().join("pods"), Duration::from_secs(3600));
-        for (name, hours) in [("c", 1), ("b", 3), ("a", 5), ("d", 7)] {
-            create(&root.join(FOLDER), name).unwrap();
-            fs::write(folder(root, name).join("file"), name).unwrap();
-            remove(root, &pods, name, hour * hours).unwrap();
-            // The provisioner repeats a request whose answer was lost.
-            remove(root, &pods, name, hour).unwrap();
-            assert!(check(root, name).is_err());
-        }
-        let kept =
-            || ["a", "b", "c", "d"].into_iter().filter(|name| is_in_trash(root, name)).collect::<String>();
-        purge(root, Timestamp::now() + hour * 2, |_| false).unwrap();
-        assert_eq!(kept(), "abd");
-        purge(root, Timestamp::now(), |_| kept().len() > 2).unwrap();
-        assert_eq!(kept(), "ad");
-        assert!(restore(root, "b").unwrap_err().to_string().contains("is missing"));
-        restore(root, "a").unwrap();
-        acquire(root, "d", &links::path(&pods.join("uid-1"), "data"), false).unwrap();
-        purge(root, Timestamp::MAX, |_| true).unwrap();
-        assert_eq!(
-            ["a", "d"].map(|name| fs::read_to_string(folder(root, name).join("file")).unwrap()),
-            ["a", "d"]
-        );
-    }
-
-    #[test]
-    fn a_folder_lives_as_long_as_a_pod_uses_it() {
-        let place = tempfile::tempdir().unwrap();
-        let (root, pods) = (place.path(), place.path().join("pods"));
-        let link = links::path(&pods.join("uid-1"), "data");
-        let missing = acquire(root, "pvc-1", &link, false).unwrap_err().to_string();
-        assert!(
-            missing.starts_with("local volume pvc-1 is missing") && !root.join(FOLDER).exists(),
-            "{missing}"
-        );
-        let folder = acquire(root, "pvc-1", &link, true).unwrap();
-        assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
-        fs::write(folder.join("file"), "x").unwrap();
-        assert_eq!(acquire(root, "pvc-1", &link, false).unwrap(), folder);
-        assert!(
-            matches!(remove(root, &pods, "pvc-1", Duration::ZERO), Err(RemoveError::InUse(pod)) if pod == "uid-1")
-        );
-        assert!(remove(root, &pods, "pvc-2", Duration::ZERO).is_ok(), "removing a missing volume succeeds");
-
-        tree::remove(&pods.join("uid-1")).unwrap();
-        assert_eq!(fs::read_to_string(folder.join("file")).unwrap(), "x");
-        // As if the kubelet had been killed while removing a directory of this name.
-        let removed = root.join(FOLDER).join(REMOVING_DIR);
-        fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
-        remove(root, &pods, "pvc-1", Duration::ZERO).unwrap();
-        assert!(!folder.exists() && fs::read_dir(&removed).unwrap().count() == 0);
-        fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
-        remove(root, &pods, "pvc-1", Duration::ZERO).unwrap();
-        assert!(fs::read_dir(&removed).unwrap().count() == 0);
-    }
-}
+pub(super) mod tests;

@@ -172,7 +172,7 @@ impl<'a> Bound<'a> {
     /// Records that the pod uses a local volume, and returns its path on this node.
     async fn acquire(&self, path: &str) -> Result<PathBuf> {
         let setup = self.setup;
-        if let Some(name) = local::name(&self.volume, path) {
+        if let Some(name) = meta::rules::local_volume::folder(&self.volume) {
             return provisioned::set_up(setup, &self.claim, &self.volume, name).await;
         }
         let path = PathBuf::from(path);

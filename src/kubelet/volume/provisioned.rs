@@ -1,6 +1,6 @@
-//! Sets up a volume of the `trireme.io/local` provisioner, and decides whether its directory may be created.
+//! Sets up a volume of the `trireme.io/local` provisioner, and decides whether its folder may be created.
 //!
-//! A directory is created once. That is recorded in the claim's status, because the node's own disks may be the thing
+//! A folder is created once. That is recorded in the claim's status, because the node's own disks may be the thing
 //! that is missing. A volume that is bound to another claim than its first one counts as used.
 
 use std::{
@@ -9,30 +9,44 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use meta::rules::storage::annotation;
+use meta::rules::{
+    local_volume::{CREATED, FILL, PROVISIONED_FOR, image_bytes},
+    storage::{annotation, capacity},
+};
 use serde_json::{Value, json};
 
-use super::{local, setup::Setup, users};
-use crate::{error::Result, os::blocking};
+use super::{
+    local::{self, copy, space::Space},
+    setup::Setup,
+    sharing, users,
+};
+use crate::{Error, error::Result, os::blocking};
 
-/// The condition of a claim whose directory has existed.
-const CREATED: &str = "trireme.io/DirectoryCreated";
-/// The annotation with the UID of the claim that a volume was provisioned for. Volumes of earlier releases lack it.
-const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
-
-/// The directory of the volume `name`, created on its first use.
+/// The directory of the volume in the folder `name`, which is created on its first use.
 pub(super) async fn set_up(
     setup: &Setup<'_>,
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     name: &str,
 ) -> Result<PathBuf> {
-    let (root, name, link) = (setup.context.config.root.clone(), name.to_owned(), setup.link());
-    let (folder, is_new) =
-        (local::folder(&root, &name), is_new(setup.pod, &setup.volume.name, claim, volume));
-    let take = move |_: &Path, _: &AtomicBool| local::acquire(&root, &name, &link, is_new);
+    if annotation(&volume.metadata, FILL).is_some() {
+        return Err(Error::Volume(
+            "the volume is being restored: the events of its claim have the progress".into(),
+        ));
+    }
+    let (space, name, link) = (Space::of(&setup.context.config), name.to_owned(), setup.link());
+    let (folder, bytes) = (local::folder(&space.root, &name), image_bytes(capacity(volume)));
+    let is_new = is_new(setup.pod, &setup.volume.name, claim, volume);
+    let take = move |_: &Path, _: &AtomicBool| {
+        if is_new {
+            copy::create_empty(&space, &name, bytes)?;
+        }
+        local::acquire(&space.root, &name, &link)
+    };
+    let turn = sharing::volume_lock(&folder).lock_owned().await;
     let taken = setup.run_blocking(&folder, blocking::TIMEOUT, take).await;
-    // A missing directory is recorded too: the pod's status, which may be the only evidence of its use, changes.
+    drop(turn);
+    // A missing folder is recorded too: the pod's status, which may be the only evidence of its use, changes.
     if !is_recorded(claim) && (taken.is_ok() || !is_new) {
         let recorded = setup.context.cluster.patch_claim_status(claim, &record(claim)).await;
         match recorded {
@@ -55,7 +69,7 @@ fn is_new(pod: &Pod, name: &str, claim: &PersistentVolumeClaim, volume: &Persist
         Some(first) => first == claim_uid,
         // An earlier release has provisioned it and kept no record. Only the pod that it was provisioned for can tell.
         None => {
-            volume.metadata.name == Some(format!("pvc-{claim_uid}"))
+            volume.metadata.name == Some(meta::rules::local_volume::volume_name(claim))
                 && pod.metadata.creation_timestamp <= volume.metadata.creation_timestamp
         }
     };

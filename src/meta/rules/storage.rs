@@ -166,24 +166,6 @@ pub fn has_foreign_kubelet(node: &Node) -> bool {
     info.is_some_and(|info| !info.kubelet_version.is_empty() && !info.kubelet_version.contains("+trireme"))
 }
 
-/// The size of the file system that holds the kubelet's root directory, and therefore the local volumes. Zero if the
-/// node cannot hold any; `None` if it does not report the size.
-#[must_use]
-pub fn local_disk(node: &Node) -> Option<Quantity> {
-    if has_foreign_kubelet(node) {
-        return Some(Quantity::default());
-    }
-    let size = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage")?;
-    size.0.parse::<Quantity>().ok().filter(|size| !size.is_zero())
-}
-
-/// Whether the built-in provisioner accepts the claim on a disk of this size. Existing volumes do not count,
-/// because a directory reserves no space.
-#[must_use]
-pub fn fits_disk(claim: &PersistentVolumeClaim, size: Quantity) -> bool {
-    requested(claim) <= size
-}
-
 /// The storage size that a claim requests.
 #[must_use]
 pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meta::rules::local_volume::{SPACE, path};
 use serde_json::{Value, json};
 
 use super::{Choice, Progress};
@@ -245,4 +246,32 @@ fn a_local_volume_is_made_where_the_disk_is_large_enough() {
         }
         check(&state, with("p", &["a"]), expect);
     }
+}
+
+#[test]
+fn images_of_local_volumes_share_the_space_of_their_node() {
+    let mut state = cluster(&["a", "b", "c"].map(|name| (name, of_class("later"))), &[]);
+    for (name, space) in [("w1", "2200Mi"), ("w2", "0")] {
+        let mut made = node(name).build();
+        Arc::make_mut(&mut made).metadata.annotations = Some([(SPACE.into(), space.into())].into());
+        state.node(None, Some(&made), Duration::ZERO);
+    }
+    let fits = |state: &State, claims: &[&str]| {
+        let wanted = with("p", claims).pending();
+        matches!(
+            decide(&state.snapshot, &wanted, &Profile::default(), Options::default()),
+            Decision::Node { .. }
+        )
+    };
+    assert!(fits(&state, &["a", "b"]) && !fits(&state, &["a", "b", "c"]));
+    state.snapshot.storage_mut().reserve(&[(("default".into(), "a".into()), Choice::MadeOn("w1".into()))]);
+    assert!(fits(&state, &["b"]) && !fits(&state, &["b", "c"]));
+    // The volume of a reserved claim counts once.
+    let mut image = on("w1");
+    image["metadata"] = json!({"annotations": {"pv.kubernetes.io/provisioned-by": "trireme.io/local"}});
+    image["spec"]["local"] = json!({"path": path("pvc-a.image")});
+    set_volume(&mut state, "pvc-a", &image);
+    assert!(fits(&state, &["b"]) && !fits(&state, &["b", "c"]));
+    state.snapshot.storage_mut().forget_all();
+    assert!(fits(&state, &["b"]) && !fits(&state, &["b", "c"]));
 }

@@ -17,7 +17,10 @@ use api::{
         field::{FieldError, Path},
         name,
     },
-    rules::storage::CLASS,
+    rules::{
+        local_volume::FILL,
+        storage::{CLASS, LOCAL_PROVISIONER, PROVISIONED_BY},
+    },
     schema::defaults::visit,
 };
 use claims::negative_amounts;
@@ -249,6 +252,15 @@ pub(super) fn deprecated_label_warning(key: &str) -> Vec<String> {
     podcheck::warnings::deprecated(key).map(|why| format!("{key} is {why}")).into_iter().collect()
 }
 
+/// Whether a volume of the built-in provisioner waits for data. It may then get another folder and another node, because a
+/// claim can never get another volume.
+fn is_being_restored(new: &Object, old: &Object) -> bool {
+    let is_local = |volume: &Object| {
+        volume.annotation(PROVISIONED_BY) == Some(LOCAL_PROVISIONER) && volume.get("spec.local").is_some()
+    };
+    is_local(old) && is_local(new) && new.annotation(FILL).is_some()
+}
+
 fn validate_update(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     const SECRET: &str = "spec.csi.controllerExpandSecretRef";
     const ATTRIBUTES: &str = "spec.volumeAttributesClassName";
@@ -263,13 +275,14 @@ fn validate_update(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
         spec.flat_map(|spec| sources(spec).map(|field| (field, spec[field].clone()))).collect()
     };
     let (after, before) = (source(&now), source(old));
-    if !same(Some(&after), Some(&before)) {
+    let may_move = is_being_restored(new, old);
+    if !may_move && !same(Some(&after), Some(&before)) {
         let why =
             format!("spec.persistentvolumesource is immutable after creation\n{}", unified(&before, &after));
         errors.push(FieldError::forbidden(&Path::new("spec").child("persistentvolumesource"), why));
     }
     errors.extend(immutable_as(new, old, "spec.volumeMode", "volumeMode"));
-    if old.get(AFFINITY).is_some() && !same_node_affinity(new, old) {
+    if !may_move && old.get(AFFINITY).is_some() && !same_node_affinity(new, old) {
         let why = "field is immutable, except for updating from beta label to GA";
         errors.push(FieldError::invalid(&Path::new("nodeAffinity"), new.get(AFFINITY).cloned(), why));
     }

@@ -62,11 +62,11 @@ impl World {
                     self.server.remove(kind, key);
                 }
             }
-            Action::DeleteAtNode { node, path, failed, .. } => {
+            Action::AtNode { method, node, path, failed, .. } => {
                 self.events.push(if self.silent {
                     failed.to_owned()
                 } else {
-                    format!("DELETE {node} {path}")
+                    format!("{method} {node} {path}")
                 });
                 return !self.silent;
             }

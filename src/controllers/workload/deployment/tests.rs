@@ -137,7 +137,7 @@ impl World {
                 Action::Patch { target, patch, .. } => self.patch(&target, &patch),
                 Action::Delete { target, .. } => self.delete(&target),
                 Action::Event(e) => self.events.push(e.message),
-                Action::DeleteCollection { .. } | Action::DeleteAtNode { .. } | Action::Scale { .. } => {
+                Action::DeleteCollection { .. } | Action::AtNode { .. } | Action::Scale { .. } => {
                     panic!("never")
                 }
             }

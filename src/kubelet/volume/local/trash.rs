@@ -1,7 +1,7 @@
-//! The directories of deleted local volumes, which wait as `.deleted/NAME@EXPIRY` beside the others. EXPIRY is in seconds
+//! The folders of deleted local volumes, which wait as `.deleted/NAME@EXPIRY` beside the others. EXPIRY is in seconds
 //! since 1970.
 //!
-//! Invariant: a directory whose removal has begun has the expiry 0, and is never found again.
+//! Invariant: a folder whose removal has begun has the expiry 0, and is never found again.
 
 use std::{
     fs, io,
@@ -13,7 +13,7 @@ use jiff::Timestamp;
 const FOLDER: &str = ".deleted";
 
 pub(super) struct Trash<'a> {
-    /// The parent of all volume directories.
+    /// The parent of all folders.
     volumes: &'a Path,
 }
 
@@ -33,13 +33,18 @@ impl<'a> Trash<'a> {
         fs::rename(self.volumes.join(name), self.path(name, expires))
     }
 
-    /// The directory of the volume that was last deleted under this name.
+    /// The folder of the volume that was last deleted under this name.
     pub(super) fn find(&self, name: &str) -> Option<PathBuf> {
         let entry = self
             .entries()
             .filter(|entry| entry.name == name && entry.expires > Timestamp::UNIX_EPOCH)
             .max()?;
         Some(self.path(name, entry.expires))
+    }
+
+    /// The paths of all entries.
+    pub(super) fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        self.entries().map(|entry| self.path(&entry.name, entry.expires))
     }
 
     /// The entry that expires first.
