@@ -8,7 +8,9 @@ use crate::{
     metrics::Instrumented,
     retry::{OutageLog, Retries},
 };
+use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, header::USER_AGENT};
+use hyper::body::Incoming;
 use hyper_timeout::TimeoutConnector;
 use hyper_util::rt::TokioExecutor;
 use kube::{
@@ -19,7 +21,7 @@ use meta::epoch::EPOCH_HEADER;
 use platform::net::{Connector, KeepAlive};
 use rustls::crypto::CryptoProvider;
 use std::{path::Path, sync::Arc, time::Duration};
-use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
+use tower::{BoxError, ServiceBuilder, ServiceExt, retry::RetryLayer};
 
 /// An unreachable host must be detected before a two-second Lease expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,6 +33,9 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
     probes: 5,
     user_timeout: Some(Duration::from_secs(8)),
 };
+
+/// A user timeout would also end a stream whose receiver pauses.
+const STREAM_KEEP_ALIVE: KeepAlive = KeepAlive { user_timeout: None, ..KEEP_ALIVE };
 
 /// A client of the API server; cheap to clone.
 #[derive(Clone)]
@@ -99,6 +104,26 @@ impl Client {
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// Sends a request whose body is a stream, once, on a connection of its own. kube-rs sends only whole bodies.
+    pub fn stream<B>(
+        &self,
+        request: http::Request<B>,
+    ) -> kube::Result<BoxFuture<'static, Result<http::Response<Incoming>, BoxError>>>
+    where
+        B: hyper::body::Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
+    {
+        let connector =
+            self.config.rustls_https_connector_with_connector(Connector(Some(STREAM_KEEP_ALIVE)))?;
+        let http = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector);
+        let service = ServiceBuilder::new()
+            .layer(self.config.base_uri_layer())
+            .option_layer(self.config.auth_layer()?)
+            .layer(self.config.extra_headers_layer()?)
+            .map_err(BoxError::from)
+            .service(http);
+        Ok(Box::pin(service.oneshot(request)))
     }
 
     /// A client whose writes fail with 409 Conflict once the given leadership has ended.

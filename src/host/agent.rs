@@ -1,7 +1,7 @@
 //! `trireme agent`: the background tasks of a running host. The agent tracks the cluster's masters and
 //! settings, keeps the firewall open for pods, and records that the host's configuration works. On a master
-//! it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons,
-//! approves kubelets' certificates after a takeover, and records the history for `trireme doctor`.
+//! it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons, copies
+//! local volumes, approves kubelets' certificates after a takeover, and records the history for `trireme doctor`.
 //! On a node it imports image archives.
 //!
 //! This file has the loops; the modules below have one pass of each job.
@@ -29,6 +29,7 @@ use crate::{
     },
     machine::firewall,
     status,
+    volumes::manager,
 };
 
 /// The interval for checking the masters, their health, the firewall and this host's address.
@@ -58,6 +59,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         stop.run_until_cancelled(Box::pin(status::publish_faults())),
         stop.run_until_cancelled(Box::pin(history_loop(is_master))),
         stop.run_until_cancelled(Box::pin(crate::backup::schedule::run())),
+        stop.run_until_cancelled(Box::pin(volume_loop(is_master))),
         async { if is_master { stop.run_until_cancelled(manifest_loop()).await } else { images.await } },
         sync_loop(setup.clone(), &stop),
     );
@@ -116,6 +118,18 @@ async fn approval_loop(is_master: bool) {
     loop {
         tokio::time::sleep(serving_certs::POLL_INTERVAL).await;
         warn_once(serving_certs::approve().await, &mut last_error);
+    }
+}
+
+async fn volume_loop(is_master: bool) {
+    if !is_master {
+        return;
+    }
+    let mut last_error = String::new();
+    loop {
+        // Sleep first: the store in this process has only just started.
+        tokio::time::sleep(manager::POLL_INTERVAL).await;
+        warn_once(manager::run().await, &mut last_error);
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) mod options;
 mod plan;
 pub(crate) mod recovery;
 mod remote;
+pub(crate) mod restic;
 mod retention;
 pub(crate) mod round;
 pub(crate) mod schedule;

@@ -24,3 +24,4 @@ pub(crate) mod takeover;
 pub(crate) mod token;
 pub(crate) mod undo;
 pub(crate) mod upgrade;
+pub(crate) mod volume;

@@ -19,6 +19,7 @@ mod status;
 mod steps;
 mod takeover;
 mod undo;
+mod volumes;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -58,6 +59,7 @@ pub use commands::run::RunFlags;
 pub use commands::takeover::TakeoverFlags;
 pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
+pub use commands::volume::{VolumeCommand, VolumeRestoreFlags};
 pub use config::balancer::{Balancer, Timeouts};
 pub use config::components::{
     API_PORT, COMPONENTS, Cluster, Component, Host, HostPaths, Master, Role, SharedMachine, all_arguments,
@@ -126,6 +128,9 @@ pub enum Command {
     Undo(UndoFlags),
     /// Show how an object has changed, or print objects as they were at a time.
     History(HistoryFlags),
+    /// List and restore the backups of local volumes, and turn on their snapshots.
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Recover from the permanent loss of a majority of the masters, by making this host the only master.
     Recover(RecoverFlags),
     /// Show when this host's certificates expire, renew them, or rotate the CAs.
@@ -227,6 +232,7 @@ fn perform(
         Command::Restore(flags) => restore::restore(&flags, &steps, handle),
         Command::Undo(flags) => commands::undo::undo(&flags, &steps, handle),
         Command::History(flags) => commands::history::history(&flags, handle),
+        Command::Volume(command) => commands::volume::volume(&command, &steps, handle),
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
         Command::Certs { what: Some(CertsCommand::Renew), .. } => certs::renew_all(),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {

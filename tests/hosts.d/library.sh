@@ -3,6 +3,7 @@
 #
 #     . tests/hosts.d/library.sh                  # TRIREME_BIN names the binary; the default is target/release/trireme
 #     with_packages docker.io                     # optional: more Debian packages for the hosts that follow
+#     export loop_devices=1                       # optional: those hosts can mount the images of local volumes
 #     hosts h1 h2                                 # boots them and installs Trireme's package
 #     step "init" on h1 trireme init
 #     step "join" join_node h2 $(on h1 trireme token create)
@@ -191,6 +192,7 @@ machine='
     printf "kernel/%s.ko\n" overlay br_netfilter nf_conntrack >"$modules/modules.builtin"
     chroot "$folder/root" depmod "$(uname -r)"
     start="ln -s null /dev/kmsg;"
+    [ -z "${loop_devices:-}" ] || start="$start mknod /dev/loop-control c 10 237; for n in {0..127}; do mknod /dev/loop\$n b 7 \$n; done;"
     if [ -d /sys/fs/cgroup/memory ]; then
         mapfile -t groups </proc/self/cgroup
         for group in "${groups[@]}"; do
@@ -266,6 +268,13 @@ crash() { # crash HOST: its peers see their connections reset
 
 lose_power() { # lose_power HOST: its peers see nothing, because the link is down before the processes die
     ip -n "$switch" link set "$1" down && crash "$1"
+}
+
+destroy() { # destroy HOST: it loses power and its disk, and the next boot is that of a new machine
+    local group
+    is_off "$1" || lose_power "$1" || return 1
+    [ ! -e "$work/$1/groups" ] || while read -r group; do find "$group" -depth -type d -exec rmdir {} +; done <"$work/$1/groups" 2>/dev/null
+    ip -n "$switch" link delete "$1" && ip netns delete "$switch-$1" && rm -rf "${work:?}/$1"
 }
 
 install_trireme() { # install_trireme HOST. On some machines even root cannot lower an OOM score.

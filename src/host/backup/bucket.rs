@@ -134,6 +134,37 @@ impl Bucket {
         }
     }
 
+    /// Whether an object exists. Fails if the bucket does not.
+    pub(super) fn has(&self, key: &str) -> Result<bool> {
+        let (found, _) = Self { prefix: self.object(key), ..self.clone() }.list()?;
+        Ok(found.iter().any(|entry| entry.key.is_empty()))
+    }
+
+    /// The arguments and the environment with which restic uses this folder as its repository.
+    pub(super) fn for_restic(&self, options: &Options) -> (Vec<String>, Vec<(&'static str, String)>) {
+        let (name, origin) = (self.s3.name(), self.s3.base_url().origin().ascii_serialization());
+        let is_path = self.s3.base_url().path().trim_matches('/').ends_with(name);
+        let service = if is_path { origin } else { origin.replacen(&format!("//{name}."), "//", 1) };
+        let mut arguments = vec![
+            format!("--repo=s3:{service}/{name}/{}", self.prefix.trim_end_matches('/')),
+            format!("--option=s3.region={}", self.s3.region()),
+            format!("--option=s3.bucket-lookup={}", if is_path { "path" } else { "dns" }),
+        ];
+        arguments.extend(options.backup.s3_ca_file.iter().map(|file| format!("--cacert={}", file.display())));
+        let has_proxy = self.agent.config().proxy().is_some();
+        let environment = [
+            ("AWS_ACCESS_KEY_ID", Some(self.credentials.key())),
+            ("AWS_SECRET_ACCESS_KEY", Some(self.credentials.secret())),
+            ("AWS_SESSION_TOKEN", self.credentials.token()),
+            ("HTTP_PROXY", options.http_proxy.as_deref().filter(|_| has_proxy)),
+            ("HTTPS_PROXY", options.https_proxy.as_deref().filter(|_| has_proxy)),
+        ];
+        (
+            arguments,
+            environment.into_iter().filter_map(|(name, value)| Some((name, value?.to_owned()))).collect(),
+        )
+    }
+
     /// The size of an object; 0 if the service does not say.
     pub(super) fn size(&self, key: &str) -> Result<u64> {
         let object = self.object(key);

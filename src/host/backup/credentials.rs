@@ -6,16 +6,21 @@ use rusty_s3::Credentials;
 
 use crate::{Error, Result, config::sources};
 
-/// Reads a file that only its owner may read.
-pub(super) fn read(file: &Path) -> Result<Credentials> {
-    let found = fs::metadata(file).map_err(Error::file("read the bucket's credentials in", file))?;
+/// Reads a file that only its owner may read. `what` names its content.
+pub(super) fn read_private(file: &Path, what: &str) -> Result<String> {
     let name = file.display();
+    let found = fs::metadata(file).map_err(Error::api(format!("read {what} in {name}")))?;
     if found.permissions().mode() & 0o077 != 0 {
         return Err(Error::Refused(format!(
-            "other users have access to the bucket's credentials in {name}: run chmod 600 {name}"
+            "other users have access to {what} in {name}: run chmod 600 {name}"
         )));
     }
-    parse(&sources::read_text(file)?).ok_or_else(|| {
+    sources::read_text(file)
+}
+
+pub(super) fn read(file: &Path) -> Result<Credentials> {
+    let name = file.display();
+    parse(&read_private(file, "the bucket's credentials")?).ok_or_else(|| {
         Error::Refused(format!(
             "{name} has no credentials: write the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=… into it"
         ))

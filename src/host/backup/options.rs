@@ -71,6 +71,17 @@ pub struct BackupOptions {
     #[arg(long = "backup-s3-age-recipients", help_heading = HELP_HEADING, value_name = "KEY", value_delimiter = ',')]
     #[serde(deserialize_with = "comma_separated")]
     pub s3_age_recipients: Vec<String>,
+    /// File with the password that encrypts the backups of local volumes. It turns those backups on; they need the S3
+    /// bucket and the program restic.
+    #[arg(long = "backup-volumes-password-file", help_heading = HELP_HEADING, value_name = "FILE")]
+    pub volumes_password_file: Option<PathBuf>,
+    /// Interval between two backups of a local volume, unless its claim has the annotation trireme.io/backup-interval.
+    /// 0 backs up only the claims that have it [default: 1h].
+    #[arg(long = "backup-volumes-interval", help_heading = HELP_HEADING, value_name = "DURATION")]
+    pub volumes_interval: Option<Period>,
+    /// How long to keep the backups of local volumes. A volume's last backup always stays [default: 7d].
+    #[arg(long = "backup-volumes-retention", help_heading = HELP_HEADING, value_name = "DURATION")]
+    pub volumes_retention: Option<Period>,
 }
 
 /// The place of a bucket's name in its URL.
@@ -105,7 +116,9 @@ impl BackupOptions {
 
     /// The values that cannot be used, each with the reason.
     pub(crate) fn invalid_values(&self) -> Vec<(String, &'static str)> {
-        let paths = [&self.dir, &self.s3_credentials_file, &self.s3_ca_file].into_iter().flatten();
+        let paths = [&self.dir, &self.s3_credentials_file, &self.s3_ca_file, &self.volumes_password_file]
+            .into_iter()
+            .flatten();
         let relative = paths.filter(|path| path.is_relative());
         let percent = self.max_disk_percent.filter(|percent| !(1..=100).contains(percent));
         let is_url = |text: &str| {
@@ -119,6 +132,7 @@ impl BackupOptions {
         let is_virtual = self.s3_url_style == Some(Addressing::VirtualHost);
         let address = self.s3_endpoint.clone().filter(|text| is_virtual && is_address(text));
         let part = self.s3_part_size.filter(|size| !(5..=1024).contains(size));
+        let password = self.volumes_password_file.as_ref().filter(|_| self.s3_bucket.is_none());
         relative
             .map(|path| (path.display().to_string(), "must be an absolute path"))
             .chain(percent.map(|percent| (percent.to_string(), "max-disk-percent must be from 1 to 100")))
@@ -129,6 +143,7 @@ impl BackupOptions {
                 address.map(|text| (text, "s3-url-style virtual-host needs an s3-endpoint with a DNS name")),
             )
             .chain(part.map(|size| (size.to_string(), "s3-part-size must be from 5 to 1024")))
+            .chain(password.map(|path| (path.display().to_string(), "volumes-password-file needs s3-bucket")))
             .chain(self.recipients().iter().filter_map(|key| age::invalid_recipient(key)))
             .collect()
     }
@@ -141,6 +156,16 @@ impl BackupOptions {
     /// Fails if uploads are to be encrypted, and the program `age` is missing or rejects a recipient.
     pub(crate) fn check_encryption(&self) -> Result<(), String> {
         age::Cipher::new(self.recipients()).map(drop).map_err(|error| error.with_cause())
+    }
+
+    /// The default time between two backups of a local volume; `None` if no volume is backed up.
+    pub(crate) fn volume_interval(&self) -> Option<Duration> {
+        self.volumes_password_file.as_ref()?;
+        Some(self.volumes_interval.as_ref().map_or(HOUR, |period| period.duration))
+    }
+
+    pub(crate) fn volume_retention(&self) -> Duration {
+        self.volumes_retention.as_ref().map_or(7 * 24 * HOUR, |period| period.duration)
     }
 
     pub(super) fn part_bytes(&self) -> u64 {
@@ -205,6 +230,7 @@ mod tests {
             "max-disk-percent: 101",
             "s3-endpoint: nas:9000",
             "s3-part-size: 4",
+            "volumes-password-file: /etc/trireme/password",
             "s3-age-recipients: bob",
             "{s3-endpoint: 'http://10.0.0.1:9000', s3-url-style: virtual-host}",
         ] {

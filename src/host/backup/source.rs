@@ -46,7 +46,7 @@ pub enum TargetTime {
     Time(Timestamp),
 }
 
-fn parse_target_time(text: &str) -> std::result::Result<TargetTime, String> {
+pub(crate) fn parse_target_time(text: &str) -> std::result::Result<TargetTime, String> {
     if text == "latest" { Ok(TargetTime::Latest) } else { time::parse_past_time(text).map(TargetTime::Time) }
 }
 

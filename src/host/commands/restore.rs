@@ -156,7 +156,7 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
     } else {
         format!("{}{}\n", text::unreachable(journal), init::install_root_kubeconfig(&admin).trim())
     };
-    let volumes = handle.block_on(volumes::report(&client, &setup.host.name));
+    let volumes = handle.block_on(volumes::report(&client, &setup.host.name, !journal.was_master));
     let volumes = volumes
         .unwrap_or_else(|error| format!("\nThe local volumes were not checked: {}.\n", error.with_cause()));
     Ok(format!("{}{joining}{volumes}", text::restored(journal, &deleted)))

@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use meta::rules::local_volume::Kind;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::{
@@ -192,9 +193,12 @@ fn name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// The resolved folders that hold the mounts of pods' volumes.
+/// The resolved folders that hold the mounts of pods' volumes and of local volumes' images.
 pub(crate) fn volume_folders(kubelet: &Path) -> Result<Vec<PathBuf>> {
-    VOLUME_DIRS.iter().filter_map(|name| files::resolve(&kubelet.join(name)).transpose()).collect()
+    let mut local = files::entries(&kubelet.join(LOCAL_VOLUMES))?;
+    local.retain(|folder| Kind::of(&name(folder)) == Kind::Image || name(folder) == ".new");
+    let all = VOLUME_DIRS.iter().map(|name| kubelet.join(name)).chain(local);
+    all.filter_map(|folder| files::resolve(&folder).transpose()).collect()
 }
 
 /// Unmounts the volumes of pods.

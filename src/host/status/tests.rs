@@ -101,7 +101,7 @@ fn only_volumes_that_have_had_a_folder_are_missed() {
         json!({
             "metadata": {"name": name, "annotations": {
                 "pv.kubernetes.io/provisioned-by": "trireme.io/local", "trireme.io/provisioned-for": provisioned_for}},
-            "spec": {"claimRef": {"uid": "u"}, "local": {"path": "/v"},
+            "spec": {"claimRef": {"uid": "u"}, "local": {"path": meta::rules::local_volume::path(name)},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [test]}]}}},
         })
     };
@@ -123,7 +123,7 @@ fn only_volumes_that_have_had_a_folder_are_missed() {
     let expect = [
         "unmounted of the claim shop/db is on a disk",
         "lost of the claim shop/db is missing",
-        "may still be in /v",
+        "may still be in /var/lib/kubelet/local-volumes/away",
     ];
     assert_eq!(found.problems.len(), expect.len(), "{found:?}");
     assert!(

@@ -1,41 +1,64 @@
-//! Asks the kubelets whether the folders of bound local volumes exist.
+//! Checks bound local volumes: whether their folders exist, and whether their backups are recent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::{StreamExt, stream};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, Client, ResourceExt, api::ListParams};
+use meta::rules::{
+    local_volume::{FILL, Kind, Location, UNSIZED, hostname},
+    storage::{LOCAL_VOLUMES, annotation},
+};
 
 use super::{
     collect::QUERY_TIMEOUT,
     context::{Cluster, Context},
     deadline::{Answer, ask},
-    problem::{Outcome, printable, problem, some_of},
+    problem::{Outcome, Problem, printable, problem, some_of},
 };
 use crate::{
     Error, Result,
+    backup::{
+        options::BackupOptions,
+        time::{age, before},
+    },
     cluster::{
         conflicts::is_ready,
         volumes::{Directory, directory},
     },
+    config::options::Options,
+    volumes::{
+        backups,
+        notes::{self, FAILOVER_AFTER, LAST_ERROR, LastBackup, RESTORE_IF_LOST},
+    },
 };
 
-const PROVISIONER: (&str, &str) = ("pv.kubernetes.io/provisioned-by", "trireme.io/local");
-/// The annotation with the UID of the claim that a volume was provisioned for.
-const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
-/// The condition of a claim whose folder has existed.
-const CREATED: &str = "trireme.io/DirectoryCreated";
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 const MAX_CONCURRENT_REQUESTS: usize = 100;
+/// How much later than planned a backup may be.
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
+const RETRY: &str = "fix the cause; a master retries automatically";
 
-/// A bound local volume whose folder must exist.
+/// A bound local volume.
 struct Volume<'a> {
-    name: &'a str,
-    /// The claim's namespace and name.
-    claim: String,
-    path: &'a str,
-    /// The value of its Node's [`HOSTNAME_LABEL`].
-    host: &'a str,
+    object: &'a PersistentVolume,
+    claim: &'a PersistentVolumeClaim,
+    at: Location,
+}
+
+impl Volume<'_> {
+    fn claim_name(&self) -> String {
+        printable(&format!("{}/{}", self.claim.namespace().unwrap_or_default(), self.claim.name_any()))
+    }
+
+    fn problem(&self, what: &str, remedy: &str) -> Problem {
+        let what =
+            format!("the local volume {} of the claim {} {what}", self.object.name_any(), self.claim_name());
+        problem(&self.at.host, printable(&what), None, remedy)
+    }
 }
 
 enum State {
@@ -54,50 +77,106 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
     let (volumes, claims) = lists.map_err(Error::api("list volumes and claims"))?;
     let claims: BTreeMap<_, &PersistentVolumeClaim> =
         claims.iter().map(|claim: &PersistentVolumeClaim| (claim.uid(), claim)).collect();
-    let nodes: BTreeMap<_, &Node> = cluster
-        .nodes
-        .iter()
-        .filter_map(|node| Some((node.labels().get(HOSTNAME_LABEL)?.as_str(), node)))
-        .collect();
+    let nodes: BTreeMap<_, &Node> =
+        cluster.nodes.iter().filter_map(|node| Some((hostname(node)?, node))).collect();
     let client = context.block_on(context.client(None))?;
-    let query = async |volume: Volume<'_>| match nodes.get(volume.host) {
+    let query = async |volume: &Volume<'_>| match nodes.get(&*volume.at.host) {
         None => Some(Ok(State::WithoutNode)),
         // A Node that is not Ready has its own problem.
         Some(node) if !is_ready(node) => None,
-        Some(node) => {
-            Some(ask(QUERY_TIMEOUT.min(context.time_left()), state(&client, node, volume.name)).await)
-        }
+        Some(_) => Some(ask(QUERY_TIMEOUT.min(context.time_left()), state(&client, &volume.at)).await),
     };
-    let used = || volumes.iter().filter_map(|volume| used(volume, &claims));
+    let bound = volumes.iter().filter_map(|object| {
+        let claim = claims.get(&object.spec.as_ref()?.claim_ref.as_ref()?.uid)?;
+        Some(Volume { object, claim, at: Location::of(object)? })
+    });
+    let (used, waiting): (Vec<_>, Vec<_>) = bound.partition(|volume| {
+        notes::has_data(volume.object, volume.claim)
+            && annotation(&volume.object.metadata, RESTORE_IF_LOST).is_none()
+    });
     let states: Vec<_> =
-        context.block_on(stream::iter(used().map(&query)).buffered(MAX_CONCURRENT_REQUESTS).collect());
-    Ok(evaluate(used().zip(states).filter_map(|(volume, state)| Some((volume, state?)))))
+        context.block_on(stream::iter(used.iter().map(&query)).buffered(MAX_CONCURRENT_REQUESTS).collect());
+    let mut outcome = evaluate(used.iter().zip(states).filter_map(|(volume, state)| Some((volume, state?))));
+    outcome.problems.extend(waiting.iter().filter_map(unfinished));
+    outcome.add(examine_backups(&used, &Options::current().backup, Timestamp::now()));
+    for (host, node) in nodes.iter().filter(|(host, _)| used.iter().any(|volume| volume.at.host == **host)) {
+        let line = |why| {
+            printable(&format!("New local volumes on {host} have no size limit, because {why}.")) + "\n"
+        };
+        outcome.summary.extend(annotation(&node.metadata, UNSIZED).map(line));
+    }
+    Ok(outcome)
 }
 
-/// A local volume that is bound, and that a pod has used. The folder of any other is made on its first use.
-fn used<'a>(
-    volume: &'a PersistentVolume,
-    claims: &BTreeMap<Option<String>, &PersistentVolumeClaim>,
-) -> Option<Volume<'a>> {
-    volume.annotations().get(PROVISIONER.0).filter(|name| *name == PROVISIONER.1)?;
-    let spec = volume.spec.as_ref()?;
-    let claim = claims.get(&spec.claim_ref.as_ref()?.uid)?;
-    let mut conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_new = volume.annotations().get(PROVISIONED_FOR) == claim.metadata.uid.as_ref()
-        && !conditions.any(|condition| condition.type_ == CREATED);
-    let terms = &spec.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
-    let mut tests = terms.iter().flat_map(|term| term.match_expressions.iter().flatten());
-    let found = Volume {
-        name: volume.metadata.name.as_deref()?,
-        claim: format!("{}/{}", claim.namespace()?, claim.name_any()),
-        path: &spec.local.as_ref()?.path,
-        host: tests.find(|test| test.key == HOSTNAME_LABEL)?.values.as_ref()?.first()?,
+/// The problem of a volume that waits for its data.
+fn unfinished(volume: &Volume<'_>) -> Option<Problem> {
+    let [fill, mark, error] =
+        [FILL, RESTORE_IF_LOST, LAST_ERROR].map(|key| annotation(&volume.object.metadata, key));
+    Some(match (fill, mark, error) {
+        (None, None, _) => return None,
+        (_, _, Some(why)) => volume.problem(&format!("cannot get its data: {why}"), RETRY),
+        (Some(_), ..) => volume.problem(
+            "is waiting for its data",
+            "a master copies them as soon as the claim has a scheduled pod",
+        ),
+        _ => volume.problem(
+            "waits for its node since the cluster was restored",
+            "join that host again, or run trireme remove for it",
+        ),
+    })
+}
+
+fn examine_backups(volumes: &[Volume<'_>], options: &BackupOptions, now: Timestamp) -> Outcome {
+    let mut outcome: Outcome =
+        volumes.iter().filter_map(|volume| backup_problem(volume, options, now)).collect();
+    let unscheduled =
+        volumes.iter().filter(|volume| matches!(backups::interval(options, volume.claim), Ok(None)));
+    let names = Vec::from_iter(unscheduled.map(Volume::claim_name));
+    if !names.is_empty() {
+        let hint = options.volume_interval().map_or(" (backup.volumes-password-file turns them on)", |_| "");
+        outcome.summary = format!("These claims have no scheduled backups{hint}: {}.\n", some_of(&names));
+    }
+    outcome
+}
+
+fn backup_problem(volume: &Volume<'_>, options: &BackupOptions, now: Timestamp) -> Option<Problem> {
+    let settings = backups::interval(options, volume.claim)
+        .and_then(|interval| Ok((interval, notes::duration(volume.claim, FAILOVER_AFTER)?)));
+    let interval = match settings {
+        Err(error) => {
+            return Some(volume.problem(&format!("has a wrong setting: {error}"), "correct the annotation"));
+        }
+        Ok((None, Some(_))) => {
+            return Some(
+                volume.problem("asks for failover, but has no scheduled backups", "turn its backups on"),
+            );
+        }
+        Ok((interval, _)) => interval?,
     };
-    (!is_new).then_some(found)
+    let (last, error) = (
+        LastBackup::of(volume.object).map(|last| last.time),
+        annotation(&volume.object.metadata, LAST_ERROR),
+    );
+    let due = last.map_or_else(
+        || volume.object.creation_timestamp().map(|time| time.0),
+        |time| time.checked_add(interval).ok(),
+    )?;
+    let what = last
+        .map_or_else(|| "has no backup".into(), |time| format!("was last backed up {} ago", age(time, now)));
+    let is_plain = Kind::of(&volume.at.folder) == Kind::Directory;
+    match error {
+        Some(why) if is_plain && why.contains("plain directory") => Some(volume.problem(
+            &format!("{what}: it is a plain directory that a pod uses"),
+            "stop its pods, and after its backup run trireme volume restore, which makes it an image. To do without backups, \
+             annotate the claim with trireme.io/backup-interval=0",
+        )),
+        Some(why) => Some(volume.problem(&format!("{what}: {why}"), RETRY)),
+        None => (due < before(now, GRACE_PERIOD)).then(|| volume.problem(&what, "check that all masters have the same backup options")),
+    }
 }
 
-async fn state(client: &Client, node: &Node, volume: &str) -> Result<State> {
-    Ok(match directory(client, &node.name_any(), volume).await? {
+async fn state(client: &Client, at: &Location) -> Result<State> {
+    Ok(match directory(client, at).await? {
         Directory::Present => State::Present,
         Directory::Kept => State::Kept,
         Directory::Missing => State::Missing,
@@ -105,9 +184,10 @@ async fn state(client: &Client, node: &Node, volume: &str) -> Result<State> {
     })
 }
 
-fn evaluate<'a>(states: impl Iterator<Item = (Volume<'a>, Answer<State>)>) -> Outcome {
+fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -> Outcome {
     let (mut outcome, mut unknown, mut last_reason) = (Outcome::default(), BTreeSet::new(), String::new());
-    for (Volume { name, claim, path, host }, state) in states {
+    for (volume, state) in states {
+        let path = format!("{LOCAL_VOLUMES}/{}", volume.at.folder);
         let (what, remedy) = match state {
             Ok(State::Present) => continue,
             Ok(State::Kept) => (
@@ -116,8 +196,7 @@ fn evaluate<'a>(states: impl Iterator<Item = (Volume<'a>, Answer<State>)>) -> Ou
             ),
             Ok(State::Missing) => (
                 format!("is missing: there is no folder {path}"),
-                "mount its disk, or put the folder back from your backup; its pods wait for that. An empty folder \
-                 starts them without their data",
+                "mount its disk, put the folder back, or run trireme volume restore; its pods wait for that",
             ),
             Ok(State::NotMounted) => (
                 format!("is on a disk that is not mounted: {path}"),
@@ -129,17 +208,56 @@ fn evaluate<'a>(states: impl Iterator<Item = (Volume<'a>, Answer<State>)>) -> Ou
                  claim, and copy the folder before you reset the host",
             ),
             Err(why) => {
-                unknown.insert(printable(host));
+                unknown.insert(&volume.at.host);
                 last_reason = why;
                 continue;
             }
         };
-        let what = printable(&format!("the local volume {name} of the claim {claim} {what}"));
-        outcome.problems.push(problem(&printable(host), what, None, remedy));
+        outcome.problems.push(volume.problem(&what, remedy));
     }
     if !unknown.is_empty() {
         let hosts = some_of(&Vec::from_iter(unknown));
         outcome.add(Outcome::incomplete(format!("the local volumes of {hosts}: {last_reason}")));
     }
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+    use crate::volumes::notes::{BACKUP_INTERVAL, LAST_BACKUP};
+
+    #[test]
+    fn a_missing_or_old_backup_is_named() {
+        let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
+        let check = |options: &str, of_claim: Value, of_volume: Value, expect: &str| {
+            let object = from_value(
+                json!({"metadata": {"name": "v", "creationTimestamp": at(0), "annotations": of_volume}}),
+            )
+            .unwrap();
+            let claim =
+                from_value(json!({"metadata": {"namespace": "shop", "name": "db", "annotations": of_claim}}))
+                    .unwrap();
+            let volume =
+                Volume { object: &object, claim: &claim, at: Location::parse("w1/v.image").unwrap() };
+            let found = examine_backups(&[volume], &serde_saphyr::from_str(options).unwrap(), at(200));
+            let said =
+                found.problems.iter().map(|problem| &*problem.what).collect::<String>() + &found.summary;
+            assert!(said.contains(expect) && said.is_empty() == expect.is_empty(), "{said}");
+        };
+        let (on, none) = ("volumes-password-file: /p", || json!({}));
+        let last =
+            |minute| json!({LAST_BACKUP: notes::text(&LastBackup { time: at(minute), id: "a".into() })});
+        check(on, none(), last(140), "");
+        check(on, none(), last(130), "of the claim shop/db was last backed up 70 min ago");
+        check(on, json!({BACKUP_INTERVAL: "1d"}), last(130), "");
+        check(on, none(), none(), "has no backup");
+        check(on, none(), json!({LAST_ERROR: "wrong\npassword"}), "has no backup: wrong password");
+        check(on, json!({BACKUP_INTERVAL: "daily"}), none(), "has a wrong setting");
+        check(on, json!({BACKUP_INTERVAL: "0"}), none(), "no scheduled backups: shop/db");
+        check("{}", none(), none(), "turns them on): shop/db");
+        check("{}", json!({FAILOVER_AFTER: "5m"}), none(), "asks for failover");
+    }
 }

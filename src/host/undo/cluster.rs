@@ -181,21 +181,16 @@ impl Cluster {
             |id: &Id| state.live.get(id).is_some_and(|live| text(live, "/status/phase") == "Bound");
         let unbound =
             state.past.iter().chain(&state.last).filter(|(id, _)| id.builtin() == VOLUME && !is_bound(id));
-        let nodes: BTreeMap<_, _> = unbound
-            .filter_map(|(id, volume)| Some((id.name.clone(), volumes::local_node(volume)?.to_owned())))
-            .collect();
-        let ask = |(name, node): (String, String)| async move {
-            match tokio::time::timeout(KUBELET_TIMEOUT, directory(&self.client, &node, &name))
-                .await
-                .ok()?
-                .ok()?
-            {
+        let folders: BTreeMap<_, _> =
+            unbound.filter_map(|(id, volume)| Some((id.name.clone(), volumes::location(volume)?))).collect();
+        let ask = |(name, at): (String, _)| async move {
+            match tokio::time::timeout(KUBELET_TIMEOUT, directory(&self.client, &at)).await.ok()?.ok()? {
                 Directory::Present | Directory::Kept => Some((name, true)),
                 Directory::Missing => Some((name, false)),
                 Directory::NotMounted => None,
             }
         };
-        futures::future::join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+        futures::future::join_all(folders.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 }
 

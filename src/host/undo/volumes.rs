@@ -4,10 +4,11 @@
 //! - A volume or snapshot content that the API still has is never called deleted, and is set to `Retain` first.
 //! - undo never sets a policy back to `Delete`. It prints the command.
 
+use meta::rules::local_volume::Location;
 use serde_json::{Value, json};
 
 use super::{
-    object::{CLAIM, Id, SNAPSHOT_CONTENT, VOLUME, is_terminating, items, set, text, uid},
+    object::{CLAIM, Id, SNAPSHOT_CONTENT, VOLUME, is_terminating, set, text, uid},
     state::{Action, State, Step},
 };
 
@@ -58,14 +59,9 @@ pub(super) fn protection_of(claim: &Value, state: &State) -> Option<Step> {
     protection(&Id::core(VOLUME, text(claim, VOLUME_NAME)), claim, state)
 }
 
-/// The node that has the directory of a volume of the provisioner `trireme.io/local`.
-pub(super) fn local_node(volume: &Value) -> Option<&str> {
-    use meta::rules::storage::{HOSTNAME, LOCAL_PROVISIONER, PROVISIONED_BY};
-    let terms = items(volume, "/spec/nodeAffinity/required/nodeSelectorTerms").iter();
-    let host = terms.flat_map(|term| items(term, "/matchExpressions")).find(|one| one["key"] == HOSTNAME)?;
-    host["values"][0]
-        .as_str()
-        .filter(|_| volume["metadata"]["annotations"][PROVISIONED_BY] == LOCAL_PROVISIONER)
+/// The folder of a volume of the provisioner `trireme.io/local`.
+pub(super) fn location(volume: &Value) -> Option<Location> {
+    Location::of(&serde::Deserialize::deserialize(volume).ok()?)
 }
 
 /// The claim other than `claim` to which a volume belongs, as `NAMESPACE/NAME`.
@@ -156,11 +152,12 @@ fn rebinding(past: &Value, volume: &Value, state: &State) -> Step {
     let (id, mut claim) = (Id::of(volume), past.clone());
     set(&mut claim, VOLUME_NAME, Some(&id.name.as_str().into()));
     let mut detail = format!("with its volume {}", id.name);
-    if let Some(node) = local_node(volume).filter(|_| state.directories.get(&id.name) == Some(&false)) {
+    if let Some(Location { host, .. }) =
+        location(volume).filter(|_| state.directories.get(&id.name) == Some(&false))
+    {
         let path = text(volume, "/spec/local/path");
         detail += &format!(
-            ", whose DIRECTORY IS MISSING on {node}: its pods wait until {path} is back. To start empty, run there: \
-             mkdir -p -m 777 {path}"
+            ", whose DIRECTORY IS MISSING on {host}: its pods wait until {path} is back, and their events say what to do"
         );
     } else if state.live.get(&Id::of(past)).is_some_and(is_terminating) {
         detail += ": the claim is being deleted, and is replaced";

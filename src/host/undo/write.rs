@@ -112,10 +112,9 @@ impl Writer<'_> {
         }
         let remark = self.release(&step.past).await?;
         self.reserve(volume, &step.past).await?;
-        if let Some(node) = volumes::local_node(volume) {
+        if let Some(at) = volumes::location(volume) {
             // A node that does not answer takes the data back when a pod needs them.
-            let _ =
-                timeout(KUBELET_TIMEOUT, take_back(&self.cluster.client, node, &Id::of(volume).name)).await;
+            let _ = timeout(KUBELET_TIMEOUT, take_back(&self.cluster.client, &at)).await;
         }
         self.write(&step.past, step.doomed.as_deref()).await.map(|_| remark)
     }

@@ -1,16 +1,21 @@
-//! The claims of a restored cluster whose local volumes lack their data. Backups do not include volumes, so a claim
-//! that was deleted after the restored time comes back without its directory, unless its node still keeps that.
+//! The claims of a restored cluster whose local volumes lack their data. On a fresh host, those that have a backup are
+//! handed to the volume manager. A claim that was deleted after the restored time gets its folder back if its node keeps it.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
-use kube::{Api, Client, ResourceExt, api::ListParams};
-use meta::rules::storage::{HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
+use kube::{
+    Api, Client, ResourceExt,
+    api::{ListParams, Patch, PatchParams},
+};
+use meta::rules::{local_volume::Location, storage::LOCAL_VOLUMES};
+use serde_json::json;
 
 use crate::{
     Error, Result,
     cluster::volumes::{Directory, take_back},
+    volumes::notes::{self, LastBackup, RESTORE_IF_LOST},
 };
 
 /// The timeout for querying the kubelets of other nodes.
@@ -20,10 +25,9 @@ const CONCURRENCY: usize = 64;
 /// A bound local volume.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Volume {
-    name: String,
+    at: Location,
     /// `NAMESPACE/NAME` of its claim.
     claim: String,
-    node: String,
 }
 
 /// The state of a volume's directory.
@@ -37,67 +41,74 @@ enum State {
     Renamed,
     /// The node's kubelet has not answered.
     Unknown,
+    /// Its last backup is restored if its data are lost.
+    BackedUp,
 }
 
-/// The part of the final message about volumes. `own` is this host's name.
-pub(super) async fn report(client: &Client, own: &str) -> Result<String> {
+/// The part of the final message about volumes. `own` is this host's name. Unless it `is_fresh`, the
+/// former masters are expected back, with newer data than any backup.
+pub(super) async fn report(client: &Client, own: &str, is_fresh: bool) -> Result<String> {
     let (volumes, nodes) = (Api::<PersistentVolume>::all(client.clone()), Api::<Node>::all(client.clone()));
     let volumes = volumes.list(&ListParams::default()).await.map_err(Error::api("list the volumes"))?;
     let nodes = nodes.list_metadata(&ListParams::default()).await.map_err(Error::api("list the nodes"))?;
     let nodes: BTreeSet<String> = nodes.iter().map(ResourceExt::name_any).collect();
     let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
-    let inspect = async |volume: Volume| {
-        let is_here = Path::new(LOCAL_VOLUMES).join(&volume.name).is_dir();
-        let state = match (volume.node == own, is_here) {
+    let inspect = async |(object, volume): (&PersistentVolume, Volume)| {
+        let is_here = Path::new(LOCAL_VOLUMES).join(&volume.at.folder).is_dir();
+        let state = match (volume.at.host == own, is_here) {
             (true, true) => State::Present,
-            (is_own, _) if is_own || nodes.contains(&volume.node) => {
-                let answer = tokio::time::timeout_at(deadline, query(client, &volume)).await;
+            (is_own, _) if is_own || nodes.contains(&volume.at.host) => {
+                let answer = tokio::time::timeout_at(deadline, query(client, &volume.at)).await;
                 answer.ok().flatten().unwrap_or(if is_own { State::Missing } else { State::Unknown })
             }
             (_, true) => State::Renamed,
             (_, false) => State::WithoutNode,
         };
-        (volume, state)
+        let may_be_lost =
+            is_fresh && !matches!(state, State::Present | State::Renamed) && LastBackup::of(object).is_some();
+        let mark = Patch::Merge(notes::annotations(&json!({RESTORE_IF_LOST: "true"})));
+        let api = Api::<PersistentVolume>::all(client.clone());
+        let is_marked =
+            may_be_lost && api.patch(&object.name_any(), &PatchParams::default(), &mark).await.is_ok();
+        (volume, if is_marked { State::BackedUp } else { state })
     };
-    let found = stream::iter(volumes.iter().filter_map(local)).map(inspect).buffered(CONCURRENCY);
+    let found = stream::iter(volumes.iter().filter_map(|object| Some((object, local(object)?))))
+        .map(inspect)
+        .buffered(CONCURRENCY);
     Ok(describe(&found.collect::<Vec<_>>().await))
 }
 
 /// Queries the kubelet of a volume's node, which takes back the data if it keeps them.
-async fn query(client: &Client, Volume { name, node, .. }: &Volume) -> Option<State> {
-    match take_back(client, node, name).await.ok()? {
+async fn query(client: &Client, at: &Location) -> Option<State> {
+    match take_back(client, at).await.ok()? {
         Directory::Present => Some(State::Present),
         Directory::Kept | Directory::Missing | Directory::NotMounted => Some(State::Missing),
     }
 }
 
 fn local(volume: &PersistentVolume) -> Option<Volume> {
-    let is_ours = volume.annotations().get(PROVISIONED_BY)? == LOCAL_PROVISIONER;
     let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
-    let spec = volume.spec.as_ref().filter(|_| is_ours && is_bound)?;
-    let terms = &spec.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
-    let mut rules = terms.iter().flat_map(|term| term.match_expressions.iter().flatten());
-    let node = rules.find(|rule| rule.key == HOSTNAME)?.values.as_ref()?.first()?;
-    let claim = spec.claim_ref.as_ref()?;
+    let claim = volume.spec.as_ref().filter(|_| is_bound)?.claim_ref.as_ref()?;
     let claim = format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?);
-    Some(Volume {
-        name: volume.name_any(),
-        claim: claim.escape_debug().to_string(),
-        node: node.escape_debug().to_string(),
-    })
+    Some(Volume { at: Location::of(volume)?, claim: claim.escape_debug().to_string() })
 }
 
 /// The heading of the claims in each state.
-const HEADINGS: [(State, &str); 4] = [
+const HEADINGS: [(State, &str); 5] = [
+    (
+        State::BackedUp,
+        "These claims are restored from their last backups if their data are lost; kubectl describe pvc shows the \
+         progress. One whose node is not ready waits until that host joins again, or until you run trireme remove for it:",
+    ),
     (
         State::Missing,
-        "The directories of these claims are missing, and their pods wait. Mount their disk or copy the data back. \
-         To start one empty, create its directory with mkdir -p -m 777:",
+        "The directories of these claims are missing, and their pods wait. Mount their disk, copy the data back, or run \
+         trireme volume restore. To start a plain directory empty, create it with mkdir -p -m 777:",
     ),
     (
         State::WithoutNode,
         "These claims have their data on a former master, and their pods wait until it joins again under the same \
-         name. If its disk is lost, delete the claim and create it again:",
+         name. If its disk is lost, run trireme volume restore, or delete the claim and create it again:",
     ),
     (
         State::Renamed,
@@ -113,8 +124,8 @@ const HEADINGS: [(State, &str); 4] = [
 
 fn describe(volumes: &[(Volume, State)]) -> String {
     let section = |(wanted, heading): (State, &str)| {
-        let line = |(Volume { name, claim, node }, _): &(Volume, State)| {
-            format!("  {claim}: {LOCAL_VOLUMES}/{name} on {node}\n")
+        let line = |(Volume { at, claim }, _): &(Volume, State)| {
+            format!("  {claim}: {LOCAL_VOLUMES}/{} on {}\n", at.folder, at.host)
         };
         let lines: String = volumes.iter().filter(|(_, state)| *state == wanted).map(line).collect();
         (!lines.is_empty()).then(|| format!("\n{heading}\n{lines}"))
@@ -124,7 +135,7 @@ fn describe(volumes: &[(Volume, State)]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use meta::rules::storage::{HOSTNAME, LOCAL_PROVISIONER, PROVISIONED_BY};
 
     use super::*;
 
@@ -133,6 +144,7 @@ mod tests {
         let volume = json!({
             "metadata": {"name": "pvc-1", "annotations": {PROVISIONED_BY: provisioner}},
             "spec": {
+                "local": {"path": format!("{LOCAL_VOLUMES}/pvc-1")},
                 "claimRef": {"namespace": "shop", "name": "data"},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}},
             },

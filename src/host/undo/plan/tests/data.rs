@@ -12,11 +12,11 @@ const WITHOUT: &str = "Restore persistentvolumeclaim/a WITHOUT ITS DATA: the vol
 const PROTECT: &str = "Protect persistentvolume/v set to Retain first";
 
 fn volume(policy: &str, holder: &str) -> String {
-    let term = "{matchExpressions: [{key: kubernetes.io/hostname, values: [w1]}]}";
+    let term = "{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [w1]}]}";
     format!(
         "PersistentVolume v metadata: {{annotations: {{pv.kubernetes.io/provisioned-by: trireme.io/local}}}}, spec: {{\
          persistentVolumeReclaimPolicy: {policy}, claimRef: {{namespace: shop, name: {holder}, uid: old}}, \
-         local: {{path: /v}}, nodeAffinity: {{required: {{nodeSelectorTerms: [{term}]}}}}}}"
+         local: {{path: /var/lib/kubelet/local-volumes/v}}, nodeAffinity: {{required: {{nodeSelectorTerms: [{term}]}}}}}}"
     )
 }
 

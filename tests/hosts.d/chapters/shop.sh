@@ -1,0 +1,161 @@
+# A shop's PostgreSQL on a local volume, under pgbench: its size, snapshots, clones, backups, failover, and the loss of all hosts.
+# Each copy is judged by starting PostgreSQL on it and adding up its balances. Needs SeaweedFS's weed in the PATH.
+
+. tests/hosts.d/s3.sh
+
+programs=/usr/lib/postgresql/15/bin
+options=("${bucket[@]}" --backup-volumes-password-file /root/password --backup-volumes-interval 0)
+
+prepare_host() {
+    on "$1" systemctl disable --now postgresql && credentials "$1" "$secret" &&
+        on "$1" install --mode 600 /dev/stdin /root/password <<<$'\xef\xbb\xbfcorrect horse\r'
+}
+
+apply() { { echo ---; cat; } | k apply -f -; } # kubectl would take a first brace for JSON
+
+claim() { # claim NAME SIZE [SPEC]
+    apply <<<"{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1},
+        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: $2}}, ${3:-}}}"
+}
+
+database() { # database CLAIM [POD'S SPEC]: runs the host's PostgreSQL on it, as a StatefulSet of that name
+    apply <<END
+{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: $1}, spec: {selector: {matchLabels: {app: $1}}, template: {
+  metadata: {labels: {app: $1}},
+  spec: {terminationGracePeriodSeconds: 1,
+    containers: [{name: db, image: 'trireme.local/pause:1',
+      volumeMounts: [{name: host, mountPath: /host}, {name: data, mountPath: /host/mnt}],
+      command: [chroot, /host, /usr/bin/setpriv, --reuid=postgres, --regid=postgres, --clear-groups, /bin/sh, -ec, '
+        [ -e /mnt/db ] || $programs/initdb --no-sync --data-checksums --wal-segsize=1 /mnt/db; rm -f /mnt/db/postmaster.pid;
+        exec $programs/postgres -D /mnt/db -k /mnt -c dynamic_shared_memory_type=mmap -c shared_buffers=16MB -c max_wal_size=32MB']}],
+    volumes: [{name: host, hostPath: {path: /}}, {name: data, persistentVolumeClaim: {claimName: $1}}], ${2:-}}}}}
+END
+}
+
+inside() { k exec "$1-0" -- chroot /host /usr/bin/env PGHOST=/mnt PGUSER=postgres "${@:2}"; } # inside CLAIM COMMAND…
+sql() { inside "$1" $programs/psql --no-align --tuples-only --command "$2"; }
+node_of() { k get pod "$1-0" --output 'jsonpath={.spec.nodeName}'; }
+volume_of() { k get pvc "$1" --output 'jsonpath={.spec.volumeName}'; }
+says() { k describe "$1" "$2" | grep -F "$3"; } # says KIND NAME TEXT
+transactions() { sql "$1" 'select count(*) from pgbench_history'; }
+drop() { k delete statefulset "$1" && k delete pvc "$1"; }
+
+load() { # pgbench runs in the pod of db until that ends or `rest`
+    k exec db-0 -- sh -c "PGUSER=postgres chroot /host $programs/pgbench --host /mnt --no-vacuum --client 4 --rate 100 --time 600 \
+        >/dev/null 2>&1 &" && local before && before=$(transactions db) && until_true 30 eval '[ "$(transactions db)" -gt $((before + 100)) ]'
+}
+
+rest() { k exec db-0 -- killall pgbench && until_true 10 eval '[ "$(sql db "select count(*) from pg_stat_activity where application_name = '\''pgbench'\''")" = 0 ]'; }
+
+balanced() { # balanced CLAIM LEAST [MOST]: all sums agree, and the number of transactions is within these bounds
+    local count
+    until_true 90 transactions "$1" && count=$(transactions "$1") && note "$1 has $count transactions" &&
+        [ "$(sql "$1" 'select count(distinct sum) from (select sum(abalance) from pgbench_accounts union all
+            select sum(tbalance) from pgbench_tellers union all select sum(bbalance) from pgbench_branches union all
+            select sum(delta) from pgbench_history) sums')" = 1 ] && [ "$count" -ge "$2" ] && [ "$count" -le "${3:-$count}" ]
+}
+
+last_backup() { k get pv "$(volume_of db)" --output 'jsonpath={.metadata.annotations.trireme\.io/last-backup}'; }
+
+next_backup() { local known && known=$(last_backup) && until_true 90 eval 'last_backup | grep -vxF "$known"'; }
+
+backed_up() { # waits for a backup that has the $least transactions of now. The first one may have begun already
+    least=$(transactions db) && next_backup && next_backup
+}
+
+filler() { # a pod that writes until its claim is full
+    claim full 200Mi && apply <<'END' && k wait --for condition=Ready pod/full-0 --timeout 60s
+{apiVersion: v1, kind: Pod, metadata: {name: full-0}, spec: {terminationGracePeriodSeconds: 0,
+  containers: [{name: full, image: 'trireme.local/pause:1', command: [sleep, '1000'], volumeMounts: [{name: data, mountPath: /data}]}],
+  volumes: [{name: data, persistentVolumeClaim: {claimName: full}}]}}
+END
+}
+
+fills() { # fills LEAST MOST: the pod of the claim full can keep that many MiB
+    local size
+    refused "No space left" k exec full-0 -- sh -c 'cat /dev/zero >>/data/zeros' &&
+        size=$(($(k exec full-0 -- stat -c %s /data/zeros) >> 20)) && note "$size MiB fit" && [ $size -ge "$1" ] && [ $size -le "$2" ]
+}
+
+snapshot() { # snapshot NAME CLAIM
+    apply <<<"{apiVersion: snapshot.storage.k8s.io/v1, kind: VolumeSnapshot, metadata: {name: $1},
+        spec: {source: {persistentVolumeClaimName: $2}}}"
+}
+
+restic() { # as an operator runs it, without Trireme
+    on $observer AWS_ACCESS_KEY_ID=backup AWS_SECRET_ACCESS_KEY="$secret" RESTIC_PASSWORD='correct horse' restic --cacert /shared/ca.crt \
+        --repo "s3:https://$gateway:8334/backups/site-1/volumes/$(on $observer ls /var/backups/trireme)" "$@"
+}
+
+passwords() { for host in h1 h2 h3; do on $host tee /root/password <<<"$1" || return 1; done; }
+folders() { for host in $(booted); do is_off "$host" >/dev/null && continue; on "$host" ls /var/lib/kubelet/local-volumes; done; }
+doctor_says() { { on $observer trireme doctor 2>&1 || true; } | grep -F "$1"; }
+
+export loop_devices=1
+observer=h1
+with_packages btrfs-progs postgresql-15 restic
+hosts h1 h2 h3
+step "an S3 server" eval 's3 && shell "s3.bucket.create -name backups" && each prepare_host h1 h2 h3'
+step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint "${options[@]}"
+master=$(on h1 trireme token create --master)
+step "h2, h3: trireme join --master" eval 'join_node h2 $master "${options[@]}" && join_node h3 $master "${options[@]}"'
+step "PostgreSQL on a claim" eval 'claim db 300Mi && database db && until_true 90 sql db "select 1" && inside db $programs/pgbench --initialize'
+step "pgbench runs" load
+step "its volume cannot be given another folder" refused immutable k patch pv "$(volume_of db)" --patch '{"spec": {"local": {"path": "/srv"}}}'
+
+step "a pod fills its claim of 200Mi" eval 'filler && fills 200 232'
+step "the kubelet reports the usage" eval 'k get --raw "/api/v1/nodes/$(node_of full)/proxy/metrics" |
+    grep -E "^kubelet_volume_stats_capacity_bytes.*\"full\".* $((232 << 20))"'
+step "trireme volume enable-snapshots" on h1 trireme volume enable-snapshots
+step "a full volume says why it has no snapshot" eval 'snapshot full full && until_true 30 says volumesnapshot full "too little free space"'
+step "the claim grows while it is used" eval 'claim full 400Mi && k wait --for jsonpath={.status.capacity.storage}=400Mi pvc/full &&
+    k wait --for jsonpath={.status.readyToUse}=true volumesnapshot/full --timeout 90s && fills 400 432'
+step "but not beyond its disk" eval 'claim full 900Ti && until_true 20 says pvc full "request less"'
+step "a claim that no disk can hold waits" eval 'claim huge 900Ti && database huge && until_true 20 says pod huge-0 "not have enough free storage" &&
+    drop huge'
+step "a deleted snapshot and volume leave their nodes" eval 'gone=$(volume_of full) && k delete pod/full-0 pvc/full volumesnapshot/full &&
+    until_true 30 eval "! folders | grep -e $gone -e snapshot && ! k get volumesnapshotcontents --output name | grep ."'
+
+least=$(transactions db)
+step "a snapshot under load" eval 'snapshot noon db && k wait --for jsonpath={.status.readyToUse}=true volumesnapshot/noon --timeout 60s'
+most=$(transactions db)
+other=$(printf '%s\n' h1 h2 h3 | grep -v "$(node_of db)" | head -1)
+source='dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: noon}'
+step "a smaller claim cannot have it" eval 'claim small 100Mi "$source" && database small && until_true 30 says pvc small "at least that size" && drop small'
+step "a claim from it, on $other" eval 'claim noon 300Mi "$source" && database noon "nodeName: null, nodeSelector: {kubernetes.io/hostname: $other}" &&
+    balanced noon $least $most && drop noon'
+step "a clone under load" eval 'claim clone 300Mi "dataSource: {kind: PersistentVolumeClaim, name: db}" && database clone && balanced clone $most &&
+    drop clone'
+
+step "doctor names the claim without backups" until_true 20 doctor_says "no scheduled backups: default/db"
+step "backups under load" eval 'k annotate pvc db trireme.io/backup-interval=5s && backed_up && first=$least &&
+    noon=$(date -u +%FT%T.%NZ) && most=$(transactions db) && next_backup && on h2 trireme volume backups db'
+step "restic alone reads them" eval 'restic dump --no-lock latest /default_db.tar | tar --extract --to-stdout ./db/PG_VERSION | grep -x 15'
+step "a wrong password is named" eval 'passwords wrong && refused "is not that of the volumes" on h1 trireme volume restore db --force &&
+    until_true 40 doctor_says "is not that of the volumes" && passwords "correct horse" && next_backup'
+step "a time before the first backup is refused" refused "first backup is of" on h1 trireme volume restore db --to-time 1h --force
+step "pgbench rests" eval 'rest && latest=$(transactions db)'
+step "trireme volume restore --to-time, on $other" eval 'on h1 trireme volume restore db --to-time $noon --node $other --force &&
+    until_true 60 eval "[ \$(node_of db) = $other ]" && balanced db $first $most'
+former=$(k get pv --output name | grep -o 'pvc-.*-former-.*')
+step "the former data are the way back" eval 'k get pv $former | grep Released && on h1 trireme volume restore db --from-volume $former --force &&
+    until_true 60 eval "[ \$(transactions db) = $latest ]" && balanced db $latest $latest'
+step "a namespace's volume comes back with undo" eval 'before=$(date -u +%FT%T.%NZ) && gone=$(volume_of db) && drop db &&
+    k wait --for delete pv/$gone && on h1 trireme undo --namespace default --since $before --yes && balanced db $latest $latest'
+
+lost=$(node_of db)
+observer=$(printf '%s\n' h1 h2 h3 | grep -v "$lost" | head -1)
+step "the claim asks for failover" eval 'k annotate --overwrite pvc db trireme.io/failover-after=1s trireme.io/backup-interval=5s && load && backed_up'
+step "$lost loses power, and the database runs elsewhere" eval 'lose_power $lost &&
+    until_true 180 eval "node_of db | grep -v $lost" && balanced db $least && says pvc db VolumeFailover'
+step "$lost returns, and its copy stays unused" eval 'boot $lost && until_true 90 k wait --for condition=Ready node/$lost &&
+    until_true 60 eval "! on $lost pgrep -f /mnt/db" && [ "$(k get pv | grep -c "former.*Released")" = 3 ] && [ "$(node_of db)" != $lost ]'
+
+step "the last sales, and their backup" eval 'load && rest && backed_up && k annotate --overwrite pvc db trireme.io/backup-interval=1h &&
+    until_true 60 well && sleep 2 && on $observer trireme backup'
+step "all three hosts are destroyed" each destroy h1 h2 h3
+observer=h4
+hosts h4
+step "h4: trireme restore --to-time latest" eval 'prepare_host h4 && join_node h4 trireme restore --to-time latest "${options[@]}" | tee $work/restored &&
+    grep -A1 "restored from their last backups" $work/restored | grep default/db'
+step "the shop has all its sales" balanced db "$least" "$least"
