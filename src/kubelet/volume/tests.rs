@@ -203,7 +203,9 @@ fn an_image_holds_its_size_grows_and_is_copied_while_in_use() {
             let mut file = fs::File::create(data.join(name)).unwrap();
             std::io::copy(&mut std::io::Read::take(std::io::repeat(1), mebibytes * MIB), &mut file).is_ok()
         };
-        assert!(!fits("file", 128) && fits("file", 1));
+        assert!(!fits("file", 128));
+        fs::remove_file(data.join("file")).unwrap();
+        assert!(fits("file", 1));
         space.grow("a.image", 256 * MIB).unwrap();
         assert!(fits("large", 130));
         assert!(space.grow("a.image", u64::MAX / 2).unwrap_err().to_string().contains("too little space"));
