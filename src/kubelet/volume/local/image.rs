@@ -43,7 +43,7 @@ impl Image<'_> {
     }
 
     /// Makes an empty file system in the allocated file, and mounts it. Without `--mixed`, a volume that was full once
-    /// has no space left for metadata, and cannot even shorten a file.
+    /// keeps all its space for data, and stays full for lack of space for metadata.
     pub(super) fn format(&self) -> Result<()> {
         run(
             "mkfs.btrfs",
