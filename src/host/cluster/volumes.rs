@@ -28,7 +28,7 @@ pub(crate) enum Directory {
     /// The volume was deleted, and its node still keeps the data.
     Kept,
     Missing,
-    /// Its disk is not mounted.
+    /// The volume's disk is not mounted.
     NotMounted,
 }
 

@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 
 use crate::{Error, Period, Result};
 
-/// Of a claim: the time between its backups; 0 for none.
+/// Annotation of a claim: the interval of its backups; 0 turns them off.
 pub(crate) const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
-/// Of a claim: how long its node may be silent before the volume is restored on another one.
+/// Annotation of a claim: the time for which its node may be Unknown before the volume is restored on another one.
 pub(crate) const FAILOVER_AFTER: &str = "trireme.io/failover-after";
-/// Of a volume: its [`LastBackup`].
+/// Annotation of a volume: its [`LastBackup`].
 pub(crate) const LAST_BACKUP: &str = "trireme.io/last-backup";
-/// Of a volume: why its last backup or copy has failed.
+/// Annotation of a volume: the error of its last backup or copy.
 pub(crate) const LAST_ERROR: &str = "trireme.io/last-error";
-/// Of a volume in a restored cluster: its last backup is to be restored if its data turn out to be lost.
+/// Annotation of a volume in a restored cluster: the last backup is restored if the data are lost.
 pub(crate) const RESTORE_IF_LOST: &str = "trireme.io/restore-if-lost";
 
 /// The work that is left until a volume has its data.

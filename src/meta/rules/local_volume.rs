@@ -39,7 +39,7 @@ pub const IMAGE_DATA: &str = "mount/data";
 const OVERHEAD_BYTES: u64 = 32 << 20;
 const MIN_IMAGE_BYTES: u64 = 128 << 20;
 
-/// What a folder holds.
+/// The kind of a folder's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The volume's files. There is no size limit.
@@ -187,7 +187,7 @@ pub fn reserved<'a>(volumes: impl IntoIterator<Item = &'a PersistentVolume>, hos
         .fold(0, u64::saturating_add)
 }
 
-/// What a node reports about the disk of its local volumes.
+/// The disk of a node's local volumes, as the node reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
     /// The size of the file system that holds the kubelet's root directory. Zero if the node cannot hold volumes.

@@ -6,9 +6,9 @@ use jiff::Timestamp;
 
 use super::manifest::{Manifest, Object};
 
-/// Its name among the files. No file that is read has this name.
+/// The add-on's name among the manifest files. No real file can have this name.
 pub(crate) const FILE: &str = "ingress: traefik";
-/// Its modification time. It must grow with each change of the manifests, so that an upgraded master's version wins.
+/// The add-on's modification time. Raise it with each change of the manifests, so that an upgraded master's version wins.
 pub(crate) const MODIFIED: Timestamp = Timestamp::constant(1, 0);
 /// The annotation of the Gateway API's own CustomResourceDefinitions, which ours never replace.
 pub(crate) const OFFICIAL_DEFINITION: &str = "gateway.networking.k8s.io/bundle-version";

@@ -41,7 +41,7 @@ enum State {
     Renamed,
     /// The node's kubelet has not answered.
     Unknown,
-    /// Its last backup is restored if its data are lost.
+    /// The volume has a backup, which is restored if the data are lost.
     BackedUp,
 }
 
