@@ -119,10 +119,10 @@ async fn begin(client: &Client, flags: &VolumeRestoreFlags) -> Result<String> {
     let read =
         tokio::try_join!(claims.get_opt(&flags.claim), volumes.list(&all), nodes.list(&all), pods.list(&all));
     let (claim, volumes, nodes, pods) = read.map_err(Error::api("read the claim and its volume"))?;
-    let places = Places { nodes: &nodes.items, volumes: volumes.iter().collect() };
+    let places = Places { nodes: nodes.items, volumes: volumes.into_iter().map(Into::into).collect() };
     let claim = claim.filter(is_bound);
     let volume = claim.and_then(|claim| {
-        volumes.iter().find(|volume| {
+        places.volumes.iter().map(AsRef::as_ref).find(|volume| {
             has_claim_ref_to(volume, &claim)
                 && meta::rules::storage::volume_name(&claim) == volume.metadata.name.as_deref()
         })
@@ -171,7 +171,7 @@ async fn begin(client: &Client, flags: &VolumeRestoreFlags) -> Result<String> {
 async fn source(
     flags: &VolumeRestoreFlags,
     volume: &PersistentVolume,
-    places: &Places<'_>,
+    places: &Places,
 ) -> Result<(Source, String)> {
     if let Some(name) = &flags.from_volume {
         let is_usable = |other: &PersistentVolume| {

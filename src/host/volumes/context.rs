@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{
     notes::{self, LAST_ERROR},
-    plan,
+    plan::{self, Places},
 };
 use crate::{Error, Result};
 
@@ -79,6 +79,10 @@ impl Context {
     pub(super) async fn nodes(&self) -> Result<Vec<Node>> {
         let listed = Api::all(self.kube()).list(&ListParams::default()).await;
         Ok(listed.map_err(Error::api("list the nodes"))?.items)
+    }
+
+    pub(super) async fn places(&self) -> Result<Places> {
+        Ok(Places { nodes: self.nodes().await?, volumes: self.volumes.list() })
     }
 
     /// Changes annotations after a long copy, unless the volume has got another folder meanwhile.

@@ -2,7 +2,7 @@
 //!
 //! Each pass takes one step and notes it in the volume, whose change triggers the next pass.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use client::EventType;
 use jiff::Timestamp;
@@ -23,16 +23,13 @@ use serde_json::{Value, json};
 use super::{
     context::{Bound, Context, get},
     notes::{self, FAILOVER_AFTER, Fill, LAST_BACKUP, LAST_ERROR, LastBackup, RESTORE_IF_LOST, Source},
-    plan::{self, Places},
+    plan::{self, NodeStep, Places},
     snapshots,
 };
 use crate::{
     Error, Result,
     backup::restic::{Repository, file_name},
-    cluster::{
-        conflicts::is_ready,
-        volumes::{self, Directory},
-    },
+    cluster::volumes::{self, Directory},
 };
 
 /// How often a node is checked while a volume depends on its state.
@@ -83,16 +80,19 @@ impl Job<'_> {
         self.update(notes::annotations(&json!({FILL: notes::text(&fill)}))).await
     }
 
-    /// Whether the volume's node has been silent or absent for `limit`. Without a limit, it must be absent.
+    /// Whether a node that is silent or absent `since` then has been so for `limit`.
+    async fn has_failed(&self, since: Option<Timestamp>, limit: Option<Duration>) -> Result<bool> {
+        let now = Timestamp::now();
+        let Some(limit) = limit.filter(|limit| plan::has_lasted(since, *limit, now)) else {
+            return Ok(false);
+        };
+        Ok(plan::has_witness(&self.context.nodes().await?, limit, now))
+    }
+
+    /// Whether the volume's node has failed. Without a limit, it must be absent.
     async fn is_lost(&self, limit: Option<Duration>) -> Result<bool> {
-        let ((node, since), now) = (self.context.node(&self.bound.at.host).await?, Timestamp::now());
-        Ok(match limit {
-            None => node.is_none(),
-            Some(limit) => {
-                plan::has_lasted(since, limit, now)
-                    && plan::has_witness(&self.context.nodes().await?, limit, now)
-            }
-        })
+        let (node, since) = self.context.node(&self.bound.at.host).await?;
+        Ok(limit.is_none() && node.is_none() || self.has_failed(since, limit).await?)
     }
 
     async fn until_lost(&self, limit: Option<Duration>) {
@@ -108,28 +108,31 @@ impl Job<'_> {
         let Some(backup) = LastBackup::of(volume).filter(|_| is_in_doubt || limit.is_some()) else {
             return Ok(None);
         };
-        let (node, _) = self.context.node(&at.host).await?;
-        if is_in_doubt && node.is_none() || limit.is_some() && self.is_lost(limit).await? {
-            let text = format!(
-                "node {} is lost: restoring the backup of {:.0} on another node",
-                at.host, backup.time
-            );
-            self.restore_elsewhere(Source::Backup(backup), (!is_in_doubt).then(|| at.to_string())).await?;
-            self.context.event(self.bound, EventType::Warning, "VolumeFailover", text);
-            return Ok(None);
+        let (node, since) = self.context.node(&at.host).await?;
+        match plan::node_step(node.as_ref(), is_in_doubt, self.has_failed(since, limit).await?) {
+            NodeStep::Wait => Ok(Some(NODE_INTERVAL)),
+            NodeStep::Ask => self.take_back(backup).await,
+            NodeStep::Restore { keeps_former } => {
+                let text = format!(
+                    "node {} is lost: restoring the backup of {:.0} on another node",
+                    at.host, backup.time
+                );
+                self.restore_elsewhere(Source::Backup(backup), keeps_former.then(|| at.to_string())).await?;
+                self.context.event(self.bound, EventType::Warning, "VolumeFailover", text);
+                Ok(None)
+            }
         }
-        if !is_in_doubt || !node.as_ref().is_some_and(is_ready) {
-            return Ok(Some(NODE_INTERVAL));
-        }
+    }
+
+    /// Uses the folder if its node still has it, and otherwise restores the backup on that node.
+    async fn take_back(&self, backup: LastBackup) -> Result<Option<Duration>> {
+        let Bound { volume, at, .. } = self.bound;
         match volumes::take_back(&self.context.kube(), at).await? {
             Directory::Present => self.update(notes::annotations(&json!({RESTORE_IF_LOST: null}))).await,
             Directory::Kept | Directory::NotMounted => Ok(Some(NODE_INTERVAL)),
             Directory::Missing => {
-                let (places, fill) = (
-                    Places { nodes: node.as_slice(), volumes: Vec::new() },
-                    Fill { from: Source::Backup(backup), ..Fill::default() },
-                );
-                self.update(places.moved(volume, &fill, &[&at.host])).await
+                let fill = Fill { from: Source::Backup(backup), ..Fill::default() };
+                self.update(self.context.places().await?.moved(volume, &fill, &[&at.host])).await
             }
         }
     }
@@ -137,12 +140,11 @@ impl Job<'_> {
     /// Offers the volume on all nodes that can take it. The scheduler then chooses one by the needs of its pod.
     async fn restore_elsewhere(&self, from: Source, former: Option<String>) -> Result<Option<Duration>> {
         let fill = Fill { from, former, has_former_pods: true, unplaced_since: Some(Timestamp::now()) };
-        let (nodes, volumes) = (self.context.nodes().await?, self.context.volumes.list());
-        let places = Places { nodes: &nodes, volumes: volumes.iter().map(Arc::as_ref).collect() };
+        let places = self.context.places().await?;
         self.update(places.moved(&self.bound.volume, &fill, &self.candidates(&places)?)).await
     }
 
-    fn candidates<'a>(&self, places: &'a Places<'a>) -> Result<Vec<&'a str>> {
+    fn candidates<'a>(&self, places: &'a Places) -> Result<Vec<&'a str>> {
         Some(places.candidates(&self.bound.volume, false)).filter(|hosts| !hosts.is_empty()).ok_or_else(
             || {
                 Error::Refused(format!(
@@ -156,8 +158,7 @@ impl Job<'_> {
     /// Puts the volume on the node of its pod. Until there is one, keeps the offered nodes up to date.
     async fn place(&self, fill: Fill, since: Timestamp) -> Result<Option<Duration>> {
         let (volume, pods) = (&self.bound.volume, self.pods().await?);
-        let (nodes, volumes) = (self.context.nodes().await?, self.context.volumes.list());
-        let places = Places { nodes: &nodes, volumes: volumes.iter().map(Arc::as_ref).collect() };
+        let places = self.context.places().await?;
         if let Some(host) = plan::chosen_host(&pods, volume) {
             return self.update(places.moved(volume, &Fill { unplaced_since: None, ..fill }, &[host])).await;
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a restore gives the volume a new folder, so the former one is neither overwritten nor used again.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
@@ -17,12 +17,12 @@ use super::notes::{self, Fill, LAST_ERROR, RESTORE_IF_LOST};
 use crate::cluster::conflicts::is_ready;
 
 /// The nodes and volumes of the cluster.
-pub(crate) struct Places<'a> {
-    pub(crate) nodes: &'a [Node],
-    pub(crate) volumes: Vec<&'a PersistentVolume>,
+pub(crate) struct Places {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) volumes: Vec<Arc<PersistentVolume>>,
 }
 
-impl Places<'_> {
+impl Places {
     pub(crate) fn node(&self, host: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| hostname(node) == Some(host))
     }
@@ -32,7 +32,7 @@ impl Places<'_> {
         let others = || {
             self.volumes
                 .iter()
-                .copied()
+                .map(Arc::as_ref)
                 .filter(|other| keeps_former || other.metadata.name != volume.metadata.name)
         };
         let has_space = |node: &Node, host: &str| {
@@ -98,6 +98,28 @@ pub(super) fn has_witness(nodes: &[Node], limit: Duration, now: Timestamp) -> bo
     nodes.iter().any(|node| has_lasted(since(node, "True"), limit, now))
 }
 
+/// What the state of its node means for a volume that has a backup.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum NodeStep {
+    Wait,
+    /// The node is asked whether it still has the folder.
+    Ask,
+    /// The backup is restored on another node. `keeps_former` means that the old node may still have the folder.
+    Restore {
+        keeps_former: bool,
+    },
+}
+
+/// `is_in_doubt` means that the cluster was restored, and `has_failed` that the claim's time for failover is over.
+pub(super) fn node_step(node: Option<&Node>, is_in_doubt: bool, has_failed: bool) -> NodeStep {
+    match node {
+        None if is_in_doubt => NodeStep::Restore { keeps_former: false },
+        _ if has_failed => NodeStep::Restore { keeps_former: true },
+        Some(node) if is_in_doubt && is_ready(node) => NodeStep::Ask,
+        _ => NodeStep::Wait,
+    }
+}
+
 /// The node that the scheduler has chosen for one of a volume's pods, among those that the volume offers.
 pub(super) fn chosen_host<'a>(pods: &'a [Pod], volume: &PersistentVolume) -> Option<&'a String> {
     let live = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
@@ -143,7 +165,7 @@ mod tests {
             ("plain", "True", None),
         ];
         let (nodes, first) = (nodes.map(|(host, ready, space)| node(host, ready, space)), volume("1"));
-        let places = Places { nodes: &nodes, volumes: vec![&first] };
+        let places = Places { nodes: nodes.into(), volumes: vec![first.clone().into()] };
         assert_eq!(places.candidates(&first, false), ["own", "plain"]);
         assert_eq!(places.candidates(&first, true), ["plain"]);
         let path = |volume: &PersistentVolume, host| {
@@ -163,6 +185,23 @@ mod tests {
             (&spec["persistentVolumeReclaimPolicy"], &spec["claimRef"]["name"]),
             (&json!("Retain"), &json!("db-former"))
         );
+    }
+
+    #[test]
+    fn a_failover_keeps_the_former_folder_unless_a_restored_cluster_lacks_its_node() {
+        let (ready, silent) = (node("w1", "True", None), node("w1", "Unknown", None));
+        let cases = [
+            (Some(&silent), true, true, NodeStep::Restore { keeps_former: true }),
+            (Some(&silent), false, true, NodeStep::Restore { keeps_former: true }),
+            (None, false, true, NodeStep::Restore { keeps_former: true }),
+            (None, true, false, NodeStep::Restore { keeps_former: false }),
+            (Some(&ready), true, false, NodeStep::Ask),
+            (Some(&silent), true, false, NodeStep::Wait),
+            (None, false, false, NodeStep::Wait),
+        ];
+        for (index, (node, is_in_doubt, has_failed, step)) in cases.into_iter().enumerate() {
+            assert_eq!(node_step(node, is_in_doubt, has_failed), step, "case {index}");
+        }
     }
 
     #[test]
