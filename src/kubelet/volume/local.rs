@@ -31,7 +31,7 @@ const FOLDER: &str = "local-volumes";
 const CREATING_DIR: &str = ".new";
 const REMOVING_DIR: &str = ".removed";
 
-/// The folders that have a [`Hold`]. The lock also serializes taking, mounting and removing a folder.
+/// The folders that have a [`Hold`]. The lock also serializes taking and removing a folder.
 static HELD: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// The kubelet's own use of a folder, which is neither unmounted nor removed until this is dropped.
@@ -44,11 +44,16 @@ impl Hold {
         match Kind::of(name) {
             // A restore of the cluster can bring back the object of a deleted snapshot.
             Kind::Snapshot => take_back(root, name)?,
-            Kind::Image => check(root, name).and_then(|()| Image(&folder).mount())?,
-            Kind::Directory => check(root, name)?,
+            Kind::Image | Kind::Directory => check(root, name)?,
         }
         held.push(folder.clone());
-        Ok(Self(folder))
+        // A mount that hangs must not block the other volumes.
+        drop(held);
+        let hold = Self(folder);
+        if Kind::of(name) == Kind::Image {
+            Image(&hold.0).mount()?;
+        }
+        Ok(hold)
     }
 
     /// Holds a folder that is to be created; `None` if it exists.
@@ -96,14 +101,11 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// Records that a pod uses the volume in an existing folder, and returns its directory.
 pub(super) fn acquire(root: &Path, name: &str, link: &Path) -> Result<PathBuf> {
-    let (_turn, folder) = (HELD.lock(), folder(root, name));
-    take_back(root, name)?;
-    if Kind::of(name) == Kind::Image {
-        Image(&folder).mount()?;
-    }
-    links::set(link, &data(&folder)).map_err(Error::file("record the use of", &folder))?;
+    restore(root, name)?;
+    let Hold(folder) = &Hold::open(root, name)?;
+    links::set(link, &data(folder)).map_err(Error::file("record the use of", folder))?;
     record_disk(root);
-    Ok(data(&folder))
+    Ok(data(folder))
 }
 
 /// Unmounts the images that nothing uses, and removes what an interrupted copy has left.
@@ -117,14 +119,15 @@ pub(crate) fn tidy(root: &Path, pods: &Path) -> Result<()> {
     }
     for folder in entries(&all).filter(|folder| kind(folder) == Kind::Image && data(folder).exists()) {
         let is_unused = || links::users(pods, &data(&folder)).is_ok_and(|users| users.is_empty());
-        if is_unused() {
+        let was_unused = is_unused();
+        if was_unused {
             // Otherwise the unmount would write the data while it has the lock.
             Image(&folder).sync()?;
         }
         let held = HELD.lock();
         if !held.contains(&folder) {
             Image(&folder).remove_snapshots()?;
-            if is_unused() {
+            if was_unused && is_unused() {
                 mountpoints::unmount(&folder)?;
             }
         }
@@ -256,7 +259,7 @@ pub(crate) fn remove(
             return Err(RemoveError::InUse(format!("the pod with uid {pod}")));
         }
         if held.contains(&folder) {
-            return Err(RemoveError::InUse("a copy".into()));
+            return Err(RemoveError::InUse("a copy or a starting pod".into()));
         }
         if Kind::of(name) == Kind::Image {
             mountpoints::unmount(&folder).map_err(RemoveError::Disk)?;

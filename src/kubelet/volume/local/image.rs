@@ -70,24 +70,20 @@ impl Image<'_> {
 
     /// Mounts the image, unless it is mounted. mount(8) reuses a loop device that still has the file.
     pub(super) fn mount(&self) -> Result<()> {
-        let point = self.0.join(MOUNT);
+        // The file's lock keeps two pods from mounting it at the same time.
+        let turn = File::open(self.0.join(FILE)).and_then(|file| file.lock().map(|()| file));
+        let (_turn, point) = (turn.map_err(Error::file("open the image in", self.0))?, self.0.join(MOUNT));
         if is_mounted(&point) {
             return Ok(());
         }
         // fstrim(8) or a copy may have made holes. The data are worth more than their reservation.
-        if let Err(error) = self.check().and_then(|bytes| self.allocate(bytes)) {
+        if let Err(error) = self.allocate(self.bytes()) {
             tracing::warn!(error = error.chain(), "a local volume may not get all of its space");
         }
         run("mount", &["--types=btrfs", "--options", MOUNT_OPTIONS], &[&self.0.join(FILE), &point])?;
         // Direct I/O keeps the data from being cached twice. Not every disk supports it.
         let _ = self.on_device("--direct-io=on");
         Ok(())
-    }
-
-    fn check(&self) -> Result<u64> {
-        fs::metadata(self.0.join(FILE))
-            .map(|found| found.len())
-            .map_err(Error::file("find the image in", self.0))
     }
 
     /// Enlarges the mounted file system to the size of its file.
