@@ -64,7 +64,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The data directory is corrupt.
-    #[error("cannot open the data directory {}: it is damaged, and this member must not use it. Restore it, \
+    #[error("the data directory {} is damaged, and this member must not use it. Restore it, \
         or remove the member (etcdctl member remove) and add a new one", path.display())]
     Damaged {
         /// The directory.

@@ -17,7 +17,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Runs all tasks. Returns when this member's data are found to differ from the majority's.
+/// Runs all tasks. Returns when this member's data are found to be damaged, or to differ from the majority's.
 pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
     let path = &config.flags.data_dir;
     tokio::select! {
@@ -25,6 +25,7 @@ pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
         () = disk_space::watch(config, node) => Error::Stopped("the disk space monitor ended".into()),
         () = log_size::watch(path, node, log) => Error::Stopped("the log size monitor ended".into()),
         () = upgrade::watch(node) => Error::Stopped("the cluster level monitor ended".into()),
+        source = corruption::watch_files(node, log) => Error::Damaged { path: path.clone(), source },
         () = corruption::watch(node) => {
             if let Err(error) = corruption::mark(&identity::folder(path)) {
                 tracing::error!(%error, "cannot record that this member's data differ");

@@ -17,7 +17,7 @@ use crate::{
     consensus::{local::Local, node::Node, rejoin, state_machine::StateMachine},
     error::Error,
     flags::{Config, Flags},
-    maintenance::{self, disk_space},
+    maintenance::{self, corruption, disk_space},
     metrics::Metrics,
     network::{
         self,
@@ -35,7 +35,7 @@ use platform::{
     threads::{self, Priority, RuntimeThread},
 };
 use shutdown::{Tasks, shut_down};
-use std::{error::Error as _, io, sync::Arc, time::Duration};
+use std::{error::Error as _, io, path::Path, sync::Arc, time::Duration};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -132,7 +132,7 @@ async fn run_member(
     let (raft_config, factory) = (raft_config(&config)?, peers.clone());
     let (id, disk_latency, entries) = (config.id, log.disk_latency(), log.clone());
     let started = raft_runtime.run(start(id, raft_config, factory, log, applier));
-    let explained = |error| with_first_cause(error, &machine, &entries);
+    let explained = |error| with_first_cause(error, &path, &machine, &entries);
     let raft = started.await.map_err(stopped)?.map_err(|error| explained(stopped(error)))?;
     let local = Arc::new(Local::new(&identity, raft, machine.clone(), &peers, disk_latency));
     let removed = peers.removed().clone();
@@ -181,12 +181,13 @@ fn stopped(error: impl ToString) -> Error {
     Error::Stopped(error.to_string())
 }
 
-/// If a failed disk write caused the member to stop, returns that failure instead of `error`. openraft may
-/// report only a consequence, such as a closed channel, and [`run`] needs the cause to recognize a full disk.
-fn with_first_cause(error: Error, machine: &StateMachine, log: &Log) -> Error {
-    match (error, machine.failure.get().or(log.failure())) {
-        (Error::Stopped(_), Some(cause)) => Error::WriteFailed(cause),
-        (error, _) => error,
+/// If corruption or a failed disk write caused the member to stop, returns that instead of `error`. openraft
+/// reports only text, or a consequence such as a closed channel, and [`run`] needs the cause to recover.
+fn with_first_cause(error: Error, path: &Path, machine: &StateMachine, log: &Log) -> Error {
+    match (error, corruption::damage(machine, log), machine.failure.get().or(log.failure())) {
+        (Error::Stopped(_), Some(source), _) => Error::Damaged { path: path.into(), source },
+        (Error::Stopped(_), None, Some(cause)) => Error::WriteFailed(cause),
+        (error, ..) => error,
     }
 }
 

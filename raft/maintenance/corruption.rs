@@ -3,14 +3,18 @@
 //! A member that differs from a majority of voters is treated as having lost its data. If all voters answer
 //! and no majority agrees, the leader raises etcd's CORRUPT alarm, which blocks writes until an operator
 //! clears it. While a voter that could decide is unreachable, the mismatch is only logged.
+//!
+//! A member that finds a damaged file while it runs has lost its data too. It keeps serving what it can until
+//! the other voters are a majority without it.
 
 use crate::{
-    consensus::node::Node,
+    consensus::{node::Node, state_machine::StateMachine},
     mvcc::{
         command::{Alarm, AlarmKind, Command},
         sums::{FORMAT, Sum},
     },
     network::messages::{Reply, Request},
+    storage::log::Log,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,11 +69,7 @@ pub(crate) async fn watch(node: &Node) {
     loop {
         sleep(CHECK_INTERVAL).await;
         let voters = node.local.voters();
-        let asked = voters.iter().filter(|id| **id != node.local.id).map(async |id| {
-            let reply = timeout(PEER_TIMEOUT, node.send_to_member(*id, &Request::Sums)).await.ok()??;
-            Some((*id, sums(reply)?))
-        });
-        let others = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        let others = ask_others(node, &voters).await;
         let own = node.local.machine.with_state(|state| state.sums.kept()).await;
         let Ok(own) = own else { continue };
         match compare(node.local.id, &own, &others, &voters) {
@@ -87,6 +87,36 @@ pub(crate) async fn watch(node: &Node) {
             }
         }
     }
+}
+
+/// The corruption that was found in either database.
+pub(crate) fn damage(machine: &StateMachine, log: &Log) -> Option<io::Error> {
+    machine.engine.damage().or_else(|| log.damage())
+}
+
+/// Returns the damage of a file, once the other voters can replace this member.
+pub(crate) async fn watch_files(node: &Node, log: &Log) -> io::Error {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let Some(error) = damage(&node.local.machine, log) else { continue };
+        let voters = node.local.voters();
+        if ask_others(node, &voters).await.len() > voters.len() / 2 {
+            return error;
+        }
+        tracing::error!(
+            %error,
+            "a file is damaged, and too few other members answer to replace this one: start them, or restore a backup"
+        );
+    }
+}
+
+/// The sums of the other voters that answer.
+async fn ask_others(node: &Node, voters: &BTreeSet<u64>) -> BTreeMap<u64, Vec<Sum>> {
+    let asked = voters.iter().filter(|id| **id != node.local.id).map(async |id| {
+        let reply = timeout(PEER_TIMEOUT, node.send_to_member(*id, &Request::Sums)).await.ok()??;
+        Some((*id, sums(reply)?))
+    });
+    futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 fn sums(reply: Reply) -> Option<Vec<Sum>> {

@@ -135,6 +135,11 @@ impl Log {
         self.shared.failure.get()
     }
 
+    /// The corruption that was found in the log's database.
+    pub(crate) fn damage(&self) -> Option<io::Error> {
+        self.shared.engine.damage()
+    }
+
     pub(crate) fn disk_latency(&self) -> Arc<DiskLatency> {
         self.shared.disk_latency.clone()
     }

@@ -92,6 +92,11 @@ pub trait Database: View + Any {
 
     /// Holds the guard until the database is closed, if closing takes time.
     fn hold_guard(&self, _: OpenGuard) {}
+
+    /// The first corruption that an operation has found since the database was opened.
+    fn damage(&self) -> Option<io::Error> {
+        None
+    }
 }
 
 /// An atomic batch of writes.

@@ -1,7 +1,8 @@
 //! RocksDB's options, and the operations that the store uses. Callers decide when to sync.
 //!
 //! Invariants:
-//! - A torn last record of the log's write-ahead log is truncated. Any other corruption is an error.
+//! - A torn last record of the log's write-ahead log is truncated. Any other corruption is an error, and is
+//!   remembered, so that the member is replaced whichever task has found it.
 //! - The state's database has no write-ahead log; atomic flushes keep it consistent on disk.
 //! - Memory is bounded by a small block cache and small memtables.
 
@@ -38,6 +39,8 @@ pub(crate) struct RocksDb {
     db: DB,
     usage: Usage,
     families: &'static [ColumnFamily],
+    /// The message of the first corruption.
+    damage: OnceLock<String>,
     /// Must be declared after `db`, so that it is dropped after the database is closed.
     open: OnceLock<OpenGuard>,
 }
@@ -100,7 +103,26 @@ impl RocksDb {
             Err(error) if usage == Usage::Log && is_damage(&error) && torn::truncate(path)? => open()?,
             opened => opened?,
         };
-        Ok(Self { db, usage, families, open: OnceLock::new() })
+        Ok(Self { db, usage, families, damage: OnceLock::new(), open: OnceLock::new() })
+    }
+
+    /// Converts the error of an operation, and remembers corruption.
+    fn failed(&self, error: rocksdb::Error) -> io::Error {
+        let error = to_io_error(error);
+        if is_damage(&error) {
+            self.damage.get_or_init(|| error.to_string());
+        }
+        error
+    }
+
+    fn visit_all(&self, items: impl Iterator<Item = Item>, visit: VisitEntry<'_>) -> io::Result<()> {
+        for item in items {
+            let (key, value) = item.map_err(|error| self.failed(error))?;
+            if !visit(&key, &value)? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Turns a write stall on or off. The stall begins after the next sync.
@@ -124,11 +146,11 @@ impl RocksDb {
 
 impl View for RocksDb {
     fn get(&self, family: ColumnFamily, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.db.get_cf(&self.handle(family)?, key).map_err(to_io_error)
+        self.db.get_cf(&self.handle(family)?, key).map_err(|error| self.failed(error))
     }
 
     fn scan(&self, family: ColumnFamily, from: &[u8], visit: VisitEntry<'_>) -> io::Result<()> {
-        visit_all(self.db.iterator_cf(&self.handle(family)?, from_key(from)), visit)
+        self.visit_all(self.db.iterator_cf(&self.handle(family)?, from_key(from)), visit)
     }
 }
 
@@ -137,7 +159,7 @@ impl Database for RocksDb {
         let values =
             self.db.batched_multi_get_cf_opt(&self.handle(family)?, keys, true, &ReadOptions::default());
         for (place, value) in values.into_iter().enumerate() {
-            visit(place, value.map_err(to_io_error)?.as_deref())?;
+            visit(place, value.map_err(|error| self.failed(error))?.as_deref())?;
         }
         Ok(())
     }
@@ -157,7 +179,7 @@ impl Database for RocksDb {
                 steps += 1;
             }
             if !at.valid() {
-                at.status().map_err(to_io_error)?;
+                at.status().map_err(|error| self.failed(error))?;
             }
             visit(place, at.item().filter(|(found, _)| *found == key).map(|(_, value)| value))?;
         }
@@ -169,7 +191,7 @@ impl Database for RocksDb {
         found
             .transpose()
             .map(|found| found.map(|(key, value)| (key.into(), value.into())))
-            .map_err(to_io_error)
+            .map_err(|error| self.failed(error))
     }
 
     fn view(&self) -> Box<dyn View + '_> {
@@ -182,18 +204,20 @@ impl Database for RocksDb {
 
     fn sync(&self) -> io::Result<()> {
         match self.usage {
-            Usage::Log => self.db.flush_wal(true).map_err(to_io_error),
+            Usage::Log => self.db.flush_wal(true).map_err(|error| self.failed(error)),
             Usage::State => {
                 let handles =
                     self.families.iter().map(|family| self.handle(family)).collect::<io::Result<Vec<_>>>()?;
                 let all: Vec<_> = handles.iter().collect();
-                self.db.flush_cfs_opt(&all, &FlushOptions::default()).map_err(to_io_error)
+                self.db.flush_cfs_opt(&all, &FlushOptions::default()).map_err(|error| self.failed(error))
             }
         }
     }
 
     fn delete_files_before(&self, family: ColumnFamily, to: &[u8]) -> io::Result<()> {
-        self.db.delete_file_in_range_cf(&self.handle(family)?, &[][..], to).map_err(to_io_error)
+        self.db
+            .delete_file_in_range_cf(&self.handle(family)?, &[][..], to)
+            .map_err(|error| self.failed(error))
     }
 
     /// A running flush counts, because a write that fills the
@@ -233,6 +257,10 @@ impl Database for RocksDb {
         // One guard is enough.
         let _ = self.open.set(open);
     }
+
+    fn damage(&self) -> Option<io::Error> {
+        self.damage.get().map(|message| io::Error::new(io::ErrorKind::InvalidData, message.as_str()))
+    }
 }
 
 /// A torn tail was never acknowledged and is tolerated. Any other corruption must fail recovery.
@@ -249,19 +277,6 @@ fn from_key(key: &[u8]) -> rocksdb::IteratorMode<'_> {
 }
 
 type Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
-
-fn visit_all(
-    items: impl Iterator<Item = Item>,
-    mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
-) -> io::Result<()> {
-    for item in items {
-        let (key, value) = item.map_err(to_io_error)?;
-        if !visit(&key, &value)? {
-            break;
-        }
-    }
-    Ok(())
-}
 
 /// Log entries arrive in order and are deleted in whole files, so the log's files are never merged. They are
 /// too short-lived for compression to pay.
@@ -290,11 +305,11 @@ struct Snapshot<'a> {
 
 impl View for Snapshot<'_> {
     fn get(&self, family: ColumnFamily, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.snapshot.get_cf(&self.engine.handle(family)?, key).map_err(to_io_error)
+        self.snapshot.get_cf(&self.engine.handle(family)?, key).map_err(|error| self.engine.failed(error))
     }
 
     fn scan(&self, family: ColumnFamily, from: &[u8], visit: VisitEntry<'_>) -> io::Result<()> {
-        visit_all(self.snapshot.iterator_cf(&self.engine.handle(family)?, from_key(from)), visit)
+        self.engine.visit_all(self.snapshot.iterator_cf(&self.engine.handle(family)?, from_key(from)), visit)
     }
 }
 
@@ -323,7 +338,7 @@ impl Batch for Writes<'_> {
     fn write(self: Box<Self>) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(self.engine.usage == Usage::State);
-        self.engine.db.write_opt(self.batch, &options).map_err(to_io_error)
+        self.engine.db.write_opt(self.batch, &options).map_err(|error| self.engine.failed(error))
     }
 }
 

@@ -1,5 +1,4 @@
-//! Members that detect data loss at startup rejoin by themselves under a new ID, and no acknowledged write is
-//! lost.
+//! Members that detect data loss rejoin by themselves under a new ID, and no acknowledged write is lost.
 
 use super::{
     members::{add, id, list, until},
@@ -11,6 +10,7 @@ use rocksdb::{ColumnFamilyDescriptor, DB, Options};
 use sha2::{Digest, Sha256};
 use std::{
     fs,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -219,17 +219,72 @@ async fn a_member_rejoins_after_checksums_reveal_a_lost_record() {
     for _ in 0..2100 {
         kv.put(put("k", "v")).await.unwrap();
     }
+    until_replaced(&cluster, lost, old).await;
+}
+
+/// Waits until the member `lost` of three is a voter with another ID than `old`, and agrees with the others.
+async fn until_replaced(cluster: &Cluster, lost: usize, old: u64) {
     let begun = Instant::now();
     let back = |members: &[etcd::pb::Member]| {
         members.len() == 3 && members.iter().all(|member| member.id != old && !member.is_learner)
     };
-    while !back(&list(&cluster, (lost + 1) % 3).await) {
-        assert!(begun.elapsed() < RECOVERY_TIMEOUT, "the member keeps running with different data");
+    while !back(&list(cluster, (lost + 1) % 3).await) {
+        assert!(begun.elapsed() < RECOVERY_TIMEOUT, "the member is not replaced");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     println!("found out and back as a voter after {:?}", begun.elapsed());
     cluster.leader().await;
     cluster.agree().await;
+}
+
+/// Starts three members, and damages the tables of a running follower. Returns its number and its ID.
+async fn damage_while_running(flags: &'static str) -> (Cluster, usize, u64) {
+    let mut cluster = Cluster::started(3, flags).await;
+    let lost = (cluster.leader().await + 1) % 3;
+    let old = id(&cluster, lost).await;
+    // The values are too large for the block cache.
+    for number in 0..8 {
+        cluster.kv(lost).put(put(&format!("k{number}"), &"x".repeat(1 << 20))).await.unwrap();
+    }
+    cluster.agree().await;
+    cluster.stop(lost).await;
+    cluster.start(lost);
+    cluster.leader().await;
+    for table in files(&cluster.data(lost).join("member/state"), "sst") {
+        let file = fs::File::options().write(true).open(table).unwrap();
+        let length = usize::try_from(file.metadata().unwrap().len()).unwrap();
+        file.write_all_at(&vec![0xff; length], 0).unwrap();
+    }
+    (cluster, lost, old)
+}
+
+/// Only a client's read fails. The member keeps its vote for as long as the quorum needs it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_rejoins_after_a_read_finds_a_damaged_table() {
+    let (mut cluster, lost, old) = damage_while_running("").await;
+    let (leader, third) = ((lost + 2) % 3, (lost + 1) % 3);
+    cluster.stop(third).await;
+    let read = etcd::pb::RangeRequest { key: "k0".into(), serializable: true, ..Default::default() };
+    let refusal = cluster.kv(lost).range(read).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::DataLoss, "{refusal}");
+    // The member checks for damage every five seconds.
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    cluster.kv(leader).put(put("later", "")).await.unwrap();
+    cluster.start(third);
+    cluster.leader().await;
+    until_replaced(&cluster, lost, old).await;
+    assert_eq!(quarantined(&cluster.data(lost)).len(), 1);
+}
+
+/// A write reads the key's former value, and a snapshot reads the state. Either failure stops the Raft group.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_rejoins_after_a_damaged_table_stops_it() {
+    let (cluster, lost, old) = damage_while_running("--snapshot-count=40").await;
+    for _ in 0..100 {
+        cluster.kv((lost + 1) % 3).put(put("k0", "v")).await.unwrap();
+    }
+    until_replaced(&cluster, lost, old).await;
+    assert_eq!(quarantined(&cluster.data(lost)).len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
