@@ -192,6 +192,15 @@ keys() { # h1 can log in as root on the other hosts
     done
 }
 
+relabelled() { # relabelled NAME EDIT: the files of $work/files with the package's fields changed, as /shared/NAME.deb
+    dpkg-deb --field "$package" | sed "$2" >"$work/files/DEBIAN/control" &&
+        dpkg-deb -Znone --root-owner-group --build "$work/files" "$shared/$1.deb"
+}
+
+lower_package() { # /shared/lower.deb is this build with a lower version
+    dpkg-deb --raw-extract "$package" "$work/files" && relabelled lower 's/^Version: .*/&~lower/'
+}
+
 upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
     local version host
     version=$(on h1 dpkg-deb --field "/shared/$1.deb" Version) && on h1 trireme upgrade --ssh "$ssh" "/shared/$1.deb" || return 1

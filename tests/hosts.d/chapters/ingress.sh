@@ -1,5 +1,5 @@
 # A pool of addresses and Traefik from config.yaml. The application is polled through a moving address during rollouts, a drain,
-# restarts and losses of power.
+# restarts, an upgrade and losses of power. At the end, a hook moves the addresses in a mock cloud.
 
 . tests/hosts.d/cluster.sh
 
@@ -107,6 +107,22 @@ END
     crash "$2" && return $status
 }
 
+cloud() { # the switch routes an address to the node that the hook has named last
+    local host
+    mkfifo "$shared/cloud" && serve bash -c "$(declare -p address)"'
+        while read -r ip node; do ip route replace "$ip" via "${address[$node]}"; done <>"$0"' "$shared/cloud" || return 1
+    for host in h1 h2 h3; do
+        on $host install /dev/stdin /usr/local/bin/assign-address <<<$'#!/bin/sh\necho "$1 $2" >/shared/cloud' &&
+            on $host tee -a /etc/trireme/config.yaml <<<"load-balancer-hook: /usr/local/bin/assign-address" &&
+            on $host trireme config apply || return 1
+    done
+}
+
+routed_to() { # the host to which the mock cloud routes the site's address
+    for holder in h1 h2 h3; do ip -n "$switch" route show $site | grep -wF "${address[$holder]}" && return; done
+    return 1
+}
+
 observer=h1
 hosts h1 h2 h3
 step "Traefik's image" traefik_image
@@ -140,6 +156,8 @@ step "it logs the clients' own addresses" eval 'one_holder $site &&
     k --namespace kube-system logs --selector app.kubernetes.io/name=traefik | grep "^$gateway "'
 step "$holder is drained, no request fails" site_polled drained
 step "each host restarts its components, no request fails" site_polled restarted
+step "h1 reaches root on the others, and has another package" eval 'keys && lower_package'
+step "trireme upgrade, no request fails" site_polled upgraded lower
 step "a pod on each node again" until_true 30 eval 'spread && one_holder $site'
 first=$holder
 step "$first has the address and loses power" outage 5 "$first"
@@ -154,3 +172,8 @@ step "ingress: traefik brings it back" eval 'on h1 trireme config apply && until
 second=$(printf '%s\n' h1 h2 h3 | grep -v "$holder" | head -1)
 step "$second loses power" outage 5 "$second"
 step "the next holder too: the address moves without a quorum" eval 'one_holder $site && outage 5 $holder'
+
+step "both return" eval 'boot $second && boot $holder && until_true 120 eval "traefik_ready && well" && spread'
+step "a hook routes the addresses, and no node answers ARP" eval 'cloud && until_true 30 routed_to &&
+    until_true 30 page http://shop.example.com/ && until_true 10 eval "[ -z \"\$(holders $site)\" ]" && routed_to'
+step "$holder has the route and loses power" outage 5 "$holder"

@@ -2,14 +2,8 @@
 
 . tests/hosts.d/cluster.sh
 
-relabelled() { # relabelled NAME EDIT: the files of $work/files with the package's fields changed, as /shared/NAME.deb
-    dpkg-deb --field "$package" | sed "$2" >"$work/files/DEBIAN/control" &&
-        dpkg-deb -Znone --root-owner-group --build "$work/files" "$shared/$1.deb"
-}
-
 other_packages() {
-    dpkg-deb --raw-extract "$package" "$work/files" && relabelled lower 's/^Version: .*/&~lower/' &&
-        rm -r "$work/files/usr" && relabelled other 's/^Package: .*/Package: other/' &&
+    lower_package && rm -r "$work/files/usr" && relabelled other 's/^Package: .*/Package: other/' &&
         relabelled far 's/^Kubernetes-Version: .*/Kubernetes-Version: v1.99.0/'
 }
 
