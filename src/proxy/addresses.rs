@@ -31,6 +31,7 @@ pub(crate) use candidates::View;
 use election::{Election, Neighbours, Output};
 use handover::Handover;
 pub(crate) use handover::TABLE;
+pub use handover::table as handover_table;
 
 /// The longest time until a change of the host's interfaces is noticed.
 const LINK_POLL_INTERVAL: Duration = Duration::from_secs(5);

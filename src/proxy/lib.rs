@@ -46,6 +46,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::addresses::handover_table;
 pub use crate::base_chains::pod_table;
 pub use crate::conntrack::clean;
 pub use crate::endpoints::NodeView;

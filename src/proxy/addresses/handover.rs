@@ -15,6 +15,9 @@ const MAP: &str = "predecessors";
 /// knows, which the former node would reset.
 const UNKNOWN: [&str; 2] =
     ["tcp flags & syn == 0 ct state new", "tcp flags & (fin | rst) != 0 ct state invalid"];
+/// The TTL that marks a packet as passed on, so that it is not passed on again. A killed kube-proxy leaves its rules, so
+/// two nodes can name each other, and `dup` does not drop a packet whose TTL has run out.
+const PASSED_TTL: u8 = 8;
 
 /// The table in the kernel.
 #[derive(Default)]
@@ -38,10 +41,15 @@ impl Handover {
     }
 }
 
-fn table(predecessors: &BTreeMap<Ipv4Addr, Ipv4Addr>) -> Table {
+/// The rules for these former nodes, by address.
+#[must_use]
+pub fn table(predecessors: &BTreeMap<Ipv4Addr, Ipv4Addr>) -> Table {
     // The chain runs after connection tracking, and before NAT.
     let chain = format!("add chain ip {TABLE} {CHAIN} {{ type filter hook prerouting priority mangle ; }}");
-    let rule = |packets| format!("add rule ip {TABLE} {CHAIN} {packets} dup to ip daddr map @{MAP} drop");
+    let rule = |packets| {
+        let pass_on = format!("ip ttl set {PASSED_TTL} dup to ip daddr map @{MAP} drop");
+        format!("add rule ip {TABLE} {CHAIN} ip daddr @{MAP} ip ttl > {PASSED_TTL} {packets} {pass_on}")
+    };
     let base = [chain].into_iter().chain(UNKNOWN.map(rule)).collect();
     let mut table = Table { name: TABLE, main: CHAIN, base, ..Table::default() };
     table.declare(MAP, "map", "{ type ipv4_addr : ipv4_addr ; }");
