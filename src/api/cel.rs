@@ -7,6 +7,7 @@
 pub mod associative;
 mod budget;
 mod checker;
+pub mod devices;
 mod estimate;
 mod expand;
 mod library;

@@ -3,7 +3,7 @@
 
 use k8s_openapi::api::{
     apps, autoscaling, batch, certificates, coordination, core, discovery, networking, policy, rbac,
-    scheduling, storage,
+    resource, scheduling, storage,
 };
 use kube::api::{DynamicObject, PartialObjectMeta};
 
@@ -52,6 +52,10 @@ decoders! {
     networking::v1::NetworkPolicy,
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
+    resource::v1::DeviceClass,
+    resource::v1::ResourceClaim,
+    resource::v1::ResourceClaimTemplate,
+    resource::v1::ResourceSlice,
     scheduling::v1alpha1::Workload,
     storage::v1::CSIDriver,
     storage::v1::CSINode,

@@ -1,6 +1,7 @@
 //! Rules that several components must compute in the same way.
 
 pub mod cron;
+pub mod device_claims;
 pub mod fencing;
 pub mod load_balancer;
 pub mod local_volume;

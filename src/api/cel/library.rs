@@ -6,11 +6,11 @@ mod lists;
 mod net;
 mod opaque;
 mod pairs;
-mod quantities;
+pub(super) mod quantities;
 pub(super) mod regexes;
 mod result;
 mod urls;
-mod versions;
+pub(super) mod versions;
 
 use std::sync::{Arc, LazyLock};
 

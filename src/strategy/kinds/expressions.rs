@@ -11,7 +11,7 @@ use crate::{
 };
 use api::{
     cel::{
-        BINDINGS, Program,
+        Program,
         authorization::{self, AUTHORIZER, REQUEST_RESOURCE},
         types::{Field, Object, Type},
     },
@@ -227,10 +227,7 @@ pub(super) fn selector(cel: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     if expression.len() > MAX_SELECTOR_BYTES {
         return errors.push(FieldError::too_long(&at, MAX_SELECTOR_BYTES));
     }
-    let quantity = Type::Opaque("kubernetes.Quantity".into());
-    let properties = [("attributes", map_of(map_of(Type::Dyn))), ("capacity", map_of(map_of(quantity)))];
-    let variables =
-        vec![("device", object("DRADevice", strings("driver").chain(properties))), (BINDINGS, Type::Dyn)];
+    let variables = api::cel::devices::variables();
     let why = match compile(expression, &variables, &[]) {
         Ok(Type::Bool | Type::Dyn) => return,
         Ok(other) => format!("must evaluate to bool or the unknown type, not {other}"),

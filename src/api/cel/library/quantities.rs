@@ -12,6 +12,7 @@ use super::{
     opaque::{Opaque, named},
     result::{Declared, Result, failed},
 };
+use crate::cel::values::Boxed;
 
 named!(Quantity, "kubernetes.Quantity");
 
@@ -31,6 +32,11 @@ pub(super) fn declare(environment: &mut Env) -> Declared {
     cel::add_member_overload!(environment, fn add_int: (Amount, CelInt) -> Amount, name = "add")?;
     cel::add_member_overload!(environment, fn sub: (Amount, Amount) -> Amount)?;
     cel::add_member_overload!(environment, fn sub_int: (Amount, CelInt) -> Amount, name = "sub")
+}
+
+/// A quantity as a value; `None` if it is invalid.
+pub(crate) fn value(text: &str) -> Option<Boxed<'static>> {
+    Some(Box::new(quantity(&text.into()).ok()?))
 }
 
 fn quantity(text: &CelString<'_>) -> Result<Amount> {

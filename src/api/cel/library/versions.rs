@@ -10,6 +10,7 @@ use super::{
     opaque::{Opaque, named},
     result::{Declared, Result, failed},
 };
+use crate::cel::values::Boxed;
 
 /// A version that is compared without its build metadata.
 #[derive(Clone, Debug)]
@@ -50,6 +51,11 @@ fn normalized(text: &str) -> String {
         short => short.to_owned(),
     };
     numbers.iter().map(short).collect::<Vec<_>>().join(".") + rest
+}
+
+/// A version as a value; `None` if it is invalid.
+pub(crate) fn value(text: &str) -> Option<Boxed<'static>> {
+    Some(Box::new(semver(&text.into()).ok()?))
 }
 
 fn semver(text: &CelString<'_>) -> Result<Semver> {
