@@ -11,6 +11,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod common;
+mod device_claims;
 mod error;
 mod flags;
 mod framework;

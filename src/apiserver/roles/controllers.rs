@@ -8,7 +8,7 @@ use api::Object;
 
 use super::policy::{
     APPS, AUTHORIZATION, AUTOSCALING, BATCH, BindingRow, CERTIFICATES, COORDINATION, CORE, DISCOVERY, RBAC,
-    READ, RECORD_EVENTS, RoleRow, RuleRow, STORAGE, Subject, cluster_role, named, rule,
+    READ, RECORD_EVENTS, RESOURCE, RoleRow, RuleRow, STORAGE, Subject, cluster_role, named, rule,
 };
 
 /// One controller's name, binding subjects and role.
@@ -262,6 +262,17 @@ pub(crate) const CONTROLLERS: &[Row] = &[
             rule(&["get", "list", "patch", "update", "watch"], APPS, &["replicasets"]),
             rule(&["patch", "update"], APPS, &["replicasets/finalizers", "replicasets/status"]),
             POD_WRITES,
+            RECORD_EVENTS,
+        ]
+    ),
+    controller!(
+        "resource-claim-controller",
+        &[
+            rule(READ, CORE, &["pods"]),
+            rule(&["update"], CORE, &["pods/finalizers"]),
+            rule(&["create", "delete", "get", "list", "watch"], RESOURCE, &["resourceclaims"]),
+            rule(&["patch", "update"], RESOURCE, &["resourceclaims", "resourceclaims/status"]),
+            rule(&["patch", "update"], CORE, &["pods/status"]),
             RECORD_EVENTS,
         ]
     ),

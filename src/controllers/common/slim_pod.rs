@@ -14,7 +14,10 @@ use k8s_openapi::{
     api::core::v1,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
-use meta::{rules::storage::PodClaim, selector::Labels};
+use meta::{
+    rules::{device_claims::Named, storage::PodClaim},
+    selector::Labels,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::common::intern::Shared;
@@ -48,6 +51,7 @@ parts! {
         hostname: Option<String>,
         init_containers: Option<Shared<Vec<Container>>>,
         node_name: Option<Shared<String>>,
+        resource_claims: Option<Shared<Vec<v1::PodResourceClaim>>>,
         resources: Option<Shared<v1::ResourceRequirements>>,
         subdomain: Option<Shared<String>>,
         tolerations: Option<Shared<Vec<v1::Toleration>>>,
@@ -82,6 +86,7 @@ parts! {
         #[serde(rename = "podIPs")]
         pod_ips: Option<Box<[v1::PodIP]>>,
         reason: Option<Shared<String>>,
+        resource_claim_statuses: Option<Shared<Vec<v1::PodResourceClaimStatus>>>,
         start_time: Option<Time>,
     }
     /// The fields of a [`Condition`] except `lastTransitionTime`.
@@ -219,6 +224,16 @@ impl Pod {
     pub(crate) fn conditions(&self) -> Vec<v1::PodCondition> {
         let all = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
         all.cloned().map(Into::into).collect()
+    }
+
+    /// The entries of `resourceClaims`, each with its claim.
+    pub(crate) fn device_claims(&self) -> impl Iterator<Item = (&v1::PodResourceClaim, Named<'_>)> {
+        let statuses = self.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
+        let entries = self.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref());
+        entries
+            .into_iter()
+            .flatten()
+            .map(move |entry| (entry, Named::of(entry, statuses.map_or(&[], Vec::as_slice))))
     }
 
     /// The claims that the pod uses, by the same rule as in the scheduler.

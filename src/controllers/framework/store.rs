@@ -17,6 +17,7 @@ use k8s_openapi::{
         discovery::v1::EndpointSlice,
         policy::v1::PodDisruptionBudget,
         rbac::v1::ClusterRole,
+        resource::v1::{ResourceClaim, ResourceClaimTemplate},
         storage::v1::{CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -43,6 +44,10 @@ pub(crate) enum Index {
     Claim,
     /// PersistentVolume of a VolumeAttachment.
     Volume,
+    /// ResourceClaim (`ns/claim`) that a pod uses.
+    DeviceClaim,
+    /// ResourceClaimTemplate (`ns/template`) from which a pod still needs a claim.
+    ClaimTemplate,
 }
 
 /// A kind with an informer.
@@ -123,6 +128,9 @@ pub(crate) fn field_selector(kind: &str) -> Option<&'static str> {
         _ => None,
     }
 }
+
+/// The API group that `--runtime-config` may turn off without stopping the controllers.
+const OPTIONAL_GROUP: &str = "resource.k8s.io";
 
 /// Defines the stores. Each row has: field, type, whether namespaced, and optionally indexes, transform and
 /// labels.
@@ -224,9 +232,11 @@ macro_rules! kinds {
             }
         }
 
-        /// Starts an informer for every store.
+        /// Starts an informer for every store. Returns those that the controllers must wait for.
         pub(crate) fn start_all(start: &mut crate::InformerFactory<'_>) -> Vec<client::SyncState> {
-            vec![$(start.start::<$kind>(),)* start.bootstrap_tokens(), start.cluster_info()]
+            let all = [$((<$kind as k8s_openapi::Resource>::GROUP, start.start::<$kind>())),*];
+            let needed = all.into_iter().filter(|(group, _)| *group != OPTIONAL_GROUP).map(|(_, state)| state);
+            needed.chain([start.bootstrap_tokens(), start.cluster_info()]).collect()
         }
 
         $(impl HasMetadata for $kind {
@@ -282,6 +292,8 @@ kinds! {
     pvs: PersistentVolume, false, |v| vec![(Index::Claim, volume_claim(v))];
     replica_sets: ReplicaSet, true;
     replication_controllers: ReplicationController, true;
+    resource_claims: ResourceClaim, true;
+    resource_claim_templates: ResourceClaimTemplate, true, |_| Vec::new();
     resource_quotas: ResourceQuota, true, |_| Vec::new();
     secrets: Secret, true, |_| Vec::new();
     service_accounts: ServiceAccount, true, |_| Vec::new();
@@ -301,6 +313,13 @@ fn pod_indexes(pod: &Pod) -> Vec<(Index, String)> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let claims = pod.claimed().into_iter();
     entries.extend(claims.map(|claim| (Index::Claim, format!("{namespace}/{}", claim.name))));
+    entries.extend(pod.device_claims().filter_map(|(entry, named)| match named.name() {
+        Some(name) => Some((Index::DeviceClaim, format!("{namespace}/{name}"))),
+        None => Some((
+            Index::ClaimTemplate,
+            format!("{namespace}/{}", entry.resource_claim_template_name.as_ref()?),
+        )),
+    }));
     entries
 }
 

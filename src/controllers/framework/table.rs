@@ -8,6 +8,7 @@ use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 
 use crate::{
     Config, Error, Flags,
+    device_claims::DeviceClaims,
     framework::{controller::Controller, runner::EnabledController},
     gc::GarbageCollector,
     identity::{aggregation, bootstrapsigner, csr, serviceaccount, tokencleaner, tokens},
@@ -184,6 +185,13 @@ const CONTROLLERS: &[Row] = &[
         source: "ephemeral-volume-controller",
         workers: |f| f.volumes.concurrent_ephemeralvolume_syncs,
         make: |_| enabled(volume::ephemeral::Ephemeral),
+    },
+    Row {
+        name: "resourceclaim-controller",
+        alias: "resource-claim-controller",
+        source: "resource_claim",
+        workers: |_| 5,
+        make: |_| enabled(DeviceClaims),
     },
     Row {
         name: "garbage-collector-controller",
@@ -370,7 +378,7 @@ fn is_wanted(list: &[String], row: &Row) -> bool {
 /// lines disable them.
 const UNIMPLEMENTED: &str = "bootstrapsigner bootstrap-signer-controller cloud-node-lifecycle cloud-node-lifecycle-controller \
     route node-route-controller ttl ttl-controller persistentvolume-expander persistentvolume-expander-controller \
-    storage-version-gc storageversion-garbage-collector-controller resource-claim-controller resourceclaim-controller \
+    storage-version-gc storageversion-garbage-collector-controller \
     legacy-service-account-token-cleaner legacy-serviceaccount-token-cleaner-controller service-cidr-controller \
     validatingadmissionpolicy-status-controller storage-version-migrator-controller selinux-warning-controller \
     device-taint-eviction-controller podcertificaterequest-cleaner-controller \
