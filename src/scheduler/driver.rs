@@ -6,6 +6,7 @@
 //! - A standby's state is as current as the leader's.
 //! - A pod whose binding failed is no longer assumed and is retried. So is a pod whose status was not written.
 
+mod devices;
 mod error;
 mod extenders;
 mod status;
@@ -56,6 +57,8 @@ struct Inner {
     requests: Arc<Semaphore>,
     /// Signals changes to claims, volumes and other storage objects.
     volumes: watch::Sender<()>,
+    /// Only pods with ResourceClaims wait for these informers, because their API may be turned off.
+    device_informers: Mutex<Vec<SyncState>>,
 }
 
 impl Driver {
@@ -74,6 +77,7 @@ impl Driver {
             extenders,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
             volumes: watch::channel(()).0,
+            device_informers: Mutex::default(),
         }))
     }
 
@@ -126,6 +130,7 @@ impl Driver {
                 me.change(|state, now| state.workload(&c, now));
             });
         }
+        self.start_device_informers(&kube, tasks);
         let me = self.clone();
         let claims = self.start_storage_informer(&kube, tasks, State::claim);
         let volumes = self.start_storage_informer(&kube, tasks, State::volume);
@@ -153,6 +158,15 @@ impl Driver {
         ]
     }
 
+    fn start_device_informers(&self, kube: &kube::Client, tasks: &mut JoinSet<()>) {
+        let [claims, slices, classes] = [(); 3].map(|()| self.clone());
+        *self.0.device_informers.lock() = vec![
+            inform_all(kube, tasks, move |c| claims.change(|state, now| state.resource_claim(&c, now))),
+            inform_all(kube, tasks, move |c| slices.change(|state, now| state.slice(&c, now))),
+            inform_all(kube, tasks, move |c| classes.change(|state, now| state.device_class(&c, now))),
+        ];
+    }
+
     /// Starts an informer for a storage kind.
     fn start_storage_informer<K>(
         &self,
@@ -174,6 +188,7 @@ impl Driver {
     pub(crate) async fn lead(self, client: Client) {
         self.change(State::recover);
         let mut requests = JoinSet::new();
+        requests.spawn(self.clone().catch_up_on_claims(client.clone()));
         loop {
             while requests.try_join_next().is_some() {}
             let started = Instant::now();
@@ -207,21 +222,24 @@ impl Driver {
 
     async fn perform(&self, act: Action, client: &Client, started: Instant) {
         match act {
-            Action::Bind { pod, node, volumes } => {
+            Action::Bind { pod, node, volumes, has_devices } => {
                 if let Some(chosen) = volumes
                     && !self.has_volumes(client, &pod, &node, chosen).await
                 {
                     return;
                 }
-                self.bind(client, &pod, &node, started).await;
+                if !has_devices || self.has_devices(client, &pod, &node).await {
+                    self.bind(client, &pod, &node, started).await;
+                }
             }
             Action::Refuse { pod, message, plan } => {
                 let Ok(_permit) = self.0.requests.acquire().await else { return };
                 let seconds = started.elapsed().as_secs_f64();
                 self.0.metrics.attempt("unschedulable", pod.scheduler_name(), seconds);
                 self.report_unschedulable(client, &pod, &message).await;
-                if let Some(plan) = plan {
-                    self.preempt(client, &pod, &plan).await;
+                match plan {
+                    Some(plan) => self.preempt(client, &pod, &plan).await,
+                    None => self.free_stranded_claims(client, &pod).await,
                 }
             }
             Action::Preempt { pod, message, candidates } => {

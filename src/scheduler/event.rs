@@ -25,6 +25,10 @@ pub enum Event {
     Claim(ClaimKey),
     /// A volume or a StorageClass was added, updated or deleted.
     Volumes,
+    /// This ResourceClaim was added, updated or deleted.
+    ResourceClaim(ClaimKey),
+    /// Devices were freed, or a ResourceSlice or DeviceClass was added, updated or deleted.
+    Devices,
     /// A namespace's labels, a Service or a PodDisruptionBudget changed.
     Other,
 }

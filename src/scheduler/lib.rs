@@ -13,6 +13,7 @@
 
 mod args;
 mod cycle;
+mod devices;
 mod disk;
 mod driver;
 mod event;

@@ -5,6 +5,7 @@
 //! nothing of event order, time or the API.
 
 mod affinity;
+mod dynamic_resources;
 mod image;
 mod interface;
 mod interpod;
@@ -42,6 +43,12 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "VolumeZone", weight: 0, prepare: volume_zone::prepare, hint: volume_zone::hint },
     Row { name: "PodTopologySpread", weight: 2, prepare: spread::prepare, hint: spread::hint },
     Row { name: "InterPodAffinity", weight: 2, prepare: interpod::prepare, hint: interpod::hint },
+    Row {
+        name: "DynamicResources",
+        weight: 0,
+        prepare: dynamic_resources::prepare,
+        hint: dynamic_resources::hint,
+    },
     Row {
         name: "NodeResourcesBalancedAllocation",
         weight: 1,

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{
     WorkloadReference,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use meta::rules::device_claims;
 use meta::rules::storage::{PodClaim, claims_of_pod};
 
 use crate::disk::Disk;
@@ -366,6 +367,10 @@ impl PendingPod {
         self.spec().tolerations.as_deref().unwrap_or(&[])
     }
 
+    pub(crate) fn has_device_claims(&self) -> bool {
+        device_claims::of_pod(&self.pod).next().is_some()
+    }
+
     /// Whether the pod has scheduling gates.
     pub(crate) fn gated(&self) -> bool {
         self.spec().scheduling_gates.as_ref().is_some_and(|g| !g.is_empty())
@@ -377,6 +382,7 @@ impl PendingPod {
             || self.labels() != newer.labels()
             || self.terminating() != newer.terminating()
             || self.requests != newer.requests
+            || !device_claims::of_pod(&self.pod).eq(device_claims::of_pod(&newer.pod))
     }
 }
 

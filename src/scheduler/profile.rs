@@ -51,6 +51,15 @@ const PLUGINS: &[DefaultPlugin] = &[
     ("VolumeZone", FILTER),
     ("PodTopologySpread", FILTER_AND_SCORE),
     ("InterPodAffinity", FILTER_AND_SCORE),
+    (
+        "DynamicResources",
+        &[
+            ExtensionPoint::PreFilter,
+            ExtensionPoint::Filter,
+            ExtensionPoint::Reserve,
+            ExtensionPoint::PreBind,
+        ],
+    ),
     ("NodeResourcesBalancedAllocation", &[ExtensionPoint::PreScore, ExtensionPoint::Score]),
     ("ImageLocality", &[ExtensionPoint::PreScore, ExtensionPoint::Score]),
     ("DefaultPreemption", &[ExtensionPoint::PostFilter]),
@@ -59,7 +68,7 @@ const PLUGINS: &[DefaultPlugin] = &[
 ];
 
 /// Upstream plug-ins that this scheduler lacks. Disabling them is accepted and has no effect.
-const UNIMPLEMENTED: &[&str] = &["DynamicResources", "NodeDeclaredFeatures"];
+const UNIMPLEMENTED: &[&str] = &["NodeDeclaredFeatures"];
 
 /// A plug-in as one profile configures it.
 #[derive(Clone, Copy)]
@@ -84,6 +93,8 @@ pub struct Profile {
     pub(crate) gangs: bool,
     /// Whether a pod waits for its claims to be bound.
     pub(crate) binds_volumes: bool,
+    /// Whether a pod's ResourceClaims are allocated before it is bound.
+    pub(crate) allocates_devices: bool,
 }
 
 impl std::fmt::Debug for Profile {
@@ -124,6 +135,8 @@ impl Profile {
             gangs: has(ExtensionPoint::Permit, "GangScheduling"),
             binds_volumes: has(ExtensionPoint::Reserve, "VolumeBinding")
                 && has(ExtensionPoint::PreBind, "VolumeBinding"),
+            allocates_devices: has(ExtensionPoint::Reserve, "DynamicResources")
+                && has(ExtensionPoint::PreBind, "DynamicResources"),
         }
     }
 

@@ -13,6 +13,7 @@ use indexmap::IndexMap;
 use k8s_openapi::api::core::v1::{Node, Service, Taint};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
+use crate::devices::Devices;
 use crate::pod::PodInfo;
 use crate::resources::{Resources, units};
 use crate::selector::{Labels, Selector};
@@ -157,6 +158,7 @@ pub struct Snapshot {
     services: BTreeMap<(String, String), Selector>,
     budgets: BTreeMap<(String, String), Budget>,
     storage: Arc<Storage>,
+    devices: Arc<Devices>,
 }
 
 static NO_LABELS: Labels = Labels::new();
@@ -375,6 +377,14 @@ impl Snapshot {
 
     pub(crate) fn storage_mut(&mut self) -> &mut Storage {
         Arc::make_mut(&mut self.storage)
+    }
+
+    pub(crate) fn devices(&self) -> &Devices {
+        &self.devices
+    }
+
+    pub(crate) fn devices_mut(&mut self) -> &mut Devices {
+        Arc::make_mut(&mut self.devices)
     }
 
     /// Selects and reserves volumes for the pod's claims on a feasible node. `None` if all claims already

@@ -5,6 +5,7 @@
 //! - An unbound pod of this scheduler is either waiting in the queue or assumed, never both.
 //! - The queue is notified of every change to the snapshot.
 
+mod devices;
 mod nomination;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,6 +38,8 @@ pub(crate) enum Action {
         node: String,
         /// The volumes selected for the pod's claims, if the binding must wait for them.
         volumes: Option<Vec<(ClaimKey, Choice)>>,
+        /// Whether the pod has ResourceClaims to allocate or to reserve first.
+        has_devices: bool,
     },
     /// Report the pod as unschedulable, and preempt if there is a plan.
     Refuse { pod: Arc<PendingPod>, message: String, plan: Option<Plan> },
@@ -134,6 +137,7 @@ impl State {
 
     fn on_pod_removed(&mut self, uid: &str, now: Duration) {
         self.queue.remove(uid);
+        self.forget_devices(uid, now);
         self.clear_nomination(uid, now);
         if let Some(pod) = self.snapshot.remove_pod(uid) {
             self.on_room_freed(&pod, now);
@@ -143,6 +147,7 @@ impl State {
 
     fn on_pod_bound(&mut self, pod: Arc<PodInfo>, now: Duration) {
         self.queue.bound(pod.uid(), now);
+        self.forget_devices(pod.uid(), now);
         self.clear_nomination(pod.uid(), now);
         let before = pod.node_name().and_then(|n| self.snapshot.node(n)?.pods.get(pod.uid()).cloned());
         self.snapshot.set_pod(pod.clone());
@@ -251,6 +256,7 @@ impl State {
             self.snapshot.forget(&uid);
         }
         self.snapshot.storage_mut().forget_all();
+        self.snapshot.devices_mut().recover();
         self.consulting = false;
         self.gangs.expire(Duration::MAX);
         self.decided.clear();
@@ -314,10 +320,14 @@ impl State {
                 self.start = self.start.wrapping_add(evaluated);
                 let volumes =
                     if profile.binds_volumes { self.snapshot.choose_volumes(&pod, &name) } else { None };
+                let has_devices = profile.allocates_devices && pod.has_device_claims();
+                if has_devices {
+                    self.promise_devices(&pod, &name);
+                }
                 self.clear_nomination(pod.uid(), now);
                 self.snapshot.assume(&pod, &name);
                 self.on_pod_assumed(pod.info(), &name, now);
-                let binding = Action::Bind { pod: pod.clone(), node: name.clone(), volumes };
+                let binding = Action::Bind { pod: pod.clone(), node: name.clone(), volumes, has_devices };
                 if !self.has_gangs(profile) {
                     return binding;
                 }
@@ -377,6 +387,7 @@ impl State {
     /// Handles a failed binding: releases the pod's reservations and requeues it.
     pub(crate) fn on_binding_failed(&mut self, uid: &str, now: Duration) {
         self.queue.failed(uid, now);
+        self.forget_devices(uid, now);
         if let Some(pod) = self.snapshot.forget(uid) {
             self.snapshot.storage_mut().forget(&pod);
             self.queue.event(&Event::PodRemoved(pod), now);

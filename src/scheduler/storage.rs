@@ -80,7 +80,8 @@ pub(crate) fn version(meta: &ObjectMeta) -> u64 {
     meta.resource_version.as_deref().and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
-fn key(meta: &ObjectMeta) -> ClaimKey {
+/// An object's namespace and name.
+pub(crate) fn key(meta: &ObjectMeta) -> ClaimKey {
     (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
 }
 

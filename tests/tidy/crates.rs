@@ -22,7 +22,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Components. Only the API server and the operator's commands reach the store.
     ("raft", &["etcd", "platform", "serve"]),
     ("src/apiserver", &["api", "encryption", "etcd", "platform", "serve", "strategy"]),
-    ("src/scheduler", &["client", "meta", "platform", "serve"]),
+    ("src/scheduler", &["api", "client", "meta", "platform", "serve"]),
     ("src/controllers", &["client", "meta", "serve"]),
     ("src/kubelet", &["api", "client", "cri", "meta", "platform", "serve", "strategy"]),
     ("src/proxy", &["client", "meta", "serve"]),

@@ -273,11 +273,6 @@ impl<'a> OldCluster<'a> {
                 ));
             }
         }
-        if self.data.all("resourceslices/").next().is_some() {
-            report.note(
-                "The cluster has ResourceSlices, and Trireme allocates no devices to new ResourceClaims",
-            );
-        }
         if self.data.all("servicecidrs/").nth(1).is_some() {
             report.note("New Services get no addresses from the additional ServiceCIDRs");
         }

@@ -115,7 +115,7 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
                 .iter()
                 .any(|t| !t.is_empty())
         }
-        Event::Claim(..) | Event::Volumes => false,
+        Event::Claim(..) | Event::Volumes | Event::ResourceClaim(_) | Event::Devices => false,
     }
 }
 

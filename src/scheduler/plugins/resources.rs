@@ -59,7 +59,12 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
         }
         Event::PodRemoved(_) => true,
         Event::PodChanged(old, new) => old.requests != new.requests,
-        Event::PodAssigned(_) | Event::Claim(..) | Event::Volumes | Event::Other => false,
+        Event::PodAssigned(_)
+        | Event::Claim(..)
+        | Event::Volumes
+        | Event::ResourceClaim(_)
+        | Event::Devices
+        | Event::Other => false,
     }
 }
 

@@ -242,7 +242,7 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
         Event::PodAssigned(other) | Event::PodRemoved(other) | Event::PodChanged(_, other) => {
             other.namespace() == pod.namespace()
         }
-        Event::Claim(..) | Event::Volumes => false,
+        Event::Claim(..) | Event::Volumes | Event::ResourceClaim(_) | Event::Devices => false,
     }
 }
 

@@ -206,7 +206,7 @@ leaderElection: {leaderElect: true, resourceLock: leases}
 percentageOfNodesToScore: 0
 podInitialBackoffSeconds: 2
 profiles:
-- plugins: {multiPoint: {disabled: [{name: DynamicResources}]}}
+- plugins: {multiPoint: {disabled: [{name: DynamicResources}, {name: NodeDeclaredFeatures}]}}
   pluginConfig:
   - {name: DefaultPreemption, args: {minCandidateNodesPercentage: 10, minCandidateNodesAbsolute: 100}}
   - {name: VolumeBinding, args: {bindTimeoutSeconds: 60}}
