@@ -16,6 +16,7 @@ use k8s_openapi::api::{
     authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec},
     core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount},
     node::v1::RuntimeClass,
+    resource::v1::ResourceClaim,
     storage::v1::{CSIDriver, VolumeAttachment},
 };
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
@@ -36,6 +37,8 @@ pub trait Cluster: Send + Sync + 'static {
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>>;
     /// Gets a PersistentVolumeClaim; `None` if it does not exist.
     async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>>;
+    /// Gets a ResourceClaim; `None` if it does not exist.
+    async fn resource_claim(&self, namespace: &str, name: &str) -> Result<Option<ResourceClaim>>;
     /// Gets a PersistentVolume; `None` if it does not exist.
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>>;
     /// The cached CSIDriver object of a driver, if it has one.
@@ -101,6 +104,11 @@ impl Cluster for ApiCluster {
     async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>> {
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.kube.clone(), namespace);
         api.get_opt(name).await.map_err(Error::api(format!("get persistentvolumeclaim {namespace}/{name}")))
+    }
+
+    async fn resource_claim(&self, namespace: &str, name: &str) -> Result<Option<ResourceClaim>> {
+        let api: Api<ResourceClaim> = Api::namespaced(self.kube.clone(), namespace);
+        api.get_opt(name).await.map_err(Error::api(format!("get resourceclaim {namespace}/{name}")))
     }
 
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>> {

@@ -5,6 +5,7 @@ mod flags;
 pub(crate) mod ignored;
 mod image_limits;
 mod overrides;
+mod providers;
 mod pulls;
 mod resolver;
 mod server;

@@ -10,6 +10,7 @@ use crate::{
     cluster::Cluster,
     config::Config,
     csi::Csi,
+    devices::Devices,
     fence::Fence,
     node::health::Health,
     os::cgroup::Cgroups,
@@ -37,6 +38,8 @@ pub struct Context {
     pub cluster: Arc<dyn Cluster>,
     /// The registered CSI drivers and their volumes.
     pub csi: Arc<Csi>,
+    /// The device plugins and DRA drivers, and the devices of pods.
+    pub devices: Devices,
     /// Sends events to the API server.
     pub recorder: Recorder,
     /// The machine's cgroup hierarchies.

@@ -28,26 +28,16 @@ use tokio::{sync::Notify, time::Instant};
 pub(crate) use driver::{Capability, Driver};
 pub(crate) use in_use::InUse;
 pub(crate) use mounting::MountRequest;
-pub use plugins::{Announce, watch};
+pub use plugins::{Announce, handler};
 pub use usage::Usage;
 use usage::{Claim, Published};
 
 use crate::{Error, error::Result};
 
-/// The plugin registration protocol, generated from `registration.proto`.
-#[expect(unreachable_pub, clippy::pedantic, reason = "generated code")]
-mod registration {
-    tonic::include_proto!("pluginregistration");
-}
-
 /// Timeout of a call to a driver.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for an unregistered driver. A driver registers again shortly after it or the kubelet restarts.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Initial backoff after a failed call; it doubles up to [`MAX_BACKOFF`].
-const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
-const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
 /// A driver and its registration socket in `plugins_registry`.
 struct Registered {

@@ -84,7 +84,10 @@ pub enum Error {
     /// The disk of a volume is not mounted; the text says what to do.
     #[error("{0}")]
     DiskMissing(String),
-    /// A call to a CSI driver failed or timed out.
+    /// A plugin was rejected, or a container cannot get its devices; the text becomes the message of an event.
+    #[error("{0}")]
+    Plugin(String),
+    /// A call to a plugin failed or timed out.
     #[error("{text}")]
     Driver {
         /// The driver, the call and the driver's message.

@@ -11,6 +11,7 @@ pub mod cluster;
 mod config;
 pub mod context;
 pub mod csi;
+pub mod devices;
 mod error;
 mod eviction;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub mod manager;
 mod metrics;
 mod node;
 mod os;
+pub mod plugins;
 pub mod pod;
 pub mod podspec;
 mod pulls;
@@ -147,6 +149,8 @@ async fn run_session(
     start_eviction(&context, &manager, &mut tasks);
     tasks.spawn(context.csi.clone().unstage_unused());
     tasks.spawn(context.csi.clone().measure());
+    tasks.spawn(context.devices.serve());
+    tasks.spawn(server::pod_resources::serve(context.clone(), manager.clone()));
     let Some(node) = stop
         .run_until_cancelled(Box::pin(register_or_wait(&context, &client, handover.deleted.take())))
         .await
@@ -236,6 +240,7 @@ fn context(
         runtime,
         cluster: Arc::new(ApiCluster::new(client.kube(), services, drivers)),
         csi: csi::Csi::new(&config.root, csi::CALL_TIMEOUT),
+        devices: devices::Devices::new(&config.root, &config.pods()),
         recorder: Recorder::new(client, "kubelet", &config.node, tasks),
         cgroups: cgroups.clone(),
         health: Health::default(),
@@ -333,14 +338,17 @@ fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>,
     });
 }
 
-/// Creates the CSINode, then registers CSI drivers.
+/// Creates the CSINode, then registers plugins.
 async fn watch_plugins(context: Arc<Context>, kube: kube::Client) {
-    let remote = csi::node_info::NodeInfoManager { kube, node: context.config.node.clone() };
+    let remote = csi::node_info::NodeInfoManager { kube: kube.clone(), node: context.config.node.clone() };
     while let Err(error) = remote.ensure_csi_node(&context.node().unwrap_or_default()).await {
         tracing::warn!(error = error.chain(), "CSI drivers cannot register yet");
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    csi::watch(context.csi.clone(), Arc::new(remote)).await;
+    let mut handlers = context.devices.handlers();
+    handlers.push(csi::handler(context.csi.clone(), Arc::new(remote)));
+    let stale_slices = context.devices.drivers.remove_stale_slices(Api::all(kube), &context.config.node);
+    tokio::join!(plugins::watch(context.config.root.clone(), handlers), stale_slices);
 }
 
 /// Watches the pods of this node. The returned future completes after the initial list.

@@ -255,6 +255,7 @@ impl Manager {
                 kill(&context, &sandboxes, &containers).await?;
                 let removed = context.cgroups.remove(&uid).await;
                 removed.map_err(Error::file("remove the cgroup of pod", Path::new(&uid)))?;
+                context.devices.release(&uid).await?;
                 logs::remove_pod(&context.config, &uid).await;
                 volume::remove_all(&context, &uid).await
             };

@@ -9,7 +9,7 @@ pub(crate) mod health;
 pub(crate) mod lease;
 pub(crate) mod machine;
 pub(crate) mod reserved;
-mod resources;
+pub(crate) mod resources;
 pub(crate) mod status;
 pub(crate) mod usage;
 pub(crate) mod volumes;

@@ -1,5 +1,7 @@
-//! Image pulls: how many run at once, and which pods may use an image that is already on the node.
+//! Image pulls: their credentials, how many run at once, and which pods may use an image that is already on the node.
 
+mod credentials;
+mod providers;
 mod queue;
 mod records;
 
@@ -7,6 +9,9 @@ use std::{io, path::Path, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use credentials::{Credential, Keyring};
+pub(crate) use providers::Provider;
+use providers::Providers;
 pub(crate) use queue::Limits;
 use queue::Queue;
 pub(crate) use records::{Access, Identity};
@@ -36,6 +41,7 @@ pub struct Settings {
     pub(crate) policy: Policy,
     /// Repositories; a final `/*` matches all below it.
     pub(crate) allowlist: Vec<String>,
+    pub(crate) providers: Vec<Provider>,
 }
 
 impl Settings {
@@ -70,6 +76,7 @@ pub(crate) fn repository(reference: &str) -> &str {
 pub struct Pulls {
     settings: Settings,
     pub(crate) queue: Queue,
+    pub(crate) providers: Providers,
     records: Arc<Records>,
 }
 
@@ -78,7 +85,12 @@ impl Pulls {
     #[must_use]
     pub fn new(settings: &Settings, root: &Path) -> Self {
         let records = Arc::new(Records::new(root.join("image-pulls")));
-        Self { settings: settings.clone(), queue: Queue::new(settings.limits), records }
+        Self {
+            settings: settings.clone(),
+            queue: Queue::new(settings.limits),
+            providers: Providers::new(&settings.providers),
+            records,
+        }
     }
 
     /// Which pods may use an image on the node without pulling it.
@@ -131,8 +143,12 @@ mod tests {
             (Policy::AlwaysVerify, [false, false, false, true], false),
         ] {
             let allowlist = vec!["r.io/team/*".into(), "r.io:5000/b".into()];
-            let settings =
-                Settings { limits: Limits { parallel: None, qps: 0, burst: 0 }, policy, allowlist };
+            let settings = Settings {
+                limits: Limits { parallel: None, qps: 0, burst: 0 },
+                policy,
+                allowlist,
+                providers: Vec::new(),
+            };
             let open = |recorded: Option<Access>| {
                 references.map(|reference| settings.access(reference, recorded.clone()).allows(&[]))
             };

@@ -126,6 +126,11 @@ pub type Result<T> = std::result::Result<T, RuntimeError>;
 /// A container runtime, with one method per CRI call that the kubelet uses.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
+    /// Whether the runtime gives containers the devices that CDI names describe. `true` if it does not say.
+    async fn has_cdi(&self) -> Result<bool> {
+        Ok(true)
+    }
+
     /// Name and version of the runtime.
     async fn version(&self) -> Result<cri::VersionResponse>;
     /// The runtime's own conditions: `RuntimeReady`, `NetworkReady`.

@@ -8,6 +8,7 @@ mod container_logs;
 mod disks;
 mod local_volumes;
 mod metrics;
+pub(crate) mod pod_resources;
 mod stats;
 mod stream;
 mod usage;

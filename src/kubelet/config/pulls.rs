@@ -1,10 +1,12 @@
 //! The flags and configuration fields for image pulls.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 
 use crate::pulls::{Limits, Policy, Settings, repository};
 
-/// The flags; each overrides its field of the configuration file.
+/// The flags. Those for limits override their fields of the configuration file.
 #[derive(clap::Args, Debug, Clone, Default)]
 #[group(skip)]
 pub struct PullFlags {
@@ -17,6 +19,12 @@ pub struct PullFlags {
     /// Maximum number of image pulls that may start in a burst before --registry-qps applies [default: 10].
     #[arg(long)]
     registry_burst: Option<u32>,
+    /// Path to a CredentialProviderConfig file, or to a directory of them.
+    #[arg(long)]
+    image_credential_provider_config: Option<PathBuf>,
+    /// Directory with the programs of the image credential providers.
+    #[arg(long)]
+    image_credential_provider_bin_dir: Option<PathBuf>,
 }
 
 /// The fields of the configuration file.
@@ -59,7 +67,11 @@ pub(super) fn settings(flags: &PullFlags, file: &Fields) -> Result<Settings, Str
             "{field}: {pattern:?} must be an image name without tag or digest, or end with /*"
         ));
     }
-    Ok(Settings { limits: Limits { parallel, qps, burst }, policy, allowlist })
+    let (config, programs) =
+        (&flags.image_credential_provider_config, flags.image_credential_provider_bin_dir.as_deref());
+    let providers =
+        config.as_ref().map(|path| super::providers::read(path, programs)).transpose()?.unwrap_or_default();
+    Ok(Settings { limits: Limits { parallel, qps, burst }, policy, allowlist, providers })
 }
 
 fn is_pattern(pattern: &str) -> bool {

@@ -3,10 +3,10 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use tonic::{Code, Request, Response, Status, transport::Channel};
+use tonic::{Request, transport::Channel};
 
 use super::proto::{self, node_client::NodeClient, node_service_capability};
-use crate::{Error, error::Result, os::socket};
+use crate::{Error, error::Result, os::socket, plugins::with_timeout};
 
 pub(crate) use node_service_capability::rpc::Type as Capability;
 
@@ -18,23 +18,6 @@ pub(crate) struct Driver {
     limit: Duration,
     node_capabilities: BTreeSet<i32>,
     pub(super) info: proto::NodeGetInfoResponse,
-}
-
-/// Awaits a call with a timeout, and names the driver and the call in the error.
-pub(super) async fn with_timeout<T>(
-    limit: Duration,
-    name: &str,
-    call: &str,
-    answer: impl Future<Output = std::result::Result<Response<T>, Status>>,
-) -> Result<T> {
-    let answer = tokio::time::timeout(limit, answer).await;
-    let answer = answer.unwrap_or_else(|_| {
-        Err(Status::new(Code::DeadlineExceeded, format!("no answer in {} s", limit.as_secs())))
-    });
-    answer.map(Response::into_inner).map_err(|status| {
-        let (code, text) = (status.code(), status.message());
-        Error::Driver { text: format!("{name}: {call}: rpc error: code = {code:?} desc = {text}"), code }
-    })
 }
 
 /// Calls a method of the node service with a deadline. Cloning the client is cheap.

@@ -14,10 +14,14 @@ use std::{
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{
-    Capability, Claim, Csi, Driver, INITIAL_BACKOFF, MAX_BACKOFF, Published, proto,
+    Capability, Claim, Csi, Driver, Published, proto,
     record::{self, Record, StoredRecord},
 };
-use crate::{Error, error::Result};
+use crate::{
+    Error,
+    error::Result,
+    plugins::{INITIAL_BACKOFF, MAX_BACKOFF},
+};
 
 /// Interval of the search for unused staged volumes. It also runs after each pod's teardown.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,42 +1,17 @@
-//! Plugin registration: watches `plugins_registry` for the sockets that node-driver-registrar creates.
-//!
-//! Invariants:
-//! - A recreated socket is a new plugin, and removing a socket deregisters its driver.
-//! - A plugin that hangs or is rejected does not delay the others.
+//! The registration of CSI drivers, whose sockets node-driver-registrar creates.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    os::unix::fs::{FileTypeExt, MetadataExt},
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use tokio::{
-    task::{AbortHandle, JoinSet},
-    time::Instant,
+use tokio::time::Instant;
+
+use super::{Csi, Driver, proto::NodeGetInfoResponse};
+use crate::{
+    Error,
+    error::Result,
+    plugins::{Handler, INITIAL_BACKOFF, MAX_BACKOFF, PluginInfo},
 };
 
-use super::{
-    Csi, Driver, INITIAL_BACKOFF, MAX_BACKOFF,
-    driver::with_timeout,
-    proto::NodeGetInfoResponse,
-    registration::{InfoRequest, PluginInfo, RegistrationStatus, registration_client::RegistrationClient},
-};
-use crate::{Error, error::Result, os::socket};
-
-/// The registration directory, below the kubelet's root directory.
-const REGISTRY_DIR: &str = "plugins_registry";
-/// Polling interval of the directory.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum depth of a socket in the directory.
-const MAX_DEPTH: usize = 3;
-/// Timeout of a call to the registration service.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest backoff of a plugin that was rejected, as opposed to unreachable.
-const MAX_REJECTED_BACKOFF: Duration = Duration::from_secs(122);
 /// How long a registration is retried while the API server is unreachable.
 const API_OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -47,49 +22,9 @@ pub trait Announce: Send + Sync + 'static {
     async fn announce(&self, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<()>;
 }
 
-/// Device, inode and ctime, which distinguish successive sockets at the same path.
-type SocketId = (u64, u64, i64, i64);
-
-/// Registers and deregisters plugins until dropped.
-pub async fn watch(csi: Arc<Csi>, announce: Arc<dyn Announce>) {
-    let folder = csi.root.join(REGISTRY_DIR);
-    if let Err(error) = fs::create_dir_all(&folder) {
-        tracing::error!(folder = %folder.display(), %error, "cannot create the plugin registration directory");
-    }
-    let registry = Arc::new(Registry { csi, announce, announcing: tokio::sync::Mutex::default() });
-    let mut known: BTreeMap<PathBuf, (SocketId, AbortHandle)> = BTreeMap::new();
-    let mut tasks = JoinSet::new();
-    loop {
-        let mut found = BTreeMap::new();
-        find(&folder, MAX_DEPTH, &mut found);
-        let gone = known.extract_if(.., |path, (identity, _)| found.get(path) != Some(identity));
-        let mut before: BTreeMap<PathBuf, AbortHandle> = gone.map(|(path, (_, task))| (path, task)).collect();
-        for (path, identity) in found {
-            known.entry(path).or_insert_with_key(|path| {
-                (identity, tasks.spawn(registry.clone().add(path.clone(), before.remove(path))))
-            });
-        }
-        for (path, task) in before {
-            let registry = registry.clone();
-            tasks.spawn(async move { registry.remove(&path, &task).await });
-        }
-        while tasks.try_join_next().is_some() {}
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn find(folder: &Path, depth: usize, found: &mut BTreeMap<PathBuf, SocketId>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let path = entry.path();
-        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
-        let Ok(metadata) = entry.metadata() else { continue };
-        if metadata.is_dir() && depth > 0 && !is_hidden {
-            find(&path, depth - 1, found);
-        } else if metadata.file_type().is_socket() && !is_hidden {
-            let identity = (metadata.dev(), metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
-            found.insert(path, identity);
-        }
-    }
+/// The handler of CSI drivers.
+pub fn handler(csi: Arc<Csi>, announce: Arc<dyn Announce>) -> Arc<dyn Handler> {
+    Arc::new(Registry { csi, announce, announcing: tokio::sync::Mutex::default() })
 }
 
 struct Registry {
@@ -99,35 +34,14 @@ struct Registry {
     announcing: tokio::sync::Mutex<()>,
 }
 
-impl Registry {
-    /// Registers a plugin, retrying without limit. `before` is the task of the previous socket at this path.
-    async fn add(self: Arc<Self>, path: PathBuf, before: Option<AbortHandle>) {
-        if let Some(before) = before {
-            self.remove(&path, &before).await;
-        }
-        let mut delay = INITIAL_BACKOFF;
-        while let Err(error) = self.register(&path).await {
-            tracing::warn!(socket = %path.display(), error = error.chain(), "RegisterPlugin failed, trying again");
-            tokio::time::sleep(delay).await;
-            let is_rejected = matches!(error, Error::Volume(_));
-            delay = (delay * 2).min(if is_rejected { MAX_REJECTED_BACKOFF } else { MAX_BACKOFF });
-        }
+#[async_trait]
+impl Handler for Registry {
+    fn kind(&self) -> &'static str {
+        "CSIPlugin"
     }
 
-    async fn register(&self, path: &Path) -> Result<()> {
-        let mut plugin = RegistrationClient::new(socket::channel(path));
-        let info = with_timeout(TIMEOUT, "plugin", "GetInfo", plugin.get_info(InfoRequest {})).await?;
-        let result = self.admit(path, &info).await;
-        let error = result.as_ref().err().map(Error::chain).unwrap_or_default();
-        let status = RegistrationStatus { plugin_registered: result.is_ok(), error };
-        let published = plugin.notify_registration_status(status);
-        let published = with_timeout(TIMEOUT, &info.name, "NotifyRegistrationStatus", published).await;
-        result.and(published.map(drop))
-    }
-
-    async fn admit(&self, path: &Path, info: &PluginInfo) -> Result<()> {
-        check(info, path).map_err(Error::Volume)?;
-        let endpoint = if info.endpoint.is_empty() { path } else { Path::new(&info.endpoint) };
+    async fn admit(&self, path: &Path, endpoint: &Path, info: &PluginInfo) -> Result<()> {
+        check(info).map_err(Error::Plugin)?;
         let driver = Driver::connect(&info.name, endpoint, self.csi.limit).await?;
         self.csi.register(path, Arc::new(driver));
         let begun = Instant::now();
@@ -147,11 +61,7 @@ impl Registry {
         published
     }
 
-    async fn remove(&self, path: &Path, task: &AbortHandle) {
-        task.abort();
-        while !task.is_finished() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    async fn remove(&self, path: &Path) {
         let Some(name) = self.csi.deregister(path) else { return };
         tracing::info!(driver = name, "CSI driver deregistered");
         let mut delay = INITIAL_BACKOFF;
@@ -165,7 +75,9 @@ impl Registry {
             delay = (delay * 2).min(MAX_BACKOFF);
         }
     }
+}
 
+impl Registry {
     async fn publish(&self, name: &str) -> Result<()> {
         let _turn = self.announcing.lock().await;
         let driver = self.csi.registered_driver(name);
@@ -173,12 +85,9 @@ impl Registry {
     }
 }
 
-/// Validates the plugin's type, name and versions.
-fn check(info: &PluginInfo, path: &Path) -> std::result::Result<(), String> {
-    let PluginInfo { r#type: kind, name, supported_versions: versions, .. } = info;
-    if kind != "CSIPlugin" {
-        return Err(format!("no handler registered for plugin type: {kind} at socket {}", path.display()));
-    }
+/// Validates the plugin's name and versions.
+fn check(info: &PluginInfo) -> std::result::Result<(), String> {
+    let PluginInfo { name, supported_versions: versions, .. } = info;
     if name.is_empty() || name.len() > 63 || name.contains(['/', '\0']) || name.starts_with('.') {
         return Err(format!("CSI driver name {name:?} is invalid"));
     }
@@ -198,25 +107,20 @@ mod tests {
 
     #[test]
     fn plugins_are_validated() {
-        let check = |kind: &str, name: &str, versions: &[&str], expect: Option<&str>| {
+        let check = |name: &str, versions: &[&str], expect: Option<&str>| {
             let versions = versions.iter().map(|one| (*one).to_owned()).collect();
-            let info = PluginInfo {
-                r#type: kind.into(),
-                name: name.into(),
-                endpoint: String::new(),
-                supported_versions: versions,
-            };
-            let refused = check(&info, Path::new("/r/x.sock")).err();
+            let refused =
+                check(&PluginInfo { name: name.into(), supported_versions: versions, ..Default::default() })
+                    .err();
             let is_right = match (&refused, expect) {
                 (Some(text), Some(part)) => text.contains(part),
                 (text, part) => text.is_none() && part.is_none(),
             };
-            assert!(is_right, "{kind} {name}: {refused:?}, not {expect:?}");
+            assert!(is_right, "{name}: {refused:?}, not {expect:?}");
         };
-        check("CSIPlugin", "d.example.com", &["1.0.0"], None);
-        check("CSIPlugin", "d", &["0.3.0", "v1.11.0"], None);
-        check("CSIPlugin", "d", &["0.3.0"], Some("[\"0.3.0\"]"));
-        check("DRAPlugin", "d", &["v1"], Some("plugin type: DRAPlugin at socket /r/x.sock"));
-        check("CSIPlugin", "../d", &["1.0.0"], Some("invalid"));
+        check("d.example.com", &["1.0.0"], None);
+        check("d", &["0.3.0", "v1.11.0"], None);
+        check("d", &["0.3.0"], Some("[\"0.3.0\"]"));
+        check("../d", &["1.0.0"], Some("invalid"));
     }
 }

@@ -98,7 +98,12 @@ impl Manager {
             return Err(failure);
         }
         let node = context.node().unwrap_or_else(|| Arc::new(self.unregistered_node(pod)));
-        let decide = |others: &[Arc<Pod>]| admission::decide(pod, others, &context.allocatable, &node);
+        // A pod waits for devices that are unhealthy, or whose plugin is away.
+        let allocatable =
+            node::resources::with_devices(&context.allocatable, &context.devices.plugins.counts(), |count| {
+                count.listed
+            });
+        let decide = |others: &[Arc<Pod>]| admission::decide(pod, others, &allocatable, &node);
         let holders = self.holders(pods);
         if decide(&holders).is_ok_and(|victims| victims.is_empty()) {
             return Ok(Vec::new());

@@ -1,14 +1,29 @@
 //! The Node's `capacity` and `allocatable`. Others may add extended resources to the capacity; the kubelet makes them
 //! allocatable.
 
-use k8s_openapi::api::core::v1::NodeStatus;
+use std::collections::BTreeMap;
+
+use k8s_openapi::{api::core::v1::NodeStatus, apimachinery::pkg::api::resource::Quantity};
 use meta::rules::resources::is_extended;
 use serde_json::Value;
 
-use crate::podspec::resources::{List, milli};
+use crate::{
+    devices::Count,
+    podspec::resources::{List, milli},
+};
 
 /// The one resource of the kubelet that a setting can turn off.
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
+
+/// A list with the resources of device plugins added.
+pub(crate) fn with_devices(
+    own: &List,
+    devices: &BTreeMap<String, Count>,
+    amount: fn(&Count) -> usize,
+) -> List {
+    let devices = devices.iter().map(|(name, count)| (name.clone(), Quantity(amount(count).to_string())));
+    own.clone().into_iter().chain(devices).collect()
+}
 
 /// The kubelet's `own` allocatable resources, and all others of the Node's capacity.
 pub(super) fn allocatable(own: &List, old: Option<&NodeStatus>) -> List {

@@ -205,10 +205,12 @@ fn status(
                     .or(Some(now.clone())),
             }
         });
+    let devices = context.devices.plugins.counts();
+    let allocatable = resources::with_devices(&context.allocatable, &devices, |count| count.allocatable);
     NodeStatus {
         addresses: Some(addresses(context)),
-        allocatable: Some(resources::allocatable(&context.allocatable, old)),
-        capacity: Some(context.capacity.clone()),
+        allocatable: Some(resources::allocatable(&allocatable, old)),
+        capacity: Some(resources::with_devices(&context.capacity, &devices, |count| count.capacity)),
         conditions: Some(conditions.collect()),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(context.config.server.port) }),
@@ -264,6 +266,7 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = changed.notified() => {}
+            () = context.devices.plugins.changed.notified() => {}
             () = context.csi.in_use.changed.notified() => {}
         }
     }

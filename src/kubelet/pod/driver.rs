@@ -35,6 +35,7 @@ use crate::{
 use shared::Shared;
 pub use shared::{Input, ResizeAdmission};
 
+mod devices;
 mod fencing;
 mod policy_gate;
 mod resizing;

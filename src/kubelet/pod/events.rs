@@ -15,14 +15,16 @@ use crate::{
 };
 
 /// The reasons of the events that each retry of a failed operation repeats.
-const RETRIED: [&str; 9] = [
+const RETRIED: [&str; 11] = [
     "DNSConfigForming",
     "ErrImageNeverPull",
     "Failed",
     "FailedCreatePodSandBox",
     "FailedKillPod",
     "FailedMount",
+    "FailedPrepareDynamicResources",
     "FailedToRetrieveImagePullSecret",
+    "FailedUnprepareDynamicResources",
     "InspectFailed",
     "Pulled",
 ];

@@ -1,7 +1,6 @@
 //! Makes an image available to a pod. An image on the node is used without contacting a registry if the pull policy allows
 //! it and the pod has credentials that the image was pulled with. The back-off between pulls is in `machine`.
 
-mod credentials;
 mod reference;
 
 use std::time::{Duration, Instant};
@@ -12,10 +11,9 @@ use super::{events::record_event, machine::Failure};
 use crate::{
     context::Context,
     podspec::{namespace, spec},
-    pulls::Access,
+    pulls::{Access, Credential, Keyring},
     runtime::{RuntimeError, cri},
 };
-use credentials::{Credential, Keyring};
 
 /// How often the pull secrets are requested during an outage of the API server.
 const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -70,6 +68,11 @@ pub async fn ensure(
     }
     record_event(context, pod, Some(container), false, "Pulling", format!("Pulling image \"{reference}\""));
     credentials.extend(Keyring::from_node_file(&context.config.root.join("config.json")).credentials(&image));
+    let (provided, failures) = context.pulls.providers.credentials(&image).await;
+    credentials.extend(provided);
+    for why in failures {
+        record_event(context, pod, Some(container), true, "FailedToRetrieveImagePullSecret", why);
+    }
     let slot = context.pulls.queue.admit().await;
     let begun = Instant::now();
     let pulled = pull_and_record(context, &image, present.as_ref(), credentials, sandbox).await;

@@ -133,6 +133,12 @@ impl Runtime for Cri {
         Ok(answer.status.unwrap_or_default().conditions)
     }
 
+    async fn has_cdi(&self) -> Result<bool> {
+        let config =
+            call!(self.runtime, status, REQUEST_TIMEOUT, cri::StatusRequest { verbose: true })?.config();
+        Ok(config.get("containerd").is_none() || config["enableCDI"] == true)
+    }
+
     async fn features(&self) -> Result<Features> {
         let answer = call!(self.runtime, status, Duration::from_secs(10), cri::StatusRequest::default())?;
         let supplemental_groups_policy = answer.features.is_some_and(|all| all.supplemental_groups_policy);

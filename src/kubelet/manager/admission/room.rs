@@ -69,8 +69,10 @@ pub(in crate::manager) fn shortages(
     let native = ["pods", "cpu", "memory", "ephemeral-storage"].into_iter().chain(huge_pages);
     // An extended resource that the node does not have is a cluster-level one, which a scheduler extender manages.
     let reported = node.status.iter().filter_map(|status| status.allocatable.as_ref());
-    let extended = reported
-        .flat_map(|all| all.keys().filter(|name| is_extended(name)).map(move |name| (name.as_str(), all)));
+    let extended = reported.flat_map(|all| {
+        let names = all.keys().filter(|name| is_extended(name));
+        names.map(move |name| (name.as_str(), if allocatable.contains_key(name) { allocatable } else { all }))
+    });
     let shortage = |(resource, all): (&str, &List)| {
         let requested = Some(request(pod, resource)).filter(|requested| *requested > 0)?;
         let used = others.iter().map(|other| request(other, resource)).fold(0, i64::saturating_add);

@@ -95,6 +95,7 @@ pub async fn config(
         stdin_once: container.stdin_once.unwrap_or(false),
         tty: container.tty.unwrap_or(false),
         linux: Some(linux),
+        cdi_devices: Vec::new(),
     })
 }
 

@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::Value;
 
 use super::{
+    devices,
     fencing::wait_until_allowed,
     policy_gate,
     shared::{Input, Outcome, Shared},
@@ -74,6 +75,7 @@ pub(super) async fn create_sandbox(shared: Shared, pod: Arc<Pod>, attempt: u32) 
         record_event(context, &pod, None, true, "DNSConfigForming", warning);
     }
     prepare(&shared, &pod).await.map_err(|error| failed(error.chain()))?;
+    devices::prepare(&shared, &pod).await?;
     wait_until_allowed(&shared, &pod).await.map_err(isolation::sandbox_failure)?;
     let config = sandboxes::config(&pod, &context.config, &shared.volumes.lock(), attempt);
     let made = context.runtime.run_sandbox(config, &handler).await;
@@ -144,7 +146,13 @@ impl Start {
         result
     }
 
-    async fn start(&self, shared: &Shared, pod: &Arc<Pod>, container: &Container) -> Outcome {
+    /// Creates the container, and returns its ID.
+    async fn create(
+        &self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        container: &Container,
+    ) -> Result<String, Failure> {
         let context = &shared.context;
         let volumes = shared.volumes.lock().clone();
         let sandbox_config = sandboxes::config(pod, &context.config, &volumes, 0);
@@ -163,7 +171,9 @@ impl Start {
             allocatable: &context.allocatable,
             volumes: &volumes,
         };
-        let variables = env::variables(&source, container).await?;
+        let mut variables = env::variables(&source, container).await?;
+        let devices = devices::give(shared, pod, container).await?;
+        devices.iter().for_each(|edits| edits.define(&mut variables));
         let config_error = |message: String| Failure::new("CreateContainerConfigError", message);
         let target = self.target.clone().map_err(config_error)?;
         let recursive_read_only =
@@ -184,13 +194,18 @@ impl Start {
             target,
         };
         // A subPath on a hung volume must not delay the pod's deletion.
-        let config = tokio::select! {
+        let mut config = tokio::select! {
             biased;
             config = container::config(context, pod, container, &parts) => config?,
             () = shared.termination.cancelled() => return Err(config_error("the pod is being deleted".into())),
         };
+        devices.into_iter().for_each(|edits| edits.apply(&mut config));
         let created = context.runtime.create_container(&self.sandbox, config, sandbox_config).await;
-        let id = created.map_err(|error| Failure::new("CreateContainerError", error.description()))?;
+        created.map_err(|error| Failure::new("CreateContainerError", error.description()))
+    }
+
+    async fn start(&self, shared: &Shared, pod: &Arc<Pod>, container: &Container) -> Outcome {
+        let (context, id) = (&shared.context, self.create(shared, pod, container).await?);
         record_event(
             context,
             pod,
@@ -320,7 +335,12 @@ pub(super) async fn tear_down(shared: Shared, pod: Arc<Pod>) -> Outcome {
         let removed = context.cgroups.remove(id).await;
         removed.map_err(Error::file("remove the cgroup of pod", Path::new(id)))
     };
-    gone.await.map_err(|error| {
+    // A driver that hangs must not keep the volumes, nor a volume the devices.
+    let (gone, released) = tokio::join!(gone, context.devices.release(id));
+    if let Err(error) = &released {
+        record_event(context, &pod, None, true, "FailedUnprepareDynamicResources", error.chain());
+    }
+    gone.and(released).map_err(|error| {
         tracing::warn!(pod = %full_name(&pod), error = error.chain(), "tearing down failed, trying again");
         Failure::new("FailedUnmount", error.chain())
     })

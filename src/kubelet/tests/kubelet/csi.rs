@@ -34,6 +34,10 @@ impl csi::Announce for Announcements {
     }
 }
 
+fn watch(context: &Context, announced: Arc<Announcements>) -> impl Future<Output = ()> + use<> {
+    kubelet::plugins::watch(context.config.root.clone(), vec![csi::handler(context.csi.clone(), announced)])
+}
+
 /// A node directory with a running driver.
 struct World {
     folder: tempfile::TempDir,
@@ -78,7 +82,7 @@ impl World {
     /// A new kubelet context; every volume in use is reported as attached.
     fn context(&self, tasks: &mut JoinSet<()>) -> Arc<Context> {
         let context = context_at(self.folder.path(), "", &[], self.runtime.clone(), &self.api);
-        tasks.spawn(csi::watch(context.csi.clone(), Arc::new(Announcements::default())));
+        tasks.spawn(watch(&context, Arc::default()));
         tasks.spawn(context.csi.clone().unstage_unused());
         let of = context.clone();
         tasks.spawn(async move {
@@ -151,12 +155,12 @@ async fn drivers_register_and_deregister() {
     let context = context_at(world.folder.path(), "", &[], world.runtime.clone(), &world.api);
     let (announced, mut tasks, mut registrar) =
         (Arc::new(Announcements::default()), JoinSet::new(), JoinSet::new());
-    tasks.spawn(csi::watch(context.csi.clone(), announced.clone()));
+    tasks.spawn(watch(&context, announced.clone()));
     let said = |count: usize| until("the announcement", TIMEOUT, move || announced.0.lock().len() == count);
     let mut answers = world.register("CSIPlugin", &mut registrar);
     assert_eq!(answers.recv().await, Some(Ok(())));
-    let refused = world.register("DRAPlugin", &mut registrar).recv().await.unwrap().unwrap_err();
-    assert!(refused.starts_with("no handler registered for plugin type: DRAPlugin"), "{refused}");
+    let refused = world.register("OtherPlugin", &mut registrar).recv().await.unwrap().unwrap_err();
+    assert!(refused.starts_with("no handler registered for plugin type: OtherPlugin"), "{refused}");
     // A restarted registrar creates a new socket of the same name.
     let mut answers = world.register("CSIPlugin", &mut registrar);
     assert_eq!(answers.recv().await, Some(Ok(())));

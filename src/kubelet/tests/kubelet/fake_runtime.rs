@@ -38,6 +38,7 @@ struct Inner {
     faults: BTreeMap<String, Fault>,
     recovered: CancellationToken,
     calls: Vec<String>,
+    configs: Vec<cri::ContainerConfig>,
 }
 
 fn now() -> i64 {
@@ -94,6 +95,11 @@ impl Fake {
     #[must_use]
     pub(crate) fn calls(&self) -> Vec<String> {
         self.inner.lock().calls.clone()
+    }
+
+    /// The configurations of the containers that were created for the pod of this name, oldest first.
+    pub(crate) fn configs(&self, pod: &str) -> Vec<cri::ContainerConfig> {
+        self.inner.lock().configs.iter().filter(|one| one.labels[label::POD_NAME] == pod).cloned().collect()
     }
 
     fn begin(&self, call: &'static str, on: &str) -> Result<MutexGuard<'_, Inner>> {
@@ -247,6 +253,7 @@ impl Runtime for Fake {
             return Err(not_found("create_container", sandbox));
         }
         let id = inner.id("container");
+        inner.configs.push(config.clone());
         let status = cri::ContainerStatus {
             id: id.clone(),
             metadata: config.metadata,
@@ -358,11 +365,12 @@ impl Runtime for Fake {
     async fn pull_image(
         &self,
         image: &str,
-        _auth: Option<cri::AuthConfig>,
+        auth: Option<cri::AuthConfig>,
         _sandbox: Option<cri::PodSandboxConfig>,
     ) -> Result<String> {
         let injected_fault = self.begin("pull_image", image)?.injected_fault("pull_image", image);
         injected_fault.await?;
+        self.inner.lock().calls.extend(auth.map(|auth| format!("login {}", auth.username)));
         self.inner.lock().images.push(image.to_owned());
         Ok(format!("sha256:{image}"))
     }

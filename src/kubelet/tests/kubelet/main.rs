@@ -6,6 +6,7 @@
 
 mod admission;
 mod csi;
+mod devices;
 mod disk;
 mod eviction;
 #[expect(dead_code, reason = "the unit tests use the rest")]

@@ -45,6 +45,37 @@ async fn a_private_image_is_only_for_pods_with_credentials() {
 }
 
 #[tokio::test]
+async fn a_credential_provider_logs_the_node_in() {
+    let folder = tempfile::tempdir().unwrap();
+    let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::default()));
+    let (version, file) = ("credentialprovider.kubelet.k8s.io/v1", folder.path().join("providers.json"));
+    let auth = json!({"r.io": {"username": "robot", "password": "p"}});
+    let answer = json!({"apiVersion": version, "kind": "CredentialProviderResponse", "cacheKeyType": "Registry", "auth": auth});
+    let provider = |name: &str| json!({"name": name, "apiVersion": version, "matchImages": ["r.io"], "defaultCacheDuration": "1m", "args": [answer.to_string()]});
+    let config =
+        json!({"kind": "CredentialProviderConfig", "providers": [provider("false"), provider("echo")]});
+    std::fs::write(&file, config.to_string()).unwrap();
+    let flags = [
+        format!("--image-credential-provider-config={}", file.display()),
+        "--image-credential-provider-bin-dir=/bin".into(),
+    ];
+    let context = context_at(folder.path(), "", &flags, runtime.clone(), &api);
+    for image in ["other.io/a:1", "r.io/a:1"] {
+        ensure(
+            &context,
+            &pod("p", json!({"containers": []})),
+            "c",
+            image,
+            None,
+            &cri::PodSandboxConfig::default(),
+        )
+        .await
+        .unwrap();
+    }
+    assert_eq!(runtime.calls(), ["pull_image other.io/a:1", "pull_image r.io/a:1", "login robot"]);
+}
+
+#[tokio::test]
 async fn with_docker_only_pulled_images_are_collected() {
     let folder = tempfile::tempdir().unwrap();
     let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::with_images(&["r.io/built:1"])));

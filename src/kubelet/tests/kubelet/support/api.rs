@@ -5,6 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use async_trait::async_trait;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service},
+    resource::v1::ResourceClaim,
     storage::v1::{CSIDriver, VolumeAttachment},
 };
 use kubelet::{Result, cluster::Cluster};
@@ -91,6 +92,10 @@ fn merge(status: &mut Value, patch: &Value) {
 impl Cluster for Api {
     async fn current(&self, pod: &Pod) -> Result<Option<Pod>> {
         Ok(self.pod(pod.metadata.name.as_deref().unwrap()))
+    }
+
+    async fn resource_claim(&self, _: &str, _: &str) -> Result<Option<ResourceClaim>> {
+        Ok(None)
     }
 
     async fn config_map(&self, _: &str, name: &str) -> Result<Option<ConfigMap>> {

@@ -61,6 +61,7 @@ pub(crate) fn context_at(
     Arc::new(Context {
         runtime,
         csi: Csi::new(&config.root, Duration::from_secs(2)),
+        devices: kubelet::devices::Devices::new(&config.root, &config.pods()),
         cluster: api.clone(),
         recorder: Recorder::silent(),
         cgroups: Cgroups::detect(&config.cgroups),

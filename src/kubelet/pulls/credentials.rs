@@ -1,4 +1,4 @@
-//! Registry credentials, from pull secrets and from the node's file. All entries that match an image are returned, the most
+//! Registry credentials, from pull secrets and from the node. All entries that match an image are returned, the most
 //! specific first. As upstream, an entry matches by host and port, with `*` within a label, and by path prefix.
 
 use std::path::Path;
@@ -12,7 +12,8 @@ use k8s_openapi::api::core::v1::Secret;
 use regex::Regex;
 use serde_json::Value;
 
-use crate::{pulls::Identity, runtime::cri};
+use super::Identity;
+use crate::runtime::cri;
 
 /// Docker pads its base64; other tools do not.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -42,7 +43,12 @@ impl Keyring {
             tracing::warn!(file = %file.display(), "registry credentials are ignored: the file is not JSON");
             Value::Null
         });
-        let entries = config["auths"].as_object().into_iter().flatten();
+        Self::of_node(&config["auths"])
+    }
+
+    /// Credentials that every pod may use, by server.
+    pub(super) fn of_node(auths: &Value) -> Self {
+        let entries = auths.as_object().into_iter().flatten();
         Self(
             entries
                 .map(|(server, entry)| (key(server), Credential { auth: auth(entry), identity: None }))
@@ -98,7 +104,7 @@ fn auth(entry: &Value) -> cri::AuthConfig {
 }
 
 /// Qualifies an image reference with its registry, as runtimes do.
-fn with_registry(image: &str) -> String {
+pub(super) fn with_registry(image: &str) -> String {
     match image.split_once('/') {
         Some((DOCKER_HUB, path)) => format!("docker.io/{path}"),
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => image.to_owned(),
@@ -107,7 +113,7 @@ fn with_registry(image: &str) -> String {
     }
 }
 
-fn matches(key: &str, image: &str) -> bool {
+pub(super) fn matches(key: &str, image: &str) -> bool {
     let split = |text: &str| {
         let (host, path) = text.split_once('/').unwrap_or((text, ""));
         let (host, port) = host.split_once(':').unwrap_or((host, ""));
