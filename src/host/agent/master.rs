@@ -61,8 +61,8 @@ async fn sync_members(setup: &mut Setup) -> Result<()> {
     Ok(())
 }
 
-/// Publishes the list of masters, saves the cluster's settings, labels this master's Node, and spreads the
-/// DNS pods.
+/// Publishes the list of masters, saves the cluster's settings, labels this master's Node, spreads the
+/// DNS pods, and creates the RuntimeClass of NVIDIA's runtime.
 async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
     let config = setup.host.paths.config.clone();
     let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(&config)?);
@@ -72,7 +72,7 @@ async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
         if setup.host.node {
             nodes::label_master(&client, &setup.host.name).await?;
         }
-        dns::spread(&client).await
+        dns::spread(&client).await.and(nodes::offer_nvidia_runtime(&client).await)
     };
     tokio::time::timeout(API_TIMEOUT, Box::pin(work)).await.map_err(Error::api("reach the API"))?
 }

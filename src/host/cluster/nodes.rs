@@ -2,10 +2,13 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::{
+    core::v1::{Node, Pod},
+    node::v1::RuntimeClass,
+};
 use kube::{
     Api, Client, ResourceExt,
-    api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions},
+    api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions},
 };
 use serde_json::json;
 
@@ -16,6 +19,7 @@ use crate::{
         conflicts::{conditions, is_ready},
     },
     config::{options::CONTROL_PLANE_LABEL, settings::NetworkPlugin, setup::Setup},
+    machine::runtime::devices::{NVIDIA, NVIDIA_LABEL},
 };
 
 /// Returns this host's Node once it is Ready, or else the reason to wait. If the operator installs the
@@ -58,6 +62,24 @@ pub(crate) async fn label_master(client: &Client, name: &str) -> Result<()> {
     }
     let label = Patch::Merge(json!({"metadata": {"labels": {CONTROL_PLANE_LABEL: ""}}}));
     nodes.patch(name, &PatchParams::default(), &label).await.map(drop).map_err(Error::api(action))
+}
+
+/// Creates the RuntimeClass of NVIDIA's runtime if a Node has that runtime. An existing class is left as it is.
+pub(crate) async fn offer_nvidia_runtime(client: &Client) -> Result<()> {
+    let (nodes, classes) = (Api::<Node>::all(client.clone()), Api::<RuntimeClass>::all(client.clone()));
+    let offer = async {
+        let labelled = nodes.list_metadata(&ListParams::default().labels(NVIDIA_LABEL).match_any()).await?;
+        if !labelled.items.is_empty() && classes.get_opt(NVIDIA).await?.is_none() {
+            let mut class = RuntimeClass { handler: NVIDIA.into(), ..RuntimeClass::default() };
+            class.metadata.name = Some(NVIDIA.into());
+            classes.create(&PostParams::default(), &class).await?;
+        }
+        Ok(())
+    };
+    match offer.await {
+        Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(()),
+        offered => offered.map_err(Error::api(format!("create the RuntimeClass {NVIDIA}"))),
+    }
 }
 
 /// The known state of a deleted Node's containers.

@@ -62,7 +62,8 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     let options = sources.options().unwrap_or_default();
     let prepared = match unit {
         Unit::ControlPlane => certs::renew(&setup, false),
-        Unit::MasterKubelet | Unit::Worker => node::configure(&setup, &options),
+        Unit::MasterKubelet | Unit::Worker => node::configure(&setup, &options)
+            .and(crate::machine::runtime::devices::configure(setup.host.runtime)),
     };
     warn(prepared);
     let components = COMPONENTS.iter().filter(|component| unit.runs(component));

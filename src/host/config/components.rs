@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     config::settings::{Failover, NetworkPlugin, Settings},
-    machine::runtime::Runtime,
+    machine::runtime::{Runtime, devices},
 };
 
 /// The port of the API on every master.
@@ -397,6 +397,8 @@ fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
     ]);
     if let Some(SharedMachine { cgroup, boot_id, .. }) = &paths.shared_machine {
         words.extend(flags(&[("cgroup-root", cgroup.clone()), ("boot-id-file", text(boot_id))]));
+    } else if devices::has_nvidia(host.runtime) {
+        words.push(format!("--node-labels={}=true", devices::NVIDIA_LABEL));
     }
     words
         .extend(is_our_network.then(|| format!("--network-policy-gate-file={}", text(&paths.policy_gate()))));

@@ -3,6 +3,7 @@
 mod cni_plugins;
 mod containerd;
 pub(crate) mod containerd_config;
+pub(crate) mod devices;
 mod docker;
 mod findings;
 mod socket;

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use toml_edit::{DocumentMut, Item, Table, Value};
+use toml_edit::{DocumentMut, Item, Value};
 
 use crate::{Error, Result, machine::runtime::containerd_config as config};
 
@@ -77,12 +77,7 @@ fn with_path(text: &str) -> Option<String> {
         Some(2) => PLUGINS[1],
         Some(_) => PLUGINS[2],
     };
-    let mut table = file.as_table_mut();
-    for key in ["plugins", plugin, "registry"] {
-        let mut implicit = Table::new();
-        implicit.set_implicit(true);
-        table = table.entry(key).or_insert(Item::Table(implicit)).as_table_mut()?;
-    }
+    let table = config::table(file.as_table_mut(), &["plugins", plugin, "registry"])?;
     table["config_path"] = Item::Value(Value::from(DEFAULT).decorated(" ", MANAGED_MARKER));
     Some(file.to_string())
 }

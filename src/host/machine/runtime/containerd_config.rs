@@ -2,6 +2,8 @@
 
 use std::{fs, io::ErrorKind};
 
+use toml_edit::{Item, Table};
+
 use crate::{Error, Result, machine::exec};
 
 pub(crate) const FILE: &str = "/etc/containerd/config.toml";
@@ -17,6 +19,15 @@ pub(crate) fn read() -> Result<String> {
 /// The effective configuration, with defaults and imported files.
 pub(crate) fn dump() -> Result<String> {
     exec::run("containerd", &["config", "dump"])
+}
+
+/// The table at a path below another, which is created as needed; `None` if a key has another kind of value.
+pub(crate) fn table<'a>(root: &'a mut Table, path: &[&str]) -> Option<&'a mut Table> {
+    path.iter().try_fold(root, |table, key| {
+        let mut implicit = Table::new();
+        implicit.set_implicit(true);
+        table.entry(key).or_insert(Item::Table(implicit)).as_table_mut()
+    })
 }
 
 /// Replaces the file if containerd can load `text` and `has_effect` accepts the resulting dump. Returns
