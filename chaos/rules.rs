@@ -71,7 +71,7 @@ pub(crate) static RULES: [Rule; 21] = [
     Rule::new("watch-replay", watches::check, "A watch delivers every change exactly once and in order."),
     Rule::new("fencing", cluster::fencing, "No write of a deposed leader is accepted.").only_trireme(),
     Rule::new("never-two", cluster::never_two, "At most one container runs for each ordinal of a StatefulSet."),
-    Rule::new("unique-assignment", cluster::unique_assignment, "No address, port or volume has two holders, and no pod is bound to two nodes."),
+    Rule::new("unique-assignment", cluster::unique_assignment, "No address, port, volume or device has two holders, and no pod is bound to two nodes."),
     Rule::new("job-count", cluster::job_count, "A Job counts each of its pods once."),
     Rule::new("live-owners", cluster::live_owners, "No object is deleted while its owner exists, or removed while it has a finalizer."),
     Rule::new("cron-once", limits::cron_once, "A CronJob creates at most one Job for each scheduled time."),

@@ -64,7 +64,7 @@ type Round = for<'a> fn(&'a Client) -> BoxFuture<'a, Option<()>>;
 
 /// The workloads: name, group, servers, the pause between rounds in milliseconds, and the round.
 #[rustfmt::skip]
-const WORKLOADS: [(&str, Group, Servers, u64, Round); 23] = [
+const WORKLOADS: [(&str, Group, Servers, u64, Round); 24] = [
     ("keys", Group::Clients, Servers::Balancer(3), 30, |client| keys::request(client).boxed()),
     ("keys", Group::Clients, Servers::EachMaster, 30, |client| keys::request(client).boxed()),
     ("operator", Group::Apps, Servers::Balancer(2), 200, |client| operator::campaign(client).boxed()),
@@ -80,6 +80,7 @@ const WORKLOADS: [(&str, Group, Servers, u64, Round); 23] = [
     ("quota", Group::Apps, Servers::Balancer(1), 5000, |client| limits::exceed_quota(client).boxed()),
     ("evictions", Group::Apps, Servers::Balancer(1), 5000, |client| limits::exceed_budget(client).boxed()),
     ("volumes", Group::Apps, Servers::Balancer(1), 5000, |client| limits::claim_volumes(client).boxed()),
+    ("devices", Group::Apps, Servers::Balancer(1), 2000, |client| limits::claim_devices(client).boxed()),
     ("namespaces", Group::Apps, Servers::Balancer(1), 10_000, |client| deletions::namespace(client).boxed()),
     ("definitions", Group::Apps, Servers::Balancer(1), 15_000, |client| deletions::definition(client).boxed()),
     ("CronJob", Group::Observers, Servers::Balancer(1), 1000, |client| observers::cron_runs(client).boxed()),

@@ -131,3 +131,26 @@ spec:
   template:
     metadata: {labels: {probe: controllers}}
     spec: {containers: [{name: web, image: "demo.local/web:1"}]}
+---
+# Pods compete for two devices, which have no driver.
+apiVersion: resource.k8s.io/v1
+kind: DeviceClass
+metadata: {name: scarce}
+spec: {}
+---
+apiVersion: resource.k8s.io/v1
+kind: ResourceSlice
+metadata: {name: scarce}
+spec:
+  driver: chaos.trireme.io
+  allNodes: true
+  pool: {name: scarce, generation: 1, resourceSliceCount: 1}
+  devices: [{name: a}, {name: b}]
+---
+apiVersion: resource.k8s.io/v1
+kind: ResourceClaimTemplate
+metadata: {name: scarce, namespace: chaos}
+spec:
+  spec:
+    devices:
+      requests: [{name: one, exactly: {deviceClassName: scarce}}]

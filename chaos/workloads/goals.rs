@@ -39,13 +39,14 @@ pub(crate) async fn applications_exist(client: &Client, volumes: &Path) -> GoalR
     Ok(())
 }
 
-/// The path of an object's collection, for a kind whose plural ends in a simple "s".
+/// The path of an object's collection, for a kind with a regular plural.
 fn collection(object: &Value) -> String {
     let (version, kind) =
         (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default());
     let root = if version == "v1" { "api" } else { "apis" };
     let namespace = object["metadata"]["namespace"].as_str().map(|name| format!("namespaces/{name}/"));
-    format!("/{root}/{version}/{}{}s", namespace.unwrap_or_default(), kind.to_lowercase())
+    let ending = if kind.ends_with('s') { "es" } else { "s" };
+    format!("/{root}/{version}/{}{}{ending}", namespace.unwrap_or_default(), kind.to_lowercase())
 }
 
 pub(crate) async fn api_servers_are_ready(client: &Client) -> GoalResult {

@@ -1,5 +1,5 @@
 //! Requests at all API servers at once for more than there is: objects under a quota, evictions under a disruption
-//! budget, and claims for volumes. No pod of theirs runs.
+//! budget, and claims for volumes and devices. No pod of theirs runs.
 
 use futures::future::join_all;
 use http::Method;
@@ -18,6 +18,7 @@ const QUOTA_LIMIT: usize = 2;
 const BUDGETS: &str = "/apis/policy/v1/namespaces/chaos/poddisruptionbudgets";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 const CLAIMS: &str = "/api/v1/namespaces/chaos/persistentvolumeclaims";
+const DEVICE_CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/chaos/resourceclaims";
 /// How often each race is run in a round, so that it also meets controllers that have seen part of its result.
 const ATTEMPTS: usize = 3;
 
@@ -126,4 +127,44 @@ fn bound_volumes(claims: &Value) -> Vec<(String, String)> {
     bound
         .map(|claim| (format!("volume {}", claim["spec"]["volumeName"]), format!("claim {}", name(claim))))
         .collect()
+}
+
+/// Creates four pods for the two devices of `apps.yaml`, and deletes each when it has one. Records the devices meanwhile.
+pub(super) async fn claim_devices(client: &Client) -> Option<()> {
+    client.delete_leftovers(PODS, "devices").await?;
+    let round = client.unique();
+    let mut waiting = Vec::from([0, 1, 2, 3].map(|index| format!("claiming-{round}-{index}")));
+    let spec = pod_spec(json!({"resourceClaims": [{"name": "one", "resourceClaimTemplateName": "scarce"}]}));
+    for pod in &waiting {
+        client
+            .api
+            .create(
+                PODS,
+                &json!({"metadata": {"name": pod, "labels": {"workload": "devices"}}, "spec": spec}),
+            )
+            .await?;
+    }
+    while !waiting.is_empty() {
+        sleep(POLL_INTERVAL).await;
+        let claims = client.api.send_with_retry(&Query::get(DEVICE_CLAIMS)).await?;
+        let held = items(&claims).iter().flat_map(|claim| {
+            let results = items(&claim["status"]["allocation"]["devices"]["results"]);
+            results.iter().map(|one| (format!("device {}", one["device"]), format!("claim {}", name(claim))))
+        });
+        client.record(Holdings { at: client.now(), held: held.collect() });
+        let pods = client
+            .api
+            .send_with_retry(&Query::get(format!("{PODS}?labelSelector=workload%3Ddevices")))
+            .await?;
+        waiting.retain(|pod| items(&pods).iter().any(|one| name(one) == pod));
+        // One at a time, so that the other device stays in use while the next claim is allocated.
+        if let Some(served) = items(&pods).iter().find(|pod| pod["spec"]["nodeName"].is_string()) {
+            let options = json!({"gracePeriodSeconds": 0});
+            client
+                .api
+                .send_with_retry(&Query::new(Method::DELETE, format!("{PODS}/{}", name(served)), &options))
+                .await;
+        }
+    }
+    Some(())
 }

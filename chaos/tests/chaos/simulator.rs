@@ -52,7 +52,7 @@ fn a_seed_passes_and_replays_exactly_whatever_is_logged() {
     });
     assert_eq!(one[0], other[0], "the packets differ");
     assert!(one == other, "the histories or the objects differ");
-    for observed in ["\"quota\"", "\"disruption-budget\"", "\"deletion\"", "volume "] {
+    for observed in ["\"quota\"", "\"disruption-budget\"", "\"deletion\"", "volume ", "device "] {
         assert!(one[1].contains(observed), "no workload has recorded {observed}");
     }
 }
