@@ -1,0 +1,87 @@
+# A device plugin and a DRA driver on Kubernetes' libraries hand /dev/fuse to containers; random claims beside Kubernetes' allocator.
+# The hosts run Debian 13, whose containerd has CDI. h2 has a stand-in for NVIDIA's runtime. Needs go.
+
+export TRIREME_DEBIAN=trixie
+. tests/hosts.d/cluster.sh
+
+apply() { { echo ---; cat; } | k apply -f -; } # kubectl would take a first brace for JSON
+says() { k describe pod "$1" | grep -F "$2"; } # says POD TEXT
+running() { k wait --for condition=Ready --timeout 90s "${@/#/pod/}"; }
+variables() { k exec "$1" "${@:2}" -- env | grep ^FUSE | sort | xargs; } # variables POD [OPTION…]
+opens() { k exec "$1" -- sh -c 'exec 3<>/dev/fuse'; }
+counts() { [ "$(k get node h2 --output "jsonpath={.status['capacity','allocatable'].example\.com/$1}")" = "$2" ]; }
+journal() { on h2 journalctl --output cat --unit "$1"; }
+
+run() { # run UNIT ARGUMENT…: the judge's program as a service of h2
+    on h2 sh -c '[ -e /dev/fuse ] || mknod /dev/fuse c 10 229' &&
+        on h2 systemd-run --collect --unit "$1" --setenv KUBECONFIG=/shared/admin.conf /shared/devices "${@:2}"
+}
+
+container() { echo "{name: $1, image: 'trireme.local/pause:1', command: [sleep, '${3:-9999}'], resources: {$2}}"; }
+
+pod() { # pod NAME RESOURCES [SPEC]
+    apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {terminationGracePeriodSeconds: 0,
+        containers: [$(container c "$2")], ${3:-}}}"
+}
+
+manual() { awk -v n="$1" '/^ *```yaml/ { on = ++count == n; next } /^ *```/ { on = 0 } on { print substr($0, 4) }' "$repository/docs/dynamic-resources.md"; }
+
+claiming() { pod "$1" 'claims: [{name: fuse}]' "resourceClaims: [{name: fuse, $2}]"; } # claiming POD SOURCE
+
+claim() { # claim NAME REQUEST
+    apply <<<"{apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: $1}, spec: {devices: {requests: [{name: own, $2}]}}}"
+}
+
+endless=true
+for name in a b c d e f g; do endless="[0, 1, 2, 3, 4, 5, 6, 7, 8, 9].all($name, $endless)"; done
+
+observer=h1
+step "the judge's program" env -C "$repository/tests/devices" CGO_ENABLED=0 sh -c 'go vet . && go build -o "$0" .' "$shared/devices"
+hosts h1 h2
+step "h2 has NVIDIA's runtime" on h2 install /dev/stdin /usr/bin/nvidia-container-runtime <<<$'#!/bin/sh\n: >/run/nvidia-ran; exec runc "$@"'
+step "h1: trireme init" eval 'join_node h1 trireme init && on h1 cat /etc/kubernetes/admin.conf >$shared/admin.conf'
+step "h2: trireme join" eval 'join_node h2 $(on h1 trireme token create)'
+step "a pod of the RuntimeClass nvidia runs with it" eval 'until_true 30 k get runtimeclass nvidia &&
+    pod gpu "" "runtimeClassName: nvidia, nodeSelector: {trireme.io/nvidia-runtime: \"true\"}" && running gpu && on h2 test -e /run/nvidia-ran &&
+    k delete pod gpu'
+
+one='limits: {example.com/fuse: 1}'
+step "plugins register in both ways" eval 'run plugin plugin example.com/fuse && run other plugin example.com/other registry &&
+    until_true 30 counts fuse "2 2" && until_true 30 counts other "2 2"'
+step "a pod gets the preferred device, which its init container had" eval 'pod first "$one" "initContainers: [$(container init "$one" 0)]" &&
+    running first && [ "$(variables first)" = FUSE=b ] && opens first && k exec first -- grep h2 /node && [ "$(journal plugin | grep -c "start b")" = 2 ]'
+step "the pod resources API shows it" eval 'on h2 /shared/devices resources >$work/resources && grep -x "first c example.com/fuse b" $work/resources &&
+    grep -x "allocatable example.com/fuse a numa 1" $work/resources'
+step "a device is unhealthy, and a pod waits for it" eval 'on h2 touch /run/broken-a && until_true 20 counts fuse "2 1" && pod second "$one" &&
+    until_true 20 says second "Insufficient example.com/fuse"'
+step "the kubelet restarts, and gives only the free device" eval 'on h2 rm /run/broken-a && on h2 systemctl restart kubelet && running second &&
+    [ "$(variables second)" = FUSE=a ]'
+step "after a reboot, the pods wait for the plugin" eval 'lose_power h2 && boot h2 && until_true 90 says first "waiting for the device plugin" &&
+    until_true 20 counts fuse "2 0"'
+step "it returns, and they have their devices again" eval 'run plugin plugin example.com/fuse && until_true 60 opens first &&
+    until_true 60 opens second && [ "$(variables first) $(variables second)" = "FUSE=b FUSE=a" ] && k delete pod first second'
+
+step "a DRA driver publishes its devices" eval 'run driver driver h2 && until_true 30 eval "k get resourceslices | grep h2"'
+step "the manual's class, template and pod" eval 'manual 1 | apply && manual 2 | sed "s|image: .*|image: trireme.local/pause:1|" | apply &&
+    running user && [ "$(variables user)" = FUSE_1=fuse ] && opens user && on h2 /shared/devices resources | grep "^user .* fuse-1 example.com/fuse="'
+step "two pods share a claim, which gets its second choice" eval 'claim shared "firstAvailable: [{name: all, deviceClassName: fuse, count: 3},
+    {name: two, deviceClassName: fuse, count: 2}]" && claiming one "resourceClaimName: shared" && claiming two "resourceClaimName: shared" &&
+    running one two && [ "$(variables two)" = "FUSE_0=own/two FUSE_2=own/two" ]'
+step "a pod waits while no device is free" eval 'claiming late "resourceClaimTemplateName: fuse" && until_true 20 says late "cannot allocate all claims"'
+step "a selector that never ends holds up only its pod" eval 'claim endless "exactly: {deviceClassName: fuse, allocationMode: All,
+    selectors: [{cel: {expression: \"$endless\"}}]}" && claiming endless "resourceClaimName: endless" &&
+    until_true 30 says endless "exceeded the cost limit" && pod plain "" && running plain && k delete pod endless plain'
+step "a quota counts the devices" eval 'k create quota devices --hard fuse.deviceclass.resource.k8s.io/devices=5 &&
+    until_true 30 refused "exceeded quota" claim more "exactly: {deviceClassName: fuse, count: 9}" && k delete quota devices'
+step "everything restarts; the claim is unprepared after its last pod" eval 'on h1 systemctl restart trireme && on h2 systemctl restart kubelet &&
+    until_true 60 k delete pod one && until_true 30 eval "! on h2 /shared/devices resources | grep ^one" && opens two &&
+    ! journal driver | grep "unprepare shared" && k delete pod two && until_true 30 eval "journal driver | grep \"unprepare shared\""'
+step "the waiting pod gets a freed device" eval 'running late && [ "$(variables late)" = FUSE_2=fuse ]'
+step "the driver is killed, and its slices go" eval 'on h2 systemctl kill --signal KILL driver && until_true 60 eval "! k get resourceslices | grep h2"'
+step "after a reboot, the pods wait for the driver" eval 'lose_power h2 && boot h2 && until_true 90 says late "waiting for the DRA driver"'
+step "it returns with the service v1beta1" eval 'run driver driver h2 v1beta1 && until_true 60 opens late && until_true 60 opens user'
+step "the node is lost, and its claims and slices go" eval 'lose_power h2 && k delete node h2 &&
+    until_true 120 eval "! k get resourceclaims,resourceslices --no-headers | grep -e fuse -e allocated"'
+
+step "Kubernetes' allocator agrees on random claims" eval 'note "$(on h1 KUBECONFIG=/shared/admin.conf /shared/devices oracle 300)" &&
+    grep allocated: $work/notes'
