@@ -255,5 +255,5 @@ fn a_data_directory_that_is_not_a_directory() {
     check("nameless", "the data directory {data} has a log but no identity file");
     std::fs::create_dir_all(folder.path().join("torn/member")).unwrap();
     std::fs::write(folder.path().join("torn/member/identity"), [1, 2, 3]).unwrap();
-    check("torn", "cannot open the data directory {data}");
+    check("torn", "the data directory {data} is damaged");
 }
