@@ -87,6 +87,20 @@ restic() { # as an operator runs it, without Trireme
         --repo "s3:https://$gateway:8334/backups/site-1/volumes/$(on $observer ls /var/backups/trireme)" "$@"
 }
 
+backing_up() { for manager in h1 h2 h3; do on $manager pgrep -f "$1" && return; done; return 1; } # backing_up PATTERN: finds $manager
+
+interrupted() { # the process of the master that makes the backups is killed while restic reads a volume from it
+    local manager pattern='^restic .* backup --json'
+    until_true 60 backing_up "$pattern" &&
+        on "$manager" timeout 30 sh -c 'until pid=$(pgrep -f "$0"); do sleep 0.01; done; kill -KILL $(ps -o ppid= $pid)' "$pattern"
+}
+
+all_whole() { # each backup is a whole archive of the database
+    local id ids
+    ids=$(restic list snapshots --no-lock --quiet) && [ -n "$ids" ] || return 1
+    for id in $ids; do restic dump --no-lock "$id" /default_db.tar | tar --list | grep -x ./db/postmaster.pid || return 1; done
+}
+
 passwords() { for host in h1 h2 h3; do on $host tee /root/password <<<"$1" || return 1; done; }
 folders() { for host in $(booted); do is_off "$host" >/dev/null && continue; on "$host" ls /var/lib/kubelet/local-volumes; done; }
 doctor_says() { { on $observer trireme doctor 2>&1 || true; } | grep -F "$1"; }
@@ -131,6 +145,8 @@ step "doctor names the claim without backups" until_true 20 doctor_says "no sche
 step "backups under load" eval 'k annotate pvc db trireme.io/backup-interval=5s && backed_up && first=$least &&
     noon=$(date -u +%FT%T.%NZ) && most=$(transactions db) && next_backup && on h2 trireme volume backups db'
 step "restic alone reads them" eval 'restic dump --no-lock latest /default_db.tar | tar --extract --to-stdout ./db/PG_VERSION | grep -x 15'
+step "a master is killed during a backup, and no part of it counts" eval 'interrupted && until_true 60 last_backup && next_backup &&
+    all_whole && until_true 60 well'
 step "a wrong password is named" eval 'passwords wrong && refused "is not that of the volumes" on h1 trireme volume restore db --force &&
     until_true 40 doctor_says "is not that of the volumes" && passwords "correct horse" && next_backup'
 step "a time before the first backup is refused" refused "first backup is of" on h1 trireme volume restore db --to-time 1h --force
