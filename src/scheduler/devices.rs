@@ -44,7 +44,7 @@ pub(crate) struct Devices {
     is_current: bool,
 }
 
-/// What a pod's claims require of its node.
+/// The constraints that a pod's ResourceClaims put on its node.
 pub(crate) struct Needs<'a> {
     /// The node selectors of the claims that are allocated already.
     pub(crate) selectors: Vec<&'a NodeSelector>,

@@ -98,7 +98,7 @@ pub(super) fn has_witness(nodes: &[Node], limit: Duration, now: Timestamp) -> bo
     nodes.iter().any(|node| has_lasted(since(node, "True"), limit, now))
 }
 
-/// What the state of its node means for a volume that has a backup.
+/// The next step for a volume that has a backup, by the state of its node.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum NodeStep {
     Wait,

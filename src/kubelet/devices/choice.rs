@@ -16,7 +16,7 @@ pub(super) enum Holder {
     Other,
 }
 
-/// What the container `other` is to the container `name` of the same pod.
+/// The relation of the container `other` to the container `name` of the same pod.
 pub(super) fn holder(spec: &PodSpec, name: &str, other: &str) -> Holder {
     let inits = init_containers(spec);
     let place = |name: &str| inits.iter().position(|init| init.name == name).unwrap_or(inits.len());

@@ -63,7 +63,7 @@ pub(super) struct Plugin {
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
-/// What a plugin has listed last.
+/// A plugin's latest list of devices.
 #[derive(Clone)]
 pub(super) struct Offer {
     pub(super) plugin: Arc<Plugin>,

@@ -91,7 +91,7 @@ impl DevicePlugin for Plugin {
     }
 }
 
-/// What outlasts a restart of the kubelet.
+/// The state that outlasts a restart of the kubelet.
 struct Machine {
     dir: NodeDir,
     api: Arc<Api>,
