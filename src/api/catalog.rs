@@ -1,8 +1,8 @@
 //! The catalog of every resource that can be served, built-in or custom. Each built-in resource is declared
 //! by a constant `Row` in `catalog/GROUP.rs`.
 //!
-//! The rows match `api-resources.tsv` (checked by a test) and are in Kubernetes' order of group and version
-//! preference. The API server decides which resources are enabled (`--runtime-config`).
+//! The rows are in Kubernetes' order of group and version preference. The API server decides which resources are
+//! enabled (`--runtime-config`). A kind keeps the storage version that it first had, so that earlier releases read it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -86,10 +86,27 @@ impl Catalog {
         Self::new(builtin.chain(custom).collect())
     }
 
-    /// A copy of this catalog with only the resources that `keep` accepts, e.g. the enabled ones.
+    /// A copy of this catalog with only the resources that `keep` accepts.
     #[must_use]
     pub fn only(&self, keep: impl Fn(&Resource) -> bool) -> Self {
         Self::new(self.resources.iter().filter(|r| keep(r)).cloned().collect())
+    }
+
+    /// A copy of this catalog that serves the resources that `is_enabled` accepts. It also has their storage versions,
+    /// which have no verbs unless they are enabled themselves.
+    #[must_use]
+    pub fn serving(&self, is_enabled: impl Fn(&Resource) -> bool) -> Self {
+        let enabled: Vec<_> = self.iter().filter(|r| is_enabled(r)).collect();
+        let keep = |r: &Arc<Resource>| {
+            if is_enabled(r) {
+                return Some(r.clone());
+            }
+            let is_needed = r.is_stored() && enabled.iter().any(|other| other.storage == r.storage);
+            is_needed.then(|| {
+                Arc::new(Resource { verbs: Verbs::NONE, subresources: Vec::new(), ..Resource::clone(r) })
+            })
+        };
+        Self::new(self.iter().filter_map(keep).collect())
     }
 
     /// The resource at a path.

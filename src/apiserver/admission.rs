@@ -5,11 +5,13 @@
 //! connects. The server's own writes skip admission.
 
 mod certificates;
+pub(crate) mod config;
 mod default_class;
 mod default_toleration_seconds;
 mod deny_service_external_ips;
 mod device_admin_access;
 mod effect;
+mod event_rate_limit;
 mod limit_ranger;
 mod matching;
 mod mutated;
@@ -93,7 +95,7 @@ const fn disabled_by_default(
 }
 
 /// All plugins, in execution order. Policies and webhooks run after them; ResourceQuota is part of the
-/// write's transaction. CertificateRequester, which runs after all mutations, DeviceAdminAccess and RBACEscalation
+/// write's transaction. CertificateRequester, which runs after all mutations, and the plugins of [`MANDATORY`]
 /// are registry logic upstream; here they are plugins because only admission knows the user and other objects.
 /// Effect has no upstream counterpart.
 const PLUGINS: &[Registration] = &[
@@ -109,6 +111,7 @@ const PLUGINS: &[Registration] = &[
         PODS,
         &default_toleration_seconds::DefaultTolerationSeconds,
     ),
+    disabled_by_default("EventRateLimit", &["events"], &event_rate_limit::EventRateLimit),
     enabled_by_default("DefaultStorageClass", CLAIMS, &default_class::STORAGE),
     enabled_by_default(
         "StorageObjectInUseProtection",
@@ -123,6 +126,8 @@ const PLUGINS: &[Registration] = &[
     enabled_by_default("RuntimeClass", PODS, &runtime_class::RuntimeClass),
     enabled_by_default("CertificateApproval", SIGNING_REQUESTS, &certificates::Approval),
     enabled_by_default("CertificateSigning", SIGNING_REQUESTS, &certificates::Signing),
+    enabled_by_default("PodCertificateSigning", &["podcertificaterequests"], &certificates::PodSigning),
+    enabled_by_default("ClusterTrustBundleAttest", &["clustertrustbundles"], &certificates::Attestation),
     enabled_by_default("CertificateSubjectRestriction", SIGNING_REQUESTS, &certificates::SubjectRestriction),
     enabled_by_default(
         "DeviceAdminAccess",
@@ -141,7 +146,7 @@ const PLUGINS: &[Registration] = &[
 ];
 
 /// Plugins that cannot be disabled, because they prevent privilege escalation.
-const MANDATORY: &[&str] = &["DeviceAdminAccess", "RBACEscalation"];
+const MANDATORY: &[&str] = &["DeviceAdminAccess", "PodCertificateSigning", "RBACEscalation"];
 
 /// The names of this server's admission plug-ins, as in `--enable-admission-plugins`.
 #[must_use]

@@ -36,7 +36,7 @@ const METRICS: &str = "metrics.k8s.io";
 /// The APIService to whose Service a request is proxied, if any.
 pub(crate) fn backing_service(server: &Server, info: &RequestInfo) -> Option<Arc<Object>> {
     let (group, version) = if info.is_resource {
-        let built_in = |r: &Arc<Resource>| !r.custom && r.group != METRICS;
+        let built_in = |r: &Arc<Resource>| !r.custom && r.is_served() && r.group != METRICS;
         // The common case returns before the lookup of the APIService.
         if server.catalog().find(&info.group, &info.version, &info.resource).is_some_and(built_in) {
             return None;
@@ -73,7 +73,10 @@ pub(crate) fn aggregated_apis(server: &Server) -> Vec<AggregatedApi> {
 
 /// Whether requests for a group and version are delegated to the Service of their APIService.
 fn is_delegated(server: &Server, group: &str, version: &str, available: bool) -> bool {
-    let built_in = server.catalog().iter().any(|r| r.group == group && r.version == version && !r.custom);
+    let built_in = server
+        .catalog()
+        .iter()
+        .any(|r| r.group == group && r.version == version && !r.custom && r.is_served());
     !built_in || (group == METRICS && available)
 }
 

@@ -120,7 +120,9 @@ async fn catch_panics(chain: Chain, peer: Peer, mut request: Request) -> Respons
 fn is_served(server: &Server, info: &RequestInfo) -> bool {
     let catalog = server.catalog();
     let found = catalog.find(&info.group, &info.version, &info.resource);
-    found.is_some_and(|r| info.subresource.is_empty() || r.subresource(&info.subresource).is_some())
+    found
+        .filter(|r| r.is_served())
+        .is_some_and(|r| info.subresource.is_empty() || r.subresource(&info.subresource).is_some())
 }
 
 /// The text of a panic.

@@ -140,6 +140,9 @@ pub struct Flags {
     /// Admission plugins to disable, even if they are enabled by default.
     #[arg(long, value_delimiter = ',')]
     pub disable_admission_plugins: Vec<String>,
+    /// File with an AdmissionConfiguration, for the plugins PodSecurity and EventRateLimit.
+    #[arg(long)]
+    pub admission_control_config_file: Option<PathBuf>,
     /// CA bundle used to verify the client certificates of front proxies before their request headers are
     /// trusted.
     #[arg(long)]

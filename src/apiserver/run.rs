@@ -1,7 +1,7 @@
 //! The server's lifecycle: connect to the store, fill the caches, bootstrap, serve, and shut down gracefully.
 
 use crate::{
-    aggregator,
+    admission, aggregator,
     audit::{self, Auditor},
     authn::{self, Authenticator},
     authz::{self, Authorizer},
@@ -50,6 +50,9 @@ pub enum Error {
     /// The authorization configuration is invalid.
     #[error("cannot set up authorization")]
     Authorization(#[from] authz::Error),
+    /// The configuration of admission plugins is invalid.
+    #[error("cannot set up admission")]
+    Admission(#[source] FileError),
     /// The audit policy or an audit backend is invalid.
     #[error("cannot set up the audit log")]
     Audit(#[from] audit::Error),
@@ -101,6 +104,7 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     let events = Some(&config.event_servers).filter(|servers| !servers.is_empty());
     let events = events.map(|servers| connect(&config.flags, servers, InProcess::default())).transpose()?;
     let server = Server::new(config, kv, events, stopping)?;
+    admission::config::install(&server).map_err(Error::Admission)?;
     let authenticator = Authenticator::new(server.config(), &server).await?;
     let issuers = authenticator.issuers().clone();
     let authorizer = Authorizer::new(&server).await?;

@@ -62,7 +62,8 @@ impl Server {
             let kv = store::encrypted::wrap(encryption.clone(), kv);
             WatchCache::new(kv, &config.prefix, catalog)
         };
-        let served = Catalog::complete().only(|r| config.serves(&r.group_version(), &r.plural, r.default_on));
+        let served =
+            Catalog::complete().serving(|r| config.serves(&r.group_version(), &r.plural, r.default_on));
         let catalog = Arc::new(served);
         let cache = cached(kv, &catalog);
         let events = events.map(|kv| cached(kv, &Catalog::complete().only(is_event)));

@@ -26,7 +26,8 @@ pub(crate) const NODES: &str = "system:nodes";
 /// The user name of a request without credentials.
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
 
-const NODE_PREFIX: &str = "system:node:";
+/// The start of a node's user name.
+pub(crate) const NODE_PREFIX: &str = "system:node:";
 const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 impl UserInfo {

@@ -25,6 +25,8 @@ pub(crate) enum Cause {
     Expired,
     /// The client lacks a permission.
     Forbidden,
+    /// The API server does not serve the resource.
+    NotServed,
     /// Any other rejection, or an invalid response.
     Rejected,
 }
@@ -43,6 +45,7 @@ impl Cause {
         };
         match status.code {
             403 => Self::Forbidden,
+            404 => Self::NotServed,
             410 => Self::Expired,
             500 => Self::Internal,
             429 | 502..=504 => Self::Outage,

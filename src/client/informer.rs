@@ -60,23 +60,41 @@ struct Progress {
     is_synced: bool,
     /// Whether the last error since the last complete list was 403.
     is_forbidden: bool,
+    /// Whether the API server has answered 403 or 404 since the last complete list.
+    is_refused: bool,
 }
+
+const SYNCED: Progress = Progress { is_synced: true, is_forbidden: false, is_refused: false };
 
 /// Whether an informer of any kind has received its initial list.
 #[derive(Clone)]
-pub struct SyncState(watch::Receiver<Progress>);
+pub struct SyncState {
+    progress: watch::Receiver<Progress>,
+    is_optional: bool,
+}
 
 impl SyncState {
+    /// For a kind that an API server may lack or have turned off: a refused list counts as an empty one. The informer
+    /// keeps trying.
+    #[must_use]
+    pub fn optional(self) -> Self {
+        Self { is_optional: true, ..self }
+    }
+
+    fn is_done(&self, progress: &Progress) -> bool {
+        progress.is_synced || (self.is_optional && progress.is_refused)
+    }
+
     /// Waits until the informer has synced.
     pub async fn wait(&self) {
         // The sender is dropped only with the informer's task, at shutdown.
-        let _ = self.0.clone().wait_for(|progress| progress.is_synced).await;
+        let _ = self.progress.clone().wait_for(|progress| self.is_done(progress)).await;
     }
 
     /// Whether the informer has synced.
     #[must_use]
     pub fn is_synced(&self) -> bool {
-        self.0.borrow().is_synced
+        self.is_done(&self.progress.borrow())
     }
 }
 
@@ -121,8 +139,7 @@ impl<K> Informer<K> {
         for object in objects {
             store.put(Arc::new(object));
         }
-        let synced = Progress { is_synced: true, is_forbidden: false };
-        Self { objects: store, synced: SyncState(watch::channel(synced).1) }
+        Self { objects: store, synced: SyncState { progress: watch::channel(SYNCED).1, is_optional: false } }
     }
 
     /// Waits until the first complete list has arrived.
@@ -139,7 +156,7 @@ impl<K> Informer<K> {
     /// Whether the last error since the last complete list was a missing permission, and not an outage.
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
-        self.synced.0.borrow().is_forbidden
+        self.synced.progress.borrow().is_forbidden
     }
 
     /// The object of this name; `namespace` is empty for cluster-scoped kinds.
@@ -209,15 +226,18 @@ fn spawn_watch(
             match event {
                 Ok(event) => {
                     if handle(event) {
-                        progress.send_replace(Progress { is_synced: true, is_forbidden: false });
+                        progress.send_replace(SYNCED);
                         warned = None;
                     }
                 }
                 Err(error) => {
                     let (cause, error) = (Cause::of(&error), describe_error(error));
-                    progress.send_modify(|progress| progress.is_forbidden = cause == Cause::Forbidden);
+                    progress.send_modify(|progress| {
+                        progress.is_forbidden = cause == Cause::Forbidden;
+                        progress.is_refused |= matches!(cause, Cause::Forbidden | Cause::NotServed);
+                    });
                     // The connection logs outages, and kube-rs logs missing permissions.
-                    if matches!(cause, Cause::Internal | Cause::Rejected)
+                    if matches!(cause, Cause::Internal | Cause::NotServed | Cause::Rejected)
                         && warned.replace(cause) != Some(cause)
                     {
                         tracing::warn!(%kind, error, "cannot list or watch, trying again");
@@ -228,7 +248,7 @@ fn spawn_watch(
             }
         }
     });
-    SyncState(synced)
+    SyncState { progress: synced, is_optional: false }
 }
 
 /// The resourceVersions of undecodable objects, so that each version is logged only once.

@@ -6,6 +6,7 @@ use k8s_openapi::api::{
     resource, scheduling, storage,
 };
 use kube::api::{DynamicObject, PartialObjectMeta};
+use meta::kinds;
 
 /// A type that an informer can cache.
 pub trait Decode: Sized {
@@ -63,6 +64,10 @@ decoders! {
     storage::v1::StorageClass,
     storage::v1::VolumeAttachment,
     storage::v1::VolumeAttributesClass,
+    kinds::ClusterTrustBundle,
+    kinds::DeviceTaintRule,
+    kinds::PodCertificateRequest,
+    kinds::StorageVersionMigration,
     PartialObjectMeta<DynamicObject>,
 }
 

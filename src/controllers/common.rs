@@ -2,10 +2,12 @@
 
 pub(crate) mod ages;
 pub(crate) mod backoff;
+pub(crate) mod conditions;
 pub(crate) mod history;
 pub(crate) mod intern;
 pub(crate) mod losses;
 pub(crate) mod ownership;
+pub(crate) mod pod_status;
 pub(crate) mod pods;
 pub(crate) mod rank;
 pub(crate) mod select;

@@ -12,11 +12,13 @@
 
 mod common;
 mod device_claims;
+mod device_taints;
 mod error;
 mod flags;
 mod framework;
 mod gc;
 mod identity;
+mod migration;
 mod namespace;
 mod network;
 mod node;

@@ -4,7 +4,6 @@ pub(crate) mod eviction;
 pub(crate) mod fencing;
 pub(crate) mod ipam;
 pub(crate) mod lifecycle;
-mod pod_status;
 pub(crate) mod podgc;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};

@@ -19,7 +19,8 @@ use k8s_openapi::api::{
     resource::v1::ResourceClaim,
     storage::v1::{CSIDriver, VolumeAttachment},
 };
-use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
+use meta::kinds::{ClusterTrustBundle, PodCertificateRequest, PodCertificateRequestSpec};
 use serde_json::Value;
 
 use crate::{
@@ -51,6 +52,12 @@ pub trait Cluster: Send + Sync + 'static {
     fn services(&self) -> Vec<Arc<Service>>;
     /// A service account token bound to the pod. It is cached and renewed well before it expires.
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String>;
+    /// Lists ClusterTrustBundles.
+    async fn trust_bundles(&self, query: &ListParams) -> Result<Vec<ClusterTrustBundle>>;
+    /// Creates a PodCertificateRequest, with the UID of the pod's service account. Returns its name.
+    async fn request_certificate(&self, pod: &Pod, spec: PodCertificateRequestSpec) -> Result<String>;
+    /// Gets one of the pod's PodCertificateRequests; `None` if it does not exist.
+    async fn certificate_request(&self, pod: &Pod, name: &str) -> Result<Option<PodCertificateRequest>>;
     /// Gets the pod of this name by a linearizable read; `None` if it does not exist or belongs to another node.
     async fn current(&self, pod: &Pod) -> Result<Option<Pod>>;
     /// Patches the pod's status and returns the updated pod; `None` if the pod no longer exists.
@@ -162,6 +169,41 @@ impl Cluster for ApiCluster {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.kube.clone(), namespace(pod));
         let ask = secrets::token(&self.kube, accounts.resource_url(), account, &request);
         self.tokens.get((uid(pod).to_owned(), audience.map(str::to_owned), seconds), ask).await
+    }
+
+    async fn trust_bundles(&self, query: &ListParams) -> Result<Vec<ClusterTrustBundle>> {
+        let list = Api::<ClusterTrustBundle>::all(self.kube.clone()).list(query).await;
+        Ok(list.map_err(Error::api("list clustertrustbundles"))?.items)
+    }
+
+    async fn request_certificate(&self, pod: &Pod, mut spec: PodCertificateRequestSpec) -> Result<String> {
+        let (accounts, account) = (
+            Api::<ServiceAccount>::namespaced(self.kube.clone(), namespace(pod)),
+            &spec.service_account_name,
+        );
+        let account = accounts
+            .get_metadata(account)
+            .await
+            .map_err(Error::api(format!("get serviceaccount {account}")))?;
+        spec.service_account_uid = account.metadata.uid.unwrap_or_default();
+        let metadata = ObjectMeta { generate_name: Some("req-".into()), ..ObjectMeta::default() };
+        let (api, request) = (
+            Api::namespaced(self.kube.clone(), namespace(pod)),
+            PodCertificateRequest { metadata, spec, status: None },
+        );
+        let created = api.create(&PostParams::default(), &request).await;
+        Ok(created.map_err(Error::api("create a podcertificaterequest"))?.metadata.name.unwrap_or_default())
+    }
+
+    /// A list, because the node authorizer answers a get with 403 both for a new request and for a deleted one.
+    async fn certificate_request(&self, pod: &Pod, name: &str) -> Result<Option<PodCertificateRequest>> {
+        let fields = format!(
+            "metadata.name={name},spec.nodeName={}",
+            spec(pod).node_name.as_deref().unwrap_or_default()
+        );
+        let api = Api::<PodCertificateRequest>::namespaced(self.kube.clone(), namespace(pod));
+        let list = api.list(&ListParams::default().fields(&fields)).await;
+        Ok(list.map_err(Error::api(format!("get podcertificaterequest {name}")))?.items.pop())
     }
 
     async fn current(&self, pod: &Pod) -> Result<Option<Pod>> {

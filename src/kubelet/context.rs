@@ -17,6 +17,7 @@ use crate::{
     podspec::resources::List,
     pulls::Pulls,
     runtime::{Runtime, samples::Samples},
+    volume::Certificates,
 };
 
 /// The facts about the node that pod statuses and the downward API include.
@@ -40,6 +41,8 @@ pub struct Context {
     pub csi: Arc<Csi>,
     /// The device plugins and DRA drivers, and the devices of pods.
     pub devices: Devices,
+    /// The keys and certificates of pods.
+    pub certificates: Certificates,
     /// Sends events to the API server.
     pub recorder: Recorder,
     /// The machine's cgroup hierarchies.

@@ -19,9 +19,9 @@ mod plugins;
 pub mod proto;
 mod records;
 
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceHealth, ResourceStatus};
 
 use crate::{cluster::Cluster, error::Result, plugins::Handler};
 use assignments::Assignments;
@@ -81,6 +81,27 @@ impl Devices {
         }
         all.extend(self.claims.edits(pod, container));
         Ok(all)
+    }
+
+    /// Adds the health of their plugins' devices to the statuses of a pod's containers.
+    pub(crate) fn add_health(&self, pod: &str, status: &mut PodStatus) {
+        let of_resource = |(name, ids): (String, BTreeSet<String>)| {
+            let offer = self.plugins.offer(&name).filter(|offer| offer.is_connected);
+            let health = |id: String| {
+                let listed = offer.as_ref().map(|offer| offer.healthy().any(|healthy| *healthy == id));
+                let health =
+                    listed.map_or("Unknown", |is_healthy| if is_healthy { "Healthy" } else { "Unhealthy" });
+                ResourceHealth { health: Some(health.into()), resource_id: id }
+            };
+            ResourceStatus { resources: Some(ids.into_iter().map(health).collect()), name }
+        };
+        for container in
+            status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten()
+        {
+            let all: Vec<_> =
+                self.assignments.of(pod, &container.name).into_iter().map(of_resource).collect();
+            container.allocated_resources_status = (!all.is_empty()).then_some(all);
+        }
     }
 
     /// Takes back the devices of a pod whose containers have stopped.

@@ -237,6 +237,7 @@ fn context(
     let capacity = node::machine::capacity(config);
     let cgroups = Cgroups::detect(&config.cgroups).with_pod_limits(config.pod_pids_limit, config.cpu_quota);
     Context {
+        certificates: Default::default(),
         runtime,
         cluster: Arc::new(ApiCluster::new(client.kube(), services, drivers)),
         csi: csi::Csi::new(&config.root, csi::CALL_TIMEOUT),

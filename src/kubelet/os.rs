@@ -4,6 +4,7 @@ pub mod atomic_file;
 pub(crate) mod blocking;
 pub(crate) mod cgroup;
 pub(crate) mod cpus;
+pub(crate) mod huge_pages;
 pub(crate) mod process;
 pub(crate) mod socket;
 pub(crate) mod systemd;

@@ -67,3 +67,42 @@ pub(crate) fn container_hash(container: &Container) -> String {
     let digest = Sha256::digest(format!("{}\0{image}", container.name));
     hex::encode(&digest[..4])
 }
+
+#[cfg(test)]
+mod tests {
+    use api::{Catalog, Object, schema::types::Shape};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A value of this shape in which every field is set.
+    fn full(shape: &Shape) -> Value {
+        match shape.target().and_then(|of| of.underlying.as_ref()).unwrap_or(shape) {
+            Shape::String("date-time") => json!("2026-01-01T00:00:00Z"),
+            Shape::String(_) => json!("1"),
+            Shape::Integer(_) | Shape::Number => json!(1),
+            Shape::Boolean => json!(true),
+            Shape::Any | Shape::Object => json!({}),
+            Shape::List(item) => json!([full(item)]),
+            Shape::Map(value) => json!({"key": full(value)}),
+            shape => {
+                shape.target().unwrap().fields.iter().map(|field| (field.name, full(&field.shape))).collect()
+            }
+        }
+    }
+
+    /// Controllers copy templates through these types, which are older than the API: see `meta::kinds`.
+    #[test]
+    fn the_typed_spec_has_every_field_that_the_api_server_keeps() {
+        let resource = Catalog::builtin().stored("", "podtemplates").unwrap().clone();
+        let template = resource.schema.as_ref().unwrap().definition().unwrap().field("template").unwrap();
+        let mut object = Object::try_from(json!({"template": full(&template.shape)})).unwrap();
+        strategy::prepare_create(&resource, &mut object);
+        let kept = object.get("template.spec").unwrap();
+        assert!(
+            kept["workloadRef"].is_object()
+                && kept["volumes"][0]["projected"]["sources"][0]["podCertificate"].is_object()
+        );
+        assert_eq!(json!(serde_json::from_value::<PodSpec>(kept.clone()).unwrap()), *kept);
+    }
+}

@@ -11,6 +11,7 @@ mod metrics;
 pub(crate) mod pod_resources;
 mod stats;
 mod stream;
+mod system_logs;
 mod usage;
 
 use std::{
@@ -133,6 +134,11 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/exec/{namespace}/{pod}/{container}", any(stream::exec))
         .route("/attach/{namespace}/{pod}/{container}", any(stream::attach))
         .route("/portForward/{namespace}/{pod}", any(stream::port_forward));
+    if app.context.config.server.system_logs {
+        debugging = ["/logs", "/logs/", "/logs/{*path}"]
+            .into_iter()
+            .fold(debugging, |all, path| all.route(path, get(system_logs::serve)));
+    }
     if app.context.config.server.debugging_handlers {
         debugging = debugging.route("/configz", get(configz));
     } else {

@@ -7,6 +7,7 @@
 
 mod atomic;
 mod bind;
+mod certificates;
 mod claim;
 mod command;
 mod csi;
@@ -28,6 +29,7 @@ mod setup;
 mod sharing;
 pub(crate) mod subpath;
 mod tree;
+mod trust;
 mod users;
 
 use std::{
@@ -48,6 +50,7 @@ use crate::{
     os::blocking,
     podspec::{image_volume, spec, uid},
 };
+pub(crate) use certificates::Certificates;
 use claim::Reference;
 use files::{PRIVATE, make_dir};
 pub(crate) use files::{chmod, make_private_dir, make_well_known_dirs};
@@ -193,7 +196,7 @@ fn set_up_one<'a>(
 
 fn empty_dir(setup: &Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.empty_dir.clone().unwrap_or_default();
-    let in_memory = source.medium.as_deref() == Some("Memory");
+    let in_memory = source.medium.as_ref().is_some_and(|medium| !medium.is_empty());
     // The mount table is checked first, because a container may have mounted a network file system on the directory.
     if setup.has_run() && (is_mounted(&setup.directory) || (!in_memory && setup.directory.exists())) {
         return Ok(setup.mounted(false));
@@ -205,6 +208,9 @@ fn empty_dir(setup: &Setup<'_>) -> Result<Mounted> {
             memory::tmpfs(&setup.directory, size)?;
         }
         "" => chmod(&setup.directory, 0o777)?,
+        huge if huge.split('-').next() == Some("HugePages") => {
+            memory::hugetlbfs(&setup.directory, huge, &spec(setup.pod))?
+        }
         other => return Err(Error::Volume(format!("unknown storage medium \"{other}\""))),
     }
     ownership::apply(&setup.directory, ownership::group(setup.pod), GroupAccess::Write)?;
@@ -241,7 +247,7 @@ async fn inline_nfs(setup: Setup<'_>) -> Result<Mounted> {
 pub(crate) fn empty_dir_usage(context: &Context, pod: &Pod) -> BTreeMap<String, (u64, u64)> {
     let base = context.config.pod_dir(uid(pod)).join("volumes").join(PLUGINS[0].plugin);
     let on_disk = |volume: &&Volume| {
-        volume.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref() != Some("Memory"))
+        volume.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_ref().is_none_or(String::is_empty))
     };
     let spec = spec(pod);
     let volumes = spec.volumes.iter().flatten().filter(on_disk);
@@ -293,6 +299,7 @@ pub(crate) fn pods(context: &Context) -> Vec<String> {
 /// # Errors
 /// When a driver fails, a mount is still in use, or a directory cannot be removed.
 pub(crate) async fn tear_down(context: &Arc<Context>, uid: &str) -> Result<()> {
+    context.certificates.forget(uid);
     // subPath mounts would keep their volumes busy.
     in_pod_dir(context, uid, |folder| mountpoints::unmount(&folder.join("volume-subpaths"))).await?;
     context.csi.unmount(uid).await?;

@@ -7,6 +7,7 @@ pub mod condition;
 pub mod epoch;
 pub mod field;
 pub mod group;
+pub mod kinds;
 pub mod name;
 pub mod object;
 pub mod quantity;

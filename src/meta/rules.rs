@@ -2,6 +2,7 @@
 
 pub mod cron;
 pub mod device_claims;
+pub mod device_taints;
 pub mod fencing;
 pub mod load_balancer;
 pub mod local_volume;

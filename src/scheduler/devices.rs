@@ -1,4 +1,4 @@
-//! Cache of ResourceClaims, DeviceClasses and ResourceSlices, with the allocations that informers do not show yet.
+//! Cache of the objects of dynamic resource allocation, with the allocations that informers do not show yet.
 //!
 //! Invariants:
 //! - A device is allocated to at most one claim, apart from admin access.
@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+use meta::kinds::DeviceTaintRule;
 use meta::rules::device_claims::{
     self, DeviceId, MAX_CONSUMERS, Named, allocation, consumers, is_reserved_for,
 };
@@ -39,6 +40,7 @@ pub(crate) struct Devices {
     claims: BTreeMap<ClaimKey, Arc<ResourceClaim>>,
     pub(crate) classes: BTreeMap<String, Arc<DeviceClass>>,
     pub(crate) slices: BTreeMap<String, Arc<ResourceSlice>>,
+    pub(crate) taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     promises: BTreeMap<ClaimKey, Promise>,
     /// Whether the cache has all allocations from before this leader's term.
     is_current: bool,
@@ -113,8 +115,7 @@ impl Devices {
                 None => return Err("the scheduler is still reading the ResourceClaims".into()),
             }
         }
-        let allocator =
-            (!open.is_empty()).then(|| Allocator::new(&open, &self.classes, &self.slices, self.taken()));
+        let allocator = (!open.is_empty()).then(|| Allocator::new(&open, self));
         Ok(Needs { selectors, allocator: allocator.transpose()? })
     }
 

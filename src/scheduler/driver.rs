@@ -159,11 +159,12 @@ impl Driver {
     }
 
     fn start_device_informers(&self, kube: &kube::Client, tasks: &mut JoinSet<()>) {
-        let [claims, slices, classes] = [(); 3].map(|()| self.clone());
+        let [claims, slices, classes, rules] = [(); 4].map(|()| self.clone());
         *self.0.device_informers.lock() = vec![
             inform_all(kube, tasks, move |c| claims.change(|state, now| state.resource_claim(&c, now))),
             inform_all(kube, tasks, move |c| slices.change(|state, now| state.slice(&c, now))),
             inform_all(kube, tasks, move |c| classes.change(|state, now| state.device_class(&c, now))),
+            inform_all(kube, tasks, move |c| rules.change(|state, now| state.taint_rule(&c, now))).optional(),
         ];
     }
 

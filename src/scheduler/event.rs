@@ -27,7 +27,7 @@ pub enum Event {
     Volumes,
     /// This ResourceClaim was added, updated or deleted.
     ResourceClaim(ClaimKey),
-    /// Devices were freed, or a ResourceSlice or DeviceClass was added, updated or deleted.
+    /// Devices were freed, or a ResourceSlice, DeviceClass or DeviceTaintRule was added, updated or deleted.
     Devices,
     /// A namespace's labels, a Service or a PodDisruptionBudget changed.
     Other,

@@ -15,6 +15,7 @@ use super::{
         workload,
     },
 };
+use api::meta::condition::holds;
 use api::{
     Object,
     meta::{
@@ -173,10 +174,11 @@ fn validate_change(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid(&Path::new("spec").child("completions"), after, why));
     }
     let mut template = old.map_at("spec.template").cloned().unwrap_or_default();
-    // The scheduling directives of a suspended Job that has not started may change, for example by a queue
-    // controller.
-    if old.bool_at("spec.suspend") && old.get("status.startTime").is_none_or(Value::is_null) {
+    // A queue controller, for example, changes these while the Job is suspended and has no pods.
+    let is_idle = holds(old, "Suspended") && old.i64_at("status.active").unwrap_or(0) == 0;
+    if old.bool_at("spec.suspend") && (is_idle || old.get("status.startTime").is_none_or(Value::is_null)) {
         copy_scheduling_directives(&mut template, new);
+        copy_resources(&mut template, new);
     }
     let now = new.get("spec.template");
     if !same(now, Some(&Value::Object(template))) {
@@ -185,6 +187,28 @@ fn validate_change(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
             now.cloned(),
             "field is immutable",
         ));
+    }
+}
+
+/// Copies the containers' requests and limits from `new` into the template.
+fn copy_resources(template: &mut Json, new: &Object) {
+    for list in ["containers", "initContainers"] {
+        let own = template
+            .get_mut("spec")
+            .and_then(|spec| spec.get_mut(list)?.as_array_mut())
+            .into_iter()
+            .flatten();
+        for (container, wanted) in own.zip(new.list_at(&format!("spec.template.spec.{list}"))) {
+            let Some(resources) = container.get_mut("resources").and_then(Value::as_object_mut) else {
+                continue;
+            };
+            for field in ["requests", "limits"] {
+                resources.remove(field);
+                resources.extend(
+                    wanted["resources"].get(field).map(|amounts| (field.to_owned(), amounts.clone())),
+                );
+            }
+        }
     }
 }
 

@@ -4,9 +4,10 @@
 mod admission;
 mod auth;
 mod autoscaling;
-mod certificates;
+pub(super) mod certificates;
 mod claim_status;
 mod core;
+mod device_taints;
 mod devices;
 pub(super) mod events;
 mod expressions;
@@ -14,13 +15,16 @@ mod extension;
 mod flow;
 mod leases_and_runtimes;
 mod limits;
+mod migrations;
 mod network;
 mod nodes;
+pub(super) mod pod_certificates;
 mod policy;
 mod slices;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod trust_bundles;
 mod volumes;
 
 pub use {certificates::set_condition_times, policy::check_deletion};
@@ -38,16 +42,20 @@ const FILES: &[&[Kind]] = &[
     auth::KINDS,
     autoscaling::KINDS,
     certificates::KINDS,
+    device_taints::KINDS,
     devices::KINDS,
     events::KINDS,
     extension::KINDS,
     flow::KINDS,
     network::KINDS,
     leases_and_runtimes::KINDS,
+    migrations::KINDS,
     nodes::KINDS,
+    pod_certificates::KINDS,
     policy::KINDS,
     slices::KINDS,
     storage::KINDS,
+    trust_bundles::KINDS,
 ];
 
 /// The declarative strategy of a kind, or `PLAIN` if it has none.

@@ -35,6 +35,7 @@ mod workload;
 
 use api::{Object, Resource, meta::field::FieldError};
 pub use formats::parse_address;
+pub use gates::dropped_field_warnings;
 pub use interface::{Requester, Strategy};
 pub use kinds::{check_deletion, set_condition_times};
 pub use semantics::{

@@ -180,7 +180,7 @@ impl Strategy for Service {
     }
 
     fn check_name(&self, name: &str) -> Vec<String> {
-        name::dns1035_label(name)
+        name::dns1123_label(name)
     }
 }
 

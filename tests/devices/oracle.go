@@ -96,7 +96,7 @@ func text(value any) string {
 
 // allocate asks Kubernetes' allocator. It gives up with an error where a request for all devices breaks a constraint.
 func (o *oracle) allocate(offered []*resource.ResourceSlice, taken sets.Set[structured.DeviceID], claims []*resource.ResourceClaim) ([]resource.AllocationResult, error) {
-	features := structured.Features{AdminAccess: true, PrioritizedList: true}
+	features := structured.Features{AdminAccess: true, PrioritizedList: true, DeviceTaints: true}
 	allocator := must(structured.NewAllocator(o.ctx, features, structured.AllocatedState{AllocatedDevices: taken}, o, offered, o.cache))
 	return allocator.Allocate(o.ctx, o.node, claims)
 }

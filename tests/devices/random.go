@@ -39,7 +39,12 @@ func (g generator) device(index int) resource.Device {
 		attributes["bus.example.com/id"] = resource.DeviceAttribute{StringValue: new(pick(g, "x", "y"))}
 	}
 	capacity := map[resource.QualifiedName]resource.DeviceCapacity{"memory": {Value: quantity.MustParse(pick(g, "1Gi", "2048Mi", "3G"))}}
-	return resource.Device{Name: fmt.Sprint("d", index), Attributes: attributes, Capacity: capacity}
+	device := resource.Device{Name: fmt.Sprint("d", index), Attributes: attributes, Capacity: capacity}
+	if g.IntN(6) == 0 {
+		effect := pick(g, resource.DeviceTaintEffectNoSchedule, resource.DeviceTaintEffectNone)
+		device.Taints = []resource.DeviceTaint{{Key: pick(g, "hot", "old"), Value: pick(g, "", "very"), Effect: effect}}
+	}
+	return device
 }
 
 // slices returns pools of one slice each, which reach the node in different ways or not at all. The devices are d0, d1 and so on.
@@ -74,6 +79,9 @@ func (g generator) subrequest(name string) resource.DeviceSubRequest {
 	for range g.IntN(3) {
 		one.Selectors = append(one.Selectors, resource.DeviceSelector{CEL: &resource.CELDeviceSelector{Expression: pick(g, selectors...)}})
 	}
+	one.Tolerations = pick(g, nil, nil,
+		[]resource.DeviceToleration{{Key: "hot", Operator: resource.DeviceTolerationOpEqual, Value: "very"}},
+		[]resource.DeviceToleration{{Key: "old", Operator: resource.DeviceTolerationOpExists}})
 	return one
 }
 
@@ -84,7 +92,8 @@ func (g generator) claim(name string) *resource.ResourceClaim {
 		request := resource.DeviceRequest{Name: fmt.Sprint("r", index)}
 		if one := g.subrequest("first"); g.IntN(3) > 0 {
 			request.Exactly = &resource.ExactDeviceRequest{
-				DeviceClassName: oracleName, AllocationMode: one.AllocationMode, Count: one.Count, Selectors: one.Selectors}
+				DeviceClassName: oracleName, AllocationMode: one.AllocationMode, Count: one.Count, Selectors: one.Selectors,
+				Tolerations: one.Tolerations}
 		} else {
 			request.FirstAvailable = []resource.DeviceSubRequest{one, g.subrequest("second")}
 			names = append(names, request.Name+"/first")

@@ -35,6 +35,15 @@ k() { # kubectl on the observer
     on $observer kubectl "$@"
 }
 
+apply() { { echo ---; cat; } | k apply -f -; } # kubectl would take a first brace for JSON
+
+pod_says() { k describe pod "$1" | grep -F "$2"; } # pod_says POD TEXT
+
+manual() { # manual PAGE NUMBER [LANGUAGE]: that code block of a page in docs, counting only YAML by default
+    awk -v n="$2" -v fence="\`\`\`${3:-yaml}" '$1 == fence { on = ++count == n; indent = index($0, "`"); next }
+        /^ *```/ { on = 0 } on { print substr($0, indent) }' "$repository/docs/$1.md"
+}
+
 master_nodes() { # master_nodes HOST…: these are the Nodes with the control plane's label, and they are Ready
     [ "$(k get nodes --selector $control_plane --no-headers | awk '{ printf "%s %s ", $1, $2 }')" = "$(printf '%s Ready ' "$@")" ]
 }

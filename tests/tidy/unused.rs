@@ -14,7 +14,6 @@ const UNIFY: &str = "unify";
 
 /// Dependencies that are needed although no source file names them: crate, dependency and reason.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("api", "k8s-pb", "the schema generator reads its source text"),
     ("cri", "prost", "the generated gRPC code uses it"),
     ("cri", "tonic-prost", "the generated gRPC code uses it"),
 ];

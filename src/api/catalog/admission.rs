@@ -8,18 +8,21 @@ const MUTATING: Row = Row::new("MutatingAdmissionPolicy", "mutatingadmissionpoli
     .cluster_scoped()
     .in_api_extensions()
     .columns(columns::MUTATING_POLICIES)
-    .disabled_by_default();
+    .stored_as(GROUP, "v1beta1");
 const MUTATING_BINDINGS: Row = Row::new("MutatingAdmissionPolicyBinding", "mutatingadmissionpolicybindings")
     .cluster_scoped()
     .in_api_extensions()
     .columns(columns::POLICY_BINDINGS)
-    .disabled_by_default();
+    .stored_as(GROUP, "v1beta1");
+const EARLY: &[Row] = &[MUTATING.disabled_by_default(), MUTATING_BINDINGS.disabled_by_default()];
 
 pub(super) const GROUPS: &[GroupRows] = &[
     GroupRows {
         group: GROUP,
         version: "v1",
         rows: &[
+            MUTATING,
+            MUTATING_BINDINGS,
             Row::new("MutatingWebhookConfiguration", "mutatingwebhookconfigurations")
                 .cluster_scoped()
                 .in_api_extensions()
@@ -39,10 +42,6 @@ pub(super) const GROUPS: &[GroupRows] = &[
                 .columns(columns::WEBHOOKS),
         ],
     },
-    GroupRows { group: GROUP, version: "v1beta1", rows: &[MUTATING, MUTATING_BINDINGS] },
-    GroupRows {
-        group: GROUP,
-        version: "v1alpha1",
-        rows: &[MUTATING.stored_as(GROUP, "v1beta1"), MUTATING_BINDINGS.stored_as(GROUP, "v1beta1")],
-    },
+    GroupRows { group: GROUP, version: "v1beta1", rows: EARLY },
+    GroupRows { group: GROUP, version: "v1alpha1", rows: EARLY },
 ];

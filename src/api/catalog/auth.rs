@@ -29,34 +29,36 @@ pub(super) const REVIEWS: &[GroupRows] = &[
     },
 ];
 
-const BUNDLES: Row =
-    Row::new("ClusterTrustBundle", "clustertrustbundles").cluster_scoped().disabled_by_default();
+const GROUP: &str = "certificates.k8s.io";
+const BUNDLES: Row = Row::new("ClusterTrustBundle", "clustertrustbundles")
+    .cluster_scoped()
+    .stored_as(GROUP, "v1beta1")
+    .columns(cluster::TRUST_BUNDLES);
+const POD_REQUESTS: Row = Row::new("PodCertificateRequest", "podcertificaterequests")
+    .subresources(&[STATUS])
+    .stored_as(GROUP, "v1beta1")
+    .columns(cluster::POD_CERTIFICATE_REQUESTS);
 
 pub(super) const CERTIFICATES: &[GroupRows] = &[
     GroupRows {
-        group: "certificates.k8s.io",
+        group: GROUP,
         version: "v1",
-        rows: &[Row::new("CertificateSigningRequest", "certificatesigningrequests")
-            .short_names(&["csr"])
-            .cluster_scoped()
-            .subresources(&[SubresourceRow::own("approval"), STATUS])
-            .columns(cluster::SIGNING_REQUESTS)],
-    },
-    GroupRows {
-        group: "certificates.k8s.io",
-        version: "v1beta1",
         rows: &[
+            Row::new("CertificateSigningRequest", "certificatesigningrequests")
+                .short_names(&["csr"])
+                .cluster_scoped()
+                .subresources(&[SubresourceRow::own("approval"), STATUS])
+                .columns(cluster::SIGNING_REQUESTS),
             BUNDLES,
-            Row::new("PodCertificateRequest", "podcertificaterequests")
-                .subresources(&[STATUS])
-                .disabled_by_default(),
+            POD_REQUESTS,
         ],
     },
     GroupRows {
-        group: "certificates.k8s.io",
-        version: "v1alpha1",
-        rows: &[BUNDLES.stored_as("certificates.k8s.io", "v1beta1")],
+        group: GROUP,
+        version: "v1beta1",
+        rows: &[BUNDLES.disabled_by_default(), POD_REQUESTS.disabled_by_default()],
     },
+    GroupRows { group: GROUP, version: "v1alpha1", rows: &[BUNDLES.disabled_by_default()] },
 ];
 
 pub(super) const POLICY: &[GroupRows] = &[GroupRows {

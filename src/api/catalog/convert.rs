@@ -37,6 +37,10 @@ pub fn convert(object: &Object, from: &GroupVersionKind, to: &GroupVersionKind) 
         ("events.k8s.io", "v1", "", "v1", "Event") => rename(&mut out, |(core, event)| (*event, *core)),
         ("autoscaling", "v2", "autoscaling", "v1", "HorizontalPodAutoscaler") => autoscaler::to_v1(&mut out),
         ("autoscaling", "v1", "autoscaling", "v2", "HorizontalPodAutoscaler") => autoscaler::to_v2(&mut out),
+        (_, "v1beta1", _, "v1", "PodCertificateRequest") => {
+            out.remove("spec.pkixPublicKey");
+            out.remove("spec.proofOfPossession");
+        }
         (a, _, b, _, _) if a == b => {}
         _ => return Err(no_conversion(from, to)),
     }

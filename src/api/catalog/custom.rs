@@ -19,9 +19,9 @@ impl SharedByVersions {
 }
 
 impl Resource {
-    /// Whether the version is served. A custom resource's storage version may not be.
+    /// Whether the version is served. A storage version may not be.
     pub fn is_served(&self) -> bool {
-        !self.custom || self.verbs != Verbs::NONE
+        self.verbs != Verbs::NONE
     }
 
     /// The webhook that converts objects between versions, as in the definition.

@@ -44,12 +44,13 @@ pub(super) const GROUPS: &[GroupRows] = &[
 
 const READ: Verbs = Verbs::GET.or(Verbs::LIST);
 
+const USAGE: &[Row] = &[
+    Row::new("NodeMetrics", "nodes").cluster_scoped().verbs(READ).columns(nodes::USAGE),
+    Row::new("PodMetrics", "pods").verbs(READ).columns(nodes::USAGE),
+];
+
 /// The group metrics.k8s.io, as metrics-server serves it. Computed from kubelet statistics, never stored.
-pub(super) const METRICS: &[GroupRows] = &[GroupRows {
-    group: "metrics.k8s.io",
-    version: "v1beta1",
-    rows: &[
-        Row::new("NodeMetrics", "nodes").cluster_scoped().verbs(READ).columns(nodes::USAGE),
-        Row::new("PodMetrics", "pods").verbs(READ).columns(nodes::USAGE),
-    ],
-}];
+pub(super) const METRICS: &[GroupRows] = &[
+    GroupRows { group: "metrics.k8s.io", version: "v1", rows: USAGE },
+    GroupRows { group: "metrics.k8s.io", version: "v1beta1", rows: USAGE },
+];

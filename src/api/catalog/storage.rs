@@ -7,6 +7,11 @@ const ATTRIBUTES: Row = Row::new("VolumeAttributesClass", "volumeattributesclass
     .short_names(&["vac"])
     .cluster_scoped()
     .columns(columns::VOLUME_ATTRIBUTES_CLASSES);
+const MIGRATIONS: Row = Row::new("StorageVersionMigration", "storageversionmigrations")
+    .cluster_scoped()
+    .subresources(&[STATUS])
+    .stored_as("storagemigration.k8s.io", "v1beta1")
+    .columns(columns::MIGRATIONS);
 
 pub(super) const GROUPS: &[GroupRows] = &[
     GroupRows {
@@ -32,13 +37,11 @@ pub(super) const GROUPS: &[GroupRows] = &[
         version: "v1beta1",
         rows: &[ATTRIBUTES.stored_as("storage.k8s.io", "v1").disabled_by_default()],
     },
+    GroupRows { group: "storagemigration.k8s.io", version: "v1", rows: &[MIGRATIONS] },
     GroupRows {
         group: "storagemigration.k8s.io",
         version: "v1beta1",
-        rows: &[Row::new("StorageVersionMigration", "storageversionmigrations")
-            .cluster_scoped()
-            .subresources(&[STATUS])
-            .disabled_by_default()],
+        rows: &[MIGRATIONS.disabled_by_default()],
     },
 ];
 
@@ -48,6 +51,11 @@ const CLAIMS: Row =
 const TEMPLATES: Row = Row::new("ResourceClaimTemplate", "resourceclaimtemplates");
 const SLICES: Row =
     Row::new("ResourceSlice", "resourceslices").cluster_scoped().columns(columns::DEVICE_SLICES);
+const TAINT_RULES: Row = Row::new("DeviceTaintRule", "devicetaintrules")
+    .cluster_scoped()
+    .subresources(&[STATUS])
+    .stored_as(GROUP, "v1alpha3")
+    .columns(columns::DEVICE_TAINT_RULES);
 const GROUP: &str = "resource.k8s.io";
 
 /// `v1beta1` has a different shape and no conversion, so it is stored under separate prefixes.
@@ -59,12 +67,13 @@ const OLD: [&str; 4] = [
 ];
 
 pub(super) const RESOURCES: &[GroupRows] = &[
-    GroupRows { group: GROUP, version: "v1", rows: &[CLASSES, CLAIMS, TEMPLATES, SLICES] },
+    GroupRows { group: GROUP, version: "v1", rows: &[CLASSES, TAINT_RULES, CLAIMS, TEMPLATES, SLICES] },
     GroupRows {
         group: GROUP,
         version: "v1beta2",
         rows: &[
             CLASSES.stored_as(GROUP, "v1").disabled_by_default(),
+            TAINT_RULES.disabled_by_default(),
             CLAIMS.stored_as(GROUP, "v1").disabled_by_default(),
             TEMPLATES.stored_as(GROUP, "v1").disabled_by_default(),
             SLICES.stored_as(GROUP, "v1").disabled_by_default(),
@@ -80,12 +89,5 @@ pub(super) const RESOURCES: &[GroupRows] = &[
             SLICES.prefix(OLD[3]).disabled_by_default(),
         ],
     },
-    GroupRows {
-        group: GROUP,
-        version: "v1alpha3",
-        rows: &[Row::new("DeviceTaintRule", "devicetaintrules")
-            .cluster_scoped()
-            .subresources(&[STATUS])
-            .disabled_by_default()],
-    },
+    GroupRows { group: GROUP, version: "v1alpha3", rows: &[TAINT_RULES.disabled_by_default()] },
 ];

@@ -3,6 +3,16 @@
 use super::*;
 
 const FACTS: &str = include_str!("../testdata/api-resources.tsv");
+/// The versions and kinds that 1.36 and 1.37 have added.
+const LATER: [&str; 7] = [
+    "v1/ClusterTrustBundle",
+    "v1/DeviceTaintRule",
+    "v1/MutatingAdmissionPolicy",
+    "v1/MutatingAdmissionPolicyBinding",
+    "v1/PodCertificateRequest",
+    "v1/StorageVersionMigration",
+    "v1beta2/DeviceTaintRule",
+];
 
 /// A resource as a line of `api-resources.tsv`.
 fn line(r: &Resource) -> String {
@@ -21,8 +31,11 @@ fn line(r: &Resource) -> String {
 }
 
 #[test]
-fn catalog_is_that_of_a_real_api_server() {
-    let mut ours: Vec<_> = Catalog::builtin().iter().map(|r| line(r)).collect();
+fn catalog_is_that_of_a_real_api_server_with_later_versions() {
+    let catalog = Catalog::builtin();
+    let is_later = |r: &Resource| LATER.contains(&format!("{}/{}", r.version, r.kind).as_str());
+    assert_eq!(catalog.iter().filter(|r| is_later(r)).count(), LATER.len());
+    let mut ours: Vec<_> = catalog.iter().filter(|r| !is_later(r)).map(|r| line(r)).collect();
     let mut theirs: Vec<_> = FACTS.lines().skip(1).map(str::to_owned).collect();
     ours.sort();
     theirs.sort();
@@ -66,6 +79,15 @@ fn resources_that_share_a_prefix_share_their_storage_type() {
 }
 
 #[test]
+fn a_storage_version_is_kept_but_not_served() {
+    let catalog = Catalog::builtin().serving(|r| r.default_on);
+    let stored = catalog.stored("certificates.k8s.io", "clustertrustbundles").unwrap();
+    assert!(stored.version == "v1beta1" && stored.is_stored() && !stored.is_served());
+    assert!(!catalog.group_versions().contains(&("certificates.k8s.io", "v1beta1")));
+    assert!(catalog.stored("coordination.k8s.io", "leasecandidates").is_none());
+}
+
+#[test]
 fn verbs() {
     assert!(Verbs::ALL.has("deletecollection") && !Verbs::SUB.has("list"));
     assert_eq!(Verbs::from_names(["get", "patch", "update", "x"]), Verbs::SUB);
@@ -79,6 +101,8 @@ fn metrics_are_added_to_a_real_servers_resources() {
     assert_eq!(
         added,
         [
+            "metrics.k8s.io\tv1\tnodes\tNodeMetrics\tfalse\tget,list\t",
+            "metrics.k8s.io\tv1\tpods\tPodMetrics\ttrue\tget,list\t",
             "metrics.k8s.io\tv1beta1\tnodes\tNodeMetrics\tfalse\tget,list\t",
             "metrics.k8s.io\tv1beta1\tpods\tPodMetrics\ttrue\tget,list\t"
         ]

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{
     AGE, ColumnSpec, NAME,
-    cells::{NONE, UNSET, flag, join_or, number, or, plain, str_of, text, wide},
+    cells::{NONE, UNSET, flag, is_true, join_or, number, or, plain, str_of, text, wide},
 };
 
 pub(crate) const CLAIMS: &[ColumnSpec] = &[
@@ -149,6 +149,33 @@ pub(crate) const SIGNING_REQUESTS: &[ColumnSpec] = &[
     text("Condition", "The state of the request.", |o, _| request_status(o).into()),
 ];
 
+pub(crate) const TRUST_BUNDLES: &[ColumnSpec] =
+    &[NAME, text("SignerName", "The signer of the trust anchors.", |o, _| or(o, "spec.signerName", NONE))];
+
+pub(crate) const POD_CERTIFICATE_REQUESTS: &[ColumnSpec] = &[
+    NAME,
+    text("PodName", "The pod that gets the certificate.", |o, _| or(o, "spec.podName", "")),
+    text("ServiceAccountName", "The pod's service account.", |o, _| or(o, "spec.serviceAccountName", "")),
+    text("NodeName", "The pod's node.", |o, _| or(o, "spec.nodeName", "")),
+    text("SignerName", "The requested signer.", |o, _| or(o, "spec.signerName", "")),
+    text("State", "The state of the request.", |o, _| state(o, &["Issued", "Denied", "Failed"])),
+];
+
+pub(crate) const MIGRATIONS: &[ColumnSpec] = &[
+    NAME,
+    text("Resource", "The resource that is migrated.", |o, _| {
+        let (plural, group) = (o.str_at("spec.resource.resource"), o.str_at("spec.resource.group"));
+        format!("{plural}.{group}").trim_end_matches('.').into()
+    }),
+    text("State", "The state of the migration.", |o, _| state(o, &["Succeeded", "Failed", "Running"])),
+    AGE,
+];
+
+/// The first of these conditions that is true.
+fn state(object: &Object, conditions: &[&str]) -> Value {
+    conditions.iter().copied().find(|kind| is_true(object, kind)).unwrap_or("Pending").into()
+}
+
 fn request_status(request: &Object) -> String {
     let conditions = request.list_at("status.conditions");
     let has = |kind: &str| conditions.iter().any(|c| str_of(c, "type") == kind);
@@ -206,6 +233,14 @@ pub(crate) const DEVICE_SLICES: &[ColumnSpec] = &[
     text("Node", "The node that has the devices.", |o, _| or(o, "spec.nodeName", UNSET)),
     text("Driver", "The driver of the devices.", |o, _| or(o, "spec.driver", "")),
     text("Pool", "The pool of the devices.", |o, _| or(o, "spec.pool.name", "")),
+    AGE,
+];
+
+pub(crate) const DEVICE_TAINT_RULES: &[ColumnSpec] = &[
+    NAME,
+    text("Key", "The key of the taint.", |o, _| or(o, "spec.taint.key", "")),
+    text("Value", "The value of the taint.", |o, _| or(o, "spec.taint.value", "")),
+    text("Effect", "The effect of the taint.", |o, _| or(o, "spec.taint.effect", "")),
     AGE,
 ];
 

@@ -27,7 +27,7 @@ pub(super) fn patches(resource: &Resource) -> &'static [&'static str] {
 pub fn document(catalog: &Catalog) -> Value {
     let mut definitions = Definitions::new(Flavor::V2);
     let mut all = Map::new();
-    for resource in catalog.iter() {
+    for resource in catalog.iter().filter(|r| r.is_served()) {
         for item in paths::of(resource) {
             let value = path_item(resource, &item, &mut definitions);
             all.insert(item.path, value);

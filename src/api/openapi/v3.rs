@@ -43,7 +43,7 @@ fn fingerprint(catalog: &Catalog, group: &str, version: &str) -> u64 {
 pub fn document(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut definitions = Definitions::new(Flavor::V3);
     let mut all = Map::new();
-    for resource in catalog.iter().filter(|r| r.group == group && r.version == version) {
+    for resource in catalog.iter().filter(|r| r.group == group && r.version == version && r.is_served()) {
         for item in paths::of(resource) {
             let value = path_item(resource, &item, &mut definitions);
             all.insert(item.path, value);

@@ -2,7 +2,7 @@
 //! descriptions.
 //!
 //! It is parsed once from embedded text, without copying strings. `examples/generate` generates the text, and
-//! `tests/integration/table.rs` compares it with its sources and with a real API server's OpenAPI document.
+//! `tests/integration/table.rs` compares it with a real API server's OpenAPI document.
 
 use std::{collections::HashMap, sync::OnceLock};
 

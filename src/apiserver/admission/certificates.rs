@@ -1,4 +1,5 @@
-//! Admission plugins for CertificateSigningRequests. Approving or signing requires permission on the signer.
+//! Admission plugins for certificate requests and trust bundles. Approving, signing or attesting requires permission on
+//! the signer.
 //!
 //! `Requester` keeps `spec.username`, `uid`, `groups` and `extra` immutable: the create verb sets them from
 //! the requesting user, and the controllers rely on them. It also sets the times of an approval. The other
@@ -25,6 +26,8 @@ const REQUESTER_FIELDS: [&str; 4] = ["spec.username", "spec.uid", "spec.groups",
 pub(crate) struct Requester;
 pub(crate) struct Approval;
 pub(crate) struct Signing;
+pub(crate) struct PodSigning;
+pub(crate) struct Attestation;
 pub(crate) struct SubjectRestriction;
 
 impl Plugin for Requester {
@@ -102,6 +105,33 @@ fn changes_certificate(old: &Object, new: &Object) -> bool {
         || of_type(old, "Failed") != of_type(new, "Failed")
 }
 
+impl Plugin for PodSigning {
+    async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
+        let answers = review.is_any(GROUP, "podcertificaterequests") && review.scope.subresource == "status";
+        match review.old.filter(|_| answers).zip(review.object.as_deref()) {
+            Some((old, new)) if old.get("status") != new.get("status") => {
+                authorize_signer(review, "sign", old.str_at("spec.signerName")).await
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Plugin for Attestation {
+    async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
+        let Some(new) = review.object.as_deref().filter(|_| review.is(GROUP, "clustertrustbundles")) else {
+            return Ok(());
+        };
+        // Pods select bundles by their labels.
+        let is_same =
+            review.old.is_some_and(|old| old.get("spec") == new.get("spec") && old.labels() == new.labels());
+        match new.str_at("spec.signerName") {
+            signer if is_same || signer.is_empty() => Ok(()),
+            signer => authorize_signer(review, "attest", signer).await,
+        }
+    }
+}
+
 async fn authorize_signer(review: &Review<'_>, verb: &str, signer: &str) -> api::Result<()> {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
     for name in [signer, &domain] {
@@ -109,7 +139,8 @@ async fn authorize_signer(review: &Review<'_>, verb: &str, signer: &str) -> api:
             return Ok(());
         }
     }
-    Err(review.forbidden(format!("user not permitted to {verb} requests with signerName {signer:?}")))
+    let what = if verb == "attest" { "for" } else { "requests with" };
+    Err(review.forbidden(format!("user not permitted to {verb} {what} signerName {signer:?}")))
 }
 
 impl Plugin for SubjectRestriction {

@@ -1,45 +1,31 @@
-//! The `Effect` plugin warns users who write a kind that is stored but not implemented yet. Once a kind is
-//! implemented, remove its entry from `ROWS`.
+//! The `Effect` plugin warns users about the parts of a write that will have no effect: fields that are dropped, and
+//! additional ServiceCIDRs.
 
-use super::review::{Operation, Plugin, Review};
+use super::review::{Plugin, Review};
 use crate::user::{UserInfo, split_account};
-use api::Resource;
+use api::{Object, Resource};
 
 pub(crate) struct Effect;
 
+const ONE_RANGE: &str =
+    "ServiceCIDR is stored but this version of Trireme allocates from --service-cluster-ip-range only";
+
 impl Plugin for Effect {
-    async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
-        let writes = matches!(review.operation, Operation::Create | Operation::Update);
-        if writes
-            && review.scope.subresource.is_empty()
-            && let Some(text) = no_effect_warning(review.scope.resource, review.object_name(), review.user)
-        {
-            review.warn(text);
+    /// Runs in this phase, because the fields are dropped before the next.
+    async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
+        if let Some(new) = review.object.as_deref().filter(|_| !is_component(review.user)) {
+            warnings(review.scope.resource, new, review.old).into_iter().for_each(|text| review.warn(text));
         }
         Ok(())
     }
 }
 
-const CONTROLLED: &str = "is stored but this version of Trireme has no controller for it";
-const UNALLOCATED: &str = "is stored but this version of Trireme allocates no devices";
-const ONE_RANGE: &str =
-    "is stored but this version of Trireme allocates from --service-cluster-ip-range only";
-
-/// Group, kind, and the warning text that follows the kind.
-const ROWS: &[(&str, &str, &str)] = &[
-    ("networking.k8s.io", "ServiceCIDR", ONE_RANGE),
-    ("resource.k8s.io", "DeviceClass", UNALLOCATED),
-    ("resource.k8s.io", "ResourceClaim", CONTROLLED),
-    ("resource.k8s.io", "ResourceClaimTemplate", CONTROLLED),
-    ("resource.k8s.io", "ResourceSlice", UNALLOCATED),
-];
-
-/// The warning for a write of an object that will have no effect.
-fn no_effect_warning(resource: &Resource, name: &str, user: &UserInfo) -> Option<String> {
-    let (_, kind, text) = ROWS.iter().find(|row| row.0 == resource.group && row.1 == resource.kind)?;
-    // The default ServiceCIDR gets no warning: it shows the range that is really in use.
-    let works = *kind == "ServiceCIDR" && name == "kubernetes";
-    (!works && !resource.custom && !is_component(user)).then(|| format!("{kind} {text}"))
+fn warnings(resource: &Resource, new: &Object, old: Option<&Object>) -> Vec<String> {
+    let mut all = strategy::dropped_field_warnings(resource, new, old);
+    // The default ServiceCIDR shows the range that is really in use.
+    let is_unused = resource.is_kind("networking.k8s.io", "v1", "ServiceCIDR") && new.name() != "kubernetes";
+    all.extend(is_unused.then(|| ONE_RANGE.to_owned()));
+    all
 }
 
 /// Whether the user is a system component. Components get no warning.
@@ -53,39 +39,32 @@ fn is_component(user: &UserInfo) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::{Catalog, GroupVersionKind};
+    use api::Catalog;
+    use serde_json::{Value, json};
 
     #[test]
-    fn users_are_warned_about_unimplemented_kinds() {
-        let catalog = Catalog::builtin();
-        let check = |version: &str, kind: &str, user: &str, expect: Option<&str>| {
-            let gvk = GroupVersionKind::from_api_version(version, kind);
-            let resource = catalog.by_kind(&gvk).expect("a built-in kind");
-            let user = UserInfo::authenticated(user, Vec::new());
-            assert_eq!(no_effect_warning(resource, "x", &user).as_deref(), expect, "{kind} {}", user.name);
+    fn only_parts_without_an_effect_get_a_warning() {
+        let check = |group: &str, plural: &str, object: Value, expect: &[&str]| {
+            let resource = Catalog::builtin().stored(group, plural).unwrap().clone();
+            assert_eq!(warnings(&resource, &Object::try_from(object).unwrap(), None), expect);
         };
-        let (version, kind) = ("resource.k8s.io/v1", "ResourceClaim");
-        let text = "ResourceClaim is stored but this version of Trireme has no controller for it";
-        check(version, kind, "jane", Some(text));
-        check(version, kind, "system:serviceaccount:ci:deploy", Some(text));
-        check(version, kind, "system:serviceaccount:kube-system:x", None);
-        check(version, kind, "system:kube-controller-manager", None);
-        check("apps/v1", "Deployment", "jane", None);
+        check("networking.k8s.io", "servicecidrs", json!({"metadata": {"name": "kubernetes"}}), &[]);
+        check("networking.k8s.io", "servicecidrs", json!({"metadata": {"name": "more"}}), &[ONE_RANGE]);
+        check("resource.k8s.io", "deviceclasses", json!({"spec": {"selectors": []}}), &[]);
+        let dropped =
+            "spec.extendedResourceName is dropped: Trireme does not support the feature DRAExtendedResource";
+        check(
+            "resource.k8s.io",
+            "deviceclasses",
+            json!({"spec": {"extendedResourceName": "a.io/b"}}),
+            &[dropped],
+        );
     }
 
     #[test]
-    fn only_further_service_cidrs_have_no_effect() {
-        let (catalog, user) = (Catalog::builtin(), UserInfo::authenticated("jane", Vec::new()));
-        let ranges = catalog.stored("networking.k8s.io", "servicecidrs").expect("a built-in kind");
-        assert_eq!(no_effect_warning(ranges, "kubernetes", &user), None);
-        assert_eq!(no_effect_warning(ranges, "more", &user), Some(format!("ServiceCIDR {ONE_RANGE}")));
-    }
-
-    #[test]
-    fn every_row_names_a_builtin_kind() {
-        let catalog = Catalog::builtin();
-        for (group, kind, _) in ROWS {
-            assert!(catalog.iter().any(|r| r.group == *group && r.kind == *kind), "{group}/{kind}");
-        }
+    fn components_get_no_warning() {
+        let is = |name: &str| is_component(&UserInfo::authenticated(name, Vec::new()));
+        assert!(is("system:serviceaccount:kube-system:x") && is("system:kube-controller-manager"));
+        assert!(!is("jane") && !is("system:serviceaccount:ci:deploy"));
     }
 }

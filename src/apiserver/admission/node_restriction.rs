@@ -1,7 +1,8 @@
 //! NodeRestriction: limits the content of the writes that the Node authorizer allows. A node may write its
 //! own Node (except taints and restricted labels), Lease and CSINode, the status of its own pods, mirror pods
-//! without references to other objects, and token requests for its own pods.
+//! without references to other objects, and requests for the tokens and certificates of its own pods.
 
+mod pod_certificates;
 #[cfg(test)]
 mod tests;
 
@@ -98,6 +99,9 @@ async fn check(review: &Review<'_>, node: &str) -> api::Result<()> {
         ("storage.k8s.io", "csinodes", _) => check_own_name(review, node, "CSINode"),
         ("resource.k8s.io", "resourceslices", _) => check_resource_slice(review, node),
         ("certificates.k8s.io", "certificatesigningrequests", "") => check_signing_request(review, node),
+        ("certificates.k8s.io", "podcertificaterequests", _) => {
+            return pod_certificates::check(review, node).await;
+        }
         _ => Ok(()),
     };
     decided.map_err(|reason| review.forbidden(reason))
@@ -169,6 +173,10 @@ fn referenced(pod: &Object) -> Option<&'static str> {
     let has = |source: &str| pod.list_at("spec.volumes").iter().any(|volume| volume[source].is_object());
     let by_volume = IMPLICIT_REFERENCES.iter().find(|(source, _)| has(source)).map(|(_, what)| *what);
     let has_claims = !pod.list_at("spec.resourceClaims").is_empty();
+    let by_volume =
+        by_volume.or_else(|| projections(pod, "clusterTrustBundle").next().map(|_| "clustertrustbundles"));
+    let by_volume =
+        by_volume.or_else(|| projections(pod, "podCertificate").next().map(|_| "podcertificates"));
     by_volume.or(refs::refers_to_something(pod).map(singular_name)).or(has_claims.then_some("resourceclaims"))
 }
 
@@ -361,14 +369,14 @@ fn check_token_for<'a>(
 }
 
 fn has_audience(pod: &Object, audience: &str) -> bool {
-    let sources = |volume: &Value| {
-        let list = volume.get("projected").and_then(|p| p.get("sources")).and_then(Value::as_array);
-        list.cloned().unwrap_or_default()
-    };
-    pod.list_at("spec.volumes").iter().flat_map(sources).any(|source| {
-        source.get("serviceAccountToken").and_then(|t| t.get("audience")).and_then(Value::as_str)
-            == Some(audience)
-    })
+    projections(pod, "serviceAccountToken").any(|token| token["audience"] == audience)
+}
+
+/// The sources of one type in a pod's projected volumes.
+fn projections<'a>(pod: &'a Object, kind: &'a str) -> impl Iterator<Item = &'a Value> {
+    let volumes = pod.list_at("spec.volumes").iter();
+    let sources = volumes.filter_map(|volume| volume["projected"]["sources"].as_array()).flatten();
+    sources.map(move |source| &source[kind]).filter(|source| source.is_object())
 }
 
 /// Whether one of the drivers lists this audience in `spec.tokenRequests`.

@@ -1,12 +1,12 @@
 //! PodSecurity: applies the Pod Security Standards that a namespace's labels select. Violating pods are
-//! rejected, warned about or audited, depending on the mode; workloads are never rejected. There are no
-//! exemptions.
+//! rejected, warned about or audited, depending on the mode; workloads are never rejected.
 //!
 //! The checks are pure functions of the policy and the pod. This file looks up their inputs.
 
 mod checks;
 mod pod;
 mod policy;
+mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +17,7 @@ use checks::{Violation, violations};
 use pod::{Pod, quoted};
 use policy::{Level, LevelVersion, PREFIX, Policy};
 use serde_json::Value;
+pub(super) use settings::Settings;
 use std::collections::BTreeMap;
 
 pub(crate) struct PodSecurity;
@@ -51,9 +52,9 @@ impl Plugin for PodSecurity {
             if review.old.is_some_and(|old| !is_significant_update(object, old)) {
                 return Ok(());
             }
+            let Some(pod) = pod_at(object, "").filter(|pod| !is_exempt(review, *pod)) else { return Ok(()) };
             let policy = namespace_policy(review).await?;
             annotate(review, "enforce-policy", || Some(policy.enforce.to_string()));
-            let Some(pod) = pod_at(object, "") else { return Ok(()) };
             audit(review, pod, policy.audit);
             let found = violations(pod, policy.enforce);
             if !found.is_empty() {
@@ -63,7 +64,7 @@ impl Plugin for PodSecurity {
             }
             warn(review, pod, policy.warn);
         } else if let Some((_, _, at)) = TEMPLATES.iter().find(|row| review.is(row.0, row.1))
-            && let Some(pod) = pod_at(object, at)
+            && let Some(pod) = pod_at(object, at).filter(|pod| !is_exempt(review, *pod))
         {
             let policy = namespace_policy(review).await?;
             audit(review, pod, policy.audit);
@@ -73,13 +74,24 @@ impl Plugin for PodSecurity {
     }
 }
 
+/// Whether the configuration exempts the request. The audit event gets the reason.
+fn is_exempt(review: &Review<'_>, pod: Pod<'_>) -> bool {
+    let (settings, class) = (Settings::of(review.scope.server), pod::text(pod.spec, "runtimeClassName"));
+    let reason = settings.exemption(review.scope.namespace, &review.user.name, class);
+    annotate(review, "exempt", || reason.map(str::to_owned));
+    reason.is_some()
+}
+
 /// The policy of the request's namespace.
 async fn namespace_policy(review: &Review<'_>) -> api::Result<Policy> {
-    let namespaces = review.scope.server.resource("", "namespaces");
+    let (namespaces, defaults) =
+        (review.scope.server.resource("", "namespaces"), Settings::of(review.scope.server).defaults);
     Ok(match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
-        Some(namespace) => Policy::of(&namespace).0,
+        Some(namespace) => Policy::of(&namespace, defaults).0,
         // The cache may not have a new namespace yet.
-        None => Policy::of(&review.scope.server.get(&namespaces, "", review.scope.namespace).await?).0,
+        None => {
+            Policy::of(&review.scope.server.get(&namespaces, "", review.scope.namespace).await?, defaults).0
+        }
     })
 }
 
@@ -131,14 +143,21 @@ fn format_violations(found: &[Violation]) -> String {
 /// Rejects new errors in a namespace's PodSecurity labels. If the enforce level gets stricter, warns about
 /// existing pods that violate it.
 async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
-    let (policy, mistakes) = Policy::of(namespace);
-    let (before, known) = review.old.map(Policy::of).unwrap_or_default();
+    let settings = Settings::of(review.scope.server);
+    let (policy, mistakes) = Policy::of(namespace, settings.defaults);
+    let (before, known) = review.old.map(|old| Policy::of(old, settings.defaults)).unwrap_or_default();
     if !mistakes.is_empty() && mistakes != known {
         return Err(Status::invalid(&review.scope.resource.group_kind(), namespace.name(), mistakes));
     }
     let (now, old) = (policy.enforce, before.enforce);
     let relaxed = now.version == old.version && now.level <= old.level;
-    if review.old.is_some() && now != old && now.level != Level::Privileged && !relaxed {
+    let has_changed = now != old && now.level != Level::Privileged && policy != settings.defaults;
+    if has_changed && settings.exemption(namespace.name(), "", "").is_some() {
+        review.warn(format!(
+            "namespace {:?} is exempt from Pod Security, so its labels are ignored",
+            namespace.name()
+        ));
+    } else if review.old.is_some() && now != old && now.level != Level::Privileged && !relaxed {
         // Wait for the cache, so that recently created pods are included.
         review.scope.server.cache().wait_until_fresh().await?;
         let pods = review.scope.server.resource("", "pods");

@@ -163,9 +163,13 @@ impl AuditContext {
         }
     }
 
-    /// Records the impersonated user.
-    pub(crate) fn impersonated(&self, user: &UserInfo) {
-        self.update_event(|_, event| event.impersonated_user = Some(User::from(user)));
+    /// Records the impersonated user, and the verb that has allowed a constrained impersonation.
+    pub(crate) fn impersonated(&self, user: &UserInfo, constraint: Option<String>) {
+        self.update_event(|_, event| {
+            event.impersonated_user = Some(User::from(user));
+            event.authentication_metadata =
+                constraint.map(|verb| serde_json::json!({"impersonationConstraint": verb}));
+        });
     }
 
     /// Adds an annotation.

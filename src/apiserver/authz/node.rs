@@ -76,6 +76,7 @@ pub(crate) fn authorize(view: &dyn View, user: &UserInfo, attrs: &Attributes<'_>
         ("storage.k8s.io", "volumeattachments") => read_object(view, node, attrs, &["get"]),
         ("resource.k8s.io", "resourceclaims") => read_object(view, node, attrs, &["get"]),
         ("resource.k8s.io", "resourceslices") => resource_slice(view, node, attrs),
+        ("certificates.k8s.io", "podcertificaterequests") => certificate_request(view, node, attrs),
         ("", "serviceaccounts") => account(view, node, attrs),
         ("coordination.k8s.io", "leases") => lease(node, attrs),
         ("storage.k8s.io", "csinodes") => csi_node(node, attrs),
@@ -130,8 +131,8 @@ fn is_related(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> bool {
         "persistentvolumeclaims" => pod_refers(view, node, attrs.namespace, ReferenceKind::Claim, attrs.name),
         "persistentvolumes" => is_volume_related(view, node, attrs.name),
         "resourceclaims" => pod_refers(view, node, attrs.namespace, ReferenceKind::ResourceClaim, attrs.name),
-        "volumeattachments" | "resourceslices" => view
-            .get(attrs.group, attrs.resource, "", attrs.name)
+        "volumeattachments" | "resourceslices" | "podcertificaterequests" => view
+            .get(attrs.group, attrs.resource, attrs.namespace, attrs.name)
             .is_some_and(|object| object.str_at("spec.nodeName") == node),
         _ => false,
     }
@@ -237,6 +238,19 @@ fn resource_slice(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> Verdic
         ),
         _ => no_opinion(
             "only the following verbs are allowed for a ResourceSlice: [get watch list create update patch delete deletecollection]",
+        ),
+    }
+}
+
+fn certificate_request(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> Verdict {
+    match (attrs.verb, attrs.subresource) {
+        // NodeRestriction checks the content.
+        ("create", "") => allow(),
+        ("get", "") if is_related(view, node, attrs) => allow(),
+        ("get", "") => no_relationship(node),
+        ("list" | "watch", "") if attrs.selects("spec.nodeName") == Some(node) => allow(),
+        _ => no_opinion(
+            "can only create and get podcertificaterequests, or list/watch with spec.nodeName field selector",
         ),
     }
 }

@@ -45,7 +45,7 @@ pub(super) async fn dispatch(
         return Box::pin(aggregator::forward(&server, &service, &user, request)).await;
     }
     check_path_segments(&info)?;
-    let resource = resource.ok_or_else(Status::not_found_path)?;
+    let resource = resource.filter(|r| r.is_served()).ok_or_else(Status::not_found_path)?;
     if resource.namespaced && info.namespace.is_empty() && needs_namespace(&info) {
         // The collection of all namespaces can be read, but its objects have no paths.
         return Err(if info.name.is_empty() {

@@ -1,10 +1,12 @@
 //! User impersonation: an authorized user acts as the user named in the `Impersonate-*` headers.
 
+mod constrained;
+
 use crate::{
     authz::authorize,
     protocol::request::{RequestInfo, decode},
     server::Server,
-    user::{ANONYMOUS, UNAUTHENTICATED, UserInfo},
+    user::{ANONYMOUS, NODE_PREFIX, NODES, UNAUTHENTICATED, UserInfo, account_groups, split_account},
 };
 use api::meta::status::Status;
 use http::{HeaderMap, HeaderValue};
@@ -38,24 +40,23 @@ pub(super) async fn user(
         }
         return Err(Status::bad_request("requested impersonation without impersonating a user"));
     };
-    let mut other = UserInfo { name: name.clone(), uid: String::new(), groups, extra: Default::default() };
-    authorize_user(server, &user, &mut other).await?;
-    for group in &other.groups {
-        authorize_impersonation(server, &user, ("", "groups", ""), group).await?;
+    let uid = uids.into_iter().next().unwrap_or_default();
+    let mut other = UserInfo { name: name.clone(), uid, groups, extra: Default::default() };
+    extras.into_iter().for_each(|(key, value)| other.extra.entry(key).or_default().push(value));
+    let mut constraint = None;
+    if let Err(refusal) = authorize_unconstrained(server, &user, &other).await {
+        constraint = Some(constrained::authorize(server, &user, &other, request).await.ok_or(refusal)?);
     }
-    if let Some(uid) = uids.first() {
-        authorize_impersonation(server, &user, ("authentication.k8s.io", "uids", ""), uid).await?;
-        other.uid = uid.clone();
-    }
-    for (key, value) in extras {
-        authorize_impersonation(server, &user, ("authentication.k8s.io", "userextras", &key), &value).await?;
-        other.extra.entry(key).or_default().push(value);
+    match split_account(&other.name) {
+        Some((namespace, _)) if other.groups.is_empty() => other.groups = account_groups(namespace),
+        _ if constraint.is_some() && other.name.starts_with(NODE_PREFIX) => other.groups = vec![NODES.into()],
+        _ => {}
     }
     if other.name == ANONYMOUS && !other.in_group(UNAUTHENTICATED) {
         other.groups.push(UNAUTHENTICATED.into());
     }
     other.mark_authenticated();
-    request.audit.impersonated(&other);
+    request.audit.impersonated(&other, constraint);
     Ok(other.into())
 }
 
@@ -66,44 +67,22 @@ fn text(value: &HeaderValue) -> api::Result<String> {
         .map_err(|_| Status::bad_request("the value of an Impersonate header is not UTF-8"))
 }
 
-/// Authorizes impersonating the user name. A service account gets its default groups if the request names
-/// none.
-async fn authorize_user(server: &Server, user: &UserInfo, other: &mut UserInfo) -> api::Result<()> {
-    let Some((namespace, name)) = crate::user::split_account(&other.name) else {
-        return authorize_impersonation(server, user, ("", "users", ""), &other.name).await;
-    };
-    let info = RequestInfo {
-        verb: "impersonate",
-        is_resource: true,
-        version: "v1".into(),
-        resource: "serviceaccounts".into(),
-        namespace: namespace.into(),
-        name: name.into(),
-        ..RequestInfo::default()
-    };
-    authorize(server, user, &info).await?;
-    if other.groups.is_empty() {
-        other.groups = crate::user::account_groups(namespace);
+/// Authorizes each part of the other user with the verb `impersonate`, which allows any request as that user.
+async fn authorize_unconstrained(server: &Server, user: &UserInfo, other: &UserInfo) -> api::Result<()> {
+    for part in constrained::parts(other) {
+        let is_core = matches!(part.resource, "users" | "groups" | "serviceaccounts");
+        let info = RequestInfo {
+            verb: "impersonate",
+            is_resource: true,
+            group: if is_core { "" } else { part.group }.into(),
+            version: "v1".into(),
+            resource: part.resource.into(),
+            subresource: part.subresource.into(),
+            namespace: part.namespace.into(),
+            name: part.name.into(),
+            ..RequestInfo::default()
+        };
+        authorize(server, user, &info).await?;
     }
     Ok(())
-}
-
-async fn authorize_impersonation(
-    server: &Server,
-    user: &UserInfo,
-    what: (&str, &str, &str),
-    name: &str,
-) -> api::Result<()> {
-    let (group, resource, subresource) = what;
-    let info = RequestInfo {
-        verb: "impersonate",
-        is_resource: true,
-        group: group.into(),
-        version: "v1".into(),
-        resource: resource.into(),
-        subresource: subresource.into(),
-        name: name.into(),
-        ..RequestInfo::default()
-    };
-    authorize(server, user, &info).await
 }

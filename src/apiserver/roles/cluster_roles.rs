@@ -24,6 +24,8 @@ pub(crate) const NODE: &[RuleRow] = &[
     rule(&["get"], CORE, &["persistentvolumeclaims", "persistentvolumes"]),
     rule(&["get"], CORE, &["endpoints"]),
     rule(&["create", "get", "list", "watch"], CERTIFICATES, &["certificatesigningrequests"]),
+    rule(&["create", "get", "list", "watch"], CERTIFICATES, &["podcertificaterequests"]),
+    rule(READ, CERTIFICATES, &["clustertrustbundles"]),
     rule(&["create", "delete", "get", "patch", "update"], COORDINATION, &["leases"]),
     rule(&["get"], STORAGE, &["volumeattachments"]),
     rule(&["get", "patch", "update"], CORE, &["persistentvolumeclaims/status"]),
@@ -216,7 +218,7 @@ const SCHEDULER: &[RuleRow] = &[
     rule(&["create"], AUTHORIZATION, &["subjectaccessreviews"]),
     rule(READ, STORAGE, &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"]),
     rule(READ, &["scheduling.k8s.io"], &["priorityclasses", "workloads"]),
-    rule(READ, RESOURCE, &["deviceclasses", "resourceclaims", "resourceslices"]),
+    rule(READ, RESOURCE, &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"]),
     rule(&["patch", "update"], RESOURCE, &["resourceclaims", "resourceclaims/status"]),
 ];
 
@@ -388,6 +390,10 @@ pub(crate) const CLUSTER_ROLES: &[RoleRow] = &[
                 "/openid/v1/jwks/",
             ],
         )],
+    ),
+    cluster_role(
+        "system:cluster-trust-bundle-discovery",
+        &[rule(READ, CERTIFICATES, &["clustertrustbundles"])],
     ),
     cluster_role(
         "system:node-proxier",

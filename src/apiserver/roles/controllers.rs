@@ -111,6 +111,16 @@ pub(crate) const CONTROLLERS: &[Row] = &[
         ]
     ),
     controller!(
+        "device-taint-eviction-controller",
+        &[
+            rule(&["delete", "get", "list", "watch"], CORE, &["pods"]),
+            rule(&["patch", "update"], CORE, &["pods/status"]),
+            rule(READ, RESOURCE, &["devicetaintrules", "resourceclaims", "resourceslices"]),
+            rule(&["patch", "update"], RESOURCE, &["devicetaintrules/status"]),
+            RECORD_EVENTS,
+        ]
+    ),
+    controller!(
         "disruption-controller",
         &[
             rule(READ, APPS, &["deployments", "replicasets", "statefulsets"]),
@@ -194,6 +204,17 @@ pub(crate) const CONTROLLERS: &[Row] = &[
         ]
     ),
     controller!(
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        &[
+            rule(
+                &["create", "delete", "get", "list", "update", "watch"],
+                CERTIFICATES,
+                &["clustertrustbundles"]
+            ),
+            named(&["attest"], CERTIFICATES, &["signers"], &["kubernetes.io/kube-apiserver-serving"]),
+        ]
+    ),
+    controller!(
         "namespace-controller",
         &[
             rule(&["delete", "get", "list", "watch"], CORE, &["namespaces"]),
@@ -235,6 +256,10 @@ pub(crate) const CONTROLLERS: &[Row] = &[
             rule(&["get", "list"], CORE, &["nodes"]),
             rule(&["patch"], CORE, &["pods/status"]),
         ]
+    ),
+    controller!(
+        "podcertificaterequestcleaner",
+        &[rule(&["delete", "get", "list", "watch"], CERTIFICATES, &["podcertificaterequests"]),]
     ),
     controller!(
         "pv-protection-controller",
@@ -318,6 +343,14 @@ pub(crate) const CONTROLLERS: &[Row] = &[
                 &["persistentvolumeclaims"]
             ),
             RECORD_EVENTS,
+        ]
+    ),
+    controller!(
+        "storage-version-migrator-controller",
+        &[
+            rule(&["list", "patch"], &["*"], &["*"]),
+            rule(&["get"], &["apiextensions.k8s.io"], &["customresourcedefinitions"]),
+            rule(&["update"], &["storagemigration.k8s.io"], &["storageversionmigrations/status"]),
         ]
     ),
     controller!(

@@ -147,6 +147,7 @@ pub(crate) const CLUSTER_BINDINGS: &[BindingRow] = &[
     bind("system:kube-scheduler", &[SCHEDULER_USER]),
     bind("system:volume-scheduler", &[SCHEDULER_USER]),
     bind("system:service-account-issuer-discovery", &[Subject::Group("system:serviceaccounts")]),
+    bind("system:cluster-trust-bundle-discovery", &[Subject::Group("system:serviceaccounts")]),
     // No subjects, as in upstream: nodes get their permissions from the Node authorizer.
     bind("system:node", &[]),
     // kube-proxy and the store review the tokens of metrics requests with kube-proxy's credentials.

@@ -187,6 +187,8 @@ pub(crate) enum Action {
     },
     /// Delete all objects of a resource in a namespace.
     DeleteCollection { resource: Resource, namespace: String },
+    /// Write all objects of a resource again, unchanged. A custom resource's definition then lists one stored version.
+    Rewrite(Resource),
     /// Send a request without a body to a node's kubelet.
     AtNode {
         method: http::Method,

@@ -7,6 +7,7 @@
 mod discovery;
 mod inventory;
 mod kubelet;
+mod rewrite;
 mod scaling;
 
 use std::sync::Arc;
@@ -184,6 +185,7 @@ impl Api {
             Action::DeleteCollection { resource, namespace } => {
                 self.delete_collection(&resource, &namespace).await
             }
+            Action::Rewrite(resource) => self.rewrite(&resource).await.map(|()| Vec::new()),
             Action::AtNode { method, node, path, about, failed } => {
                 self.at_node(method, &node, &path, about, failed).await
             }

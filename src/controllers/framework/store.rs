@@ -17,11 +17,12 @@ use k8s_openapi::{
         discovery::v1::EndpointSlice,
         policy::v1::PodDisruptionBudget,
         rbac::v1::ClusterRole,
-        resource::v1::{ResourceClaim, ResourceClaimTemplate},
+        resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice},
         storage::v1::{CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use meta::kinds::{ClusterTrustBundle, DeviceTaintRule, PodCertificateRequest, StorageVersionMigration};
 
 use crate::{
     common::{select::Labels, slim_pod::Pod},
@@ -48,6 +49,8 @@ pub(crate) enum Index {
     DeviceClaim,
     /// ResourceClaimTemplate (`ns/template`) from which a pod still needs a claim.
     ClaimTemplate,
+    /// Pool (`driver/pool`) of a ResourceSlice.
+    Pool,
 }
 
 /// A kind with an informer.
@@ -125,12 +128,16 @@ pub(crate) fn field_selector(kind: &str) -> Option<&'static str> {
     match kind {
         "ConfigMap" => Some("metadata.name=kube-root-ca.crt"),
         "Secret" => Some("type=kubernetes.io/service-account-token"),
+        "ClusterTrustBundle" => Some("spec.signerName=kubernetes.io/kube-apiserver-serving"),
         _ => None,
     }
 }
 
-/// The API group that `--runtime-config` may turn off without stopping the controllers.
-const OPTIONAL_GROUP: &str = "resource.k8s.io";
+/// Whether the controllers also run with an API server that lacks a kind, or has it turned off.
+fn is_optional(group: &str, kind: &str) -> bool {
+    group == "resource.k8s.io"
+        || matches!(kind, "ClusterTrustBundle" | "PodCertificateRequest" | "StorageVersionMigration")
+}
 
 /// Defines the stores. Each row has: field, type, whether namespaced, and optionally indexes, transform and
 /// labels.
@@ -232,11 +239,11 @@ macro_rules! kinds {
             }
         }
 
-        /// Starts an informer for every store. Returns those that the controllers must wait for.
+        /// Starts an informer for every store.
         pub(crate) fn start_all(start: &mut crate::InformerFactory<'_>) -> Vec<client::SyncState> {
-            let all = [$((<$kind as k8s_openapi::Resource>::GROUP, start.start::<$kind>())),*];
-            let needed = all.into_iter().filter(|(group, _)| *group != OPTIONAL_GROUP).map(|(_, state)| state);
-            needed.chain([start.bootstrap_tokens(), start.cluster_info()]).collect()
+            let all = [$((is_optional(<$kind as k8s_openapi::Resource>::GROUP, stringify!($kind)), start.start::<$kind>())),*];
+            let all = all.into_iter().map(|(is_optional, state)| if is_optional { state.optional() } else { state });
+            all.chain([start.bootstrap_tokens(), start.cluster_info()]).collect()
         }
 
         $(impl HasMetadata for $kind {
@@ -280,12 +287,15 @@ kinds! {
     csrs: CertificateSigningRequest, false, |_| Vec::new();
     daemon_sets: DaemonSet, true, |_| Vec::new();
     deployments: Deployment, true, |_| Vec::new();
+    device_taint_rules: DeviceTaintRule, false, |_| Vec::new();
     endpoints: Endpoints, true, |_| Vec::new();
     hpas: HorizontalPodAutoscaler, true, |_| Vec::new();
     jobs: Job, true;
     leases: Lease, true, |_| Vec::new();
+    migrations: StorageVersionMigration, false, |_| Vec::new();
     namespaces: Namespace, false, |_| Vec::new();
     nodes: Node, false, |_| Vec::new();
+    pod_certificate_requests: PodCertificateRequest, true, |_| Vec::new();
     pods: Pod, true, pod_indexes => Pod::trim, Pod::labels;
     pdbs: PodDisruptionBudget, true, |_| Vec::new();
     pvcs: PersistentVolumeClaim, true;
@@ -295,12 +305,14 @@ kinds! {
     resource_claims: ResourceClaim, true;
     resource_claim_templates: ResourceClaimTemplate, true, |_| Vec::new();
     resource_quotas: ResourceQuota, true, |_| Vec::new();
+    resource_slices: ResourceSlice, false, |s| vec![(Index::Pool, format!("{}/{}", s.spec.driver, s.spec.pool.name))];
     secrets: Secret, true, |_| Vec::new();
     service_accounts: ServiceAccount, true, |_| Vec::new();
     services: Service, true, |_| Vec::new();
     slices: EndpointSlice, true, slice_indexes;
     stateful_sets: StatefulSet, true, |_| Vec::new();
     storage_classes: StorageClass, false, |_| Vec::new();
+    trust_bundles: ClusterTrustBundle, false, |_| Vec::new();
     volume_attachments: VolumeAttachment, false, attachment_indexes;
     volume_attributes_classes: VolumeAttributesClass, false, |_| Vec::new();
 }

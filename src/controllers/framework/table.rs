@@ -9,9 +9,14 @@ use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 use crate::{
     Config, Error, Flags,
     device_claims::DeviceClaims,
+    device_taints::DeviceTaints,
     framework::{controller::Controller, runner::EnabledController},
     gc::GarbageCollector,
-    identity::{aggregation, bootstrapsigner, csr, serviceaccount, tokencleaner, tokens},
+    identity::{
+        aggregation, bootstrapsigner, csr, pod_certificates, serviceaccount, tokencleaner, tokens,
+        trust_bundle,
+    },
+    migration::Migrator,
     namespace,
     network::{balancer, endpoints},
     node, resourcequota, volume,
@@ -194,6 +199,20 @@ const CONTROLLERS: &[Row] = &[
         make: |_| enabled(DeviceClaims),
     },
     Row {
+        name: "device-taint-eviction-controller",
+        alias: "device-taint-eviction",
+        source: "device-taint-eviction",
+        workers: |_| 4,
+        make: |_| enabled(DeviceTaints),
+    },
+    Row {
+        name: "storage-version-migrator-controller",
+        alias: "svm",
+        source: "storage-version-migrator-controller",
+        workers: |_| 2,
+        make: |_| enabled(Migrator),
+    },
+    Row {
         name: "garbage-collector-controller",
         alias: "garbagecollector",
         source: "garbage-collector-controller",
@@ -265,6 +284,22 @@ const CONTROLLERS: &[Row] = &[
                 .clone()
                 .map(|bundle| -> Arc<dyn Controller> { Arc::new(serviceaccount::RootCa { bundle }) }))
         },
+    },
+    Row {
+        name: "kube-apiserver-serving-clustertrustbundle-publisher-controller",
+        alias: "clustertrustbundle-publisher",
+        source: "clustertrustbundle-publisher",
+        workers: |_| 1,
+        make: |p| {
+            p.config.root_ca.as_deref().map_or(Ok(None), |pem| enabled(trust_bundle::Publisher::new(pem)))
+        },
+    },
+    Row {
+        name: "podcertificaterequest-cleaner-controller",
+        alias: "podcertificaterequest-cleaner",
+        source: "podcertificaterequest-cleaner",
+        workers: |_| 1,
+        make: |_| enabled(pod_certificates::Cleaner::default()),
     },
     Row {
         name: "node-lifecycle-controller",
@@ -380,9 +415,7 @@ const UNIMPLEMENTED: &str = "bootstrapsigner bootstrap-signer-controller cloud-n
     route node-route-controller ttl ttl-controller persistentvolume-expander persistentvolume-expander-controller \
     storage-version-gc storageversion-garbage-collector-controller \
     legacy-service-account-token-cleaner legacy-serviceaccount-token-cleaner-controller service-cidr-controller \
-    validatingadmissionpolicy-status-controller storage-version-migrator-controller selinux-warning-controller \
-    device-taint-eviction-controller podcertificaterequest-cleaner-controller \
-    kube-apiserver-serving-clustertrustbundle-publisher-controller";
+    validatingadmissionpolicy-status-controller selinux-warning-controller";
 
 /// Checks the value of `--controllers`.
 ///

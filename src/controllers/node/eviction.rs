@@ -16,13 +16,13 @@ use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use meta::rules::placement::tolerates;
 use parking_lot::Mutex;
 
-use super::{
-    NO_EXECUTE,
-    pod_status::{disruption, set_condition},
-    taints,
-};
+use super::{NO_EXECUTE, taints};
 use crate::{
-    common::{pods, slim_pod::Pod},
+    common::{
+        pod_status::{disruption, set_condition},
+        pods,
+        slim_pod::Pod,
+    },
     framework::{
         controller::{Context, Controller, Key, Plan, Severity, delete, elapsed, event},
         store::{Change, Index, Stores},

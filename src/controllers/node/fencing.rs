@@ -13,13 +13,13 @@ use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v
 use meta::rules::fencing::{is_stateful, promise};
 use parking_lot::Mutex;
 
-use super::{
-    LEASE_NAMESPACE,
-    pod_status::{disruption, fail},
-    podgc::force_delete,
-};
+use super::{LEASE_NAMESPACE, podgc::force_delete};
 use crate::{
-    common::{pods, slim_pod::Pod},
+    common::{
+        pod_status::{disruption, fail},
+        pods,
+        slim_pod::Pod,
+    },
     framework::{
         controller::{
             Action, Answer, Context, Controller, Key, Plan, Question, Resource, Severity, Target, event,

@@ -19,11 +19,10 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use super::{
-    LEASE_NAMESPACE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, label,
-    pod_status::set_not_ready, ready, taints,
+    LEASE_NAMESPACE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, label, ready, taints,
 };
 use crate::{
-    common::{pods, slim_pod::Pod},
+    common::{pod_status::set_not_ready, pods, slim_pod::Pod},
     framework::{
         controller::{
             Action, Context, Controller, Event, Key, Plan, Severity, Target, event, reference, update,

@@ -9,14 +9,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PodCondition};
 use parking_lot::Mutex;
 
-use super::{
-    OUT_OF_SERVICE,
-    pod_status::{DISRUPTION_TARGET, disruption, fail, set_condition},
-    ready, taints,
-};
+use super::{OUT_OF_SERVICE, ready, taints};
 use crate::{
     common::{
         ages::Ages,
+        pod_status::{DISRUPTION_TARGET, disruption, fail, set_condition},
         pods,
         slim_pod::{Condition, Pod},
     },

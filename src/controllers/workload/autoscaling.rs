@@ -163,6 +163,7 @@ impl Autoscaling {
             return report.actions();
         };
         if wanted == current {
+            report.set_zero(current == 0 && rules.min == 0);
             report.status.desired_replicas = current;
             return report.actions();
         }

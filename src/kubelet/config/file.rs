@@ -86,6 +86,8 @@ pub(super) struct File {
     pub(super) enforce_node_allocatable: Option<Vec<String>>,
     pub(super) enable_server: Option<bool>,
     pub(super) enable_debugging_handlers: Option<bool>,
+    pub(super) enable_system_log_handler: Option<bool>,
+    pub(super) enable_system_log_query: Option<bool>,
     pub(super) node_status_max_images: Option<i32>,
     pub(super) pods_per_core: i64,
     pub(super) pod_pids_limit: i64,

@@ -41,8 +41,7 @@ const IGNORED: [(&str, &str); 21] = [
     ("authentication.webhook.cacheTTL=2m authorization.webhook.cacheAuthorizedTTL=5m authorization.webhook.cacheUnauthorizedTTL=30s",
         "The API server's answers are cached for 2 minutes, and its refusals for 10 s"),
     ("readOnlyPort streamingConnectionIdleTimeout=4h", "No port serves pods without authentication, and the runtime closes idle streams"),
-    ("enableSystemLogHandler=true|false enableSystemLogQuery=false enableProfilingHandler=true|false enableContentionProfiling=false \
-      enableDebugFlagsHandler=true|false", "`/logs` and `/debug` are not served"),
+    ("enableProfilingHandler=true|false enableContentionProfiling=false enableDebugFlagsHandler=true|false", "`/debug` is not served"),
     ("logging=text|5s tracing showHiddenMetricsForVersion", "Logs are text, with the verbosity of `--v`. There are no traces or hidden metrics"),
 ];
 

@@ -13,6 +13,10 @@ pub struct Server {
     pub is_enabled: bool,
     /// Whether it serves logs, exec, attach and port forwarding.
     pub debugging_handlers: bool,
+    /// Whether it serves the files of `/var/log`.
+    pub system_logs: bool,
+    /// Whether it also answers queries for the journal.
+    pub system_log_query: bool,
     /// Port of the HTTPS server.
     pub port: u16,
     /// Address and port of `/healthz` over plain HTTP; port 0 disables it.
@@ -36,6 +40,8 @@ impl Server {
             address: file.address.clone().unwrap_or("0.0.0.0".into()),
             is_enabled: file.enable_server.unwrap_or(true),
             debugging_handlers: file.enable_debugging_handlers.unwrap_or(true),
+            system_logs: file.enable_system_log_handler.unwrap_or(true),
+            system_log_query: file.enable_system_log_query.unwrap_or(false),
             port: file.port.unwrap_or(10250),
             healthz: (health_at, file.healthz_port.unwrap_or(10248)),
             tls: file.tls_cert_file.clone().zip(file.tls_private_key_file.clone()),

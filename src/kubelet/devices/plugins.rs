@@ -16,7 +16,7 @@ use std::{
 use async_trait::async_trait;
 use meta::rules::resources::is_extended;
 use parking_lot::Mutex;
-use tokio::{sync::Notify, time::Instant};
+use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Request, Response, Status,
@@ -108,8 +108,8 @@ pub(crate) struct Plugins {
     resources: Mutex<BTreeMap<String, Resource>>,
     /// The content of [`COUNTS_FILE`].
     saved: tokio::sync::Mutex<BTreeMap<String, usize>>,
-    /// Notified when the node's status should be updated.
-    pub(crate) changed: Notify,
+    /// Signals that the statuses of the node and of pods with devices should be updated.
+    pub(crate) changed: watch::Sender<()>,
 }
 
 impl Plugins {
@@ -122,7 +122,7 @@ impl Plugins {
             root: root.into(),
             resources: Mutex::new(resources),
             saved: tokio::sync::Mutex::new(saved),
-            changed: Notify::new(),
+            changed: watch::Sender::default(),
         })
     }
 
@@ -191,7 +191,7 @@ impl Plugins {
             resource.task.as_ref().is_some_and(|task| task.abort_handle().id() == tokio::task::id())
         };
         self.resources.lock().get_mut(name).filter(is_own).map(change);
-        self.changed.notify_one();
+        self.changed.send_replace(());
     }
 
     /// Saves the number of devices before any pod can get one.

@@ -156,6 +156,8 @@ fn referenced_kind(spec: &PodSpec) -> Option<&'static str> {
         (config_maps, "configmaps"),
         (claims, "persistentvolumeclaims"),
         (volumes().any(|one| one.csi.is_some()), "csidrivers"),
+        (projected().any(|one| one.cluster_trust_bundle.is_some()), "clustertrustbundles"),
+        (projected().any(|one| one.pod_certificate.is_some()), "podcertificates"),
         (spec.resource_claims.iter().flatten().next().is_some(), "resourceclaims"),
     ];
     kinds.into_iter().find_map(|(is_referenced, kind)| is_referenced.then_some(kind))

@@ -12,7 +12,7 @@ use serve::version::architecture;
 use crate::{
     Config,
     config::thresholds::Signal,
-    os::cpus,
+    os::{cpus, huge_pages},
     podspec::resources::{List, milli},
 };
 
@@ -53,16 +53,19 @@ pub(crate) fn capacity(config: &Config) -> List {
         ("memory", format!("{memory}Ki")),
         ("ephemeral-storage", format!("{storage}Ki")),
         ("pods", config.max_pods.to_string()),
-        ("hugepages-1Gi", "0".into()),
-        ("hugepages-2Mi", "0".into()),
     ]
     .into_iter()
     .filter(|(name, _)| *name != "ephemeral-storage" || config.storage_isolation)
     .map(|(name, text)| (name.to_owned(), Quantity(text)))
+    .chain(
+        huge_pages::pools()
+            .into_iter()
+            .map(|(size, pages)| (size.resource(), Quantity(format!("{}Ki", size.kib * pages)))),
+    )
     .collect()
 }
 
-/// Capacity minus reserved resources and hard eviction thresholds, never below zero.
+/// Capacity minus reserved resources and hard eviction thresholds, never below zero. Huge pages are no longer memory.
 #[must_use]
 pub(crate) fn allocatable(config: &Config, capacity: &List) -> List {
     subtract(capacity, |name, total| {
@@ -72,7 +75,11 @@ pub(crate) fn allocatable(config: &Config, capacity: &List) -> List {
             "ephemeral-storage" => config.thresholds.reserved(Signal::Nodefs, bytes),
             _ => 0,
         };
-        reserved(config, name) + i128::from(free) * 1000
+        let huge =
+            capacity.iter().filter(|(other, _)| name == "memory" && other.starts_with(huge_pages::PREFIX));
+        reserved(config, name)
+            + i128::from(free) * 1000
+            + huge.filter_map(|(_, amount)| milli(&amount.0)).sum::<i128>()
     })
 }
 

@@ -230,6 +230,7 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
     let mut reported: Option<tokio::time::Instant> = None;
     let mut announced = context.node().unwrap_or_default();
     let mut known = Inventory::of(announced.status.clone().unwrap_or_default());
+    let mut devices = context.devices.plugins.changed.subscribe();
     let mut images_at: Option<tokio::time::Instant> = None;
     loop {
         let due = images_at.is_none_or(|at| at.elapsed() >= context.config.status_update);
@@ -266,7 +267,7 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = changed.notified() => {}
-            () = context.devices.plugins.changed.notified() => {}
+            _ = devices.changed() => {}
             () = context.csi.in_use.changed.notified() => {}
         }
     }

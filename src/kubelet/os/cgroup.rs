@@ -4,6 +4,7 @@
 //! - A pod's cgroup has its limits before any process runs in it, and is removed with the pod.
 //! - The parent cgroup of all pods excludes the reserved resources.
 
+mod hugetlb;
 pub(crate) mod names;
 mod slice;
 pub(crate) mod stats;
@@ -108,7 +109,15 @@ impl Cgroups {
     /// When the hierarchy is not writable, or systemd refuses the request.
     pub async fn create(&self, uid: &str, spec: &PodSpec) -> io::Result<()> {
         let path = self.names.pod(resources::qos(spec), uid);
-        metrics::cgroup("create", self.write(&path, self.limits(spec))).await
+        metrics::cgroup("create", self.write(&path, self.limits(spec))).await?;
+        // A running pod would be killed for the pages that it has mapped under an earlier release.
+        if self.processes(&path).unwrap_or(0) > 0 {
+            return Ok(());
+        }
+        let sizes = super::huge_pages::pools().into_iter().map(|(size, _)| size);
+        let limits: Vec<_> =
+            sizes.map(|size| (size, resources::pod_request(spec, &size.resource()) / 1000)).collect();
+        hugetlb::limit(&self.mount, self.unified, &path, &limits)
     }
 
     /// Creates the parent cgroup of all pods and limits it to these resources.

@@ -171,6 +171,7 @@ impl Driver {
         self.inspect();
         let now = self.state.pod.clone();
         self.event(Event::Pod(now));
+        let mut devices = self.shared.context.devices.plugins.changed.subscribe();
         while !self.is_done {
             self.sync_outputs();
             let wake = self.wake();
@@ -181,6 +182,7 @@ impl Driver {
                 },
                 () = tokio::time::sleep_until(wake) => self.tick(),
                 () = tokio::time::sleep_until(self.refresh_at) => self.refresh(),
+                _ = devices.changed() => {}
             }
             while let Ok(input) = self.receive.try_recv() {
                 self.input(input);
@@ -298,7 +300,8 @@ impl Driver {
         let send = self.shared.send.clone();
         self.probes
             .sync(&self.state, &self.shared.context, move |event| drop(send.send(Input::Event(event))));
-        let new = status::generate(&self.state, &self.shared.context.host, Now::read().wall);
+        let mut new = status::generate(&self.state, &self.shared.context.host, Now::read().wall);
+        self.shared.context.devices.add_health(uid(&self.state.pod), &mut new);
         if new.phase.as_deref() == Some("Running")
             && let Some(since) = self.first_seen.take()
         {

@@ -191,8 +191,14 @@ pub fn container_cpu(spec: &PodSpec, container: &Container) -> (i64, i64) {
 /// A container's memory limit in bytes, or the pod's; 0 for none.
 #[must_use]
 pub fn container_memory_limit(spec: &PodSpec, container: &Container) -> i64 {
-    match units(limits(container), "memory") {
-        0 => units(pod_level(spec, limited), "memory"),
+    container_limit(spec, container, "memory")
+}
+
+/// A container's limit in whole units, or the pod's; 0 for none.
+#[must_use]
+pub fn container_limit(spec: &PodSpec, container: &Container, name: &str) -> i64 {
+    match units(limits(container), name) {
+        0 => units(pod_level(spec, limited), name),
         own => own,
     }
 }

@@ -1,4 +1,5 @@
-//! Volumes in memory: tmpfs mounts, and the size of a memory-backed emptyDir, which follows its pod's memory limit.
+//! Volumes in memory: mounts of tmpfs and of huge pages, and the size of a memory-backed emptyDir, which follows its
+//! pod's memory limit.
 
 use std::path::Path;
 
@@ -13,7 +14,8 @@ use super::mountpoints::{is_mounted, is_tmpfs};
 use crate::{
     Error,
     error::Result,
-    podspec::resources::{List, milli, pod_limit, units},
+    os::huge_pages::{self, Size},
+    podspec::resources::{List, milli, pod_limit, pod_request, units},
 };
 
 /// Mounts a tmpfs, with the mode 1777, unless the path is already a mount point.
@@ -34,6 +36,36 @@ fn mount_tmpfs(path: &Path, flags: MsFlags, size: Option<u64>) -> nix::Result<()
     match with(Some("noswap")) {
         Err(Errno::EINVAL) => with(None),
         other => other,
+    }
+}
+
+/// Mounts huge pages for the medium `HugePages` or `HugePages-SIZE`, unless the path is already a mount point.
+pub(super) fn hugetlbfs(path: &Path, medium: &str, pod: &PodSpec) -> Result<()> {
+    if is_mounted(path) {
+        return Ok(());
+    }
+    let options = huge_options(medium, pod, huge_pages::pools().into_iter().map(|(size, _)| size))
+        .map_err(Error::Volume)?;
+    mount(Some("nodev"), path, Some("hugetlbfs"), MsFlags::empty(), Some(options.as_str()))
+        .map_err(Error::errno("mount huge pages on", path))
+}
+
+/// The mount options for the one size of the medium that the pod requests. The volume holds at most that request.
+fn huge_options(
+    medium: &str,
+    pod: &PodSpec,
+    sizes: impl Iterator<Item = Size>,
+) -> std::result::Result<String, String> {
+    let wanted = medium.split_once('-').map(|(_, size)| milli(size));
+    let sizes =
+        sizes.filter(|size| wanted.is_none_or(|wanted| wanted == Some(i128::from(size.kib) * 1_024_000)));
+    let requested =
+        sizes.map(|size| (size, pod_request(pod, &size.resource()) / 1000)).filter(|(_, bytes)| *bytes > 0);
+    match requested.collect::<Vec<_>>()[..] {
+        [(size, bytes)] => Ok(format!("pagesize={}K,size={bytes},mode=0777", size.kib)),
+        [] => Err(format!("the medium is {medium}, but the pod requests no such huge pages")),
+        _ => Err("the pod requests several sizes of huge pages: name one in the medium, as in HugePages-2Mi"
+            .into()),
     }
 }
 
@@ -68,6 +100,27 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn huge_pages_have_the_one_requested_size() {
+        let options = |medium: &str, requests: serde_json::Value| {
+            let pod = serde_json::from_value(
+                json!({"containers": [{"name": "a", "resources": {"requests": requests}}]}),
+            );
+            huge_options(medium, &pod.unwrap(), [2048, 1 << 20].map(|kib| Size { kib }).into_iter()).ok()
+        };
+        let (small, both) =
+            (json!({"hugepages-2Mi": "4Mi"}), json!({"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}));
+        let expect = Some("pagesize=2048K,size=4194304,mode=0777".to_owned());
+        assert_eq!(
+            [options("HugePages", small.clone()), options("HugePages-2Mi", both.clone())],
+            [expect.clone(), expect]
+        );
+        assert_eq!(
+            [options("HugePages-1Gi", small), options("HugePages", both), options("HugePages", json!({}))],
+            [None, None, None]
+        );
+    }
 
     #[test]
     fn the_size_is_the_smallest_limit() {

@@ -1,20 +1,22 @@
-//! Volumes whose files come from the API: ConfigMaps, Secrets, service account tokens and the downward API. Secrets
-//! and tokens are written only to tmpfs.
+//! Volumes whose files come from the API: ConfigMaps, Secrets, service account tokens, certificates and the downward
+//! API. Secrets, tokens and keys are written only to tmpfs.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt};
 
 use k8s_openapi::api::core::v1::{
-    DownwardAPIVolumeFile, EmptyDirVolumeSource, KeyToPath, ServiceAccountTokenProjection, VolumeProjection,
+    DownwardAPIVolumeFile, EmptyDirVolumeSource, KeyToPath, PodCertificateProjection,
+    ServiceAccountTokenProjection, VolumeProjection,
 };
 
 use super::{
     atomic::{self, File, Files},
+    certificates::{self, Credential},
     files::make_dir,
     memory,
     ownership::{self, group},
     setup::{Mounted, Setup},
     tree::GroupAccess,
-    users,
+    trust, users,
 };
 use crate::{
     Error,
@@ -168,8 +170,8 @@ fn fields(
 pub(super) async fn projected(setup: Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.projected.clone().unwrap_or_default();
     let (mut files, mut problems) = (Files::default(), Vec::new());
-    for part in source.sources.iter().flatten() {
-        match project(&setup, part, source.default_mode, &mut files).await {
+    for (index, part) in source.sources.iter().flatten().enumerate() {
+        match project(&setup, index, part, source.default_mode, &mut files).await {
             Err(Error::Volume(text)) if !problems.contains(&text) => problems.push(text),
             Ok(()) | Err(Error::Volume(_)) => {}
             Err(error) => return Err(error),
@@ -184,15 +186,11 @@ pub(super) async fn projected(setup: Setup<'_>) -> Result<Mounted> {
 
 async fn project(
     setup: &Setup<'_>,
+    index: usize,
     part: &VolumeProjection,
     default: Option<i32>,
     files: &mut Files,
 ) -> Result<()> {
-    // Skip the check for a pod that has already run: earlier releases started pods with unsupported
-    // sources, and the other files of their volumes must still be refreshed.
-    if !setup.has_run() {
-        check_supported(part)?;
-    }
     if let Some(map) = &part.config_map {
         let (name, items, optional) = (map.name.as_str(), map.items.as_deref(), map.optional);
         Reference { kind: Kind::ConfigMap, name, items, optional }.add(setup, default, files).await?;
@@ -207,17 +205,56 @@ async fn project(
     if let Some(projection) = &part.service_account_token {
         files.insert(&projection.path, token(setup, projection, default).await?)?;
     }
+    if let Some(source) = &part.cluster_trust_bundle {
+        let anchors = trust::anchors(&*setup.context.cluster, source).await?;
+        files.insert(&source.path, file(anchors.into_bytes(), None, default))?;
+    }
+    if let Some(source) = &part.pod_certificate {
+        certificate(setup, index, source, default, files).await?;
+    }
     Ok(())
 }
 
-/// Refuses required sources whose APIs are off by default in 1.35: the pod would start without their files.
-fn check_supported(part: &VolumeProjection) -> Result<()> {
-    let (source, instead) = match (&part.cluster_trust_bundle, &part.pod_certificate) {
-        (Some(bundle), _) if bundle.optional != Some(true) => ("clusterTrustBundle", "configMap"),
-        (_, Some(_)) => ("podCertificate", "secret"),
-        _ => return Ok(()),
+/// Adds the files of a pod's certificate. Like a token, its key is private if the pod names its readers.
+async fn certificate(
+    setup: &Setup<'_>,
+    index: usize,
+    source: &PodCertificateProjection,
+    default: Option<i32>,
+    files: &mut Files,
+) -> Result<()> {
+    let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
+    let contents = match setup
+        .context
+        .certificates
+        .get(setup.context, setup.pod, (&setup.volume.name, index), source)
+        .await
+    {
+        Ok(Credential { key, chain }) => {
+            [[key.as_str(), &chain].concat(), key, chain].map(String::into_bytes)
+        }
+        // After a restart of the kubelet, only the volume has the last certificate. Its other files are still refreshed.
+        Err(error) => {
+            let read = |path: &Option<String>| {
+                path.as_ref().map_or(Some(Vec::new()), |path| fs::read(setup.directory.join(path)).ok())
+            };
+            let [Some(bundle), Some(key), Some(chain)] = paths.map(read) else { return Err(error) };
+            certificates::report(setup.context, setup.pod, &error);
+            [bundle, key, chain]
+        }
     };
-    Err(Error::Volume(format!("projected source {source} is not supported: use a {instead} source")))
+    let owner = users::common_user(setup.pod);
+    let is_private = owner.is_some() || group(setup.pod).is_some();
+    paths
+        .into_iter()
+        .zip(contents)
+        .filter_map(|(path, content)| Some((path.as_ref()?, content)))
+        .try_for_each(|(path, content)| {
+            files.insert(
+                path,
+                if is_private { File { content, mode: 0o600, owner } } else { file(content, None, default) },
+            )
+        })
 }
 
 /// A token is private if the pod names its readers, by a common `runAsUser` or by an fsGroup.
@@ -235,29 +272,4 @@ async fn token(
         fs::metadata(setup.directory.join(&projection.path)).is_ok_and(|old| old.mode() & 0o4 != 0);
     let is_private = (owner.is_some() || group(setup.pod).is_some()) && !is_public;
     Ok(if is_private { File { content, mode: 0o600, owner } } else { file(content, None, default) })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::check_supported;
-
-    #[test]
-    fn unsupported_sources_fail_unless_optional() {
-        let check = |part: Value, expect: Option<&str>| {
-            let error = check_supported(&serde_json::from_value(part).unwrap()).err();
-            assert_eq!(error.map(|error| error.chain()).as_deref(), expect);
-        };
-        check(json!({"configMap": {"name": "a"}}), None);
-        check(json!({"clusterTrustBundle": {"path": "a", "optional": true}}), None);
-        check(
-            json!({"clusterTrustBundle": {"path": "a"}}),
-            Some("projected source clusterTrustBundle is not supported: use a configMap source"),
-        );
-        check(
-            json!({"podCertificate": {"keyType": "ED25519", "signerName": "a/b"}}),
-            Some("projected source podCertificate is not supported: use a secret source"),
-        );
-    }
 }

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use api::cel::{Failure, devices::Selector};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceClass, DeviceRequest,
-    DeviceRequestAllocationResult, ExactDeviceRequest, ResourceClaim, ResourceSlice,
+    DeviceRequestAllocationResult, DeviceToleration, ExactDeviceRequest, ResourceClaim,
 };
-use meta::rules::device_claims::DeviceId;
+use meta::rules::{device_claims::DeviceId, device_taints};
 use serde_json::{Value, json};
 
+use super::Devices;
 use super::matching::{self, Constraint, Demand, Exhausted};
 use super::pools::{self, Offer, Pools};
 use crate::selector::Labels;
@@ -54,6 +55,7 @@ struct Alternative<'a> {
     /// `None` for all matching devices.
     count: Option<usize>,
     is_admin: bool,
+    tolerations: Vec<DeviceToleration>,
 }
 
 impl Alternative<'_> {
@@ -69,6 +71,7 @@ pub(crate) struct Allocator<'a> {
     claims: Vec<&'a ResourceClaim>,
     /// The requests of all claims, each with its alternatives in the order of preference.
     requests: Vec<Vec<Alternative<'a>>>,
+    devices: &'a Devices,
     pools: Pools<'a>,
     taken: HashSet<DeviceId>,
     budget: Cell<u64>,
@@ -83,6 +86,7 @@ fn alternatives(request: &DeviceRequest) -> Vec<(String, ExactDeviceRequest)> {
             count,
             selectors,
             device_class_name: sub.device_class_name,
+            tolerations: sub.tolerations,
             ..Default::default()
         };
         (format!("{}/{}", request.name, sub.name), exact)
@@ -92,16 +96,12 @@ fn alternatives(request: &DeviceRequest) -> Vec<(String, ExactDeviceRequest)> {
 
 impl<'a> Allocator<'a> {
     /// `Err` if a claim cannot be allocated on any node.
-    pub(super) fn new(
-        claims: &[&'a ResourceClaim],
-        classes: &'a BTreeMap<String, Arc<DeviceClass>>,
-        slices: &'a BTreeMap<String, Arc<ResourceSlice>>,
-        taken: HashSet<DeviceId>,
-    ) -> Result<Self, String> {
+    pub(super) fn new(claims: &[&'a ResourceClaim], devices: &'a Devices) -> Result<Self, String> {
         let mut compiled: BTreeMap<String, Arc<Selector>> = BTreeMap::new();
         let mut alternative = |claim: usize, (name, exact): (String, ExactDeviceRequest)| {
             let class = &exact.device_class_name;
-            let class = classes
+            let class = devices
+                .classes
                 .get(class)
                 .ok_or_else(|| format!("request {name}: device class {class} does not exist"))?;
             let mut selectors = Vec::new();
@@ -129,6 +129,7 @@ impl<'a> Allocator<'a> {
                 selectors,
                 count,
                 is_admin: exact.admin_access == Some(true),
+                tolerations: exact.tolerations.unwrap_or_default(),
             })
         };
         let mut requests = Vec::new();
@@ -149,8 +150,15 @@ impl<'a> Allocator<'a> {
                 ));
             }
         }
-        let pools = Pools::new(slices.values().map(Arc::as_ref));
-        Ok(Self { claims: claims.into(), requests, pools, taken, budget: Cell::new(BUDGET) })
+        let pools = Pools::new(devices.slices.values().map(Arc::as_ref));
+        Ok(Self {
+            claims: claims.into(),
+            requests,
+            devices,
+            pools,
+            taken: devices.taken(),
+            budget: Cell::new(BUDGET),
+        })
     }
 
     /// The allocation of each claim on a node.
@@ -268,11 +276,18 @@ impl Search<'_, '_> {
         matching::solve(&self.demands, &constraints.collect::<Vec<_>>(), &mut self.steps)
     }
 
+    /// Whether a device is neither in use nor tainted, as far as an alternative is concerned.
     fn is_free(&self, alternative: &Alternative<'_>, device: usize) -> bool {
-        alternative.is_admin || !self.allocator.taken.contains(&self.offers[device].id())
+        let offer @ Offer { slice, device } = self.offers[device];
+        let rules = self.allocator.devices.taint_rules.values();
+        let ruled = rules
+            .filter_map(|rule| device_taints::of_rule(rule, [&slice.driver, &slice.pool.name, &device.name]));
+        let mut taints = device.taints.iter().flatten().chain(ruled);
+        (alternative.is_admin || !self.allocator.taken.contains(&offer.id()))
+            && !taints.any(|taint| device_taints::blocks(taint, &alternative.tolerations))
     }
 
-    /// The devices that match an alternative. Those in use count only for one that needs all devices.
+    /// The devices that match an alternative. Those that are not free count only for one that needs all devices.
     fn select(&self, alternative: &Alternative<'_>) -> Result<Vec<usize>, Refusal> {
         let mut matching = Vec::new();
         for device in (0..self.offers.len())
@@ -329,7 +344,16 @@ fn result(claim: &ResourceClaim, chosen: &[(&Alternative<'_>, Offer<'_>)]) -> Al
     let results = chosen.iter().map(|(alternative, offer)| {
         let ((driver, pool, device), request) = (offer.id(), alternative.name.clone());
         let admin_access = alternative.is_admin.then_some(true);
-        DeviceRequestAllocationResult { request, driver, pool, device, admin_access, ..Default::default() }
+        let tolerations = Some(alternative.tolerations.clone()).filter(|all| !all.is_empty());
+        DeviceRequestAllocationResult {
+            request,
+            driver,
+            pool,
+            device,
+            admin_access,
+            tolerations,
+            ..Default::default()
+        }
     });
     let mut used: Vec<_> = chosen.iter().map(|(alternative, _)| *alternative).collect();
     used.dedup_by_key(|alternative| alternative.name.clone());

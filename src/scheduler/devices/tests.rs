@@ -198,3 +198,16 @@ fn only_a_claim_without_other_consumers_is_stranded() {
         world.state.snapshot.devices().needs(&pod).is_ok() && !world.state.begin_deallocation(&pod, &claim)
     );
 }
+
+#[test]
+fn a_tainted_device_goes_only_to_a_request_that_tolerates_it() {
+    let mut world = World::new();
+    let spec = json!({"deviceSelector": {"device": "a"}, "taint": {"key": "hot", "effect": "NoSchedule"}});
+    world.state.taint_rule(&added(json!({"metadata": {"name": "hot"}, "spec": spec})), world.now);
+    assert_eq!(world.schedule("all", &exactly(&json!({"allocationMode": "All"}))), NO_DEVICES);
+    assert_eq!(world.schedule("plain", &exactly(&json!({}))), "r=b");
+    let tolerations = json!([{"key": "hot", "operator": "Exists"}]);
+    assert_eq!(world.schedule("tolerant", &exactly(&json!({"tolerations": tolerations}))), "r=a");
+    let allocation = json!(world.state.snapshot.devices().promises[&key("tolerant")].allocation);
+    assert_eq!(allocation["devices"]["results"][0]["tolerations"], tolerations);
+}

@@ -1,9 +1,11 @@
-//! The events of ResourceClaims, ResourceSlices and DeviceClasses, and the devices that are kept for assumed pods.
+//! The events of ResourceClaims, ResourceSlices, DeviceClasses and DeviceTaintRules, and the devices that are kept
+//! for assumed pods.
 
 use std::time::Duration;
 
 use client::Change;
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
+use meta::kinds::DeviceTaintRule;
 
 use super::{State, name, put};
 use crate::event::Event;
@@ -29,6 +31,12 @@ impl State {
     /// Handles a DeviceClass event.
     pub(crate) fn device_class(&mut self, change: &Change<DeviceClass>, now: Duration) {
         put(&mut self.snapshot.devices_mut().classes, name(change), change);
+        self.on_devices_freed(now);
+    }
+
+    /// Handles a DeviceTaintRule event.
+    pub(crate) fn taint_rule(&mut self, change: &Change<DeviceTaintRule>, now: Duration) {
+        put(&mut self.snapshot.devices_mut().taint_rules, name(change), change);
         self.on_devices_freed(now);
     }
 

@@ -35,7 +35,7 @@ pub(super) const KINDS: &[Kind] = &[(
 )];
 
 const AUTOSCALER: &[Check] = &[
-    ("spec.minReplicas", Rule::Within(1, i64::MAX, "must be greater than or equal to 1")),
+    ("spec", Rule::Code(least)),
     ("spec.maxReplicas", Rule::Within(1, i64::MAX, "must be greater than 0")),
     ("spec", Rule::Code(most_and_least)),
     ("spec.scaleTargetRef", Rule::All(TARGET_REFERENCE)),
@@ -105,6 +105,21 @@ fn metrics_and_behavior(autoscaler: &mut Object) {
             *given = rules.into();
         }
     });
+}
+
+/// Without pods, only a metric of an object or an external one can be read.
+fn least(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
+    let needs_no_pods = |metric: &&Json| matches!(text(metric, "type"), "Object" | "External");
+    let (least, why) = if items(spec, "metrics").iter().any(needs_no_pods) {
+        (0, "must be greater than or equal to 0")
+    } else {
+        (1, "must be greater than or equal to 1")
+    };
+    if let Some(replicas) =
+        spec.get("minReplicas").and_then(Value::as_i64).filter(|replicas| *replicas < least)
+    {
+        errors.push(FieldError::invalid(&path.child("minReplicas"), replicas, why));
+    }
 }
 
 fn most_and_least(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {

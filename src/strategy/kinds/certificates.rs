@@ -180,7 +180,7 @@ fn certificate(status: &Json, path: &Path, errors: &mut Vec<FieldError>) {
 }
 
 /// `DOMAIN/NAME`, where the domain has at least two labels.
-fn signer(value: &str) -> Vec<String> {
+pub(crate) fn signer(value: &str) -> Vec<String> {
     const MAX_DOMAIN_LEN: usize = 253;
     const MAX_LEN: usize = 571;
     if value == "kubernetes.io/legacy-unknown" {

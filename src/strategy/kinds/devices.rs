@@ -1,7 +1,7 @@
 //! Dynamic resource allocation: ResourceClaims, their templates, and DeviceClasses. Selectors are compiled but
 //! never evaluated.
 
-use super::{claim_status, expressions, slices};
+use super::{claim_status, device_taints, expressions, slices};
 use crate::{
     meta,
     rules::{Check, IMMUTABLE, Rule, check, has, text, texts},
@@ -106,6 +106,8 @@ const REQUEST: &[Check] = &[
     ("selectors[].cel", Rule::Code(expressions::selector)),
     ("allocationMode", Rule::OneOf(&["All", "ExactCount"])),
     ("", Rule::Code(count)),
+    ("tolerations", Rule::AtMost(16)),
+    ("tolerations[]", Rule::All(device_taints::TOLERATION)),
 ];
 
 pub(super) const CONFIGURATION: &[Check] = &[

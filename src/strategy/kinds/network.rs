@@ -163,7 +163,7 @@ fn backend(backend: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-const SERVICE: &[Check] = &[("name", Rule::Required("")), ("name", Rule::Like(name::dns1035_label))];
+const SERVICE: &[Check] = &[("name", Rule::Required("")), ("name", Rule::Like(name::dns1123_label))];
 
 const SERVICE_PORT: &[Check] = &[("port.name", Rule::Like(name::port_name)), ("port.number", Rule::Port)];
 

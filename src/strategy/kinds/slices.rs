@@ -1,5 +1,6 @@
 //! ResourceSlices: the devices that a driver offers on nodes, with their attributes and capacities.
 
+use super::device_taints;
 use crate::{
     podcheck,
     rules::{Check, IMMUTABLE, Rule, check, has},
@@ -21,7 +22,13 @@ type Json = Map<String, Value>;
 pub(super) const KINDS: &[Kind] = &[(
     "resource.k8s.io",
     "ResourceSlice",
-    Simple { generation: true, rules: SLICE, warn: uppercase_warnings, ..PLAIN },
+    Simple {
+        generation: true,
+        prepare: device_taints::stamp_slice,
+        rules: SLICE,
+        warn: uppercase_warnings,
+        ..PLAIN
+    },
 )];
 
 const SLICE: &[Check] = &[
@@ -49,11 +56,7 @@ const DEVICE: &[Check] = &[
     ("name", Rule::Like(name::dns1123_label)),
     ("", Rule::Code(properties)),
     ("taints", Rule::AtMost(16)),
-    ("taints[].key", Rule::Required("")),
-    ("taints[].key", Rule::Like(name::qualified_name)),
-    ("taints[].value", Rule::Like(name::label_value)),
-    ("taints[].effect", Rule::Required("")),
-    ("taints[].effect", Rule::OneOf(&["NoExecute", "NoSchedule"])),
+    ("taints[]", Rule::All(device_taints::TAINT)),
     ("consumesCounters", Rule::AtMost(2)),
     ("consumesCounters", Rule::Unique("counterSet")),
     ("consumesCounters[].counterSet", Rule::Required("")),

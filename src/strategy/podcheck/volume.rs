@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     claim_spec::CLAIM_SPEC,
+    kinds::{certificates::signer, pod_certificates::SIGNING},
     meta,
     rules::{Check, Rule, check, has, quantity, text},
     sources::{SOURCES, no_backsteps},
@@ -55,8 +56,8 @@ const ROWS: &[Check] = &[
     ("projected.sources[].configMap.items[].path", Rule::Required("")),
     ("projected.sources[].configMap.items[].path", Rule::Like(file_name)),
     ("projected.sources[].configMap.items[].mode", MODE),
-    ("projected.sources[].clusterTrustBundle.path", Rule::Required("")),
-    ("projected.sources[].clusterTrustBundle.path", Rule::Like(file_name)),
+    ("projected.sources[].clusterTrustBundle", Rule::All(TRUST_BUNDLE)),
+    ("projected.sources[].podCertificate", Rule::All(POD_CERTIFICATE)),
     ("persistentVolumeClaim.claimName", Rule::Required("")),
     ("csi.nodePublishSecretRef.name", Rule::Required("")),
     ("ephemeral.volumeClaimTemplate", Rule::Given("")),
@@ -65,6 +66,30 @@ const ROWS: &[Check] = &[
     ("image.pullPolicy", Rule::OneOf(&["Always", "IfNotPresent", "Never"])),
     ("gitRepo.repository", Rule::Required("")),
     ("gitRepo.directory", Rule::Like(descending)),
+];
+
+const TRUST_BUNDLE: &[Check] = &[
+    ("path", Rule::Required("")),
+    ("path", Rule::Like(file_name)),
+    ("signerName", Rule::Like(signer)),
+    ("labelSelector", Rule::Selector),
+    ("", Rule::Code(validate_bundle_choice)),
+];
+
+const POD_CERTIFICATE: &[Check] = &[
+    ("keyType", Rule::OneOf(&["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"])),
+    ("credentialBundlePath", Rule::Like(file_name)),
+    ("keyPath", Rule::Like(file_name)),
+    ("certificateChainPath", Rule::Like(file_name)),
+    ("", Rule::Code(validate_certificate_source)),
+];
+
+/// The fields of projected sources that are the path of one file.
+const SINGLE_FILES: [(&str, &str); 4] = [
+    ("clusterTrustBundle", "path"),
+    ("podCertificate", "credentialBundlePath"),
+    ("podCertificate", "keyPath"),
+    ("podCertificate", "certificateChainPath"),
 ];
 
 /// Checks the volumes, and returns the names of the valid ones with the kind of their source.
@@ -227,6 +252,11 @@ fn validate_projected(projected: &Json, path: &Path, errors: &mut Vec<FieldError
             check(token, &at.child("serviceAccountToken"), LIFETIME, errors);
             check(token, path, FILE, errors);
         }
+        for file in SINGLE_FILES.iter().filter_map(|(kind, field)| map(source, kind)?.get(*field)?.as_str()) {
+            if !file.is_empty() && !paths.insert(file) {
+                errors.push(FieldError::invalid(path, file, "conflicting duplicate paths"));
+            }
+        }
         for kind in ["secret", "configMap", "downwardAPI"] {
             let Some(files) = map(source, kind) else { continue };
             for file in items(files, "items").into_iter().map(|file| text(file, "path")) {
@@ -236,6 +266,35 @@ fn validate_projected(projected: &Json, path: &Path, errors: &mut Vec<FieldError
                 }
             }
         }
+    }
+}
+
+fn validate_bundle_choice(source: &Json, path: &Path, errors: &mut Vec<FieldError>) {
+    match (has(source, "name"), has(source, "signerName")) {
+        (true, true) => {
+            errors.push(FieldError::forbidden(path, "only one of name and signerName may be used"))
+        }
+        (false, false) => {
+            errors.push(FieldError::required(path, "either name or signerName must be specified"))
+        }
+        (true, false) if text(source, "name").is_empty() => {
+            errors.push(FieldError::required(&path.child("name"), ""))
+        }
+        (true, false) if has(source, "labelSelector") => {
+            errors.push(FieldError::forbidden(
+                &path.child("labelSelector"),
+                "must be unset if name is specified",
+            ));
+        }
+        _ => {}
+    }
+}
+
+fn validate_certificate_source(source: &Json, path: &Path, errors: &mut Vec<FieldError>) {
+    check(source, path, SIGNING, errors);
+    if SINGLE_FILES.iter().all(|(_, field)| !has(source, field)) {
+        let why = "specify at least one of credentialBundlePath, keyPath and certificateChainPath";
+        errors.push(FieldError::required(path, why));
     }
 }
 

@@ -1,6 +1,4 @@
 # Accepted differences of the part kubelet. See Known in ../difference.py.
-- pattern: '/hugepage_limits: .*, Trireme null$'
-  manual: A container gets no limit of huge pages
 - pattern: '^resources/pod-level .*/own/resources/limits/memory: .*, Trireme null$'
   manual: do not show the limits that it inherits from its pod
 - pattern: '^probes/unknown-ports .*strconv.Atoi.*Trireme .*has no port named'

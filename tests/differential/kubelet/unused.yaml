@@ -9,9 +9,22 @@ The API server refuses them in an ephemeral container:
   - EphemeralContainer.restartPolicy
   - EphemeralContainer.restartPolicyRules
   - EphemeralContainer.startupProbe
-They are alpha in Kubernetes 1.35, so its API server drops them:
+The compared release of Kubernetes lacks them, or has their gates off:
+  - ConfigMapVolumeSource.defaultUser
+  - DownwardAPIVolumeFile.user
+  - DownwardAPIVolumeSource.defaultUser
+  - EmptyDirVolumeSource.mode
+  - GRPCAction.mode
+  - HTTPGetAction.protocol
+  - KeyToPath.user
   - Lifecycle.stopSignal
+  - PodSpec.evictionResponders
+  - PodSpec.schedulingGroup
   - PodSpec.workloadRef
+  - ProjectedVolumeSource.defaultUser
+  - SecretVolumeSource.defaultUser
+  - ServiceAccountTokenProjection.user
+  - VolumeMount.bindMountOptions
 They need a driver that allocates devices:
   - PodSpec.resourceClaims
   - ResourceRequirements.claims

@@ -4,8 +4,6 @@
 export TRIREME_DEBIAN=trixie
 . tests/hosts.d/cluster.sh
 
-apply() { { echo ---; cat; } | k apply -f -; } # kubectl would take a first brace for JSON
-says() { k describe pod "$1" | grep -F "$2"; } # says POD TEXT
 running() { k wait --for condition=Ready --timeout 90s "${@/#/pod/}"; }
 variables() { k exec "$1" "${@:2}" -- env | grep ^FUSE | sort | xargs; } # variables POD [OPTION…]
 opens() { k exec "$1" -- sh -c 'exec 3<>/dev/fuse'; }
@@ -23,8 +21,6 @@ pod() { # pod NAME RESOURCES [SPEC]
     apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {terminationGracePeriodSeconds: 0,
         containers: [$(container c "$2")], ${3:-}}}"
 }
-
-manual() { awk -v n="$1" '/^ *```yaml/ { on = ++count == n; next } /^ *```/ { on = 0 } on { print substr($0, 4) }' "$repository/docs/dynamic-resources.md"; }
 
 claiming() { pod "$1" 'claims: [{name: fuse}]' "resourceClaims: [{name: fuse, $2}]"; } # claiming POD SOURCE
 
@@ -53,32 +49,37 @@ step "a pod gets the preferred device, which its init container had" eval 'pod f
 step "the pod resources API shows it" eval 'on h2 /shared/devices resources >$work/resources && grep -x "first c example.com/fuse b" $work/resources &&
     grep -x "allocatable example.com/fuse a numa 1" $work/resources'
 step "a device is unhealthy, and a pod waits for it" eval 'on h2 touch /run/broken-a && until_true 20 counts fuse "2 1" && pod second "$one" &&
-    until_true 20 says second "Insufficient example.com/fuse"'
+    until_true 20 pod_says second "Insufficient example.com/fuse"'
 step "the kubelet restarts, and gives only the free device" eval 'on h2 rm /run/broken-a && on h2 systemctl restart kubelet && running second &&
     [ "$(variables second)" = FUSE=a ]'
-step "after a reboot, the pods wait for the plugin" eval 'lose_power h2 && boot h2 && until_true 90 says first "waiting for the device plugin" &&
+step "after a reboot, the pods wait for the plugin" eval 'lose_power h2 && boot h2 && until_true 90 pod_says first "waiting for the device plugin" &&
     until_true 20 counts fuse "2 0"'
 step "it returns, and they have their devices again" eval 'run plugin plugin example.com/fuse && until_true 60 opens first &&
     until_true 60 opens second && [ "$(variables first) $(variables second)" = "FUSE=b FUSE=a" ] && k delete pod first second'
 
 step "a DRA driver publishes its devices" eval 'run driver driver h2 && until_true 30 eval "k get resourceslices | grep h2"'
-step "the manual's class, template and pod" eval 'manual 1 | apply && manual 2 | sed "s|image: .*|image: trireme.local/pause:1|" | apply &&
+step "the manual's class, template and pod" eval 'manual dynamic-resources 1 | apply && manual dynamic-resources 2 | sed "s|image: .*|image: trireme.local/pause:1|" | apply &&
     running user && [ "$(variables user)" = FUSE_1=fuse ] && opens user && on h2 /shared/devices resources | grep "^user .* fuse-1 example.com/fuse="'
 step "two pods share a claim, which gets its second choice" eval 'claim shared "firstAvailable: [{name: all, deviceClassName: fuse, count: 3},
     {name: two, deviceClassName: fuse, count: 2}]" && claiming one "resourceClaimName: shared" && claiming two "resourceClaimName: shared" &&
     running one two && [ "$(variables two)" = "FUSE_0=own/two FUSE_2=own/two" ]'
-step "a pod waits while no device is free" eval 'claiming late "resourceClaimTemplateName: fuse" && until_true 20 says late "cannot allocate all claims"'
+step "a pod waits while no device is free" eval 'claiming late "resourceClaimTemplateName: fuse" && until_true 20 pod_says late "cannot allocate all claims"'
 step "a selector that never ends holds up only its pod" eval 'claim endless "exactly: {deviceClassName: fuse, allocationMode: All,
     selectors: [{cel: {expression: \"$endless\"}}]}" && claiming endless "resourceClaimName: endless" &&
-    until_true 30 says endless "exceeded the cost limit" && pod plain "" && running plain && k delete pod endless plain'
+    until_true 30 pod_says endless "exceeded the cost limit" && pod plain "" && running plain && k delete pod endless plain'
 step "a quota counts the devices" eval 'k create quota devices --hard fuse.deviceclass.resource.k8s.io/devices=5 &&
     until_true 30 refused "exceeded quota" claim more "exactly: {deviceClassName: fuse, count: 9}" && k delete quota devices'
 step "everything restarts; the claim is unprepared after its last pod" eval 'on h1 systemctl restart trireme && on h2 systemctl restart kubelet &&
     until_true 60 k delete pod one && until_true 30 eval "! on h2 /shared/devices resources | grep ^one" && opens two &&
     ! journal driver | grep "unprepare shared" && k delete pod two && until_true 30 eval "journal driver | grep \"unprepare shared\""'
 step "the waiting pod gets a freed device" eval 'running late && [ "$(variables late)" = FUSE_2=fuse ]'
+step "the manual's taint evicts a device's pod, and keeps the next away" eval 'manual dynamic-resources 3 | apply &&
+    k wait --for=condition=EvictionInProgress=False devicetaintrule/repair && k wait --for=delete --timeout 30s pod/user && opens late &&
+    k patch devicetaintrule repair --type merge --patch "{\"spec\": {\"deviceSelector\": {\"device\": null}, \"taint\": {\"effect\": \"NoSchedule\"}}}" &&
+    manual dynamic-resources 2 | sed "s|image: .*|image: trireme.local/pause:1|" | apply && until_true 20 pod_says user "cannot allocate all claims" &&
+    k delete devicetaintrule repair && running user'
 step "the driver is killed, and its slices go" eval 'on h2 systemctl kill --signal KILL driver && until_true 60 eval "! k get resourceslices | grep h2"'
-step "after a reboot, the pods wait for the driver" eval 'lose_power h2 && boot h2 && until_true 90 says late "waiting for the DRA driver"'
+step "after a reboot, the pods wait for the driver" eval 'lose_power h2 && boot h2 && until_true 90 pod_says late "waiting for the DRA driver"'
 step "it returns with the service v1beta1" eval 'run driver driver h2 v1beta1 && until_true 60 opens late && until_true 60 opens user'
 step "the node is lost, and its claims and slices go" eval 'lose_power h2 && k delete node h2 &&
     until_true 120 eval "! k get resourceclaims,resourceslices --no-headers | grep -e fuse -e allocated"'

@@ -11,7 +11,6 @@ prepare_host() {
         on "$1" install --mode 600 /dev/stdin /root/password <<<$'\xef\xbb\xbfcorrect horse\r'
 }
 
-apply() { { echo ---; cat; } | k apply -f -; } # kubectl would take a first brace for JSON
 
 claim() { # claim NAME SIZE [SPEC]
     apply <<<"{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1},

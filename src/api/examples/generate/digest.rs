@@ -20,7 +20,7 @@ pub(crate) fn short(name: &str) -> &str {
 }
 
 /// Builds the full text of the digest, which is committed as `testdata/server.tsv`.
-#[allow(dead_code)] // Each of the files that include this one uses its part.
+#[allow(dead_code)] // The test that includes this file does not use it.
 pub(crate) fn of(swagger: &Value) -> String {
     let mut out = String::from(
         "# Made by examples/generate (digest.rs) from the OpenAPI v2 document of a Kubernetes 1.35 API server:\n\

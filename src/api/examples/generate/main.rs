@@ -1,13 +1,14 @@
-//! Generates `schema/k8s.tsv` from the regular sources of `k8s-openapi` (types, required fields, descriptions) and
-//! `k8s-pb` (protobuf tags, Go markers), parsed line by line, and from Go's reflection (`zeros.rs`).
+//! Generates `schema/k8s.tsv`. Types, required fields and descriptions come from the regular sources of
+//! `k8s-openapi`, parsed line by line. Protobuf tags, markers and zero values come from Kubernetes' Go modules.
 //!
 //! Run `cargo run -p api --example generate -- [--check] [SWAGGER.json]` after a version upgrade. With the output of
 //! `kubectl get --raw /openapi/v2` it makes `testdata/server.tsv` too. `--check` writes nothing, and fails if a
 //! committed file differs. This is not a build script because a fresh machine lacks the sources at build time.
 
-pub(crate) mod digest;
-mod pb;
-pub(crate) mod zeros;
+mod digest;
+mod go;
+mod proto;
+mod retired;
 
 use std::{
     collections::BTreeMap,
@@ -17,28 +18,35 @@ use std::{
     process::Command,
 };
 
-use pb::{MessageField, Messages, marker, message, message_field, messages, prose};
+use proto::{MessageField, Messages, marker, message, message_field, prose};
 
 /// The version of Kubernetes whose types are read from k8s-openapi.
-const VERSION: &str = "v1_35";
+const VERSION: &str = "v1_37";
+const TABLE: &str = "schema/k8s.tsv";
+const HEADER: &str =
+    "# Made by examples/generate from k8s-openapi and Kubernetes' Go modules. Do not edit.\n";
 
-#[allow(dead_code)] // A test includes this file as a module.
 fn main() -> io::Result<()> {
-    let (openapi, pb) =
-        sources().ok_or_else(|| io::Error::other("cargo metadata finds no k8s-openapi or k8s-pb"))?;
     let mut arguments = std::env::args_os().skip(1).peekable();
     let check = arguments.next_if(|argument| argument == "--check").is_some();
     let swagger = arguments.next().map(fs::read).transpose()?;
-    emit("schema/k8s.tsv", &table(&openapi, &pb, &zeros::reflect()?)?, check)?;
+    let openapi =
+        openapi_sources().ok_or_else(|| io::Error::other(format!("k8s-openapi has no {VERSION}")))?;
+    let zeros = go::zeros()?;
+    let new = table(&openapi, &proto::messages(&go::modules()?)?, &zeros)?;
+    let all = retired::keep(&fs::read_to_string(in_crate(TABLE))?, &new);
+    emit(TABLE, &format!("{HEADER}{all}"), check)?;
     let Some(swagger) = swagger else { return Ok(()) };
     emit("testdata/server.tsv", &digest::of(&serde_json::from_slice(&swagger)?), check)
 }
 
+fn in_crate(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+}
+
 /// Writes a file of this crate if its text has changed; with `check`, fails instead.
-#[allow(dead_code)] // A test includes this file as a module.
 fn emit(name: &str, text: &str, check: bool) -> io::Result<()> {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
-    if fs::read(&file).is_ok_and(|committed| committed == text.as_bytes()) {
+    if fs::read(in_crate(name)).is_ok_and(|committed| committed == text.as_bytes()) {
         println!("{name}: up to date");
         return Ok(());
     }
@@ -46,45 +54,32 @@ fn emit(name: &str, text: &str, check: bool) -> io::Result<()> {
         return Err(io::Error::other(format!("{name} is out of date: run the generator without --check")));
     }
     println!("{name}: writing {} lines, {} bytes", text.lines().count(), text.len());
-    fs::write(file, text)
+    fs::write(in_crate(name), text)
 }
 
-/// The source folders of k8s-openapi and k8s-pb. Cargo fetches them if necessary, because a fresh machine has
-/// only the crates that were compiled.
-pub(crate) fn sources() -> Option<(PathBuf, PathBuf)> {
-    known_sources("--offline").or_else(|| known_sources("--locked"))
-}
-
-fn known_sources(how: &str) -> Option<(PathBuf, PathBuf)> {
+/// The folder of [`VERSION`] in the sources of k8s-openapi.
+fn openapi_sources() -> Option<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let arguments = ["metadata", "--format-version", "1", "--all-features", how];
+    let arguments = ["metadata", "--format-version", "1", "--locked"];
     let output = Command::new(cargo).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output().ok()?;
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
-    let folder = |name: &str| {
-        let package = metadata["packages"].as_array()?.iter().find(|p| p["name"] == name)?;
-        Some(Path::new(package["manifest_path"].as_str()?).parent()?.join("src"))
-    };
-    let found = (folder("k8s-openapi")?.join(VERSION), folder("k8s-pb")?);
-    Some(found).filter(|(openapi, pb)| openapi.exists() && pb.exists())
+    let package = metadata["packages"].as_array()?.iter().find(|p| p["name"] == "k8s-openapi")?;
+    let folder = Path::new(package["manifest_path"].as_str()?).parent()?.join("src").join(VERSION);
+    folder.exists().then_some(folder)
 }
 
-/// Generates the table.
-///
-/// # Errors
-/// When a source cannot be read or has an unexpected format.
-pub(crate) fn table(openapi: &Path, pb: &Path, zeros: &zeros::Zeros) -> io::Result<String> {
-    let messages = messages(pb)?;
+/// The lines of all types that [`VERSION`] has.
+fn table(openapi: &Path, messages: &Messages, zeros: &go::Zeros) -> io::Result<String> {
     let mut types = BTreeMap::new();
     for file in files(openapi, "rs")? {
         for t in parse_file(&fs::read_to_string(&file)?) {
             types.insert(t.name.clone(), t);
         }
     }
-    let lists: Vec<_> = types.values().filter_map(|t| list_type(t, &messages)).collect();
-    types.extend(lists.into_iter().map(|t| (t.name.clone(), t)));
-    let mut out = String::from("# Made by examples/generate from k8s-openapi and k8s-pb. Do not edit.\n");
-    for t in types.values() {
-        write_type(&mut out, t, &messages, zeros);
+    let lists: Vec<_> = types.values().filter_map(|t| list_type(t, messages)).collect();
+    let mut out = String::new();
+    for t in types.values().chain(&lists) {
+        write_type(&mut out, t, messages, zeros);
     }
     Ok(out)
 }
@@ -313,7 +308,7 @@ fn list_type(item: &Definition, messages: &Messages) -> Option<Definition> {
     Some(Definition { name, kinds, list_kind: String::new(), schema })
 }
 
-fn write_type(out: &mut String, t: &Definition, messages: &Messages, zeros: &zeros::Zeros) {
+fn write_type(out: &mut String, t: &Definition, messages: &Messages, zeros: &go::Zeros) {
     let name = t.name.trim_start_matches("io.k8s.");
     let kinds: Vec<_> = t.kinds.iter().map(|(g, v, k)| format!("{g}/{v}/{k}")).collect();
     let doc = message(messages, &t.name).map(|m| m.doc.as_slice()).unwrap_or_default();

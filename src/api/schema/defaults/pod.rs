@@ -32,6 +32,7 @@ const SPEC: &[Row] = &[
     ("volumes[].hostPath.type", "\"\""),
     ("volumes[].projected.defaultMode", "420"),
     ("volumes[].projected.sources[].serviceAccountToken.expirationSeconds", "3600"),
+    ("volumes[].projected.sources[].podCertificate.maxExpirationSeconds", "86400"),
     ("volumes[].projected.sources[].downwardAPI.items[].fieldRef.apiVersion", "\"v1\""),
 ];
 

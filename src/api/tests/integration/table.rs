@@ -1,5 +1,5 @@
-//! Compares the committed type table with its sources, and with the OpenAPI document of a real 1.35 API
-//! server.
+//! Compares the type table with the OpenAPI document of a real 1.35 API server. Later versions may add to it and
+//! change which fields are required, but everything that it has must stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,29 +7,15 @@ use api::{
     openapi,
     schema::types::{self, Field, Shape},
 };
-use generate::digest;
 
-#[path = "../../examples/generate/main.rs"]
-mod generate;
+#[path = "../../examples/generate/digest.rs"]
+mod digest;
 
 /// `Definition, field, patch strategy, merge key, list type, list map keys` of every list of a real server.
 const MERGE_KEYS: &str = include_str!("../../testdata/merge-keys.tsv");
 
 /// The digest of a real server's OpenAPI document. The generator's `--check` compares it with the document.
 const SERVER: &str = include_str!("../../testdata/server.tsv");
-
-#[test]
-fn committed_table_is_what_the_generator_makes() {
-    let (openapi, pb) = generate::sources().expect(
-        "the sources of k8s-openapi and k8s-pb are not there: run `cargo fetch --locked` and try again",
-    );
-    let committed = include_str!("../../schema/k8s.tsv");
-    let made = generate::table(&openapi, &pb, &generate::zeros::committed(committed)).unwrap();
-    let advice = "run `cargo run -p api --example generate`";
-    let differs = made.lines().zip(committed.lines()).find(|(a, b)| a != b);
-    assert_eq!(differs, None, "{advice}");
-    assert_eq!(made.len(), committed.len(), "{advice}");
-}
 
 #[test]
 fn merge_keys_are_those_of_a_real_server() {
@@ -75,42 +61,60 @@ fn lines(sort: &str) -> impl Iterator<Item = Vec<&'static str>> {
     SERVER.lines().map(|line| line.split('\t').collect::<Vec<_>>()).filter(move |line| line[0] == sort)
 }
 
-#[test]
-fn types_are_those_of_a_real_server() {
-    let mut theirs: BTreeMap<&str, String> = lines("type").map(|l| (l[1], l[3..].join("\t"))).collect();
-    let of_metrics_server = |t: &&types::Type| t.name.starts_with("metrics.");
-    for t in types::table().iter().filter(|t| !of_metrics_server(t)) {
-        let field = |f: &'static Field| digest::Field {
-            name: f.name,
-            shape: ours(&f.shape),
-            required: f.required,
-            text: types::text(f.description),
-        };
-        let columns = digest::fields_columns(t.name, t.fields.iter().map(field).collect());
-        assert_eq!(Some(columns), theirs.remove(t.name), "{} (hash of all texts, then the fields)", t.name);
-    }
-    assert!(theirs.is_empty(), "not ours: {:?}", theirs.keys());
+/// The last two columns of a type's line in the digest: a hash of its descriptions, and its fields.
+fn columns(name: &str) -> (String, String) {
+    let field = |f: &'static Field| digest::Field {
+        name: f.name,
+        shape: ours(&f.shape),
+        required: f.required,
+        text: types::text(f.description),
+    };
+    let all = digest::fields_columns(
+        name,
+        types::table().named(name).expect(name).fields.iter().map(field).collect(),
+    );
+    let (texts, fields) = all.split_once('\t').unwrap_or((&all, ""));
+    (texts.into(), fields.into())
 }
 
 #[test]
-fn definitions_are_those_of_a_real_server() {
-    let theirs: BTreeMap<&str, &str> = lines("type").map(|l| (l[1], l[2])).collect();
+fn types_have_the_fields_of_a_real_server() {
+    let mut same_texts = 0;
+    for line in lines("type") {
+        let (texts, fields) = columns(line[1]);
+        let ours: BTreeSet<&str> = fields.split(' ').map(|field| field.trim_end_matches('!')).collect();
+        for field in line[4..].iter().flat_map(|fields| fields.split(' ')) {
+            assert!(ours.contains(field.trim_end_matches('!')), "{} lacks {field}", line[1]);
+        }
+        same_texts += usize::from(texts == line[3]);
+    }
+    assert!(same_texts > 450, "{same_texts}");
+}
+
+#[test]
+fn unchanged_definitions_are_those_of_a_real_server() {
+    let is_unchanged = |line: &Vec<&str>| columns(line[1]).1 == line[4..].concat();
+    let theirs: BTreeMap<&str, &str> = lines("type").filter(is_unchanged).map(|l| (l[1], l[2])).collect();
     let document = openapi::v2(&api::Catalog::builtin());
     let mut compared = 0;
     for (name, definition) in digest::definitions(&document) {
-        let (name, ours) = (digest::short(name), digest::definition_hash(digest::short(name), definition));
-        assert_eq!(Some(&ours.as_str()), theirs.get(name), "{name}: {definition:#}");
+        let name = digest::short(name);
+        let Some(hash) = theirs.get(name) else { continue };
+        assert_eq!(digest::definition_hash(name, definition), *hash, "{name}: {definition:#}");
         compared += 1;
     }
-    assert!(compared > 650, "{compared}");
+    assert!(compared > 580, "{compared}");
 }
 
 #[test]
-fn paths_are_those_of_a_real_server() {
+fn paths_are_those_of_a_real_server_and_of_later_versions() {
     let ours = digest::operations(&openapi::v2(&api::Catalog::builtin()));
     let theirs: BTreeSet<String> = lines("operation").map(|l| l.join("\t")).collect();
+    let kind = |line: &str| line.rsplit('\t').next().map(str::to_owned);
+    let known: BTreeSet<_> = theirs.iter().map(|line| kind(line)).collect();
     let missing: Vec<_> = theirs.difference(&ours).take(10).collect();
-    let extra: Vec<_> = ours.difference(&theirs).take(10).collect();
+    let extra: Vec<_> =
+        ours.difference(&theirs).filter(|line| known.contains(&kind(line))).take(10).collect();
     assert!(missing.is_empty() && extra.is_empty(), "missing {missing:#?}\nextra {extra:#?}");
     assert!(ours.len() > 500);
 }

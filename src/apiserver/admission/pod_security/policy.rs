@@ -80,8 +80,8 @@ impl Version {
 
 impl Policy {
     /// The policy of a namespace, and the errors in its labels. An invalid `enforce` level counts as
-    /// restricted; an invalid `warn` or `audit` level as privileged.
-    pub(super) fn of(namespace: &Object) -> (Self, Vec<FieldError>) {
+    /// restricted; an invalid `warn` or `audit` level as privileged. A missing label is taken from `defaults`.
+    pub(super) fn of(namespace: &Object, defaults: Self) -> (Self, Vec<FieldError>) {
         let mut errors = Vec::new();
         let mut level = |mode: &str| {
             let text = namespace.label(&format!("{PREFIX}{mode}"))?;
@@ -102,20 +102,20 @@ impl Policy {
         };
         let versions = (version("enforce-version"), version("warn-version"), version("audit-version"));
         let enforced = LevelVersion {
-            level: enforce.map_or(Level::Privileged, |level| level.unwrap_or(Level::Restricted)),
-            version: versions.0.unwrap_or_default(),
+            level: enforce.map_or(defaults.enforce.level, |level| level.unwrap_or(Level::Restricted)),
+            version: versions.0.unwrap_or(defaults.enforce.version),
         };
         let mut warned = LevelVersion {
-            level: warn.flatten().unwrap_or_default(),
-            version: versions.1.unwrap_or_default(),
+            level: warn.map_or(defaults.warn.level, Option::unwrap_or_default),
+            version: versions.1.unwrap_or(defaults.warn.version),
         };
         // Without a `warn` label, warn at the enforced level, because `enforce` does not apply to workloads.
-        if warn.is_none() && enforce.flatten().is_some_and(|level| level > Level::Privileged) {
+        if warn.is_none() && enforce.flatten().is_some_and(|level| level > warned.level) {
             warned = LevelVersion { level: enforced.level, version: versions.1.unwrap_or(enforced.version) };
         }
         let audited = LevelVersion {
-            level: audit.flatten().unwrap_or_default(),
-            version: versions.2.unwrap_or_default(),
+            level: audit.map_or(defaults.audit.level, Option::unwrap_or_default),
+            version: versions.2.unwrap_or(defaults.audit.version),
         };
         (Self { enforce: enforced, warn: warned, audit: audited }, errors)
     }
@@ -141,7 +141,7 @@ mod tests {
                 .map(|(k, v)| (format!("{PREFIX}{k}"), v.clone()))
                 .collect();
             let namespace = Object::try_from(json!({"metadata": {"labels": labels}})).unwrap();
-            let (policy, errors) = Policy::of(&namespace);
+            let (policy, errors) = Policy::of(&namespace, Policy::default());
             assert_eq!((policy.enforce.to_string(), policy.warn.to_string()), (enforce.into(), warn.into()));
             assert_eq!(errors.iter().map(ToString::to_string).collect::<Vec<_>>(), mistakes);
         };

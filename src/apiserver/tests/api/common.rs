@@ -10,6 +10,7 @@ pub mod crowd;
 pub mod custom;
 pub mod events;
 pub mod forms;
+pub mod grants;
 pub mod input;
 pub mod kinds;
 pub mod kubelet;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod admission_config;
 mod aggregator;
 mod answers;
 mod audit;
@@ -17,6 +18,7 @@ mod flow;
 mod heartbeats;
 mod http2;
 mod identity;
+mod impersonation;
 mod in_process;
 mod memory;
 mod nodes;
@@ -25,6 +27,7 @@ mod refusals;
 mod resource_metrics;
 mod reviews;
 mod security;
+mod signers;
 mod start;
 mod stored;
 mod tokens;

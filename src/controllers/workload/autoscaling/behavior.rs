@@ -146,7 +146,11 @@ impl History {
             Ordering::Equal => (current, WITHIN_RANGE),
             Ordering::Greater => {
                 let most = match rules.up {
-                    Some(up) => self.policy_limit(up, 1, current, now),
+                    // A percentage of zero replicas would allow none.
+                    Some(up) if up.select_policy.as_deref() != Some("Disabled") => {
+                        self.policy_limit(up, 1, current, now).max(1)
+                    }
+                    Some(_) => current,
                     // Upstream's scale-up limit for autoscalers without `spec.behavior`.
                     None => current.saturating_mul(2).max(4),
                 };

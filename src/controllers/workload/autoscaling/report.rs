@@ -13,6 +13,13 @@ use crate::framework::controller::{Action, Severity, event, update};
 pub(super) const ABLE_TO_SCALE: &str = "AbleToScale";
 pub(super) const SCALING_ACTIVE: &str = "ScalingActive";
 pub(super) const SCALING_LIMITED: &str = "ScalingLimited";
+const SCALED_TO_ZERO: &str = "ScaledToZero";
+
+/// Whether it was the autoscaler that has scaled its target to zero.
+pub(super) fn has_scaled_to_zero(autoscaler: &HorizontalPodAutoscaler) -> bool {
+    let conditions = autoscaler.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.into_iter().any(|one| one.type_ == SCALED_TO_ZERO && one.status == "True")
+}
 
 /// The status and events that a pass builds up.
 pub(super) struct Report<'a> {
@@ -46,10 +53,20 @@ impl<'a> Report<'a> {
         }
     }
 
+    /// Records whether the autoscaler keeps its target at zero. One that never has gets no condition.
+    pub(super) fn set_zero(&mut self, is_zero: bool) {
+        if is_zero {
+            self.set(SCALED_TO_ZERO, true, SCALED_TO_ZERO, "the HPA controller scaled the workload to zero");
+        } else if has_scaled_to_zero(self.autoscaler) {
+            self.set(SCALED_TO_ZERO, false, "NotScaledToZero", "the workload has replicas");
+        }
+    }
+
     /// Records a successful rescale. It is written only if the scale action before it succeeds.
     pub(super) fn scaled(&mut self, replicas: i32, why: &str) {
         let text = format!("the HPA controller was able to update the target scale to {replicas}");
         self.set(ABLE_TO_SCALE, true, "SucceededRescale", text);
+        self.set_zero(replicas == 0);
         self.status.desired_replicas = replicas;
         self.status.last_scale_time = Some(Time(self.now));
         let text = format!("New size: {replicas}; reason: {why}");

@@ -31,7 +31,7 @@ pub(super) struct ObservedTarget {
 
 /// The basis for the desired replica count.
 pub(super) enum ScalingBasis {
-    /// The target is scaled to zero, which disables autoscaling.
+    /// A user has scaled the target to zero, which disables autoscaling unless `minReplicas` is zero.
     Disabled,
     /// The replica count is outside the limits: the nearest limit, and the reason.
     Outside(i32, &'static str),
@@ -98,7 +98,7 @@ pub(super) fn observe_target(
     };
     let found = |finding| Ok(Ok(ObservedTarget { target: target.clone(), current, finding }));
     let rules = rules(flags, autoscaler);
-    if current == 0 && rules.min != 0 {
+    if current == 0 && rules.min != 0 && !super::report::has_scaled_to_zero(autoscaler) {
         return found(ScalingBasis::Disabled);
     }
     if let Some((replicas, why)) = rules.clamp_to_range(current) {

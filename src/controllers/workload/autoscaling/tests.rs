@@ -422,3 +422,18 @@ fn memory_is_reported_in_binary_units() {
     assert_eq!(world.pass(NOON).0, 1);
     assert_eq!(world.status()["currentMetrics"][0]["resource"]["current"], json!({"averageValue": "10Mi"}));
 }
+
+#[test]
+fn an_external_metric_scales_to_zero_and_back() {
+    let metrics = json!([external("queue", "10")]);
+    let waiting = |milli: i64| move |_: &Query| Answer::Metrics(vec![value("", milli)]);
+    let mut world = World::new(1, metrics.clone(), waiting(0));
+    let behavior = json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": [{"type": "Pods", "value": 9, "periodSeconds": 1}]},
+        "scaleUp": {"policies": [{"type": "Percent", "value": 100, "periodSeconds": 1}]}});
+    world.autoscaler("a", &json!({"minReplicas": 0, "metrics": metrics, "behavior": behavior}));
+    let (replicas, reasons, _) = world.pass(NOON);
+    assert!(replicas == 0 && reasons.contains("ScaledToZero"), "{replicas} {reasons}");
+    world.measure = Box::new(waiting(30_000));
+    let (replicas, reasons, _) = world.pass("2026-01-01T12:00:15Z");
+    assert!(replicas == 1 && reasons.contains("NotScaledToZero"), "{replicas} {reasons}");
+}

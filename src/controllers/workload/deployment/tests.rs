@@ -137,7 +137,10 @@ impl World {
                 Action::Patch { target, patch, .. } => self.patch(&target, &patch),
                 Action::Delete { target, .. } => self.delete(&target),
                 Action::Event(e) => self.events.push(e.message),
-                Action::DeleteCollection { .. } | Action::AtNode { .. } | Action::Scale { .. } => {
+                Action::DeleteCollection { .. }
+                | Action::Rewrite(_)
+                | Action::AtNode { .. }
+                | Action::Scale { .. } => {
                     panic!("never")
                 }
             }

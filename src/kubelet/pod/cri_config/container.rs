@@ -131,7 +131,12 @@ pub(crate) fn linux_resources(
     let (request, limit) = resources::container_cpu(&spec, container);
     let memory = resources::container_memory_limit(&spec, container);
     let limits_swap = context.cgroups.limits_swap(&pod_cgroup(context, pod));
+    let huge = crate::os::huge_pages::pools().into_iter().map(|(size, _)| cri::HugepageLimit {
+        page_size: size.in_cgroups(),
+        limit: resources::container_limit(&spec, container, &size.resource()).unsigned_abs(),
+    });
     cri::LinuxContainerResources {
+        hugepage_limits: huge.collect(),
         cpu_period: CPU_PERIOD,
         cpu_quota: if context.config.cpu_quota { resources::cpu_quota(limit) } else { 0 },
         cpu_shares: resources::cpu_shares(request),

@@ -31,7 +31,9 @@ use tonic::{
 };
 
 use crate::fake_runtime::Fake;
-use crate::support::{Kubelet, NodeDir, TIMEOUT, api::Api, context_at, events::Events, phase, pod, until};
+use crate::support::{
+    Kubelet, NodeDir, TIMEOUT, api::Api, context_at, events::Events, phase, pod, status_of, until,
+};
 
 const RESOURCE: &str = "example.com/stick";
 
@@ -241,6 +243,14 @@ async fn an_unhealthy_device_is_not_given_and_is_replaced_at_a_restart() {
     node.says("p", "of which 0 are healthy").await;
     machine.plugin.devices.send_replace("Ab");
     machine.has("p", &["b"]).await;
+    let shows = async |health: &str| {
+        let expect = json!([{"name": RESOURCE, "resources": [{"resourceID": "b", "health": health}]}]);
+        until(health, TIMEOUT, || json!(status_of(&machine.api, "p").allocated_resources_status) == expect)
+            .await
+    };
+    shows("Healthy").await;
+    machine.plugin.devices.send_replace("AB");
+    shows("Unhealthy").await;
     // The plugin registers a second time, with another list.
     machine.plugin.devices.send_replace("aB");
     node.plug_in("two.sock").await;

@@ -331,3 +331,46 @@ async fn a_running_pod_of_release_0_1_keeps_its_volumes() {
         assert_eq!(fs::read_to_string(file).unwrap(), "kept");
     }
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_pod_keeps_its_certificate_until_the_next_is_issued() {
+    let mut node = Node::new();
+    let source = json!({"signerName": "a.io/b", "keyType": "ECDSAP256", "keyPath": "key", "certificateChainPath": "chain"});
+    let pod = mounting(
+        &json!([{"name": "v", "projected": {"sources": [{"podCertificate": source}]}}]),
+        &json!({"runAsUser": 7}),
+    );
+    let api = node.api.clone();
+    let answer = |index: usize, status: Value| {
+        api.requests.lock()[index].status = serde_json::from_value(status).unwrap()
+    };
+    let issue = |index: usize, due: &str| {
+        let chain = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+        answer(index, json!({"certificateChain": chain, "beginRefreshAt": due}));
+        chain
+    };
+    let files = async |node: &Node| {
+        let folder = node.set_up(&pod).await.unwrap().remove(0);
+        assert_eq!(rights(&folder.join("key")), "600 7:0");
+        ["key", "chain"].map(|name| fs::read_to_string(folder.join(name)).unwrap())
+    };
+
+    assert!(
+        node.set_up(&pod).await.unwrap_err().ends_with("PodCertificateRequest 0 waits for the signer a.io/b")
+    );
+    let chain = issue(0, "2000-01-01T00:00:00Z");
+    let first = files(&node).await;
+    assert!(first[0].starts_with("-----BEGIN PRIVATE KEY-----") && first[1] == chain);
+    assert_eq!(files(&node).await, first, "the second request is open");
+    let denied = json!({"type": "Denied", "status": "True", "reason": "No", "message": "", "lastTransitionTime": "2000-01-01T00:00:00Z"});
+    answer(1, json!({"conditions": [denied]}));
+    assert_eq!((files(&node).await, api.requests.lock().len()), (first.clone(), 2));
+
+    node.context = context_at(node.folder.path(), "", &[], Arc::new(Fake::default()), &api);
+    assert_eq!(files(&node).await, first, "the kubelet has restarted");
+    let chain = issue(2, "2999-01-01T00:00:00Z");
+    let second = files(&node).await;
+    assert!(second[0] != first[0] && second[1] == chain);
+    assert_eq!((files(&node).await, api.requests.lock().len()), (second, 3));
+}

@@ -9,6 +9,7 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, VolumeAttachment},
 };
 use kubelet::{Result, cluster::Cluster};
+use meta::kinds::{ClusterTrustBundle, PodCertificateRequest, PodCertificateRequestSpec};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -28,6 +29,8 @@ pub(crate) struct Api {
     pub(crate) driver: Mutex<Value>,
     /// The sizes of the volumes and of their claims.
     pub(crate) sizes: Mutex<(&'static str, String)>,
+    /// The PodCertificateRequests, whose names are their indexes.
+    pub(crate) requests: Mutex<Vec<PodCertificateRequest>>,
     /// If set, status patches are accepted but discarded, and counted here.
     pub(crate) ignored: Mutex<Option<u32>>,
 }
@@ -43,6 +46,7 @@ impl Default for Api {
             conditions: Mutex::default(),
             driver: Mutex::new(json!({})),
             sizes: Mutex::new(("1Gi", "1Gi".into())),
+            requests: Mutex::default(),
             ignored: Mutex::default(),
         }
     }
@@ -92,6 +96,20 @@ fn merge(status: &mut Value, patch: &Value) {
 impl Cluster for Api {
     async fn current(&self, pod: &Pod) -> Result<Option<Pod>> {
         Ok(self.pod(pod.metadata.name.as_deref().unwrap()))
+    }
+
+    async fn trust_bundles(&self, _: &kube::api::ListParams) -> Result<Vec<ClusterTrustBundle>> {
+        Ok(Vec::new())
+    }
+
+    async fn request_certificate(&self, _: &Pod, spec: PodCertificateRequestSpec) -> Result<String> {
+        let mut all = self.requests.lock();
+        all.push(PodCertificateRequest { spec, ..PodCertificateRequest::default() });
+        Ok((all.len() - 1).to_string())
+    }
+
+    async fn certificate_request(&self, _: &Pod, name: &str) -> Result<Option<PodCertificateRequest>> {
+        Ok(self.requests.lock().get(name.parse::<usize>().unwrap()).cloned())
     }
 
     async fn resource_claim(&self, _: &str, _: &str) -> Result<Option<ResourceClaim>> {

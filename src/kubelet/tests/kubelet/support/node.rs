@@ -59,6 +59,7 @@ pub(crate) fn context_at(
     };
     let capacity = list(&[("cpu", "8"), ("memory", "8Gi"), ("pods", "110"), ("ephemeral-storage", "10Gi")]);
     Arc::new(Context {
+        certificates: Default::default(),
         runtime,
         csi: Csi::new(&config.root, Duration::from_secs(2)),
         devices: kubelet::devices::Devices::new(&config.root, &config.pods()),

@@ -1,4 +1,4 @@
-//! The status patches by which the node controllers speak for a pod whose kubelet does not.
+//! The status patches by which controllers speak for a pod whose kubelet does not.
 
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::PodCondition, apimachinery::pkg::apis::meta::v1::Time};
@@ -10,10 +10,10 @@ use crate::{
 };
 
 /// The condition of a pod that is about to be deleted because of a disruption.
-pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
+pub(crate) const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
 /// A DisruptionTarget condition that is true.
-pub(super) fn disruption(reason: &str, message: &str) -> PodCondition {
+pub(crate) fn disruption(reason: &str, message: &str) -> PodCondition {
     PodCondition {
         type_: DISRUPTION_TARGET.into(),
         status: "True".into(),
@@ -24,12 +24,12 @@ pub(super) fn disruption(reason: &str, message: &str) -> PodCondition {
 }
 
 /// Sets a condition.
-pub(super) fn set_condition(pod: &Pod, condition: PodCondition, now: Timestamp) -> Action {
+pub(crate) fn set_condition(pod: &Pod, condition: PodCondition, now: Timestamp) -> Action {
     patch(pod, json!({"conditions": conditions_with(pod, condition, now)}))
 }
 
 /// Sets the phase to Failed, and the condition if there is one.
-pub(super) fn fail(pod: &Pod, condition: Option<PodCondition>, now: Timestamp) -> Action {
+pub(crate) fn fail(pod: &Pod, condition: Option<PodCondition>, now: Timestamp) -> Action {
     let mut status = json!({"phase": "Failed", "observedGeneration": pod.metadata.generation});
     if let Some(condition) = condition {
         status["conditions"] = json!(conditions_with(pod, condition, now));
@@ -38,7 +38,7 @@ pub(super) fn fail(pod: &Pod, condition: Option<PodCondition>, now: Timestamp) -
 }
 
 /// Sets the Ready condition to False, and keeps its reason; `None` if the pod has no such condition that is not False.
-pub(super) fn set_not_ready(pod: &Pod, now: Timestamp) -> Option<Action> {
+pub(crate) fn set_not_ready(pod: &Pod, now: Timestamp) -> Option<Action> {
     let mut conditions = pod.conditions();
     let ready = conditions.iter_mut().find(|c| c.type_ == "Ready" && c.status != "False")?;
     (ready.status, ready.last_transition_time) = ("False".into(), Some(Time(now)));
