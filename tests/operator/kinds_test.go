@@ -6,16 +6,13 @@ import (
 	"slices"
 	"testing"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/discovery"
 	"k8s.io/client-go/kubernetes/scheme"
-	"k8s.io/client-go/rest"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/envtest"
 )
 
 // samples returns the first object of each kind in the files that the API server's own tests use.
@@ -36,20 +33,7 @@ func samples(t *testing.T) map[schema.GroupVersionKind]client.Object {
 
 // TestKinds writes every stored kind in JSON and in protobuf, and expects the same object in both when it is read back.
 func TestKinds(t *testing.T) {
-	environment := &envtest.Environment{}
-	config, err := environment.Start()
-	must(t, err)
-	t.Cleanup(func() { must(t, environment.Stop()) })
-	clients := map[string]client.Client{}
-	for format, media := range map[string]string{"json": runtime.ContentTypeJSON, "protobuf": runtime.ContentTypeProtobuf} {
-		own := rest.CopyConfig(config)
-		own.ContentType, own.AcceptContentTypes = media, media
-		clients[format], err = client.New(own, client.Options{})
-		must(t, err)
-	}
-	account := &corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Name: "default", Namespace: "default"}}
-	must(t, client.IgnoreAlreadyExists(clients["json"].Create(t.Context(), account)))
-
+	config, clients := connect(t)
 	_, lists, err := discovery.NewDiscoveryClientForConfigOrDie(config).ServerGroupsAndResources()
 	must(t, err)
 	known, count := samples(t), 0
@@ -75,21 +59,29 @@ func TestKinds(t *testing.T) {
 	}
 }
 
-func roundTrip(t *testing.T, clients map[string]client.Client, format string, sample client.Object, namespaced bool) {
+func roundTrip(t *testing.T, clients map[string]client.WithWatch, format string, sample client.Object, namespaced bool) {
 	sent := sample.DeepCopyObject().(client.Object)
-	// A finalizer keeps some objects after their deletion.
-	if sent.GetName() == "x" {
+	switch sent.GetName() {
+	case "x": // A finalizer keeps some objects after their deletion.
 		sent.SetName("x-" + format)
+	case "10.0.0.1": // In envtest, the Service kubernetes has this IPAddress.
+		sent.SetName("192.0.2.1")
 	}
 	if namespaced {
 		sent.SetNamespace("default")
 	}
 	made := sent.DeepCopyObject().(client.Object)
-	must(t, clients[format].Create(t.Context(), made))
+	// The name of a CustomResourceDefinition is free only a moment after its deletion.
+	var err error
+	soon(t, "the name is free", func() error {
+		if err = clients[format].Create(t.Context(), made); apierrors.IsAlreadyExists(err) {
+			return err
+		}
+		return nil
+	})
+	must(t, err)
 	for other, reader := range clients {
-		empty, err := scheme.Scheme.New(sample.GetObjectKind().GroupVersionKind())
-		must(t, err)
-		found := empty.(client.Object)
+		found := blank(t, sample.GetObjectKind().GroupVersionKind()).(client.Object)
 		must(t, reader.Get(t.Context(), client.ObjectKeyFromObject(made), found))
 		for _, one := range []client.Object{sent, made, found} {
 			one.GetObjectKind().SetGroupVersionKind(schema.GroupVersionKind{})
