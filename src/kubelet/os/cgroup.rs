@@ -78,7 +78,8 @@ impl Cgroups {
     }
 
     /// Applies `podPidsLimit` and `cpuCFSQuota` to the cgroups of pods.
-    pub(crate) fn with_pod_limits(self, pod_pids: i64, cpu_quota: bool) -> Self {
+    #[must_use]
+    pub fn with_pod_limits(self, pod_pids: i64, cpu_quota: bool) -> Self {
         Self { pod_pids, cpu_quota, ..self }
     }
 

@@ -43,7 +43,10 @@ async fn memory_and_disk_pressure_evict_pods() {
         ("beyond", filling(5, json!({"sizeLimit": "2Mi"}))),
         ("hungry", filling(150, memory)),
     ];
+    let names = pods.each_ref().map(|(name, _)| *name);
     let kubelet = Kubelet::start(&context, pods.map(|(name, spec)| api.put(pod(name, spec))).into());
+    // A slow machine measures slowly while pods start, and then waits ten times as long to check their limits again.
+    until("all run", TIMEOUT, || names.iter().all(|name| status_of(&api, name).ready)).await;
     let mut tasks = JoinSet::new();
     kubelet::start_eviction(&context, &kubelet.manager, &mut tasks);
     let status = |name: &str| api.pod(name).and_then(|pod| pod.status).unwrap_or_default();

@@ -15,6 +15,7 @@ mod files;
 mod hooks;
 mod host;
 mod lifecycle;
+mod limits;
 mod pulls;
 mod recovery;
 mod sidecars;
