@@ -48,6 +48,23 @@ pub(crate) async fn authorize(server: &Server, user: &UserInfo, info: &RequestIn
     refusal.map_or(Ok(()), Err)
 }
 
+/// Authorizes `create` for a request with another verb that has the same effect. A constrained impersonator needs it too.
+pub(crate) async fn authorize_create(
+    server: &Server,
+    user: &UserInfo,
+    info: &RequestInfo,
+) -> api::Result<()> {
+    let info = RequestInfo { verb: "create", ..info.clone() };
+    if let Some((impersonator, mode)) = user.constraint.as_deref() {
+        let verb = format!("impersonate-on:{mode}:create");
+        let authorizer = Authorizer::of(server).ok_or_else(not_ready)?;
+        if !authorizer.allows(impersonator, &Attributes { verb: &verb, ..info.attributes() }).await {
+            return Err(forbidden(impersonator, &info, &format!("impersonation needs the verb {verb:?}")));
+        }
+    }
+    authorize(server, user, &info).await
+}
+
 /// The 503 error for requests that arrive before the authorizers are initialized.
 pub(crate) fn not_ready() -> Status {
     Status::service_unavailable("the API server is starting, try again")

@@ -13,6 +13,8 @@ pub(crate) struct UserInfo {
     pub(crate) groups: Vec<String>,
     /// Additional attributes from the authenticator, e.g. `authentication.kubernetes.io/pod-name`.
     pub(crate) extra: BTreeMap<String, Vec<String>>,
+    /// Under constrained impersonation, the impersonator and the mode that has allowed it.
+    pub(crate) constraint: Option<Box<(UserInfo, &'static str)>>,
 }
 
 /// The group of all authenticated users.

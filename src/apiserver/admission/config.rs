@@ -70,9 +70,16 @@ fn set<T: Send + Sync + 'static>(server: &Server, settings: T) -> Result<(), Str
 
 /// Reads the file, if the flag is set, and hands each plugin its settings.
 pub(crate) fn install(server: &Server) -> Result<(), FileError> {
-    let Some(path) = &server.config().flags.admission_control_config_file else { return Ok(()) };
-    let file: File = FILE.load(path, |text| FILE.parse(text))?;
-    file.plugins.into_iter().try_for_each(|entry| configure(server, path, entry))
+    if let Some(path) = &server.config().flags.admission_control_config_file {
+        let file: File = FILE.load(path, |text| FILE.parse(text))?;
+        file.plugins.into_iter().try_for_each(|entry| configure(server, path, entry))?;
+    }
+    if server.config().admission_enabled("EventRateLimit", false)
+        && server.extension::<OnceLock<Limits>>().get().is_none()
+    {
+        tracing::warn!("the admission plugin EventRateLimit has no effect: give it limits with --{FLAG}");
+    }
+    Ok(())
 }
 
 fn configure(

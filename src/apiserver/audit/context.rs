@@ -163,12 +163,13 @@ impl AuditContext {
         }
     }
 
-    /// Records the impersonated user, and the verb that has allowed a constrained impersonation.
-    pub(crate) fn impersonated(&self, user: &UserInfo, constraint: Option<String>) {
+    /// Records the impersonated user, and the mode of a constrained impersonation.
+    pub(crate) fn impersonated(&self, user: &UserInfo) {
         self.update_event(|_, event| {
             event.impersonated_user = Some(User::from(user));
-            event.authentication_metadata =
-                constraint.map(|verb| serde_json::json!({"impersonationConstraint": verb}));
+            event.authentication_metadata = user.constraint.as_deref().map(
+                |(_, mode)| serde_json::json!({"impersonationConstraint": format!("impersonate:{mode}")}),
+            );
         });
     }
 

@@ -48,7 +48,7 @@ pub(super) struct User {
 
 impl From<&UserInfo> for User {
     fn from(user: &UserInfo) -> Self {
-        let UserInfo { name, uid, groups, extra } = user.clone();
+        let UserInfo { name, uid, groups, extra, .. } = user.clone();
         User { username: name, uid, groups, extra }
     }
 }

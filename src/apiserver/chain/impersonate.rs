@@ -41,22 +41,24 @@ pub(super) async fn user(
         return Err(Status::bad_request("requested impersonation without impersonating a user"));
     };
     let uid = uids.into_iter().next().unwrap_or_default();
-    let mut other = UserInfo { name: name.clone(), uid, groups, extra: Default::default() };
+    let mut other = UserInfo { name: name.clone(), uid, groups, ..UserInfo::default() };
     extras.into_iter().for_each(|(key, value)| other.extra.entry(key).or_default().push(value));
-    let mut constraint = None;
     if let Err(refusal) = authorize_unconstrained(server, &user, &other).await {
-        constraint = Some(constrained::authorize(server, &user, &other, request).await.ok_or(refusal)?);
+        let mode = constrained::authorize(server, &user, &other, request).await.ok_or(refusal)?;
+        other.constraint = Some(Box::new((UserInfo::clone(&user), mode)));
     }
     match split_account(&other.name) {
         Some((namespace, _)) if other.groups.is_empty() => other.groups = account_groups(namespace),
-        _ if constraint.is_some() && other.name.starts_with(NODE_PREFIX) => other.groups = vec![NODES.into()],
+        _ if other.constraint.is_some() && other.name.starts_with(NODE_PREFIX) => {
+            other.groups = vec![NODES.into()]
+        }
         _ => {}
     }
     if other.name == ANONYMOUS && !other.in_group(UNAUTHENTICATED) {
         other.groups.push(UNAUTHENTICATED.into());
     }
     other.mark_authenticated();
-    request.audit.impersonated(&other, constraint);
+    request.audit.impersonated(&other);
     Ok(other.into())
 }
 

@@ -143,6 +143,7 @@ fn subject(object: &Object) -> UserInfo {
         uid: object.str_at("spec.uid").to_owned(),
         groups: texts(object.get("spec.groups")),
         extra,
+        constraint: None,
     }
 }
 

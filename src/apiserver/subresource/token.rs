@@ -47,6 +47,9 @@ const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 async fn run(ctx: &Context, body: Bytes) -> api::Result<Response> {
     let (server, scope, name) = (&*ctx.server, ctx.scope(), ctx.info.name.as_str());
     let mut wanted = decode::object(ctx, &body)?;
+    if wanted.remove("spec.attestations").is_some() {
+        ctx.warn("spec.attestations: dropped, because tokens with attestations are not supported".into());
+    }
     prepare_request(&scope, &mut wanted)?;
     scope.admit_mutating(Operation::Create, name, Some(&mut wanted), None).await?;
     let account = server.get(&server.resource("", "serviceaccounts"), &ctx.namespace, name).await?;

@@ -8,9 +8,7 @@ use super::{
 };
 use crate::{
     admission::{Operation, resource_quota, scope::Scope},
-    authz,
-    protocol::request::RequestInfo,
-    registry,
+    authz, registry,
     server::Server,
     side_effects,
 };
@@ -66,8 +64,7 @@ async fn create(ctx: &Context, mut object: Object) -> api::Result<Response> {
 /// Checks an update or apply that creates its object: the user needs the verb `create`, and the object must
 /// have no UID.
 pub(super) async fn authorize_create(ctx: &Context, object: &Object) -> api::Result<()> {
-    let info = RequestInfo { verb: "create", ..RequestInfo::clone(&ctx.info) };
-    authz::authorize(&ctx.server, &ctx.user, &info).await?;
+    authz::authorize_create(&ctx.server, &ctx.user, &ctx.info).await?;
     if !object.uid().is_empty() {
         let why = format!("Precondition failed: UID in precondition: {}, UID in object meta: ", object.uid());
         return Err(Status::conflict(&ctx.stored.group_resource(), object.name(), why));

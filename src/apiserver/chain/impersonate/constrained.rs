@@ -46,13 +46,13 @@ fn modes<'a>(user: &UserInfo, other: &'a UserInfo) -> Vec<(&'static str, Vec<Att
     }
 }
 
-/// The verb of the first mode that allows `user` this request as `other`.
+/// The first mode that allows `user` this request as `other`.
 pub(super) async fn authorize(
     server: &Server,
     user: &UserInfo,
     other: &UserInfo,
     request: &RequestInfo,
-) -> Option<String> {
+) -> Option<&'static str> {
     let authorizer = Authorizer::of(server)?;
     'modes: for (mode, parts) in modes(user, other) {
         let (action, verb) =
@@ -64,7 +64,7 @@ pub(super) async fn authorize(
                 continue 'modes;
             }
         }
-        return Some(verb);
+        return Some(mode);
     }
     None
 }

@@ -14,8 +14,7 @@ use super::{
     options,
 };
 use crate::{
-    authz::authorize,
-    kubelet,
+    authz, kubelet,
     protocol::{
         request::RequestInfo,
         upgrade::{is_upgrade, is_websocket},
@@ -157,7 +156,7 @@ async fn authorize_create(server: &Server, user: &UserInfo, info: &RequestInfo) 
     if info.verb == "create" {
         return Ok(());
     }
-    authorize(server, user, &RequestInfo { verb: "create", ..info.clone() }).await
+    authz::authorize_create(server, user, info).await
 }
 
 /// How an upgraded connection reaches the kubelet.

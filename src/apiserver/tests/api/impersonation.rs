@@ -32,5 +32,23 @@ async fn an_impersonator_needs_both_the_identity_and_the_action() {
     assert_eq!(list("services", "eve", admins).await, 0);
     assert_eq!(list("services", bob, Some("system:masters")).await, 0);
     assert_eq!(list("services", "system:node:w2", None).await, 0);
+
+    // An apply that creates its object is also a create.
+    let apply = async || {
+        let headers = [
+            ("impersonate-user", bob),
+            ("impersonate-group", "kubeadm:cluster-admins"),
+            ("content-type", "application/apply-patch+yaml"),
+        ];
+        let path = "/api/v1/namespaces/default/configmaps/new?fieldManager=jane";
+        call(&jane, "PATCH", path, &headers, "{apiVersion: v1, kind: ConfigMap, metadata: {name: new}}")
+            .await
+            .0
+    };
+    for (verb, code) in [("patch", 403), ("create", 201)] {
+        let verbs = [format!("impersonate-on:user-info:{verb}")];
+        let_jane(&api, verb, json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs}])).await;
+        assert_eq!(apply().await, code);
+    }
     api.stop().await;
 }
