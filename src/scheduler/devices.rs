@@ -15,11 +15,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::NodeSelector;
-use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, Device, DeviceClass, DeviceTaint, ResourceClaim, ResourceSlice, ResourceSliceSpec,
+};
 use meta::kinds::DeviceTaintRule;
 use meta::rules::device_claims::{
     self, DeviceId, MAX_CONSUMERS, Named, allocation, consumers, is_reserved_for,
 };
+use meta::rules::device_taints;
 
 use crate::pod::PendingPod;
 use crate::storage::{ClaimKey, key, version};
@@ -110,6 +113,9 @@ impl Devices {
                 _ if self.promises.contains_key(&key) => {
                     return Err(format!("resourceclaim {:?} is being allocated", key.1));
                 }
+                Some(allocation) if self.evicts(allocation) => {
+                    return Err(format!("resourceclaim {:?} has a device with a NoExecute taint", key.1));
+                }
                 Some(allocation) => selectors.extend(&allocation.node_selector),
                 None if self.is_current => open.push(&**claim),
                 None => return Err("the scheduler is still reading the ResourceClaims".into()),
@@ -117,6 +123,33 @@ impl Devices {
         }
         let allocator = (!open.is_empty()).then(|| Allocator::new(&open, self));
         Ok(Needs { selectors, allocator: allocator.transpose()? })
+    }
+
+    /// The taints of a device: its own, and those of rules.
+    fn taints<'a>(
+        &'a self,
+        slice: &'a ResourceSliceSpec,
+        device: &'a Device,
+    ) -> impl Iterator<Item = &'a DeviceTaint> {
+        let id = [slice.driver.as_str(), &slice.pool.name, &device.name];
+        let ruled = self.taint_rules.values().filter_map(move |rule| device_taints::of_rule(rule, id));
+        device.taints.iter().flatten().chain(ruled)
+    }
+
+    /// Whether a device of an allocation has a taint that would evict a new pod at once.
+    fn evicts(&self, allocation: &AllocationResult) -> bool {
+        let mut results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
+        results.any(|result| {
+            let slices = self.slices.values().map(|slice| &slice.spec);
+            let pool = slices.filter(|slice| slice.driver == result.driver && slice.pool.name == result.pool);
+            let devices =
+                pool.flat_map(|slice| slice.devices.iter().flatten().map(move |device| (slice, device)));
+            let own = devices.filter(|(_, device)| device.name == result.device);
+            let tolerations = result.tolerations.as_deref().unwrap_or_default();
+            own.flat_map(|(slice, device)| self.taints(slice, device)).any(|taint| {
+                taint.effect == device_taints::NO_EXECUTE && device_taints::blocks(taint, tolerations)
+            })
+        })
     }
 
     /// The devices that claims have or are promised.

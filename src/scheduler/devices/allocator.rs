@@ -279,10 +279,7 @@ impl Search<'_, '_> {
     /// Whether a device is neither in use nor tainted, as far as an alternative is concerned.
     fn is_free(&self, alternative: &Alternative<'_>, device: usize) -> bool {
         let offer @ Offer { slice, device } = self.offers[device];
-        let rules = self.allocator.devices.taint_rules.values();
-        let ruled = rules
-            .filter_map(|rule| device_taints::of_rule(rule, [&slice.driver, &slice.pool.name, &device.name]));
-        let mut taints = device.taints.iter().flatten().chain(ruled);
+        let mut taints = self.allocator.devices.taints(slice, device);
         (alternative.is_admin || !self.allocator.taken.contains(&offer.id()))
             && !taints.any(|taint| device_taints::blocks(taint, &alternative.tolerations))
     }

@@ -211,3 +211,19 @@ fn a_tainted_device_goes_only_to_a_request_that_tolerates_it() {
     let allocation = json!(world.state.snapshot.devices().promises[&key("tolerant")].allocation);
     assert_eq!(allocation["devices"]["results"][0]["tolerations"], tolerations);
 }
+
+#[test]
+fn no_pod_joins_a_claim_whose_pods_are_being_evicted() {
+    let mut world = World::new();
+    let pod =
+        pod("p").set("/spec/resourceClaims", json!([{"name": "c", "resourceClaimName": "c"}])).pending();
+    let results = json!([{"request": "r", "driver": "gpu.io", "pool": "p", "device": "a"}]);
+    world.claim("c", 1, &json!({}), &json!({"allocation": {"devices": {"results": results}}}));
+    for (device, effect, is_refused) in
+        [("a", "NoSchedule", false), ("b", "NoExecute", false), ("a", "NoExecute", true)]
+    {
+        let spec = json!({"deviceSelector": {"device": device}, "taint": {"key": "hot", "effect": effect}});
+        world.state.taint_rule(&added(json!({"metadata": {"name": "hot"}, "spec": spec})), world.now);
+        assert_eq!(world.state.snapshot.devices().needs(&pod).is_err(), is_refused, "{device} {effect}");
+    }
+}
