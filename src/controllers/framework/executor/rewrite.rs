@@ -1,6 +1,6 @@
 //! Writes all objects of a resource again with an empty patch. The API server stores only those whose form is outdated.
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -20,20 +20,29 @@ impl Api {
         let path =
             format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{}", resource.group_resource());
         let definition = async || unless_deleted(self.send(Method::GET, &path, JSON, JSON, None).await);
-        let before = definition().await?;
+        let mut before = definition().await?;
+        // A pass during which the definition changes leaves objects in two versions, so it is repeated.
+        loop {
+            self.patch_all(resource).await?;
+            let Some((old, new)) = before.zip(definition().await?) else { return Ok(()) };
+            if let Some(patch) = stored_versions(&old, &new) {
+                let status = format!("{path}/status");
+                return self.send(Method::PATCH, &status, MERGE_PATCH, JSON, Some(&patch)).await.map(drop);
+            }
+            before = Some(new);
+        }
+    }
+
+    /// Tries every object, so that one that is refused does not keep the others outdated. Returns the first failure.
+    async fn patch_all(&self, resource: &Resource) -> Result<(), Failure> {
         let patch = async |key: Key| {
             let (path, empty) = (resource.path(&key), json!({}));
             unless_deleted(self.send(Method::PATCH, &path, MERGE_PATCH, ACCEPT_METADATA, Some(&empty)).await)
                 .map(drop)
         };
         let patches: Vec<_> = self.keys(resource).await?.into_iter().map(patch).collect();
-        stream::iter(patches).buffer_unordered(CONCURRENT_PATCHES).try_collect::<()>().await?;
-        let Some(patch) =
-            before.zip(definition().await?).and_then(|(before, after)| stored_versions(&before, &after))
-        else {
-            return Ok(());
-        };
-        self.send(Method::PATCH, &format!("{path}/status"), MERGE_PATCH, JSON, Some(&patch)).await.map(drop)
+        let results = stream::iter(patches).buffer_unordered(CONCURRENT_PATCHES);
+        results.fold(Ok(()), |first, result| std::future::ready(first.and(result))).await
     }
 
     /// The names of all objects. They are listed before the first write, because a list's pages expire.
