@@ -14,10 +14,10 @@ use crate::{
     fence::Fence,
     node::health::Health,
     os::cgroup::Cgroups,
+    pod_keys::Certificates,
     podspec::resources::List,
     pulls::Pulls,
     runtime::{Runtime, samples::Samples},
-    volume::Certificates,
 };
 
 /// The facts about the node that pod statuses and the downward API include.

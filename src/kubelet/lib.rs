@@ -26,6 +26,7 @@ mod node;
 mod os;
 pub mod plugins;
 pub mod pod;
+mod pod_keys;
 pub mod podspec;
 mod pulls;
 pub mod runtime;

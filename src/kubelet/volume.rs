@@ -50,7 +50,6 @@ use crate::{
     os::blocking,
     podspec::{image_volume, spec, uid},
 };
-pub(crate) use certificates::Certificates;
 use claim::Reference;
 use files::{PRIVATE, make_dir};
 pub(crate) use files::{chmod, make_private_dir, make_well_known_dirs};

@@ -5,8 +5,9 @@
 //! - A source has at most one open request. A denied one is repeated only after it has been deleted.
 //! - A certificate stays until its successor is issued.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::time::Duration;
 
+use aws_lc_rs::signature::Ed25519KeyPair;
 use client::EventType;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -17,7 +18,6 @@ use k8s_openapi::{
     },
 };
 use meta::kinds::PodCertificateRequestSpec;
-use parking_lot::Mutex;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 
 use super::trust;
@@ -25,62 +25,33 @@ use crate::{
     Error,
     context::Context,
     error::Result,
+    pod_keys::{Credential, Source},
     podspec::{name, spec, uid},
 };
 
-/// The pauses between the looks at a new request. Afterwards the volume's own retries look at it.
+/// Poll intervals for a new request, in milliseconds. Afterwards the volume's own retries poll it.
 const PAUSES: [u64; 6] = [50, 100, 200, 400, 800, 1600];
 
-/// A private key and its chain of certificates, as PEM.
-#[derive(Clone)]
-pub(super) struct Credential {
-    pub(super) key: String,
-    pub(super) chain: String,
-}
-
-#[derive(Default)]
-struct Source {
-    /// The newest credential, and the time to replace it.
-    issued: Option<(Credential, Timestamp)>,
-    /// The name and the key of the open request.
-    open: Option<(String, String)>,
-}
-
-/// A pod's UID, the name of its volume, and the index of the source.
-type Key = (String, String, usize);
-
-/// The sources of all pods.
-#[derive(Default)]
-pub struct Certificates(Mutex<HashMap<Key, Arc<tokio::sync::Mutex<Source>>>>);
-
-impl Certificates {
-    /// The newest credential of a source. Requests one if there is none, or if it is due.
-    pub(super) async fn get(
-        &self,
-        context: &Context,
-        pod: &Pod,
-        (volume, index): (&str, usize),
-        projection: &PodCertificateProjection,
-    ) -> Result<Credential> {
-        let source = self.0.lock().entry((uid(pod).into(), volume.into(), index)).or_default().clone();
-        let mut source = source.lock().await;
-        let last = match source.issued.clone() {
-            Some((credential, due)) if Timestamp::now() < due => return Ok(credential),
-            issued => issued.map(|(credential, _)| credential),
-        };
-        source.renew(context, pod, projection).await.or_else(|error| match last {
-            Some(last) => {
-                report(context, pod, &error);
-                Ok(last)
-            }
-            None => Err(error),
-        })
-    }
-
-    /// Drops the keys of a pod.
-    pub(super) fn forget(&self, pod: &str) {
-        self.0.lock().retain(|(owner, ..), _| owner != pod);
-    }
+/// The newest credential of a source. Requests one if there is none, or if it is due.
+pub(super) async fn get(
+    context: &Context,
+    pod: &Pod,
+    place: (&str, usize),
+    projection: &PodCertificateProjection,
+) -> Result<Credential> {
+    let source = context.certificates.source(uid(pod), place);
+    let mut source = source.lock().await;
+    let last = match source.issued.clone() {
+        Some((credential, due)) if Timestamp::now() < due => return Ok(credential),
+        issued => issued.map(|(credential, _)| credential),
+    };
+    source.renew(context, pod, projection).await.or_else(|error| match last {
+        Some(last) => {
+            report(context, pod, &error);
+            Ok(last)
+        }
+        None => Err(error),
+    })
 }
 
 /// Records that a running pod keeps its last certificate.
@@ -176,11 +147,26 @@ fn key_and_stub(kind: &str) -> std::result::Result<(String, Vec<u8>), String> {
         "ECDSAP256" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
         "ECDSAP384" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
         "ECDSAP521" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512),
-        "ED25519" => KeyPair::generate_for(&rcgen::PKCS_ED25519),
+        // rcgen would write PKCS#8 version 2, which OpenSSL 3.0 cannot read.
+        "ED25519" => {
+            let key = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1());
+            KeyPair::try_from(key.map_err(|error| error.to_string())?.as_ref())
+        }
         _ => return Err("the type is unknown".into()),
     };
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     let made = key.and_then(|key| Ok((key.serialize_pem(), params.serialize_request(&key)?.der().to_vec())));
     made.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ed25519_key_has_the_form_that_openssl_reads() {
+        let (key, _) = key_and_stub("ED25519").unwrap();
+        assert!(key.starts_with("-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEI"), "PKCS#8 version 1");
+    }
 }

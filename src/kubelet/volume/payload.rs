@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 
 use super::{
     atomic::{self, File, Files},
-    certificates::{self, Credential},
+    certificates,
     files::make_dir,
     memory,
     ownership::{self, group},
@@ -21,6 +21,7 @@ use super::{
 use crate::{
     Error,
     error::Result,
+    pod_keys::Credential,
     podspec::{downward, find, namespace, resources, spec},
 };
 
@@ -224,25 +225,21 @@ async fn certificate(
     files: &mut Files,
 ) -> Result<()> {
     let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
-    let contents = match setup
-        .context
-        .certificates
-        .get(setup.context, setup.pod, (&setup.volume.name, index), source)
-        .await
-    {
-        Ok(Credential { key, chain }) => {
-            [[key.as_str(), &chain].concat(), key, chain].map(String::into_bytes)
-        }
-        // After a restart of the kubelet, only the volume has the last certificate. Its other files are still refreshed.
-        Err(error) => {
-            let read = |path: &Option<String>| {
-                path.as_ref().map_or(Some(Vec::new()), |path| fs::read(setup.directory.join(path)).ok())
-            };
-            let [Some(bundle), Some(key), Some(chain)] = paths.map(read) else { return Err(error) };
-            certificates::report(setup.context, setup.pod, &error);
-            [bundle, key, chain]
-        }
-    };
+    let contents =
+        match certificates::get(setup.context, setup.pod, (&setup.volume.name, index), source).await {
+            Ok(Credential { key, chain }) => {
+                [[key.as_str(), &chain].concat(), key, chain].map(String::into_bytes)
+            }
+            // After a restart of the kubelet, only the volume has the last certificate. Its other files are still refreshed.
+            Err(error) => {
+                let read = |path: &Option<String>| {
+                    path.as_ref().map_or(Some(Vec::new()), |path| fs::read(setup.directory.join(path)).ok())
+                };
+                let [Some(bundle), Some(key), Some(chain)] = paths.map(read) else { return Err(error) };
+                certificates::report(setup.context, setup.pod, &error);
+                [bundle, key, chain]
+            }
+        };
     let owner = users::common_user(setup.pod);
     let is_private = owner.is_some() || group(setup.pod).is_some();
     paths

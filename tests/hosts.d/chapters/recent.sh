@@ -1,4 +1,5 @@
 # Features of Kubernetes 1.36 and 1.37 as the manual describes them, defaults for Pod Security, and huge pages.
+# It has the conformance tests of 1.37 that need a node; tests/operator has the others.
 
 . tests/hosts.d/cluster.sh
 
@@ -6,6 +7,7 @@ pages=/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages
 
 running() { k wait --for condition=Ready --timeout 90s "pod/$1"; }
 bundle() { k exec client -- cat /tls/bundle.pem; }
+asks() { until_true 60 open_request && k get podcertificaterequest "$(open_request)" --output "jsonpath={.spec.$1}" | grep -xF "$2"; } # asks FIELD VALUE
 open_request() { k get podcertificaterequests --no-headers | awk '$NF == "Pending" { print $1; found = 1; exit } END { exit !found }'; }
 time_of() { date --utc --date "$(openssl x509 -in "$work/leaf.pem" -noout "-$1" | cut -d= -f2) ${2:-}" +%FT%TZ; } # time_of FIELD [OFFSET]
 
@@ -23,6 +25,55 @@ sign() { # sign REFRESH: issues a certificate for the open request, to be renewe
 
 has_last_certificate() { # with its key
     bundle | openssl x509 | diff - "$work/leaf.pem" && bundle | openssl pkey -pubout | diff - <(openssl x509 -in "$work/leaf.pem" -noout -pubkey)
+}
+
+mounting() { # mounting POD SOURCE…: a pod with a projected volume for each source, at /1, /2 and so on
+    local i volumes='' mounts=''
+    for ((i = 2; i <= $#; i++)); do
+        volumes+="{name: v$i, projected: {sources: [{${!i}}]}}," mounts+="{name: v$i, mountPath: /$((i - 1))},"
+    done
+    apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {terminationGracePeriodSeconds: 0, volumes: [$volumes],
+        containers: [{name: c, image: 'trireme.local/pause:1', command: [sleep, '9999'], volumeMounts: [$mounts]}]}}"
+}
+
+anchors() { echo "clusterTrustBundle: {path: ca.pem, $1}"; }
+subjects() { k exec "$1" -- cat "/$2/ca.pem" | openssl storeutl -noout -text /dev/stdin | sed -n 's/^ *Subject: CN *= *//p' | sort | xargs; } # subjects POD VOLUME
+
+publish() { # publish NAME COLOR [FILE]: a bundle of the signer example.com/pods with that CA, or with a new one
+    local file=${3:-$work/$1.pem}
+    [ -e "$file" ] || openssl req -x509 -newkey ed25519 -nodes -subj "/CN=$1" -keyout /dev/null -out "$file" || return 1
+    apply <<<"{apiVersion: certificates.k8s.io/v1, kind: ClusterTrustBundle, metadata: {name: 'example.com:pods:$1', labels: {color: $2}},
+        spec: {signerName: example.com/pods, trustBundle: \"$(awk '{ printf "%s\\n", $0 }' "$file")\"}}"
+}
+
+selected_bundles() {
+    local signer='signerName: example.com/pods' volume found=''
+    publish a red && publish b red && publish pods blue "$work/ca.pem" &&
+        mounting bundles "$(anchors "name: 'example.com:pods:b'")" "$(anchors "$signer, labelSelector: {}")" \
+            "$(anchors "$signer, labelSelector: {matchLabels: {color: red}}")" \
+            "$(anchors "$signer, labelSelector: {matchLabels: {color: green}}, optional: true")" "$(anchors "$signer, optional: true")" &&
+        running bundles || return 1
+    for volume in 1 2 3 4 5; do found+="$(subjects bundles $volume)|"; done
+    echo "$found" | tee /dev/stderr | grep -xF 'b|a b pods|a b|||'
+}
+
+missing_bundles() {
+    mounting unnamed "$(anchors 'name: none')" && mounting unmatched "$(anchors 'signerName: example.com/none, labelSelector: {}')" &&
+        until_true 30 pod_says unnamed FailedMount && until_true 30 pod_says unmatched FailedMount &&
+        [ "$(k get pods unnamed unmatched --output 'jsonpath={..phase}')" = "Pending Pending" ] && k delete pod unnamed unmatched
+}
+
+many_bundles() {
+    local sources=()
+    while [ ${#sources[@]} -lt 120 ]; do sources+=("$(anchors "name: 'example.com:pods:a'")"); done
+    mounting many "${sources[@]}" && running many && [ "$(subjects many 1) $(subjects many 120)" = "a a" ] && k delete pod many
+}
+
+mutual_tls() { # OpenSSL connects with the files of the pods client and server
+    k exec server -- cat /1/bundle.pem >"$work/server.pem" && k exec server -- cat /2/ca.pem >"$work/trusted.pem" && bundle >"$work/client.pem" || return 1
+    local trust=(-CAfile "$work/trusted.pem" -verify_return_error -unix "$work/tls")
+    timeout 20 openssl s_server "${trust[@]}" -cert "$work/server.pem" -Verify 1 -naccept 1 -rev &
+    until_true 10 test -S "$work/tls" && printf 'olleh\nCLOSE\n' | openssl s_client "${trust[@]}" -cert "$work/client.pem" -quiet | grep -x hello
 }
 
 definition() { # definition STORED-IN-V1 STORED-IN-V2
@@ -77,10 +128,19 @@ step "h1: trireme init" join_node h1 trireme init
 
 step "a pod waits for its signer" eval 'until_true 30 k get serviceaccount default &&
     manual pod-certificates 1 | sed "s|image: .*|image: trireme.local/pause:1|" | apply && until_true 30 pod_says client "waits for the signer example.com/pods"'
+step "it asks for a day" asks maxExpirationSeconds 86400
 step "OpenSSL signs, and the pod has its key, its certificate and the cluster's CA" eval 'openssl req -x509 -newkey ed25519 -nodes -subj /CN=pods \
     -keyout $work/ca.key -out $work/ca.pem && sign "1 second" && running client && has_last_certificate &&
     k exec client -- cat /tls/ca.pem | diff - <(on h1 cat /etc/kubernetes/pki/ca.crt)'
 step "the certificate is renewed" eval 'sign "12 hours" && until_true 60 has_last_certificate'
+step "bundles are selected by name, signer and labels" selected_bundles
+step "a pod waits for a bundle that is not optional" missing_bundles
+step "a pod with 120 bundles" many_bundles
+step "the signer gets a pod's lifetime and annotations" eval 'mounting server "podCertificate: {signerName: example.com/pods, keyType: ED25519,
+    credentialBundlePath: bundle.pem, maxExpirationSeconds: 172800, userAnnotations: {example.com/path: web}}" "$(anchors "name: \"example.com:pods:pods\"")" &&
+    asks maxExpirationSeconds 172800 && asks "unverifiedUserAnnotations.example\.com/path" web && cp $work/leaf.pem $work/first.pem &&
+    sign "12 hours" && running server && mv $work/first.pem $work/leaf.pem'
+step "the two pods' files make a mutual TLS connection" eval 'mutual_tls && k delete pod server bundles'
 step "the kubelet restarts with log queries, and the pod keeps its certificate" eval 'on h1 tee -a /var/lib/kubelet/config.yaml <<<"enableSystemLogQuery: true" &&
     on h1 systemctl restart kubelet && until_true 60 pod_says client FailedCertificateRefresh && has_last_certificate'
 step "a node's files and journal" eval 'k get --raw /api/v1/nodes/h1/proxy/logs/ | grep -x pods/ && on h1 ln -s /etc/passwd /var/log/outside &&
