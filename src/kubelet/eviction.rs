@@ -38,6 +38,8 @@ pub(crate) use usage::measure_pods as pod_usage;
 
 /// Interval of checks.
 const MONITORING_INTERVAL: Duration = Duration::from_secs(10);
+/// Longest pause between two measurements of pods' storage. One slow answer of the runtime must not suspend them.
+const MAX_MEASUREMENT_PAUSE: Duration = Duration::from_secs(60);
 /// Longest wait for an evicted pod to terminate before the next check, beyond its grace period.
 const POD_CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that the runtime takes to free the space of removed containers and images.
@@ -158,7 +160,7 @@ impl Evictor {
             return Vec::new();
         }
         let pods = usage::measure_pods(&self.context, limited).await;
-        self.count_at = Instant::now() + begun.elapsed() * 10;
+        self.count_at = Instant::now() + (begun.elapsed() * 10).min(MAX_MEASUREMENT_PAUSE);
         let excess = |one: &Candidate| limits::exceeded(&one.pod, one.used.as_ref()?);
         let over_limit = pods.iter().filter(|one| !crate::manager::admission::is_critical(&one.pod));
         let over_limit: Vec<_> = over_limit.filter_map(|one| Some((one, excess(one)?))).collect();

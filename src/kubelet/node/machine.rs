@@ -65,7 +65,7 @@ pub(crate) fn capacity(config: &Config) -> List {
     .collect()
 }
 
-/// Capacity minus reserved resources and hard eviction thresholds, never below zero. Huge pages are no longer memory.
+/// Capacity minus reserved resources and hard eviction thresholds, never below zero. Huge pages are subtracted from memory.
 #[must_use]
 pub(crate) fn allocatable(config: &Config, capacity: &List) -> List {
     subtract(capacity, |name, total| {

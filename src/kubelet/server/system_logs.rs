@@ -16,7 +16,6 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use futures::StreamExt;
 use jiff::Timestamp;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use tokio::io::AsyncReadExt;
@@ -74,10 +73,9 @@ enum Entry {
 
 /// Opens a regular file or lists a folder. Links are followed while they stay in `root`.
 fn open(root: &Path, path: &str) -> io::Result<Entry> {
-    let real = root.join(path.trim_start_matches('/')).canonicalize()?;
-    if !real.starts_with(root.canonicalize()?) {
-        return Err(io::ErrorKind::NotFound.into());
-    }
+    // The error is always the same, because it must not tell which paths exist elsewhere.
+    let (root, real) = (root.canonicalize()?, root.join(path.trim_start_matches('/')).canonicalize().ok());
+    let real = real.filter(|real| real.starts_with(root)).ok_or(io::ErrorKind::NotFound)?;
     // The path may have been replaced by a link since. It is opened for reading only once its type is known.
     let found = fs::File::from(openat2(
         CWD,
@@ -141,11 +139,9 @@ fn journal(arguments: &[String]) -> io::Result<Response> {
         .kill_on_drop(true)
         .spawn()?;
     let (output, errors) = child.stdout.take().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-    let end = async move {
-        let _running = child;
-        tokio::time::sleep(QUERY_TIMEOUT).await;
-    };
-    Ok(plain(Body::from_stream(ReaderStream::new(output.chain(errors)).take_until(end))))
+    // The body is polled only while the client reads, so a task enforces the timeout.
+    tokio::spawn(async move { tokio::time::timeout(QUERY_TIMEOUT, child.wait()).await });
+    Ok(plain(Body::from_stream(ReaderStream::new(output.chain(errors)))))
 }
 
 #[cfg(test)]
