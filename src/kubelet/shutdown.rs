@@ -33,13 +33,18 @@ pub(crate) async fn run(context: Arc<Context>, manager: Arc<Manager>, changed: A
     if wanted.is_zero() {
         return;
     }
+    let mut reported = String::new();
     loop {
         let result = async {
             let logind = Logind::connect(wanted).await?;
             watch_logind(&context, &manager, &changed, logind).await
         };
-        if let Err(error) = result.await {
+        // A host without D-Bus fails in the same way for ever.
+        if let Some(error) =
+            result.await.err().map(|error| error.to_string()).filter(|error| *error != reported)
+        {
             tracing::warn!(%error, "cannot delay shutdowns through systemd-logind, trying again");
+            reported = error;
         }
         sleep(RETRY_INTERVAL).await;
     }

@@ -47,6 +47,9 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         // Image garbage collection is off, because imported images cannot be pulled again.
         config["imageGCHighThresholdPercent"] = 100.into();
         config["podLogsDir"] = json!(logs);
+    } else {
+        config["shutdownGracePeriod"] = "90s".into();
+        config["shutdownGracePeriodCriticalPods"] = "15s".into();
     }
     serde_saphyr::to_string(&config).expect("plain data becomes YAML")
 }

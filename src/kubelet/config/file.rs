@@ -11,6 +11,7 @@ use std::{
 use k8s_openapi::api::core::v1::Taint;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::{ignored, invalid, overrides::Overrides};
 use crate::{Error, config::shutdown_groups::Group, error::Result};
@@ -155,7 +156,10 @@ fn drop_ins(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 fn parse(text: &str) -> std::result::Result<Value, String> {
-    let value: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    // Scripts append settings, also ones that the file already has.
+    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+    let value: Value =
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| error.to_string())?;
     let Value::Object(mut fields) = value else { return Err("it is not a YAML mapping".into()) };
     for (key, expect) in [("kind", "KubeletConfiguration"), ("apiVersion", "kubelet.config.k8s.io/v1beta1")] {
         if fields.remove(key).is_none_or(|value| value != expect) {
@@ -217,6 +221,7 @@ mod tests {
             assert_eq!(parse(&format!("{HEAD}{rest}")).err().as_deref(), error, "{rest}");
         };
         check("clusterDNS: [10.96.0.10]\nmaxPods: 20\n", None);
+        assert_eq!(parse(&format!("{HEAD}maxPods: 1\nmaxPods: 2\n")), Ok(json!({"maxPods": 2})));
         check("featureGates: {A: true}\n", None);
         check("clusterDns: []\n", Some("unknown field \"clusterDns\""));
         assert_eq!(parse("kind: Pod").err().as_deref(), Some("kind must be KubeletConfiguration"));

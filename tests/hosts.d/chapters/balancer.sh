@@ -44,8 +44,7 @@ slow='{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "slow"}, "spec": 
         "command": ["/bin/sh", "-c", "trap \"sleep 7; touch /host/ended; exit 3\" TERM; sleep 3600 & wait"]}]}}'
 
 shut_down() { # shut_down HOST: powers it off through logind, once its kubelet holds an inhibitor lock
-    on "$1" sh -c 'echo "shutdownGracePeriod: 30s" >>/var/lib/kubelet/config.yaml && systemctl restart kubelet' &&
-        until_true 30 eval "on $1 systemd-inhibit --list | grep '^kubelet .* delay'" &&
+    until_true 30 eval "on $1 systemd-inhibit --list | grep '^kubelet .* delay'" &&
         on h1 kubectl exec slow -- true && on "$1" systemctl poweroff --no-block && until_true 150 is_off "$1"
 }
 

@@ -59,6 +59,11 @@ reaches_h2() { # the pod on h1 reaches the pod on h2
     k exec h1 -- timeout 2 wget -qO- "http://$(field pod/h2 .status.podIP):8080/" | grep -x h2
 }
 
+not_graceful() { # not_graceful HOST
+    on "$1" sh -c 'sed -i /^shutdownGracePeriod/d /var/lib/kubelet/config.yaml && systemctl restart kubelet' &&
+        until_true 20 k exec "$1" -- true
+}
+
 shuts_down() { # shuts_down HOST
     on "$1" systemctl poweroff --no-block && until_true 30 is_off "$1"
 }
@@ -117,6 +122,7 @@ step "containerd wants another pause image, and has lost its own" eval 'on h2 ct
     on h2 systemctl restart containerd && writer new && runs 40 new &&
     on h2 ctr --namespace k8s.io images list --quiet | grep -x trireme.local/dns:1'
 
+step "graceful shutdown is off, as on hosts of release 0.1.0" each not_graceful h1 h2
 target=10 step "h2 shuts down, with the cgroupfs driver" shuts_down h2
 target=10 step "h1 shuts down, with the systemd driver" shuts_down h1
 step "after a boot, the pods run again" eval 'each boot h1 h2 && until_true 60 reaches_h2'
