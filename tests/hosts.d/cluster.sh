@@ -37,6 +37,16 @@ k() { # kubectl on the observer
 
 apply() { { echo ---; cat; } | k apply -f -; } # kubectl would take a first brace for JSON
 
+# Kubernetes' kubelet insists on these values, and a host may not change the machine's: it sees files in their place.
+kernel_for_kubelet() { # kernel_for_kubelet HOST
+    on "$1" bash -e <<'SCRIPT'
+for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 kernel/keys/root_maxkeys=1000000 \
+    kernel/keys/root_maxbytes=25000000; do
+    file=$(mktemp -p /run) && echo "${setting#*=}" >"$file" && mount --bind "$file" "/proc/sys/${setting%=*}"
+done
+SCRIPT
+}
+
 pod_says() { k describe pod "$1" | grep -F "$2"; } # pod_says POD TEXT
 
 manual() { # manual PAGE NUMBER [LANGUAGE]: that code block of a page in docs, counting only YAML by default

@@ -43,13 +43,8 @@ with_upstream() { # with_upstream HOST: the host gets the programs and the image
 }
 
 prepare_kubelet() { # what kubeadm's packages and a network plug-in would install on h1
-    on h1 bash -e <<'SCRIPT'
+    kernel_for_kubelet h1 && on h1 bash -e <<'SCRIPT'
 ctr --namespace k8s.io images tag test.local/busybox:1 "$(containerd config dump | sed -n "s/^ *sandbox\(_image\)\? = .\(.*\).$/\2/p")"
-# The kubelet insists on these values, and a host may not change the machine's: it sees files in their place.
-for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 kernel/keys/root_maxkeys=1000000 \
-    kernel/keys/root_maxbytes=25000000; do
-    file=$(mktemp -p /run) && echo "${setting#*=}" >"$file" && mount --bind "$file" "/proc/sys/${setting%=*}"
-done
 mkdir -p /etc/cni/net.d /etc/kubernetes/encryption
 echo '{"cniVersion": "1.0.0", "name": "old", "plugins": [{"type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
     "ipam": {"type": "host-local", "subnet": "10.200.0.0/24"}}]}' >/etc/cni/net.d/10-old.conflist

@@ -1,5 +1,6 @@
 # A device plugin and a DRA driver on Kubernetes' libraries hand /dev/fuse to containers; random claims beside Kubernetes' allocator.
 # The hosts run Debian 13, whose containerd has CDI. h2 has a stand-in for NVIDIA's runtime. Needs go.
+# As a control, TRIREME_KUBELET=FILE makes h2 run Kubernetes' own kubelet, for the steps in which the two do not differ.
 
 export TRIREME_DEBIAN=trixie
 . tests/hosts.d/cluster.sh
@@ -28,6 +29,20 @@ claim() { # claim NAME REQUEST
     apply <<<"{apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: $1}, spec: {devices: {requests: [{name: own, $2}]}}}"
 }
 
+ours() { [ -n "${TRIREME_KUBELET:-}" ] || "$@"; }
+
+control() { # h2 changes to Kubernetes' kubelet
+    cp "$TRIREME_KUBELET" "$shared/kubelet" && kernel_for_kubelet h2 &&
+        on h2 tee -a /var/lib/kubelet/config.yaml <<<$'cgroupsPerQOS: false\nenforceNodeAllocatable: [none]\nfailCgroupV1: false\nfailSwapOn: false' &&
+        on h2 install -D /dev/stdin /etc/systemd/system/kubelet.service.d/control.conf <<EOT &&
+[Service]
+ExecStart=
+ExecStart=/shared/kubelet --kubeconfig=/etc/kubernetes/kubelet.conf --config=/var/lib/kubelet/config.yaml --node-ip=${address[h2]}
+EOT
+        on h2 sh -c 'systemctl daemon-reload && systemctl restart kubelet' &&
+        until_true 90 eval "k get node h2 --no-headers | grep -v trireme | grep -w Ready"
+}
+
 endless=true
 for name in a b c d e f g; do endless="[0, 1, 2, 3, 4, 5, 6, 7, 8, 9].all($name, $endless)"; done
 
@@ -40,6 +55,7 @@ step "h2: trireme join" eval 'join_node h2 $(on h1 trireme token create)'
 step "a pod of the RuntimeClass nvidia runs with it" eval 'until_true 30 k get runtimeclass nvidia &&
     pod gpu "" "runtimeClassName: nvidia, nodeSelector: {trireme.io/nvidia-runtime: \"true\"}" && running gpu && on h2 test -e /run/nvidia-ran &&
     k delete pod gpu'
+[ -z "${TRIREME_KUBELET:-}" ] || step "h2 runs Kubernetes' kubelet" control
 
 one='limits: {example.com/fuse: 1}'
 step "plugins register in both ways" eval 'run plugin plugin example.com/fuse && run other plugin example.com/other registry &&
@@ -52,10 +68,11 @@ step "a device is unhealthy, and a pod waits for it" eval 'on h2 touch /run/brok
     until_true 20 pod_says second "Insufficient example.com/fuse"'
 step "the kubelet restarts, and gives only the free device" eval 'on h2 rm /run/broken-a && on h2 systemctl restart kubelet && running second &&
     [ "$(variables second)" = FUSE=a ]'
-step "after a reboot, the pods wait for the plugin" eval 'lose_power h2 && boot h2 && until_true 90 pod_says first "waiting for the device plugin" &&
+ours step "after a reboot, the pods wait for the plugin" eval 'lose_power h2 && boot h2 && until_true 90 pod_says first "waiting for the device plugin" &&
     until_true 20 counts fuse "2 0"'
-step "it returns, and they have their devices again" eval 'run plugin plugin example.com/fuse && until_true 60 opens first &&
-    until_true 60 opens second && [ "$(variables first) $(variables second)" = "FUSE=b FUSE=a" ] && k delete pod first second'
+ours step "it returns, and they have their devices again" eval 'run plugin plugin example.com/fuse && until_true 60 opens first &&
+    until_true 60 opens second && [ "$(variables first) $(variables second)" = "FUSE=b FUSE=a" ]'
+step "the pods are deleted" k delete pod first second
 
 step "a DRA driver publishes its devices" eval 'run driver driver h2 && until_true 30 eval "k get resourceslices | grep h2"'
 step "the manual's class, template and pod" eval 'manual dynamic-resources 1 | apply && manual dynamic-resources 2 | sed "s|image: .*|image: trireme.local/pause:1|" | apply &&
@@ -79,10 +96,10 @@ step "the manual's taint evicts a device's pod, and keeps the next away" eval 'm
     manual dynamic-resources 2 | sed "s|image: .*|image: trireme.local/pause:1|" | apply && until_true 20 pod_says user "cannot allocate all claims" &&
     k delete devicetaintrule repair && running user'
 step "the driver is killed, and its slices go" eval 'on h2 systemctl kill --signal KILL driver && until_true 60 eval "! k get resourceslices | grep h2"'
-step "after a reboot, the pods wait for the driver" eval 'lose_power h2 && boot h2 && until_true 90 pod_says late "waiting for the DRA driver"'
-step "it returns with the service v1beta1" eval 'run driver driver h2 v1beta1 && until_true 60 opens late && until_true 60 opens user'
+ours step "after a reboot, the pods wait for the driver" eval 'lose_power h2 && boot h2 && until_true 90 pod_says late "waiting for the DRA driver"'
+ours step "it returns with the service v1beta1" eval 'run driver driver h2 v1beta1 && until_true 60 opens late && until_true 60 opens user'
 step "the node is lost, and its claims and slices go" eval 'lose_power h2 && k delete node h2 &&
     until_true 120 eval "! k get resourceclaims,resourceslices --no-headers | grep -e fuse -e allocated"'
 
-step "Kubernetes' allocator agrees on random claims" eval 'note "$(on h1 KUBECONFIG=/shared/admin.conf /shared/devices oracle 300)" &&
+ours step "Kubernetes' allocator agrees on random claims" eval 'note "$(on h1 KUBECONFIG=/shared/admin.conf /shared/devices oracle 300)" &&
     grep allocated: $work/notes'
