@@ -26,6 +26,7 @@ const NOT_REQUIRED: &[(&str, &str)] = &[
     ("ContainerStateTerminated", "exitCode"),
     ("CustomResourceDefinitionNames", "kind"),
     ("TokenReviewSpec", "token"),
+    ("GroupResource", "group"),
     ("HTTPHeader", "value"),
     ("Sysctl", "value"),
     ("TokenRequest", "audience"),
@@ -461,6 +462,6 @@ mod tests {
         check("Pod", json!({"status": {"containerStatuses": [{}]}}), &[]);
         let text = "spec.replicas: Invalid value: \"string\": must be of type integer: \"string\"";
         check("Deployment", json!({"spec": {"selector": {}, "template": {}, "replicas": "1"}}), &[text]);
-        check("Deployment", json!({}), &[]);
+        check("Pod", json!({}), &[]);
     }
 }

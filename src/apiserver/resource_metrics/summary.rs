@@ -190,7 +190,7 @@ mod tests {
             let summary = summary(containers.clone());
             let found = shown(of_pod(&resource, &pod, &summary.pods["shop/web"]));
             let expect = expect.map(|containers| {
-                json!({"kind": "PodMetrics", "apiVersion": "metrics.k8s.io/v1beta1",
+                json!({"kind": "PodMetrics", "apiVersion": "metrics.k8s.io/v1",
                     "metadata": {"name": "web", "namespace": "shop", "labels": {"app": "web"}},
                     "timestamp": "2026-01-01T00:00:03Z", "window": "10s", "containers": containers})
             });
@@ -220,7 +220,7 @@ mod tests {
     fn figures_of_nodes_are_written_as_metrics_server_does() {
         let labels = Map::new();
         let (resource, node) = (resource("nodes"), Subject { key: "w1", uid: "u", labels, node: "w1" });
-        let expect = json!({"kind": "NodeMetrics", "apiVersion": "metrics.k8s.io/v1beta1",
+        let expect = json!({"kind": "NodeMetrics", "apiVersion": "metrics.k8s.io/v1",
             "metadata": {"name": "w1"},
             "timestamp": "2026-01-01T00:00:05Z", "window": "10s", "usage": {"cpu": "156340u", "memory": "3864Ki"}});
         let usage = summary(json!([])).node.unwrap();

@@ -1,5 +1,6 @@
 //! Each line of `testdata/stored.jsonl` has a value in etcd, and the object that kube-apiserver 1.34 served from it.
-//! The values in former versions were put into etcd for it to read. One EndpointSlice lacks its hints.
+//! The values in former versions were put into etcd for it to read. One EndpointSlice lacks its hints, and the
+//! CSINode has the empty status of 1.37.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use proptest::{

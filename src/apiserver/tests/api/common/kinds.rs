@@ -135,14 +135,15 @@ pub async fn newer_events_are_complete(api: Api) {
 }
 
 pub async fn what_has_no_effect_says_so(api: Api) {
-    let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
-    let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": {"name": "s"}, "spec": {}});
-    let text = "299 - \"ResourceClaim is stored but this version of Trireme has no controller for it\"";
-    let one = format!("{claims}/s");
+    let ranges = "/apis/networking.k8s.io/v1/servicecidrs";
+    let range = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "s"},
+        "spec": {"cidrs": ["10.97.0.0/24"]}});
+    let text = "299 - \"ServiceCIDR is stored but this version of Trireme allocates from --service-cluster-ip-range only\"";
+    let one = format!("{ranges}/s");
     let patch = json!({"metadata": {"labels": {"a": "b"}}});
     for (method, path, content, body, expect) in [
-        ("POST", claims, JSON, &claim, &[text][..]),
-        ("PUT", &one, JSON, &claim, &[text]),
+        ("POST", ranges, JSON, &range, &[text][..]),
+        ("PUT", &one, JSON, &range, &[text]),
         ("PATCH", &one, MERGE, &patch, &[text]),
         ("GET", &one, JSON, &Value::Null, &[]),
         ("DELETE", &one, JSON, &json!({}), &[]),
