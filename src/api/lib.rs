@@ -1,7 +1,7 @@
 //! The data model of the API: the catalog of kinds, schemas, CEL, patches, codecs and OpenAPI documents.
 //!
 //! Everything here is a pure function or a table: no I/O, no async, no clock except `meta::time::now`. Names
-//! and messages are those of Kubernetes 1.35. Objects, errors and selectors are those of the crate `meta`.
+//! and messages are those of Kubernetes. Objects, errors and selectors are those of the crate `meta`.
 //! Authorization, storage and HTTP belong to other crates.
 
 pub mod catalog;

@@ -1,7 +1,7 @@
 //! The types that all kinds share, and the rules that several components must compute in the same way.
 //!
 //! Clients of the API need only this crate; schemas, patches and the catalog of kinds are in `api`. There is no
-//! I/O, no async, and no clock except [`time::now`]. Names and messages are those of Kubernetes 1.35.
+//! I/O, no async, and no clock except [`time::now`]. Names and messages are those of Kubernetes.
 
 pub mod condition;
 pub mod epoch;

@@ -35,9 +35,8 @@ pub fn process_registry() -> Registry {
 pub fn registry() -> Registry {
     let mut registry = process_registry();
     let build = Family::<[(&str, &str); 3], Gauge>::default();
-    build
-        .get_or_create(&[("git_version", crate::version::git_version()), ("major", "1"), ("minor", "35")])
-        .set(1);
+    let (git_version, minor) = (crate::version::git_version(), crate::version::minor());
+    build.get_or_create(&[("git_version", git_version), ("major", "1"), ("minor", minor)]).set(1);
     registry.register("kubernetes_build_info", "The Kubernetes version that this build implements", build);
     registry
 }
@@ -125,6 +124,6 @@ mod tests {
         assert!(value("process_resident_memory_bytes") > 1e6);
         assert!(value("process_start_time_seconds") > 1.7e9);
         assert!(value("process_max_fds") > value("process_open_fds"));
-        assert!(text.contains("kubernetes_build_info{git_version=\"v1.35.0\""), "{text}");
+        assert!(text.contains("kubernetes_build_info{git_version=\"v1.37.0\""), "{text}");
     }
 }

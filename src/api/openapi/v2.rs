@@ -35,7 +35,7 @@ pub fn document(catalog: &Catalog) -> Value {
     }
     json!({
         "swagger": "2.0",
-        "info": {"title": "Kubernetes", "version": "v1.35.0"},
+        "info": {"title": "Kubernetes", "version": "v1.37.0"},
         "paths": all,
         "definitions": definitions.all,
         "security": [{"BearerToken": []}],

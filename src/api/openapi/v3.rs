@@ -52,7 +52,7 @@ pub fn document(catalog: &Catalog, group: &str, version: &str) -> Option<Value> 
     (!all.is_empty()).then(|| {
         json!({
             "openapi": "3.0.0",
-            "info": {"title": "Kubernetes", "version": "v1.35.0"},
+            "info": {"title": "Kubernetes", "version": "v1.37.0"},
             "paths": all,
             "components": {
                 "schemas": definitions.all,

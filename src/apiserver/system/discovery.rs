@@ -13,6 +13,7 @@ use api::{
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
+use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, git_version, minor_of};
 use sha2::{Digest, Sha256};
 
 /// Answers `/`, `/version`, `/api…` and `/apis…`.
@@ -27,7 +28,7 @@ pub(crate) fn answer(server: &Server, info: &RequestInfo, headers: &HeaderMap) -
     }
     let value = match parts.as_slice() {
         [""] => root(&served),
-        ["version"] => version(),
+        ["version"] => version(server),
         ["api"] => json!({
             "kind": "APIVersions",
             "versions": ["v1"],
@@ -52,11 +53,16 @@ pub(crate) fn answer(server: &Server, info: &RequestInfo, headers: &HeaderMap) -
     Ok(respond::value(respond::negotiate(headers, true)?, StatusCode::OK, &value))
 }
 
-fn version() -> Value {
+fn version(server: &Server) -> Value {
+    let system = server.cached_get(&server.resource("", "namespaces"), "", "kube-system");
+    let rollback = system.as_ref().and_then(|system| system.annotation(ROLLBACK_ANNOTATION));
+    let is_earlier =
+        |version: &&str| minor_of(version).is_some_and(|minor| Some(minor) < minor_of(KUBERNETES));
+    let reported = rollback.filter(is_earlier).unwrap_or(git_version());
     json!({
         "major": "1",
-        "minor": "35",
-        "gitVersion": serve::version::git_version(),
+        "minor": minor_of(reported).unwrap_or_default().to_string(),
+        "gitVersion": reported,
         "gitCommit": "trireme",
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",

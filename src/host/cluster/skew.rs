@@ -1,25 +1,25 @@
-//! Kubernetes' version skew policy: which releases may run in one cluster.
+//! The version skew policy: which releases may run in one cluster.
+//!
+//! Kubernetes lets masters differ by one minor version. Trireme allows two, because it has no release for 1.36.
+
+use serve::version::minor_of;
 
 use crate::{Error, Result, config::components::Role};
 
 /// Rejects a host of version `own` if its skew from the masters' version is too large.
 pub(crate) fn check(role: Role, own: &str, masters: &str) -> Result<()> {
     let (allowed, rule) = match role {
-        Role::Master => (-1..=1, "masters may differ by one minor version"),
+        Role::Master => (-2..=2, "masters may differ by two minor versions"),
         Role::Worker => {
             (-3..=0, "a worker may be up to three minor versions older than the masters, and not newer")
         }
     };
-    match minor(own).zip(minor(masters)) {
-        Some((own, masters)) if allowed.contains(&(own - masters)) => Ok(()),
+    match minor_of(own).zip(minor_of(masters)) {
+        Some((own, masters)) if allowed.contains(&(i32::from(own) - i32::from(masters))) => Ok(()),
         _ => Err(Error::Refused(format!(
             "Kubernetes {own} is too far from the cluster's {masters}: {rule}. Use a release within that range"
         ))),
     }
-}
-
-pub(crate) fn minor(version: &str) -> Option<i32> {
-    version.strip_prefix("v1.")?.split('.').next()?.parse::<u16>().ok().map(i32::from)
 }
 
 #[cfg(test)]
@@ -33,7 +33,7 @@ mod tests {
                 .filter(|minor| check(role, &format!("v1.{minor}.2"), "v1.35.0+trireme.1").is_ok())
                 .collect()
         };
-        assert_eq!(allowed(Role::Master), [34, 35, 36]);
+        assert_eq!(allowed(Role::Master), [33, 34, 35, 36, 37]);
         assert_eq!(allowed(Role::Worker), [32, 33, 34, 35]);
         assert!(check(Role::Master, "v2.35.0", "v1.35.0").is_err());
     }

@@ -10,8 +10,13 @@ use std::{
     time::Duration,
 };
 
-use k8s_openapi::api::apps::v1::Deployment;
-use kube::Api;
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Namespace};
+use kube::{
+    Api,
+    api::{Patch, PatchParams},
+};
+use serde_json::json;
+use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -59,7 +64,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     let masters = handle.block_on(cluster_version(&setup));
     let fits = |version: &str| skew::check(setup.host.role, version, &masters);
     let Some(file) = &flags.package else {
-        fits(serve::version::KUBERNETES)?;
+        fits(KUBERNETES)?;
         return upgrade_local(&setup, steps, handle);
     };
     let package = Package::open(file)?;
@@ -70,6 +75,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     }
     let target = Target::local(&setup);
     steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
+    announce_rollback(&package, &setup, steps, handle);
     steps.step("install and restart", |_| install(&package, &target, &flags.ssh))?;
     Ok(format!("\n{} runs {}.\n", setup.host.name, package.version))
 }
@@ -87,6 +93,7 @@ fn upgrade_all(
         check_features(package, setup, hosts.has_master_node())?;
         check_dependencies(package, hosts.targets(), ssh).map(|with_version| (hosts, with_version))
     })?;
+    announce_rollback(package, setup, steps, handle);
     // The version alone is not enough: the package may be installed, and the restart still to come.
     let progress = || fs::read_to_string(PROGRESS_FILE).unwrap_or_default();
     let (line, count) = (|name: &str| format!("{} {name}\n", package.sha256), hosts.targets().len());
@@ -111,6 +118,27 @@ fn upgrade_all(
 fn install(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
     let input = File::open(&package.file).map_err(Error::file("read", &package.file))?;
     rolling::execute(ssh, target, &package.install_script(), input).map(drop)
+}
+
+/// Makes the API servers report the package's version of Kubernetes, if it is an earlier one. A failure is only shown,
+/// because the rollback may be what repairs the API.
+fn announce_rollback(package: &Package, setup: &Setup, steps: &Steps, handle: &Handle) {
+    if setup.host.role == Role::Master && minor_of(&package.kubernetes) < minor_of(KUBERNETES) {
+        let announce = async {
+            let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
+            set_rollback(client, Some(&package.kubernetes)).await
+        };
+        let title = format!("the API reports Kubernetes {}", package.kubernetes);
+        if let Err(error) = steps.step(&title, |_| handle.block_on(announce)) {
+            eprintln!("warning: {error}");
+        }
+    }
+}
+
+async fn set_rollback(client: kube::Client, version: Option<&str>) -> Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {ROLLBACK_ANNOTATION: version}}}));
+    let patched = Api::<Namespace>::all(client).patch("kube-system", &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(Error::api("annotate the namespace kube-system"))
 }
 
 /// Fails if the package is too old for a feature that the cluster uses.
@@ -155,7 +183,7 @@ async fn cluster_version(setup: &Setup) -> String {
         Some(client.apiserver_version().await.ok()?.git_version)
     };
     let answer = tokio::time::timeout(Duration::from_secs(5), asked).await.ok().flatten();
-    answer.unwrap_or_else(|| serve::version::KUBERNETES.to_owned())
+    answer.unwrap_or_else(|| KUBERNETES.to_owned())
 }
 
 /// Names a feature that this cluster uses and that a downgrade would silently drop, if the package is too old
@@ -193,6 +221,7 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
         steps.step("RBAC rules for hosts", |_| {
             handle.block_on(async { apply(&connect_to(&admin, &server).await?, init::RBAC_MANIFEST).await })
         })?;
+        handle.block_on(async { set_rollback(connect_to(&admin, &server).await?, None).await })?;
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
     if setup.host.is_node() {

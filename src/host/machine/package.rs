@@ -49,8 +49,9 @@ impl Package {
                 file.display()
             ))
         })?;
-        // The earliest packages lack this field.
-        let kubernetes = Some(field("Kubernetes-Version")?).filter(|version| !version.is_empty());
+        // Packages of release 0.1.0 have only the second field, and the earliest of them have neither.
+        let versions = [field("Kubernetes-API")?, field("Kubernetes-Version")?];
+        let kubernetes = versions.into_iter().find(|version| !version.is_empty());
         Ok(Self {
             file: file.into(),
             version: field("Version")?,

@@ -169,8 +169,20 @@ impl FlagSupport<'_> {
             && !(self.has_file)(Path::new(value));
         if STORAGE_OVERRIDE_FLAGS.contains(&name) {
             Some("keeps objects where the takeover does not read them".into())
+        } else if is_missing {
+            Some(format!("names {value}, which this host lacks: copy it here"))
+        } else if name == "--admission-control-config-file" {
+            let plugin = unsupported_settings(&std::fs::read_to_string(value).ok()?)?;
+            Some(format!("has settings for {plugin}, which are not supported: remove them from {value}"))
         } else {
-            is_missing.then(|| format!("names {value}, which this host lacks: copy it here"))
+            None
         }
     }
+}
+
+/// The first plug-in in an AdmissionConfiguration whose settings would keep the API server from starting.
+pub(super) fn unsupported_settings(file: &str) -> Option<String> {
+    let file: Value = serde_saphyr::from_str(file).ok()?;
+    let mut names = file["plugins"].as_array()?.iter().filter_map(|plugin| plugin["name"].as_str());
+    names.find(|name| !["PodSecurity", "EventRateLimit"].contains(name)).map(str::to_owned)
 }

@@ -264,7 +264,9 @@ impl<'a> OldCluster<'a> {
                 "Cluster DNS stays at {address}, not {dns}: set clusterDNS in /var/lib/kubelet/config.yaml on hosts that join"
             ),
         });
-        for resource in Catalog::builtin().iter().filter(|one| one.is_storage() && !one.default_on) {
+        let is_on =
+            |prefix: &str| Catalog::builtin().iter().any(|one| one.prefix == prefix && one.default_on);
+        for resource in Catalog::builtin().iter().filter(|one| one.is_storage() && !is_on(&one.prefix)) {
             if self.data.all(&format!("{}/", resource.prefix)).next().is_some() {
                 report.note(format!(
                     "The {} are imported, but are served only with --runtime-config={}=true",
@@ -287,7 +289,7 @@ impl<'a> OldCluster<'a> {
 
     fn check_versions(&self, report: &mut Report) {
         let ours = serve::version::KUBERNETES;
-        let is_newer = |version: &&str| skew::minor(version) > skew::minor(ours);
+        let is_newer = |version: &&str| serve::version::minor_of(version) > serve::version::minor_of(ours);
         let kubelets =
             || self.nodes.iter().map(|node| (node.name(), node.str_at("status.nodeInfo.kubeletVersion")));
         let mut versions =

@@ -177,7 +177,7 @@ fn addresses_versions_and_keys_that_do_not_fit_are_obstacles() {
     check(node(json!({"spec": {"podCIDRs": ["10.200.1.0/24", "fd00::/64"]}})), &["only IPv4"]);
     check(service(json!(["None"])), &[]);
     check(service(json!(["172.16.0.1"])), &["outside 10.96.0.0/12"]);
-    check(node(json!({"status": {"nodeInfo": {"kubeletVersion": "v1.36.0"}}})), &["--without newer-fields"]);
+    check(node(json!({"status": {"nodeInfo": {"kubeletVersion": "v1.38.0"}}})), &["--without newer-fields"]);
     let mut folder = kubeadm();
     folder.keys[2].1 = folder.keys[2].1.repeat(2);
     folder.flags.insert(CONTROLLERS, vec!["--cluster-cidr=10.200.0.0/16,fd00::/48".into()]);
@@ -236,6 +236,10 @@ fn unsupported_flags_are_named_without_their_values() {
         &report.blockers,
         &[token, "names /a, which this host lacks", "--without etcd-prefix", "plug-in B"],
     );
+    let settings = |name: &str| {
+        flags::unsupported_settings(&format!("plugins: [{{name: PodSecurity}}, {{name: {name}}}]"))
+    };
+    assert_eq!([settings("EventRateLimit"), settings("ResourceQuota")], [None, Some("ResourceQuota".into())]);
 }
 
 #[test]

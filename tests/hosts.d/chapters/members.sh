@@ -17,7 +17,7 @@ revoked() {
 
 too_new() { # too_new WORD…: runs a join command with this build posing as Kubernetes 1.99
     local version
-    version=$(dpkg-deb --field "$package" Kubernetes-Version) &&
+    version=$(dpkg-deb --field "$package" Kubernetes-API) &&
         on h3 sh -c "sed 's/$version/v1.99.0/g' /usr/bin/trireme >/var/tmp/trireme && chmod 755 /var/tmp/trireme" &&
         refused "too far from" on h3 /var/tmp/trireme "${@:2}"
 }

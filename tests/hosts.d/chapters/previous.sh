@@ -1,4 +1,5 @@
-# A cluster of the last release (TRIREME_PREVIOUS) is upgraded and goes back and forth. Pods keep their containers and volumes.
+# A cluster of the last release (TRIREME_PREVIOUS) is upgraded and goes back and forth. Pods keep their containers and volumes,
+# and gangs are still scheduled together.
 
 . tests/hosts.d/cluster.sh
 
@@ -48,6 +49,32 @@ EOT
         until_true 60 k wait --for=condition=Ready pod/agent-h4 --timeout=1s
 }
 
+gang_scheduling() { # in the file of flags, which every release reads
+    local host
+    for host in h1 h2 h3; do
+        printf '%s\n' 'kube-scheduler --feature-gates=GangScheduling=true' 'kube-apiserver --runtime-config=scheduling.k8s.io/v1alpha1=true' |
+            on $host tee /etc/trireme/flags && on $host trireme upgrade --here || return 1
+    done
+}
+
+gang() { # gang NAME REPLICAS: a Deployment whose pods start only if there are two
+    apply <<<"{apiVersion: scheduling.k8s.io/v1alpha1, kind: Workload, metadata: {name: $1},
+        spec: {podGroups: [{name: workers, policy: {gang: {minCount: 2}}}]}}" &&
+        apply <<<"{apiVersion: apps/v1, kind: Deployment, metadata: {name: $1}, spec: {replicas: $2, selector: {matchLabels: {gang: $1}},
+        template: {metadata: {labels: {gang: $1}}, spec: {workloadRef: {name: $1, podGroup: workers}, terminationGracePeriodSeconds: 0,
+            containers: [{name: main, image: 'trireme.local/pause:1', command: [sleep, '9999']}]}}}}"
+}
+
+gang_runs() { # gang_runs NAME: one pod waits, and runs together with the second
+    gang "$1" 1 && until_true 30 eval "k describe pods --selector gang=$1 | grep FailedScheduling" &&
+        [ -z "$(k get pods --selector "gang=$1" --output 'jsonpath={..nodeName}')" ] &&
+        gang "$1" 2 && k rollout status deployment "$1" --timeout=60s
+}
+
+reports_its_version() { # the API reports the version of Kubernetes that h1's program has
+    k get --raw /version | grep -F "$(on h1 trireme --version | grep -o 'v1\.[0-9.]*')"
+}
+
 fill() {
     k exec db -- sh -ec 'for folder; do echo kept >$folder/file; done' fill "${writable[@]}"
 }
@@ -57,7 +84,8 @@ holds() { # holds FOLDER…: the database finds its file in each, and can write 
 }
 
 containers() {
-    k get pods db agent-h4 --output 'jsonpath={range .items[*]}{.status.containerStatuses[*].containerID} {..state.running}{"\n"}{end}'
+    local each='jsonpath={range .items[*]}{.metadata.name} {.status.containerStatuses[*].containerID} {..state.running}{"\n"}{end}'
+    k get pods db agent-h4 --output "$each" && k get pods,replicasets --selector gang=train --output "$each"
 }
 
 refreshed() { # the kubelet brings a change of the ConfigMap into the running container
@@ -67,7 +95,8 @@ refreshed() { # the kubelet brings a change of the ConfigMap into the running co
 
 as_before() {
     until_true 30 unchanged && refreshed && holds "${writable[@]}" && containers | diff "$work/containers" - &&
-        k exec db -- grep -q . /var/run/secrets/kubernetes.io/serviceaccount/token
+        k exec db -- grep -q . /var/run/secrets/kubernetes.io/serviceaccount/token && reports_its_version &&
+        gang_runs later && k delete deployment,workload later --cascade=foreground
 }
 
 pod_folder() {
@@ -87,6 +116,7 @@ replaced() {
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
 cluster_of previous join_node
+step "a gang" eval 'gang_scheduling && gang_runs train'
 step "a pod with volumes, and a static pod" eval 'database && fill && static_pod && containers >"$work/containers"'
 back_and_forth previous as_before
 step "the cluster is as it was" as_before

@@ -4,7 +4,7 @@
 
 other_packages() {
     lower_package && rm -r "$work/files/usr" && relabelled other 's/^Package: .*/Package: other/' &&
-        relabelled far 's/^Kubernetes-Version: .*/Kubernetes-Version: v1.99.0/'
+        relabelled far 's/^Kubernetes-API: .*/Kubernetes-API: v1.99.0/'
 }
 
 halted() { # h2's kubelet fails to restart: the upgrade stops there, and h3 keeps its process

@@ -33,5 +33,6 @@ mod stored;
 mod tokens;
 mod tunnel;
 mod upstream;
+mod version;
 mod webhooks;
 mod websocket;

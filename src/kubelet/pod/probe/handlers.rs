@@ -244,15 +244,18 @@ fn target(from: &Uri, location: &str) -> Option<Uri> {
     Uri::from_parts(uri).ok()
 }
 
+fn user_agent(caller: Caller) -> &'static str {
+    match caller {
+        Caller::Probe => "kube-probe/1.37",
+        Caller::Lifecycle => "kube-lifecycle/1.37",
+    }
+}
+
 /// The headers of a request. A configured header replaces the default, and an empty value removes it.
 fn with_defaults(headers: &[HTTPHeader], caller: Caller) -> Vec<(&str, &str)> {
-    let agent = match caller {
-        Caller::Probe => "kube-probe/1.35",
-        Caller::Lifecycle => "kube-lifecycle/1.35",
-    };
     let mut all: Vec<(&str, &str)> =
         headers.iter().map(|one| (one.name.as_str(), one.value.as_str())).collect();
-    for (default, value) in [("user-agent", agent), ("accept", "*/*")] {
+    for (default, value) in [("user-agent", user_agent(caller)), ("accept", "*/*")] {
         match headers.iter().find(|one| one.name.eq_ignore_ascii_case(default)) {
             None => all.push((default, value)),
             Some(own) if own.value.is_empty() => all.retain(|(name, _)| !name.eq_ignore_ascii_case(default)),
@@ -324,7 +327,7 @@ pub async fn grpc(address: &str, port: u16, service: &str, limit: Duration) -> O
     let within = format!("within {limit:?}");
     let connect = async {
         let endpoint = Endpoint::from_shared(format!("http://{host}:{port}"))?;
-        endpoint.user_agent("kube-probe/1.35")?.connect().await
+        endpoint.user_agent(user_agent(Caller::Probe))?.connect().await
     };
     let connected = tokio::time::timeout(limit, connect).await;
     let channel = match connected {

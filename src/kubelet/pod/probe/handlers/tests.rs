@@ -101,9 +101,11 @@ fn own_headers_replace_or_remove_the_defaults() {
             |(name, value): &(&str, &str)| HTTPHeader { name: (*name).into(), value: (*value).into() };
         assert_eq!(with_defaults(&own.iter().map(header).collect::<Vec<_>>(), caller), expect);
     };
-    let (agent, accept) = (("user-agent", "kube-probe/1.35"), ("accept", "*/*"));
+    let [probe, hook] =
+        ["probe", "lifecycle"].map(|name| format!("kube-{name}/1.{}", serve::version::minor()));
+    let (agent, accept) = (("user-agent", probe.as_str()), ("accept", "*/*"));
     check(Caller::Probe, &[], &[agent, accept]);
-    check(Caller::Lifecycle, &[("X", "")], &[("X", ""), ("user-agent", "kube-lifecycle/1.35"), accept]);
+    check(Caller::Lifecycle, &[("X", "")], &[("X", ""), ("user-agent", &hook), accept]);
     check(
         Caller::Probe,
         &[("Accept", "a/b"), ("ACCEPT", "c/d")],
