@@ -71,9 +71,10 @@ many_bundles() {
 
 mutual_tls() { # OpenSSL connects with the files of the pods client and server
     k exec server -- cat /1/bundle.pem >"$work/server.pem" && k exec server -- cat /2/ca.pem >"$work/trusted.pem" && bundle >"$work/client.pem" || return 1
-    local trust=(-CAfile "$work/trusted.pem" -verify_return_error -unix "$work/tls")
-    timeout 20 openssl s_server "${trust[@]}" -cert "$work/server.pem" -Verify 1 -naccept 1 -rev &
-    until_true 10 test -S "$work/tls" && printf 'olleh\nCLOSE\n' | openssl s_client "${trust[@]}" -cert "$work/client.pem" -quiet | grep -x hello
+    local trust=(-CAfile "$work/trusted.pem" -verify_return_error)
+    timeout 20 openssl s_server "${trust[@]}" -accept 127.0.0.1:0 -cert "$work/server.pem" -Verify 1 -naccept 1 -rev >"$work/listening" &
+    until_true 10 grep ^ACCEPT "$work/listening" && printf 'olleh\nCLOSE\n' |
+        openssl s_client "${trust[@]}" -connect "$(sed -n 's/^ACCEPT //p' "$work/listening")" -cert "$work/client.pem" -quiet | grep -x hello
 }
 
 definition() { # definition STORED-IN-V1 STORED-IN-V2
