@@ -87,7 +87,7 @@ step "a selector that never ends holds up only its pod" eval 'claim endless "exa
 step "a quota counts the devices" eval 'k create quota devices --hard fuse.deviceclass.resource.k8s.io/devices=5 &&
     until_true 30 refused "exceeded quota" claim more "exactly: {deviceClassName: fuse, count: 9}" && k delete quota devices'
 step "everything restarts; the claim is unprepared after its last pod" eval 'on h1 systemctl restart trireme && on h2 systemctl restart kubelet &&
-    until_true 60 k delete pod one && until_true 30 eval "! on h2 /shared/devices resources | grep ^one" && opens two &&
+    until_true 60 opens one && k delete pod one && until_true 30 eval "! on h2 /shared/devices resources | grep ^one" && opens two &&
     ! journal driver | grep "unprepare shared" && k delete pod two && until_true 30 eval "journal driver | grep \"unprepare shared\""'
 step "the waiting pod gets a freed device" eval 'running late && [ "$(variables late)" = FUSE_2=fuse ]'
 step "the manual's taint evicts a device's pod, and keeps the next away" eval 'manual dynamic-resources 3 | apply &&
