@@ -47,6 +47,8 @@ done
 SCRIPT
 }
 
+running() { k wait --for condition=Ready --timeout 90s "${@/#/pod/}"; } # running POD…
+
 pod_says() { k describe pod "$1" | grep -F "$2"; } # pod_says POD TEXT
 
 manual() { # manual PAGE NUMBER [LANGUAGE]: that code block of a page in docs, counting only YAML by default

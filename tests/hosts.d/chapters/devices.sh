@@ -5,7 +5,6 @@
 export TRIREME_DEBIAN=trixie
 . tests/hosts.d/cluster.sh
 
-running() { k wait --for condition=Ready --timeout 90s "${@/#/pod/}"; }
 variables() { k exec "$1" "${@:2}" -- env | grep ^FUSE | sort | xargs; } # variables POD [OPTION…]
 opens() { k exec "$1" -- sh -c 'exec 3<>/dev/fuse'; }
 counts() { [ "$(k get node h2 --output "jsonpath={.status['capacity','allocatable'].example\.com/$1}")" = "$2" ]; }

@@ -5,7 +5,6 @@
 
 pages=/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages
 
-running() { k wait --for condition=Ready --timeout 90s "pod/$1"; }
 bundle() { k exec client -- cat /tls/bundle.pem; }
 asks() { until_true 60 open_request && k get podcertificaterequest "$(open_request)" --output "jsonpath={.spec.$1}" | grep -xF "$2"; } # asks FIELD VALUE
 open_request() { k get podcertificaterequests --no-headers | awk '$NF == "Pending" { print $1; found = 1; exit } END { exit !found }'; }

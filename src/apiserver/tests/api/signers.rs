@@ -1,4 +1,4 @@
-//! Who may write trust bundles, and request or sign the certificates of pods.
+//! Permissions for writing ClusterTrustBundles, and for creating and signing PodCertificateRequests.
 
 use crate::common::{Api, call, custom::done, grants::let_jane};
 use apiserver::store::memory::Memory;
