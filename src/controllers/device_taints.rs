@@ -11,7 +11,7 @@ use meta::{
     kinds::DeviceTaintRule,
     rules::{
         device_claims::{allocation, consumers, results},
-        device_taints::{NO_EXECUTE, grace, of_rule},
+        device_taints::{NO_EXECUTE, grace, of_allocated, of_rule},
     },
 };
 
@@ -27,9 +27,6 @@ use crate::{
         store::{Change, Index, Stores},
     },
 };
-
-/// The longest requeue delay. `tolerationSeconds` can exceed what a clock represents.
-const MAX_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The controller. A key with a namespace is a claim, and one without is a rule.
 pub(crate) struct DeviceTaints;
@@ -73,7 +70,7 @@ impl Controller for DeviceTaints {
             Some(Duration::ZERO) => {
                 Plan::of(users(context.stores, &claim).flat_map(|pod| evict(&pod, context.now)).collect())
             }
-            Some(left) => Plan { requeue: Some(left.min(MAX_DELAY)), ..Plan::none() },
+            Some(left) => Plan { requeue: Some(left), ..Plan::none() },
         }
     }
 }
@@ -86,30 +83,19 @@ fn users<'a>(stores: &'a Stores, claim: &'a ResourceClaim) -> impl Iterator<Item
     })
 }
 
-/// The taints of a device: those of the newest generation of its pool, and those of rules.
-fn taints(stores: &Stores, one: &DeviceRequestAllocationResult) -> Vec<DeviceTaint> {
-    let (slices, rules) = (
-        stores.resource_slices.by(Index::Pool, &format!("{}/{}", one.driver, one.pool)),
-        stores.device_taint_rules.all(),
-    );
-    let newest = slices.iter().map(|slice| slice.spec.pool.generation).max();
-    let offered = slices.iter().filter(|slice| Some(slice.spec.pool.generation) == newest);
-    let own = offered
-        .flat_map(|slice| slice.spec.devices.iter().flatten())
-        .filter(|device| device.name == one.device);
-    let ruled = rules.iter().filter_map(|rule| of_rule(rule, [&one.driver, &one.pool, &one.device]));
-    own.flat_map(|device| device.taints.iter().flatten()).chain(ruled).cloned().collect()
-}
-
 /// The time until a claim's pods are evicted, if they are.
 fn time_left(stores: &Stores, claim: &ResourceClaim, now: Timestamp) -> Option<Duration> {
-    let times = devices(claim).iter().flat_map(|one| {
-        taints(stores, one).into_iter().filter_map(move |taint| {
+    let rules = stores.device_taint_rules.all();
+    let of_device = |one: &DeviceRequestAllocationResult| {
+        let slices = stores.resource_slices.by(Index::Pool, &format!("{}/{}", one.driver, one.pool));
+        let taints = of_allocated(one, slices.iter().map(AsRef::as_ref), rules.iter().map(AsRef::as_ref));
+        let times = taints.into_iter().filter_map(|taint| {
             let age = taint.time_added.as_ref().map_or(Duration::ZERO, |added| elapsed(added.0, now));
-            Some(grace(&taint, one.tolerations.as_deref().unwrap_or_default())?.saturating_sub(age))
-        })
-    });
-    times.min()
+            Some(grace(taint, one.tolerations.as_deref().unwrap_or_default())?.saturating_sub(age))
+        });
+        times.min()
+    };
+    devices(claim).iter().filter_map(of_device).min()
 }
 
 fn evict(pod: &Pod, now: Timestamp) -> [Action; 3] {

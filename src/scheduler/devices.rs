@@ -138,15 +138,12 @@ impl Devices {
 
     /// Whether a device of an allocation has a taint that would evict a new pod at once.
     fn evicts(&self, allocation: &AllocationResult) -> bool {
-        let mut results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
-        results.any(|result| {
-            let slices = self.slices.values().map(|slice| &slice.spec);
-            let pool = slices.filter(|slice| slice.driver == result.driver && slice.pool.name == result.pool);
-            let devices =
-                pool.flat_map(|slice| slice.devices.iter().flatten().map(move |device| (slice, device)));
-            let own = devices.filter(|(_, device)| device.name == result.device);
-            let tolerations = result.tolerations.as_deref().unwrap_or_default();
-            own.flat_map(|(slice, device)| self.taints(slice, device)).any(|taint| {
+        device_claims::results(allocation).iter().any(|one| {
+            let (slices, rules) = (self.slices.values(), self.taint_rules.values());
+            let taints =
+                device_taints::of_allocated(one, slices.map(AsRef::as_ref), rules.map(AsRef::as_ref));
+            let tolerations = one.tolerations.as_deref().unwrap_or_default();
+            taints.iter().any(|taint| {
                 taint.effect == device_taints::NO_EXECUTE && device_taints::blocks(taint, tolerations)
             })
         })

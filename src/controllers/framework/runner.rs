@@ -33,6 +33,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Stop waiting for a write to appear in the stores after this time. It may never appear if its object was
 /// created and deleted between two lists.
 const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest delay of a requeue. A field such as `tolerationSeconds` can exceed what a clock represents.
+const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum rounds of questions in one pass.
 const MAX_READ_ROUNDS: usize = 16;
 
@@ -188,7 +190,7 @@ impl WorkerPool {
                     self.queue.forget(key);
                 }
                 if let Some(after) = plan.requeue {
-                    self.queue.add_after(key.clone(), after);
+                    self.queue.add_after(key.clone(), after.min(MAX_REQUEUE_DELAY));
                 }
             }
             Err(error) => self.retry(key, &error, is_repeated),

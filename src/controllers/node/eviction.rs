@@ -31,8 +31,6 @@ use crate::{
 
 const EVENT_REASON: &str = "TaintManagerEviction";
 const CONDITION_REASON: &str = "DeletionByTaintManager";
-/// The longest requeue delay. `tolerationSeconds` can exceed what a clock represents.
-const MAX_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The taint eviction controller.
 #[derive(Default)]
@@ -106,7 +104,7 @@ impl Controller for Eviction {
             return timer.map_or(plan, |timer| cancel(context, key, &timer));
         };
         if deadline > context.uptime {
-            plan.requeue_in(deadline.saturating_sub(context.uptime).min(MAX_DELAY));
+            plan.requeue_in(deadline.saturating_sub(context.uptime));
         } else if !is_evicted(&pod) {
             let condition = disruption(CONDITION_REASON, "Taint manager: deleting due to NoExecute taint");
             plan.act(set_condition(&pod, condition, context.now));

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::resource::v1::{DeviceTaint, DeviceToleration};
+use k8s_openapi::api::resource::v1::{
+    DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceSlice,
+};
 
 use crate::kinds::DeviceTaintRule;
 
@@ -15,6 +17,23 @@ pub fn of_rule<'a>(rule: &'a DeviceTaintRule, id: [&str; 3]) -> Option<&'a Devic
     let selector = rule.spec.device_selector.as_ref()?;
     let mut parts = [&selector.driver, &selector.pool, &selector.device].into_iter().zip(id);
     parts.all(|(wanted, own)| wanted.as_ref().is_none_or(|wanted| wanted == own)).then_some(&rule.spec.taint)
+}
+
+/// The taints of an allocated device: those in the newest generation of its pool, and those of rules.
+pub fn of_allocated<'a>(
+    one: &DeviceRequestAllocationResult,
+    slices: impl Iterator<Item = &'a ResourceSlice>,
+    rules: impl Iterator<Item = &'a DeviceTaintRule>,
+) -> Vec<&'a DeviceTaint> {
+    let specs = slices.map(|slice| &slice.spec);
+    let pool: Vec<_> =
+        specs.filter(|slice| slice.driver == one.driver && slice.pool.name == one.pool).collect();
+    let newest = pool.iter().map(|slice| slice.pool.generation).max();
+    let current = pool.into_iter().filter(|slice| Some(slice.pool.generation) == newest);
+    let own =
+        current.flat_map(|slice| slice.devices.iter().flatten()).filter(|device| device.name == one.device);
+    let ruled = rules.filter_map(|rule| of_rule(rule, [&one.driver, &one.pool, &one.device]));
+    own.flat_map(|device| device.taints.iter().flatten()).chain(ruled).collect()
 }
 
 fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
@@ -72,6 +91,19 @@ mod tests {
         check("NoExecute", json!([lasting(9), lasting(5)]), (false, Some(5)));
         check("NoExecute", json!([lasting(-1)]), (false, Some(0)));
         check("NoExecute", json!([lasting(5), {"operator": "Exists"}]), (false, None));
+    }
+
+    #[test]
+    fn only_the_newest_generation_of_its_pool_taints_a_device() {
+        let slices = [("p", 1, "old"), ("p", 2, "new"), ("q", 3, "other")].map(|(name, generation, key)| {
+            let pool = json!({"name": name, "generation": generation, "resourceSliceCount": 1});
+            let devices = json!([{"name": "a", "taints": [{"key": key, "effect": NO_EXECUTE}]}]);
+            from_value(json!({"metadata": {}, "spec": {"driver": "d", "pool": pool, "devices": devices}}))
+                .unwrap()
+        });
+        let one = from_value(json!({"request": "r", "driver": "d", "pool": "p", "device": "a"})).unwrap();
+        let taints = of_allocated(&one, slices.iter(), [].iter());
+        assert_eq!(taints.iter().map(|taint| &taint.key).collect::<Vec<_>>(), ["new"]);
     }
 
     #[test]
