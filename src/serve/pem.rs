@@ -1,6 +1,7 @@
-//! Loads certificates and keys from PEM files.
+//! Loads certificates and keys from PEM files, and writes certificates as PEM.
 
 use crate::Error;
+use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use std::path::Path;
 
@@ -28,6 +29,13 @@ pub fn roots(path: &Path) -> Result<rustls::RootCertStore, Error> {
         return Err(Error::Parse { what: "CA certificate", path: path.into() });
     }
     Ok(roots)
+}
+
+/// A certificate in DER as a PEM block.
+#[must_use]
+pub fn encode(certificate: &[u8]) -> String {
+    let lines: Vec<String> = certificate.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
 /// Reads a PEM file. `what` names the expected content for the error message.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use base64::{Engine, prelude::BASE64_STANDARD};
 use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 use kube::{api::ListParams, core::Selector};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -17,11 +16,7 @@ pub(super) fn decode(pem: &str) -> impl Iterator<Item = Vec<u8>> {
 
 /// Certificates as PEM, without text between the blocks.
 pub(super) fn encode(certificates: impl IntoIterator<Item = Vec<u8>>) -> String {
-    let block = |der: Vec<u8>| {
-        let lines: Vec<String> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
-        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
-    };
-    certificates.into_iter().map(block).collect()
+    certificates.into_iter().map(|der| serve::pem::encode(&der)).collect()
 }
 
 /// The list request for a source's bundles; `None` if it selects none.

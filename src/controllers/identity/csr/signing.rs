@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use k8s_openapi::{
     ByteString,
@@ -149,15 +148,8 @@ impl CsrSigner {
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_epoch(until);
         let certificate = params.signed_by(&parsed.key, &authority.issuer).map_err(|e| e.to_string())?;
         let der = subject::replace_subject(certificate.der(), &parsed.subject, &authority.key)?;
-        Ok(pem(&der))
+        Ok(serve::pem::encode(&der))
     }
-}
-
-fn pem(certificate: &[u8]) -> String {
-    let text = STANDARD.encode(certificate);
-    let lines: Vec<&str> =
-        text.as_bytes().chunks(64).filter_map(|line| std::str::from_utf8(line).ok()).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
 fn since_epoch(seconds: i64) -> Duration {
