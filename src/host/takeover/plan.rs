@@ -25,6 +25,8 @@ use crate::{
 };
 
 const AUTHENTICATION: &str = "kube-system/extension-apiserver-authentication";
+/// Later versions of Kubernetes turn on fields that Trireme does not implement, such as those of partitionable devices.
+const LAST_COMPLETE_MINOR: u16 = 35;
 
 /// Everything that is known of the old cluster.
 pub(crate) struct OldCluster<'a> {
@@ -292,9 +294,18 @@ impl<'a> OldCluster<'a> {
         let is_newer = |version: &&str| serve::version::minor_of(version) > serve::version::minor_of(ours);
         let kubelets =
             || self.nodes.iter().map(|node| (node.name(), node.str_at("status.nodeInfo.kubeletVersion")));
-        let mut versions =
+        let versions =
             self.configured("kubernetesVersion").into_iter().chain(kubelets().map(|(_, version)| version));
-        if let Some(version) = versions.find(is_newer) {
+        let newest = versions.max_by_key(|version| serve::version::minor_of(version));
+        if let Some(version) =
+            newest.filter(|version| serve::version::minor_of(version) > Some(LAST_COMPLETE_MINOR))
+        {
+            report.note(format!(
+                "The cluster runs Kubernetes {version}. Check that it uses none of the features that docs/compatibility.md \
+                 lists as missing: their fields are imported, but have no effect"
+            ));
+        }
+        if let Some(version) = newest.filter(is_newer) {
             report.unsupported(
                 "newer-fields",
                 &format!("The cluster runs Kubernetes {version}, whose new fields {ours} drops"),
