@@ -161,17 +161,9 @@ async fn out_of_memory_kills_a_single_process_if_configured() {
     run_out_of_memory(true).await;
 }
 
-/// Needs the controller `hugetlb` and four free pages of 2 MiB, as in the guest of `tests/cgroup-v2`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the controller hugetlb and four free pages of 2 MiB: tests/run cgroup-v2"]
 async fn a_pod_gets_only_the_huge_pages_that_it_requests() {
-    let text = |path| fs::read_to_string(path).unwrap_or_default();
-    let has_controller = text("/sys/fs/cgroup/cgroup.controllers").contains("hugetlb")
-        || Path::new("/sys/fs/cgroup/hugetlb/cgroup.procs").exists();
-    let free = text("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages").trim().parse().unwrap_or(0);
-    if !has_controller || free < 4 {
-        println!("skipped: this machine cannot limit huge pages, or has too few");
-        return;
-    }
     let machine = Machine::start();
     let api = Arc::new(Api::default());
     let mut context = context(&machine, &api);
