@@ -5,24 +5,20 @@
 observer=h1
 volumes=/var/lib/kubelet/local-volumes
 
-apply() { # apply YAML: without the comment, kubectl would take it for JSON
-    printf "# YAML\n%s\n" "$1" | k apply -f -
-}
-
 claim() { # claim NAME
-    apply "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1},
+    apply <<<"{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1},
         spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}"
 }
 
 writer() { # writer CLAIM: a pod of the same name on h2, which appends a line to /data/log and exits when /tmp/exit appears
-    apply "{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeSelector: {kubernetes.io/hostname: h2},
+    apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeSelector: {kubernetes.io/hostname: h2},
         terminationGracePeriodSeconds: 1, volumes: [{name: data, persistentVolumeClaim: {claimName: $1}}],
         containers: [{name: c, image: 'trireme.local/pause:1', volumeMounts: [{name: data, mountPath: /data}],
             command: [sh, -c, 'echo x >>/data/log; until [ -e /tmp/exit ]; do sleep 0.2; done']}]}}"
 }
 
 stubborn() { # stubborn HOST: a pod of that name and on that host, which serves HTTP and ignores SIGTERM
-    apply "{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeName: $1, terminationGracePeriodSeconds: 2,
+    apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {nodeName: $1, terminationGracePeriodSeconds: 2,
         containers: [{name: c, image: 'trireme.local/pause:1',
             command: [sh, -c, 'trap \"\" TERM; hostname >/www/index.html; httpd -p 8080 -h /www; sleep 99999']}]}}" && runs 30 "$1"
 }
@@ -108,7 +104,7 @@ step "its pod is reachable" until_true 30 reaches_h2
 cidr=$(field node/h2 .spec.podCIDR)
 step "a cordoned Node stays deleted" eval 'k cordon h2 && k delete node h2 &&
     until_true 10 on h2 journalctl --unit kubelet --grep "restart the kubelet to register" && ! k get node h2'
-step "until the kubelet restarts, here with another pod CIDR" eval 'apply "{apiVersion: v1, kind: Node,
+step "until the kubelet restarts, here with another pod CIDR" eval 'apply <<<"{apiVersion: v1, kind: Node,
     metadata: {name: other}, spec: {podCIDR: $cidr}}" && on h2 systemctl restart kubelet &&
     until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s && k delete node other && until_true 30 reaches_h2 &&
     ! field pod/h2 .status.podIP | grep -F "${cidr%0/*}"'
