@@ -19,8 +19,17 @@ pub(crate) async fn is_machine_stopping() -> bool {
     if !Path::new("/run/systemd/system").exists() {
         return false;
     }
-    let state = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
-    matches!(timeout(TIMEOUT, state).await, Ok(Ok(state)) if state.stdout.trim_ascii() == b"stopping")
+    let query = async {
+        loop {
+            let state =
+                Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output().await?;
+            // systemd may still be sending SIGTERM to the processes of the kubelet's unit, and so to this one.
+            if state.status.code().is_some() {
+                return std::io::Result::Ok(state.stdout);
+            }
+        }
+    };
+    matches!(timeout(TIMEOUT, query).await, Ok(Ok(state)) if state.trim_ascii() == b"stopping")
 }
 
 /// Stops all containers of pods at once, each within its pod's grace period, and then the sandboxes.
