@@ -103,7 +103,7 @@ app() {
 
 answers() { # answers HOST: a pod on the host resolves the app's Service, and the host reaches that address
     local pod service
-    pod=$(on h1 kubectl get pods -l app=web --field-selector "spec.nodeName=$1" -o name | head -1)
+    pod=$(on h1 kubectl get pods -l app=web --field-selector "spec.nodeName=$1,status.phase=Running" -o name | head -1)
     service=$(on h1 kubectl exec "$pod" -- nslookup web.default.svc.cluster.local | sed -n '/^Name/,$s/^Address: //p')
     on "$1" timeout 5 bash -c "exec 3<>/dev/tcp/$service/80 && printf 'GET / HTTP/1.0\r\n\r\n' >&3 && grep '^web-' <&3"
 }
