@@ -141,8 +141,9 @@ impl Target<'_> {
     pub(crate) async fn guaranteed_update(&self, change: &dyn DynChange) -> api::Result<Outcome> {
         let Scope { server, resource, namespace, .. } = *self.scope;
         let cached = server.cache_of(resource).get(resource, namespace, self.name);
+        // The commit shows whether the cached object was stale. A dry run has no commit, so it reads the store.
         let mut guess = cached
-            .filter(|entry| !self.keeps_version() && !entry.is_damaged())
+            .filter(|entry| !self.scope.dry_run && !self.keeps_version() && !entry.is_damaged())
             .and_then(|entry| Some((conversion::cached_conversion(resource, &entry)?, entry.revision)));
         for _ in 0..MAX_ATTEMPTS {
             let (cached, mut is_corrupt) = (guess.is_some(), false);

@@ -169,3 +169,19 @@ async fn a_watch_from_another_history_is_expired() {
     let event: Value = serde_json::from_str(&text).unwrap();
     assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lagging_server_answers_a_dry_run_from_the_latest_state() {
+    let slow = Slow::new(Arc::new(Memory::new()));
+    let (api, path) = (Api::start(slow.clone(), &[]).await, format!("{MAPS}/a"));
+    create(&api, MAPS, json!({"metadata": {"name": "a"}})).await;
+    crate::common::custom::until(&api, &path, |code, _| code == 200).await;
+    slow.hold(true);
+    let merge = "application/merge-patch+json";
+    assert_eq!(api.call("PATCH", &path, merge, r#"{"immutable": true}"#).await.0, 200);
+    assert_eq!(
+        api.call("PATCH", &format!("{path}?dryRun=All"), merge, r#"{"data": {"a": "b"}}"#).await.0,
+        422
+    );
+    slow.hold(false);
+}
