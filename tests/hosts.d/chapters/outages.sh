@@ -101,4 +101,6 @@ for host in h1 h4 h5; do step "$host: power off and on, no write lost, the app a
 step "h2: kubelet is in the journal" on h2 sh -c 'journalctl -u kubelet | grep -q kubelet::'
 step "and among the processes" on h2 sh -c 'ps -eo args | grep "^kubelet --"'
 step "all hosts reboot" rebooted
-step "the app answers again" until_true 90 eval 'well && answers h2 && answers h3'
+step "the app answers again" until_true 90 eval 'well && ready 2 && by_name'
+# The shutdown has ended the app's pods, and the worker that was ready first may have both of the new ones.
+step "also on each worker" eval 'k rollout restart deployment web && rolled_out && until_true 30 eval "answers h2 && answers h3"'
