@@ -35,7 +35,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// HAProxy limits a check's TLS handshake to `timeout connect` too. So the request goes in plain HTTP to `relay`, a
 /// socket of HAProxy itself, which keeps a TLS connection to each server. The port is required but unused. The last
-/// rule turns the 404 of a server that is shutting down into the state in which it drains.
+/// rule turns the 404 of a server that is shutting down into the state in which it drains. A rule that does not match
+/// waits for more data until the connection ends, so the relay closes it after a 404.
 fn health_check(relay: &str) -> String {
     format!(
         r#"  option tcp-check
@@ -152,7 +153,7 @@ impl Balancer {
              default-server check inter {inter} fastinter {fast_inter} downinter {fast_inter} fall {fall} rise 1\n\
              {plain}listen checks\n  mode http\n  no log\n  bind {relay}\n  \
              timeout connect 3s\n  timeout server 3s\n  retries 0\n  http-reuse always\n  \
-             use-server %[req.hdr(server)] if TRUE\n  \
+             use-server %[req.hdr(server)] if TRUE\n  http-response set-header Connection close if {{ status 404 }}\n  \
              default-server ssl verify required verifyhost kubernetes ca-file {ca}\n{plain}",
             global = self.global,
             binds = lines("bind", &self.binds, ""),
