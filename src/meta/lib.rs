@@ -9,6 +9,7 @@ pub mod field;
 pub mod group;
 pub mod kinds;
 pub mod name;
+pub mod network;
 pub mod object;
 pub mod quantity;
 pub mod rules;
