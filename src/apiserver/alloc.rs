@@ -120,11 +120,13 @@ pub(crate) async fn prepare(
     old: Option<&Object>,
     dry_run: bool,
 ) -> api::Result<Extra> {
-    let mut taken = Taken { server, seen: Vec::new() };
+    let (mut taken, more_ranges) = (Taken { server, seen: Vec::new() }, &service_cidrs(server));
     for _ in 0..MAX_ATTEMPTS {
         let mut filled = new.clone();
-        let plan =
-            plan::plan(&mut filled, &plan::Request { old, config: server.config(), taken: &taken, dry_run });
+        let plan = plan::plan(
+            &mut filled,
+            &plan::Request { old, config: server.config(), more_ranges, taken: &taken, dry_run },
+        );
         let plan = plan.map_err(|refusal| to_status(new, refusal))?;
         let mut extra = Extra::default();
         if let Some(claim) = claim_all(server, &plan, &filled, &mut extra).await? {
@@ -139,6 +141,16 @@ pub(crate) async fn prepare(
         return Ok(extra);
     }
     Err(Status::server_timeout(&server.resource("", "services").group_resource(), "allocate", 1))
+}
+
+/// The ranges of the ServiceCIDRs that are not being deleted.
+fn service_cidrs(server: &Server) -> Vec<ipnet::IpNet> {
+    let all = server.cached_list(&server.resource("networking.k8s.io", "servicecidrs"), None);
+    let usable = all.iter().filter(|cidr| cidr.get("metadata.deletionTimestamp").is_none());
+    usable
+        .flat_map(|cidr| cidr.list_at("spec.cidrs"))
+        .filter_map(|range| range.as_str()?.parse().ok())
+        .collect()
 }
 
 /// Adds the operations for all claims of `plan` to `extra`. If a value that the allocator chose turns out to

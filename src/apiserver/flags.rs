@@ -10,12 +10,12 @@ mod overrides;
 pub(crate) mod reload;
 pub(crate) mod token;
 
+use api::meta::network::Ranges;
 use authorization::AuthorizationFlags;
 use clap::ArgAction;
-use ipnet::IpNet;
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
@@ -125,7 +125,7 @@ pub struct Flags {
     /// Token audiences that this API server accepts. Defaults to --service-account-issuer.
     #[arg(long, value_delimiter = ',')]
     pub api_audiences: Vec<String>,
-    /// A CIDR from which to assign service cluster IPs.
+    /// A CIDR from which to assign service cluster IPs, or one of each IP family with a comma. The first is the default.
     #[arg(long, default_value = "10.96.0.0/12")]
     pub service_cluster_ip_range: String,
     /// The range of ports from which Services get their node ports, as FIRST-LAST. Both ends are included.
@@ -243,8 +243,8 @@ pub struct Config {
     pub flags: Flags,
     /// The address at which other members of the cluster reach this server.
     pub advertise_address: IpAddr,
-    /// The range of Service cluster IPs.
-    pub service_cidr: IpNet,
+    /// The ranges of Service cluster IPs.
+    pub service_cidr: Ranges,
     /// First and last NodePort.
     pub node_ports: (u16, u16),
     /// Audiences of this API.
@@ -317,18 +317,21 @@ impl Config {
     }
 }
 
+impl Config {
+    /// The address and port at which other members of the cluster reach this server.
+    pub(crate) fn advertised(&self) -> SocketAddr {
+        SocketAddr::new(self.advertise_address, self.flags.secure_port)
+    }
+}
+
 fn advertise(flags: &Flags) -> IpAddr {
     let bound = Some(flags.bind_address).filter(|a| !a.is_unspecified());
     flags.advertise_address.or(bound).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-fn service_cidr(flags: &Flags) -> Result<IpNet, Invalid> {
-    let text = flags.service_cluster_ip_range.split(',').next().unwrap_or_default();
-    let net: IpNet = text.parse().map_err(|_| Invalid::Value {
-        flag: "service-cluster-ip-range",
-        why: format!("\"{text}\" is not a CIDR, expected for example 10.96.0.0/12"),
-    })?;
-    Ok(net.trunc())
+fn service_cidr(flags: &Flags) -> Result<Ranges, Invalid> {
+    let parsed = flags.service_cluster_ip_range.parse().map(Ranges::trunc);
+    parsed.map_err(|why| Invalid::Value { flag: "service-cluster-ip-range", why })
 }
 
 fn node_ports(text: &str) -> Result<(u16, u16), Invalid> {
@@ -436,7 +439,7 @@ pub(crate) mod tests {
         );
         check(
             &["--service-cluster-ip-range=10.0.0.0/40"],
-            "--service-cluster-ip-range: \"10.0.0.0/40\" is not a CIDR, expected for example 10.96.0.0/12",
+            "--service-cluster-ip-range: \"10.0.0.0/40\" is not a CIDR, expected for example 10.96.0.0/12 or fd00:96::/112",
         );
     }
 

@@ -76,7 +76,7 @@ impl Endpoint {
     }
 
     fn url(&self, timeout: Duration) -> String {
-        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+        let host = api::meta::network::bracketed(&self.host);
         format!("https://{host}:{}{}?timeout={}s", self.port, self.path, timeout.as_secs())
     }
 

@@ -50,6 +50,7 @@ decoders! {
     core::v1::Service,
     core::v1::ServiceAccount,
     discovery::v1::EndpointSlice,
+    networking::v1::ServiceCIDR,
     networking::v1::NetworkPolicy,
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,

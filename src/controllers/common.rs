@@ -3,6 +3,7 @@
 pub(crate) mod ages;
 pub(crate) mod backoff;
 pub(crate) mod conditions;
+pub(crate) mod finalizers;
 pub(crate) mod history;
 pub(crate) mod intern;
 pub(crate) mod losses;

@@ -18,10 +18,7 @@ mod tests;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use crate::framework::{
-    controller::{Action, Plan, update},
-    store::Watched,
-};
+use crate::framework::controller::{Action, Plan, update};
 
 /// The finalizer that keeps a volume until its backing storage is deleted.
 const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
@@ -40,21 +37,6 @@ fn set_phase(volume: &PersistentVolume, wanted: &str, message: Option<&str>) -> 
     status.phase = Some(wanted.into());
     status.message = message.map(Into::into);
     Some(update(&volume, "status"))
-}
-
-fn has_finalizer<K: Watched>(object: &K, name: &str) -> bool {
-    object.metadata().finalizers.iter().flatten().any(|f| f == name)
-}
-
-/// Sets or removes a finalizer.
-fn set_finalizer<K: Watched>(object: &K, name: &str, wanted: bool) -> Action {
-    let mut object = object.clone();
-    let list = object.metadata_mut().finalizers.get_or_insert_default();
-    list.retain(|f| f != name);
-    if wanted {
-        list.push(name.into());
-    }
-    update(&object, "")
 }
 
 /// A plan with the action, if any.

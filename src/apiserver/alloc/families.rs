@@ -1,8 +1,9 @@
-//! Chooses the IP families of a Service. The cluster is single-stack, but a headless Service without a
+//! Chooses the IP families of a Service. Even in a single-stack cluster, a headless Service without a
 //! selector may list both families, because its endpoints are maintained by hand.
 
 use api::Object;
 use api::meta::field::{FieldError, Path};
+use api::meta::network::{Family, Ranges};
 
 use strategy::parse_address;
 
@@ -10,8 +11,9 @@ const ADDRESSES: &str = "spec.clusterIPs";
 const FAMILIES: &str = "spec.ipFamilies";
 const POLICY: &str = "spec.ipFamilyPolicy";
 
-fn family(v6: bool) -> &'static str {
-    if v6 { "IPv6" } else { "IPv4" }
+/// The family of an item of `spec.clusterIPs`.
+fn family_of(address: &serde_json::Value) -> Option<Family> {
+    address.as_str().and_then(parse_address).map(Family::of)
 }
 
 fn is_by_hand(service: &Object) -> bool {
@@ -19,37 +21,40 @@ fn is_by_hand(service: &Object) -> bool {
         && service.map_at("spec.selector").is_none_or(serde_json::Map::is_empty)
 }
 
-/// Completes `spec.ipFamilies` in a cluster whose family is IPv6 if `v6`, and IPv4 otherwise.
+/// Completes `spec.ipFamilies` in a cluster with these ranges. A Service that prefers both families gets the second
+/// only by a write that changes these fields.
 ///
 /// # Errors
-/// The requests for the other family that the old Service did not have.
-pub(super) fn choose(new: &mut Object, old: Option<&Object>, v6: bool) -> Result<(), Vec<FieldError>> {
+/// The requests for a family that the cluster lacks, and that the old Service did not have.
+pub(super) fn choose(new: &mut Object, old: Option<&Object>, ranges: Ranges) -> Result<(), Vec<FieldError>> {
     let stays = |old: &Object| {
         let same = [ADDRESSES, FAMILIES, POLICY].iter().all(|field| old.get(field) == new.get(field));
         same && (is_by_hand(old) == is_by_hand(new) || new.str_at(POLICY) == "PreferDualStack")
     };
-    let errors = if old.is_some_and(stays) { Vec::new() } else { unavailable(new, v6) };
+    let (stays, primary) = (old.is_some_and(stays), Family::of(ranges.primary()));
+    let errors = if stays || ranges.is_dual_stack() { Vec::new() } else { unavailable(new, primary.other()) };
     if !errors.is_empty() {
         return Err(errors);
     }
+    let given = new.list_at(ADDRESSES).iter().skip(new.list_at(FAMILIES).len()).map_while(family_of);
+    given.collect::<Vec<_>>().into_iter().for_each(|family| new.push(FAMILIES, family.name().into()));
     if new.list_at(FAMILIES).is_empty() {
-        new.push(FAMILIES, family(v6).into());
+        new.push(FAMILIES, primary.name().into());
     }
-    if is_by_hand(new)
+    if (is_by_hand(new) || ranges.is_dual_stack() && !stays)
         && new.str_at(POLICY) != "SingleStack"
         && let [only] = new.list_at(FAMILIES)
     {
-        let other = family(only == "IPv4");
-        new.push(FAMILIES, other.into());
+        let other = only.as_str().and_then(Family::named).unwrap_or(primary).other();
+        new.push(FAMILIES, other.name().into());
     }
     Ok(())
 }
 
-/// The errors for what a single-stack cluster cannot provide.
-fn unavailable(service: &Object, v6: bool) -> Vec<FieldError> {
-    let (addresses, families, other) = (service.list_at(ADDRESSES), service.list_at(FAMILIES), family(!v6));
-    let is_other = |text: Option<&str>| text.and_then(parse_address).is_some_and(|ip| ip.is_ipv6() != v6);
-    if let Some(i) = (families.len()..addresses.len()).find(|i| is_other(addresses[*i].as_str())) {
+/// The errors for what a cluster without the family `other` cannot provide.
+fn unavailable(service: &Object, other: Family) -> Vec<FieldError> {
+    let (addresses, families) = (service.list_at(ADDRESSES), service.list_at(FAMILIES));
+    if let Some(i) = (families.len()..addresses.len()).find(|i| family_of(&addresses[*i]) == Some(other)) {
         let why = format!("{other} is not configured on this cluster");
         return vec![FieldError::invalid(&Path::new(ADDRESSES).index(i), addresses.to_vec(), why)];
     }
@@ -61,10 +66,10 @@ fn unavailable(service: &Object, v6: bool) -> Vec<FieldError> {
         let why = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid(&Path::new(POLICY), "RequireDualStack", why));
     }
-    if let Some(i) = families.iter().position(|family| family == other) {
+    if let Some(i) = families.iter().position(|family| family == other.name()) {
         errors.push(FieldError::invalid(
             &Path::new(FAMILIES).index(i),
-            other,
+            other.name(),
             "not configured on this cluster",
         ));
     }

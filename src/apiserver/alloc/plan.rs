@@ -7,11 +7,15 @@ use std::net::IpAddr;
 
 use api::Object;
 use api::meta::field::{FieldError, Path};
+use api::meta::network::Family;
+use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use super::{Claim, families, ports, range};
 use crate::flags::Config;
 use strategy::parse_address;
+
+const ADDRESSES: &str = "spec.clusterIPs";
 
 /// The addresses and ports known to be allocated.
 pub(super) trait Taken {
@@ -77,6 +81,8 @@ impl From<FieldError> for PlanError {
 pub(super) struct Request<'a> {
     pub(super) old: Option<&'a Object>,
     pub(super) config: &'a Config,
+    /// The ranges of the ServiceCIDRs that are in service.
+    pub(super) more_ranges: &'a [IpNet],
     pub(super) taken: &'a dyn Taken,
     pub(super) dry_run: bool,
 }
@@ -90,9 +96,8 @@ pub(super) fn plan(new: &mut Object, request: &Request<'_>) -> Result<Plan, Plan
             new.remove(&format!("spec.{field}"));
         }
     } else {
-        families::choose(new, request.old, request.config.service_cidr.addr().is_ipv6())
-            .map_err(PlanError::Invalid)?;
-        planner.cluster_ip(new)?;
+        families::choose(new, request.old, request.config.service_cidr).map_err(PlanError::Invalid)?;
+        planner.cluster_ips(new)?;
         planner.node_ports(new)?;
     }
     let kept = claims_of(new);
@@ -110,26 +115,56 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn cluster_ip(&mut self, new: &mut Object) -> Result<(), PlanError> {
-        let (net, path) = (&self.request.config.service_cidr, Path::new("spec").child("clusterIPs"));
-        let mut given = new.str_at("spec.clusterIP").to_owned();
-        if given.is_empty() {
-            let free = range::choose_address(net, rand::random(), |ip| self.request.taken.address(ip));
-            let ip = free.ok_or(PlanError::Full("serviceIP"))?;
-            self.claims.push(ClaimRequest { claim: Claim::Address(ip), explicit: false, path: path.clone() });
-            given = ip.to_string();
-            new.set("spec.clusterIP", given.as_str());
+    /// Gives the Service an address of each of its families, unless it is headless.
+    fn cluster_ips(&mut self, new: &mut Object) -> Result<(), PlanError> {
+        if new.list_at(ADDRESSES).is_empty() && !new.str_at("spec.clusterIP").is_empty() {
+            new.set(ADDRESSES, json!([new.str_at("spec.clusterIP")]));
         }
-        if new.list_at("spec.clusterIPs").is_empty() {
-            new.set("spec.clusterIPs", json!([given]));
-        }
-        let Some(ip) = parse_address(&given).filter(|ip| !self.has(&Claim::Address(*ip))) else {
+        if new.str_at("spec.clusterIP") == "None" {
             return Ok(());
-        };
-        if !range::contains(net, ip) {
+        }
+        let families = new.list_at("spec.ipFamilies").iter().filter_map(|name| Family::named(name.as_str()?));
+        let missing: Vec<Family> = families.skip(new.list_at(ADDRESSES).len()).collect();
+        for ip in addresses(new) {
+            self.explicit_address(ip, new)?;
+        }
+        for family in missing {
+            new.push(ADDRESSES, self.free_address(family)?.to_string().into());
+        }
+        if let Some(first) = new.list_at(ADDRESSES).first().cloned() {
+            new.set("spec.clusterIP", first);
+        }
+        Ok(())
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = IpNet> {
+        self.request.config.service_cidr.iter().chain(self.request.more_ranges.iter().copied())
+    }
+
+    /// Claims a free address from the first range of the family that has one.
+    fn free_address(&mut self, family: Family) -> Result<IpAddr, PlanError> {
+        let free =
+            |net: IpNet| range::choose_address(&net, rand::random(), |ip| self.request.taken.address(ip));
+        let ip = self.ranges().filter(|net| Family::of(*net) == family).find_map(free);
+        let ip = ip.ok_or(PlanError::Full("serviceIP"))?;
+        self.claims.push(ClaimRequest {
+            claim: Claim::Address(ip),
+            explicit: false,
+            path: Path::new(ADDRESSES),
+        });
+        Ok(ip)
+    }
+
+    /// Claims a requested address, unless the Service has it already.
+    fn explicit_address(&mut self, ip: IpAddr, new: &Object) -> Result<(), FieldError> {
+        let path = Path::new(ADDRESSES);
+        if self.has(&Claim::Address(ip)) {
+            return Ok(());
+        }
+        if !self.ranges().any(|net| range::contains(&net, ip)) {
             let why =
                 format!("failed to allocate IP {ip}: the provided network does not match the current range");
-            return Err(FieldError::invalid(&path, new.list_at("spec.clusterIPs").to_vec(), why).into());
+            return Err(FieldError::invalid(&path, new.list_at(ADDRESSES).to_vec(), why));
         }
         // As in Kubernetes, a dry run does not check whether the address is free.
         if !self.request.dry_run {

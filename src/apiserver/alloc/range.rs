@@ -2,27 +2,17 @@
 //! request and an upper dynamic band for the allocator, so that the two rarely collide. The caller supplies
 //! the randomness.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
+use api::meta::network::nth;
 use ipnet::IpNet;
 
 /// Only the first 2^64 addresses of a larger range are used.
 const MAX_RANGE_SIZE: u128 = 1 << 64;
 
-/// The network address plus `offset`.
-pub(super) fn nth(net: &IpNet, offset: u128) -> IpAddr {
-    match net.network() {
-        IpAddr::V4(base) => {
-            let offset = u32::try_from(offset).unwrap_or(u32::MAX);
-            IpAddr::V4(Ipv4Addr::from_bits(base.to_bits().saturating_add(offset)))
-        }
-        IpAddr::V6(base) => IpAddr::V6(Ipv6Addr::from_bits(base.to_bits().saturating_add(offset))),
-    }
-}
-
 /// The first usable address, which belongs to the Service `default/kubernetes`.
 pub(crate) fn first_address(net: &IpNet) -> IpAddr {
-    nth(net, 1)
+    nth(*net, 1)
 }
 
 /// The first and last usable offset: excludes the network address and, in IPv4, the broadcast address.
@@ -67,7 +57,7 @@ fn choose(first: u128, last: u128, band: u128, random: u64, taken: impl Fn(u128)
 pub(super) fn choose_address(net: &IpNet, random: u64, taken: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
     let (first, last) = usable(net);
     let band = static_band(last.saturating_sub(first) + 1, 16, 256, 16);
-    choose(first, last, band, random, |offset| taken(nth(net, offset))).map(|offset| nth(net, offset))
+    choose(first, last, band, random, |offset| taken(nth(*net, offset))).map(|offset| nth(*net, offset))
 }
 
 /// A free port of the range, both ends included.

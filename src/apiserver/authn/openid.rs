@@ -24,7 +24,7 @@ pub(crate) fn answer(server: &Server, path: &str) -> api::Result<Response> {
 fn configuration(server: &Server) -> Value {
     let flags = &server.config().flags;
     let algorithms = Authenticator::of(server).map(|a| a.keys().algorithms()).unwrap_or_default();
-    let own = format!("https://{}:{}/openid/v1/jwks", server.config().advertise_address, flags.secure_port);
+    let own = format!("https://{}/openid/v1/jwks", server.config().advertised());
     json!({
         "issuer": flags.service_account_issuer.first(),
         "jwks_uri": flags.service_account_jwks_uri.as_ref().unwrap_or(&own),

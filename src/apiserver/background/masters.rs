@@ -40,7 +40,7 @@ fn prefix(config: &Config) -> String {
 
 /// This server's unique name: `ADDRESS:PORT`.
 fn name(config: &Config) -> String {
-    format!("{}:{}", config.advertise_address, config.flags.secure_port)
+    config.advertised().to_string()
 }
 
 /// Whether all other live servers serve the CRDs as of `revision` or later.
@@ -224,7 +224,7 @@ fn object(value: Value) -> Object {
 }
 
 fn service(config: &Config) -> Object {
-    let address = alloc::first_address(&config.service_cidr).to_string();
+    let address = alloc::first_address(&config.service_cidr.primary()).to_string();
     object(json!({
         "apiVersion": "v1",
         "kind": "Service",

@@ -58,7 +58,7 @@ pub(super) fn service_cidr(config: &Config) -> Object {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "ServiceCIDR",
         "metadata": {"name": "kubernetes"},
-        "spec": {"cidrs": [config.service_cidr.to_string()]},
+        "spec": {"cidrs": config.service_cidr.iter().map(|range| range.to_string()).collect::<Vec<_>>()},
         "status": {"conditions": [{
             "type": "Ready",
             "status": "True",
@@ -69,10 +69,16 @@ pub(super) fn service_cidr(config: &Config) -> Object {
     }))
 }
 
-/// Sets the Ready condition if it is missing, because a create request ignores the status.
+/// Sets the Ready condition if it is missing, because a create request ignores the status. Adds the second range of a
+/// cluster that has become dual-stack.
 pub(super) fn ready_cidr(mut existing: Object, wanted: &Object) -> Object {
     if existing.list_at("status.conditions").is_empty() {
         existing.set("status.conditions", wanted.list_at("status.conditions").to_vec());
+    }
+    if let ([only], [first, second]) = (existing.list_at("spec.cidrs"), wanted.list_at("spec.cidrs"))
+        && only == first
+    {
+        existing.push("spec.cidrs", second.clone());
     }
     existing
 }

@@ -7,8 +7,9 @@
 use api::Object;
 
 use super::policy::{
-    APPS, AUTHORIZATION, AUTOSCALING, BATCH, BindingRow, CERTIFICATES, COORDINATION, CORE, DISCOVERY, RBAC,
-    READ, RECORD_EVENTS, RESOURCE, RoleRow, RuleRow, STORAGE, Subject, cluster_role, named, rule,
+    APPS, AUTHORIZATION, AUTOSCALING, BATCH, BindingRow, CERTIFICATES, COORDINATION, CORE, DISCOVERY,
+    NETWORKING, RBAC, READ, RECORD_EVENTS, RESOURCE, RoleRow, RuleRow, STORAGE, Subject, cluster_role, named,
+    rule,
 };
 
 /// One controller's name, binding subjects and role.
@@ -107,6 +108,15 @@ pub(crate) const CONTROLLERS: &[Row] = &[
             rule(&["patch", "update"], APPS, &["deployments/finalizers", "deployments/status"]),
             rule(&["create", "delete", "get", "list", "patch", "update", "watch"], APPS, &["replicasets"]),
             rule(&["get", "list", "update", "watch"], CORE, &["pods"]),
+            RECORD_EVENTS,
+        ]
+    ),
+    controller!(
+        "service-cidrs-controller",
+        &[
+            rule(&["get", "list", "patch", "update", "watch"], NETWORKING, &["servicecidrs"]),
+            rule(&["patch", "update"], NETWORKING, &["servicecidrs/finalizers", "servicecidrs/status"]),
+            rule(READ, NETWORKING, &["ipaddresses"]),
             RECORD_EVENTS,
         ]
     ),

@@ -34,7 +34,7 @@ pub(crate) fn answer(server: &Server, info: &RequestInfo, headers: &HeaderMap) -
             "versions": ["v1"],
             "serverAddressByClientCIDRs": [{
                 "clientCIDR": "0.0.0.0/0",
-                "serverAddress": format!("{}:{}", server.config().advertise_address, server.config().flags.secure_port),
+                "serverAddress": server.config().advertised().to_string(),
             }],
         }),
         ["api", _] | ["apis", _, _] if !matches!(info.verb, "get" | "head") => {

@@ -15,6 +15,7 @@ use k8s_openapi::{
             ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
         },
         discovery::v1::EndpointSlice,
+        networking::v1::ServiceCIDR,
         policy::v1::PodDisruptionBudget,
         rbac::v1::ClusterRole,
         resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice},
@@ -136,7 +137,10 @@ pub(crate) fn field_selector(kind: &str) -> Option<&'static str> {
 /// Whether the controllers also run with an API server that lacks a kind, or has it turned off.
 fn is_optional(group: &str, kind: &str) -> bool {
     group == "resource.k8s.io"
-        || matches!(kind, "ClusterTrustBundle" | "PodCertificateRequest" | "StorageVersionMigration")
+        || matches!(
+            kind,
+            "ClusterTrustBundle" | "PodCertificateRequest" | "ServiceCIDR" | "StorageVersionMigration"
+        )
 }
 
 /// Defines the stores. Each row has: field, type, whether namespaced, and optionally indexes, transform and
@@ -308,6 +312,7 @@ kinds! {
     resource_slices: ResourceSlice, false, |s| vec![(Index::Pool, format!("{}/{}", s.spec.driver, s.spec.pool.name))];
     secrets: Secret, true, |_| Vec::new();
     service_accounts: ServiceAccount, true, |_| Vec::new();
+    service_cidrs: ServiceCIDR, false, |_| Vec::new();
     services: Service, true, |_| Vec::new();
     slices: EndpointSlice, true, slice_indexes;
     stateful_sets: StatefulSet, true, |_| Vec::new();

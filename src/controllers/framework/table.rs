@@ -18,7 +18,7 @@ use crate::{
     },
     migration::Migrator,
     namespace,
-    network::{balancer, endpoints},
+    network::{balancer, endpoints, service_cidrs::ServiceCidrs},
     node, resourcequota, volume,
     workload::{autoscaling, cronjob, daemonset, deployment, disruption, job, replicaset, statefulset, ttl},
 };
@@ -197,6 +197,13 @@ const CONTROLLERS: &[Row] = &[
         source: "resource_claim",
         workers: |_| 5,
         make: |_| enabled(DeviceClaims),
+    },
+    Row {
+        name: "service-cidr-controller",
+        alias: "service-cidr",
+        source: "service-cidr-controller",
+        workers: |_| 1,
+        make: |_| enabled(ServiceCidrs),
     },
     Row {
         name: "device-taint-eviction-controller",
@@ -458,37 +465,4 @@ pub(crate) fn enabled_controllers(parts: &Dependencies<'_>) -> Result<Vec<Enable
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn choosing_controllers() {
-        let check = |list: &str, name: &str, expect: bool| {
-            let list: Vec<String> = list.split(',').map(Into::into).collect();
-            let row = CONTROLLERS.iter().find(|r| r.alias == name).unwrap();
-            assert_eq!(is_wanted(&list, row), expect, "{list:?} {name}");
-        };
-        check("*", "podgc", true);
-        check("*,-podgc", "podgc", false);
-        check("*,-pod-garbage-collector-controller", "podgc", false);
-        check("deployment", "podgc", false);
-        check("deployment,podgc", "podgc", true);
-    }
-
-    #[test]
-    fn an_unknown_controller_is_named() {
-        let check = |list: &str| check_names(&list.split(',').map(Into::into).collect::<Vec<_>>());
-        assert_eq!(check("*,-service-lb-controller,podgc,-route"), Ok(()));
-        assert!(check("*,-deploymnet").unwrap_err().contains("\"deploymnet\""));
-        assert!(check("\"*,-job\"").is_err(), "quotes that a shell has not removed");
-    }
-
-    #[test]
-    fn names_are_unique() {
-        let mut names: Vec<&str> = CONTROLLERS.iter().flat_map(|r| [r.name, r.alias]).collect();
-        let count = names.len();
-        names.sort_unstable();
-        names.dedup();
-        assert_eq!(names.len(), count);
-    }
-}
+mod tests;

@@ -10,7 +10,7 @@ mod ports;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     time::Duration,
 };
 
@@ -18,6 +18,7 @@ use k8s_openapi::{
     api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, PortStatus, Service},
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
+use meta::network::Family;
 use meta::rules::load_balancer::{ASSIGNED, assigned};
 use parking_lot::Mutex;
 
@@ -62,7 +63,11 @@ impl Controller for Balancer {
                 keys
             }
             Change::Service(d) => vec![d.key()],
-            Change::Node(d) if d.differs(|node| (address(node), is_master(node))) => self.keys(stores),
+            Change::Node(d)
+                if d.differs(|node| (Family::ALL.map(|family| address(node, family)), is_master(node))) =>
+            {
+                self.keys(stores)
+            }
             Change::ClusterInfo => self.keys(stores),
             Change::Pod(d) if d.differs(host_ports) => self.keys(stores),
             Change::EndpointSlice(d) => {
@@ -126,7 +131,7 @@ fn assign(
             observed_generation: None,
         },
     };
-    let entries = entries(assignment.iter(), &requested(service));
+    let entries = entries(assignment.iter().map(|address| IpAddr::V4(*address)), &requested(service));
     publish(service, &with_status(service, Some(entries), assignment.iter().map(condition).next()), plan);
     warnings.extend(assignment.err().map(|why| failure(service, &why)));
 }
@@ -164,7 +169,7 @@ fn balance(
         None => nodes::place(context.stores, service, &grant),
         conflict => Placement { conflict: conflict.clone(), ..Placement::default() },
     };
-    let entries = entries(addresses.iter(), &grant.ports.keys().cloned().collect());
+    let entries = entries(addresses.iter().copied(), &grant.ports.keys().cloned().collect());
     publish(service, &with_status(service, Some(entries), grant.condition()), plan);
     for (pod, port) in shadowed {
         let message = format!(
@@ -207,12 +212,9 @@ fn record(service: &Service) -> Option<&Condition> {
 
 /// The entries of `status.loadBalancer`. kube-proxy serves only the listed ports, so that an edit of the spec cannot
 /// take a port from its user.
-fn entries<'a>(
-    addresses: impl Iterator<Item = &'a Ipv4Addr>,
-    ports: &BTreeSet<Port>,
-) -> Vec<LoadBalancerIngress> {
+fn entries(addresses: impl Iterator<Item = IpAddr>, ports: &BTreeSet<Port>) -> Vec<LoadBalancerIngress> {
     let port = |port: &Port| PortStatus { port: port.number, protocol: port.protocol.clone(), error: None };
-    let entry = |address: &Ipv4Addr| LoadBalancerIngress {
+    let entry = |address: IpAddr| LoadBalancerIngress {
         ip: Some(address.to_string()),
         ip_mode: Some("VIP".into()),
         ports: Some(ports.iter().map(port).collect()),

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
-use super::{has_finalizer, phase, plan_of, set_finalizer};
+use super::{phase, plan_of};
 use crate::{
-    common::{pods, slim_pod::Pod},
+    common::{finalizers::sync_finalizer, pods, slim_pod::Pod},
     framework::{
-        controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, controller_of},
-        store::{Change, Index, Stores, Watched, version},
+        controller::{Answer, Context, Controller, Key, Plan, Question, Resource, controller_of},
+        store::{Change, Index, Stores, version},
     },
 };
 
@@ -21,14 +21,6 @@ const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 const ATTRIBUTES_CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 /// Retry delay when the pod cache is behind the API server.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// The update that adds the finalizer, or removes it from a terminating object that is no longer in use.
-fn sync_finalizer<K: Watched>(object: &K, finalizer: &str, is_free: impl FnOnce() -> bool) -> Option<Action> {
-    let has = has_finalizer(object, finalizer);
-    let leaves = object.metadata().deletion_timestamp.is_some();
-    let changes = if leaves { has && is_free() } else { !has };
-    changes.then(|| set_finalizer(object, finalizer, !leaves))
-}
 
 /// Protects volumes.
 pub(crate) struct Volumes;

@@ -13,7 +13,8 @@ use meta::rules::storage::{
     BOUND_BY_CONTROLLER, LOCAL_PROVISIONER, PROVISIONED_BY, annotation, claim_of, volume_name,
 };
 
-use super::{DELETION_FINALIZER, has_finalizer, phase, plan_of, set_finalizer, set_phase};
+use super::{DELETION_FINALIZER, phase, plan_of, set_phase};
+use crate::common::finalizers::{has_finalizer, set_finalizer};
 use crate::{
     framework::controller::{
         Action, Answer, Context, Key, Plan, Question, Resource, Severity, Target, delete, event, reference,

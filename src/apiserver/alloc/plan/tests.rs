@@ -35,8 +35,10 @@ type Planned = Result<(Vec<String>, Vec<String>), String>;
 fn run(new: Value, old: Option<Value>, known: &FakeTaken) -> (Object, Planned) {
     let mut new = object(new);
     let old = old.map(object);
-    let planned =
-        plan(&mut new, &Request { old: old.as_ref(), config: &config(), taken: known, dry_run: false });
+    let planned = plan(
+        &mut new,
+        &Request { old: old.as_ref(), config: &config(), more_ranges: &[], taken: known, dry_run: false },
+    );
     let text = |claim: &Claim| match claim {
         Claim::Address(ip) => ip.to_string(),
         Claim::Port(port) => port.to_string(),
@@ -194,4 +196,38 @@ fn updates() {
     other["ports"][0]["nodePort"] = json!(30001);
     check(other, Some(ports.clone()), none(), Ok((&["30001"], &["30000"])));
     assert_eq!(claims_of(&object(ports)).len(), 2);
+}
+
+#[test]
+fn a_dual_stack_cluster_gives_an_address_of_each_family_that_is_asked_for() {
+    let config = Config::try_from(flags(&["--service-cluster-ip-range=10.0.0.0/30,fd00::/127"])).unwrap();
+    let (taken, more) =
+        (FakeTaken(vec!["10.0.0.1", "10.0.0.2", "10.1.0.2"], vec![]), ["10.1.0.0/30".parse().unwrap()]);
+    let check = |spec: Value, old: Option<&Object>, expect: &[&str]| {
+        let mut new = object(spec);
+        plan(&mut new, &Request { old, config: &config, more_ranges: &more, taken: &taken, dry_run: false })
+            .unwrap();
+        assert_eq!(
+            (new.list_at(ADDRESSES), new.str_at("spec.clusterIP")),
+            (json!(expect).as_array().unwrap().as_slice(), expect[0])
+        );
+        new
+    };
+    check(json!({"ipFamilyPolicy": "SingleStack"}), None, &["10.1.0.1"]);
+    check(json!({"ipFamilyPolicy": "PreferDualStack"}), None, &["10.1.0.1", "fd00::1"]);
+    check(
+        json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv6"]}),
+        None,
+        &["fd00::1", "10.1.0.1"],
+    );
+    let old = check(
+        json!({"ipFamilyPolicy": "SingleStack", "clusterIP": "fd00::1", "clusterIPs": ["fd00::1"]}),
+        None,
+        &["fd00::1"],
+    );
+    let mut spec = old.get("spec").unwrap().clone();
+    spec["ipFamilyPolicy"] = "PreferDualStack".into();
+    check(spec.clone(), Some(&old), &["fd00::1", "10.1.0.1"]);
+    // This Service is from the time before the cluster had both families.
+    check(spec.clone(), Some(&object(spec)), &["fd00::1"]);
 }

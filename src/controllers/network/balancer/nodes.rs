@@ -6,7 +6,7 @@
 use std::{
     cmp::Ordering,
     collections::{BTreeSet, HashMap, HashSet},
-    net::Ipv4Addr,
+    net::IpAddr,
     sync::Arc,
 };
 
@@ -18,7 +18,10 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use meta::rules::load_balancer::EXCLUDED;
+use meta::{
+    network::{Family, internal_ip, service_families},
+    rules::load_balancer::EXCLUDED,
+};
 
 use super::ports::{Grant, Port, in_use_message, ingress, requested, reserved};
 use crate::{
@@ -40,15 +43,22 @@ const CONTROL_PLANE_PORTS: [i32; 6] = [2379, 2380, 2381, 6443, 10257, 10259];
 /// The nodes of a Service.
 #[derive(Default)]
 pub(super) struct Placement {
-    pub(super) addresses: BTreeSet<Ipv4Addr>,
+    pub(super) addresses: BTreeSet<IpAddr>,
     /// Describes why a node was left out.
     pub(super) conflict: Option<String>,
     /// Pods of other applications whose hostPort gets no traffic, because the Service had it first.
     pub(super) shadowed: Vec<(Arc<Pod>, Port)>,
 }
 
-/// Places a Service that has all its ports.
+/// Places a Service that has all its ports, in each of its families.
 pub(super) fn place(stores: &Stores, service: &Service, grant: &Grant) -> Placement {
+    let each = service_families(service).into_iter().map(|family| place_in(family, stores, service, grant));
+    let both =
+        each.reduce(|first, second| Placement { addresses: &first.addresses | &second.addresses, ..first });
+    both.unwrap_or_default()
+}
+
+fn place_in(family: Family, stores: &Stores, service: &Service, grant: &Grant) -> Placement {
     let (mut nodes, mut placement) = (HashMap::new(), Placement::default());
     let local = is_local(service).then(|| nodes_with_endpoints(stores, service));
     let of_masters =
@@ -56,14 +66,14 @@ pub(super) fn place(stores: &Stores, service: &Service, grant: &Grant) -> Placem
     for node in stores.nodes.all() {
         let name = node.metadata.name.clone().unwrap_or_default();
         let is_wanted = local.as_ref().is_none_or(|local| local.contains(&name));
-        match (address(&node).filter(|_| is_wanted), of_masters.filter(|_| is_master(&node))) {
+        match (address(&node, family).filter(|_| is_wanted), of_masters.filter(|_| is_master(&node))) {
             (Some(address), None) => drop(nodes.insert(name, address)),
             (Some(_), Some(port)) => placement.conflict = Some(in_use_message(port, "the control plane")),
             (None, _) => {}
         }
     }
     let reserved = reserved(service);
-    let serves = |address: Ipv4Addr, port: &Port| {
+    let serves = |address: IpAddr, port: &Port| {
         reserved.contains_key(port) && ingress(service).iter().any(|one| one.ip == Some(address.to_string()))
     };
     for (other, address, port) in external_ips(stores, service, grant) {
@@ -106,15 +116,13 @@ pub(super) fn is_master(node: &Node) -> bool {
     node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE))
 }
 
-/// The address of a node, unless it is excluded or not ready. IPv4 only, like kube-proxy.
-pub(super) fn address(node: &Node) -> Option<Ipv4Addr> {
+/// The address of a node, unless it is excluded or not ready.
+pub(super) fn address(node: &Node, family: Family) -> Option<IpAddr> {
     let labels = node.metadata.labels.as_ref();
     let excluded = labels.is_some_and(|labels| labels.contains_key(EXCLUDED))
         || node::taints(node).iter().any(|taint| taint.key == AUTOSCALER_TAINT)
         || node.metadata.deletion_timestamp.is_some();
-    let addresses = node.status.as_ref()?.addresses.iter().flatten().filter(|a| a.type_ == "InternalIP");
-    let mut addresses = addresses.filter_map(|a| a.address.parse().ok());
-    addresses.next().filter(|_| !excluded && node::ready(node) == "True")
+    internal_ip(node, family).filter(|_| !excluded && node::ready(node) == "True")
 }
 
 /// The hostPorts of a pod.
@@ -123,7 +131,7 @@ pub(super) fn host_ports(pod: &Pod) -> BTreeSet<Port> {
     let containers = spec.flat_map(|s| s.containers.iter().chain(s.init_containers.iter().flatten()));
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
     // A port on a loopback address is not on the node's address.
-    let is_loopback = |ip: &str| ip.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    let is_loopback = |ip: &str| ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     let on_node = |port: &ContainerPort| {
         let number = port
             .host_port
@@ -134,7 +142,7 @@ pub(super) fn host_ports(pod: &Pod) -> BTreeSet<Port> {
 }
 
 /// The external IPs at which other Services have one of the granted ports.
-fn external_ips(stores: &Stores, service: &Service, grant: &Grant) -> Vec<(Arc<Service>, Ipv4Addr, Port)> {
+fn external_ips(stores: &Stores, service: &Service, grant: &Grant) -> Vec<(Arc<Service>, IpAddr, Port)> {
     let mut found = Vec::new();
     for other in stores.services.all().into_iter().filter(|other| other.metadata.uid != service.metadata.uid)
     {

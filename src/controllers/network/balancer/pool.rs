@@ -12,12 +12,13 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Service;
+use meta::network::{Family, service_families};
 use meta::rules::load_balancer::{AddressRange, DEFAULT_POOL, assigned};
 use serde::Deserialize;
 
 use super::{
     nodes::is_local,
-    ports::{POOL_CLASS, Port, class, ingress, is_ours, requested},
+    ports::{CLASS, POOL_CLASS, Port, class, ingress, is_ours, requested},
 };
 use crate::framework::{controller::Key, store::Stores};
 
@@ -103,6 +104,11 @@ impl Pool {
     }
 
     fn choose(&self, service: &Service, users: &Users<'_>) -> Assignment {
+        if !service_families(service).contains(&Family::V4) {
+            return Err(format!(
+                "the pool has only IPv4 addresses: add IPv4 to the Service's ipFamilies, or give it the loadBalancerClass {CLASS}"
+            ));
+        }
         let name = annotation(service, "address-pool");
         let pool = name.map_or("the pool".into(), |name| format!("the pool {name:?}"));
         if self.ranges_for(service).next().is_none() {

@@ -135,15 +135,15 @@ pub async fn newer_events_are_complete(api: Api) {
 }
 
 pub async fn what_has_no_effect_says_so(api: Api) {
-    let ranges = "/apis/networking.k8s.io/v1/servicecidrs";
-    let range = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "s"},
-        "spec": {"cidrs": ["10.97.0.0/24"]}});
-    let text = "299 - \"ServiceCIDR is stored but this version of Trireme allocates from --service-cluster-ip-range only\"";
-    let one = format!("{ranges}/s");
-    let patch = json!({"metadata": {"labels": {"a": "b"}}});
+    let classes = "/apis/resource.k8s.io/v1/deviceclasses";
+    let class = json!({"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": {"name": "s"},
+        "spec": {"extendedResourceName": "a.io/b"}});
+    let text = "299 - \"spec.extendedResourceName is dropped: Trireme does not support the feature DRAExtendedResource\"";
+    let one = format!("{classes}/s");
+    let patch = json!({"spec": class["spec"]});
     for (method, path, content, body, expect) in [
-        ("POST", ranges, JSON, &range, &[text][..]),
-        ("PUT", &one, JSON, &range, &[text]),
+        ("POST", classes, JSON, &class, &[text][..]),
+        ("PUT", &one, JSON, &class, &[text]),
         ("PATCH", &one, MERGE, &patch, &[text]),
         ("GET", &one, JSON, &Value::Null, &[]),
         ("DELETE", &one, JSON, &json!({}), &[]),
