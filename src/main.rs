@@ -69,7 +69,7 @@ enum Component {
     /// Run the kubelet, the node agent.
     Kubelet(Box<kubelet::Flags>),
     /// Run kube-proxy, which implements Services and NetworkPolicies.
-    KubeProxy(proxy::Flags),
+    KubeProxy(Box<proxy::Flags>),
     /// Run the cluster DNS server.
     Dns(dns::Flags),
     /// Low-level tools: generate certificates, kubeconfigs and bootstrap tokens, or set up envtest.
@@ -122,7 +122,7 @@ impl Component {
         match self {
             Self::Plane(component) => component.run(shared, stop),
             Self::Kubelet(flags) => boxed(kubelet::run(*flags, stop)),
-            Self::KubeProxy(flags) => boxed(proxy::run(flags, stop)),
+            Self::KubeProxy(flags) => boxed(proxy::run(*flags, stop)),
             Self::Dns(flags) => boxed(dns::run(flags, stop)),
             Self::Admin(flags) => boxed(admin::run(flags, stop)),
             Self::Agent { kubelet } => boxed(host::agent(kubelet, stop)),

@@ -3,10 +3,10 @@
 //! A client whose first connection falls between the reading and the transaction chooses its endpoint once more.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::netlink::{Socket, attribute, attributes, string_attribute};
+use crate::netlink::{Socket, attribute, attributes, ip_address, string_attribute};
 use crate::table::{Name, Table, elements};
 
 /// The netlink message that lists a set's elements, and its attributes.
@@ -26,27 +26,35 @@ pub(crate) fn refill_script(new: &Table, old: Option<&Table>) -> String {
     };
     let mut text = String::new();
     for (set, &timeout) in new.client_timeouts.iter().filter(|(name, timeout)| is_emptied(name, **timeout)) {
-        let element = |(client, left): (Ipv4Addr, Duration)| {
+        let element = |(client, left): (IpAddr, Duration)| {
             format!("{client} timeout {}s", left.min(timeout).as_millis().div_ceil(1000).max(1)).into()
         };
-        let clients = clients(new.name, set).unwrap_or_default();
-        elements(&mut text, ("add", new.name, set), clients.into_iter().map(element));
+        let clients = clients(new, set).unwrap_or_default();
+        elements(&mut text, ("add", &new.id(), set), clients.into_iter().map(element));
     }
     text
 }
 
 /// The clients in a set with their remaining times; `None` if the kernel has no such set.
-fn clients(table: &str, set: &str) -> Option<BTreeMap<Ipv4Addr, Duration>> {
-    let filter = [string_attribute(LIST_TABLE, table)?, string_attribute(LIST_SET, set)?].concat();
+fn clients(table: &Table, set: &str) -> Option<BTreeMap<IpAddr, Duration>> {
+    let filter = [string_attribute(LIST_TABLE, table.name)?, string_attribute(LIST_SET, set)?].concat();
     let read = |message: &[u8]| {
         let list = attributes(attribute(message, LIST_ELEMENTS)?);
         Some(list.filter_map(|(_, element, _)| client(element)).collect::<Vec<_>>())
     };
-    Some(Socket::open().ok()?.dump(GET_ELEMENTS, &filter, read).ok()?.into_iter().flatten().collect())
+    Some(
+        Socket::open(table.family)
+            .ok()?
+            .dump(GET_ELEMENTS, &filter, read)
+            .ok()?
+            .into_iter()
+            .flatten()
+            .collect(),
+    )
 }
 
-fn client(element: &[u8]) -> Option<(Ipv4Addr, Duration)> {
-    let address: [u8; 4] = attribute(attribute(element, ELEMENT_KEY)?, DATA_VALUE)?.try_into().ok()?;
+fn client(element: &[u8]) -> Option<(IpAddr, Duration)> {
+    let address = ip_address(attribute(attribute(element, ELEMENT_KEY)?, DATA_VALUE)?)?;
     let left = u64::from_be_bytes(*attribute(element, ELEMENT_EXPIRATION)?.first_chunk()?);
-    Some((address.into(), Duration::from_millis(left)))
+    Some((address, Duration::from_millis(left)))
 }

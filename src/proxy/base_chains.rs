@@ -3,8 +3,10 @@
 //!
 //! Invariants: node ports are open only on the configured addresses, and never on loopback.
 
+use meta::network::Family;
+
 use crate::rules::{MASQUERADE_MARK, Options};
-use crate::table::{Table, network_set};
+use crate::table::{Table, keyword, network_set};
 
 /// Name of the table that replaces the Service table when another program proxies Services.
 pub(crate) const POD_TABLE: &str = "trireme-pod-network";
@@ -18,15 +20,16 @@ const CLAMP_MSS: &str = "tcp flags syn tcp option maxseg size set rt mtu";
 
 /// The commands that create the base chains and the chains that they share.
 pub(crate) fn base(options: &Options) -> Vec<String> {
-    let local = "fib daddr type local ip daddr != 127.0.0.0/8";
+    let ip = keyword(options.family);
+    let loopback = if options.family == Family::V4 { "127.0.0.0/8" } else { "::1" };
+    let local = format!("fib daddr type local {ip} daddr != {loopback}");
     let networks = network_set(options.node_port_networks.iter().copied());
-    let on_node =
-        networks.map_or_else(|| local.to_owned(), |networks| format!("{local} ip daddr {networks}"));
+    let on_node = networks.map_or_else(|| local.clone(), |networks| format!("{local} {ip} daddr {networks}"));
     let mut lines = Vec::new();
     let mut chain = |name: &str, hook: &str, rules: &[String]| {
         let hook = if hook.is_empty() { String::new() } else { format!(" {{ type {hook} ; }}") };
-        lines.push(format!("add chain ip {} {name}{hook}", crate::ruleset::TABLE));
-        lines.extend(rules.iter().map(|r| format!("add rule ip {} {name} {r}", crate::ruleset::TABLE)));
+        lines.push(format!("add chain {ip} {} {name}{hook}", crate::ruleset::TABLE));
+        lines.extend(rules.iter().map(|r| format!("add rule {ip} {} {name} {r}", crate::ruleset::TABLE)));
     };
     let text = |rules: &[&str]| rules.iter().map(|r| (*r).to_owned()).collect::<Vec<_>>();
     chain("mark-for-masquerade", "", &text(&[&format!("meta mark set meta mark or {MASQUERADE_MARK}")]));
@@ -35,7 +38,7 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
         "services",
         "",
         &text(&[
-            "ip daddr . meta l4proto . th dport vmap @service-ips",
+            &format!("{ip} daddr . meta l4proto . th dport vmap @service-ips"),
             &format!("{on_node} meta l4proto . th dport vmap @service-nodeports"),
         ]),
     );
@@ -43,11 +46,11 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
         "no-endpoints",
         "",
         &text(&[
-            "ip daddr . meta l4proto . th dport vmap @no-endpoint-services",
+            &format!("{ip} daddr . meta l4proto . th dport vmap @no-endpoint-services"),
             &format!("{on_node} meta l4proto . th dport vmap @no-endpoint-nodeports"),
         ]),
     );
-    chain(MARKER_CHAIN, "", &text(&["ip daddr @cluster-ips reject"]));
+    chain(MARKER_CHAIN, "", &[format!("{ip} daddr @cluster-ips reject")]);
     chain("masquerading", "", &masquerading(options));
     // The rules for hostPorts have priority -100. A Service that has the same port comes first, whichever rules are newer.
     chain("nat-prerouting", "nat hook prerouting priority -101", &text(&["jump services"]));
@@ -71,18 +74,20 @@ fn masquerading(options: &Options) -> Vec<String> {
 
 fn pod_masquerading(options: &Options) -> Option<String> {
     let pods = options.cluster_cidr.filter(|_| options.masquerade_pods)?;
-    Some(format!("ip saddr {pods} ip daddr != {pods} masquerade fully-random"))
+    let ip = keyword(options.family);
+    Some(format!("{ip} saddr {pods} {ip} daddr != {pods} masquerade fully-random"))
 }
 
 /// The table with the rules that pods need even when another program proxies Services.
 #[must_use]
 pub fn pod_table(options: &Options) -> Table {
+    let ip = keyword(options.family);
     let chain = |name: &str, hook: &str, rule: &str| {
-        let declaration = format!("add chain ip {POD_TABLE} {name} {{ type {hook} ; }}");
-        [declaration, format!("add rule ip {POD_TABLE} {name} {rule}")]
+        let declaration = format!("add chain {ip} {POD_TABLE} {name} {{ type {hook} ; }}");
+        [declaration, format!("add rule {ip} {POD_TABLE} {name} {rule}")]
     };
     let nat = |rule: String| chain("nat-postrouting", "nat hook postrouting priority srcnat", &rule);
     let mut base = Vec::from(chain("filter-forward", "filter hook forward priority filter", CLAMP_MSS));
     base.extend(pod_masquerading(options).into_iter().flat_map(nat));
-    Table { name: POD_TABLE, main: "filter-forward", base, ..Table::default() }
+    Table { family: options.family, name: POD_TABLE, main: "filter-forward", base, ..Table::default() }
 }

@@ -7,10 +7,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
+
+use meta::network::Family;
 
 use crate::frontends::{Frontend, Frontends, Protocol};
-use crate::netlink::{Socket, attribute, attributes, number_attribute};
+use crate::netlink::{Socket, attribute, attributes, ip_address, number_attribute};
 
 /// Netlink message types of subsystem 1 (conntrack).
 const GET: u16 = 0x101;
@@ -30,9 +32,9 @@ const SEEN_REPLY: u32 = 1 << 1;
 struct Flow {
     protocol: Protocol,
     /// The original destination, before DNAT.
-    destination: SocketAddrV4,
+    destination: SocketAddr,
     /// The source of replies: the endpoint.
-    reply_source: SocketAddrV4,
+    reply_source: SocketAddr,
     is_answered: bool,
     /// The attributes that identify the entry in a delete request.
     identity: Vec<u8>,
@@ -40,7 +42,7 @@ struct Flow {
 
 /// Deletes the stale entries of these frontends in the network namespace of the calling thread, and returns
 /// their number. `local` holds the addresses of this node.
-pub fn clean(frontends: &Frontends, local: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
+pub fn clean(family: Family, frontends: &Frontends, local: &BTreeSet<IpAddr>) -> io::Result<usize> {
     if frontends.0.is_empty() {
         return Ok(0);
     }
@@ -50,7 +52,7 @@ pub fn clean(frontends: &Frontends, local: &BTreeSet<Ipv4Addr>) -> io::Result<us
     } else {
         [number_attribute(STATUS, 0), number_attribute(STATUS_MASK, SEEN_REPLY)].concat()
     };
-    let socket = Socket::open()?;
+    let socket = Socket::open(family)?;
     let stale =
         socket.dump(GET, &filter, |body| flow(body).filter(|flow| is_stale(flow, frontends, local)))?;
     for flow in &stale {
@@ -63,11 +65,11 @@ pub fn clean(frontends: &Frontends, local: &BTreeSet<Ipv4Addr>) -> io::Result<us
     Ok(stale.len())
 }
 
-fn is_stale(flow: &Flow, frontends: &Frontends, local: &BTreeSet<Ipv4Addr>) -> bool {
+fn is_stale(flow: &Flow, frontends: &Frontends, local: &BTreeSet<IpAddr>) -> bool {
     if flow.is_answered && flow.protocol != Protocol::Udp {
         return false;
     }
-    let (address, port) = (*flow.destination.ip(), flow.destination.port());
+    let (address, port) = (flow.destination.ip(), flow.destination.port());
     let at = |address| frontends.0.get(&Frontend { address, protocol: flow.protocol, port });
     let node_port = || at(None).filter(|_| local.contains(&address) && !address.is_loopback());
     at(Some(address)).or_else(node_port).is_some_and(|endpoints| !endpoints.contains(&flow.reply_source))
@@ -80,16 +82,17 @@ fn flow(body: &[u8]) -> Option<Flow> {
     let by_these = attributes(body).filter(|(number, ..)| [ORIGINAL, ID, ZONE].contains(number));
     Some(Flow {
         protocol: Protocol::ALL.into_iter().find(|known| *known as u8 == protocol)?,
-        destination: SocketAddrV4::new(address(original, 2)?, port(original, 3)?),
-        reply_source: SocketAddrV4::new(address(reply, 1)?, port(reply, 2)?),
+        destination: SocketAddr::new(address(original, 2)?, port(original, 3)?),
+        reply_source: SocketAddr::new(address(reply, 1)?, port(reply, 2)?),
         is_answered: u32::from_be_bytes(*attribute(body, STATUS)?.first_chunk()?) & SEEN_REPLY != 0,
         identity: by_these.flat_map(|(.., whole)| whole.iter().copied()).collect(),
     })
 }
 
-/// Address 1 (source) or 2 (destination) of a tuple.
-fn address(tuple: &[u8], which: u16) -> Option<Ipv4Addr> {
-    attribute(attribute(tuple, 1)?, which)?.first_chunk::<4>().map(|bytes| Ipv4Addr::from(*bytes))
+/// Address 1 (source) or 2 (destination) of a tuple. Those of IPv6 have the numbers 3 and 4.
+fn address(tuple: &[u8], which: u16) -> Option<IpAddr> {
+    let both = attribute(tuple, 1)?;
+    ip_address(attribute(both, which).or_else(|| attribute(both, which + 2))?)
 }
 
 /// Port 2 (source) or 3 (destination) of a tuple.

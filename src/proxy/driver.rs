@@ -4,17 +4,18 @@
 //! later. Rules and routes are synced independently. Failures are retried. Stale conntrack entries are
 //! deleted after the rules are applied.
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Change, Client, Informer, Recorder};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::runtime::watcher;
+use meta::network::{Family, Ranges, internal_ip};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -23,11 +24,11 @@ use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
 use crate::health::{Health, Metrics};
 use crate::liveness::{self, Silent};
-use crate::nft::{Applied, KernelTable, drops_forwarded};
-use crate::quarantine::Quarantine;
+use crate::nft::{Applied, drops_forwarded};
 use crate::routes::{self, Routes};
 use crate::ruleset::Ruleset;
 use crate::service_health::{self, ServiceHealthServer};
+use crate::tables::Tables;
 use crate::{Config, Options, base_chains, conntrack, host_ports, rules, sysctl};
 
 /// Retry interval after a failure.
@@ -41,11 +42,10 @@ pub(crate) struct Driver {
     nodes: Informer<Node>,
     changed: Arc<Notify>,
     nodes_changed: Arc<Notify>,
-    kernel: KernelTable,
-    quarantine: Quarantine,
+    tables: Tables,
     checks: ServiceHealthServer,
     /// The frontends at the time of the last deletion of stale conntrack entries.
-    cleaned: Frontends,
+    cleaned: BTreeMap<Family, Frontends>,
     silent: watch::Sender<Silent>,
     /// The cluster as it was when the rules were last applied.
     view: watch::Sender<View>,
@@ -92,16 +92,15 @@ impl Driver {
             }
         });
         Self {
+            tables: Tables::new(&config.families(), &recorder),
             config,
             services,
             slices,
             nodes,
             changed,
             nodes_changed,
-            kernel: KernelTable::default(),
-            quarantine: Quarantine::new(recorder.clone()),
             checks: ServiceHealthServer::new(health.clone()),
-            cleaned: Frontends::default(),
+            cleaned: BTreeMap::new(),
             silent: watch::Sender::default(),
             view: watch::Sender::default(),
             recorder,
@@ -113,9 +112,13 @@ impl Driver {
     /// Runs until dropped.
     pub(crate) async fn run(mut self) {
         let config = &self.config;
+        let pods =
+            config.options.iter().map(|options| options.cluster_cidr.unwrap_or(options.family.everything()));
+        let services = config.service_cidr.filter(|_| config.proxy_services || config.manage_routes);
         let routes = Routes::new(&config.hostname)
-            .to_pods(config.manage_routes.then(|| config.options.cluster_cidr.unwrap_or_default()))
-            .to_services(config.service_cidr.filter(|_| config.proxy_services || config.manage_routes));
+            .to_pods(pods.filter(|_| config.manage_routes))
+            .to_services(services.into_iter().flat_map(Ranges::iter))
+            .through(config.tunnel, &config.key_file, config.node_kubeconfig.as_deref());
         let (nodes, nodes_changed, period) =
             (self.nodes.clone(), self.nodes_changed.clone(), config.sync_period);
         let (replaced, config, recorder) = (Notify::new(), config.clone(), self.recorder.clone());
@@ -143,7 +146,7 @@ impl Driver {
             tokio::time::sleep(self.config.min_sync_period).await;
             tokio::select! {
                 biased;
-                () = self.kernel.wait_until_lost() => tracing::warn!("the rules were removed from the kernel, restoring them"),
+                () = self.tables.wait_until_lost() => tracing::warn!("the rules were removed from the kernel, restoring them"),
                 _ = silent.changed() => {}
                 _ = tokio::time::timeout(self.config.sync_period, self.changed.notified()) => {}
             }
@@ -168,7 +171,8 @@ impl Driver {
     async fn sync_rules(&mut self, own: Option<&Node>, replaced: &Notify) -> bool {
         let labels = own.and_then(|n| n.metadata.labels.as_ref());
         let (nodes, silent) = (self.nodes.list(), self.silent.borrow().clone());
-        let is_silent = |node: &&Arc<Node>| routes::internal_ip(node).is_some_and(|ip| silent.contains(&ip));
+        let is_silent =
+            |node: &&Arc<Node>| probed_address(&self.config, node).is_some_and(|ip| silent.contains(&ip));
         let node = NodeView {
             silent: nodes.iter().filter(is_silent).filter_map(|node| node.metadata.name.clone()).collect(),
             name: self.config.hostname.clone(),
@@ -181,15 +185,16 @@ impl Driver {
         let options = options(&self.config, own);
         let places = node_port_addresses(&options, &local_addresses());
         let checks = service_health::plan(&services, &slices, &node.name);
-        let view = View::new(&services, &slices, &nodes, own, silent);
-        let plan = |services: &[_]| {
+        let view = View::new(&services, &slices, &nodes, own, &node.silent);
+        let plan = |family, services: &[_]| {
+            let options = &options[&family];
             if !self.config.proxy_services {
-                return (base_chains::pod_table(&options), Frontends::default());
+                return (base_chains::pod_table(options), Frontends::default());
             }
-            let Ruleset { table, frontends } = rules::plan(services, &slices, &node, &options);
+            let Ruleset { table, frontends } = rules::plan(services, &slices, &node, options);
             (table, frontends)
         };
-        let applied = self.quarantine.apply(&mut self.kernel, services, plan).await;
+        let applied = self.tables.apply(&services, plan).await;
         // A health check passes only after the rules are there.
         self.checks.sync(&checks, &places).await;
         if applied.is_ok() {
@@ -201,7 +206,7 @@ impl Driver {
                 replaced.notify_one();
                 sysctl::apply(&self.config.sysctls);
                 // Connections that began while there were no rules are tracked without translation.
-                self.cleaned = Frontends::default();
+                self.cleaned.clear();
                 self.clean_conntrack(frontends).await
             }
             Ok((done, frontends)) => {
@@ -219,18 +224,26 @@ impl Driver {
         }
     }
 
-    async fn clean_conntrack(&mut self, frontends: Frontends) -> bool {
-        let changed = frontends.changed_since(&self.cleaned);
+    async fn clean_conntrack(&mut self, all: Vec<(Family, Frontends)>) -> bool {
+        let mut is_clean = true;
+        for (family, frontends) in all {
+            is_clean &= self.clean_family(family, frontends).await;
+        }
+        is_clean
+    }
+
+    async fn clean_family(&mut self, family: Family, frontends: Frontends) -> bool {
+        let changed = frontends.changed_since(self.cleaned.entry(family).or_default());
         if changed.0.is_empty() {
-            self.cleaned = frontends;
+            self.cleaned.insert(family, frontends);
             return true;
         }
         let cleaned =
-            tokio::task::spawn_blocking(move || conntrack::clean(&changed, &local_addresses())).await;
+            tokio::task::spawn_blocking(move || conntrack::clean(family, &changed, &local_addresses())).await;
         match cleaned {
             Ok(Ok(count)) => {
                 self.metrics.stale.inc_by(u64::try_from(count).unwrap_or(0));
-                self.cleaned = frontends;
+                self.cleaned.insert(family, frontends);
                 true
             }
             Ok(Err(error)) => {
@@ -245,13 +258,18 @@ impl Driver {
     }
 }
 
+/// The address at which a node is pinged: that of the cluster's primary family.
+fn probed_address(config: &Config, node: &Node) -> Option<IpAddr> {
+    internal_ip(node, config.options[0].family)
+}
+
 /// Keeps `silent` current, unless the probes are turned off.
 async fn probe_nodes(config: &Config, nodes: &Informer<Node>, silent: &watch::Sender<Silent>) {
     let is_other = |node: &&Arc<Node>| node.metadata.name.as_ref() != Some(&config.hostname);
     let others =
-        || nodes.list().iter().filter(is_other).filter_map(|node| routes::internal_ip(node)).collect();
+        || nodes.list().iter().filter(is_other).filter_map(|node| probed_address(config, node)).collect();
     if config.probe_nodes {
-        let error = liveness::run(others, silent).await;
+        let error = liveness::run(config.options[0].family, others, silent).await;
         tracing::warn!(%error, "cannot ping other nodes, so a dead one gets connections until it is marked NotReady");
     }
 }
@@ -272,35 +290,56 @@ async fn watch_firewall(period: Duration) {
 }
 
 /// The effective options for this node. A host without a Node object (a master) opens node ports on all its
-/// addresses.
-fn options(config: &Config, own: Option<&Node>) -> Options {
-    let mut options = config.options.clone();
-    let address = own.filter(|_| config.primary).and_then(routes::internal_ip);
-    options.node_port_networks.extend(address.map(Ipv4Net::from));
-    options
+/// addresses. Any other opens none in a family for which it has no address or range.
+fn options(config: &Config, own: Option<&Node>) -> BTreeMap<Family, Options> {
+    let complete = |mut options: Options| {
+        let (family, networks) = (options.family, &mut options.node_port_networks);
+        networks
+            .extend(own.filter(|_| config.primary).and_then(|own| internal_ip(own, family)).map(IpNet::from));
+        if networks.is_empty() && (own.is_some() || !config.primary) {
+            networks.push(family.unspecified().into());
+        }
+        (family, options)
+    };
+    config.options.iter().cloned().map(complete).collect()
 }
 
-/// The local addresses on which node ports are open; 0.0.0.0 means all.
-fn node_port_addresses(options: &Options, local: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
+/// The local addresses on which node ports are open. An unspecified address means all; that of IPv6 includes IPv4.
+fn node_port_addresses(options: &BTreeMap<Family, Options>, local: &BTreeSet<IpAddr>) -> Vec<IpAddr> {
+    let networks = || options.values().flat_map(|options| &options.node_port_networks);
+    let is_link_local =
+        |address: &IpAddr| matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
     let open =
-        |address: &&Ipv4Addr| options.node_port_networks.iter().any(|network| network.contains(*address));
-    let found: Vec<Ipv4Addr> = local.iter().filter(open).copied().collect();
+        |address: &IpAddr| !is_link_local(address) && networks().any(|network| network.contains(address));
+    let found: Vec<IpAddr> = local.iter().copied().filter(open).collect();
     // The address of a node behind NAT is not a local address.
-    if found.is_empty() { vec![Ipv4Addr::UNSPECIFIED] } else { found }
+    if found.is_empty() {
+        Vec::from_iter(options.keys().max().map(|family| family.unspecified()))
+    } else {
+        found
+    }
 }
 
 /// Whether a Node update affects rules or routes. Heartbeats do not.
 fn affects_proxy(change: &Change<Node>) -> bool {
     change.differs(|node| {
         let addresses = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-        (&node.spec, addresses, &node.metadata.labels, &node.metadata.deletion_timestamp)
+        (
+            &node.spec,
+            addresses,
+            &node.metadata.labels,
+            &node.metadata.deletion_timestamp,
+            routes::published_key(node),
+        )
     })
 }
 
-fn local_addresses() -> BTreeSet<Ipv4Addr> {
+fn local_addresses() -> BTreeSet<IpAddr> {
     let all = nix::ifaddrs::getifaddrs().map(|all| all.collect::<Vec<_>>()).unwrap_or_default();
-    let addresses = all.iter().filter_map(|i| i.address.as_ref()?.as_sockaddr_in().map(|a| a.ip()));
-    addresses.collect()
+    let ip = |any: nix::sys::socket::SockaddrStorage| {
+        any.as_sockaddr_in().map(|one| one.ip().into()).or_else(|| Some(any.as_sockaddr_in6()?.ip().into()))
+    };
+    all.iter().filter_map(|interface| ip(interface.address?)).collect()
 }
 
 #[cfg(test)]
@@ -333,5 +372,9 @@ mod tests {
         check("10.90.0.0/24", Some(&node), &["10.90.0.21", "10.90.0.100"]);
         check("192.168.0.0/16,primary", Some(&node), &["10.90.0.21", "192.168.1.1"]);
         check("0.0.0.0/0", None, &["10.90.0.21", "10.90.0.100", "127.0.0.1", "192.168.1.1"]);
+        let dual =
+            Config::new(Cli::parse_from(["kube-proxy", "--cluster-cidr=10.244.0.0/16,fd00::/56"]).flags)
+                .unwrap();
+        assert_eq!(options(&dual, Some(&node))[&Family::V6].node_port_networks, ["::/128".parse().unwrap()]);
     }
 }

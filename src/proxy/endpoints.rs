@@ -5,10 +5,11 @@
 //! no endpoints, and so is the silence of nodes.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use meta::network::Family;
 
 use crate::frontends::Endpoints;
 
@@ -27,15 +28,15 @@ pub struct NodeView {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Targets {
     /// For the traffic policy `Cluster`.
-    pub(crate) cluster: BTreeSet<SocketAddrV4>,
+    pub(crate) cluster: BTreeSet<SocketAddr>,
     /// For the traffic policy `Local`.
-    pub(crate) local: BTreeSet<SocketAddrV4>,
+    pub(crate) local: BTreeSet<SocketAddr>,
     /// All ready or serving endpoints. They keep their UDP flows, even if they get no new ones.
     pub(crate) serving: Endpoints,
 }
 
 struct Candidate<'a> {
-    address: SocketAddrV4,
+    address: SocketAddr,
     endpoint: &'a Endpoint,
 }
 
@@ -73,11 +74,12 @@ impl Candidate<'_> {
 pub(crate) fn choose(
     service: &Service,
     slices: &[&EndpointSlice],
+    family: Family,
     port: (&str, &str),
     node: &NodeView,
     prefer_same_node: bool,
 ) -> Targets {
-    let mut all = candidates(slices, port);
+    let mut all = candidates(slices, family, port);
     all.retain(|c| is_ready(c.endpoint) || is_serving_terminating(c.endpoint));
     if all.iter().any(|c| !c.is_silent(node)) {
         all.retain(|c| !c.is_silent(node));
@@ -95,18 +97,22 @@ pub(crate) fn choose(
     }
 }
 
-fn candidates<'a>(slices: &[&'a EndpointSlice], (name, protocol): (&str, &str)) -> Vec<Candidate<'a>> {
+fn candidates<'a>(
+    slices: &[&'a EndpointSlice],
+    family: Family,
+    (name, protocol): (&str, &str),
+) -> Vec<Candidate<'a>> {
     let mut found = Vec::new();
-    for slice in slices.iter().filter(|s| s.address_type == "IPv4") {
+    for slice in slices.iter().filter(|s| s.address_type == family.name()) {
         let wanted = slice.ports.iter().flatten().find(|p| {
             p.name.as_deref().unwrap_or_default() == name
                 && p.protocol.as_deref().unwrap_or("TCP") == protocol
         });
         let Some(port) = wanted.and_then(|p| p.port).and_then(|p| u16::try_from(p).ok()) else { continue };
         for endpoint in &slice.endpoints {
-            let address = endpoint.addresses.first().and_then(|a| a.parse::<Ipv4Addr>().ok());
+            let address = endpoint.addresses.first().and_then(|a| family.address(a));
             if let Some(address) = address {
-                found.push(Candidate { address: SocketAddrV4::new(address, port), endpoint });
+                found.push(Candidate { address: SocketAddr::new(address, port), endpoint });
             }
         }
     }
@@ -154,7 +160,7 @@ fn filter_by_hints<'a>(
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{NodeView, choose};
+    use super::{Family, NodeView, choose};
 
     fn endpoint(ip: &str, node: &str, conditions: Value) -> Value {
         json!({"addresses": [ip], "nodeName": node, "conditions": conditions,
@@ -171,8 +177,8 @@ mod tests {
             zone: Some("zone-w2".to_owned()),
             silent: ["dead".to_owned()].into(),
         };
-        let got = choose(&service, &[&slice], ("http", "TCP"), &node, same_node);
-        let text = |set: &std::collections::BTreeSet<std::net::SocketAddrV4>| -> Vec<String> {
+        let got = choose(&service, &[&slice], Family::V4, ("http", "TCP"), &node, same_node);
+        let text = |set: &std::collections::BTreeSet<std::net::SocketAddr>| -> Vec<String> {
             set.iter().map(|a| a.ip().to_string()).collect()
         };
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Runs the programs that change the kernel: `nft`, `ip`, `bridge` and `portmap`, and the hook of load balancers.
+//! Runs the programs that change the kernel: `nft`, `ip`, `bridge`, `wg` and `portmap`, and the hook of load balancers.
 //!
 //! No shell is involved. Arguments are constants, interface names, this node's name, or addresses that were parsed and
 //! formatted again. Text from an API object is never passed as an argument.

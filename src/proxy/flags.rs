@@ -5,11 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ArgAction;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use meta::network::{Family, Ranges};
 use serde::Deserialize;
 
 use serve::flags::{ConfigError, invalid};
 
+use crate::routes::Tunnel;
 use crate::sysctl::{self, Conntrack, Parameter};
 
 /// Flags of kube-proxy. They have upstream's names unless marked "Trireme only", and override the
@@ -25,12 +27,12 @@ pub struct Flags {
     /// Node name to use instead of the hostname.
     #[arg(long)]
     pub hostname_override: Option<String>,
-    /// CIDR range of the cluster's pods. Traffic to a cluster IP from outside this range is masqueraded.
+    /// CIDR range of the cluster's pods, or one of each IP family with a comma. Traffic to a cluster IP from outside this range is masqueraded.
     #[arg(long)]
     pub cluster_cidr: Option<String>,
-    /// Trireme only: CIDR range of the Services' cluster IPs, for which the proxy maintains a route.
+    /// Trireme only: CIDR ranges of the Services' cluster IPs, for which the proxy maintains a route.
     #[arg(long)]
-    pub service_cluster_ip_range: Option<Ipv4Net>,
+    pub service_cluster_ip_range: Option<Ranges>,
     /// Proxy mode; only nftables is supported.
     #[arg(long)]
     pub proxy_mode: Option<String>,
@@ -63,6 +65,15 @@ pub struct Flags {
     /// Trireme only: maintain routes to the pods of other nodes. Disable it if a network plugin does this.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub manage_routes: bool,
+    /// Trireme only: the tunnel for the traffic of pods between nodes.
+    #[arg(long, value_enum, default_value_t)]
+    pub pod_tunnel: Tunnel,
+    /// Trireme only: file with this node's private WireGuard key. A new key is made whenever it is missing.
+    #[arg(long, default_value = "/var/lib/kubelet/pki/wireguard.key")]
+    pub wireguard_key_file: PathBuf,
+    /// Trireme only: kubeconfig file with which the proxy publishes the public key in its Node (default: --kubeconfig).
+    #[arg(long)]
+    pub node_kubeconfig: Option<PathBuf>,
     /// Trireme only: maintain the nftables rules for Services. Disable it if another program implements
     /// Services, such as Cilium or upstream's kube-proxy. When it is disabled, the health check and metrics
     /// servers start only if you set their addresses (--healthz-bind-address, --metrics-bind-address).
@@ -95,10 +106,11 @@ pub struct Flags {
 pub struct Config {
     pub(crate) kubeconfig: Option<PathBuf>,
     pub(crate) hostname: String,
-    pub(crate) options: crate::Options,
+    /// One for each IP family of the cluster, the primary first.
+    pub(crate) options: Vec<crate::Options>,
     /// Whether node ports are open on the node's primary address, in addition to the networks in `options`.
     pub(crate) primary: bool,
-    pub(crate) service_cidr: Option<Ipv4Net>,
+    pub(crate) service_cidr: Option<Ranges>,
     pub(crate) healthz: Option<SocketAddr>,
     pub(crate) metrics: Option<SocketAddr>,
     /// Whether only loopback clients may read metrics without a token.
@@ -107,6 +119,9 @@ pub struct Config {
     pub(crate) min_sync_period: Duration,
     pub(crate) sysctls: Vec<Parameter>,
     pub(crate) manage_routes: bool,
+    pub(crate) tunnel: Tunnel,
+    pub(crate) key_file: PathBuf,
+    pub(crate) node_kubeconfig: Option<PathBuf>,
     pub(crate) proxy_services: bool,
     pub(crate) enforce_network_policy: bool,
     pub(crate) gate: Option<PathBuf>,
@@ -144,33 +159,50 @@ impl Config {
         if mode != "nftables" {
             return Err(invalid(&format!("--proxy-mode {mode} is not supported"), "use nftables"));
         }
-        let cluster = non_empty(flags.cluster_cidr.or(file.cluster_cidr));
+        let cluster = non_empty(flags.cluster_cidr.or(file.cluster_cidr)).map(|text| text.parse::<Ranges>());
+        let pods = cluster.transpose().map_err(|why| invalid("invalid --cluster-cidr", &why))?;
+        if pods.is_none() && flags.pod_tunnel == Tunnel::Wireguard {
+            return Err(invalid(
+                "--cluster-cidr is required",
+                "--pod-tunnel=wireguard encrypts the traffic to that range",
+            ));
+        }
         let node_ports = if flags.nodeport_addresses.is_empty() {
             file.node_port_addresses.unwrap_or_default()
         } else {
             flags.nodeport_addresses
         };
-        let options = crate::Options {
-            cluster_cidr: cluster.as_deref().map(first_network).transpose()?,
-            node_port_networks: networks(&node_ports)?,
+        let networks = networks(&node_ports)?;
+        let options = |family| crate::Options {
+            family,
+            cluster_cidr: pods.and_then(|pods| pods.of(family)),
+            node_port_networks: networks
+                .iter()
+                .copied()
+                .filter(|network| Family::of(*network) == family)
+                .collect(),
             masquerade_all: flags.masquerade_all,
             masquerade_pods: flags.masquerade_pods,
             prefer_same_node: flags.prefer_same_node,
         };
+        let families = families(flags.service_cluster_ip_range.into_iter().chain(pods));
+        let any = families[0].unspecified();
         // Leave the default ports to the other proxy, so that load balancers check its health and not ours.
         let wanted = |text: Option<String>| Some(text).filter(|text| flags.proxy_services || text.is_some());
         let healthz = wanted(flags.healthz_bind_address.or(file.healthz_bind_address));
         let metrics = wanted(flags.metrics_bind_address.or(file.metrics_bind_address));
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+        let kubeconfig = flags.kubeconfig.or(file.client_connection.kubeconfig);
         Ok(Self {
-            kubeconfig: flags.kubeconfig.or(file.client_connection.kubeconfig),
+            node_kubeconfig: flags.node_kubeconfig.or(kubeconfig.clone()),
+            kubeconfig,
             hostname: non_empty(flags.hostname_override.or(file.hostname_override)).unwrap_or_else(host_name),
-            options,
+            options: families.into_iter().map(options).collect(),
             primary: node_ports.is_empty() || node_ports.iter().any(|text| text == "primary"),
             service_cidr: flags.service_cluster_ip_range,
-            healthz: healthz.map_or(Ok(None), |text| address(text, "0.0.0.0", 10256))?,
+            healthz: healthz.map_or(Ok(None), |text| address(text, any, 10256))?,
             metrics_need_token: metrics.iter().flatten().all(String::is_empty),
-            metrics: metrics.map_or(Ok(None), |text| address(text, "0.0.0.0", 10249))?,
+            metrics: metrics.map_or(Ok(None), |text| address(text, any, 10249))?,
             sync_period: flags.iptables_sync_period.unwrap_or(Duration::from_secs(30)),
             min_sync_period: flags.iptables_min_sync_period.unwrap_or(Duration::from_millis(100)),
             sysctls: if flags.proxy_services {
@@ -179,6 +211,8 @@ impl Config {
                 Vec::new()
             },
             manage_routes: flags.manage_routes,
+            tunnel: flags.pod_tunnel,
+            key_file: flags.wireguard_key_file,
             proxy_services: flags.proxy_services,
             enforce_network_policy: flags.enforce_network_policy,
             gate: flags.network_policy_gate_file,
@@ -186,6 +220,11 @@ impl Config {
             hook: flags.load_balancer_hook,
             cleanup: flags.cleanup,
         })
+    }
+
+    /// The cluster's IP families, the primary first.
+    pub(crate) fn families(&self) -> Vec<Family> {
+        self.options.iter().map(|options| options.family).collect()
     }
 }
 
@@ -197,17 +236,16 @@ fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_lowercase()
 }
 
-/// The IPv4 network of a dual-stack list.
-fn first_network(text: &str) -> Result<Ipv4Net, ConfigError> {
-    let parsed = text.split(',').find_map(|t| t.trim().parse().ok());
-    parsed.ok_or_else(|| {
-        invalid(&format!("invalid --cluster-cidr {text}"), "expected an IPv4 network such as 10.244.0.0/16")
-    })
+/// The families of the ranges, each once and in their order; IPv4 if there are none.
+fn families(ranges: impl Iterator<Item = Ranges>) -> Vec<Family> {
+    let all: Vec<Family> = ranges.flat_map(Ranges::families).collect();
+    let first = all.first().copied().unwrap_or_default();
+    [first].into_iter().chain(all.into_iter().find(|family| *family != first)).collect()
 }
 
-/// Parses the IPv4 networks of a list. Skips `primary`, which is resolved later from the Node object.
-fn networks(texts: &[String]) -> Result<Vec<Ipv4Net>, ConfigError> {
-    let wanted = texts.iter().filter(|t| *t != "primary" && !t.contains(':'));
+/// Parses the networks of a list. Skips `primary`, which is resolved later from the Node object.
+fn networks(texts: &[String]) -> Result<Vec<IpNet>, ConfigError> {
+    let wanted = texts.iter().filter(|t| *t != "primary");
     let parsed = wanted.map(|text| {
         text.parse().map_err(|_| {
             invalid(&format!("invalid --nodeport-addresses {text}"), "expected networks such as 10.0.0.0/8")
@@ -217,8 +255,8 @@ fn networks(texts: &[String]) -> Result<Vec<Ipv4Net>, ConfigError> {
 }
 
 /// Parses `ADDRESS` or `ADDRESS:PORT`. Port 0 disables the server.
-fn address(text: Option<String>, default: &str, port: u16) -> Result<Option<SocketAddr>, ConfigError> {
-    let text = non_empty(text).unwrap_or_else(|| format!("{default}:{port}"));
+fn address(text: Option<String>, default: IpAddr, port: u16) -> Result<Option<SocketAddr>, ConfigError> {
+    let text = non_empty(text).unwrap_or_else(|| default.to_string());
     let whole = text.parse::<SocketAddr>().ok();
     let parsed = whole.or_else(|| Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, port)));
     let parsed =
@@ -230,7 +268,7 @@ fn address(text: Option<String>, default: &str, port: u16) -> Result<Option<Sock
 mod tests {
     use clap::Parser;
 
-    use super::{Config, Flags};
+    use super::{Config, Family, Flags};
 
     #[derive(Parser)]
     struct Cli {
@@ -252,27 +290,31 @@ mod tests {
         assert_eq!(plain.metrics.unwrap().to_string(), "0.0.0.0:10249");
         assert!(plain.metrics_need_token);
         assert!(!config(&["--metrics-bind-address=0.0.0.0"]).unwrap().metrics_need_token);
-        assert_eq!(plain.options.cluster_cidr.unwrap().to_string(), "10.244.0.0/16");
-        assert!(!plain.options.prefer_same_node);
+        assert_eq!(plain.options[0].cluster_cidr.unwrap().to_string(), "10.244.0.0/16");
+        assert!(!plain.options[0].prefer_same_node);
         let odd = config(&[
             "--prefer-same-node",
             "--healthz-bind-address=127.0.0.1",
             "--metrics-bind-address=0.0.0.0:0",
         ]);
         let odd = odd.unwrap();
-        assert!(odd.options.prefer_same_node && odd.metrics.is_none());
+        assert!(odd.options[0].prefer_same_node && odd.metrics.is_none());
         assert_eq!(odd.healthz.unwrap().to_string(), "127.0.0.1:10256");
         let idle = config(&["--proxy-services=false", "--metrics-bind-address=127.0.0.1:9"]).unwrap();
         assert_eq!((idle.healthz, idle.metrics.map(|address| address.port())), (None, Some(9)));
         assert!(config(&["--proxy-mode=ipvs"]).unwrap_err().contains("nftables"));
         assert!(config(&["--cluster-cidr=wrong"]).is_err());
+        assert!(config(&["--pod-tunnel=wireguard"]).unwrap_err().contains("--cluster-cidr is required"));
+        let dual = config(&["--cluster-cidr=fd00::/56,10.244.0.0/16"]).unwrap();
+        assert_eq!(dual.families(), [Family::V6, Family::V4]);
+        assert_eq!(dual.healthz.unwrap().to_string(), "[::]:10256");
         for (list, primary, networks) in
             [("", true, 0), ("primary", true, 0), ("10.0.0.0/8", false, 1), ("10.0.0.0/8,primary", true, 1)]
         {
             let flag = (!list.is_empty()).then(|| format!("--nodeport-addresses={list}"));
             let found = config(&flag.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
             assert_eq!(
-                (found.primary, found.options.node_port_networks.len()),
+                (found.primary, found.options[0].node_port_networks.len()),
                 (primary, networks),
                 "{list}"
             );

@@ -4,13 +4,13 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ServicePort;
 
 /// The endpoints of a Service port, shared by its frontends.
-pub(crate) type Endpoints = Arc<BTreeSet<SocketAddrV4>>;
+pub(crate) type Endpoints = Arc<BTreeSet<SocketAddr>>;
 
 /// A transport protocol, with its IP protocol number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +43,7 @@ impl Protocol {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Frontend {
     /// `None` for a node port.
-    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) address: Option<IpAddr>,
     pub(crate) protocol: Protocol,
     pub(crate) port: u16,
 }
@@ -90,7 +90,7 @@ mod tests {
     /// One node port with endpoints on these ports, or no frontend.
     fn frontends(ports: Option<&[u16]>) -> Frontends {
         let frontend = Frontend { address: None, protocol: Protocol::Tcp, port: 30080 };
-        let endpoint = |port: &u16| SocketAddrV4::new(Ipv4Addr::new(10, 244, 1, 2), *port);
+        let endpoint = |port: &u16| SocketAddr::from(([10, 244, 1, 2], *port));
         Frontends(
             ports.iter().map(|ports| (frontend, Arc::new(ports.iter().map(endpoint).collect()))).collect(),
         )

@@ -3,7 +3,7 @@
 //! ```text
 //! informers ─► rules::plan ──► Ruleset ─► quarantine ─► nft: one transaction ─► conntrack: stale entries
 //! informers ─► policy::plan ─► Table ───► quarantine ─► nft: one transaction ─► gate: pods may start
-//! informer ──► routes::plan ─► Changes ─► ip
+//! informer ──► routes::plan ─► Changes ─► ip, wg
 //! informers, liveness ─► addresses: ARP, or a hook
 //! ```
 //!
@@ -29,7 +29,6 @@ mod latency;
 mod liveness;
 mod netlink;
 mod nft;
-mod overlay;
 mod policy;
 mod quarantine;
 mod routes;
@@ -38,10 +37,12 @@ mod ruleset;
 mod service_health;
 mod sysctl;
 mod table;
+mod tables;
 
 use std::net::SocketAddr;
 
 use axum::Router;
+use meta::network::Family;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -54,7 +55,7 @@ pub use crate::flags::{Config, Flags};
 pub use crate::frontends::Frontends;
 pub use crate::nft::{Applied, KernelTable, drops_forwarded, validate};
 pub use crate::policy::{LocalNode, Pod, plan as plan_policies};
-pub use crate::routes::Routes;
+pub use crate::routes::{Routes, Tunnel};
 pub use crate::rules::{Options, plan};
 pub use crate::ruleset::{Ruleset, TABLE};
 pub use crate::sysctl::Conntrack;
@@ -107,10 +108,12 @@ pub enum Error {
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let config = Config::new(flags)?;
     if config.cleanup {
+        let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
+        let families = &Family::ALL[..if has_ipv6 { 2 } else { 1 }];
         for table in [TABLE, base_chains::POD_TABLE, policy::TABLE, addresses::TABLE] {
-            nft::remove(table).await?;
+            nft::remove(families.to_vec(), table).await?;
         }
-        return routes::cleanup().await;
+        return routes::cleanup(families).await;
     }
     let why = "the proxy needs it to connect to the API server";
     let missing = || serve::flags::invalid("--kubeconfig is required", why);
@@ -153,15 +156,14 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
 /// Removes tables left by an earlier run with different flags.
 async fn remove_unwanted_tables(config: &Config) -> Result<(), Error> {
     if !config.enforce_network_policy {
-        nft::remove(policy::TABLE).await?;
+        nft::remove(config.families(), policy::TABLE).await?;
         policy::Gate(config.gate.clone()).open();
     }
     if config.proxy_services {
-        nft::remove(base_chains::POD_TABLE).await?;
-    } else if nft::handle(TABLE, base_chains::MARKER_CHAIN).is_some() {
-        nft::remove(TABLE).await?;
+        return nft::remove(config.families(), base_chains::POD_TABLE).await;
     }
-    Ok(())
+    let is_ours = |family: &Family| nft::handle(*family, TABLE, base_chains::MARKER_CHAIN).is_some();
+    nft::remove(config.families().into_iter().filter(is_ours), TABLE).await
 }
 
 async fn listen(

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
+use meta::network::Family;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -26,9 +27,11 @@ const HOLD_DOWN: Duration = Duration::from_secs(10);
 /// ICMP message types.
 const ECHO_REPLY: u8 = 0;
 const ECHO_REQUEST: u8 = 8;
+const ECHO_REQUEST_V6: u8 = 128;
+const ECHO_REPLY_V6: u8 = 129;
 
 /// The addresses of the silent nodes.
-pub(crate) type Silent = BTreeSet<Ipv4Addr>;
+pub(crate) type Silent = BTreeSet<IpAddr>;
 
 /// The answers of one node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,12 +65,16 @@ impl Peer {
 }
 
 /// Probes the addresses that `nodes` returns, and keeps `silent` current. Returns only if it cannot open its socket.
-pub(crate) async fn run(nodes: impl Fn() -> Vec<Ipv4Addr>, silent: &watch::Sender<Silent>) -> io::Error {
-    let echo = match Echo::open() {
+pub(crate) async fn run(
+    family: Family,
+    nodes: impl Fn() -> Vec<IpAddr>,
+    silent: &watch::Sender<Silent>,
+) -> io::Error {
+    let echo = match Echo::open(family) {
         Ok(echo) => echo,
         Err(error) => return error,
     };
-    let mut peers: BTreeMap<Ipv4Addr, Peer> = BTreeMap::new();
+    let mut peers: BTreeMap<IpAddr, Peer> = BTreeMap::new();
     loop {
         let known = |address| (address, peers.get(&address).copied().unwrap_or_default());
         peers = nodes().into_iter().map(known).collect();
@@ -90,7 +97,7 @@ pub(crate) async fn run(nodes: impl Fn() -> Vec<Ipv4Addr>, silent: &watch::Sende
     }
 }
 
-fn publish(silent: &watch::Sender<Silent>, node: Ipv4Addr, is_silent: bool) {
+fn publish(silent: &watch::Sender<Silent>, node: IpAddr, is_silent: bool) {
     match (
         is_silent,
         silent.send_if_modified(|all| if is_silent { all.insert(node) } else { all.remove(&node) }),
@@ -111,20 +118,24 @@ struct Echo {
 }
 
 impl Echo {
-    fn open() -> io::Result<Self> {
+    fn open(family: Family) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let raw = socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::ICMP))?;
-        Ok(Self { socket: UdpSocket::from_std(raw.into())?, request: request(rand::random()) })
+        let (domain, protocol, kind) = match family {
+            Family::V4 => (AddressFamily::INET, ipproto::ICMP, ECHO_REQUEST),
+            Family::V6 => (AddressFamily::INET6, ipproto::ICMPV6, ECHO_REQUEST_V6),
+        };
+        let raw = socket_with(domain, SocketType::RAW, flags, Some(protocol))?;
+        Ok(Self { socket: UdpSocket::from_std(raw.into())?, request: request(kind, rand::random()) })
     }
 
     /// Returns false if the socket's buffer is full, which says nothing about this node.
-    fn send(&self, to: Ipv4Addr) -> bool {
+    fn send(&self, to: IpAddr) -> bool {
         let sent = self.socket.try_send_to(&self.request, (to, 0).into());
         !sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// The sender of the next reply; `None` at the deadline.
-    async fn receive_until(&self, deadline: Instant) -> Option<Ipv4Addr> {
+    async fn receive_until(&self, deadline: Instant) -> Option<IpAddr> {
         let mut packet = [0; 128];
         loop {
             let received = tokio::select! {
@@ -132,19 +143,19 @@ impl Echo {
                 () = sleep_until(deadline) => return None,
             };
             if let Ok((length, from)) = received
-                && let IpAddr::V4(from) = from.ip()
                 && is_reply(&packet[..length], &self.request)
             {
-                return Some(from);
+                return Some(from.ip());
             }
         }
     }
 }
 
 /// An echo request. Its identifier, sequence number and data are random, so that a pod cannot answer for a dead node.
-fn request(random: [u8; 12]) -> [u8; 16] {
+/// For IPv6, the kernel replaces the checksum.
+fn request(kind: u8, random: [u8; 12]) -> [u8; 16] {
     let mut message = [0; 16];
-    message[0] = ECHO_REQUEST;
+    message[0] = kind;
     message[4..].copy_from_slice(&random);
     let words = message.as_chunks().0.iter().map(|word| u16::from_be_bytes(*word));
     let sum = words.fold(0, |sum: u16, word| {
@@ -155,11 +166,13 @@ fn request(random: [u8; 12]) -> [u8; 16] {
     message
 }
 
-/// Whether an IP packet is the reply to `request`.
+/// Whether a packet is the reply to `request`. A raw socket delivers the IP header only for IPv4.
 fn is_reply(packet: &[u8], request: &[u8; 16]) -> bool {
-    let message = packet.first().and_then(|first| packet.get(usize::from(first & 0xf) * 4..));
-    message
-        .is_some_and(|message| message.first() == Some(&ECHO_REPLY) && message.get(4..) == request.get(4..))
+    let (kind, header) = match request[0] {
+        ECHO_REQUEST => (ECHO_REPLY, packet.first().map_or(0, |first| usize::from(first & 0xf) * 4)),
+        _ => (ECHO_REPLY_V6, 0),
+    };
+    packet.get(header) == Some(&kind) && packet.get(header + 4..) == request.get(4..)
 }
 
 #[cfg(test)]
@@ -184,12 +197,13 @@ mod tests {
 
     #[test]
     fn only_the_reply_to_our_request_counts() {
-        let request = request([0xff; 12]);
+        let request = request(ECHO_REQUEST, [0xff; 12]);
         assert_eq!(request[..4], [8, 0, 0xf7, 0xff]);
         let packet = |kind: u8, data: u8| [&[0x45; 20][..], &[kind, 0, 0, 0], &[data; 12]].concat();
         assert!(is_reply(&packet(ECHO_REPLY, 0xff), &request));
         for other in [packet(ECHO_REQUEST, 0xff), packet(ECHO_REPLY, 1), vec![0x4f; 30], Vec::new()] {
             assert!(!is_reply(&other, &request), "{other:?}");
         }
+        assert!(is_reply(&packet(ECHO_REPLY_V6, 0xff)[20..], &super::request(ECHO_REQUEST_V6, [0xff; 12])));
     }
 }

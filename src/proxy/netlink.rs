@@ -1,9 +1,11 @@
-//! Requests to the kernel's netfilter subsystems by netlink, for IPv4, in the network namespace of the calling thread.
+//! Requests to the kernel's netfilter subsystems by netlink, in the network namespace of the calling thread.
 //! Calls block until the kernel has answered.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use meta::network::Family;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto, setsockopt,
     socket, sockopt::ReceiveTimeout,
@@ -18,16 +20,16 @@ const DUMP: u16 = 0x300;
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
 
-/// A netfilter socket.
-pub(crate) struct Socket(OwnedFd);
+/// A netfilter socket, and the family that its requests are about.
+pub(crate) struct Socket(OwnedFd, AddressFamily);
 
 impl Socket {
-    pub(crate) fn open() -> io::Result<Self> {
+    pub(crate) fn open(family: Family) -> io::Result<Self> {
         let protocol = SockProtocol::NetlinkNetFilter;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, 0))?;
         setsockopt(&socket, ReceiveTimeout, &TimeVal::seconds(5))?;
-        Ok(Self(socket))
+        Ok(Self(socket, if family == Family::V4 { AddressFamily::Inet } else { AddressFamily::Inet6 }))
     }
 
     /// Lists objects. `read` gets the attributes of each object, and returns the value to collect, if any.
@@ -68,7 +70,7 @@ impl Socket {
         message.extend((flags | REQUEST).to_ne_bytes());
         message.extend([0; 8]);
         // Family, version, resource.
-        message.extend([AddressFamily::Inet as u8, 0, 0, 0]);
+        message.extend([self.1 as u8, 0, 0, 0]);
         message.extend(body);
         sendto(self.0.as_raw_fd(), &message, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
         Ok(())
@@ -113,6 +115,14 @@ pub(crate) fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8], &
 /// The value of the first attribute with this number.
 pub(crate) fn attribute(from: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(from).find(|(number, ..)| *number == wanted).map(|(_, value, _)| value)
+}
+
+/// Decodes an address of either family.
+pub(crate) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
 }
 
 /// Encodes a string attribute; `None` if the text is too long for one.

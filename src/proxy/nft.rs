@@ -3,16 +3,12 @@
 //! Invariants: each call is one transaction; after a failure nothing is assumed about the kernel, and the next call
 //! replaces the whole table. Acts in the network namespace of the calling thread.
 
-use std::time::Duration;
-
+use meta::network::Family;
 use tokio::process::Command;
 
 use crate::netlink::{Socket, attribute, string_attribute};
 use crate::table::{Table, delete_script};
 use crate::{Error, affinity, exec};
-
-/// Time between two checks that a table is still in the kernel.
-const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Netlink messages of subsystem 10 (nftables), and their attributes.
 const GET_TABLE: u16 = 0xa01;
@@ -31,7 +27,7 @@ pub struct KernelTable {
 }
 
 /// How much of a table was applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Applied {
     /// The table was already up to date.
     Nothing,
@@ -55,7 +51,7 @@ impl KernelTable {
         }
         run_with_clients(&text, &affinity::refill_script(&rules, old.as_ref())).await?;
         if done == Applied::Everything {
-            self.handle = handle(rules.name, rules.main);
+            self.handle = handle(rules.family, rules.name, rules.main);
         }
         self.applied = Some(rules);
         Ok(done)
@@ -64,17 +60,11 @@ impl KernelTable {
     /// Whether the table is intact: not deleted, flushed or replaced. If it is not, the next
     /// [`KernelTable::apply`] recreates it.
     pub fn check(&mut self) -> bool {
-        let is_intact =
-            |table: &Table| self.handle.is_some() && handle(table.name, table.main) == self.handle;
+        let is_intact = |table: &Table| {
+            self.handle.is_some() && handle(table.family, table.name, table.main) == self.handle
+        };
         self.applied = self.applied.take().filter(is_intact);
         self.applied.is_some()
-    }
-
-    /// Waits until [`KernelTable::check`] fails.
-    pub(crate) async fn wait_until_lost(&mut self) {
-        while self.check() {
-            tokio::time::sleep(CHECK_PERIOD).await;
-        }
     }
 }
 
@@ -92,8 +82,8 @@ async fn run_with_clients(script: &str, clients: &str) -> Result<(), Error> {
 
 /// The handle of a table, if its `chain` exists and has rules. Uses netlink, which is cheap enough to poll
 /// every second.
-pub(crate) fn handle(table: &str, chain: &str) -> Option<u64> {
-    let socket = Socket::open().ok()?;
+pub(crate) fn handle(family: Family, table: &str, chain: &str) -> Option<u64> {
+    let socket = Socket::open(family).ok()?;
     let filter = [string_attribute(RULE_TABLE, table)?, string_attribute(RULE_CHAIN, chain)?].concat();
     socket.dump(GET_RULE, &filter, |_| Some(())).ok()?.first()?;
     let read = |attributes: &[u8]| {
@@ -116,9 +106,10 @@ pub async fn drops_forwarded() -> bool {
     chain.is_ok_and(|chain| chain.contains("policy drop;"))
 }
 
-/// Removes a table, if there is one.
-pub(crate) async fn remove(table: &str) -> Result<(), Error> {
-    run(&["-f", "-"], &delete_script(table)).await.map(drop)
+/// Removes the tables of these families that have this name, if there are any.
+pub(crate) async fn remove(families: impl IntoIterator<Item = Family>, table: &str) -> Result<(), Error> {
+    let script: String = families.into_iter().map(|family| delete_script(family, table)).collect();
+    run(&["-f", "-"], &script).await.map(drop)
 }
 
 async fn run(arguments: &[&str], input: &str) -> Result<String, Error> {

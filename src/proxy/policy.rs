@@ -13,7 +13,6 @@ mod plan;
 mod pod;
 mod ports;
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,6 +21,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
 use kube::runtime::watcher;
+use meta::network::{Family, Ranges, nth, pod_cidr};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -32,8 +32,8 @@ pub use pod::Pod;
 
 use crate::flags::Config;
 use crate::health::Metrics;
-use crate::nft::{Applied, KernelTable, remove};
-use crate::quarantine::Quarantine;
+use crate::nft::{Applied, remove};
+use crate::tables::Tables;
 
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,8 +47,8 @@ pub(crate) struct Enforcer {
     kube: kube::Client,
     name: String,
     sync_period: Duration,
-    /// The cluster IP of the Service `kubernetes`.
-    api: Option<Ipv4Addr>,
+    families: Vec<Family>,
+    services: Option<Ranges>,
     gate: Gate,
     policies: Informer<NetworkPolicy>,
     /// This host's Node object, if it has one.
@@ -85,17 +85,17 @@ impl Enforcer {
         let tell = changed.clone();
         let own = watcher::Config::default().fields(&format!("metadata.name={}", config.hostname));
         let node = Informer::start(Api::all(kube.clone()), own, tasks, move |change: Change<Node>| {
-            if change.differs(|node| node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref())) {
+            if change.differs(|node| Family::ALL.map(|family| pod_cidr(node, family))) {
                 tell.notify_one();
             }
         });
-        let api = config.service_cidr.and_then(|range| range.hosts().next());
         let (name, gate) = (config.hostname.clone(), Gate(config.gate.clone()));
         Self {
             kube,
             name,
             sync_period: config.sync_period,
-            api,
+            families: config.families(),
+            services: config.service_cidr,
             gate,
             policies,
             node,
@@ -114,7 +114,7 @@ impl Enforcer {
                 self.enforce().await;
             }
             let is_written = if self.policies.is_empty() { self.gate.open() } else { self.gate.admit(&[]) };
-            if let Err(error) = remove(TABLE).await {
+            if let Err(error) = remove(self.families.clone(), TABLE).await {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
                     "cannot delete the table for NetworkPolicies"
@@ -139,16 +139,16 @@ impl Enforcer {
         let lists = async { tokio::join!(selected.pods.synced(), selected.namespaces.synced()) };
         let is_forbidden = || selected.pods.is_forbidden() || selected.namespaces.is_forbidden();
         synced("pods and namespaces", lists, is_forbidden).await;
-        let (mut kernel, mut quarantine) = (KernelTable::default(), Quarantine::new(self.recorder.clone()));
+        let mut tables = Tables::new(&self.families, &self.recorder);
         while self.is_needed() {
             let started = Instant::now();
-            let done = self.sync(&selected, &mut kernel, &mut quarantine).await;
+            let done = self.sync(&selected, &mut tables).await;
             self.metrics.policies.observe(started.elapsed().as_secs_f64());
             tokio::time::sleep(if done { started.elapsed() * PAUSE_FACTOR } else { RETRY_INTERVAL }).await;
             if done {
                 tokio::select! {
                     biased;
-                    () = kernel.wait_until_lost() => tracing::warn!("the rules for NetworkPolicies were removed, restoring them"),
+                    () = tables.wait_until_lost() => tracing::warn!("the rules for NetworkPolicies were removed, restoring them"),
                     _ = tokio::time::timeout(self.sync_period, self.changed.notified()) => {}
                 }
             }
@@ -173,25 +173,26 @@ impl Enforcer {
         PeerInformers { pods, namespaces, _tasks: tasks }
     }
 
-    /// Syncs the table; false if that failed.
-    async fn sync(
-        &self,
-        selected: &PeerInformers,
-        kernel: &mut KernelTable,
-        quarantine: &mut Quarantine,
-    ) -> bool {
-        let node = self.node.get("", &self.name);
-        let range = node.and_then(|node| node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok());
-        let here = LocalNode { name: self.name.clone(), pods: range, api: self.api };
+    /// This node in one family.
+    fn local_node(&self, family: Family) -> LocalNode {
+        let api =
+            self.services.map(|ranges| nth(ranges.primary(), 1)).filter(|api| Family::of(*api) == family);
+        let pods = self.node.get("", &self.name).and_then(|node| pod_cidr(&node, family));
+        LocalNode { family, name: self.name.clone(), pods, api }
+    }
+
+    /// Syncs the tables; false if that failed.
+    async fn sync(&self, selected: &PeerInformers, tables: &mut Tables) -> bool {
         let (policies, pods, namespaces) =
             (self.policies.list(), selected.pods.list(), selected.namespaces.list());
-        let table =
-            |admitted: &[_]| (plan(&plan::restricted(&policies, admitted), &pods, &namespaces, &here), ());
-        match quarantine.apply(kernel, policies.clone(), table).await {
-            Ok((Applied::Everything, ())) => {
+        let table = |family, admitted: &[_]| {
+            (plan(&plan::restricted(&policies, admitted), &pods, &namespaces, &self.local_node(family)), ())
+        };
+        match tables.apply(&policies, table).await {
+            Ok((Applied::Everything, _)) => {
                 tracing::info!(policies = policies.len(), "enforcing NetworkPolicies")
             }
-            Ok((done, ())) => tracing::debug!(?done, "applied NetworkPolicies"),
+            Ok((done, _)) => tracing::debug!(?done, "applied NetworkPolicies"),
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
                 tracing::error!(error, "cannot apply NetworkPolicies, trying again");
@@ -199,7 +200,8 @@ impl Enforcer {
                 return false;
             }
         }
-        self.gate.admit(&plan::enforced_pods(&policies, &pods, &here))
+        let enforced = |family: &Family| plan::enforced_pods(&policies, &pods, &self.local_node(*family));
+        self.gate.admit(&self.families.iter().flat_map(enforced).collect::<Vec<_>>())
     }
 }
 

@@ -1,103 +1,90 @@
 //! Routes to the pods of other nodes and to services.
 //!
 //! Invariants: our routes have their own protocol number, and no other route is ever replaced or removed. A
-//! Node can get a route only for its own part of the pod network. Pods of a node in another subnet are
-//! reached through the overlay.
+//! Node can get a route only for its own part of the pod network.
+
+mod ip;
+mod overlay;
+mod peers;
+mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::Informer;
-use ipnet::Ipv4Net;
+use futures::future::OptionFuture;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kube::ResourceExt;
-use serde::Deserialize;
-use tokio::process::Command;
+use meta::network::{Family, internal_ip, node_addresses, pod_cidr};
 use tokio::sync::Notify;
 
-use crate::{Error, exec, overlay};
+use crate::Error;
+use ip::{KernelRoute, MAIN, PROTOCOL, ip, is_on_link};
+use peers::{Peer, peers};
+use wireguard::WireGuard;
+pub(crate) use wireguard::published_key;
 
 /// Longest time between two syncs: the kernel drops the routes of an interface that goes down.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Retry interval after a failure, and minimum interval between two syncs.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(100);
-/// Marks our routes in the kernel (see rt_protos; numbers above 200 are free).
-pub(crate) const PROTOCOL: &str = "213";
-/// Interfaces that lead to containers, never to other hosts.
-const CONTAINER_INTERFACE_PREFIXES: [&str; 5] = ["lo", "cni", "veth", "docker", "br-"];
 
-/// An existing route in the kernel.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct KernelRoute {
-    dst: String,
-    #[serde(default)]
-    gateway: Option<Ipv4Addr>,
-    #[serde(default)]
-    dev: Option<String>,
-    #[serde(default)]
-    protocol: Option<String>,
-    #[serde(default)]
-    scope: Option<String>,
-}
-
-impl KernelRoute {
-    fn network(&self) -> Option<Ipv4Net> {
-        match self.dst.as_str() {
-            "default" => Some(Ipv4Net::default()),
-            text => text.parse().ok().or_else(|| text.parse::<Ipv4Addr>().ok().map(Ipv4Net::from)),
-        }
-    }
-
-    fn uses_overlay(&self) -> bool {
-        self.dev.as_deref() == Some(overlay::DEVICE)
-    }
-
-    /// Whether the route is for a directly connected subnet with other hosts.
-    fn is_direct(&self) -> bool {
-        let inner = |dev: &String| CONTAINER_INTERFACE_PREFIXES.iter().any(|prefix| dev.starts_with(prefix));
-        self.gateway.is_none()
-            && self.scope.as_deref() == Some("link")
-            && !self.is_ours()
-            && self.dev.as_ref().is_some_and(|dev| !inner(dev))
-    }
-
-    fn is_ours(&self) -> bool {
-        self.protocol.as_deref() == Some(PROTOCOL)
-    }
+/// The tunnel for the traffic of pods between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Tunnel {
+    /// None within a subnet, and VXLAN between subnets.
+    #[default]
+    Auto,
+    /// VXLAN, also within a subnet.
+    Vxlan,
+    /// WireGuard, which encrypts.
+    Wireguard,
 }
 
 /// The next hop of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NextHop {
-    Via(Ipv4Addr),
-    /// Through the overlay, to a node in another subnet.
-    Overlay(Ipv4Addr),
+enum NextHop {
+    Via(IpAddr),
+    /// Through the overlay, to the node with this address.
+    Overlay(IpAddr),
     Dev(String),
 }
 
-/// A change of the kernel's routes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
-    Add(Ipv4Net, NextHop),
-    Remove(Ipv4Net),
+impl NextHop {
+    fn is_of(&self, route: &KernelRoute) -> bool {
+        let uses = |device: &str| route.dev.as_deref() == Some(device);
+        match self {
+            Self::Via(address) => route.gateway() == Some(*address) && !uses(overlay::DEVICE),
+            Self::Overlay(node) => {
+                route.gateway() == Some(overlay::gateway(route.family, *node)) && uses(overlay::DEVICE)
+            }
+            Self::Dev(name) => route.gateway().is_none() && uses(name),
+        }
+    }
 }
 
-/// The route changes that the nodes require, and a warning for each route that cannot be set.
-#[derive(Debug, Default)]
-struct Plan {
-    changes: Vec<Change>,
-    warnings: BTreeSet<String>,
+/// A routing table, and a destination in it.
+type Target = (&'static str, IpNet);
+
+/// A change of the kernel's routes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Change {
+    Add(Target, NextHop),
+    Remove(Target),
 }
 
 /// The routes of one host.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Routes {
     own: String,
-    pods: Option<Ipv4Net>,
-    services: Option<Ipv4Net>,
+    pods: Vec<IpNet>,
+    services: Vec<IpNet>,
+    tunnel: Tunnel,
+    wireguard: Option<WireGuard>,
     /// The warnings of the last sync, which are not logged again.
     warnings: BTreeSet<String>,
 }
@@ -109,21 +96,34 @@ impl Routes {
         Self { own: own.to_owned(), ..Self::default() }
     }
 
-    /// Adds routes to the pod CIDRs of other nodes within this pod network.
+    /// Adds routes to the pod CIDRs of other nodes within these pod networks.
     #[must_use]
-    pub fn to_pods(self, pods: Option<Ipv4Net>) -> Self {
-        Self { pods, ..self }
+    pub fn to_pods(self, pods: impl IntoIterator<Item = IpNet>) -> Self {
+        Self { pods: pods.into_iter().map(|network| network.trunc()).collect(), ..self }
     }
 
-    /// Adds a route to this Service network, unless another route covers it. Without a route, the kernel
+    /// Adds a route to each of these Service networks, unless another route covers it. Without a route, the kernel
     /// refuses a connection before any rule sees it.
     #[must_use]
-    pub fn to_services(self, services: Option<Ipv4Net>) -> Self {
-        Self { services: services.map(|network| network.trunc()), ..self }
+    pub fn to_services(self, services: impl IntoIterator<Item = IpNet>) -> Self {
+        Self { services: services.into_iter().map(|network| network.trunc()).collect(), ..self }
+    }
+
+    /// Chooses the tunnel to the pod networks. WireGuard keeps its key in `key_file`, and publishes it with `kubeconfig`.
+    #[must_use]
+    pub fn through(self, tunnel: Tunnel, key_file: &Path, kubeconfig: Option<&Path>) -> Self {
+        let is_encrypted = tunnel == Tunnel::Wireguard && !self.pods.is_empty();
+        Self { tunnel, wireguard: is_encrypted.then(|| WireGuard::new(key_file, kubeconfig)), ..self }
     }
 
     /// Syncs whenever `changed` is notified, until dropped.
     pub(crate) async fn sync_loop(mut self, nodes: &Informer<Node>, changed: &Notify) {
+        // Pods may run before the API answers, and their traffic must not take the default route meanwhile.
+        if self.wireguard.is_some()
+            && let Err(error) = self.route_into_wireguard().await
+        {
+            tracing::warn!(error = &error as &dyn std::error::Error, "cannot create the WireGuard interface");
+        }
         nodes.synced().await;
         let mut last_failure = None;
         loop {
@@ -141,202 +141,174 @@ impl Routes {
             }
             last_failure = failure;
             tokio::time::sleep(MIN_SYNC_INTERVAL).await;
-            let _ = tokio::time::timeout(
-                if last_failure.is_some() { RETRY_INTERVAL } else { RESYNC_INTERVAL },
-                changed.notified(),
-            )
-            .await;
+            let pause = if last_failure.is_some() { RETRY_INTERVAL } else { RESYNC_INTERVAL };
+            tokio::select! {
+                _ = tokio::time::timeout(pause, changed.notified()) => {}
+                Some(()) = OptionFuture::from(self.wireguard.as_mut().map(WireGuard::stopped)) => {}
+            }
         }
+    }
+
+    /// Adds the routes into WireGuard that depend on no Node, and removes none.
+    async fn route_into_wireguard(&self) -> Result<(), Error> {
+        wireguard::create(&self.pods).await?;
+        let changes = self.plan(&[], &[], &self.present().await?, &mut BTreeSet::new());
+        apply(changes.iter().filter(|change| matches!(change, Change::Add(..)))).await
     }
 
     /// Syncs the kernel's routes with the nodes, and returns the number of changes.
     pub async fn sync(&mut self, nodes: &[Arc<Node>]) -> Result<usize, Error> {
-        if self.pods.is_none() {
-            overlay::cleanup().await?;
+        if self.pods.is_empty() || self.wireguard.is_some() {
+            ip::remove(overlay::DEVICE).await?;
         }
-        let present = list_routes().await?;
-        let Plan { changes, warnings } = self.plan(nodes, &present);
-        for warning in warnings.difference(&self.warnings) {
-            tracing::warn!("{warning}");
+        if self.wireguard.is_some() {
+            wireguard::create(&self.pods).await?
+        } else {
+            wireguard::cleanup().await?
         }
+        let (present, mut warnings) = (self.present().await?, BTreeSet::new());
+        let peers = peers(nodes, &self.own, &self.pods, &mut warnings);
+        let changes = self.plan(nodes, &peers, &present, &mut warnings);
+        let mut outcome = apply(changes.iter()).await;
+        // A new node may see other nodes' pod CIDRs before its own, so a tunnel gets its addresses separately.
+        let own = nodes.iter().map(Arc::as_ref).find(|node| node.metadata.name.as_ref() == Some(&self.own));
+        let ranges: Vec<IpNet> =
+            self.pods.iter().filter_map(|all| pod_cidr(own?, Family::of(*all))).collect();
+        for device in [overlay::DEVICE, wireguard::DEVICE].into_iter().filter(|device| ip::exists(device)) {
+            for range in &ranges {
+                outcome = outcome.and(ip::address_tunnel(device, *range).await);
+            }
+        }
+        if let Some(wireguard) = &mut self.wireguard {
+            let local = wireguard::Local { node: own, pods: &self.pods, routes: &present };
+            outcome = outcome.and(wireguard.sync(&local, &peers, &mut warnings).await);
+        }
+        warnings.difference(&self.warnings).for_each(|warning| tracing::warn!("{warning}"));
         self.warnings = warnings;
-        let mut outcome = Ok(());
-        for change in &changes {
-            // Continue after a failure: one unreachable node must not block the routes to the others.
-            outcome = outcome.and(apply_change(change).await);
-        }
-        let is_over = |change: &Change| matches!(change, Change::Add(_, NextHop::Overlay(_)));
-        if let Some(own) = nodes.iter().find(|node| self.is_own(node)).and_then(|node| pod_cidr(node))
-            && (present.iter().any(KernelRoute::uses_overlay) || changes.iter().any(is_over))
-        {
-            outcome = outcome.and(overlay::address(own).await);
-        }
         outcome.map(|()| changes.len())
     }
 
-    fn is_own(&self, node: &Node) -> bool {
-        node.metadata.name.as_ref() == Some(&self.own)
+    /// The kernel's routes of IPv4, and of IPv6 if the cluster has it.
+    async fn present(&self) -> Result<Vec<KernelRoute>, Error> {
+        let mut all = ip::routes(Family::V4).await?;
+        if self.pods.iter().chain(&self.services).any(|network| Family::of(*network) == Family::V6) {
+            all.extend(ip::routes(Family::V6).await?);
+        }
+        Ok(all)
     }
 
-    fn plan(&self, nodes: &[Arc<Node>], present: &[KernelRoute]) -> Plan {
-        let mut plan = Plan::default();
-        let mut wanted = self.pod_routes(nodes, present, &mut plan.warnings);
-        if let Some(network) = self.services.filter(|network| !covered(*network, present)) {
-            wanted.extend(main_interface(nodes, present).map(|dev| (network, NextHop::Dev(dev))));
+    /// The changes that the nodes require. Adds a warning for each route that cannot be set.
+    fn plan(
+        &self,
+        nodes: &[Arc<Node>],
+        peers: &[Peer<'_>],
+        present: &[KernelRoute],
+        warnings: &mut BTreeSet<String>,
+    ) -> Vec<Change> {
+        let mut wanted = self.pod_routes(peers, present);
+        for &network in self.services.iter().filter(|network| !covered(**network, present)) {
+            wanted.extend(main_interface(nodes, present).map(|dev| ((MAIN, network), NextHop::Dev(dev))));
         }
+        let target = |route: &KernelRoute| {
+            Some((
+                [MAIN, wireguard::TABLE].into_iter().find(|table| *table == route.table())?,
+                route.network()?,
+            ))
+        };
         let (ours, others): (Vec<_>, Vec<_>) = present.iter().partition(|route| route.is_ours());
         for route in others {
-            if route
-                .network()
-                .and_then(|network| wanted.remove(&network))
-                .is_some_and(|next_hop| !route.has_next_hop(&next_hop))
+            if target(route)
+                .and_then(|target| wanted.remove(&target))
+                .is_some_and(|next_hop| !next_hop.is_of(route))
             {
-                plan.warnings.insert(format!(
+                warnings.insert(format!(
                     "the route to {} belongs to another program and stays as it is; if that is a network plugin, set \
                      --manage-routes=false",
                     route.dst
                 ));
             }
         }
-        for (network, route) in ours.into_iter().filter_map(|route| Some((route.network()?, route))) {
-            if wanted.get(&network).is_some_and(|next_hop| route.has_next_hop(next_hop)) {
-                wanted.remove(&network);
+        let mut changes = Vec::new();
+        for (target, route) in ours.into_iter().filter_map(|route| Some((target(route)?, route))) {
+            if wanted.get(&target).is_some_and(|next_hop| next_hop.is_of(route)) {
+                wanted.remove(&target);
             } else {
-                plan.changes.push(Change::Remove(network));
+                changes.push(Change::Remove(target));
             }
         }
-        plan.changes.extend(wanted.into_iter().map(|(network, next_hop)| Change::Add(network, next_hop)));
-        plan
+        changes.extend(wanted.into_iter().map(|(target, next_hop)| Change::Add(target, next_hop)));
+        changes
     }
 
-    /// The routes to other nodes' pods. A node reports its own addresses and may choose its podCIDR when it
-    /// registers, so ranges can overlap. This node's range wins, and then the oldest node's.
-    fn pod_routes(
-        &self,
-        nodes: &[Arc<Node>],
-        present: &[KernelRoute],
-        warnings: &mut BTreeSet<String>,
-    ) -> BTreeMap<Ipv4Net, NextHop> {
-        let Some(all) = self.pods else { return BTreeMap::new() };
-        let mut nodes: Vec<&Node> = nodes.iter().map(Arc::as_ref).collect();
-        nodes
-            .sort_by_key(|node| (!self.is_own(node), &node.metadata.creation_timestamp, &node.metadata.name));
-        let (mut taken, mut routes) = (BTreeSet::new(), BTreeMap::new());
-        for (node, range) in nodes.into_iter().filter_map(|node| Some((node, pod_cidr(node)?))) {
-            let fault = if !all.contains(&range) {
-                format!("is outside the pod network {all}")
-            } else if let Some(other) = overlapping(&taken, range) {
-                format!("overlaps {other} of another node")
-            } else {
-                taken.insert(range);
-                let next_hop = |node| {
-                    if is_on_link(node, present) { NextHop::Via(node) } else { NextHop::Overlay(node) }
-                };
-                routes.extend(
-                    internal_ip(node).filter(|_| !self.is_own(node)).map(|node| (range, next_hop(node))),
-                );
-                continue;
-            };
-            warnings.insert(format!(
-                "the pods of node {} get no route: its podCIDR {range} {fault}",
-                node.name_any()
-            ));
+    /// The routes to other nodes' pods. WireGuard gets the whole pod networks, so that the packets for a node that it does
+    /// not know yet are dropped, and also those from pods to the nodes themselves.
+    fn pod_routes(&self, peers: &[Peer<'_>], present: &[KernelRoute]) -> BTreeMap<Target, NextHop> {
+        if self.wireguard.is_some() {
+            let nodes = peers.iter().flat_map(|peer| wireguard::own_addresses(peer.node, &self.pods));
+            let targets =
+                self.pods.iter().map(|all| (MAIN, *all)).chain(nodes.map(|node| (wireguard::TABLE, node)));
+            return targets.map(|target| (target, NextHop::Dev(wireguard::DEVICE.into()))).collect();
         }
-        routes
+        let route = |node: &Node, range: IpNet| {
+            let near = internal_ip(node, Family::of(range))
+                .filter(|ip| self.tunnel == Tunnel::Auto && is_on_link(*ip, present));
+            let far = || internal_ip(node, Family::of(*self.pods.first()?)).map(NextHop::Overlay);
+            Some(((MAIN, range), near.map(NextHop::Via).or_else(far)?))
+        };
+        peers
+            .iter()
+            .flat_map(|peer| peer.ranges.iter().filter_map(|range| route(peer.node, *range)))
+            .collect()
     }
-}
-
-/// The network in `disjoint` that overlaps `range`. Only its neighbours in sort order need checking.
-fn overlapping(disjoint: &BTreeSet<Ipv4Net>, range: Ipv4Net) -> Option<&Ipv4Net> {
-    let before = disjoint.range(..range).next_back().filter(|other| other.contains(&range));
-    before.or(disjoint.range(range..).next().filter(|other| range.contains(*other)))
-}
-
-impl KernelRoute {
-    fn has_next_hop(&self, next_hop: &NextHop) -> bool {
-        match next_hop {
-            NextHop::Via(address) => self.gateway == Some(*address) && !self.uses_overlay(),
-            NextHop::Overlay(address) => self.gateway == Some(*address) && self.uses_overlay(),
-            NextHop::Dev(name) => self.gateway.is_none() && self.dev.as_ref() == Some(name),
-        }
-    }
-}
-
-/// A node's pod CIDR.
-fn pod_cidr(node: &Node) -> Option<Ipv4Net> {
-    node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok().map(|range: Ipv4Net| range.trunc())
-}
-
-/// Whether a node is in a directly connected subnet.
-fn is_on_link(node: Ipv4Addr, present: &[KernelRoute]) -> bool {
-    present.iter().any(|route| route.is_direct() && route.network().is_some_and(|n| n.contains(&node)))
-}
-
-/// The node's InternalIP address.
-pub(crate) fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
-    let addresses = node.status.as_ref()?.addresses.as_deref()?;
-    let mut internal =
-        addresses.iter().filter(|a| a.type_ == "InternalIP").filter_map(|a| a.address.parse().ok());
-    internal.find(|a: &Ipv4Addr| !a.is_unspecified() && !a.is_multicast() && !a.is_broadcast())
 }
 
 /// Whether another program's route already covers the Service network.
-fn covered(network: Ipv4Net, present: &[KernelRoute]) -> bool {
-    present.iter().any(|r| !r.is_ours() && r.network().is_some_and(|n| n.contains(&network)))
+fn covered(network: IpNet, present: &[KernelRoute]) -> bool {
+    present
+        .iter()
+        .any(|r| r.table() == MAIN && !r.is_ours() && r.network().is_some_and(|n| n.contains(&network)))
 }
 
 /// The interface to other hosts: the one in a subnet with nodes, or else the first in any subnet.
 fn main_interface(nodes: &[Arc<Node>], present: &[KernelRoute]) -> Option<String> {
     let outer = || present.iter().filter(|route| route.is_direct());
-    let addresses: Vec<Ipv4Addr> = nodes.iter().filter_map(|n| internal_ip(n)).collect();
+    let addresses: Vec<IpAddr> = nodes.iter().flat_map(|node| node_addresses(node, "InternalIP")).collect();
     let has_nodes = |r: &&KernelRoute| r.network().is_some_and(|n| addresses.iter().any(|a| n.contains(a)));
     outer().find(has_nodes).or_else(|| outer().next()).and_then(|r| r.dev.clone())
 }
 
-/// Removes all routes of ours.
-pub(crate) async fn cleanup() -> Result<(), Error> {
-    overlay::cleanup().await?;
-    ip(&["-4", "route", "flush", "proto", PROTOCOL]).await.map(drop)
+/// Removes all routes and tunnels of ours.
+pub(crate) async fn cleanup(families: &[Family]) -> Result<(), Error> {
+    ip::remove(overlay::DEVICE).await?;
+    wireguard::cleanup().await?;
+    for family in families {
+        ip(&[ip::option(*family), "route", "flush", "table", "all", "proto", PROTOCOL]).await?;
+    }
+    Ok(())
 }
 
-async fn list_routes() -> Result<Vec<KernelRoute>, Error> {
-    let text = ip(&["-4", "-j", "route", "show", "table", "main"]).await?;
-    let text = if text.trim().is_empty() { "[]".to_owned() } else { text };
-    serde_json::from_str(&text)
-        .map_err(|e| Error::Refused { message: format!("cannot parse the output of ip route show: {e}") })
+/// Applies changes, and continues after a failure: one unreachable node must not block the routes to the others.
+async fn apply(changes: impl Iterator<Item = &Change>) -> Result<(), Error> {
+    let mut outcome = Ok(());
+    for change in changes {
+        outcome = outcome.and(apply_change(change).await);
+    }
+    outcome
 }
 
 /// Applies a change. `add` fails if the route exists, which protects a route that another program added after
 /// planning.
 async fn apply_change(change: &Change) -> Result<(), Error> {
-    let (verb, network, next_hop) = match change {
-        Change::Add(network, NextHop::Overlay(node)) => return overlay::route(*network, *node).await,
-        Change::Add(network, NextHop::Via(node)) => {
-            ("add", network, vec!["via".to_owned(), node.to_string()])
-        }
-        Change::Add(network, NextHop::Dev(name)) => ("add", network, vec!["dev".to_owned(), name.clone()]),
-        Change::Remove(network) => ("del", network, Vec::new()),
+    let (verb, &(table, network), next_hop) = match change {
+        Change::Add((_, network), NextHop::Overlay(node)) => return overlay::route(*network, *node).await,
+        Change::Add(target, NextHop::Via(node)) => ("add", target, vec!["via".to_owned(), node.to_string()]),
+        Change::Add(target, NextHop::Dev(name)) => ("add", target, vec!["dev".to_owned(), name.clone()]),
+        Change::Remove(target) => ("del", target, Vec::new()),
     };
-    let network = network.to_string();
-    let mut words = vec!["-4", "route", verb, &network, "proto", PROTOCOL];
+    let (family, network) = (ip::option(Family::of(network)), network.to_string());
+    let mut words = vec![family, "route", verb, &network, "table", table, "proto", PROTOCOL];
     words.extend(next_hop.iter().map(String::as_str));
     ip(&words).await.map(drop)
-}
-
-pub(crate) async fn ip(arguments: &[&str]) -> Result<String, Error> {
-    run("ip", arguments).await
-}
-
-/// Runs one of iproute2's programs.
-pub(crate) async fn run(program: &str, arguments: &[&str]) -> Result<String, Error> {
-    let mut command = Command::new(program);
-    command.args(arguments);
-    exec::run(command, "iproute2", "").await.map_err(|error| match error {
-        Error::Refused { message } => {
-            Error::Refused { message: format!("{program} {}: {message}", arguments.join(" ")) }
-        }
-        other => other,
-    })
 }
 
 #[cfg(test)]

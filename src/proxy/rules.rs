@@ -8,25 +8,26 @@
 //! hooks ─► no-endpoint-services ─► reject        postrouting ─► masquerade what is marked
 //! ```
 //!
-//! IPv4 only: a dual-stack Service is served on its IPv4 address.
+//! Each IP family has a table of its own, with the addresses of that family.
 //!
 //! Invariants: only node ports are open on the node's own addresses, and never on loopback. Connections to a
 //! Service without endpoints are rejected at once.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use meta::network::Family;
 
 use crate::base_chains::base;
 use crate::endpoints::{NodeView, Targets, choose};
 use crate::frontends::{Frontend, Protocol};
 use crate::quarantine::Source;
 use crate::ruleset::{Map, Ruleset};
-use crate::table::{network_set, unique_name};
+use crate::table::{keyword, network_set, unique_name};
 
 /// Mark of packets to masquerade.
 pub(crate) const MASQUERADE_MARK: &str = "0x4000";
@@ -34,18 +35,20 @@ const REJECT: &str = "goto reject-chain";
 /// The older form of `loadBalancerSourceRanges`, with commas between the ranges.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const DEFAULT_AFFINITY_SECONDS: i32 = 10800;
-/// Length of the longest prefix and suffix of a name: "endpoint-", "__255.255.255.255/65535".
-const NAME_AFFIX_LENGTH: usize = 9 + 23;
+/// Length of the longest prefix and suffix of a name, without the address: "endpoint-", "__ADDRESS/65535".
+const NAME_AFFIX_LENGTH: usize = 9 + 8;
 /// Maximum number of external address and port combinations in one Service. Each takes memory on every node.
 const MAX_FRONTENDS: usize = 65_536;
 
-/// The settings that affect the rules.
+/// The settings that affect the rules of one IP family.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
+    /// The family of the rules, and of the ranges below.
+    pub family: Family,
     /// CIDR range of the cluster's pods.
-    pub cluster_cidr: Option<Ipv4Net>,
+    pub cluster_cidr: Option<IpNet>,
     /// Local networks on which node ports are open; empty means all.
-    pub node_port_networks: Vec<Ipv4Net>,
+    pub node_port_networks: Vec<IpNet>,
     /// Masquerade all traffic to services.
     pub masquerade_all: bool,
     /// Masquerade traffic of pods that leaves the cluster.
@@ -71,20 +74,23 @@ pub fn plan(
             by_service.entry((namespace, name)).or_default().push(slice);
         }
     }
-    let assigned = AssignedAddresses::to(services);
-    let mut rules = Ruleset::new(base(options));
+    let assigned = AssignedAddresses::to(services, options.family);
+    let mut rules = Ruleset::new(options.family, base(options));
     for service in services.iter().filter(|s| is_proxied(s)) {
         let key = (
             service.metadata.namespace.as_deref().unwrap_or_default(),
             service.metadata.name.as_deref().unwrap_or_default(),
         );
         let mine = by_service.get(&key).map(Vec::as_slice).unwrap_or_default();
-        let Some(spec) = &service.spec else { continue };
+        let Some(spec) = service.spec.as_ref().filter(|spec| cluster_ip(spec, options.family).is_some())
+        else {
+            continue;
+        };
         for port in spec.ports.iter().flatten() {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             let wanted = (port.name.as_deref().unwrap_or_default(), protocol);
-            let targets = choose(service, mine, wanted, node, options.prefer_same_node);
-            if let Some(port) = Port::new(service, port, targets, &assigned) {
+            let targets = choose(service, mine, options.family, wanted, node, options.prefer_same_node);
+            if let Some(port) = Port::new(service, options.family, port, targets, &assigned) {
                 port.emit(&mut rules, options);
             }
         }
@@ -105,8 +111,8 @@ impl Source for Service {
     }
 }
 
-fn cluster_ip(spec: &ServiceSpec) -> Option<Ipv4Addr> {
-    spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).find_map(|address| address.parse().ok())
+fn cluster_ip(spec: &ServiceSpec, family: Family) -> Option<IpAddr> {
+    spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).find_map(|text| family.address(text))
 }
 
 /// Whether this proxy serves the Service: it is not an alias, and is not assigned to another proxy.
@@ -123,17 +129,18 @@ pub(crate) fn is_proxied(service: &Service) -> bool {
 
 /// The addresses that the cluster has assigned to Services. An external IP cannot take them.
 struct AssignedAddresses {
-    cluster_ips: BTreeSet<Ipv4Addr>,
-    load_balancer_ips: BTreeSet<(Ipv4Addr, Option<Protocol>, i32)>,
+    cluster_ips: BTreeSet<IpAddr>,
+    load_balancer_ips: BTreeSet<(IpAddr, Option<Protocol>, i32)>,
 }
 
 impl AssignedAddresses {
-    fn to(services: &[Arc<Service>]) -> Self {
-        let cluster_ips = services.iter().filter_map(|service| cluster_ip(service.spec.as_ref()?)).collect();
+    fn to(services: &[Arc<Service>], family: Family) -> Self {
+        let cluster_ips =
+            services.iter().filter_map(|service| cluster_ip(service.spec.as_ref()?, family)).collect();
         let mut load_balancer_ips = BTreeSet::new();
         for service in services.iter().filter(|service| is_proxied(service)) {
             for port in service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()) {
-                let addresses = balancer_ips(service, port).into_iter();
+                let addresses = balancer_ips(service, family, port).into_iter();
                 load_balancer_ips.extend(addresses.map(|address| (address, Protocol::of(port), port.port)));
             }
         }
@@ -144,17 +151,18 @@ impl AssignedAddresses {
 /// One port of one service, with its targets.
 struct Port<'a> {
     spec: &'a ServiceSpec,
+    family: Family,
     targets: Targets,
     /// `HASH-NAMESPACE/NAME/PROTOCOL/PORT`, unique and within nft's length limit.
     id: String,
     protocol: Protocol,
-    address: Ipv4Addr,
+    address: IpAddr,
     port: u16,
     node_port: Option<u16>,
     /// External IPs.
-    external: BTreeSet<Ipv4Addr>,
+    external: BTreeSet<IpAddr>,
     /// Load balancer IPs.
-    load_balancer_ips: BTreeSet<Ipv4Addr>,
+    load_balancer_ips: BTreeSet<IpAddr>,
     /// The clients of the load balancer IPs; empty means all.
     source_ranges: Vec<&'a str>,
 }
@@ -162,12 +170,13 @@ struct Port<'a> {
 impl<'a> Port<'a> {
     fn new(
         service: &'a Service,
+        family: Family,
         port: &ServicePort,
         targets: Targets,
         assigned: &AssignedAddresses,
     ) -> Option<Self> {
         let spec = service.spec.as_ref()?;
-        let address = cluster_ip(spec)?;
+        let address = cluster_ip(spec, family)?;
         let number = u16::try_from(port.port).ok()?;
         let protocol = Protocol::of(port)?;
         let name = format!(
@@ -178,17 +187,18 @@ impl<'a> Port<'a> {
             port.name.as_deref().unwrap_or_default()
         );
         let node_port = port.node_port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0);
-        let id = unique_name(&name, NAME_AFFIX_LENGTH);
-        let mut external = addresses(spec.external_ips.iter().flatten().map(String::as_str));
+        let id = unique_name(&name, NAME_AFFIX_LENGTH + family.everything().broadcast().to_string().len());
+        let mut external = addresses(family, spec.external_ips.iter().flatten().map(String::as_str));
         external
             .retain(|address| !assigned.load_balancer_ips.contains(&(*address, Some(protocol), port.port)));
-        let mut load_balancer_ips = balancer_ips(service, port);
+        let mut load_balancer_ips = balancer_ips(service, family, port);
         for addresses in [&mut external, &mut load_balancer_ips] {
             addresses.retain(|address| !assigned.cluster_ips.contains(address));
         }
         let source_ranges = source_ranges(service);
         Some(Self {
             spec,
+            family,
             targets,
             id,
             protocol,
@@ -242,13 +252,7 @@ impl<'a> Port<'a> {
     }
 
     /// Adds a frontend to a map, unless another Service has it.
-    fn element(
-        &self,
-        rules: &mut Ruleset,
-        map: Map,
-        (address, port): (Option<Ipv4Addr>, u16),
-        verdict: &str,
-    ) {
+    fn element(&self, rules: &mut Ruleset, map: Map, (address, port): (Option<IpAddr>, u16), verdict: &str) {
         let frontend = Frontend { address, protocol: self.protocol, port };
         if rules.frontends.claim(frontend, &self.targets.serving) {
             rules.put(map, frontend.key(), verdict);
@@ -257,10 +261,10 @@ impl<'a> Port<'a> {
 
     /// The chain for packets to the cluster IP. It masquerades those from outside the pod network.
     fn cluster_ip_chain(&self, rules: &mut Ruleset, options: &Options, local: bool) -> String {
-        let balance = self.balance_chain(rules, local);
+        let (balance, ip) = (self.balance_chain(rules, local), keyword(self.family));
         let condition = match (options.masquerade_all, options.cluster_cidr) {
-            (true, _) => format!("ip daddr {}", self.address),
-            (false, Some(pods)) => format!("ip daddr {} ip saddr != {pods}", self.address),
+            (true, _) => format!("{ip} daddr {}", self.address),
+            (false, Some(pods)) => format!("{ip} daddr {} {ip} saddr != {pods}", self.address),
             (false, None) => return balance,
         };
         let name = format!("cluster-ip-{}", self.id);
@@ -271,13 +275,13 @@ impl<'a> Port<'a> {
 
     /// The chain for packets to node ports and external addresses.
     fn external_chain(&self, rules: &mut Ruleset, options: &Options, local: bool) -> String {
-        let name = format!("external-{}", self.id);
+        let (name, ip) = (format!("external-{}", self.id), keyword(self.family));
         let mut lines = Vec::new();
         if local {
             // Traffic from pods and from the node itself is internal, so it may go to endpoints on any node.
             if !self.targets.cluster.is_empty() {
                 let anywhere = self.balance_chain(rules, false);
-                lines.extend(options.cluster_cidr.map(|pods| format!("ip saddr {pods} goto {anywhere}")));
+                lines.extend(options.cluster_cidr.map(|pods| format!("{ip} saddr {pods} goto {anywhere}")));
                 lines.push("fib saddr type local jump mark-for-masquerade".to_owned());
                 lines.push(format!("fib saddr type local goto {anywhere}"));
             }
@@ -300,10 +304,10 @@ impl<'a> Port<'a> {
         if self.source_ranges.is_empty() || self.load_balancer_ips.is_empty() {
             return None;
         }
-        let ranges = self.source_ranges.iter().filter_map(|range| range.trim().parse().ok());
-        let sources = network_set(ranges.chain(self.load_balancer_ips.iter().copied().map(Ipv4Net::from)))?;
-        let name = format!("firewall-{}", self.id);
-        let lines = vec![format!("ip saddr != {sources} drop"), verdict.to_owned()];
+        let ranges = self.source_ranges.iter().filter_map(|range| self.family.network(range.trim()));
+        let sources = network_set(ranges.chain(self.load_balancer_ips.iter().copied().map(IpNet::from)))?;
+        let (name, ip) = (format!("firewall-{}", self.id), keyword(self.family));
+        let lines = vec![format!("{ip} saddr != {sources} drop"), verdict.to_owned()];
         rules.table.chains.insert(name.clone(), lines);
         Some(format!("goto {name}"))
     }
@@ -312,7 +316,7 @@ impl<'a> Port<'a> {
     fn balance_chain(&self, rules: &mut Ruleset, local: bool) -> String {
         let (prefix, targets) =
             if local { ("local", &self.targets.local) } else { ("service", &self.targets.cluster) };
-        let name = format!("{prefix}-{}", self.id);
+        let (name, ip) = (format!("{prefix}-{}", self.id), keyword(self.family));
         if rules.table.chains.contains_key(&name) {
             return name;
         }
@@ -320,9 +324,9 @@ impl<'a> Port<'a> {
         let mut lines: Vec<String> = Vec::new();
         if self.affinity().is_some() {
             let remembered = targets.iter().zip(&chains);
-            lines.extend(
-                remembered.map(|(t, chain)| format!("ip saddr @{} goto {chain}", self.affinity_set(*t))),
-            );
+            lines.extend(remembered.map(|(t, chain)| {
+                format!("{ip} saddr @{} goto {chain}", self.endpoint_name("affinity", *t))
+            }));
         }
         let choices: Vec<String> =
             chains.iter().enumerate().map(|(i, c)| format!("{i} : goto {c}")).collect();
@@ -335,12 +339,12 @@ impl<'a> Port<'a> {
     }
 
     /// The chain that sends a packet to one endpoint; a pod that reaches itself is masqueraded.
-    fn endpoint_chain(&self, rules: &mut Ruleset, target: SocketAddrV4) -> String {
-        let name = format!("endpoint-{}__{}/{}", self.id, target.ip(), target.port());
-        let mut lines = vec![format!("ip saddr {} jump mark-for-masquerade", target.ip())];
+    fn endpoint_chain(&self, rules: &mut Ruleset, target: SocketAddr) -> String {
+        let (name, ip) = (self.endpoint_name("endpoint", target), keyword(self.family));
+        let mut lines = vec![format!("{ip} saddr {} jump mark-for-masquerade", target.ip())];
         if let Some(seconds) = self.affinity() {
-            let set = self.affinity_set(target);
-            lines.push(format!("update @{set} {{ ip saddr timeout {seconds}s }}"));
+            let set = self.endpoint_name("affinity", target);
+            lines.push(format!("update @{set} {{ {ip} saddr timeout {seconds}s }}"));
             rules.table.declare_clients(set, seconds);
         }
         lines.push(format!("meta l4proto {} dnat to {target}", self.protocol.name()));
@@ -348,8 +352,9 @@ impl<'a> Port<'a> {
         name
     }
 
-    fn affinity_set(&self, target: SocketAddrV4) -> String {
-        format!("affinity-{}__{}/{}", self.id, target.ip(), target.port())
+    /// The name of an endpoint's chain or set. nft allows no colons in it.
+    fn endpoint_name(&self, prefix: &str, target: SocketAddr) -> String {
+        format!("{prefix}-{}__{}/{}", self.id, target.ip(), target.port()).replace(':', ".")
     }
 
     /// The session affinity timeout in seconds; `None` without session affinity.
@@ -381,18 +386,18 @@ fn ingress(service: &Service) -> &[LoadBalancerIngress] {
 
 /// The load balancer IPs of a port. Traffic to an IP with `ipMode: Proxy` must go to the load balancer. An IP
 /// whose status lists ports has only those: a port that was just added to the Service may belong to another.
-fn balancer_ips(service: &Service, port: &ServicePort) -> BTreeSet<Ipv4Addr> {
+fn balancer_ips(service: &Service, family: Family, port: &ServicePort) -> BTreeSet<IpAddr> {
     let is_port =
         |one: &PortStatus| one.port == port.port && one.protocol == port.protocol.as_deref().unwrap_or("TCP");
     let serves = |ingress: &&LoadBalancerIngress| {
         let ports = ingress.ports.as_deref().unwrap_or_default();
         ingress.ip_mode.as_deref() != Some("Proxy") && (ports.is_empty() || ports.iter().any(is_port))
     };
-    addresses(ingress(service).iter().filter(serves).filter_map(|ingress| ingress.ip.as_deref()))
+    addresses(family, ingress(service).iter().filter(serves).filter_map(|ingress| ingress.ip.as_deref()))
 }
 
-fn addresses<'a>(texts: impl Iterator<Item = &'a str>) -> BTreeSet<Ipv4Addr> {
-    texts.filter_map(|a| a.parse().ok()).filter(|a: &Ipv4Addr| !a.is_loopback()).collect()
+fn addresses<'a>(family: Family, texts: impl Iterator<Item = &'a str>) -> BTreeSet<IpAddr> {
+    texts.filter_map(|text| family.address(text)).filter(|address| !address.is_loopback()).collect()
 }
 
 #[cfg(test)]

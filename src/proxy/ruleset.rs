@@ -1,5 +1,7 @@
 //! The rules for Services as data: a table, and the frontends, by which stale conntrack entries are found.
 
+use meta::network::Family;
+
 use crate::frontends::Frontends;
 use crate::table::Table;
 
@@ -43,12 +45,12 @@ impl Map {
     fn form(self) -> (&'static str, &'static str) {
         match self {
             Self::ServiceIps | Self::NoEndpointServices => {
-                ("map", "{ type ipv4_addr . inet_proto . inet_service : verdict ; }")
+                ("map", "{ type ADDRESS . inet_proto . inet_service : verdict ; }")
             }
             Self::ServiceNodePorts | Self::NoEndpointNodePorts => {
                 ("map", "{ type inet_proto . inet_service : verdict ; }")
             }
-            Self::ClusterIps => ("set", "{ type ipv4_addr ; }"),
+            Self::ClusterIps => ("set", "{ type ADDRESS ; }"),
         }
     }
 }
@@ -64,8 +66,8 @@ pub struct Ruleset {
 
 impl Ruleset {
     /// A ruleset with empty maps and sets, and these base chains.
-    pub(crate) fn new(base: Vec<String>) -> Self {
-        let mut table = Table { name: TABLE, main: "services", base, ..Table::default() };
+    pub(crate) fn new(family: Family, base: Vec<String>) -> Self {
+        let mut table = Table { family, name: TABLE, main: "services", base, ..Table::default() };
         for map in Map::ALL {
             let (form, declaration) = map.form();
             table.declare(map.name(), form, declaration);

@@ -5,7 +5,7 @@
 //! upstream, the status is 200 only if this node has a ready endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use client::NamespacedName;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use meta::network::{Family, service_families};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -43,28 +44,36 @@ pub(crate) fn plan(
         let port = spec.health_check_node_port.filter(|_| local && balanced && is_proxied(service))?;
         u16::try_from(port).ok().filter(|port| *port != 0)
     };
-    let asking = services.iter().filter_map(|service| Some((NamespacedName::of(&**service), port(service)?)));
-    let mut ports: BTreeMap<NamespacedName, (u16, BTreeSet<&str>)> =
-        asking.map(|(name, port)| (name, (port, BTreeSet::new()))).collect();
-    for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+    let asking = services.iter().filter_map(|service| {
+        // A pod is an endpoint in each family, so only one family counts.
+        Some((
+            NamespacedName::of(&**service),
+            (port(service)?, *service_families(service).first()?, BTreeSet::new()),
+        ))
+    });
+    let mut ports: BTreeMap<NamespacedName, (u16, Family, BTreeSet<&str>)> = asking.collect();
+    for slice in slices {
         let labels = slice.metadata.labels.as_ref();
         let Some(service) = labels.and_then(|labels| labels.get("kubernetes.io/service-name")) else {
             continue;
         };
         let namespace = slice.metadata.namespace.clone().unwrap_or_default();
-        let Some((_, found)) = ports.get_mut(&NamespacedName::new(namespace, service)) else { continue };
+        let known = ports.get_mut(&NamespacedName::new(namespace, service));
+        let Some((.., found)) = known.filter(|(_, family, _)| slice.address_type == family.name()) else {
+            continue;
+        };
         let ready = slice.endpoints.iter().filter(|endpoint| {
             endpoint.node_name.as_deref() == Some(own)
                 && endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
         });
         found.extend(ready.flat_map(|endpoint| endpoint.addresses.first()).map(String::as_str));
     }
-    ports.into_iter().map(|(name, (port, found))| (name, Check { port, endpoints: found.len() })).collect()
+    ports.into_iter().map(|(name, (port, _, found))| (name, Check { port, endpoints: found.len() })).collect()
 }
 
 /// An open port; closed when dropped.
 struct Listener {
-    at: BTreeSet<SocketAddrV4>,
+    at: BTreeSet<SocketAddr>,
     endpoints: Arc<AtomicUsize>,
     servers: JoinSet<()>,
     _stop: DropGuard,
@@ -75,7 +84,7 @@ pub(crate) struct ServiceHealthServer {
     health: Health,
     open: BTreeMap<NamespacedName, Listener>,
     /// Addresses that could not be bound, so that each failure is logged once.
-    refused: BTreeSet<SocketAddrV4>,
+    refused: BTreeSet<SocketAddr>,
 }
 
 impl ServiceHealthServer {
@@ -84,9 +93,9 @@ impl ServiceHealthServer {
     }
 
     /// Opens, closes and updates the ports to match `wanted`.
-    pub(crate) async fn sync(&mut self, wanted: &BTreeMap<NamespacedName, Check>, addresses: &[Ipv4Addr]) {
-        let places = |check: &Check| -> BTreeSet<SocketAddrV4> {
-            addresses.iter().map(|address| SocketAddrV4::new(*address, check.port)).collect()
+    pub(crate) async fn sync(&mut self, wanted: &BTreeMap<NamespacedName, Check>, addresses: &[IpAddr]) {
+        let places = |check: &Check| -> BTreeSet<SocketAddr> {
+            addresses.iter().map(|address| SocketAddr::new(*address, check.port)).collect()
         };
         // Wait until the ports are closed: another Service, or another address, may need the same port below.
         for (name, mut open) in std::mem::take(&mut self.open) {
@@ -109,7 +118,7 @@ impl ServiceHealthServer {
         &mut self,
         name: &NamespacedName,
         count: usize,
-        at: BTreeSet<SocketAddrV4>,
+        at: BTreeSet<SocketAddr>,
     ) -> Option<Listener> {
         let mut listeners = Vec::new();
         for address in &at {
@@ -162,6 +171,8 @@ fn answer(name: &NamespacedName, endpoints: usize, healthy: bool) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use serde_json::Value;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
@@ -215,13 +226,13 @@ mod tests {
         let name = NamespacedName::new("shop", "web");
         for (endpoints, expect) in [(1, "200"), (0, "503"), (2, "200")] {
             let wanted = [(name.clone(), Check { port, endpoints })].into();
-            checks.sync(&wanted, &[Ipv4Addr::LOCALHOST]).await;
+            checks.sync(&wanted, &[Ipv4Addr::LOCALHOST.into()]).await;
             assert_eq!(status(port).await.as_deref(), Some(expect));
         }
         let successor = [(NamespacedName::new("shop", "next"), Check { port, endpoints: 0 })].into();
-        checks.sync(&successor, &[Ipv4Addr::LOCALHOST]).await;
+        checks.sync(&successor, &[Ipv4Addr::LOCALHOST.into()]).await;
         assert_eq!(status(port).await.as_deref(), Some("503"), "a port changes hands in one sync");
-        checks.sync(&BTreeMap::new(), &[Ipv4Addr::LOCALHOST]).await;
+        checks.sync(&BTreeMap::new(), &[Ipv4Addr::LOCALHOST.into()]).await;
         assert_eq!(status(port).await, None);
     }
 }

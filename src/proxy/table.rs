@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt::{Arguments, Write};
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use meta::network::Family;
 
 /// Elements per line of a script.
 const ELEMENTS_PER_LINE: usize = 500;
@@ -33,7 +34,7 @@ pub(crate) struct Set {
 /// A table and everything in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Name of the table, of family `ip`.
+    pub(crate) family: Family,
     pub(crate) name: &'static str,
     /// A chain that always has rules, used to check that the table is intact.
     pub(crate) main: &'static str,
@@ -47,16 +48,31 @@ pub struct Table {
     pub(crate) client_timeouts: BTreeMap<Name, Duration>,
 }
 
+/// nft's name of a family, in the names of tables and in matches such as `ip saddr`.
+pub(crate) fn keyword(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "ip",
+        Family::V6 => "ip6",
+    }
+}
+
 impl Table {
-    /// Declares a set or map, unless the name is declared already.
+    /// The family and the name, as commands name the table.
+    pub(crate) fn id(&self) -> String {
+        format!("{} {}", keyword(self.family), self.name)
+    }
+
+    /// Declares a set or map, unless the name is declared already. `ADDRESS` stands for the type of the table's addresses.
     pub(crate) fn declare(&mut self, name: impl Into<Name>, form: &'static str, declaration: &str) {
-        let new = || Set { form, declaration: declaration.to_owned(), elements: BTreeMap::new() };
+        let address = if self.family == Family::V4 { "ipv4_addr" } else { "ipv6_addr" };
+        let new =
+            || Set { form, declaration: declaration.replace("ADDRESS", address), elements: BTreeMap::new() };
         self.sets.entry(name.into()).or_insert_with(new);
     }
 
     /// Declares a set of addresses that rules fill, and that expire after `seconds`.
     pub(crate) fn declare_clients(&mut self, name: String, seconds: u32) {
-        let declaration = format!("{{ type ipv4_addr ; flags dynamic, timeout ; timeout {seconds}s ; }}");
+        let declaration = format!("{{ type ADDRESS ; flags dynamic, timeout ; timeout {seconds}s ; }}");
         self.declare(name.clone(), "set", &declaration);
         self.client_timeouts.insert(name.into(), Duration::from_secs(seconds.into()));
     }
@@ -72,16 +88,23 @@ impl Table {
     pub(crate) fn frame(&self) -> Self {
         let bare = |set: &Set| Set { elements: BTreeMap::new(), ..set.clone() };
         let sets = self.sets.iter().map(|(name, set)| (name.clone(), bare(set))).collect();
-        Self { name: self.name, main: self.main, base: self.base.clone(), sets, ..Self::default() }
+        Self {
+            family: self.family,
+            name: self.name,
+            main: self.main,
+            base: self.base.clone(),
+            sets,
+            ..Self::default()
+        }
     }
 
     /// The script that replaces the whole table.
     #[must_use]
     pub fn render(&self) -> String {
-        let (mut text, table) = (delete_script(self.name), self.name);
-        line(&mut text, format_args!("add table ip {table}"));
+        let (mut text, table) = (delete_script(self.family, self.name), self.id());
+        line(&mut text, format_args!("add table {table}"));
         for (name, set) in &self.sets {
-            line(&mut text, format_args!("add {} ip {table} {name} {}", set.form, set.declaration));
+            line(&mut text, format_args!("add {} {table} {name} {}", set.form, set.declaration));
         }
         for base in &self.base {
             line(&mut text, format_args!("{base}"));
@@ -101,29 +124,29 @@ impl Table {
     }
 
     fn add_names(&self, old: &Self, text: &mut String) {
-        let table = self.name;
+        let table = self.id();
         for (name, set) in &self.sets {
             match old.sets.get(name) {
                 Some(before) if before.declaration == set.declaration => {}
-                Some(_) => line(text, format_args!("flush {} ip {table} {name}", set.form)),
-                None => line(text, format_args!("add {} ip {table} {name} {}", set.form, set.declaration)),
+                Some(_) => line(text, format_args!("flush {} {table} {name}", set.form)),
+                None => line(text, format_args!("add {} {table} {name} {}", set.form, set.declaration)),
             }
         }
         for name in self.chains.keys().filter(|n| !old.chains.contains_key(*n)) {
-            line(text, format_args!("add chain ip {table} {name}"));
+            line(text, format_args!("add chain {table} {name}"));
         }
     }
 
     fn fill_chains(&self, old: &Self, text: &mut String) {
-        let table = self.name;
+        let table = self.id();
         for (name, rules) in &self.chains {
             match old.chains.get(name) {
                 Some(before) if before == rules => continue,
-                Some(_) => line(text, format_args!("flush chain ip {table} {name}")),
+                Some(_) => line(text, format_args!("flush chain {table} {name}")),
                 None => {}
             }
             for rule in rules {
-                line(text, format_args!("add rule ip {table} {name} {rule}"));
+                line(text, format_args!("add rule {table} {name} {rule}"));
             }
         }
     }
@@ -133,7 +156,7 @@ impl Table {
         for (name, before) in &old.sets {
             let Some(now) = self.sets.get(name) else { continue };
             let gone = before.elements.iter().filter(|(key, value)| now.elements.get(*key) != Some(value));
-            elements(text, ("delete", self.name, name), gone.map(|(key, _)| Cow::from(key)));
+            elements(text, ("delete", &self.id(), name), gone.map(|(key, _)| Cow::from(key)));
         }
         for (name, now) in &self.sets {
             let before = old.sets.get(name).map_or(&none, |set| &set.elements);
@@ -142,29 +165,30 @@ impl Table {
                 "" => Cow::from(key.clone()),
                 value => Cow::from(format!("{key} : {value}")),
             };
-            elements(text, ("add", self.name, name), new.map(written));
+            elements(text, ("add", &self.id(), name), new.map(written));
         }
     }
 
     /// Deletes chains and sets. All chains are flushed first, since they refer to each other and to sets.
     fn remove_names(&self, old: &Self, text: &mut String) {
-        let table = self.name;
+        let table = self.id();
         let gone: Vec<&String> = old.chains.keys().filter(|n| !self.chains.contains_key(*n)).collect();
         for name in &gone {
-            line(text, format_args!("flush chain ip {table} {name}"));
+            line(text, format_args!("flush chain {table} {name}"));
         }
         for name in &gone {
-            line(text, format_args!("delete chain ip {table} {name}"));
+            line(text, format_args!("delete chain {table} {name}"));
         }
         for (name, set) in old.sets.iter().filter(|(name, _)| !self.sets.contains_key(*name)) {
-            line(text, format_args!("delete {} ip {table} {name}", set.form));
+            line(text, format_args!("delete {} {table} {name}", set.form));
         }
     }
 }
 
 /// The script that deletes a table, whether it exists or not.
-pub(crate) fn delete_script(table: &str) -> String {
-    format!("add table ip {table}\ndelete table ip {table}\n")
+pub(crate) fn delete_script(family: Family, name: &str) -> String {
+    let table = format!("{} {name}", keyword(family));
+    format!("add table {table}\ndelete table {table}\n")
 }
 
 /// A readable name for a chain or set, unique even if truncated. `room` is the length of the caller's prefix
@@ -178,8 +202,8 @@ pub(crate) fn unique_name(name: &str, room: usize) -> String {
 }
 
 /// Networks as an anonymous set; `None` if there are none. nft refuses empty sets and overlapping elements.
-pub(crate) fn network_set(networks: impl IntoIterator<Item = Ipv4Net>) -> Option<String> {
-    let mut networks: Vec<Ipv4Net> = networks.into_iter().map(|network| network.trunc()).collect();
+pub(crate) fn network_set(networks: impl IntoIterator<Item = IpNet>) -> Option<String> {
+    let mut networks: Vec<IpNet> = networks.into_iter().map(|network| network.trunc()).collect();
     networks.sort_unstable_by_key(|network| (network.addr(), network.prefix_len()));
     networks.dedup_by(|later, earlier| earlier.contains(&*later));
     let texts: Vec<String> = networks.iter().map(ToString::to_string).collect();
@@ -194,7 +218,7 @@ pub(crate) fn elements<'a>(
 ) {
     let all: Vec<_> = all.collect();
     for some in all.chunks(ELEMENTS_PER_LINE) {
-        line(text, format_args!("{verb} element ip {table} {set} {{ {} }}", some.join(", ")));
+        line(text, format_args!("{verb} element {table} {set} {{ {} }}", some.join(", ")));
     }
 }
 

@@ -1,21 +1,31 @@
 //! The nodes that can answer for each address, in the order of preference. Pure.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
+use meta::network::{self, Family};
 use meta::rules::load_balancer::{EXCLUDED, assigned};
 use sha2::{Digest, Sha256};
 
 use crate::endpoints::{is_ready, is_serving_terminating};
-use crate::liveness::Silent;
-use crate::routes::internal_ip;
 use crate::rules::is_proxied;
 
 const UNREADY_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+
+/// The addresses of the silent nodes.
+pub(super) type Silent = BTreeSet<Ipv4Addr>;
+
+/// The address by which ARP knows a node.
+fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
+    match network::internal_ip(node, Family::V4)? {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
 
 /// The drawbacks of a node, the gravest first. An address moves from a live node only to one that is less than it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,13 +56,13 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// The view is empty if no Service has an address of the pool.
+    /// The view is empty if no Service has an address of the pool. `silent` has the names of the silent nodes.
     pub(crate) fn new(
         services: &[Arc<Service>],
         slices: &[Arc<EndpointSlice>],
         nodes: &[Arc<Node>],
         own: Option<&Node>,
-        silent: Silent,
+        silent: &BTreeSet<String>,
     ) -> Self {
         let mut sharing: BTreeMap<Ipv4Addr, Vec<&Service>> = BTreeMap::new();
         for service in services.iter().filter(|service| is_proxied(service)) {
@@ -69,7 +79,11 @@ impl View {
         Self {
             own: own.and_then(internal_ip),
             nodes: nodes.iter().filter_map(|node| Some((internal_ip(node)?, node.name_any()))).collect(),
-            silent,
+            silent: nodes
+                .iter()
+                .filter(|node| silent.contains(&node.name_any()))
+                .filter_map(|node| internal_ip(node))
+                .collect(),
             addresses: sharing.into_iter().map(of).collect(),
         }
     }
@@ -171,7 +185,7 @@ mod tests {
         let metadata = json!({"labels": {"kubernetes.io/service-name": "web"}});
         let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
         let nodes: Vec<_> = nodes.into_iter().zip(1..).map(node).collect();
-        let view = View::new(&[parse(service)], &[parse(slice)], &nodes, None, Silent::new());
+        let view = View::new(&[parse(service)], &[parse(slice)], &nodes, None, &BTreeSet::new());
         let all = view.addresses.values().flat_map(|candidates| &candidates.nodes);
         all.map(|(node, _)| view.nodes[node].clone()).collect()
     }

@@ -52,7 +52,7 @@ pub fn table(predecessors: &BTreeMap<Ipv4Addr, Ipv4Addr>) -> Table {
     };
     let base = [chain].into_iter().chain(UNKNOWN.map(rule)).collect();
     let mut table = Table { name: TABLE, main: CHAIN, base, ..Table::default() };
-    table.declare(MAP, "map", "{ type ipv4_addr : ipv4_addr ; }");
+    table.declare(MAP, "map", "{ type ADDRESS : ADDRESS ; }");
     predecessors.iter().for_each(|(address, node)| table.put(MAP, address.to_string(), &node.to_string()));
     table
 }

@@ -14,9 +14,8 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::candidates::View;
+use super::candidates::{Silent, View};
 use super::{report, report_acquired};
-use crate::liveness::Silent;
 use crate::{Error, exec};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

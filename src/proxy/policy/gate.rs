@@ -3,7 +3,7 @@
 //! Each line is `*` for all pods, `UID` for a pod that no policy selects, or `UID ADDRESS` for a pod whose rules are in
 //! the kernel for that address. The file must be in a directory that a reboot clears, as it clears the rules.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use serve::file::{Durability, write};
@@ -19,8 +19,8 @@ impl Gate {
     }
 
     /// Lets only these pods start; false if that failed.
-    pub(crate) fn admit(&self, pods: &[(&str, Option<Ipv4Addr>)]) -> bool {
-        let line = |(uid, address): &(&str, Option<Ipv4Addr>)| match address {
+    pub(crate) fn admit(&self, pods: &[(&str, Option<IpAddr>)]) -> bool {
+        let line = |(uid, address): &(&str, Option<IpAddr>)| match address {
             Some(address) => format!("{uid} {address}\n"),
             None => format!("{uid}\n"),
         };
@@ -51,7 +51,7 @@ mod tests {
         let (gate, read) = (Gate(Some(file.clone())), || std::fs::read_to_string(&file).unwrap());
         assert!(gate.open());
         assert_eq!(read(), "*\n");
-        assert!(gate.admit(&[("a", None), ("b", Some(Ipv4Addr::new(10, 244, 1, 2)))]));
+        assert!(gate.admit(&[("a", None), ("b", Some([10, 244, 1, 2].into()))]));
         assert_eq!(read(), "a\nb 10.244.1.2\n");
         assert!(!Gate(Some(file.join("below"))).open());
     }

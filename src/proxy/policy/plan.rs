@@ -14,19 +14,20 @@
 //! sends, such as probes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as Written;
+use meta::network::Family;
 use meta::selector::LabelSelector;
 
 use super::pod::{NamedPort, Pod};
 use super::ports;
 use crate::quarantine::Source;
-use crate::table::{Table, network_set, unique_name};
+use crate::table::{Table, keyword, network_set, unique_name};
 
 /// Name of the table with all rules for policies.
 pub(crate) const TABLE: &str = "trireme-network-policy";
@@ -38,18 +39,28 @@ const HAIRPIN_SET: &str = "selves";
 /// chain, so that the table grows with the sum of both numbers and not with their product.
 const MAX_COMBINATIONS: usize = 16;
 
+/// Neighbor discovery must pass, as ARP does. Apart from it, pods may not use their link-local addresses, which no policy
+/// knows.
+const ON_THE_LINK: [&str; 3] = [
+    "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept",
+    "iifname cni0 ip6 saddr fe80::/10 drop",
+    "iifname cni0 ip6 daddr { fe80::/10, ff00::/8 } drop",
+];
+
 /// The port of the Service `kubernetes`.
 const API_PORT: u16 = 443;
 
-/// The node whose rules are planned.
+/// The node whose rules are planned, in one IP family.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalNode {
+    /// The family of the rules, and of the addresses below.
+    pub family: Family,
     /// Name of the node.
     pub name: String,
     /// Its podCIDR.
-    pub pods: Option<Ipv4Net>,
+    pub pods: Option<IpNet>,
     /// The cluster IP of the Service `kubernetes`.
-    pub api: Option<Ipv4Addr>,
+    pub api: Option<IpAddr>,
 }
 
 /// Peers and ports of a rule.
@@ -73,10 +84,11 @@ impl Direction {
     }
 
     /// The packet's address fields for the selected pod and for its peer.
-    fn fields(self) -> (&'static str, &'static str) {
+    fn fields(self, family: Family) -> (String, String) {
+        let [source, destination] = ["saddr", "daddr"].map(|field| format!("{} {field}", keyword(family)));
         match self {
-            Self::Ingress => ("ip daddr", "ip saddr"),
-            Self::Egress => ("ip saddr", "ip daddr"),
+            Self::Ingress => (destination, source),
+            Self::Egress => (source, destination),
         }
     }
 
@@ -140,22 +152,28 @@ pub fn plan(
     namespaces: &[Arc<Namespace>],
     here: &LocalNode,
 ) -> Table {
-    let mut table = Table { name: TABLE, main: "ingress", base: base(), ..Table::default() };
-    table.declare(BLOCKED_SET, "set", "{ type ipv4_addr ; flags interval ; }");
-    table.declare(HAIRPIN_SET, "set", "{ type ipv4_addr . ipv4_addr ; }");
+    let mut table = Table {
+        family: here.family,
+        name: TABLE,
+        main: "ingress",
+        base: base(here.family),
+        ..Table::default()
+    };
+    table.declare(BLOCKED_SET, "set", "{ type ADDRESS ; flags interval ; }");
+    table.declare(HAIRPIN_SET, "set", "{ type ADDRESS . ADDRESS ; }");
     for direction in Direction::ALL {
-        table.declare(direction.map(), "map", "{ type ipv4_addr : verdict ; }");
+        table.declare(direction.map(), "map", "{ type ADDRESS : verdict ; }");
     }
     let cluster = Cluster::new(pods, namespaces, here.api);
     let (placed, coming): (Vec<&Pod>, Vec<&Pod>) =
-        on_node(pods, here).partition(|pod| pod.facts.address.is_some());
+        on_node(pods, here).partition(|pod| !pod.facts.addresses.is_empty());
     for direction in Direction::ALL {
         let policies: Vec<Policy<'_>> = policies
             .iter()
             .filter(|policy| direction.applies_to(policy))
             .map(|policy| Policy::new(policy))
             .collect();
-        for (address, pod) in owners(&placed) {
+        for (address, pod) in owners(&placed, here.family) {
             let selecting: Vec<&Policy<'_>> = policies.iter().filter(|policy| policy.selects(pod)).collect();
             let verdict = if selecting.is_empty() {
                 "accept".to_owned()
@@ -179,12 +197,12 @@ pub(crate) fn enforced_pods<'a>(
     policies: &[Arc<NetworkPolicy>],
     pods: &'a [Arc<Pod>],
     here: &LocalNode,
-) -> Vec<(&'a str, Option<Ipv4Addr>)> {
+) -> Vec<(&'a str, Option<IpAddr>)> {
     let policies: Vec<Policy<'_>> = policies.iter().map(|policy| Policy::new(policy)).collect();
     let is_selected = |pod: &Pod| policies.iter().any(|policy| policy.selects(pod));
     let pods: Vec<&'a Pod> = on_node(pods, here).collect();
     let free = pods.iter().filter(|pod| !is_selected(pod)).map(|pod| (*pod, None));
-    let ruled = owners(&pods).into_iter().filter(|(_, pod)| is_selected(pod));
+    let ruled = owners(&pods, here.family).into_iter().filter(|(_, pod)| is_selected(pod));
     let all = free.chain(ruled.map(|(address, pod)| (pod, Some(address))));
     all.filter_map(|(pod, address)| Some((pod.metadata.uid.as_deref()?, address))).collect()
 }
@@ -197,21 +215,22 @@ fn on_node<'a>(pods: &'a [Arc<Pod>], here: &LocalNode) -> impl Iterator<Item = &
 }
 
 /// Base chains. The priorities of the two forward chains differ, so that a packet has to pass both.
-fn base() -> Vec<String> {
+fn base(family: Family) -> Vec<String> {
+    let ip = keyword(family);
     let chain = |(name, direction, hook): (&'static str, Direction, &str)| {
-        let ((own, _), map) = (direction.fields(), direction.map());
+        let ((own, _), map) = (direction.fields(family), direction.map());
         // The node has addresses in its pod range, on the bridge and on the overlay.
         let loopback = hook.starts_with("input").then(|| "iif lo accept".to_owned());
+        let always = ["ct direction reply accept", "ct state related accept"].into_iter();
+        let always = always.chain(ON_THE_LINK.into_iter().filter(|_| family == Family::V6));
         let rules = [
-            "ct direction reply accept".to_owned(),
-            "ct state related accept".to_owned(),
-            format!("ip saddr . ip daddr @{HAIRPIN_SET} accept"),
+            format!("{ip} saddr . {ip} daddr @{HAIRPIN_SET} accept"),
             format!("{own} vmap @{map}"),
             format!("{own} @{BLOCKED_SET} drop"),
         ];
-        let rules = loopback.into_iter().chain(rules);
-        let hook = format!("add chain ip {TABLE} {name} {{ type filter hook {hook} ; }}");
-        std::iter::once(hook).chain(rules.map(move |rule| format!("add rule ip {TABLE} {name} {rule}")))
+        let rules = loopback.into_iter().chain(always.map(str::to_owned)).chain(rules);
+        let hook = format!("add chain {ip} {TABLE} {name} {{ type filter hook {hook} ; }}");
+        std::iter::once(hook).chain(rules.map(move |rule| format!("add rule {ip} {TABLE} {name} {rule}")))
     };
     let chains = [
         ("egress", Direction::Egress, "forward priority filter"),
@@ -223,21 +242,21 @@ fn base() -> Vec<String> {
 
 /// Pods by address. If two pods have the same address, the one that is not terminating wins: the other has
 /// released the address.
-fn owners<'a>(placed: &[&'a Pod]) -> BTreeMap<Ipv4Addr, &'a Pod> {
+fn owners<'a>(placed: &[&'a Pod], family: Family) -> BTreeMap<IpAddr, &'a Pod> {
     let mut sorted = placed.to_vec();
     sorted.sort_by_key(|pod| (!pod.facts.is_terminating, &pod.metadata.namespace, &pod.metadata.name));
-    sorted.into_iter().filter_map(|pod| Some((pod.facts.address?, pod))).collect()
+    sorted.into_iter().filter_map(|pod| Some((pod.address(family)?, pod))).collect()
 }
 
 /// Pods by namespace, without hostNetwork pods and terminated pods.
 struct Cluster<'a> {
     pods: BTreeMap<&'a str, Vec<&'a Pod>>,
     namespaces: &'a [Arc<Namespace>],
-    api: Option<Ipv4Addr>,
+    api: Option<IpAddr>,
 }
 
 impl<'a> Cluster<'a> {
-    fn new(pods: &'a [Arc<Pod>], namespaces: &'a [Arc<Namespace>], api: Option<Ipv4Addr>) -> Self {
+    fn new(pods: &'a [Arc<Pod>], namespaces: &'a [Arc<Namespace>], api: Option<IpAddr>) -> Self {
         let mut by_namespace: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
         for pod in pods.iter().filter(|pod| pod.facts.has_own_address) {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -356,19 +375,20 @@ fn chain(table: &mut Table, cluster: &Cluster<'_>, direction: Direction, policy:
 /// Rules that accept connections to the Service `kubernetes` if an egress rule allows its address and port.
 /// All other matches see the endpoint, a master's port 6443, but charts often allow only port 443. The endpoint must
 /// still be outside the rule's exceptions.
-fn api_rules(api: Ipv4Addr, (peers, ports): Rule<'_>) -> BTreeSet<String> {
+fn api_rules(api: IpAddr, (peers, ports): Rule<'_>) -> BTreeSet<String> {
     if !ports::allow_tcp(ports, API_PORT) {
         return BTreeSet::new();
     }
+    let family = Family::of(api);
+    let ip = keyword(family);
     let accept =
-        format!("meta l4proto tcp ct original ip daddr {api} ct original proto-dst {API_PORT} accept");
+        format!("meta l4proto tcp ct original {ip} daddr {api} ct original proto-dst {API_PORT} accept");
     let of_block = |block: &IPBlock| {
-        let has_api =
-            |network: &String| network.parse::<Ipv4Net>().is_ok_and(|network| network.contains(&api));
+        let has_api = |network: &String| network.parse::<IpNet>().is_ok_and(|network| network.contains(&api));
         let is_allowed = has_api(&block.cidr)
             && has_valid_exceptions(block)
             && !block.except.iter().flatten().any(has_api);
-        let outside = exceptions(block).map(|except| format!("ip daddr != {except}"));
+        let outside = exceptions(block, family).map(|except| format!("{ip} daddr != {except}"));
         is_allowed.then(|| rule(&outside.unwrap_or_default(), &accept))
     };
     match peers {
@@ -389,20 +409,20 @@ fn port_matches(
     cluster: &Cluster<'_>,
     ports: Option<&[NetworkPolicyPort]>,
 ) -> Vec<String> {
-    let Some(ports) = ports::read(ports) else { return vec![String::new()] };
+    let Some(ports) = ports::read(ports, table.family) else { return vec![String::new()] };
     let named = ports.names.iter().map(|(name, protocol)| {
         let set = format!("port-{name}/{protocol}");
         if !table.sets.contains_key(set.as_str()) {
-            table.declare(set.clone(), "set", "{ type ipv4_addr . inet_proto . inet_service ; }");
+            table.declare(set.clone(), "set", "{ type ADDRESS . inet_proto . inet_service ; }");
             for pod in cluster.all() {
-                let Some(address) = pod.facts.address else { continue };
+                let Some(address) = pod.address(table.family) else { continue };
                 let same = |port: &&NamedPort| *port.0 == **name && port.1.eq_ignore_ascii_case(protocol);
                 for (.., number) in pod.facts.ports.iter().filter(same) {
                     table.put(&set, format!("{address} . {protocol} . {number}"), "");
                 }
             }
         }
-        format!("ip daddr . meta l4proto . th dport @{set}")
+        format!("{} daddr . meta l4proto . th dport @{set}", keyword(table.family))
     });
     let named: Vec<String> = named.collect();
     ports.numbers.into_iter().chain(named).collect()
@@ -416,9 +436,10 @@ fn peer_match(
     policy: &Policy<'_>,
     peer: &NetworkPolicyPeer,
 ) -> Option<String> {
-    let (_, field) = direction.fields();
+    let family = table.family;
+    let (_, field) = direction.fields(family);
     if let Some(block) = &peer.ip_block {
-        return block_match(field, block);
+        return block_match(&field, block, family);
     }
     let pods = compiled(peer.pod_selector.as_ref())?;
     let namespaces = match &peer.namespace_selector {
@@ -428,22 +449,22 @@ fn peer_match(
     let whence = namespaces.as_ref().map_or(policy.namespace.to_owned(), |all| format!("_{all}"));
     let set = format!("peers-{}", unique_name(&format!("{whence}/{pods}"), "peers-".len()));
     if !table.sets.contains_key(set.as_str()) {
-        table.declare(set.clone(), "set", "{ type ipv4_addr ; }");
+        table.declare(set.clone(), "set", "{ type ADDRESS ; }");
         let names = namespaces.map_or_else(|| vec![policy.namespace], |all| cluster.namespaces(&all));
         let within = names.into_iter().flat_map(|name| cluster.within(name));
         let selected = within.filter(|pod| pods.matches_by(|key| pod.label(key)));
-        for address in selected.filter_map(|pod| pod.facts.address) {
+        for address in selected.filter_map(|pod| pod.address(family)) {
             table.put(&set, address.to_string(), "");
         }
     }
     Some(format!("{field} @{set}"))
 }
 
-/// Match for an ipBlock. IPv6 blocks match nothing: pods have IPv4 addresses only.
-fn block_match(field: &str, block: &IPBlock) -> Option<String> {
-    let cidr: Ipv4Net = block.cidr.parse().ok().filter(|_| has_valid_exceptions(block))?;
+/// Match for an ipBlock. A block of the other family matches nothing.
+fn block_match(field: &str, block: &IPBlock, family: Family) -> Option<String> {
+    let cidr = family.network(&block.cidr).filter(|_| has_valid_exceptions(block))?;
     let within = format!("{field} {}", cidr.trunc());
-    match exceptions(block) {
+    match exceptions(block, family) {
         None => Some(within),
         Some(except) => Some(format!("{within} {field} != {except}")),
     }
@@ -452,11 +473,11 @@ fn block_match(field: &str, block: &IPBlock) -> Option<String> {
 /// The API accepts spellings that cannot be parsed here, such as `0010.0.0.0/8`. A block with such an exception
 /// allows nothing, because without the exception it would allow too much.
 fn has_valid_exceptions(block: &IPBlock) -> bool {
-    block.except.iter().flatten().all(|text| text.parse::<ipnet::IpNet>().is_ok())
+    block.except.iter().flatten().all(|text| text.parse::<IpNet>().is_ok())
 }
 
-fn exceptions(block: &IPBlock) -> Option<String> {
-    network_set(block.except.iter().flatten().filter_map(|text| text.parse().ok()))
+fn exceptions(block: &IPBlock, family: Family) -> Option<String> {
+    network_set(block.except.iter().flatten().filter_map(|text| family.network(text)))
 }
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 //! No other fields are kept in memory, because every node watches all pods of the cluster.
 
 use std::borrow::Cow;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use client::Change;
 use k8s_openapi::api::core::v1::Pod as Whole;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
+use meta::network::Family;
 use serde::Deserialize;
 
 /// A pod.
@@ -35,8 +36,8 @@ pub(crate) type NamedPort = (Box<str>, Box<str>, u16);
 pub(crate) struct PolicyFields {
     /// `spec.nodeName`.
     pub(crate) node: Option<Box<str>>,
-    /// The first IPv4 address.
-    pub(crate) address: Option<Ipv4Addr>,
+    /// At most one address of each family.
+    pub(crate) addresses: Box<[IpAddr]>,
     /// Named ports.
     pub(crate) ports: Box<[NamedPort]>,
     /// Whether the pod has, or will get, an address of its own: no hostNetwork, not terminated.
@@ -96,14 +97,17 @@ struct Ip {
 
 impl From<RawPod> for Pod {
     fn from(RawPod { metadata, spec, status }: RawPod) -> Self {
-        let ips = status.ips.into_iter().flatten().map(|one| one.ip).chain(status.ip);
+        let ips: Vec<String> = status.ips.into_iter().flatten().map(|one| one.ip).chain(status.ip).collect();
         let containers = spec.containers.into_iter().chain(spec.init_containers.into_iter().flatten());
         let ports = containers.flat_map(|c| c.ports.unwrap_or_default()).filter(|port| !port.name.is_empty());
         let protocol = |port: &mut Port| port.protocol.take().unwrap_or_else(|| "TCP".into());
         let finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let facts = PolicyFields {
             node: spec.node_name.filter(|name| !name.is_empty()),
-            address: ips.filter_map(|ip| ip.parse().ok()).next(),
+            addresses: Family::ALL
+                .iter()
+                .filter_map(|family| ips.iter().find_map(|ip| family.address(ip)))
+                .collect(),
             ports: ports
                 .map(|mut p| (std::mem::take(&mut p.name), protocol(&mut p), p.container_port))
                 .collect(),
@@ -117,6 +121,11 @@ impl From<RawPod> for Pod {
 }
 
 impl Pod {
+    /// The address of a family.
+    pub(crate) fn address(&self, family: Family) -> Option<IpAddr> {
+        self.facts.addresses.iter().copied().find(|address| Family::of(*address) == family)
+    }
+
     /// The value of a label.
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
         self.metadata.labels.as_ref()?.get(key).map(String::as_str)
@@ -170,7 +179,7 @@ mod tests {
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status});
             let pod: Pod = serde_json::from_value(pod).unwrap();
             assert!(pod.metadata.annotations.is_none() && pod.label("app") == Some("a"));
-            let address = pod.facts.address.map(|a| a.to_string());
+            let address = pod.address(Family::V4).map(|a| a.to_string());
             assert_eq!((address.as_deref(), pod.facts.has_own_address, pod.facts.ports.len()), expect);
         };
         let port = json!([{"ports": [{"name": "http", "containerPort": 80}, {"containerPort": 81}]}]);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::networking::v1::NetworkPolicyPort;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use meta::network::Family;
 
 /// The ports of a rule.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub(crate) struct Ports {
 }
 
 /// Parses the ports of a rule; `None` if the rule has none and allows all of them.
-pub(crate) fn read(ports: Option<&[NetworkPolicyPort]>) -> Option<Ports> {
+pub(crate) fn read(ports: Option<&[NetworkPolicyPort]>, family: Family) -> Option<Ports> {
     let ports = ports.filter(|ports| !ports.is_empty())?;
     let mut ranges: BTreeMap<String, Vec<(u16, u16)>> = BTreeMap::new();
     let mut names = BTreeSet::new();
@@ -45,8 +46,9 @@ pub(crate) fn read(ports: Option<&[NetworkPolicyPort]>) -> Option<Ports> {
         .flat_map(|(protocol, ranges)| merged(ranges).into_iter().map(move |range| written(&protocol, range)))
         .collect();
     // Avoid `meta l4proto`: in ranges, nft 1.0 adds a byte order conversion of this one-byte field, which
-    // Linux 7.3 rejects.
-    let numbers = (!all.is_empty()).then(|| format!("ip protocol . th dport {{ {} }}", all.join(", ")));
+    // Linux 7.3 rejects. So a packet with an extension header of IPv6 matches no numeric port.
+    let protocol = if family == Family::V4 { "ip protocol" } else { "ip6 nexthdr" };
+    let numbers = (!all.is_empty()).then(|| format!("{protocol} . th dport {{ {} }}", all.join(", ")));
     Some(Ports { numbers, names })
 }
 
@@ -92,7 +94,7 @@ mod tests {
     fn ports_become_one_match() {
         let check = |ports: Value, numbers: Option<&str>, names: &[(&str, &str)]| {
             let ports: Vec<NetworkPolicyPort> = serde_json::from_value(ports).unwrap();
-            let got = read(Some(&ports)).unwrap();
+            let got = read(Some(&ports), Family::V4).unwrap();
             let numbers = numbers.map(|text| format!("ip protocol . th dport {{ {text} }}"));
             let names = names.iter().map(|(name, protocol)| ((*name).into(), (*protocol).into())).collect();
             assert_eq!(got, Ports { numbers, names });
@@ -108,7 +110,7 @@ mod tests {
         // Invalid ports match nothing.
         check(json!([{"port": 90, "endPort": 80}, {"port": 70000}, {"port": 1, "protocol": "X"}]), None, &[]);
         check(json!([{"port": "a; b"}, {"port": "x".repeat(300)}]), None, &[]);
-        assert_eq!(read(None), None);
-        assert_eq!(read(Some(&[])), None);
+        assert_eq!(read(None, Family::V4), None);
+        assert_eq!(read(Some(&[]), Family::V4), None);
     }
 }

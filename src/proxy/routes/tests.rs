@@ -37,13 +37,18 @@ fn route(dst: &str, gateway: &str, dev: &str, protocol: &str) -> Value {
 /// Checks that the planned route changes equal `expect`, and returns the plan's warnings.
 #[track_caller]
 fn check(routes: &Routes, nodes: &[Arc<Node>], present: Value, expect: &[&str]) -> Vec<String> {
-    let plan = routes.plan(nodes, &serde_json::from_value::<Vec<KernelRoute>>(present).unwrap());
+    let (mut present, mut warnings) =
+        (serde_json::from_value::<Vec<KernelRoute>>(present).unwrap(), BTreeSet::new());
+    present.iter_mut().filter(|route| route.dst.contains(':')).for_each(|route| route.family = Family::V6);
+    let changes =
+        routes.plan(nodes, &peers(nodes, &routes.own, &routes.pods, &mut warnings), &present, &mut warnings);
     let written = |change: &Change| match change {
-        Change::Add(network, next_hop) => format!("{network} {next_hop:?}"),
-        Change::Remove(network) => format!("remove {network}"),
+        Change::Add((MAIN, network), next_hop) => format!("{network} {next_hop:?}"),
+        Change::Add((table, network), next_hop) => format!("{network} {next_hop:?} in {table}"),
+        Change::Remove((_, network)) => format!("remove {network}"),
     };
-    assert_eq!(plan.changes.iter().map(written).collect::<Vec<_>>(), expect);
-    plan.warnings.into_iter().collect()
+    assert_eq!(changes.iter().map(written).collect::<Vec<_>>(), expect);
+    warnings.into_iter().collect()
 }
 
 const TO_SERVICES: &str = "10.96.0.0/12 Dev(\"eth0\")";
@@ -94,4 +99,32 @@ fn a_node_cannot_take_the_routes_of_others() {
         check(&routes(), &[node("w9", "10.244.9.0/24", address), near()], present.clone(), &[TO_NEAR]);
     }
     check(&routes(), &[node("w2", "10.244.2.7/24", "10.90.0.22")], present, &[TO_NEAR]);
+}
+
+#[test]
+fn each_family_takes_the_way_that_it_has() {
+    let dual = |tunnel| {
+        let pods = ["10.244.0.0/16", "fd00:244::/56"].map(|range| range.parse().unwrap());
+        Routes::new("w1").to_pods(pods).through(tunnel, Path::new("key"), None)
+    };
+    let peer = |addresses: &[&str]| {
+        let addresses: Vec<Value> =
+            addresses.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
+        let node = json!({"metadata": {"name": "w2"}, "spec": {"podCIDRs": ["10.244.2.0/24", "fd00:244:0:2::/64"]},
+            "status": {"addresses": addresses}});
+        [Arc::new(serde_json::from_value(node).unwrap())]
+    };
+    let (both, links) =
+        (peer(&["10.90.0.22", "fd00:90::22"]), json!([link(), {"dst": "fd00:90::/64", "dev": "eth0"}]));
+    let tunneled = "fd00:244:0:2::/64 Overlay(10.90.0.22)";
+    check(&dual(Tunnel::Auto), &both, links.clone(), &[TO_NEAR, "fd00:244:0:2::/64 Via(fd00:90::22)"]);
+    check(&dual(Tunnel::Auto), &peer(&["10.90.0.22"]), links.clone(), &[TO_NEAR, tunneled]);
+    check(&dual(Tunnel::Vxlan), &both, links.clone(), &["10.244.2.0/24 Overlay(10.90.0.22)", tunneled]);
+    let encrypted = [
+        "10.90.0.22/32 Dev(\"trireme-wg\") in 213",
+        "fd00:90::22/128 Dev(\"trireme-wg\") in 213",
+        "10.244.0.0/16 Dev(\"trireme-wg\")",
+        "fd00:244::/56 Dev(\"trireme-wg\")",
+    ];
+    check(&dual(Tunnel::Wireguard), &both, links, &encrypted);
 }

@@ -30,7 +30,8 @@ fn table(policies: &[Value], pods: &[Value]) -> Table {
     };
     let policies: Vec<_> = policies.iter().cloned().map(read).collect();
     let pods: Vec<_> = pods.iter().cloned().map(read).collect();
-    let here = LocalNode { name: "w1".into(), pods: Some("10.244.1.0/24".parse().unwrap()), api: None };
+    let here =
+        LocalNode { name: "w1".into(), pods: Some("10.244.1.0/24".parse().unwrap()), ..LocalNode::default() };
     plan(&policies, &pods, &["shop", "ops"].map(namespace), &here)
 }
 
@@ -205,7 +206,7 @@ fn rules_for_the_address_and_port_of_the_api_service() {
     let check = |peers: Value, ports: Value, expect: Option<&str>| {
         let peers: Arc<Vec<NetworkPolicyPeer>> = read(peers);
         let ports: Arc<Vec<NetworkPolicyPort>> = read(ports);
-        let rules = api_rules(Ipv4Addr::new(10, 96, 0, 1), (peers.as_slice(), Some(ports.as_slice())));
+        let rules = api_rules([10, 96, 0, 1].into(), (peers.as_slice(), Some(ports.as_slice())));
         assert_eq!(rules.first().and_then(|rule| rule.split("meta").next()), expect, "{peers:?} {ports:?}");
     };
     let block = |cidr: &str, except: &[&str]| json!([{"ipBlock": {"cidr": cidr, "except": except}}]);

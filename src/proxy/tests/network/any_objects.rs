@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use meta::network::Family;
 use proxy::{KernelTable, LocalNode, NodeView, Options, Table, plan, plan_policies, validate};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -30,6 +31,8 @@ const NETWORKS: &[&str] = &[
     "255.255.255.255/32",
     "::/0",
     "2001:db8::/32",
+    "2001:db8::1/128",
+    "8000::/1",
     "::ffff:10.0.0.0/104",
 ];
 const PORTS: &[i32] = &[1, 2, 53, 80, 81, 255, 256, 30_000, 65_534, 65_535];
@@ -146,9 +149,11 @@ impl Random {
     }
 
     fn options(&mut self) -> Options {
+        let family = self.one(&Family::ALL);
         Options {
-            cluster_cidr: self.one(NETWORKS).parse().ok(),
-            node_port_networks: (0..3).filter_map(|_| self.one(NETWORKS).parse().ok()).collect(),
+            family,
+            cluster_cidr: family.network(self.one(NETWORKS)),
+            node_port_networks: (0..3).filter_map(|_| family.network(self.one(NETWORKS))).collect(),
             masquerade_all: self.flag(),
             masquerade_pods: self.flag(),
             prefer_same_node: self.flag(),
@@ -191,9 +196,11 @@ fn any_services_make_valid_rules() {
 #[test]
 fn any_policies_make_valid_rules() {
     check(|random| {
+        let family = random.one(&Family::ALL);
         [(); 2].map(|()| {
-            let (pods, api) = (random.one(NETWORKS).parse().ok(), "10.96.0.1".parse().ok());
-            let here = LocalNode { name: "node".into(), pods, api };
+            let api = ["10.96.0.1", "fd00::1"].iter().find_map(|api| family.address(api));
+            let pods = family.network(random.one(NETWORKS));
+            let here = LocalNode { family, name: "node".into(), pods, api };
             let policies = read((0..10).map(|index| random.policy(index)));
             let pods = read((0..10).map(|index| random.pod(index)));
             let namespaces = read((0..2).map(|_| json!({"metadata": {"name": random.namespace()}})));

@@ -6,6 +6,7 @@
 
 mod any_objects;
 mod handover;
+mod ipv6;
 mod policies;
 mod services;
 mod world;

@@ -28,6 +28,7 @@ fn rules(spec: Value, pods: &[Arc<Pod>]) -> Table {
         name: "node".into(),
         pods: Some("10.244.1.0/24".parse().unwrap()),
         api: "10.96.0.1".parse().ok(),
+        ..LocalNode::default()
     };
     plan_policies(&[policy], pods, &[namespace], &here)
 }

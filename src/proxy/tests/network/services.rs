@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::Arc;
 
+use meta::network::Family;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, connect, socket};
 use proxy::{
@@ -67,7 +68,7 @@ const B_TERMINATING: (&str, &str) = (B.0, "other terminating");
 
 /// Deletes the node's stale conntrack entries, and returns their number.
 fn clean_node(world: &World, frontends: &Frontends) -> usize {
-    world.inside("node", || clean(frontends, &[Ipv4Addr::new(10, 90, 0, 21)].into())).unwrap()
+    world.inside("node", || clean(Family::V4, frontends, &[[10, 90, 0, 21].into()].into())).unwrap()
 }
 
 fn nft(world: &World, commands: &str) {

@@ -37,6 +37,7 @@ impl World {
         for name in hosts {
             world.ip(&format!("netns add {}", world.name(name)));
             world.ip(&format!("-n {} link set lo up", world.name(name)));
+            world.inside(name, || std::fs::write("/proc/sys/net/ipv6/conf/default/accept_dad", "0").unwrap());
         }
         world
     }
@@ -119,10 +120,11 @@ impl World {
     /// A TCP server on a pod that answers `NAME CLIENT-ADDRESS`.
     pub(crate) fn serve_tcp(&self, host: &str, port: u16) {
         let name = host.to_owned();
-        let listener = self.inside(host, || TcpListener::bind(("0.0.0.0", port)).unwrap());
+        let listener = self.inside(host, || TcpListener::bind(("::", port)).unwrap());
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let client = stream.peer_addr().map(|a| a.ip().to_string()).unwrap_or_default();
+                let client =
+                    stream.peer_addr().map(|a| a.ip().to_canonical().to_string()).unwrap_or_default();
                 let _ = write!(stream, "{name} {client}");
             }
         });
@@ -130,7 +132,7 @@ impl World {
 
     pub(crate) fn serve_udp(&self, host: &str, port: u16) {
         let name = host.to_owned();
-        let socket = self.inside(host, || UdpSocket::bind(("0.0.0.0", port)).unwrap());
+        let socket = self.inside(host, || UdpSocket::bind(("::", port)).unwrap());
         std::thread::spawn(move || {
             let mut buffer = [0; 64];
             while let Ok((_, from)) = socket.recv_from(&mut buffer) {

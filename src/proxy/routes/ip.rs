@@ -1,0 +1,123 @@
+//! Reads and changes the kernel's routes and interfaces with iproute2, in the network namespace of the calling thread.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use meta::network::Family;
+use serde::Deserialize;
+use tokio::process::Command;
+
+use crate::{Error, exec};
+
+/// Marks our routes in the kernel (see rt_protos; numbers above 200 are free).
+pub(super) const PROTOCOL: &str = "213";
+/// The routing table of the host.
+pub(super) const MAIN: &str = "main";
+/// Interfaces that lead to containers or into tunnels, never to a subnet with other hosts.
+const INNER_INTERFACE_PREFIXES: [&str; 6] = ["lo", "cni", "veth", "docker", "br-", "trireme-"];
+
+/// An existing route in the kernel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(super) struct KernelRoute {
+    #[serde(skip)]
+    pub(super) family: Family,
+    pub(super) dst: String,
+    gateway: Option<IpAddr>,
+    /// A gateway of the other family.
+    via: Option<Via>,
+    pub(super) dev: Option<String>,
+    protocol: Option<String>,
+    scope: Option<String>,
+    table: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+struct Via {
+    host: IpAddr,
+}
+
+impl KernelRoute {
+    pub(super) fn network(&self) -> Option<IpNet> {
+        match self.dst.as_str() {
+            "default" => Some(self.family.everything()),
+            text => text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from)),
+        }
+    }
+
+    pub(super) fn gateway(&self) -> Option<IpAddr> {
+        self.gateway.or(self.via.as_ref().map(|via| via.host))
+    }
+
+    pub(super) fn table(&self) -> &str {
+        self.table.as_deref().unwrap_or(MAIN)
+    }
+
+    /// Whether the route is for a directly connected subnet with other hosts. Routes of IPv6 have no scope.
+    pub(super) fn is_direct(&self) -> bool {
+        let inner = |dev: &String| INNER_INTERFACE_PREFIXES.iter().any(|prefix| dev.starts_with(prefix));
+        self.gateway().is_none()
+            && (self.family == Family::V6 || self.scope.as_deref() == Some("link"))
+            && self.table() == MAIN
+            && !self.is_ours()
+            && self.dev.as_ref().is_some_and(|dev| !inner(dev))
+    }
+
+    pub(super) fn is_ours(&self) -> bool {
+        self.protocol.as_deref() == Some(PROTOCOL)
+    }
+}
+
+/// Whether an address is in a directly connected subnet.
+pub(super) fn is_on_link(address: IpAddr, present: &[KernelRoute]) -> bool {
+    present.iter().any(|route| route.is_direct() && route.network().is_some_and(|n| n.contains(&address)))
+}
+
+/// The option of `ip` that selects a family.
+pub(super) fn option(family: Family) -> &'static str {
+    if family == Family::V4 { "-4" } else { "-6" }
+}
+
+/// The routes of a family, in all tables.
+pub(super) async fn routes(family: Family) -> Result<Vec<KernelRoute>, Error> {
+    let text = ip(&[option(family), "-j", "route", "show", "table", "all"]).await?;
+    let all: Vec<KernelRoute> = serde_json::from_str(if text.trim().is_empty() { "[]" } else { &text })
+        .map_err(|e| Error::Refused { message: format!("cannot parse the output of ip route show: {e}") })?;
+    Ok(all.into_iter().map(|route| KernelRoute { family, ..route }).collect())
+}
+
+pub(super) fn exists(device: &str) -> bool {
+    nix::net::if_::if_nametoindex(device).is_ok()
+}
+
+/// Removes an interface, if it exists, and the routes over it.
+pub(super) async fn remove(device: &str) -> Result<(), Error> {
+    if exists(device) {
+        ip(&["link", "delete", device]).await?;
+    }
+    Ok(())
+}
+
+/// Gives a tunnel the first address of this node's pod CIDR, so that replies to the node's own traffic return through it.
+pub(super) async fn address_tunnel(device: &str, own: IpNet) -> Result<(), Error> {
+    let at_once: &[&str] = if Family::of(own) == Family::V6 { &["nodad", "noprefixroute"] } else { &[] };
+    ip(&[&["address", "replace", &own.network().to_string(), "dev", device], at_once].concat())
+        .await
+        .map(drop)
+}
+
+pub(super) async fn ip(arguments: &[&str]) -> Result<String, Error> {
+    run("ip", arguments).await
+}
+
+/// Runs one of iproute2's programs.
+pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Error> {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    exec::run(command, "iproute2", "").await.map_err(|error| match error {
+        Error::Refused { message } => {
+            Error::Refused { message: format!("{program} {}: {message}", arguments.join(" ")) }
+        }
+        other => other,
+    })
+}

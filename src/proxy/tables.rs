@@ -1,0 +1,51 @@
+//! The tables of one name, one for each IP family of the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Recorder;
+use meta::network::Family;
+
+use crate::Error;
+use crate::nft::{Applied, KernelTable};
+use crate::quarantine::{Quarantine, Source};
+use crate::table::Table;
+
+/// Time between two checks that the tables are still in the kernel.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+pub(crate) struct Tables(Vec<(Family, KernelTable, Quarantine)>);
+
+impl Tables {
+    pub(crate) fn new(families: &[Family], recorder: &Recorder) -> Self {
+        let of = |family: &Family| (*family, KernelTable::default(), Quarantine::new(recorder.clone()));
+        Self(families.iter().map(of).collect())
+    }
+
+    /// Applies each family's table as [`Quarantine::apply`] does, even if another has failed. Returns the most that was
+    /// applied of any, and each family's extra value.
+    pub(crate) async fn apply<K: Source, T>(
+        &mut self,
+        objects: &[Arc<K>],
+        plan: impl Fn(Family, &[Arc<K>]) -> (Table, T),
+    ) -> Result<(Applied, Vec<(Family, T)>), Error> {
+        let (mut most, mut values) = (Applied::Nothing, Vec::new());
+        for (family, kernel, quarantine) in &mut self.0 {
+            let outcome = quarantine.apply(kernel, objects.to_vec(), |some| plan(*family, some)).await;
+            values.push(outcome.map(|(applied, value)| {
+                most = most.max(applied);
+                (*family, value)
+            }));
+        }
+        Ok((most, values.into_iter().collect::<Result<_, _>>()?))
+    }
+
+    /// Waits until [`KernelTable::check`] fails for a table.
+    pub(crate) async fn wait_until_lost(&mut self) {
+        while self.0.iter_mut().map(|(_, kernel, _)| kernel.check()).filter(|is_intact| !is_intact).count()
+            == 0
+        {
+            tokio::time::sleep(CHECK_PERIOD).await;
+        }
+    }
+}
