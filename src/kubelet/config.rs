@@ -133,6 +133,10 @@ pub struct Config {
     pub unsafe_sysctls: Vec<String>,
     /// Whether the OOM killer may kill a single process instead of the whole container.
     pub single_process_oom_kill: bool,
+    /// The addresses at which other networks reach the node.
+    pub external_ips: Vec<IpAddr>,
+    /// Whether a cloud controller manager initializes the Node, and sets its addresses.
+    pub has_cloud_provider: bool,
     /// The node's ID at its cloud provider.
     pub provider_id: Option<String>,
     /// The OOM score adjustment of the kubelet's process.
@@ -338,6 +342,8 @@ impl Config {
         Ok(Self {
             node: node_name(&flags)?,
             ips: flags.node_ip.clone(),
+            external_ips: flags.node_external_ip.clone(),
+            has_cloud_provider: flags.cloud_provider.as_deref() == Some("external"),
             labels: labels(&flags)?,
             taints: taints(&flags, &file)?,
             fields: file.set_fields(),

@@ -29,6 +29,15 @@ pub struct Host {
     pub runtime: String,
 }
 
+impl Host {
+    /// A sandbox's addresses with that of the node's primary family first. Runtimes put IPv4 first.
+    pub(crate) fn ordered(&self, mut ips: Vec<String>) -> Vec<String> {
+        let is_ipv6 = self.ips.first().is_some_and(|ip| ip.contains(':'));
+        ips.sort_by_key(|ip| ip.contains(':') != is_ipv6);
+        ips
+    }
+}
+
 /// Shared state of a kubelet; used in an `Arc`.
 pub struct Context {
     /// The validated configuration.

@@ -33,6 +33,8 @@ use serve::health::{self, Checks};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use meta::network::bracketed;
+
 use crate::{Error, context::Context, error::Result, manager::Manager, node::certificates};
 
 use app::{App, Shared, text};
@@ -104,7 +106,7 @@ async fn https(
         return Ok(());
     }
     let config = &context.config;
-    let address = format!("{}:{}", config.server.address, config.server.port);
+    let address = format!("{}:{}", bracketed(&config.server.address), config.server.port);
     let file = certificates::serving_file(config);
     let (cert, key) = config.server.tls.clone().unwrap_or((file.clone(), file));
     let mut tls = serve::ServerTls::new(cert, key);

@@ -27,6 +27,13 @@ pub struct Flags {
     /// Comma-separated IP addresses of the node.
     #[arg(long, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
+    /// Trireme only: comma-separated addresses at which other networks reach the node. They become its ExternalIPs.
+    #[arg(long, value_delimiter = ',')]
+    pub node_external_ip: Vec<IpAddr>,
+    /// With `external`, the Node is tainted until a cloud controller manager has initialized it, and that controller
+    /// sets its addresses.
+    #[arg(long, value_parser = ["", "external"])]
+    pub cloud_provider: Option<String>,
     /// The CRI endpoint of the container runtime, as unix:///path.
     #[arg(long)]
     pub container_runtime_endpoint: Option<String>,

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
         ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
-        NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus,
+        NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus, Taint,
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
@@ -37,6 +37,12 @@ const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The Ready message of a node that has just registered.
 const STARTING_MESSAGE: &str = "container runtime status check may not have completed yet";
 
+/// The annotation without which the controller manager attaches no volumes to the node.
+const ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// The annotation and the taint of a Node that a cloud's controller initializes.
+const PROVIDED_ADDRESSES: &str = "alpha.kubernetes.io/provided-node-ip";
+const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
+
 /// The parts of the status that come from the container runtime.
 #[derive(Clone, Default)]
 struct Inventory {
@@ -60,16 +66,39 @@ pub(crate) fn labels(context: &Context) -> BTreeMap<String, String> {
     labels
 }
 
-/// The annotation without which the controller manager attaches no volumes to the node.
-fn annotations() -> BTreeMap<String, String> {
-    [("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned())].into()
+fn annotations(context: &Context) -> BTreeMap<String, String> {
+    let attach = (ATTACHES, "true".to_owned());
+    let provided =
+        context.config.has_cloud_provider.then(|| (PROVIDED_ADDRESSES, context.host.ips.join(",")));
+    [attach].into_iter().chain(provided).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-fn addresses(context: &Context) -> Vec<NodeAddress> {
-    let ips =
-        context.host.ips.iter().map(|ip| NodeAddress { type_: "InternalIP".into(), address: ip.clone() });
-    let host = NodeAddress { type_: "Hostname".into(), address: context.config.node.clone() };
-    ips.chain([host]).collect()
+fn taints(context: &Context) -> Vec<Taint> {
+    let uninitialized = || Taint {
+        key: UNINITIALIZED.into(),
+        value: Some("true".into()),
+        effect: "NoSchedule".into(),
+        time_added: None,
+    };
+    context
+        .config
+        .taints
+        .iter()
+        .cloned()
+        .chain(context.config.has_cloud_provider.then(uninitialized))
+        .collect()
+}
+
+/// The node's addresses. With a cloud provider, they are only a start: any that the Node has stay.
+fn addresses(context: &Context, old: Option<&NodeStatus>) -> Vec<NodeAddress> {
+    let known = old.and_then(|old| old.addresses.as_ref()).filter(|known| !known.is_empty());
+    if let Some(known) = known.filter(|_| context.config.has_cloud_provider) {
+        return known.clone();
+    }
+    let internal = context.host.ips.iter().map(|ip| ("InternalIP", ip.clone()));
+    let external = context.config.external_ips.iter().map(|ip| ("ExternalIP", ip.to_string()));
+    let all = internal.chain(external).chain([("Hostname", context.config.node.clone())]);
+    all.map(|(kind, address)| NodeAddress { type_: kind.into(), address }).collect()
 }
 
 /// Creates the Node, or updates the labels of an existing one. `deleted` is the Node that it replaces, if known.
@@ -84,7 +113,7 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Op
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
-            taints: (!context.config.taints.is_empty()).then(|| context.config.taints.clone()),
+            taints: Some(taints(context)).filter(|taints| !taints.is_empty()),
             provider_id: context.config.provider_id.clone(),
             ..NodeSpec::default()
         }),
@@ -99,25 +128,26 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Op
     if let Some(deleted) = deleted {
         deletion::inherit(&mut node, deleted);
     }
-    create_or_relabel(&Api::all(kube.clone()), node, &labels(context)).await
+    create_or_relabel(&Api::all(kube.clone()), node, &labels(context), &annotations(context)).await
 }
 
 async fn create_or_relabel(
     api: &Api<Node>,
     mut node: Node,
     labels: &BTreeMap<String, String>,
+    annotations: &BTreeMap<String, String>,
 ) -> Result<Node> {
-    node.annotations_mut().extend(annotations());
+    node.annotations_mut().extend(annotations.clone());
     let name = &node.name_any();
     match api.create(&PostParams::default(), &node).await {
         Ok(node) => {
             tracing::info!(node = name, "registered");
             Ok(node)
         }
-        Err(error) if has_status_code(&error, 409) => relabel(api, name, labels).await,
+        Err(error) if has_status_code(&error, 409) => relabel(api, name, labels, annotations).await,
         // Admission may reject a label before the API server checks whether the Node exists.
         Err(error) if has_status_code(&error, 403) && api.get(name).await.is_ok() => {
-            relabel(api, name, labels).await
+            relabel(api, name, labels, annotations).await
         }
         Err(error) => Err(Error::api(format!("register node {name}"))(error)),
     }
@@ -125,9 +155,14 @@ async fn create_or_relabel(
 
 /// Updates the labels and annotations of the existing Node. A rejected label must not take a working node out of
 /// service.
-async fn relabel(api: &Api<Node>, name: &str, labels: &BTreeMap<String, String>) -> Result<Node> {
+async fn relabel(
+    api: &Api<Node>,
+    name: &str,
+    labels: &BTreeMap<String, String>,
+    annotations: &BTreeMap<String, String>,
+) -> Result<Node> {
     let params = PatchParams::default();
-    let patch = json!({"metadata": {"labels": labels, "annotations": annotations()}});
+    let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
     let failed = Error::api(format!("update the labels of node {name}"));
     match api.patch(name, &params, &Patch::Strategic(&patch)).await {
         Err(error) if has_status_code(&error, 403) || has_status_code(&error, 422) => {
@@ -135,7 +170,7 @@ async fn relabel(api: &Api<Node>, name: &str, labels: &BTreeMap<String, String>)
                 error = failed(error).chain(),
                 "the node's labels were rejected: correct --node-labels"
             );
-            let patch = Patch::Strategic(json!({"metadata": {"annotations": annotations()}}));
+            let patch = Patch::Strategic(json!({"metadata": {"annotations": annotations}}));
             match api.patch(name, &params, &patch).await {
                 Ok(node) => Ok(node),
                 Err(_) => api.get(name).await.map_err(Error::api("get this node")),
@@ -208,7 +243,7 @@ fn status(
     let devices = context.devices.plugins.counts();
     let allocatable = resources::with_devices(&context.allocatable, &devices, |count| count.allocatable);
     NodeStatus {
-        addresses: Some(addresses(context)),
+        addresses: Some(addresses(context, old)),
         allocatable: Some(resources::allocatable(&allocatable, old)),
         capacity: Some(resources::with_devices(&context.capacity, &devices, |count| count.capacity)),
         conditions: Some(conditions.collect()),
@@ -286,6 +321,12 @@ async fn send(api: &Api<Node>, name: &str, old: Option<&NodeStatus>, new: &NodeS
     let mut value = serde_json::to_value(new).unwrap_or(Value::Null);
     if let Some(old) = old {
         resources::remove(&mut value, old, new);
+    }
+    // A cloud's controller may have changed the addresses since `old`.
+    if let Some(fields) =
+        value.as_object_mut().filter(|_| old.is_some_and(|old| old.addresses == new.addresses))
+    {
+        fields.remove("addresses");
     }
     // Addresses merge by type, so the list is replaced to allow several of one type and to remove old ones.
     if let Some(addresses) = value.get_mut("addresses").and_then(Value::as_array_mut) {
@@ -397,7 +438,11 @@ mod tests {
         server.spawn(async move { axum::serve(listener, routes).await });
         let api = Api::all(client::Client::new(config, "kubelet").unwrap().kube());
         let node = serde_json::from_value(json!({"metadata": {"name": "n", "labels": {"a": "b"}}})).unwrap();
-        create_or_relabel(&api, node, &[("a".into(), "b".into())].into()).await.unwrap().metadata
+        let labels = [("a".into(), "b".into())].into();
+        create_or_relabel(&api, node, &labels, &[(ATTACHES.into(), "true".into())].into())
+            .await
+            .unwrap()
+            .metadata
     }
 
     #[tokio::test]

@@ -292,7 +292,8 @@ impl Driver {
     fn ips(&self) -> Vec<String> {
         let own = self.state.view.sandbox().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
         let host_network = spec(&self.state.pod).host_network == Some(true);
-        if host_network { self.shared.context.host.ips.clone() } else { own }
+        let host = &self.shared.context.host;
+        if host_network { host.ips.clone() } else { host.ordered(own) }
     }
 
     /// Brings the probes, the snapshot and the API status in line with the state.

@@ -86,7 +86,7 @@ fn time(time: Timestamp) -> Time {
 
 fn ips(state: &State, spec: &PodSpec, host: &Host) -> Vec<PodIP> {
     let of_sandbox = || state.view.sandbox().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-    let own = if spec.host_network == Some(true) { host.ips.clone() } else { of_sandbox() };
+    let own = if spec.host_network == Some(true) { host.ips.clone() } else { host.ordered(of_sandbox()) };
     // Containers that outlive their sandbox keep its address.
     if own.is_empty() && (state.termination.is_some() || !state.seen || state.view.alive().next().is_some()) {
         return state.pod.status.as_ref().and_then(|status| status.pod_ips.clone()).unwrap_or_default();

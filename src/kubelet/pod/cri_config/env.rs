@@ -263,7 +263,9 @@ fn variables_of_service(name: &str, service: &Service) -> Variables {
         let title = port.name.as_deref().unwrap_or_default().to_uppercase().replace('-', "_");
         out.push((format!("{prefix}_SERVICE_PORT_{title}"), port.port.to_string()));
     }
-    let url = |protocol: &str, port: i32| format!("{}://{address}:{port}", protocol.to_lowercase());
+    let url = |protocol: &str, port: i32| {
+        format!("{}://{}:{port}", protocol.to_lowercase(), meta::network::bracketed(&address))
+    };
     let protocol =
         |port: &k8s_openapi::api::core::v1::ServicePort| port.protocol.clone().unwrap_or("TCP".into());
     out.push((format!("{prefix}_PORT"), url(&protocol(first), first.port)));

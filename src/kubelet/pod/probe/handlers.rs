@@ -323,7 +323,7 @@ const SERVING_STATUS: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE
 
 /// Calls the gRPC health checking protocol.
 pub async fn grpc(address: &str, port: u16, service: &str, limit: Duration) -> Outcome {
-    let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+    let host = meta::network::bracketed(address);
     let within = format!("within {limit:?}");
     let connect = async {
         let endpoint = Endpoint::from_shared(format!("http://{host}:{port}"))?;
