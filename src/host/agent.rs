@@ -72,7 +72,7 @@ async fn mark_config_good(unit: &str) {
     warn_once(LastKnownGood::confirm(unit), &mut String::new());
 }
 
-async fn firewall_loop(pods: ipnet::Ipv4Net) {
+async fn firewall_loop(pods: meta::network::Ranges) {
     let mut last_error = String::new();
     loop {
         // On another thread: iptables may wait for its lock, and the other loops share this task.

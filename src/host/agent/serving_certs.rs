@@ -100,8 +100,11 @@ impl Approver {
         let of_masters = cluster.masters.iter().flat_map(|one| [one.name.clone(), one.address.to_string()]);
         let mut known = of_masters.chain(self.api_names.iter().chain(&settings.tls_san).cloned());
         let is_service = match name.parse::<IpAddr>() {
-            Ok(IpAddr::V4(address)) => settings.service_network.contains(&address) || address.is_loopback(),
-            Ok(IpAddr::V6(address)) => address.is_loopback() || address.to_ipv4_mapped().is_some(),
+            Ok(address) => {
+                settings.service_network.contains(address)
+                    || address.is_loopback()
+                    || address != address.to_canonical()
+            }
             Err(_) => name.split('.').any(|label| label == "svc"),
         };
         is_service || known.any(|one| one.eq_ignore_ascii_case(name))

@@ -5,11 +5,12 @@
 //! connection must arrive here: from the master, the address might route to another host.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
 use kube::Client;
+use meta::network::Family;
 use tokio::{net::TcpListener, time::timeout};
 
 use crate::{Error, Result, config::components::Role, steps::StepProgress};
@@ -32,7 +33,7 @@ pub(crate) async fn check(
     };
     let listener = match TcpListener::bind((address, port)).await {
         // The address may not be local: NAT may translate it to one of this host's addresses.
-        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await,
+        Err(_) => TcpListener::bind((Family::of(address).unspecified(), port)).await,
         bound => bound,
     };
     let listener = listener.map_err(Error::api(format!("listen on port {port}")))?;

@@ -72,7 +72,7 @@ pub(crate) fn pki_host(setup: &Setup, endpoint: &str, options: &Options) -> admi
         addresses: vec![host.address],
         endpoint: endpoint.to_owned(),
         sans: host_of(endpoint).into_iter().chain(names.map(|name| name.to_ascii_lowercase())).collect(),
-        service_address: settings.api_address().into(),
+        service_address: settings.api_address(),
         domain: settings.cluster_domain.clone(),
         renew: false,
     }

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use meta::network::{Family, bracketed};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -89,7 +90,12 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
         .as_deref()
         .map(|given| endpoint(Some(given), Ipv4Addr::UNSPECIFIED.into()))
         .transpose()?;
-    let host = request.host(Role::Master, address::choose(options.address, toward.as_deref())?)?;
+    let family = Family::of(options.new_cluster_settings().service_network.primary());
+    let own = match address::choose(options.address, toward.as_deref())? {
+        own if options.address.is_none() && Family::of(own) != family => address::default_address(family)?,
+        own => own,
+    };
+    let host = request.host(Role::Master, own)?;
     let endpoint = endpoint(options.endpoint.as_deref(), host.address)?;
     let masters = vec![Master { name: host.name.clone(), address: host.address }];
     let token = admin::Token::random().id().to_owned();
@@ -120,7 +126,7 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
         Some(_) => virtual_ip(&endpoint),
         None => Ok(None),
     })?;
-    steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
     job.begin()?;
     request.save()?;
     steps.step("certificates and kubeconfigs", |_| {
@@ -187,7 +193,7 @@ pub(crate) fn bootstrap_cluster(
 
 /// The URL of the API endpoint: the given `HOST[:PORT]`, or else `address`.
 pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
-    let plain = given.map(|text| text.trim_start_matches("https://").trim_end_matches('/').to_owned());
+    let plain = given.map(|text| bracketed(text.trim_start_matches("https://").trim_end_matches('/')));
     let text = plain.unwrap_or_else(|| std::net::SocketAddr::new(address, API_PORT).to_string());
     let wrong = || Error::Refused(format!("{text:?} is not HOST or HOST:PORT, such as k8s.example.com:6443"));
     let uri: http::Uri = format!("https://{text}").parse().map_err(|_| wrong())?;
@@ -201,7 +207,10 @@ pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
 fn addons(settings: &Settings, has_resolver: bool) -> Vec<String> {
     let usual = Settings::default();
     let address = |settings: &Settings| format!("clusterIP: {}", settings.dns_address());
-    let domain = |settings: &Settings| format!("--domain={}", settings.cluster_domain);
+    let domain = |settings: &Settings| {
+        let bind = if settings.dns_address().is_ipv6() { "\", \"--bind-address=::" } else { "" };
+        format!("--domain={}{bind}", settings.cluster_domain)
+    };
     let dns = DNS_MANIFEST
         .replace(&address(&usual), &address(settings))
         .replace(&domain(&usual), &domain(settings));

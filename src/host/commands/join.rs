@@ -183,7 +183,7 @@ fn prepare_worker(
     }
     let endpoint = if is_unbalanced { balancer::LOCAL_URL } else { &info.endpoint };
     setup.cluster.masters = unnamed_masters(&info.masters);
-    steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
     job.begin()?;
     request.save()?;
     let config = &setup.host.paths.config;

@@ -49,7 +49,7 @@ pub(crate) fn prepare(
     let endpoint = if known.is_empty() { endpoint } else { url(address, API_PORT) };
     ca_transfer::check_same_cluster("the token", authorities, &pki)?;
     leftovers::check_keys_for_join(&pki, authorities)?;
-    steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
     job.begin()?;
     steps.step("certificates and kubeconfigs", |_| {
         for (file, text) in authorities {

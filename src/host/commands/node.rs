@@ -57,7 +57,7 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
             preflight::changes(&setup, consent, progress)
         })?;
         request.save()?;
-        steps.step("kernel modules and settings", |_| kernel::prepare())?;
+        steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
         prepare(&setup, &request.options, steps)?;
     } else if !setup.host.paths.kubelet.join("config.yaml").exists() {
         disks::check(&setup.host.paths.kubelet)?;

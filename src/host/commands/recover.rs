@@ -80,7 +80,7 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     setup.cluster.masters = vec![Master { name: setup.host.name.clone(), address: setup.host.address }];
     setup.cluster.virtual_address = virtual_ip;
     membership::forget_removal()?;
-    steps.step("start", |_| kernel::prepare().and_then(|()| setup.start()))?;
+    steps.step("start", |_| kernel::prepare(&setup.cluster.settings).and_then(|()| setup.start()))?;
     let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
     let aside = aside.finish()?.unwrap_or_default();
     Recovering::finish()?;

@@ -371,7 +371,7 @@ impl Takeover<'_> {
         };
         steps.step("the store", |_| import(snapshot, setup))?;
         steps.step("stop etcd", |progress| handle.block_on(static_pods::stop(ETCD, progress)))?;
-        steps.step("kernel modules and settings", |_| kernel::prepare())?;
+        steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
         steps.step("certificates and kubeconfigs", |_| {
             let pki = setup.host.paths.config.join("pki");
             // A file with this name would turn on encryption, even if the old API server did not use it.

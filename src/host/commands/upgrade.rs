@@ -15,6 +15,7 @@ use kube::{
     Api,
     api::{Patch, PatchParams},
 };
+use meta::network::Family;
 use serde_json::json;
 use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
@@ -143,7 +144,7 @@ async fn set_rollback(client: kube::Client, version: Option<&str>) -> Result<()>
 
 /// Fails if the package is too old for a feature that the cluster uses.
 fn check_features(package: &Package, setup: &Setup, has_master_node: bool) -> Result<()> {
-    match unknown_to_format_1(setup, has_master_node).filter(|_| package.is_format_1) {
+    match unknown_to_format(package.format, setup, has_master_node) {
         Some(what) => Err(Error::Refused(format!(
             "{} cannot run this cluster, and nothing was changed: that release does not support {what}",
             package.file.display()
@@ -186,9 +187,9 @@ async fn cluster_version(setup: &Setup) -> String {
     answer.unwrap_or_else(|| KUBERNETES.to_owned())
 }
 
-/// Names a feature that this cluster uses and that a downgrade would silently drop, if the package is too old
-/// to have the control field `Host-Format`.
-fn unknown_to_format_1(setup: &Setup, has_master_node: bool) -> Option<&'static str> {
+/// Names a feature that this cluster uses and that a downgrade would silently drop, if the package has this
+/// `Host-Format`.
+fn unknown_to_format(format: u8, setup: &Setup, has_master_node: bool) -> Option<&'static str> {
     let (settings, usual) = (&setup.cluster.settings, Settings::default());
     let networks = |of: &Settings| (of.pod_network, of.service_network, of.cluster_domain.clone());
     let used = [
@@ -201,7 +202,12 @@ fn unknown_to_format_1(setup: &Setup, has_master_node: bool) -> Option<&'static 
         (!settings.tls_san.is_empty(), "additional names in the API's certificate"),
         (setup.host.runtime != Runtime::Containerd, "other container runtimes"),
     ];
-    used.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
+    let since_3 = [
+        (settings.pod_network.of(Family::V6).is_some(), "IPv6"),
+        (!settings.pod_tunnel.is_auto(), "pod-tunnel"),
+    ];
+    let used = used.into_iter().filter(|_| format < 2).chain(since_3.into_iter().filter(|_| format < 3));
+    used.filter(|(is_used, _)| *is_used).map(|(_, what)| what).next()
 }
 
 /// Restarts cluster DNS so that it uses the nodes' new image, unless the cluster has another DNS.
@@ -239,9 +245,11 @@ mod tests {
     fn downgrade_is_possible_unless_new_features_are_used() {
         let mut setup = Setup::example(Role::Master);
         setup.cluster.settings = Settings::of_new_cluster();
-        assert_eq!(unknown_to_format_1(&setup, false), None);
-        assert_eq!(unknown_to_format_1(&setup, true), Some("masters that are Nodes"));
+        assert_eq!(unknown_to_format(1, &setup, false), None);
+        assert_eq!(unknown_to_format(1, &setup, true), Some("masters that are Nodes"));
         setup.cluster.settings.cluster_domain = "example.test".into();
-        assert!(unknown_to_format_1(&setup, false).is_some_and(|what| what.contains("domain")));
+        assert!(unknown_to_format(1, &setup, false).is_some_and(|what| what.contains("domain")));
+        setup.cluster.settings.pod_network = "10.244.0.0/16,fd00::/56".parse().unwrap();
+        assert_eq!([2, 3].map(|format| unknown_to_format(format, &setup, true)), [Some("IPv6"), None]);
     }
 }

@@ -11,8 +11,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::settings::{Failover, NetworkPlugin, Settings},
-    machine::runtime::{Runtime, devices},
+    config::settings::{Failover, NetworkPlugin, Settings, Tunnel},
+    machine::{
+        address,
+        runtime::{Runtime, devices},
+    },
 };
 
 /// The port of the API on every master.
@@ -181,6 +184,11 @@ fn flags(pairs: &[(&str, String)]) -> Vec<String> {
     pairs.iter().map(|(name, value)| format!("--{name}={value}")).collect()
 }
 
+/// The flag that makes a server listen on IPv6 too, if that is the family of the host's address.
+fn wildcard(flag: &str, host: &Host) -> Option<String> {
+    host.address.is_ipv6().then(|| format!("--{flag}=::"))
+}
+
 fn text(path: &Path) -> String {
     path.display().to_string()
 }
@@ -298,6 +306,8 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
     if cluster.virtual_address.is_some() {
         // HAProxy listens on the same port at the virtual IP.
         words.extend(flags(&[("bind-address", host.address.to_string())]));
+    } else {
+        words.extend(wildcard("bind-address", host));
     }
     if let Some(Failover { toleration, .. }) = failover(cluster) {
         words.extend(flags(&[
@@ -325,6 +335,7 @@ fn leader_election_flags(cluster: &Cluster, host: &Host, kubeconfig: &str) -> Ve
         ("authorization-kubeconfig", host.config(kubeconfig)),
         ("leader-elect", "true".into()),
     ]);
+    words.extend(wildcard("bind-address", host));
     if cluster.short_timers {
         words.extend(flags(&[
             ("leader-elect-lease-duration", "2s".into()),
@@ -389,12 +400,13 @@ fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("config", text(&paths.kubelet.join("config.yaml"))),
         ("container-runtime-endpoint", format!("unix://{}", paths.runtime.display())),
         ("hostname-override", host.name.clone()),
-        ("node-ip", host.address.to_string()),
+        ("node-ip", node_addresses(cluster, host)),
         ("root-dir", text(&paths.kubelet)),
         ("cert-dir", text(&paths.kubelet.join("pki"))),
         ("cni-conf-dir", if is_our_network { text(&paths.cni) } else { String::new() }),
         ("cni-data-dir", text(&paths.cni_data)),
     ]);
+    words.extend(wildcard("address", host));
     if let Some(SharedMachine { cgroup, boot_id, .. }) = &paths.shared_machine {
         words.extend(flags(&[("cgroup-root", cgroup.clone()), ("boot-id-file", text(boot_id))]));
     } else if devices::has_nvidia(host.runtime) {
@@ -403,6 +415,12 @@ fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
     words
         .extend(is_our_network.then(|| format!("--network-policy-gate-file={}", text(&paths.policy_gate()))));
     words
+}
+
+/// The host's address and, in a dual-stack cluster, one of the other family if its interface has one.
+fn node_addresses(cluster: &Cluster, host: &Host) -> String {
+    let second = cluster.settings.pod_network.is_dual_stack().then(|| address::of_other_family(host.address));
+    second.flatten().map_or_else(|| host.address.to_string(), |second| format!("{},{second}", host.address))
 }
 
 fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
@@ -421,6 +439,16 @@ fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
         // Pod addresses are not routable outside the cluster.
         words.push("--masquerade-pods=true".into());
     }
+    if !cluster.settings.pod_tunnel.is_auto() {
+        words.push(format!("--pod-tunnel={}", cluster.settings.pod_tunnel.name()));
+    }
+    if cluster.settings.pod_tunnel == Tunnel::Wireguard {
+        let key = host.paths.kubelet.join("pki/wireguard.key");
+        words.extend(flags(&[
+            ("wireguard-key-file", text(&key)),
+            ("node-kubeconfig", host.config("kubelet.conf")),
+        ]));
+    }
     if !cluster.settings.service_proxy {
         words.push("--proxy-services=false".into());
     }
@@ -428,61 +456,4 @@ fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::{kubelet::kubelet_config, setup::Setup};
-
-    fn line(role: Role) -> String {
-        let address = IpAddr::from([10, 0, 0, 1]);
-        let masters = ["m1", "m2"].map(|name| Master { name: name.into(), address }).into();
-        let cluster = Cluster { token: "t".into(), masters, ..Cluster::default() };
-        let host = Host {
-            name: "m2".into(),
-            address,
-            role,
-            node: false,
-            runtime: Runtime::Containerd,
-            paths: HostPaths::standard(),
-        };
-        all_arguments(&cluster, &host).join(" ")
-    }
-
-    #[test]
-    fn the_settings_reach_the_components() {
-        let Setup { mut cluster, host } = Setup::example(Role::Master);
-        cluster.settings = Settings {
-            pod_network: "172.20.0.0/16".parse().unwrap(),
-            service_network: "172.21.0.0/24".parse().unwrap(),
-            cluster_domain: "example.test".into(),
-            ..Settings::of_new_cluster()
-        };
-        let all =
-            all_arguments(&cluster, &host).join(" ") + &kubelet_config(&cluster, &host, Path::new("/r"));
-        let expect =
-            ["grace-period=20s", "unreachable-toleration-seconds=10", "172.21.0.10", "memory: 512Mi"];
-        assert!(expect.iter().all(|part| all.contains(part)), "{all}");
-        assert!(!["10.244.", "10.96.", "cluster.local"].iter().any(|part| all.contains(part)), "{all}");
-    }
-
-    #[test]
-    fn a_host_runs_what_its_role_needs() {
-        let (master, worker) = (line(Role::Master), line(Role::Worker));
-        let programs = |line: &str| {
-            line.split(" -- ")
-                .map(|one| one.split(' ').next().unwrap_or_default().to_owned())
-                .collect::<Vec<_>>()
-        };
-        let control = ["store", "kube-apiserver", "kube-scheduler", "kube-controller-manager", "kube-proxy"];
-        assert_eq!(programs(&master), control);
-        assert_eq!(programs(&worker), ["kubelet", "kube-proxy"]);
-        assert!(
-            master.contains("--initial-cluster=m1=https://10.0.0.1:2380,m2=https://10.0.0.1:2380"),
-            "{master}"
-        );
-        assert!(
-            worker.contains("--kubeconfig=/etc/kubernetes/kubelet.conf --hostname-override=m2 --cluster"),
-            "{worker}"
-        );
-        assert!(!master.contains("leader-elect-lease-duration"), "upstream's default is for networks");
-    }
-}
+mod tests;

@@ -4,7 +4,7 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use clap::ArgAction;
-use ipnet::Ipv4Net;
+use meta::network::Ranges;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         components::{Host, HostPaths, Role},
         list::{comma_separated, one_or_many},
         registries::Registry,
-        settings::{Ingress, NetworkPlugin, Settings},
+        settings::{Ingress, NetworkPlugin, Settings, Tunnel},
     },
     machine::runtime::Runtime,
 };
@@ -33,6 +33,9 @@ pub struct Options {
     /// cluster].
     #[arg(long, help_heading = HOST_HEADING)]
     pub address: Option<IpAddr>,
+    /// Public IP address that NAT translates to this host's address. It becomes the Node's ExternalIP.
+    #[arg(long, help_heading = HOST_HEADING, value_name = "ADDRESS")]
+    pub external_address: Option<IpAddr>,
     /// Taint this master's Node, so that only pods that tolerate the control-plane taint run on it.
     #[arg(long, help_heading = HOST_HEADING, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub dedicated: Option<bool>,
@@ -81,12 +84,16 @@ pub struct Options {
     /// load balancer that you run. If omitted, each worker runs a local load balancer for the masters.
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "HOST[:PORT]")]
     pub endpoint: Option<String>,
-    /// Address range of pods; each node gets a /24 of it. It cannot change later [default: 10.244.0.0/16].
+    /// Address range of pods; each node gets a /24 of it, or a /64 with IPv6. For a dual-stack cluster, give a range of
+    /// each family, with a comma. It cannot change later [default: 10.244.0.0/16].
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "CIDR")]
-    pub pod_network: Option<Ipv4Net>,
-    /// Address range of Services. It cannot change later [default: 10.96.0.0/12].
+    pub pod_network: Option<Ranges>,
+    /// Address ranges of Services, of the same families and in the same order. It cannot change later [default: 10.96.0.0/12].
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "CIDR")]
-    pub service_network: Option<Ipv4Net>,
+    pub service_network: Option<Ranges>,
+    /// Tunnel for the traffic of pods between nodes. It cannot change later [default: auto].
+    #[arg(long, help_heading = CLUSTER_HEADING, value_enum)]
+    pub pod_tunnel: Option<Tunnel>,
     /// DNS domain of Services and pods. It cannot change later [default: cluster.local].
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "DOMAIN")]
     pub cluster_domain: Option<String>,
@@ -192,6 +199,7 @@ impl Options {
         self.apply_to(&Settings {
             pod_network: self.pod_network.unwrap_or(usual.pod_network),
             service_network: self.service_network.unwrap_or(usual.service_network),
+            pod_tunnel: self.pod_tunnel.unwrap_or(usual.pod_tunnel),
             cluster_domain: self.cluster_domain.clone().unwrap_or(usual.cluster_domain.clone()),
             tls_san: self.tls_san.clone(),
             ..usual
@@ -235,7 +243,8 @@ impl Options {
         let dedicated = (self.dedicated == Some(true)).then(|| format!("{CONTROL_PLANE_LABEL}:NoSchedule"));
         let taints = self.node_taint.iter().chain(&dedicated);
         let labels = self.node_label.iter().map(|label| format!("--node-labels={label}"));
-        labels.chain(taints.map(|taint| format!("--register-with-taints={taint}"))).collect()
+        let external = self.external_address.map(|address| format!("--node-external-ip={address}"));
+        labels.chain(taints.map(|taint| format!("--register-with-taints={taint}"))).chain(external).collect()
     }
 
     /// The entries of a component's `…-arg` option. The dashes in front of a flag are optional.

@@ -7,7 +7,6 @@ use std::{
 };
 
 use admin::Mode;
-use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -21,16 +20,17 @@ use crate::{
         setup::Setup,
         sources::{CONFIG, Sources, set_keys},
     },
-    machine::{address, exec, files},
+    machine::{address, files, preflight},
 };
 
 /// The flags that are not added to `config.yaml`, because `host.json` or the cluster keeps their values.
-const UNSAVED_FLAGS: [&str; 12] = [
+const UNSAVED_FLAGS: [&str; 13] = [
     "name",
     "no-kubelet",
     "endpoint",
     "pod-network",
     "service-network",
+    "pod-tunnel",
     "cluster-domain",
     "tls-san",
     "pod-failover",
@@ -104,8 +104,9 @@ impl Request {
     pub(crate) fn check(&self, setup: &Setup) -> Result<()> {
         self.check_settings(setup)?;
         self.refuse(check::pool::conflicts(setup, &self.options, &[]).into_iter())?;
-        let routes = exec::run("ip", &["-json", "-4", "route", "show"])?;
-        let routes = without_pod_routes(serde_json::from_str(&routes).unwrap_or_default(), setup);
+        preflight::check_network(setup)?;
+        let routes =
+            without_pod_routes(address::routes(setup.cluster.settings.pod_network.families())?, setup);
         self.refuse(check::validate_against_routes(&setup.cluster.settings, &routes.into()).into_iter())
     }
 
@@ -177,10 +178,8 @@ pub(crate) fn remove_added_flags() -> Result<()> {
 fn without_pod_routes(mut routes: Vec<Value>, Setup { cluster, host }: &Setup) -> Vec<Value> {
     let settings = &cluster.settings;
     let leads_to_pods = |route: &Value| {
-        let to = route["dst"].as_str().unwrap_or_default();
-        let to = to.parse().or_else(|_| format!("{to}/32").parse::<Ipv4Net>());
-        let is_own = |to: Ipv4Net| matches!(host.address, IpAddr::V4(own) if to.contains(&own));
-        to.is_ok_and(|to| settings.pod_network.contains(&to) && !is_own(to))
+        let to = route["dst"].as_str().and_then(check::destination);
+        to.is_some_and(|to| settings.pod_network.contains(to) && !to.contains(&host.address))
     };
     if settings.network_plugin == NetworkPlugin::None || !settings.inherited_flags.is_empty() {
         routes.retain(|route| !leads_to_pods(route));

@@ -1,9 +1,10 @@
 //! The settings that are equal on all hosts of a cluster. `init` chooses them, the cluster keeps them in
 //! `kube-public/cluster-info`, and every host has a copy.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{collections::BTreeMap, net::IpAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use meta::network::{Ranges, nth};
 use serde::{Deserialize, Serialize};
 
 /// The provider of the pod network.
@@ -14,6 +15,29 @@ pub enum NetworkPlugin {
     Trireme,
     /// A CNI plug-in that you install.
     None,
+}
+
+/// The tunnel for the traffic of pods between nodes.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Tunnel {
+    /// None within a subnet, and VXLAN between subnets.
+    Auto,
+    /// VXLAN, also within a subnet, for networks that drop packets with the addresses of pods.
+    Vxlan,
+    /// WireGuard, which encrypts.
+    Wireguard,
+}
+
+impl Tunnel {
+    pub(crate) fn is_auto(&self) -> bool {
+        *self == Self::Auto
+    }
+
+    /// The value of the option.
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
 }
 
 /// The built-in Ingress controller.
@@ -31,10 +55,13 @@ pub enum Ingress {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
-    /// The address range of pods.
-    pub pod_network: Ipv4Net,
-    /// The address range of Services.
-    pub service_network: Ipv4Net,
+    /// The address ranges of pods.
+    pub pod_network: Ranges,
+    /// The address ranges of Services.
+    pub service_network: Ranges,
+    /// The tunnel for the traffic of pods between nodes.
+    #[serde(skip_serializing_if = "Tunnel::is_auto")]
+    pub pod_tunnel: Tunnel,
     /// The DNS domain of Services and pods.
     pub cluster_domain: String,
     /// Additional names and addresses in the API servers' certificates.
@@ -59,8 +86,9 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            pod_network: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16),
-            service_network: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 12),
+            pod_network: IpNet::new_assert([10, 244, 0, 0].into(), 16).into(),
+            service_network: IpNet::new_assert([10, 96, 0, 0].into(), 12).into(),
+            pod_tunnel: Tunnel::Auto,
             cluster_domain: "cluster.local".into(),
             tls_san: Vec::new(),
             pod_failover_seconds: None,
@@ -91,17 +119,13 @@ impl Settings {
     }
 
     /// The address of the Service `kubernetes`.
-    pub(crate) fn api_address(&self) -> Ipv4Addr {
-        self.service_address(1)
+    pub(crate) fn api_address(&self) -> IpAddr {
+        nth(self.service_network.primary(), 1)
     }
 
     /// The address of the Service `kube-dns`.
-    pub(crate) fn dns_address(&self) -> Ipv4Addr {
-        self.service_address(10)
-    }
-
-    fn service_address(&self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.service_network.network().to_bits().wrapping_add(offset))
+    pub(crate) fn dns_address(&self) -> IpAddr {
+        nth(self.service_network.primary(), 10)
     }
 
     /// Splits the failover time into timers. A quarter is reserved for electing a new controller manager, in

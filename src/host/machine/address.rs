@@ -7,6 +7,7 @@ use std::{
 };
 
 use ipnet::IpNet;
+use meta::network::Family;
 use serde_json::Value;
 
 use crate::{Error, Result, machine::exec};
@@ -32,6 +33,7 @@ pub(crate) fn name(given: Option<String>) -> Result<String> {
 
 /// The address at which other hosts reach this one. In order of preference: `given`, the source address of
 /// the route to the URL `toward`, the address of the default route's interface, or the host's only address.
+/// The last two are of IPv4 if the host has any such address.
 pub(crate) fn choose(given: Option<IpAddr>, toward: Option<&str>) -> Result<IpAddr> {
     if let Some(address) = given {
         // An address outside the local subnets is accepted, because it may be a NAT address of this host.
@@ -49,36 +51,74 @@ pub(crate) fn choose(given: Option<IpAddr>, toward: Option<&str>) -> Result<IpAd
             return Ok(source);
         }
     }
-    default_route_address(&query(&["-4", "route", "show", "default"])?, &interface_addresses()?).ok_or_else(
-        || {
-            Error::Refused(
-                "this host has no default route, and no single address to use: choose one with --address"
-                    .into(),
-            )
-        },
-    )
+    let has_ipv4 = interface_addresses()?.iter().any(|one| one.is_candidate(Family::V4));
+    default_address(if has_ipv4 { Family::V4 } else { Family::V6 })
+}
+
+/// The address of a family on the default route's interface, or the host's only one.
+pub(crate) fn default_address(family: Family) -> Result<IpAddr> {
+    let routes = query(&[family_option(family), "route", "show", "default"])?;
+    default_route_address(family, &routes, &interface_addresses()?).ok_or_else(|| {
+        Error::Refused(format!(
+            "this host has no default route, and no single {family} address to use: choose one with --address"
+        ))
+    })
+}
+
+/// The address of the other family on the interface that has `own`.
+pub(crate) fn of_other_family(own: IpAddr) -> Option<IpAddr> {
+    let all = interface_addresses().ok()?;
+    let interface = &all.iter().find(|one| one.address() == own)?.interface;
+    let mut candidates = all.iter().filter(|one| one.is_candidate(Family::of(own).other()));
+    candidates.find(|one| one.interface == *interface).map(InterfaceAddress::address)
+}
+
+/// The host's routes of these families, as `ip -json route` prints them.
+pub(crate) fn routes(families: impl Iterator<Item = Family>) -> Result<Vec<Value>> {
+    let lists: Vec<Value> =
+        families.map(|family| query(&[family_option(family), "route", "show"])).collect::<Result<_>>()?;
+    Ok(lists.iter().filter_map(Value::as_array).flatten().cloned().collect())
+}
+
+fn family_option(family: Family) -> &'static str {
+    if family == Family::V4 { "-4" } else { "-6" }
+}
+
+/// Whether an address is one of the Internet, and not of a private, shared or local range.
+pub(crate) fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => {
+            let is_shared = matches!(address.octets(), [100, 64..128, ..]);
+            !(address.is_private() || address.is_loopback() || address.is_link_local() || is_shared)
+        }
+        IpAddr::V6(address) => address.segments()[0] >> 13 == 1,
+    }
 }
 
 /// A note that names this host's other addresses, if it has any.
 pub(crate) fn alternatives_note(chosen: IpAddr) -> Option<String> {
     let all = interface_addresses().ok()?;
-    let others = all.iter().filter(|one| one.is_candidate() && one.address() != chosen);
+    let others = all.iter().filter(|one| one.is_candidate(Family::of(chosen)) && one.address() != chosen);
     let others: Vec<String> = others.map(|one| one.address().to_string()).collect();
     (!others.is_empty()).then(|| {
         format!("using the address {chosen}, not {}: --address chooses another", others.join(" or "))
     })
 }
 
-/// The IPv4 address and the port of a URL.
+/// The address and the port of a URL. IPv4 is preferred.
 pub(crate) fn resolve(url: &str) -> Option<SocketAddr> {
     let uri: http::Uri = url.parse().ok()?;
-    (uri.host()?, uri.port_u16().unwrap_or(443)).to_socket_addrs().ok()?.find(SocketAddr::is_ipv4)
+    (uri.host()?.trim_matches(['[', ']']), uri.port_u16().unwrap_or(443))
+        .to_socket_addrs()
+        .ok()?
+        .min_by_key(SocketAddr::is_ipv6)
 }
 
 /// An address on an interface, with the length of its subnet's prefix.
 struct InterfaceAddress {
     interface: String,
     subnet: IpNet,
+    /// Whether it is global, and not one that IPv6 replaces for privacy.
     is_global: bool,
 }
 
@@ -88,9 +128,9 @@ impl InterfaceAddress {
     }
 
     /// Whether it can be chosen as the host's address.
-    fn is_candidate(&self) -> bool {
+    fn is_candidate(&self, family: Family) -> bool {
         let is_inner = CONTAINER_INTERFACE_PREFIXES.iter().any(|prefix| self.interface.starts_with(prefix));
-        self.is_global && self.address().is_ipv4() && !is_inner
+        self.is_global && Family::of(self.subnet) == family && !is_inner
     }
 }
 
@@ -104,7 +144,7 @@ fn parse_addresses(interfaces: &Value) -> Vec<InterfaceAddress> {
         Some(InterfaceAddress {
             interface: interface["ifname"].as_str()?.to_owned(),
             subnet: IpNet::new(info["local"].as_str()?.parse().ok()?, prefix).ok()?,
-            is_global: info["scope"] == "global",
+            is_global: info["scope"] == "global" && info["temporary"] != true && info["deprecated"] != true,
         })
     };
     let of_interface = |interface: &Value| -> Vec<InterfaceAddress> {
@@ -122,8 +162,8 @@ fn source_address(routes: &Value) -> Option<IpAddr> {
     routes[0]["prefsrc"].as_str()?.parse().ok()
 }
 
-fn default_route_address(routes: &Value, all: &[InterfaceAddress]) -> Option<IpAddr> {
-    let mut candidates = all.iter().filter(|one| one.is_candidate());
+fn default_route_address(family: Family, routes: &Value, all: &[InterfaceAddress]) -> Option<IpAddr> {
+    let mut candidates = all.iter().filter(|one| one.is_candidate(family));
     source_address(routes).or_else(|| match routes[0]["dev"].as_str() {
         Some(device) => candidates.find(|one| one.interface == device).map(InterfaceAddress::address),
         None => candidates.next().filter(|_| candidates.next().is_none()).map(InterfaceAddress::address),
@@ -216,7 +256,7 @@ mod tests {
         let interfaces =
             json!([interface("eth0", &["10.0.0.1", "10.0.0.9"]), interface("eth1", &["10.1.0.1"])]);
         let check = |routes: Value, interfaces: &Value, expect: Option<&str>| {
-            let found = default_route_address(&routes, &parse_addresses(interfaces))
+            let found = default_route_address(Family::V4, &routes, &parse_addresses(interfaces))
                 .map(|address| address.to_string());
             assert_eq!(found.as_deref(), expect, "{routes}");
         };
@@ -233,13 +273,21 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_resolved_to_ipv4() {
+    fn urls_are_resolved_to_ipv4_if_possible() {
         let check = |url: &str, expect: Option<&str>| {
             assert_eq!(resolve(url).map(|found| found.to_string()).as_deref(), expect, "{url}");
         };
         check("https://10.0.0.1:6443", Some("10.0.0.1:6443"));
         check("https://localhost", Some("127.0.0.1:443"));
+        check("https://[fd00::1]:6443", Some("[fd00::1]:6443"));
         check("not a URL", None);
+    }
+
+    #[test]
+    fn private_addresses_are_not_public() {
+        let count = |all: &[&str]| all.iter().filter(|text| is_public(text.parse().unwrap())).count();
+        assert_eq!(count(&["10.0.0.1", "172.31.0.1", "100.100.0.1", "fd00::1", "fe80::1"]), 0);
+        assert_eq!(count(&["192.0.2.1", "100.128.0.1", "2001:db8::1"]), 3);
     }
 
     #[test]

@@ -6,7 +6,8 @@
 //! - Rules are appended to the chain, so the operator's own rules take precedence.
 //! - Nothing else is changed: the operator gets the commands.
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use meta::network::{Family, Ranges};
 use serde_json::Value;
 
 use crate::{
@@ -32,21 +33,28 @@ const LARGE_TABLES: [&str; 3] = ["kube-proxy", "trireme-network-policy", "nat"];
 const DROP_POLICY: &str = "-P FORWARD DROP";
 
 /// Appends the missing rules. A reboot or a restart of the firewall loses them.
-pub(crate) fn open(pods: Ipv4Net) -> Result<()> {
-    additions(&forward_chain(), pods).iter().try_for_each(|words| iptables(words).map(drop))
+pub(crate) fn open(pods: Ranges) -> Result<()> {
+    edit(pods, additions)
 }
 
 /// Removes the rules that [`open`] added.
-pub(crate) fn close(pods: Ipv4Net) -> Result<()> {
-    removals(&forward_chain(), pods).iter().try_for_each(|words| iptables(words).map(drop))
+pub(crate) fn close(pods: Ranges) -> Result<()> {
+    edit(pods, removals)
 }
 
-/// The change that [`open`] makes, if it makes one.
-pub(crate) fn pending_change(pods: Ipv4Net) -> Option<String> {
-    announcement(&forward_chain(), pods)
+fn edit(pods: Ranges, plan: fn(&str, IpNet) -> Vec<String>) -> Result<()> {
+    let of = |range| {
+        plan(&forward_chain(range), range).iter().try_for_each(|words| iptables(range, words).map(drop))
+    };
+    pods.iter().try_for_each(of)
 }
 
-fn announcement(listing: &str, pods: Ipv4Net) -> Option<String> {
+/// The changes that [`open`] makes.
+pub(crate) fn pending_changes(pods: Ranges) -> impl Iterator<Item = String> {
+    pods.iter().filter_map(|range| announcement(&forward_chain(range), range))
+}
+
+fn announcement(listing: &str, pods: IpNet) -> Option<String> {
     (!additions(listing, pods).is_empty()).then(|| {
         format!(
             "iptables drops forwarded packets, so those from and to pods ({pods}) will be accepted at the end of its \
@@ -57,7 +65,7 @@ fn announcement(listing: &str, pods: Ipv4Net) -> Option<String> {
 
 /// Warnings for a host that is being set up, each with the commands that allow the blocked traffic.
 pub(crate) fn warnings(setup: &Setup) -> Vec<String> {
-    let pods = setup.cluster.settings.pod_network;
+    let pods = setup.cluster.settings.pod_network.primary();
     let warning = |one: &Blocked| {
         let remedy = one.remedy(pods).replace("that host", "this host").replace('\n', "\n        ");
         format!("{}, which the cluster needs: {remedy}", one.description())
@@ -74,9 +82,13 @@ pub(crate) fn blocked(setup: &Setup) -> Result<Vec<Blocked>> {
 }
 
 fn find_blocked(setup: &Setup, is_new: bool) -> Result<Vec<Blocked>> {
-    let tables = read_tables(setup.cluster.settings.pod_network)?;
+    let pods = setup.cluster.settings.pod_network.primary();
+    // The rules of IPv6 are not understood.
+    if Family::of(pods) == Family::V6 {
+        return Ok(Vec::new());
+    }
     let flows = flows::needed(setup, is_new, nix::net::if_::if_nametoindex(OVERLAY_DEVICE).is_ok());
-    Ok(evaluate(&tables, &flows, setup, address::interface(setup.host.address).ok().as_deref()))
+    Ok(evaluate(&read_tables(pods)?, &flows, setup, address::interface(setup.host.address).ok().as_deref()))
 }
 
 /// The flows that `tables` block, grouped by the commands' target. `interface` has the host's address.
@@ -114,8 +126,8 @@ fn zone(trail: &[&str]) -> Option<String> {
 }
 
 /// Reads the tables that may filter IPv4.
-fn read_tables(pods: Ipv4Net) -> Result<Vec<(Manager, Table)>> {
-    let listing = iptables("-S").unwrap_or_default();
+fn read_tables(pods: IpNet) -> Result<Vec<(Manager, Table)>> {
+    let listing = iptables(pods, "-S").unwrap_or_default();
     let mut tables = vec![iptables_table(&listing, pods)];
     for table in nftables::objects(&nft(&["tables"])?, "table") {
         let (family, name) = (nftables::text(&table["family"]), nftables::text(&table["name"]));
@@ -133,7 +145,7 @@ fn read_tables(pods: Ipv4Net) -> Result<Vec<(Manager, Table)>> {
 
 /// The rules of `iptables -S`, with those that [`open`] adds. ufw's own commands are preferred to these,
 /// because they outlast a reload.
-fn iptables_table(listing: &str, pods: Ipv4Net) -> (Manager, Table) {
+fn iptables_table(listing: &str, pods: IpNet) -> (Manager, Table) {
     // A disabled ufw leaves its first chains behind, but not this one.
     if has(listing, "-N ufw-user-input") {
         let mut own =
@@ -160,17 +172,21 @@ fn nft(what: &[&str]) -> Result<Value> {
         .map_err(Error::api(format!("parse the output of nft list {}", what.join(" "))))
 }
 
-fn iptables(words: &str) -> Result<String> {
-    exec::run("iptables", &["--wait", "5"].into_iter().chain(words.split(' ')).collect::<Vec<_>>())
+/// Runs the program for the family of `pods`.
+fn iptables(pods: IpNet, words: &str) -> Result<String> {
+    exec::run(
+        if Family::of(pods) == Family::V4 { "iptables" } else { "ip6tables" },
+        &["--wait", "5"].into_iter().chain(words.split(' ')).collect::<Vec<_>>(),
+    )
 }
 
 /// The chain FORWARD; empty on a host without iptables.
-fn forward_chain() -> String {
-    iptables("-S FORWARD").unwrap_or_default()
+fn forward_chain(pods: IpNet) -> String {
+    iptables(pods, "-S FORWARD").unwrap_or_default()
 }
 
 /// The rules as iptables lists them. The comment distinguishes them from the operator's rules.
-fn rules(pods: Ipv4Net) -> [String; 2] {
+fn rules(pods: IpNet) -> [String; 2] {
     ["-s", "-d"].map(|side| format!("-A FORWARD {side} {pods} -m comment --comment trireme -j ACCEPT"))
 }
 
@@ -178,11 +194,11 @@ fn has(listing: &str, rule: &str) -> bool {
     listing.lines().any(|line| line.replace('"', "") == rule)
 }
 
-fn additions(listing: &str, pods: Ipv4Net) -> Vec<String> {
+fn additions(listing: &str, pods: IpNet) -> Vec<String> {
     rules(pods).into_iter().filter(|rule| has(listing, DROP_POLICY) && !has(listing, rule)).collect()
 }
 
-fn removals(listing: &str, pods: Ipv4Net) -> Vec<String> {
+fn removals(listing: &str, pods: IpNet) -> Vec<String> {
     rules(pods).iter().filter(|rule| has(listing, rule)).map(|rule| rule.replacen("-A", "-D", 1)).collect()
 }
 

@@ -63,8 +63,8 @@ fn environment(cluster: &Cluster, subnet: IpNet, options: &Options) -> Option<St
     let settings = &cluster.settings;
     let mut direct: Vec<String> = ["localhost", "127.0.0.0/8", "::1", ".svc"].map(String::from).into();
     direct.push(format!(".{}", settings.cluster_domain));
-    let networks = [settings.pod_network.into(), settings.service_network.into(), subnet];
-    direct.extend(networks.iter().map(IpNet::to_string));
+    let networks = settings.pod_network.iter().chain(settings.service_network.iter()).chain([subnet]);
+    direct.extend(networks.map(|network| network.to_string()));
     // Masters in the local subnet are not listed, so that adding a master does not restart every runtime.
     let far = cluster.masters.iter().map(|master| master.address).filter(|master| !subnet.contains(master));
     direct.extend(far.map(|address| address.to_string()).chain(options.no_proxy.iter().cloned()));

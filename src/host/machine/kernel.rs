@@ -1,13 +1,11 @@
 //! The kernel modules and sysctls that a host needs, applied now and at every boot.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 use admin::Mode;
+use meta::network::Family;
 
-use crate::{Error, Result, machine::exec};
+use crate::{Error, Result, config::settings::Settings, machine::exec};
 
 /// The kernel modules, each with a folder whose existence shows that the module is loaded. When
 /// `br_netfilter` is built into the kernel, it has no folder in `/sys/module`.
@@ -18,37 +16,71 @@ const MODULES: [(&str, &str); 3] = [
 ];
 
 /// These enable forwarding of pod traffic, and pass bridged traffic through the Service rules.
-const SYSCTLS: [(&str, &str); 2] =
-    [("net.ipv4.ip_forward", "1"), ("net.bridge.bridge-nf-call-iptables", "1")];
+const SYSCTLS: [(Family, &str); 4] = [
+    (Family::V4, "net/ipv4/ip_forward"),
+    (Family::V4, "net/bridge/bridge-nf-call-iptables"),
+    (Family::V6, "net/ipv6/conf/all/forwarding"),
+    (Family::V6, "net/bridge/bridge-nf-call-ip6tables"),
+];
+/// The folder with a folder of settings for each interface.
+const IPV6_INTERFACES: &str = "net/ipv6/conf";
+/// The beginnings of its entries that must not take routes from advertisements, because containers could send them.
+const NOT_UPLINKS: [&str; 8] = ["all", "default", "lo", "cni", "veth", "docker", "br-", "trireme"];
 
 /// The files that apply the modules and sysctls at boot.
 pub(crate) const FILES: [&str; 2] = ["/etc/modules-load.d/trireme.conf", "/etc/sysctl.d/90-trireme.conf"];
 
+/// The sysctls to set below `root`, as paths. A host that forwards IPv6 drops the default route that it has from router
+/// advertisements, unless `accept_ra` is 2 before.
+fn sysctls(root: &Path, settings: &Settings) -> Vec<(String, &'static str)> {
+    let is_used = |family: Family| family == Family::V4 || settings.pod_network.of(family).is_some();
+    let interfaces =
+        fs::read_dir(root.join("proc/sys").join(IPV6_INTERFACES)).into_iter().flatten().flatten();
+    let names = interfaces.filter_map(|entry| entry.file_name().into_string().ok());
+    let outer = names
+        .filter(|name| is_used(Family::V6) && !NOT_UPLINKS.iter().any(|prefix| name.starts_with(prefix)));
+    let advertised = outer.map(|name| (format!("{IPV6_INTERFACES}/{name}/accept_ra"), "2"));
+    let advertised = advertised.filter(|(name, _)| value(root, name).is_some_and(|value| value != "0"));
+    let forwarding =
+        SYSCTLS.iter().filter(|(family, _)| is_used(*family)).map(|(_, name)| ((*name).to_owned(), "1"));
+    advertised.chain(forwarding).collect()
+}
+
+fn value(root: &Path, sysctl: &str) -> Option<String> {
+    Some(fs::read_to_string(root.join("proc/sys").join(sysctl)).ok()?.trim().to_owned())
+}
+
+/// The name of a sysctl. A dot in an interface's name is written as a slash.
+fn dotted(path: &str) -> String {
+    path.split('/').map(|part| part.replace('.', "/")).collect::<Vec<_>>().join(".")
+}
+
+/// Whether the kernel below `root` has IPv6.
+pub(crate) fn has_ipv6(root: &Path) -> bool {
+    value(root, &format!("{IPV6_INTERFACES}/default/disable_ipv6")).is_some_and(|value| value == "0")
+}
+
 /// The changes that [`prepare`] makes to the kernel whose `/proc` and `/sys` are below `root`.
-pub(crate) fn changes(root: &Path) -> Vec<String> {
+pub(crate) fn changes(root: &Path, settings: &Settings) -> Vec<String> {
     let unloaded = MODULES.iter().filter(|(_, folder)| !root.join(folder).exists());
-    let differing = SYSCTLS.iter().filter(|(name, value)| {
-        !fs::read_to_string(root.join(sysctl(name))).is_ok_and(|current| current.trim() == *value)
-    });
+    let differing = sysctls(root, settings)
+        .into_iter()
+        .filter(|(name, wanted)| value(root, name).as_deref() != Some(wanted));
     let modules = unloaded.map(|(name, _)| format!("the kernel module {name} will be loaded"));
     modules
-        .chain(differing.map(|(name, value)| format!("the sysctl {name} will be set to {value}")))
+        .chain(differing.map(|(name, value)| format!("the sysctl {} will be set to {value}", dotted(&name))))
         .collect()
 }
 
-/// The file of a sysctl, relative to the root.
-fn sysctl(name: &str) -> PathBuf {
-    Path::new("proc/sys").join(name.replace('.', "/"))
-}
-
-pub(crate) fn prepare() -> Result<()> {
-    let modules = MODULES.map(|(name, _)| name);
-    let settings = SYSCTLS.map(|(name, value)| format!("{name} = {value}\n")).concat();
+pub(crate) fn prepare(settings: &Settings) -> Result<()> {
+    let (modules, sysctls) = (MODULES.map(|(name, _)| name), sysctls(Path::new("/"), settings));
+    let lines: Vec<String> =
+        sysctls.iter().map(|(name, value)| format!("{} = {value}\n", dotted(name))).collect();
     admin::write(Path::new(FILES[0]), &format!("{}\n", modules.join("\n")), Mode::Public)?;
-    admin::write(Path::new(FILES[1]), &settings, Mode::Public)?;
+    admin::write(Path::new(FILES[1]), &lines.concat(), Mode::Public)?;
     exec::run("modprobe", &[&["--all"], &modules[..]].concat())?;
-    SYSCTLS.iter().try_for_each(|(name, value)| {
-        let file = Path::new("/").join(sysctl(name));
+    sysctls.iter().try_for_each(|(name, value)| {
+        let file = Path::new("/proc/sys").join(name);
         fs::write(&file, value).map_err(Error::file("write", file))
     })
 }
@@ -60,15 +92,29 @@ mod tests {
     #[test]
     fn only_missing_modules_and_sysctls_are_listed_as_changes() {
         let root = tempfile::tempdir().unwrap();
-        assert_eq!(changes(root.path()).len(), 5);
+        assert_eq!(changes(root.path(), &Settings::default()).len(), 5);
         for folder in ["sys/module/nf_conntrack", "proc/sys/net/ipv4", "proc/sys/net/bridge"] {
             fs::create_dir_all(root.path().join(folder)).unwrap();
         }
         fs::write(root.path().join("proc/sys/net/ipv4/ip_forward"), "0\n").unwrap();
         fs::write(root.path().join("proc/sys/net/bridge/bridge-nf-call-iptables"), "1\n").unwrap();
         assert_eq!(
-            changes(root.path()),
+            changes(root.path(), &Settings::default()),
             ["the kernel module overlay will be loaded", "the sysctl net.ipv4.ip_forward will be set to 1"]
         );
+    }
+
+    #[test]
+    fn an_uplink_keeps_accepting_router_advertisements() {
+        let root = tempfile::tempdir().unwrap();
+        for (interface, accepts) in [("eth0.7", "1"), ("eth1", "0"), ("docker0", "1"), ("default", "1")] {
+            let folder = root.path().join("proc/sys").join(IPV6_INTERFACES).join(interface);
+            fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join("accept_ra"), accepts)).unwrap();
+        }
+        let settings = Settings { pod_network: "fd00::/56".parse().unwrap(), ..Settings::default() };
+        let names: Vec<String> =
+            sysctls(root.path(), &settings).iter().map(|(name, _)| dotted(name)).collect();
+        assert_eq!(names[..2], ["net.ipv6.conf.eth0/7.accept_ra", "net.ipv4.ip_forward"]);
+        assert_eq!(sysctls(root.path(), &Settings::default()).len(), 2);
     }
 }

@@ -23,8 +23,8 @@ pub(crate) struct Package {
     pub(crate) version: String,
     /// The version of Kubernetes that it serves.
     pub(crate) kubernetes: String,
-    /// Whether it is too old to have the control field `Host-Format`.
-    pub(crate) is_format_1: bool,
+    /// The control field `Host-Format`, which rises when hosts' settings gain features. It is 1 if the field is missing.
+    pub(crate) format: u8,
     depends: String,
     pub(crate) sha256: String,
 }
@@ -56,7 +56,7 @@ impl Package {
             file: file.into(),
             version: field("Version")?,
             kubernetes: kubernetes.unwrap_or_else(|| "v1.35.0".into()),
-            is_format_1: field("Host-Format")?.is_empty(),
+            format: field("Host-Format")?.parse().unwrap_or(1),
             depends: field("Depends")?,
             sha256: sha256(file).map_err(Error::file("read", file))?,
         })
@@ -126,7 +126,7 @@ mod tests {
             file: PathBuf::new(),
             version: String::new(),
             kubernetes: String::new(),
-            is_format_1: false,
+            format: 2,
             depends: "libc6 (>= 2.34), libc6 (>= 2.38), haproxy, runc, crio | containerd, ca-certificates"
                 .into(),
             sha256: String::new(),

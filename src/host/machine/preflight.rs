@@ -8,11 +8,14 @@ use std::{
 
 use nix::{sys::statvfs::statvfs, unistd::geteuid};
 
+use meta::network::Family;
+
 use crate::{
     Consent, Error, Result,
     config::{
-        components::{API_PORT, Host, Role},
+        components::{API_PORT, Cluster, Host, Role},
         previous_cluster,
+        settings::{NetworkPlugin, Tunnel},
         setup::Setup,
         unfinished,
     },
@@ -175,10 +178,57 @@ fn to_result(machine: &Machine, progress: &mut StepProgress) -> Result<()> {
 /// Lists the changes of the kernel, the firewall and the container runtime that a host needs, and asks for consent.
 pub(crate) fn changes(setup: &Setup, consent: Consent, progress: &mut StepProgress) -> Result<()> {
     let settings = &setup.cluster.settings;
-    firewall::warnings(setup).iter().for_each(|text| progress.note(&format!("warning: {text}")));
-    let all =
-        kernel::changes(Path::new("/")).into_iter().chain(firewall::pending_change(settings.pod_network));
+    firewall::warnings(setup)
+        .into_iter()
+        .chain(clear_text_warning(setup))
+        .for_each(|text| progress.note(&format!("warning: {text}")));
+    let all = kernel::changes(Path::new("/"), settings)
+        .into_iter()
+        .chain(firewall::pending_changes(settings.pod_network));
     consent.ask(&all.chain(runtime(&setup.host).changes).collect::<Vec<_>>(), progress)
+}
+
+fn clear_text_warning(Setup { cluster: Cluster { settings, .. }, host }: &Setup) -> Option<String> {
+    let is_clear =
+        settings.network_plugin == NetworkPlugin::Trireme && settings.pod_tunnel != Tunnel::Wireguard;
+    (is_clear && address::is_public(host.address)).then(|| {
+        format!(
+            "{} is a public address, and the traffic of pods between hosts will not be encrypted. To encrypt it, create \
+             the cluster with --pod-tunnel wireguard",
+            host.address
+        )
+    })
+}
+
+/// Fails if this host lacks what the cluster's networks and its tunnel need.
+pub(crate) fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &Setup) -> Result<()> {
+    let (ranges, primary) = (settings.pod_network, Family::of(settings.service_network.primary()));
+    let mut problems = Vec::new();
+    if Family::of(host.address) != primary {
+        problems.push(format!(
+            "the cluster's first address range is of {primary}, and this host's address {} is not: give an {primary} \
+             address with --address, or create the cluster with other values of pod-network and service-network",
+            host.address
+        ));
+    }
+    if ranges.of(Family::V6).is_some() && !kernel::has_ipv6(Path::new("/")) {
+        problems.push(format!(
+            "the pod network is {ranges}, and IPv6 is turned off on this host: set the sysctl \
+             net.ipv6.conf.default.disable_ipv6 to 0, and boot without ipv6.disable=1"
+        ));
+    }
+    if settings.pod_tunnel == Tunnel::Wireguard {
+        let is_in_kernel = || {
+            Path::new("/sys/module/wireguard").exists()
+                || exec::run("modprobe", &["--dry-run", "wireguard"]).is_ok()
+        };
+        let has_driver = ["wireguard-go", "wireguard"].into_iter().any(exec::is_installed) || is_in_kernel();
+        let needs = [("wireguard-tools", exec::is_installed("wg")), ("wireguard-go", has_driver)];
+        let lacking: Vec<&str> =
+            needs.iter().filter(|(_, is_met)| !is_met).map(|(package, _)| *package).collect();
+        problems.extend((!lacking.is_empty()).then(|| missing_packages_message(&lacking)));
+    }
+    if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
 }
 
 fn runtime(host: &Host) -> Findings {
@@ -306,6 +356,17 @@ fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clear_text_over_a_public_address_gets_a_warning() {
+        let is_warned = |address: [u8; 4], tunnel| {
+            let mut setup = Setup::example(Role::Master);
+            (setup.host.address, setup.cluster.settings.pod_tunnel) = (address.into(), tunnel);
+            clear_text_warning(&setup).is_some()
+        };
+        assert!(is_warned([192, 0, 2, 1], Tunnel::Vxlan));
+        assert!(!is_warned([192, 0, 2, 1], Tunnel::Wireguard) && !is_warned([10, 0, 0, 1], Tunnel::Auto));
+    }
 
     #[test]
     fn another_kubernetes_is_found_by_its_files() {

@@ -139,7 +139,7 @@ fn own_units(context: &Context) -> Result<Outcome> {
 
 fn own_faults(context: &Context, find: faults::Finder) -> Result<Outcome> {
     let setup = &context.setup;
-    let pods = setup.cluster.settings.pod_network;
+    let pods = setup.cluster.settings.pod_network.primary();
     Ok(find(setup)?.iter().map(|fault| fault.problem(&setup.host.name, pods)).collect())
 }
 

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 use serde::{Deserialize, Serialize};
@@ -85,7 +85,7 @@ impl Service {
 }
 
 impl Fault {
-    pub(super) fn problem(&self, host: &str, pods: Ipv4Net) -> Problem {
+    pub(super) fn problem(&self, host: &str, pods: IpNet) -> Problem {
         let (what, remedy): (String, String) = match self {
             Self::Stopped(service) => {
                 let unit = service.unit().trim_end_matches(".service");
@@ -186,7 +186,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(ignored_settings(folder.path()), None);
         fs::write(folder.path().join(IGNORED_SETTINGS_FILE), "cpuManagerPolicy\nmemorySwap\n").unwrap();
-        let problem = ignored_settings(folder.path()).unwrap().problem("w1", Ipv4Net::default());
+        let problem = ignored_settings(folder.path()).unwrap().problem("w1", IpNet::default());
         assert_eq!(problem.what, "the kubelet ignores these settings: cpuManagerPolicy, memorySwap");
     }
 
@@ -195,7 +195,7 @@ mod tests {
         let names = Service::ALL.map(Service::unit);
         let found: Vec<_> = stopped(&names, "running\n\nstart\n\nauto-restart\n\ndead\n").collect();
         assert_eq!(found, [Service::Haproxy, Service::Keepalived].map(Fault::Stopped));
-        let text = found[1].problem("m2", Ipv4Net::default()).to_string();
+        let text = found[1].problem("m2", IpNet::default()).to_string();
         assert!(
             text.contains("virtual IP cannot move") && text.contains("systemctl start trireme-keepalived ")
         );

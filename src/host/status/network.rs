@@ -8,7 +8,7 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, SocketAddr},
     thread,
     time::Duration,
 };
@@ -43,7 +43,7 @@ const ROUNDS: usize = 3;
 const ROUND_INTERVAL: Duration = Duration::from_millis(300);
 
 const FORWARDING: &str = "check that its firewall and the network between the hosts forward packets from and to \
-    pods. Between subnets, they need UDP port 4789";
+    pods. VXLAN needs UDP port 4789, and WireGuard UDP port 51820";
 const DNS_PODS: &str = "see kubectl -n kube-system describe pods -l k8s-app=kube-dns";
 
 type Answers = BTreeMap<Probe, Answer<()>>;
@@ -68,7 +68,8 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         let node = cluster.nodes.iter().find(|node| node.name_any() == name);
         let other = node.and_then(|node| node_address(node).parse().ok());
         setup.cluster.settings.network_plugin == NetworkPlugin::Trireme
-            && other.is_some_and(|other| address::shares_subnet(setup.host.address, other))
+            && (!setup.cluster.settings.pod_tunnel.is_auto()
+                || other.is_some_and(|other| address::shares_subnet(setup.host.address, other)))
     };
     let can_run_pods = cluster.nodes.iter().any(is_schedulable);
     let mut number = 0;
@@ -94,16 +95,16 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
 }
 
 fn dns_probe(setup: &Setup, targets: &Targets) -> Probe {
-    Probe::Dns(SocketAddrV4::new(dns_address(setup, targets), 53))
+    Probe::Dns(SocketAddr::new(dns_address(setup, targets), 53))
 }
 
 /// The address of cluster DNS. Without the Service `kube-dns`, another one may have the kubelets' default.
-fn dns_address(setup: &Setup, targets: &Targets) -> Ipv4Addr {
+fn dns_address(setup: &Setup, targets: &Targets) -> IpAddr {
     targets.dns_service.unwrap_or(setup.cluster.settings.dns_address())
 }
 
 fn api_probe(setup: &Setup) -> Probe {
-    Probe::Service(SocketAddrV4::new(setup.cluster.settings.api_address(), 443))
+    Probe::Service(SocketAddr::new(setup.cluster.settings.api_address(), 443))
 }
 
 fn probes(setup: &Setup, targets: &Targets) -> Vec<Probe> {
@@ -261,8 +262,11 @@ impl Round<'_> {
                 "Services, for which this host has no rules: run trireme doctor on a master with pods",
             );
         }
-        let what =
-            format!("{}:443 does not answer {} every time: {why}", settings.api_address(), self.sender());
+        let what = format!(
+            "{} does not answer {} every time: {why}",
+            SocketAddr::new(settings.api_address(), 443),
+            self.sender()
+        );
         let remedy = if self.from_host.get(&probe).is_some_and(Answer::is_ok) {
             format!(
                 "the host itself gets answers: let its firewall accept and forward packets from {}",

@@ -203,9 +203,9 @@ pub(super) fn evaluate(
             _ if host.name == setup.host.name => setup.host.is_node(),
             Some(record) => {
                 let faults = record.faults.iter().take(MAX_FAULTS);
-                outcome
-                    .problems
-                    .extend(faults.map(|one| one.problem(&host.name, setup.cluster.settings.pod_network)));
+                outcome.problems.extend(
+                    faults.map(|one| one.problem(&host.name, setup.cluster.settings.pod_network.primary())),
+                );
                 record.has_kubelet
             }
             None => {

@@ -3,8 +3,10 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use api::Catalog;
-use ipnet::Ipv4Net;
-use meta::Object;
+use meta::{
+    Object,
+    network::{Family, Ranges},
+};
 use serde_json::Value;
 
 use super::{
@@ -176,11 +178,11 @@ impl<'a> OldCluster<'a> {
                 let mut addresses = object.list_at(field).iter().filter_map(Value::as_str);
                 let stray =
                     addresses.find(|text| match text.split('/').next().map(str::parse::<IpAddr>) {
-                        Some(Ok(IpAddr::V4(address))) => !range.contains(&address),
+                        Some(Ok(address @ IpAddr::V4(_))) => !range.contains(address),
                         parsed => matches!(parsed, Some(Ok(_))),
                     })?;
                 let why = if stray.contains(':') {
-                    "and Trireme supports only IPv4".to_owned()
+                    "and a takeover supports only IPv4".to_owned()
                 } else {
                     format!("outside {range}: give the cluster's only range with {option}")
                 };
@@ -319,10 +321,10 @@ impl<'a> OldCluster<'a> {
 }
 
 /// Parses a network of the old cluster, and reports one that Trireme cannot use.
-fn network(of: &str, text: Option<&str>, report: &mut Report) -> Option<Ipv4Net> {
+fn network(of: &str, text: Option<&str>, report: &mut Report) -> Option<Ranges> {
     let text = text?;
-    if text.parse::<Ipv4Net>().is_err() {
-        report.blocker(format!("The {of} network is {text}, and Trireme supports only one IPv4 range"));
+    if Family::V4.network(text).is_none() {
+        report.blocker(format!("The {of} network is {text}, and a takeover supports only one IPv4 range"));
     }
-    text.split(',').find_map(|range| range.parse().ok()).map(|range: Ipv4Net| range.trunc())
+    text.split(',').find_map(|range| Family::V4.network(range)).map(|range| range.trunc().into())
 }

@@ -56,7 +56,7 @@ pub(super) fn install(journal: &mut Journal, flags: &RestoreFlags, steps: &Steps
     }
     if journal.phase == Phase::Cleared {
         steps.step("the store, certificates and kubeconfigs", |_| {
-            kernel::prepare()?;
+            kernel::prepare(&setup.cluster.settings)?;
             stage.install(&paths.store, &paths.config)
         })?;
         node::prepare_again(&setup, &request.options, steps)?;

@@ -4,7 +4,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+use meta::network::Family;
 use meta::rules::load_balancer::AddressRange;
 
 use super::rules::{InvalidOption, validate_each};
@@ -31,7 +32,10 @@ pub(crate) fn conflicts(setup: &Setup, options: &Options, nodes: &[(String, IpAd
         })
         .collect();
     let networks = [("pod", settings.pod_network), ("Service", settings.service_network)];
-    used.extend(networks.map(|(name, network)| (format!("the {name} network {network}"), network)));
+    used.extend(networks.iter().filter_map(|(name, ranges)| match ranges.of(Family::V4)? {
+        IpNet::V4(network) => Some((format!("the {name} network {network}"), network)),
+        IpNet::V6(_) => None,
+    }));
     validate_each("load-balancer-addresses", &settings.load_balancer_addresses, |text| {
         let range: AddressRange = text.parse().ok()?;
         let (what, _) = used.iter().find(|(_, network)| range.overlaps(*network))?;

@@ -1,10 +1,11 @@
 //! Validation rules for option values. They do no I/O, except for reading the files that registries refer to.
 
-use std::{fmt::Display, net::IpAddr, path::Path};
+use std::{fmt::Display, net::IpAddr, ops::RangeInclusive, path::Path};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use meta::{
     name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdomain},
+    network::{Family, Ranges},
     rules::load_balancer::AddressRange,
 };
 use serde_json::Value;
@@ -13,7 +14,7 @@ use crate::{
     config::{
         components::Role,
         options::{Options, failover_seconds},
-        settings::Settings,
+        settings::{NetworkPlugin, Settings, Tunnel},
         setup::Setup,
     },
     machine::registries,
@@ -73,8 +74,10 @@ pub(super) fn validate_values(options: &Options) -> Vec<InvalidOption> {
                 "must be a Unix socket, such as unix:///run/crio/crio.sock",
             )
         }),
-        validate_each("pod-network", &options.pod_network, |range| network(*range, 8, 22)),
-        validate_each("service-network", &options.service_network, |range| network(*range, 12, 27)),
+        validate_each("pod-network", &options.pod_network, |ranges| network(*ranges, [8..=22, 48..=62])),
+        validate_each("service-network", &options.service_network, |ranges| {
+            network(*ranges, [12..=27, 64..=123])
+        }),
         validate_each("cluster-domain", &options.cluster_domain, |domain| {
             dns1123_subdomain(domain).into_iter().next()
         }),
@@ -119,16 +122,43 @@ fn taint(text: &str) -> Option<String> {
     qualified_name(key).into_iter().chain(label_value(value)).next()
 }
 
-fn network(range: Ipv4Net, shortest: u8, longest: u8) -> Option<String> {
-    let first = range.network();
-    if !(shortest..=longest).contains(&range.prefix_len()) {
-        Some(format!("the prefix length must be from {shortest} to {longest}"))
-    } else if range != range.trunc() {
-        Some(format!("is not the first address of its range: use {}", range.trunc()))
-    } else {
-        let is_special =
-            first.is_loopback() || first.is_link_local() || first.is_multicast() || first.octets()[0] == 0;
-        is_special.then(|| "is a reserved range: use a private one".into())
+/// Why ranges cannot be used. `lengths` are the allowed prefix lengths of IPv4 and of IPv6.
+fn network(ranges: Ranges, lengths: [RangeInclusive<u8>; 2]) -> Option<String> {
+    ranges.iter().find_map(|range| {
+        let (family, allowed) = (Family::of(range), &lengths[usize::from(range.addr().is_ipv6())]);
+        let is_special = match range.network() {
+            IpAddr::V4(first) => first.is_loopback() || first.is_link_local() || first.octets()[0] == 0,
+            IpAddr::V6(first) => first.is_unicast_link_local() || first.octets()[0] == 0,
+        };
+        if !allowed.contains(&range.prefix_len()) {
+            Some(format!(
+                "the prefix length must be from {} to {} for {family}",
+                allowed.start(),
+                allowed.end()
+            ))
+        } else if range != range.trunc() {
+            Some(format!("is not the first address of its range: use {}", range.trunc()))
+        } else {
+            (is_special || range.addr().is_multicast())
+                .then(|| "is a reserved range: use a private one".into())
+        }
+    })
+}
+
+fn other_families(pods: Ranges, services: Ranges) -> Option<String> {
+    let wanted: Vec<&str> = pods.families().map(Family::name).collect();
+    let why = || format!("must have the families of pod-network, in its order: {}", wanted.join(", then "));
+    (!pods.families().eq(services.families())).then(why)
+}
+
+/// Why this host cannot use the cluster's tunnel.
+fn unusable_tunnel(options: &Options, Setup { cluster, host }: &Setup) -> Option<String> {
+    match (cluster.settings.pod_tunnel, options.apply_to(&cluster.settings).network_plugin) {
+        (Tunnel::Auto, _) => None,
+        (_, NetworkPlugin::None) => {
+            Some("is a part of Trireme's pod network, which network-plugin turns off".into())
+        }
+        _ => (!host.is_node()).then(|| "reaches only Nodes: use dedicated instead of no-kubelet".into()),
     }
 }
 
@@ -176,8 +206,14 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
             .map(|(name, why)| invalid_option("registries", name, why))
             .collect(),
         validate_each("pod-network", [&pods], |_| {
-            overlap(pods, services).then(|| format!("overlaps with the Service network {services}"))
+            let other = services.iter().find(|other| pods.iter().any(|own| overlap(own, *other)))?;
+            Some(format!("overlaps with the Service network {other}"))
         }),
+        validate_each("service-network", [&services], |_| other_families(pods, services)),
+        validate_each("pod-tunnel", &options.pod_tunnel.map(Tunnel::name), |name| {
+            (*name != settings.pod_tunnel.name()).then(|| fixed(&settings.pod_tunnel.name()))
+        }),
+        validate_each("pod-tunnel", [&settings.pod_tunnel.name()], |_| unusable_tunnel(options, setup)),
     ]
     .concat()
 }
@@ -211,10 +247,10 @@ pub(crate) fn validate_against_settings(options: &Options, settings: &Settings) 
 ///
 /// A wider route through a gateway does not collide: like the default route, it is only a fallback.
 pub(crate) fn validate_against_routes(settings: &Settings, routes: &Value) -> Vec<InvalidOption> {
-    let collision = |range: &Ipv4Net| {
+    let collision = |range: &IpNet| {
         routes.as_array()?.iter().find_map(|route| {
             let (to, device) = (route["dst"].as_str()?, route["dev"].as_str().unwrap_or_default());
-            let to: Ipv4Net = to.parse().or_else(|_| format!("{to}/32").parse()).ok()?;
+            let to = destination(to)?;
             let is_direct = route["gateway"].is_null() && to.prefix_len() >= 8;
             let collides = device != "cni0" && (range.contains(&to) || is_direct && to.contains(range));
             collides.then(|| format!(
@@ -223,12 +259,17 @@ pub(crate) fn validate_against_routes(settings: &Settings, routes: &Value) -> Ve
         })
     };
     [
-        validate_each("pod-network", [&settings.pod_network], collision),
-        validate_each("service-network", [&settings.service_network], collision),
+        validate_each("pod-network", &Vec::from_iter(settings.pod_network.iter()), collision),
+        validate_each("service-network", &Vec::from_iter(settings.service_network.iter()), collision),
     ]
     .concat()
 }
 
-fn overlap(one: Ipv4Net, other: Ipv4Net) -> bool {
+/// The destination of a route, as `ip` prints it; `None` for the default route.
+pub(crate) fn destination(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
+fn overlap(one: IpNet, other: IpNet) -> bool {
     one.contains(&other) || other.contains(&one)
 }

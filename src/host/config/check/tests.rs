@@ -89,6 +89,10 @@ fn networks_are_checked() {
     };
     check("pod-network: 172.20.0.0/16\nservice-network: 172.21.0.0/24", "");
     check("pod-network: 10.100.0.0/16", "overlaps with the Service network 10.96.0.0/12");
+    check("service-network: 10.96.0.0/12,fd00:96::/112", "must have the families of pod-network");
+    check("pod-network: fd00::/64", "from 48 to 62 for IPv6");
+    check("pod-network: fe80::/56", "is a reserved range");
+    check("pod-tunnel: wireguard\nno-kubelet: true", "reaches only Nodes");
     check("service-network: 10.244.1.0/24", "overlaps with the Service network 10.244.1.0/24");
     check("pod-network: 172.20.0.0/24", "from 8 to 22");
     check("pod-network: 172.20.0.1/16", "use 172.20.0.0/16");

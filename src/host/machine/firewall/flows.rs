@@ -2,13 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Addresses, Hook, Packet};
 use crate::config::{
     components::{API_PORT, Role},
-    settings::NetworkPlugin,
+    settings::{NetworkPlugin, Tunnel},
     setup::Setup,
 };
 
@@ -66,7 +66,8 @@ pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay:
         (Flow::Tcp(2379), has_peers),
         (Flow::Tcp(2380), has_peers),
         (Flow::Tcp(10250), is_node && (has_peers || !is_master)),
-        (Flow::Udp(4789), has_overlay),
+        (Flow::Udp(4789), has_overlay || cluster.settings.pod_tunnel == Tunnel::Vxlan),
+        (Flow::Udp(51820), cluster.settings.pod_tunnel == Tunnel::Wireguard),
         (Flow::Vrrp, has_peers && has_virtual_ip),
         (Flow::PodsToApi, is_master && is_node),
         (Flow::FromPods, is_node),
@@ -79,16 +80,15 @@ impl Flow {
     /// A packet of this flow. `interface` has the host's address.
     pub(super) fn packet<'a>(self, setup: &Setup, interface: Option<&'a str>) -> Packet<'a> {
         let settings = &setup.cluster.settings;
-        let (pods, hosts) =
-            (Addresses::Within(settings.pod_network), Addresses::Outside(settings.pod_network));
+        let (pods, hosts) = (
+            Addresses::Within(settings.pod_network.primary()),
+            Addresses::Outside(settings.pod_network.primary()),
+        );
         let bridge = (settings.network_plugin == NetworkPlugin::Trireme).then_some(BRIDGE);
         let inbound = Packet {
             hook: Hook::Input,
             source: hosts,
-            destination: match setup.host.address {
-                IpAddr::V4(own) if interface.is_some() => Addresses::Within(own.into()),
-                _ => hosts,
-            },
+            destination: interface.map_or(hosts, |_| Addresses::Within(setup.host.address.into())),
             protocol: ["tcp", "6"],
             port: Some(API_PORT),
             input: interface,
@@ -104,7 +104,7 @@ impl Flow {
             Self::Tcp(port) => Packet { port: Some(port), ..inbound },
             Self::Udp(port) => Packet { protocol: ["udp", "17"], port: Some(port), ..inbound },
             Self::Vrrp => {
-                let destination = Addresses::Within(VRRP_GROUP.into());
+                let destination = Addresses::Within(IpAddr::V4(VRRP_GROUP).into());
                 Packet { destination, protocol: ["vrrp", "112"], port: None, ..inbound }
             }
         }
@@ -121,7 +121,7 @@ impl Flow {
         }
     }
 
-    fn ufw(self, pods: Ipv4Net, allow: &str) -> String {
+    fn ufw(self, pods: IpNet, allow: &str) -> String {
         match self {
             Self::PodsToApi => format!("{allow} from {pods}"),
             Self::FromPods => format!("route {allow} from {pods}"),
@@ -134,7 +134,7 @@ impl Flow {
     }
 
     /// The arguments of `firewall-cmd --permanent`. `zone` is the option that selects the interface's zone.
-    fn firewalld(self, pods: Ipv4Net, zone: &str) -> Vec<String> {
+    fn firewalld(self, pods: IpNet, zone: &str) -> Vec<String> {
         let trust = format!("--zone=trusted --add-source={pods}");
         let policy = |setting: &str| format!("--policy=trireme-pods {setting}");
         match self {
@@ -152,7 +152,7 @@ impl Flow {
         }
     }
 
-    fn iptables(self, pods: Ipv4Net) -> String {
+    fn iptables(self, pods: IpNet) -> String {
         match self {
             Self::PodsToApi => format!("INPUT -s {pods}"),
             Self::FromPods => format!("FORWARD -s {pods}"),
@@ -163,7 +163,7 @@ impl Flow {
         }
     }
 
-    fn nftables(self, pods: Ipv4Net) -> String {
+    fn nftables(self, pods: IpNet) -> String {
         match self {
             Self::PodsToApi | Self::FromPods => format!("ip saddr {pods}"),
             Self::ToPods => format!("ip daddr {pods}"),
@@ -187,7 +187,7 @@ impl Blocked {
     }
 
     /// An instruction, followed by the commands that allow the flows, each on a line of its own.
-    pub(crate) fn remedy(&self, pods: Ipv4Net) -> String {
+    pub(crate) fn remedy(&self, pods: IpNet) -> String {
         let keep = match self.manager {
             Manager::Ufw { .. } | Manager::Firewalld { .. } => "",
             Manager::Iptables => ", and save the rules for the next boot",
@@ -196,7 +196,7 @@ impl Blocked {
         format!("run these commands on that host{keep}:\n  {}", self.commands(pods).join("\n  "))
     }
 
-    pub(super) fn commands(&self, pods: Ipv4Net) -> Vec<String> {
+    pub(super) fn commands(&self, pods: IpNet) -> Vec<String> {
         let flows = self.flows.iter();
         match &self.manager {
             Manager::Ufw { has_denials } => {

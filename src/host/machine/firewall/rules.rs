@@ -2,9 +2,9 @@
 //!
 //! Invariants: a packet counts as blocked only if it is blocked whichever way the unknown conditions turn out.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{collections::BTreeMap, net::IpAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 /// The kernel's limit on nested jumps.
 const MAX_DEPTH: usize = 16;
@@ -19,9 +19,9 @@ pub(super) enum Hook {
 /// The addresses that a packet may have.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Addresses {
-    Within(Ipv4Net),
+    Within(IpNet),
     /// Any address of another host: neither in this network, nor a loopback address.
-    Outside(Ipv4Net),
+    Outside(IpNet),
 }
 
 /// The first packet of a connection.
@@ -202,7 +202,8 @@ fn is_interface(name: Option<&str>, pattern: &str) -> Option<bool> {
 
 impl Addresses {
     fn are_in(self, network: &str) -> Option<bool> {
-        let network: Ipv4Net = network.parse().ok().or(network.parse::<Ipv4Addr>().ok().map(Into::into))?;
+        let network: IpNet = network.parse().ok().or(network.parse::<IpAddr>().ok().map(Into::into))?;
+        let network = Some(network).filter(|network| network.addr().is_ipv4())?;
         match self {
             Self::Within(own) if network.contains(&own) => Some(true),
             Self::Within(own) => (!own.contains(&network)).then_some(false),

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 use crate::config::components::Role;
 
-const PODS: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 244, 0, 0), 16);
+const PODS: IpNet = IpNet::V4(ipnet::Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 244, 0, 0), 16));
 const FROM: &str = "-A FORWARD -s 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
 const TO: &str = "-A FORWARD -d 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
 

@@ -4,11 +4,12 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{self, ErrorKind},
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
 use futures::future::{join_all, try_join_all};
+use meta::network::Family;
 use nix::sched::{CloneFlags, setns};
 use tokio::{
     net::{TcpStream, UdpSocket},
@@ -31,32 +32,34 @@ const QUERY_HEADER: [u8; 12] = [0x74, 0x72, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Probe {
     /// A DNS server must answer the [`Question`].
-    Dns(SocketAddrV4),
+    Dns(SocketAddr),
     /// A Service must accept connections.
-    Service(SocketAddrV4),
+    Service(SocketAddr),
     /// A pod's kernel must accept or refuse a connection, so that its application is not disturbed.
-    Pod(Ipv4Addr),
+    Pod(IpAddr),
 }
 
 /// A name, and the address that it must have.
-pub(super) struct Question(pub(super) String, pub(super) Ipv4Addr);
+pub(super) struct Question(pub(super) String, pub(super) IpAddr);
 
 /// Opens the network namespace of the pod that has `address`. It works with any container runtime.
-pub(super) fn namespace_of(address: Ipv4Addr) -> Option<File> {
+pub(super) fn namespace_of(address: IpAddr) -> Option<File> {
     let mut seen = BTreeSet::from([fs::read_link("/proc/self/ns/net").ok()?]);
     let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
+    let list = if address.is_ipv4() { "net/fib_trie" } else { "net/if_inet6" };
     let is_process = |name: &str| name.parse::<u32>().is_ok();
     processes
         .filter(|process| process.file_name().and_then(|name| name.to_str()).is_some_and(is_process))
         .filter(|process| fs::read_link(process.join("ns/net")).is_ok_and(|namespace| seen.insert(namespace)))
-        .filter(|process| {
-            fs::read_to_string(process.join("net/fib_trie")).is_ok_and(|trie| is_local(&trie, address))
-        })
+        .filter(|process| fs::read_to_string(process.join(list)).is_ok_and(|text| is_local(&text, address)))
         .find_map(|process| File::open(process.join("ns/net")).ok())
 }
 
-/// Whether the text of `/proc/net/fib_trie` has `address` as a local address.
-fn is_local(trie: &str, address: Ipv4Addr) -> bool {
+/// Whether the text of `/proc/net/fib_trie`, or of `/proc/net/if_inet6`, has `address` as a local address.
+fn is_local(trie: &str, address: IpAddr) -> bool {
+    if let IpAddr::V6(address) = address {
+        return trie.lines().any(|line| line.starts_with(&hex::encode(address.octets())));
+    }
     let (leaf, lines) = (format!("|-- {address}"), trie.lines().map(str::trim));
     lines.clone().zip(lines.skip(1)).any(|(line, next)| line == leaf && next == "/32 host LOCAL")
 }
@@ -98,12 +101,16 @@ impl Probe {
     }
 }
 
-async fn resolve(server: SocketAddrV4, Question(name, address): &Question) -> io::Result<()> {
+async fn resolve(server: SocketAddr, Question(name, address): &Question) -> io::Result<()> {
     let labels =
         name.split_terminator('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
-    // The name ends with an empty label. The type is A, and the class IN.
-    let query: Vec<u8> = QUERY_HEADER.into_iter().chain(labels).chain([0, 0, 1, 0, 1]).collect();
-    let (socket, mut buffer) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?, [0; 512]);
+    // The name ends with an empty label. The type is A or AAAA, and the class IN.
+    let (kind, octets) = match address {
+        IpAddr::V4(address) => (1, address.octets().to_vec()),
+        IpAddr::V6(address) => (28, address.octets().to_vec()),
+    };
+    let query: Vec<u8> = QUERY_HEADER.into_iter().chain(labels).chain([0, 0, kind, 0, 1]).collect();
+    let (socket, mut buffer) = (UdpSocket::bind((Family::of(server.ip()).unspecified(), 0)).await?, [0; 512]);
     socket.connect(server).await?;
     let length = loop {
         socket.send(&query).await?;
@@ -112,7 +119,7 @@ async fn resolve(server: SocketAddrV4, Question(name, address): &Question) -> io
         }
     };
     // A record ends with the length of its data, and the data.
-    let data = [[0, 4].as_slice(), &address.octets()].concat();
+    let data = [[0, octets.len() as u8].as_slice(), &octets].concat();
     if buffer[..length].windows(data.len()).skip(query.len()).any(|bytes| bytes == data) {
         return Ok(());
     }
@@ -124,18 +131,14 @@ async fn resolve(server: SocketAddrV4, Question(name, address): &Question) -> io
 
 #[cfg(test)]
 mod tests {
-    use std::net::{SocketAddr, TcpListener, UdpSocket};
+    use std::net::{TcpListener, UdpSocket};
 
     use super::*;
-
-    fn v4(address: SocketAddr) -> SocketAddrV4 {
-        SocketAddrV4::new(Ipv4Addr::LOCALHOST, address.port())
-    }
 
     /// A DNS server that loses the first query, and appends `records` to the second.
     fn server(records: &'static [u8]) -> Probe {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let address = v4(socket.local_addr().unwrap());
+        let address = socket.local_addr().unwrap();
         std::thread::spawn(move || {
             let mut query = [0; 512];
             socket.recv(&mut query).unwrap();
@@ -152,9 +155,9 @@ mod tests {
             (UdpSocket::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
         let probes = [
             server(b"\xc0\x0c\0\x01\0\x01\0\0\0\x05\0\x04\x0a\x60\0\x01"),
-            Probe::Service(v4(open.local_addr().unwrap())),
+            Probe::Service(open.local_addr().unwrap()),
             server(b""),
-            Probe::Dns(v4(silent.local_addr().unwrap())),
+            Probe::Dns(silent.local_addr().unwrap()),
         ];
         let question = Question("a.bc".into(), [10, 96, 0, 1].into());
         let answers = send(None, &probes, &question, Duration::from_secs(3)).unwrap();

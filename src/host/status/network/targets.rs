@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, SocketAddr},
 };
 
 use k8s_openapi::api::{
@@ -30,16 +30,16 @@ const MAX_SLICES: u32 = 300;
 #[derive(Debug, Default)]
 pub(super) struct Targets {
     /// The address of the Service `kube-dns`, if it exists.
-    pub(super) dns_service: Option<Ipv4Addr>,
+    pub(super) dns_service: Option<IpAddr>,
     pub(super) has_dns_deployment: bool,
     /// The ready DNS pods, each with its node.
-    pub(super) dns_pods: Vec<(String, SocketAddrV4)>,
+    pub(super) dns_pods: Vec<(String, SocketAddr)>,
     /// Whether a NetworkPolicy may keep a host from the DNS pods.
     pub(super) has_dns_policy: bool,
     /// A few pods of each other node. No NetworkPolicy isolates them.
-    pub(super) pods: BTreeMap<String, BTreeSet<Ipv4Addr>>,
+    pub(super) pods: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The pods of this host that no NetworkPolicy isolates, those of the system first.
-    pub(super) own_pods: Vec<Ipv4Addr>,
+    pub(super) own_pods: Vec<IpAddr>,
 }
 
 impl Targets {
@@ -77,7 +77,7 @@ impl Targets {
         };
         for (node, address) in dns.iter().chain(slices.iter()).filter(is_open).flat_map(ready_endpoints) {
             let is_full = targets.pods.get(&node).is_some_and(|pods| pods.len() >= MAX_PODS_PER_NODE);
-            if !is_full && others.contains(&node) && settings.pod_network.contains(&address) {
+            if !is_full && others.contains(&node) && settings.pod_network.contains(address) {
                 targets.pods.entry(node).or_default().insert(address);
             }
         }
@@ -86,7 +86,7 @@ impl Targets {
 }
 
 /// The nodes and addresses of the ready endpoints.
-fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (String, Ipv4Addr)> {
+fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
     let ready =
         slice.endpoints.iter().filter(|one| one.conditions.as_ref().and_then(|all| all.ready) != Some(false));
     ready.filter_map(|one| {
@@ -94,15 +94,15 @@ fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (String, Ipv4A
     })
 }
 
-fn dns_pods(slice: &EndpointSlice) -> impl Iterator<Item = (String, SocketAddrV4)> {
+fn dns_pods(slice: &EndpointSlice) -> impl Iterator<Item = (String, SocketAddr)> {
     let udp = slice.ports.iter().flatten().find(|port| port.protocol.as_deref() == Some("UDP"));
     let port = udp.and_then(|port| u16::try_from(port.port?).ok()).unwrap_or(53);
-    ready_endpoints(slice).map(move |(node, address)| (node, SocketAddrV4::new(address, port)))
+    ready_endpoints(slice).map(move |(node, address)| (node, SocketAddr::new(address, port)))
 }
 
 /// The addresses of the pods from which probes must succeed, those of the system first. `isolated` are the
 /// namespaces with NetworkPolicies.
-fn senders(pods: &[Pod], isolated: &BTreeSet<Option<String>>, plugin: NetworkPlugin) -> Vec<Ipv4Addr> {
+fn senders(pods: &[Pod], isolated: &BTreeSet<Option<String>>, plugin: NetworkPlugin) -> Vec<IpAddr> {
     let is_system = |pod: &Pod| pod.namespace().as_deref() == Some(SYSTEM);
     // Another plug-in may deny users' pods everything, with policies of its own kinds.
     let is_open = |pod: &&Pod| {
@@ -115,7 +115,7 @@ fn senders(pods: &[Pod], isolated: &BTreeSet<Option<String>>, plugin: NetworkPlu
 
 /// The address of a pod that has a network namespace of its own, and is not being deleted. A sandboxed runtime,
 /// such as Kata or gVisor, has its own network stack.
-fn own_address(pod: &Pod) -> Option<Ipv4Addr> {
+fn own_address(pod: &Pod) -> Option<IpAddr> {
     let spec = pod.spec.as_ref()?;
     let is_usable = spec.host_network != Some(true)
         && spec.runtime_class_name.is_none()
@@ -149,7 +149,7 @@ mod tests {
         let numbers = |plugin| -> Vec<u8> {
             senders(&pods, &[Some("bank".into())].into(), plugin)
                 .iter()
-                .map(|address| address.octets()[3])
+                .map(|address| address.to_string().pop().unwrap() as u8 - b'0')
                 .collect()
         };
         assert_eq!(numbers(NetworkPlugin::Trireme), [5, 1]);

@@ -3,14 +3,14 @@
 use super::*;
 use crate::config::components::Role;
 
-const DNS_POD: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 2);
+const DNS_POD: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 1, 2));
 
 /// A DNS pod on `w1`, and another pod on `w2`.
 fn targets() -> Targets {
     Targets {
         dns_service: Some([10, 96, 0, 10].into()),
         has_dns_deployment: true,
-        dns_pods: vec![("w1".into(), SocketAddrV4::new(DNS_POD, 53))],
+        dns_pods: vec![("w1".into(), SocketAddr::new(DNS_POD, 53))],
         pods: [("w1".into(), [DNS_POD].into()), ("w2".into(), [[10, 244, 2, 2].into()].into())].into(),
         ..Targets::default()
     }
@@ -76,6 +76,6 @@ fn dns_that_is_down_differs_from_dns_that_was_removed() {
 
 #[test]
 fn one_silent_dns_pod_is_found() {
-    let network: Network = |probe| probe != Probe::Dns(SocketAddrV4::new(DNS_POD, 53));
+    let network: Network = |probe| probe != Probe::Dns(SocketAddr::new(DNS_POD, 53));
     assert!(outcome(targets(), network, Some(network), true).problems[0].what.contains("10.244.1.2 on w1"));
 }

@@ -1,0 +1,62 @@
+# A dual-stack cluster behind a router that advertises IPv6; ServiceCIDRs; external addresses and a cloud provider.
+# h3 has no IPv6 address, so its pods' IPv6 goes through the overlay.
+
+. tests/hosts.d/network.sh
+
+router() {
+    install_packages "$work/packages.log" radvd && ip -n "$switch" address add fd00:92::254/64 dev br0 nodad &&
+        on h3 sysctl net.ipv6.conf.eth0.accept_ra=0 && ip netns exec "$switch" sysctl net.ipv6.conf.all.forwarding=1 &&
+        echo 'interface br0 { AdvSendAdvert on; MinRtrAdvInterval 3; MaxRtrAdvInterval 4; prefix fd00:92::/64 {}; };' >"$work/radvd.conf" &&
+        serve radvd --nodaemon --config "$work/radvd.conf" --pidfile "$work/radvd.pid" && until_true 30 advertised h1 && until_true 30 advertised h2
+}
+
+advertised() { on "$1" ip -6 route show default | grep 'proto ra' && on "$1" ip -6 address show dev eth0 -tentative | grep fd00:92:; }
+addresses() { k get node "$1" --output "jsonpath={.status.addresses[?(@.type=='$2')].address}"; } # addresses NODE TYPE
+ipv6_of() { addresses "$1" InternalIP | cut -d' ' -f2 | grep :; }
+
+without_ipv6() {
+    on h2 sysctl net.ipv6.conf.default.disable_ipv6=1 && refused "IPv6 is turned off on this host" on h2 $join &&
+        on h2 sysctl net.ipv6.conf.default.disable_ipv6=0 && until_true 30 advertised h2
+}
+
+isolated() { # the pod on h2 answers the pod on h1 at none of its addresses
+    local ip
+    for ip in $(pod_addresses h2); do ! pod_gets h1 "$(url "$ip" 8080)" || return 1; done
+}
+
+cloud_initializes() { # as a cloud's controller does it
+    k get node h3 --output yaml | tee "$work/node" | grep -F node.cloudprovider.kubernetes.io/uninitialized &&
+        grep -F "provided-node-ip: ${address[h3]}" "$work/node" &&
+        k patch node h3 --subresource status --type json --patch '[{"op": "add", "path": "/status/addresses/-", "value": {"type": "ExternalIP", "address": "192.0.2.3"}}]' &&
+        k taint node h3 node.cloudprovider.kubernetes.io/uninitialized-
+}
+
+more_range() {
+    apply <<<'{apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {name: more}, spec: {cidrs: ["fd00:97::/112"]}}' &&
+        k wait --for condition=Ready servicecidr/more &&
+        apply <<<'{apiVersion: v1, kind: Service, metadata: {name: more}, spec: {clusterIP: "fd00:97::7", selector: {app: web}, ports: [{port: 8080}]}}' &&
+        until_true 20 pod_gets h2 "$(url fd00:97::7 8080)" && k delete servicecidr more --wait=false &&
+        k wait --for condition=Ready=False servicecidr/more && k delete service more && k wait --for delete servicecidr/more
+}
+
+hosts h1 h2 h3
+step "a router advertises IPv6" router
+step "ranges of different families are refused" refused "must have the families of pod-network" on h1 trireme init "${dual_stack[@]:0:2}"
+step "h1: trireme init" join_node h1 trireme init "${dual_stack[@]}"
+join=$(on h1 trireme token create)
+step "a host with IPv6 turned off is refused" without_ipv6
+step "h2: trireme join, with an external address" eval 'join_node h2 $join --external-address 192.0.2.2 && [ "$(addresses h2 ExternalIP)" = 192.0.2.2 ]'
+step "h3: trireme join, with a cloud provider" eval 'join_node h3 $join --kubelet-arg=--cloud-provider=external && cloud_initializes'
+step "an app on every node" web_everywhere
+step "the hosts keep their default route" eval 'advertised h1 && advertised h2'
+step "pods reach pods in both families" until_true 30 eval 'reaches h1 h2 2 && reaches h2 h3 2 && reaches h3 h1 2'
+step "the Service has both, also in DNS" until_true 30 eval 'balanced h2 && k get service web --output yaml | grep "  - fd00:96::"'
+step "node port, host port and load balancer in IPv6" until_true 20 eval 'ip=$(ipv6_of h2) && host_gets "" "$(url $ip 30080)" &&
+    host_gets "" "$(url $ip 8081)" | grep h2 && k get service web | grep -F "$ip" && host_gets "" "$(url $ip 80)"'
+step "a NetworkPolicy holds in both families" eval 'apply <<<"{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {}}}" &&
+    until_true 20 isolated && k patch networkpolicy closed --type merge --patch "{\"spec\": {\"ingress\": [{\"from\": [{\"podSelector\": {}}]}]}}" &&
+    until_true 20 eval "pod_gets h1 $(url "$(pod_addresses h2 | cut -d" " -f2)" 8080)" && k delete networkpolicy closed'
+step "another ServiceCIDR serves, and stays while it is needed" more_range
+step "the cloud's addresses have stayed" [ "$(addresses h3 ExternalIP)" = 192.0.2.3 ]
+step "trireme doctor misses only more masters" until_true 30 only_one_master
+step "trireme reset leaves nothing" leaves_nothing h3

@@ -1,0 +1,65 @@
+# Sourced, not run. An app on every node, and checks of the ways to it, for the chapters on networks.
+
+. tests/hosts.d/cluster.sh
+
+observer=h1
+dual_stack=(--pod-network "10.244.0.0/16,fd00:244::/56" --service-network "10.96.0.0/12,fd00:96::/112")
+
+# The DaemonSet web. Each pod serves its node's name at /, and 2 MB at /large, also at the hostPort 8081. The Service has all families.
+web_everywhere() {
+    until_true 30 k get serviceaccount default && apply <<'EOT' && k rollout status daemonset web --timeout=90s
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      containers:
+      - name: web
+        image: trireme.local/pause:1
+        command: [sh, -c, 'mkdir -p /www; echo "served by $NODE" >/www/index.html; head -c 2000000 /dev/urandom >/www/large; exec httpd -f -p 8080 -h /www']
+        env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+        ports: [{containerPort: 8080, hostPort: 8081}]
+        readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: LoadBalancer, ipFamilyPolicy: PreferDualStack, selector: {app: web}, ports: [{port: 80, targetPort: 8080, nodePort: 30080}]}
+EOT
+}
+
+pod_on() { k get pods --selector app=web --field-selector "spec.nodeName=$1" --output "jsonpath={.items[0].${2:-metadata.name}}"; } # pod_on HOST [FIELD]
+pod_addresses() { pod_on "$1" 'status.podIPs[*].ip'; }
+url() { if [[ $1 = *:* ]]; then echo "http://[$1]:$2"; else echo "http://$1:$2"; fi; } # url ADDRESS PORT
+in_pod() { k exec "$(pod_on "$1")" -- "${@:2}"; }                                       # in_pod HOST COMMAND…
+pod_gets() { in_pod "$1" timeout 3 wget -qO- "$2"; }                                    # pod_gets HOST URL
+host_gets() { ip netns exec "$switch${1:+-$1}" curl --silent --noproxy '*' --globoff --max-time 3 "$2"; } # host_gets HOST URL, or '' for a client
+
+reaches() { # reaches HOST OTHER FAMILIES: the host and its pod get the large page of the other's pod, at each of that many addresses
+    local ip all
+    read -ra all <<<"$(pod_addresses "$2")"
+    [ ${#all[@]} = "$3" ] || { echo "the pod on $2 has the addresses ${all[*]}"; return 1; }
+    for ip in "${all[@]}"; do
+        [ "$(pod_gets "$1" "$(url "$ip" 8080)/large" | wc -c) $(host_gets "$1" "$(url "$ip" 8080)/large" | wc -c)" = "2000000 2000000" ] ||
+            { echo "$1 or its pod does not reach $ip"; return 1; }
+    done
+}
+
+balanced() { # balanced HOST: a pod there reaches all three pods at each address of the Service, which DNS knows
+    local ip
+    for ip in $(k get service web --output 'jsonpath={.spec.clusterIPs[*]}'); do
+        in_pod "$1" nslookup web.default.svc.cluster.local | grep -F "$ip" &&
+            [ "$(in_pod "$1" sh -c "for i in \$(seq 40); do timeout 3 wget -qO- $(url "$ip" 80); done" | sort -u | wc -l)" = 3 ] || return 1
+    done
+}
+
+only_one_master() { json "[problem['at'] for problem in it] == ['store']" on h1 trireme doctor --output json; }
+
+leaves_nothing() { # leaves_nothing HOST: trireme reset removes the tunnels, routes and rules
+    on "$1" trireme reset --force &&
+        ! on "$1" sh -c 'ip link; ip route show table all; ip -4 rule; ip -6 rule; nft list tables' | grep -E 'trireme|kube-proxy|(proto|lookup) 213'
+}
