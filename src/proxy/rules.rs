@@ -35,8 +35,6 @@ const REJECT: &str = "goto reject-chain";
 /// The older form of `loadBalancerSourceRanges`, with commas between the ranges.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const DEFAULT_AFFINITY_SECONDS: i32 = 10800;
-/// Length of the longest prefix and suffix of a name, without the address: "endpoint-", "__ADDRESS/65535".
-const NAME_AFFIX_LENGTH: usize = 9 + 8;
 /// Maximum number of external address and port combinations in one Service. Each takes memory on every node.
 const MAX_FRONTENDS: usize = 65_536;
 
@@ -109,6 +107,11 @@ impl Source for Service {
             format!("{addresses} external addresses with {ports} ports exceed {MAX_FRONTENDS} combinations")
         })
     }
+}
+
+/// The length of the longest prefix and suffix of a name.
+fn name_affix_length(family: Family) -> usize {
+    format!("endpoint-__{}/65535", family.everything().broadcast()).len()
 }
 
 fn cluster_ip(spec: &ServiceSpec, family: Family) -> Option<IpAddr> {
@@ -187,7 +190,7 @@ impl<'a> Port<'a> {
             port.name.as_deref().unwrap_or_default()
         );
         let node_port = port.node_port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0);
-        let id = unique_name(&name, NAME_AFFIX_LENGTH + family.everything().broadcast().to_string().len());
+        let id = unique_name(&name, name_affix_length(family));
         let mut external = addresses(family, spec.external_ips.iter().flatten().map(String::as_str));
         external
             .retain(|address| !assigned.load_balancer_ips.contains(&(*address, Some(protocol), port.port)));

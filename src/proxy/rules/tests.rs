@@ -188,7 +188,8 @@ fn only_what_changed_is_changed() {
 
 #[test]
 fn names_stay_within_nfts_limit() {
-    let long = |length: usize| super::unique_name(&"x".repeat(length), super::NAME_AFFIX_LENGTH);
+    let long =
+        |length: usize| super::unique_name(&"x".repeat(length), super::name_affix_length(super::Family::V4));
     assert!(format!("endpoint-{}__255.255.255.255/65535", long(300)).len() <= 120);
     assert_ne!(long(300), long(301));
 }

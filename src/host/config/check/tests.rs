@@ -54,7 +54,7 @@ fn a_mistake_is_named_with_its_line() {
     second("\tname: m1", "tab");
     check("name: m1\n\n# A comment.\n\tdedicated: true\n", "", &["line 4: the line is indented with a tab"]);
     check("tls-san: [a]\n\tname: m1\n", "", &["line 2: the line is indented with a tab"]);
-    second("pod-network: 10.0.0/16", "invalid");
+    second("pod-network: 10.0.0/16", "is not a CIDR");
     second("pod-network: 10.1.0.0/16", "the cluster has 10.244.0.0/16");
     second("cluster-domain: example.org", "the cluster has cluster.local");
     second("name: m2", "set up with m1");
@@ -92,7 +92,7 @@ fn networks_are_checked() {
     check("service-network: 10.96.0.0/12,fd00:96::/112", "must have the families of pod-network");
     check("pod-network: fd00::/64", "from 48 to 62 for IPv6");
     check("pod-network: fe80::/56", "is a reserved range");
-    check("pod-tunnel: wireguard\nno-kubelet: true", "reaches only Nodes");
+    check("pod-tunnel: wireguard\nnetwork-plugin: none", "a part of Trireme's pod network");
     check("service-network: 10.244.1.0/24", "overlaps with the Service network 10.244.1.0/24");
     check("pod-network: 172.20.0.0/24", "from 8 to 22");
     check("pod-network: 172.20.0.1/16", "use 172.20.0.0/16");
