@@ -19,7 +19,7 @@ const INNER_INTERFACE_PREFIXES: [&str; 6] = ["lo", "cni", "veth", "docker", "br-
 /// An existing route in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(super) struct KernelRoute {
+pub(crate) struct KernelRoute {
     #[serde(skip)]
     pub(super) family: Family,
     pub(super) dst: String,

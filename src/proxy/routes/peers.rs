@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use meta::network::{Family, pod_cidr};
 
 /// Another node.
-pub(super) struct Peer<'a> {
+pub(crate) struct Peer<'a> {
     pub(super) node: &'a Node,
     /// Its pod CIDRs that are its own.
     pub(super) ranges: Vec<IpNet>,

@@ -23,7 +23,7 @@ const KEEPALIVE: u8 = 25;
 
 /// A node at the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::routes) struct Link {
+pub(crate) struct Link {
     name: String,
     key: String,
     endpoint: Option<IpAddr>,
@@ -37,19 +37,16 @@ pub(crate) fn published_key(node: &Node) -> Option<&String> {
 }
 
 /// A node's own addresses in the families of the pod networks, unless they are in those networks.
-pub(in crate::routes) fn own_addresses<'a>(
-    node: &'a Node,
-    pods: &'a [IpNet],
-) -> impl Iterator<Item = IpNet> + 'a {
+pub(crate) fn own_addresses<'a>(node: &'a Node, pods: &'a [IpNet]) -> impl Iterator<Item = IpNet> + 'a {
     let of = |all: &IpNet| internal_ip(node, Family::of(*all)).filter(|address| !all.contains(address));
     pods.iter().filter_map(of).map(IpNet::from)
 }
 
 /// What this node knows before it plans its links.
-pub(in crate::routes) struct Local<'a> {
-    pub(in crate::routes) node: Option<&'a Node>,
-    pub(in crate::routes) pods: &'a [IpNet],
-    pub(in crate::routes) routes: &'a [KernelRoute],
+pub(crate) struct Local<'a> {
+    pub(crate) node: Option<&'a Node>,
+    pub(crate) pods: &'a [IpNet],
+    pub(crate) routes: &'a [KernelRoute],
 }
 
 /// The links to `peers`, for a node with this public `key` and these `known` links.
