@@ -154,6 +154,10 @@ pub struct Flags {
     /// the previous release's level.
     #[arg(long, default_value_t = level::NEWEST)]
     pub max_cluster_level: u32,
+    /// Trireme only: vote and keep the data, but leave leadership to the other members. A witness is elected only if no
+    /// other member can be, and then transfers leadership as soon as one has caught up.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "false")]
+    pub witness: bool,
     /// etcd flags that are accepted and ignored.
     #[command(flatten)]
     pub ignored: IgnoredFlags,

@@ -134,7 +134,8 @@ async fn run_member(
     let started = raft_runtime.run(start(id, raft_config, factory, log, applier));
     let explained = |error| with_first_cause(error, &path, &machine, &entries);
     let raft = started.await.map_err(stopped)?.map_err(|error| explained(stopped(error)))?;
-    let local = Arc::new(Local::new(&identity, raft, machine.clone(), &peers, disk_latency));
+    let local = Local::new(&identity, raft, machine.clone(), &peers, disk_latency);
+    let local = Arc::new(local.with_witness(config.flags.witness));
     let removed = peers.removed().clone();
     let (node, reads) = Node::new(local.clone(), peers, config.request_timeout());
 

@@ -140,8 +140,9 @@ async fn is_dead(transport: &Transport, url: &str) -> bool {
     false
 }
 
-/// The number of surviving voters that campaign before this member.
+/// The number of surviving voters that campaign before this member. A witness waits until all have tried.
 fn campaign_rank(local: &Local, dead: u64) -> u32 {
-    let before = local.voters().into_iter().filter(|id| *id < local.id && *id != dead).count();
-    u32::try_from(before).unwrap_or(u32::MAX)
+    let is_before = |id: &u64| *id != dead && (*id < local.id || local.is_witness);
+    let before = u32::try_from(local.voters().into_iter().filter(is_before).count()).unwrap_or(u32::MAX);
+    if local.is_witness { before.saturating_add(RETRY_STAGGERS) } else { before }
 }

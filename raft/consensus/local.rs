@@ -50,6 +50,8 @@ pub(crate) struct Local {
     pub(crate) machine: Arc<StateMachine>,
     peers: Peers,
     pub(crate) disk_latency: Arc<DiskLatency>,
+    /// `--witness`.
+    pub(crate) is_witness: bool,
     deadlines: Mutex<Deadlines>,
     started: Instant,
     /// Time of the last contact with the leader, in milliseconds since `started`.
@@ -73,11 +75,16 @@ impl Local {
             machine,
             peers: peers.clone(),
             disk_latency,
+            is_witness: false,
             deadlines: Mutex::default(),
             started: Instant::now(),
             contact: AtomicU64::new(0),
             joined: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn with_witness(self, is_witness: bool) -> Self {
+        Self { is_witness, ..self }
     }
 
     /// Whether the startup check with the peers has passed. Until then this member refuses their requests,
@@ -151,6 +158,9 @@ impl Local {
             }
             Request::PreVote(vote) => self.raft.pre_vote(vote).await.map_or_else(|e| failed(&e), Reply::Vote),
             Request::Ping if self.disk_latency.is_slow() => stalls(),
+            Request::Ping if self.is_witness => {
+                Reply::Refused(Refusal::Failed("this member is a witness".into()))
+            }
             Request::Ping => Reply::Done,
             Request::Transfer(transfer)
                 if *transfer.to_node_id() == self.id && self.disk_latency.is_slow() =>

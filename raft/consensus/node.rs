@@ -409,7 +409,7 @@ impl Node {
         sleep(2 * PING_TIMEOUT).await;
     }
 
-    /// Whether a member answers, but declines to lead because its disk has stalled.
+    /// Whether a member answers, but declines to lead because its disk has stalled or it is a witness.
     pub(crate) async fn declines_leadership(&self, id: u64) -> bool {
         let answer = timeout(PING_TIMEOUT, self.send_to_member(id, &Request::Ping)).await;
         matches!(answer, Ok(Some(Reply::Refused(_))))

@@ -3,6 +3,7 @@
 //! - A member whose disk has stalled, or whose timers fire late for lack of CPU time, campaigns late.
 //! - A leader whose disk stalls yields to a peer that acknowledges entries during the stall. When all disks stall, as
 //!   on one machine, it stays. It also stays while it lacks CPU time, because its writes may only seem to stall.
+//! - A witness campaigns late too. It must be able to win, because it may be the only survivor with the latest entries.
 
 use super::node::Node;
 use std::time::Duration;
@@ -22,8 +23,11 @@ pub(super) async fn watch(node: &Node, election: Duration) {
             starved_until = Instant::now() + election * 10;
         }
         let is_starved = Instant::now() < starved_until;
-        let is_slow = is_starved || disk.is_slow();
+        let is_slow = is_starved || disk.is_slow() || local.is_witness;
         local.raft.runtime_config().elect(!is_slow || local.since_leader_contact() > election * 3);
+        if local.is_witness && node.leader() == Some(local.id) && local.successor(|_| true).is_some() {
+            node.yield_leadership("this member is a witness", |_| true).await;
+        }
         if is_starved || !(disk.stalls() && node.leader() == Some(local.id)) {
             noted = None;
             continue;

@@ -5,6 +5,7 @@ mod loss;
 mod members;
 mod space;
 mod stall;
+mod witness;
 
 use crate::harness::{Cluster, HANG_TIMEOUT, all, keys, put};
 use etcd::pb::{self, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient};

@@ -195,7 +195,11 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, number: usize) {
-        let flags = member_flags(&self.command(number));
+        self.start_with(number, "");
+    }
+
+    pub(crate) fn start_with(&mut self, number: usize, more_flags: &str) {
+        let flags = member_flags(&format!("{} {more_flags}", self.command(number)));
         let stop = CancellationToken::new();
         let token = stop.clone();
         let task = tokio::spawn(async move {
