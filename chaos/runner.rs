@@ -14,7 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sandbox::{CONTROL_PLANE, ChaosConfig, Options, Sandbox, Spec, Steps, Upstream, interrupt, power};
+use sandbox::{
+    CONTROL_PLANE, ChaosConfig, Options, PodNetwork, Sandbox, Spec, Steps, Upstream, interrupt, power,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::history::{Goal, LeaderRole, Panic, Recorder, Setup};
@@ -42,6 +44,8 @@ pub struct Run {
     pub masters: u8,
     /// The number of workers. With 0, the masters run the pods.
     pub workers: u8,
+    /// The kind of pod network.
+    pub network: PodNetwork,
     /// The binary under test.
     pub trireme: PathBuf,
     /// The directory of upstream's programs, to run the plan on those too.
@@ -122,6 +126,7 @@ impl Run {
         let spec = Spec {
             one_process: separation.is_none(),
             master_nodes: self.workers == 0,
+            network: self.network,
             upstream,
             flags: self.flags.clone(),
             chaos: Some(ChaosConfig { upstream_timers }),

@@ -58,6 +58,8 @@ struct Options {
     /// The number of workers. With 0, the masters run the pods.
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u8).range(0..=99))]
     workers: u8,
+    #[command(flatten)]
+    network: sandbox::PodNetwork,
     /// The trireme binary to test [default: the release build].
     #[arg(long, value_name = "FILE", env = "TRIREME_BIN")]
     trireme: Option<PathBuf>,
@@ -147,6 +149,7 @@ impl Options {
             upstream: self.upstream.map(find).transpose()?,
             masters: self.masters,
             workers: self.workers,
+            network: self.network,
             flags: self.flags,
             name: self.name,
             await_failover: self.await_failover,
@@ -165,7 +168,10 @@ impl Options {
             self.separate_processes.then_some(" --separate-processes"),
             self.await_failover.then_some(" --await-failover"),
         ];
-        let more: String = flags.chain(switches.into_iter().flatten().map(String::from)).collect();
+        let more: String = flags
+            .chain([self.network.flags()])
+            .chain(switches.into_iter().flatten().map(String::from))
+            .collect();
         let scenarios = self.scenarios.join(" ");
         format!(
             "chaos/run {scenarios} --seed {seed} --minutes {minutes} --masters {masters} --workers {workers}{more}"

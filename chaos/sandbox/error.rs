@@ -6,6 +6,9 @@ use std::path::PathBuf;
 /// An error of a sandbox operation, a chaos run or a store test.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// A tunnel reaches only Nodes, and the masters are Nodes only without workers.
+    #[error("--wireguard needs masters that are Nodes: add --workers 0")]
+    WireGuardWithWorkers,
     /// A file or folder could not be read or written.
     #[error("cannot {action} {}", path.display())]
     File {

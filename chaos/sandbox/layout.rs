@@ -14,6 +14,35 @@ use crate::{ChaosConfig, Error, Result, Upstream};
 /// The name suffix of the namespace that holds the bridge.
 pub const SWITCH: &str = "net";
 
+/// The kind of pod network.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+pub struct PodNetwork {
+    /// Give pods and Services IPv6 addresses too.
+    #[arg(long)]
+    pub dual_stack: bool,
+    /// Encrypt the traffic of pods with WireGuard. This needs --workers 0.
+    #[arg(long)]
+    pub wireguard: bool,
+}
+
+impl PodNetwork {
+    /// The flags that select it, each after a space.
+    pub fn flags(self) -> String {
+        let all = [(self.dual_stack, " --dual-stack"), (self.wireguard, " --wireguard")];
+        all.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect()
+    }
+
+    fn apply_to(self, settings: &mut host::Settings) {
+        if self.dual_stack {
+            settings.pod_network = "10.244.0.0/16,fd00:244::/56".parse().expect("these are ranges");
+            settings.service_network = "10.96.0.0/12,fd00:96::/112".parse().expect("these are ranges");
+        }
+        if self.wireguard {
+            settings.pod_tunnel = host::Tunnel::Wireguard;
+        }
+    }
+}
+
 /// The options of a sandbox, stored in `sandbox.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
@@ -31,6 +60,9 @@ pub struct Spec {
     /// Whether the masters are also Nodes and run pods.
     #[serde(default)]
     pub master_nodes: bool,
+    /// The kind of pod network.
+    #[serde(default)]
+    pub network: PodNetwork,
     /// Kubernetes' own programs, which replace some components.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Upstream>,
@@ -52,6 +84,7 @@ impl Spec {
             binary,
             one_process: false,
             master_nodes: false,
+            network: PodNetwork::default(),
             upstream: None,
             flags: Vec::new(),
             chaos: None,
@@ -64,7 +97,8 @@ impl Spec {
         let pods = if self.master_nodes { " that run pods" } else { "" };
         let upstream = self.upstream.as_ref().map(|one| format!(", Kubernetes' {}", one.describe()));
         let (Self { masters, workers, port, .. }, upstream) = (self, upstream.unwrap_or_default());
-        format!("{masters} masters{pods}, {workers} workers{processes}{upstream} and port {port}")
+        let network = self.network.flags();
+        format!("{masters} masters{pods}, {workers} workers{network}{processes}{upstream} and port {port}")
     }
 }
 
@@ -148,6 +182,7 @@ impl Host {
             address: self.address.into(),
             role: if self.role == Role::Worker { host::Role::Worker } else { host::Role::Master },
             node: self.node,
+            witness: false,
             runtime: host::Runtime::Containerd,
             paths: host::HostPaths {
                 config: self.folder.clone(),
@@ -245,7 +280,8 @@ impl Layout {
         let master = |host: Host| host::Master { name: host.name, address: host.address.into() };
         let masters = self.with_role(Role::Master).into_iter().map(master).collect();
         let chaos = self.spec.chaos.as_ref();
-        let settings = chaos.map(ChaosConfig::settings).unwrap_or_default();
+        let mut settings = chaos.map(ChaosConfig::settings).unwrap_or_default();
+        self.spec.network.apply_to(&mut settings);
         host::Cluster {
             token: self.name.clone(),
             masters,

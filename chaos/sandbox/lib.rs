@@ -38,7 +38,7 @@ pub use chaos_config::ChaosConfig;
 pub use error::{Error, error_chain};
 pub use etcdctl::Member;
 pub use host::{Steps, exec::output};
-pub use layout::{Host, Role, Spec};
+pub use layout::{Host, PodNetwork, Role, Spec};
 pub use up::Options;
 pub use upstream::{CONTROL_PLANE, Upstream};
 

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use sandbox::{Error, Options, Result, Sandbox, Spec, State, Steps, Upstream, component, error_chain};
+use sandbox::{
+    Error, Options, PodNetwork, Result, Sandbox, Spec, State, Steps, Upstream, component, error_chain,
+};
 
 /// Run a cluster on this machine, with a network namespace for each host.
 #[derive(Parser)]
@@ -39,6 +41,8 @@ enum Action {
         /// Run the Trireme components of a host in one process, as real hosts do. A master's kubelet has its own.
         #[arg(long)]
         one_process: bool,
+        #[command(flatten)]
+        network: PodNetwork,
         /// Run Kubernetes' own programs from this directory in the place of Trireme's components.
         #[arg(long, value_name = "DIR", conflicts_with = "one_process")]
         upstream: Option<PathBuf>,
@@ -103,12 +107,24 @@ fn main() -> ExitCode {
 
 fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
     match action {
-        Action::Up { masters, workers, port, no_demo, one_process, upstream, replaced, flags, binary } => {
+        Action::Up {
+            masters,
+            workers,
+            port,
+            no_demo,
+            one_process,
+            network,
+            upstream,
+            replaced,
+            flags,
+            binary,
+        } => {
             let found = binary.canonicalize();
             let binary = found.map_err(|source| Error::File { action: "find", path: binary, source })?;
             let upstream = upstream.map(|folder| Upstream::find(&folder, &replaced)).transpose()?;
             let spec = Spec {
                 one_process,
+                network,
                 upstream,
                 flags,
                 master_nodes: workers == 0,

@@ -59,7 +59,7 @@ fn configure(host: &Host) -> Result<()> {
         &host.namespace,
         &format!("link set lo up\naddr replace {}/24 dev eth0\nlink set eth0 up\n", host.address),
     )?;
-    let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
+    let forward = "echo 1 > /proc/sys/net/ipv6/conf/all/forwarding; echo 1 > /proc/sys/net/ipv4/ip_forward";
     exec::run("nsenter", &[&format!("--net=/run/netns/{}", host.namespace), "sh", "-c", forward])?;
     Ok(())
 }

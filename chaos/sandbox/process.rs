@@ -23,6 +23,10 @@ const BALANCER_NICENESS: &str = "-10";
 /// when they are separate. On real hosts, its slice has the weight of a hundred.
 const MASTER_NICENESS: &str = "-6";
 
+/// The script that starts a kube-proxy with the folder `$0` for the socket of `wireguard-go`, whose path is fixed.
+const OWN_WIREGUARD_SOCKETS: &str =
+    r#"mkdir -p "$0" /run/wireguard && mount --bind "$0" /run/wireguard && exec "$@""#;
+
 /// A process, as read from `/proc`.
 struct ProcessInfo {
     pid: i32,
@@ -160,6 +164,18 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
     let launch = || {
         let mut command = Command::new("setsid");
         command.args(upstream::launcher(component.name, host));
+        if layout.spec.network.wireguard && arguments.iter().any(|word| word == "--pod-tunnel=wireguard") {
+            command.args([
+                "unshare",
+                "--mount",
+                "--propagation",
+                "slave",
+                "sh",
+                "-c",
+                OWN_WIREGUARD_SOCKETS,
+                &host.path("wireguard"),
+            ]);
+        }
         command.arg(&program).args(&arguments).current_dir(&host.folder);
         command.stdin(Stdio::null()).stdout(log).stderr(errors).env("RUST_BACKTRACE", "1");
         if has_clock {

@@ -331,6 +331,9 @@ impl Sandbox {
 
 fn preflight(root: &Path, name: &str, spec: &Spec) -> Result<Layout> {
     let layout = Layout::new(root, name, spec.clone())?;
+    if spec.network.wireguard && spec.workers > 0 {
+        return Err(Error::WireGuardWithWorkers);
+    }
     if let Some(existing) = read_spec(root, name)?
         && existing.describe() != spec.describe()
     {

@@ -50,7 +50,9 @@ pub(crate) async fn target(server: &Server, node: &str) -> api::Result<Target> {
     let pin = pins.and_then(|pins| Some(pins.map_at("data")?.get(node)?.as_str()?.to_owned()));
     let tls = config(&server.config().flags, pin.clone())
         .map_err(|why| forward::backend_error(format!("error dialing backend: {why}")))?;
-    Ok(Target { host, port, tls: Some(Arc::new(tls)), node: Some(node.to_owned()), pin, ..Target::default() })
+    let (server_name, node) = (Some(host.clone()), Some(node.to_owned()));
+    let host = address::through_tunnel(&object, &host).unwrap_or(host);
+    Ok(Target { host, port, tls: Some(Arc::new(tls)), server_name, node, pin, ..Target::default() })
 }
 
 /// The resource usage of nodes or pods, as reported by their kubelets.

@@ -49,18 +49,19 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         tokio::join!(stop.run_until_cancelled(mark_config_good(Unit::MasterKubelet.name())), images);
         return Ok(());
     }
-    let is_master = setup.host.role == Role::Master;
+    let (is_master, is_server) = (setup.host.role == Role::Master, setup.host.is_server());
     // The loops run concurrently, because tracking the masters hangs while the store has no quorum.
     tokio::join!(
         stop.run_until_cancelled(mark_config_good(setup.unit())),
         stop.run_until_cancelled(firewall_loop(setup.cluster.settings.pod_network)),
         stop.run_until_cancelled(address_loop()),
-        stop.run_until_cancelled(Box::pin(approval_loop(is_master))),
+        stop.run_until_cancelled(Box::pin(approval_loop(is_server))),
         stop.run_until_cancelled(Box::pin(status::publish_faults())),
         stop.run_until_cancelled(Box::pin(history_loop(is_master))),
         stop.run_until_cancelled(Box::pin(crate::backup::schedule::run())),
-        stop.run_until_cancelled(Box::pin(volume_loop(is_master))),
-        async { if is_master { stop.run_until_cancelled(manifest_loop()).await } else { images.await } },
+        stop.run_until_cancelled(Box::pin(volume_loop(is_server))),
+        stop.run_until_cancelled(Box::pin(manifest_loop(is_server))),
+        async { if is_master { None } else { images.await } },
         sync_loop(setup.clone(), &stop),
     );
     Ok(())
@@ -101,7 +102,10 @@ async fn image_import_loop(host: &Host) {
     }
 }
 
-async fn manifest_loop() {
+async fn manifest_loop(is_server: bool) {
+    if !is_server {
+        return;
+    }
     let (mut last_error, mut addons) = (String::new(), manifests::Addons::default());
     loop {
         // Sleep first: the API server in this process has only just started.
@@ -110,8 +114,8 @@ async fn manifest_loop() {
     }
 }
 
-async fn approval_loop(is_master: bool) {
-    if !is_master {
+async fn approval_loop(is_server: bool) {
+    if !is_server {
         return;
     }
     let mut last_error = String::new();
@@ -121,8 +125,8 @@ async fn approval_loop(is_master: bool) {
     }
 }
 
-async fn volume_loop(is_master: bool) {
-    if !is_master {
+async fn volume_loop(is_server: bool) {
+    if !is_server {
         return;
     }
     let mut last_error = String::new();

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod certs;
+pub(crate) mod change;
 pub(crate) mod clean;
 pub(crate) mod config;
 pub(crate) mod history;

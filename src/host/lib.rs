@@ -42,6 +42,7 @@ pub use backup::{
 };
 pub use cluster::rolling::Ssh;
 pub use commands::backup::BackupFlags;
+pub use commands::change::ChangeFlags;
 pub use commands::config::ConfigCommand;
 pub use commands::history::{Format, HistoryFlags};
 pub use commands::image::ImageCommand;
@@ -67,7 +68,7 @@ pub use config::components::{
 pub use config::kubelet::kubelet_config;
 pub use config::options::Options;
 pub use config::registries::Registry;
-pub use config::settings::{Ingress, NetworkPlugin, Settings};
+pub use config::settings::{Ingress, NetworkPlugin, Settings, Transition, Tunnel};
 pub use error::{Error, Result};
 pub use history::names::Selector;
 pub use machine::consent::Consent;
@@ -100,6 +101,8 @@ pub enum Command {
     /// Validate or apply this host's configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Add IPv6, or change the tunnel of pods or the API's endpoint, one host at a time while the cluster runs.
+    Change(ChangeFlags),
     /// Turn a master that has no kubelet into a Node.
     #[command(subcommand)]
     Node(NodeCommand),
@@ -244,6 +247,7 @@ fn perform(
         Command::Certs { what: None, output } => certs::list(output),
         Command::Kubeconfig(flags) => kubeconfig::kubeconfig(&flags),
         Command::Config(command) => commands::config::config(&command, &steps, handle),
+        Command::Change(flags) => commands::change::change(&flags, &steps, handle),
         Command::Node(command) => commands::node::enable(&command, &steps, handle),
         Command::Run(flags) => commands::run::run(&flags, handle).map(|never| match never {}),
         Command::Token { what, kubeconfig } => handle.block_on(async {

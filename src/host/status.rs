@@ -158,7 +158,11 @@ fn table(report: &Report, now: Timestamp) -> String {
         ["HOST", "ROLE", "ADDRESS", "STATUS", "STORE", "VERSION", "CERTIFICATE", "PODS"].map(str::to_owned);
     let row = |host: &HostReport| {
         let text = |value: Option<&str>| value.unwrap_or("-").to_owned();
-        let role = if host.role == Role::Master { "master" } else { "worker" };
+        let role = match host.role {
+            Role::Master if host.witness => "witness",
+            Role::Master => "master",
+            Role::Worker => "worker",
+        };
         let status = if host.ready { "Ready" } else { "NotReady" };
         let days = host.certificate_expires.map(|end| format!("{} days", days(now, end)));
         [

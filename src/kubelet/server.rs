@@ -25,7 +25,7 @@ use axum::{
     http::StatusCode,
     middleware::{self, Next},
     response::{IntoResponse, Response},
-    routing::{any, get},
+    routing::{any, get, post},
 };
 use client::Client;
 use serde_json::json;
@@ -157,11 +157,17 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/metrics/probes", get(metrics::probes))
         .route("/metrics/resource", get(metrics::resource))
         .route("/stats/summary", get(stats::summary))
+        .route("/pings", post(pings))
         .nest("/local-volumes/{name}", local_volumes::router())
         .with_state(app)
         .merge(health::slis_router(checks.clone()))
         .merge(health::router(checks))
         .layer(middleware::from_fn_with_state(Arc::new(access), access::check))
+}
+
+/// Tests the network for `trireme doctor`.
+async fn pings(Json(probes): Json<Vec<probe::Probe>>) -> Json<Vec<probe::Answers>> {
+    Json(probe::send_all(&probes).await)
 }
 
 async fn pods(State(app): Shared) -> Response {

@@ -10,6 +10,9 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde::{Deserialize, Serialize};
 
+/// The annotation of a Node that other hosts cannot connect to. They reach it through WireGuard.
+pub const BEHIND_NAT: &str = "trireme.io/behind-nat";
+
 /// An IP family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
@@ -219,6 +222,18 @@ pub fn internal_ip(node: &Node, family: Family) -> Option<IpAddr> {
 pub fn pod_cidr(node: &Node, family: Family) -> Option<IpNet> {
     let spec = node.spec.as_ref()?;
     spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr).find_map(|text| Some(family.network(text)?.trunc()))
+}
+
+/// Whether a Node has the annotation [`BEHIND_NAT`].
+#[must_use]
+pub fn is_behind_nat(node: &Node) -> bool {
+    node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(BEHIND_NAT))
+}
+
+/// The address of a Node in a tunnel: the first of its primary range for pods.
+#[must_use]
+pub fn tunnel_address(node: &Node) -> Option<IpAddr> {
+    Some(node.spec.as_ref()?.pod_cidr.as_ref()?.parse::<IpNet>().ok()?.network())
 }
 
 /// A Service's families, in order. It has IPv4 if it names none.

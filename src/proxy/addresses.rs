@@ -1,8 +1,8 @@
-//! Attracts the traffic for the addresses that Services have from the pool: one node answers ARP requests for each, or
-//! runs a hook.
+//! Attracts the traffic for the addresses that Services have from the pool: one node answers ARP requests or
+//! neighbor solicitations for each, or runs a hook.
 //!
 //! ```text
-//! informers ─► candidates::View ─► election ◄─► arp
+//! informers ─► candidates::View ─► election ◄─► link: arp, ndp
 //!                              └─► hook     └─► handover
 //! ```
 //!
@@ -14,35 +14,46 @@
 mod arp;
 mod candidates;
 mod election;
+mod frame;
 mod handover;
 mod hook;
+mod link;
+mod ndp;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use client::{EventType, Recorder};
+use meta::network::Family;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use arp::{Frame, Link, Socket};
 pub(crate) use candidates::View;
 use election::{Election, Neighbours, Output};
+use frame::Frame;
 use handover::Handover;
 pub(crate) use handover::TABLE;
 pub use handover::table as handover_table;
+pub(crate) use link::ip_of;
+use link::{Link, Socket};
 
 /// The longest time until a change of the host's interfaces is noticed.
 const LINK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves the addresses of each new view, until dropped.
-pub(crate) async fn run(mut views: watch::Receiver<View>, hook: Option<&Path>, recorder: &Recorder) {
+pub(crate) async fn run(
+    family: Family,
+    mut views: watch::Receiver<View>,
+    hook: Option<&Path>,
+    recorder: &Recorder,
+) {
     if let Some(program) = hook {
         return hook::run(program, views, recorder).await;
     }
     while views.wait_for(|view| !view.addresses.is_empty()).await.is_ok() {
-        match Socket::open() {
+        match Socket::open(family) {
             Ok(socket) => {
                 let (view, (neighbours, elections)) = (views.borrow().clone(), Default::default());
                 Speaker { socket, recorder, view, neighbours, elections }.run(&mut views).await;
@@ -61,7 +72,7 @@ struct Speaker<'a> {
     view: View,
     neighbours: Neighbours,
     /// The addresses that are in a subnet of this node.
-    elections: BTreeMap<Ipv4Addr, (Link, Election)>,
+    elections: BTreeMap<IpAddr, (Link, Election)>,
 }
 
 impl Speaker<'_> {
@@ -81,13 +92,13 @@ impl Speaker<'_> {
                 }
             };
             // The rules for a handover must be there before the first announcement.
-            handover.set(self.predecessors()).await;
+            handover.set(self.socket.family, self.predecessors()).await;
             outputs.into_iter().for_each(|(address, output)| self.perform(address, output));
         }
     }
 
     fn follow_view(&mut self) {
-        let (links, mut known) = (arp::links(), std::mem::take(&mut self.elections));
+        let (links, mut known) = (link::links(), std::mem::take(&mut self.elections));
         self.neighbours.retain(|node, _| self.view.nodes.contains_key(node));
         for &address in self.view.addresses.keys() {
             let Some(link) = links.iter().find(|link| link.subnet.contains(&address)) else { continue };
@@ -96,9 +107,10 @@ impl Speaker<'_> {
                 election.map_or_else(|| Election::new(address, link.mac), |(_, election)| election);
             self.elections.insert(address, (link.clone(), election));
         }
+        self.socket.listen_for(self.elections.iter().map(|(address, (link, _))| (*address, link.index())));
     }
 
-    fn receive(&mut self, index: usize, frame: &Frame) -> Vec<(Ipv4Addr, Output)> {
+    fn receive(&mut self, index: usize, frame: &Frame) -> Vec<(IpAddr, Output)> {
         let mut here = self.elections.values().filter(|(link, _)| link.index() == index);
         if here.next().is_none_or(|(link, _)| link.mac == frame.sender_mac) {
             return Vec::new();
@@ -115,7 +127,7 @@ impl Speaker<'_> {
         outputs.into_iter().map(|output| (address, output)).collect()
     }
 
-    fn tick(&mut self) -> Vec<(Ipv4Addr, Output)> {
+    fn tick(&mut self) -> Vec<(IpAddr, Output)> {
         let (now, mut outputs) = (Instant::now(), Vec::new());
         for (&address, (_, election)) in self.elections.iter_mut().filter(|(_, (_, one))| one.due <= now) {
             outputs.extend(election.tick(&self.view, now).into_iter().map(|output| (address, output)));
@@ -124,19 +136,19 @@ impl Speaker<'_> {
     }
 
     /// For each address of this node, the live node that had it before.
-    fn predecessors(&self) -> BTreeMap<Ipv4Addr, Ipv4Addr> {
+    fn predecessors(&self) -> BTreeMap<IpAddr, IpAddr> {
         let all =
             self.elections.iter().filter_map(|(address, (_, one))| Some((*address, one.predecessor()?)));
         all.filter(|(_, node)| self.view.nodes.contains_key(node) && !self.view.silent.contains(node))
             .collect()
     }
 
-    fn perform(&self, address: Ipv4Addr, output: Output) {
+    fn perform(&self, address: IpAddr, output: Output) {
         match output {
             Output::Send(frame) => {
                 let link = self.elections.get(&address).map(|(link, _)| link);
                 if let Some(Err(error)) = link.map(|link| self.socket.send(link, &frame)) {
-                    tracing::debug!(%address, %error, "cannot send an ARP frame");
+                    tracing::debug!(%address, %error, "cannot send a frame");
                 }
             }
             Output::Acquired => report_acquired(&self.view, address, self.recorder),
@@ -153,7 +165,7 @@ impl Speaker<'_> {
     }
 }
 
-fn report_acquired(view: &View, address: Ipv4Addr, recorder: &Recorder) {
+fn report_acquired(view: &View, address: IpAddr, recorder: &Recorder) {
     tracing::info!(%address, "answering for a load balancer address");
     let message = format!("Node {} answers for {address}", view.own_name());
     report(view, address, recorder, (EventType::Normal, "NodeAssigned"), &message);
@@ -162,7 +174,7 @@ fn report_acquired(view: &View, address: Ipv4Addr, recorder: &Recorder) {
 /// Records an event for each Service of an address.
 fn report(
     view: &View,
-    address: Ipv4Addr,
+    address: IpAddr,
     recorder: &Recorder,
     (kind, reason): (EventType, &str),
     message: &str,

@@ -34,14 +34,11 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
     let text = |rules: &[&str]| rules.iter().map(|r| (*r).to_owned()).collect::<Vec<_>>();
     chain("mark-for-masquerade", "", &text(&[&format!("meta mark set meta mark or {MASQUERADE_MARK}")]));
     chain("reject-chain", "", &text(&["reject"]));
-    chain(
-        "services",
-        "",
-        &text(&[
-            &format!("{ip} daddr . meta l4proto . th dport vmap @service-ips"),
-            &format!("{on_node} meta l4proto . th dport vmap @service-nodeports"),
-        ]),
-    );
+    let lookups = [
+        format!("{ip} daddr . meta l4proto . th dport vmap @service-ips"),
+        format!("{on_node} meta l4proto . th dport vmap @service-nodeports"),
+    ];
+    chain("services", "", &cluster_ip_marking(options).into_iter().chain(lookups).collect::<Vec<_>>());
     chain(
         "no-endpoints",
         "",
@@ -65,11 +62,32 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
     lines
 }
 
+/// The rule that masquerades the packets to cluster IPs from outside the pod network.
+fn cluster_ip_marking(options: &Options) -> Option<String> {
+    let ip = keyword(options.family);
+    let sources = if options.masquerade_all {
+        String::new()
+    } else {
+        format!("{ip} saddr != {} ", options.cluster_cidr?)
+    };
+    Some(format!("{ip} daddr @cluster-ips {sources}jump mark-for-masquerade"))
+}
+
 fn masquerading(options: &Options) -> Vec<String> {
+    let ip = keyword(options.family);
     let marked = format!(
-        "meta mark & {MASQUERADE_MARK} == {MASQUERADE_MARK} meta mark set meta mark xor {MASQUERADE_MARK} masquerade fully-random"
+        "meta mark & {MASQUERADE_MARK} == {MASQUERADE_MARK} meta mark set meta mark xor {MASQUERADE_MARK}"
     );
-    std::iter::once(marked).chain(pod_masquerading(options)).collect()
+    let hairpin = format!("ct status dnat {ip} saddr . {ip} daddr @hairpins");
+    // The kernel ends a masqueraded connection whose route moves to another interface, but not one with a fixed source.
+    let lasting = options.cluster_cidr.zip(options.changing_range).map(|(pods, own)| {
+        format!("{ip} daddr {pods} {ip} daddr != {own} {marked} snat to {} fully-random", own.network())
+    });
+    lasting
+        .into_iter()
+        .chain([marked, hairpin].map(|packets| format!("{packets} masquerade fully-random")))
+        .chain(pod_masquerading(options))
+        .collect()
 }
 
 fn pod_masquerading(options: &Options) -> Option<String> {

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Change, Client, Informer, Recorder};
+use futures::future::join_all;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::runtime::watcher;
-use meta::network::{Family, Ranges, internal_ip};
+use meta::network::{Family, Ranges, internal_ip, is_behind_nat, pod_cidr, tunnel_address};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -48,7 +49,7 @@ pub(crate) struct Driver {
     cleaned: BTreeMap<Family, Frontends>,
     silent: watch::Sender<Silent>,
     /// The cluster as it was when the rules were last applied.
-    view: watch::Sender<View>,
+    views: BTreeMap<Family, watch::Sender<View>>,
     recorder: Recorder,
     health: Health,
     metrics: Metrics,
@@ -93,6 +94,7 @@ impl Driver {
         });
         Self {
             tables: Tables::new(&config.families(), &recorder),
+            views: config.families().into_iter().map(|family| (family, watch::Sender::default())).collect(),
             config,
             services,
             slices,
@@ -102,7 +104,6 @@ impl Driver {
             checks: ServiceHealthServer::new(health.clone()),
             cleaned: BTreeMap::new(),
             silent: watch::Sender::default(),
-            view: watch::Sender::default(),
             recorder,
             health,
             metrics,
@@ -118,16 +119,19 @@ impl Driver {
         let routes = Routes::new(&config.hostname)
             .to_pods(pods.filter(|_| config.manage_routes))
             .to_services(services.into_iter().flat_map(Ranges::iter))
-            .through(config.tunnel, &config.key_file, config.node_kubeconfig.as_deref());
+            .through(config.tunnels.clone());
         let (nodes, nodes_changed, period) =
             (self.nodes.clone(), self.nodes_changed.clone(), config.sync_period);
         let (replaced, config, recorder) = (Notify::new(), config.clone(), self.recorder.clone());
-        let (silent, views) = (self.silent.clone(), self.view.subscribe());
+        let (silent, views) = (self.silent.clone(), self.views.clone());
+        let speakers = views.iter().map(|(family, view)| {
+            addresses::run(*family, view.subscribe(), config.hook.as_deref(), &recorder)
+        });
         tokio::join!(
             self.sync_loop(&replaced),
             probe_nodes(&config, &nodes, &silent),
-            addresses::run(views, config.hook.as_deref(), &recorder),
-            routes.sync_loop(&nodes, &nodes_changed),
+            join_all(speakers),
+            routes.sync_loop(&nodes, &nodes_changed, silent.subscribe()),
             host_ports::restore_loop(&replaced),
             watch_firewall(period),
         );
@@ -185,7 +189,6 @@ impl Driver {
         let options = options(&self.config, own);
         let places = node_port_addresses(&options, &local_addresses());
         let checks = service_health::plan(&services, &slices, &node.name);
-        let view = View::new(&services, &slices, &nodes, own, &node.silent);
         let plan = |family, services: &[_]| {
             let options = &options[&family];
             if !self.config.proxy_services {
@@ -197,8 +200,8 @@ impl Driver {
         let applied = self.tables.apply(&services, plan).await;
         // A health check passes only after the rules are there.
         self.checks.sync(&checks, &places).await;
-        if applied.is_ok() {
-            self.view.send_replace(view);
+        for (family, view) in self.views.iter().filter(|_| applied.is_ok()) {
+            view.send_replace(View::new(*family, &services, &slices, &nodes, own, &node.silent));
         }
         match applied {
             Ok((Applied::Everything, frontends)) => {
@@ -258,9 +261,13 @@ impl Driver {
     }
 }
 
-/// The address at which a node is pinged: that of the cluster's primary family.
+/// The address at which a node is pinged: that of the cluster's primary family, or its end of the tunnel if NAT is in between.
 fn probed_address(config: &Config, node: &Node) -> Option<IpAddr> {
-    internal_ip(node, config.options[0].family)
+    if config.tunnels.is_behind_nat || is_behind_nat(node) {
+        tunnel_address(node)
+    } else {
+        internal_ip(node, config.options[0].family)
+    }
 }
 
 /// Keeps `silent` current, unless the probes are turned off.
@@ -299,6 +306,8 @@ fn options(config: &Config, own: Option<&Node>) -> BTreeMap<Family, Options> {
         if networks.is_empty() && (own.is_some() || !config.primary) {
             networks.push(family.unspecified().into());
         }
+        options.changing_range =
+            own.filter(|_| config.tunnels.standby.is_some()).and_then(|own| pod_cidr(own, family));
         (family, options)
     };
     config.options.iter().cloned().map(complete).collect()
@@ -329,17 +338,14 @@ fn affects_proxy(change: &Change<Node>) -> bool {
             addresses,
             &node.metadata.labels,
             &node.metadata.deletion_timestamp,
-            routes::published_key(node),
+            routes::published(node),
         )
     })
 }
 
 fn local_addresses() -> BTreeSet<IpAddr> {
     let all = nix::ifaddrs::getifaddrs().map(|all| all.collect::<Vec<_>>()).unwrap_or_default();
-    let ip = |any: nix::sys::socket::SockaddrStorage| {
-        any.as_sockaddr_in().map(|one| one.ip().into()).or_else(|| Some(any.as_sockaddr_in6()?.ip().into()))
-    };
-    all.iter().filter_map(|interface| ip(interface.address?)).collect()
+    all.iter().filter_map(|interface| addresses::ip_of(interface.address?)).collect()
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use serve::flags::{ConfigError, invalid};
 
-use crate::routes::Tunnel;
+use crate::routes::{Tunnel, Tunnels};
 use crate::sysctl::{self, Conntrack, Parameter};
 
 /// Flags of kube-proxy. They have upstream's names unless marked "Trireme only", and override the
@@ -68,6 +68,12 @@ pub struct Flags {
     /// Trireme only: the tunnel for the traffic of pods between nodes.
     #[arg(long, value_enum, default_value_t)]
     pub pod_tunnel: Tunnel,
+    /// Trireme only: another tunnel, through which this node only receives. It lets nodes change their tunnel one by one.
+    #[arg(long, value_enum)]
+    pub standby_pod_tunnel: Option<Tunnel>,
+    /// Trireme only: other hosts cannot connect to this node, so it opens its WireGuard tunnels itself.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
+    pub behind_nat: bool,
     /// Trireme only: file with this node's private WireGuard key. A new key is made whenever it is missing.
     #[arg(long, default_value = "/var/lib/kubelet/pki/wireguard.key")]
     pub wireguard_key_file: PathBuf,
@@ -119,9 +125,7 @@ pub struct Config {
     pub(crate) min_sync_period: Duration,
     pub(crate) sysctls: Vec<Parameter>,
     pub(crate) manage_routes: bool,
-    pub(crate) tunnel: Tunnel,
-    pub(crate) key_file: PathBuf,
-    pub(crate) node_kubeconfig: Option<PathBuf>,
+    pub(crate) tunnels: Tunnels,
     pub(crate) proxy_services: bool,
     pub(crate) enforce_network_policy: bool,
     pub(crate) gate: Option<PathBuf>,
@@ -161,12 +165,15 @@ impl Config {
         }
         let cluster = non_empty(flags.cluster_cidr.or(file.cluster_cidr)).map(|text| text.parse::<Ranges>());
         let pods = cluster.transpose().map_err(|why| invalid("invalid --cluster-cidr", &why))?;
-        if pods.is_none() && flags.pod_tunnel == Tunnel::Wireguard {
-            return Err(invalid(
-                "--cluster-cidr is required",
-                "--pod-tunnel=wireguard encrypts the traffic to that range",
-            ));
-        }
+        let kubeconfig = flags.kubeconfig.or(file.client_connection.kubeconfig);
+        let tunnels = Tunnels {
+            active: flags.pod_tunnel,
+            standby: flags.standby_pod_tunnel,
+            key_file: flags.wireguard_key_file,
+            kubeconfig: flags.node_kubeconfig.or(kubeconfig.clone()),
+            is_behind_nat: flags.behind_nat,
+        };
+        check_tunnels(&tunnels, pods)?;
         let node_ports = if flags.nodeport_addresses.is_empty() {
             file.node_port_addresses.unwrap_or_default()
         } else {
@@ -183,6 +190,7 @@ impl Config {
                 .collect(),
             masquerade_all: flags.masquerade_all,
             masquerade_pods: flags.masquerade_pods,
+            changing_range: None,
             prefer_same_node: flags.prefer_same_node,
         };
         let families = families(flags.service_cluster_ip_range.into_iter().chain(pods));
@@ -192,9 +200,7 @@ impl Config {
         let healthz = wanted(flags.healthz_bind_address.or(file.healthz_bind_address));
         let metrics = wanted(flags.metrics_bind_address.or(file.metrics_bind_address));
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-        let kubeconfig = flags.kubeconfig.or(file.client_connection.kubeconfig);
         Ok(Self {
-            node_kubeconfig: flags.node_kubeconfig.or(kubeconfig.clone()),
             kubeconfig,
             hostname: non_empty(flags.hostname_override.or(file.hostname_override)).unwrap_or_else(host_name),
             options: families.into_iter().map(options).collect(),
@@ -211,8 +217,7 @@ impl Config {
                 Vec::new()
             },
             manage_routes: flags.manage_routes,
-            tunnel: flags.pod_tunnel,
-            key_file: flags.wireguard_key_file,
+            tunnels,
             proxy_services: flags.proxy_services,
             enforce_network_policy: flags.enforce_network_policy,
             gate: flags.network_policy_gate_file,
@@ -225,6 +230,19 @@ impl Config {
     /// The cluster's IP families, the primary first.
     pub(crate) fn families(&self) -> Vec<Family> {
         self.options.iter().map(|options| options.family).collect()
+    }
+}
+
+fn check_tunnels(tunnels: &Tunnels, pods: Option<Ranges>) -> Result<(), ConfigError> {
+    if pods.is_none() && tunnels.has_wireguard() {
+        Err(invalid(
+            "--cluster-cidr is required",
+            "--pod-tunnel=wireguard encrypts the traffic to that range",
+        ))
+    } else if tunnels.is_behind_nat && tunnels.active != Tunnel::Wireguard {
+        Err(invalid("--behind-nat needs --pod-tunnel=wireguard", "no other tunnel passes NAT"))
+    } else {
+        Ok(())
     }
 }
 

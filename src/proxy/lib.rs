@@ -4,7 +4,7 @@
 //! informers ─► rules::plan ──► Ruleset ─► quarantine ─► nft: one transaction ─► conntrack: stale entries
 //! informers ─► policy::plan ─► Table ───► quarantine ─► nft: one transaction ─► gate: pods may start
 //! informer ──► routes::plan ─► Changes ─► ip, wg
-//! informers, liveness ─► addresses: ARP, or a hook
+//! informers, liveness ─► addresses: ARP and neighbor discovery, or a hook
 //! ```
 //!
 //! Invariants:
@@ -55,7 +55,7 @@ pub use crate::flags::{Config, Flags};
 pub use crate::frontends::Frontends;
 pub use crate::nft::{Applied, KernelTable, drops_forwarded, validate};
 pub use crate::policy::{LocalNode, Pod, plan as plan_policies};
-pub use crate::routes::{Routes, Tunnel};
+pub use crate::routes::{Routes, Tunnel, Tunnels};
 pub use crate::rules::{Options, plan};
 pub use crate::ruleset::{Ruleset, TABLE};
 pub use crate::sysctl::Conntrack;
@@ -108,8 +108,7 @@ pub enum Error {
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let config = Config::new(flags)?;
     if config.cleanup {
-        let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
-        let families = &Family::ALL[..if has_ipv6 { 2 } else { 1 }];
+        let families = &policy::table_families(&[Family::V4]);
         for table in [TABLE, base_chains::POD_TABLE, policy::TABLE, addresses::TABLE] {
             nft::remove(families.to_vec(), table).await?;
         }
@@ -156,7 +155,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
 /// Removes tables left by an earlier run with different flags.
 async fn remove_unwanted_tables(config: &Config) -> Result<(), Error> {
     if !config.enforce_network_policy {
-        nft::remove(config.families(), policy::TABLE).await?;
+        nft::remove(policy::table_families(&config.families()), policy::TABLE).await?;
         policy::Gate(config.gate.clone()).open();
     }
     if config.proxy_services {

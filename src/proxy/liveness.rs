@@ -10,10 +10,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use meta::network::Family;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
-use tokio::net::UdpSocket;
+use probe::Echo;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 /// The time between two requests to one node.
 const ROUND: Duration = Duration::from_millis(300);
@@ -24,11 +23,6 @@ const MAX_MISSES: u8 = 4;
 /// The time for which a node that answers again still counts as silent: after a reboot, its kubelet must first report
 /// that the pods are not ready.
 const HOLD_DOWN: Duration = Duration::from_secs(10);
-/// ICMP message types.
-const ECHO_REPLY: u8 = 0;
-const ECHO_REQUEST: u8 = 8;
-const ECHO_REQUEST_V6: u8 = 128;
-const ECHO_REPLY_V6: u8 = 129;
 
 /// The addresses of the silent nodes.
 pub(crate) type Silent = BTreeSet<IpAddr>;
@@ -70,7 +64,7 @@ pub(crate) async fn run(
     nodes: impl Fn() -> Vec<IpAddr>,
     silent: &watch::Sender<Silent>,
 ) -> io::Error {
-    let echo = match Echo::open(family) {
+    let echo = match Echo::open(family.unspecified()) {
         Ok(echo) => echo,
         Err(error) => return error,
     };
@@ -85,12 +79,12 @@ pub(crate) async fn run(
         }
         for address in Vec::from_iter(peers.keys().copied()) {
             let peer = peers.entry(address).or_default();
-            if echo.send(address) {
+            if echo.send(address, probe::SMALL) {
                 peer.record_request();
             }
             publish(silent, address, peer.is_silent(Instant::now()));
             let next = Instant::now() + pause;
-            while let Some(from) = echo.receive_until(next).await {
+            while let Some((from, _)) = echo.receive_until(next).await {
                 peers.entry(from).and_modify(|peer| peer.record_answer(Instant::now()));
             }
         }
@@ -108,71 +102,6 @@ fn publish(silent: &watch::Sender<Silent>, node: IpAddr, is_silent: bool) {
         (false, true) => tracing::info!(%node, "a node answers pings again"),
         (_, false) => {}
     }
-}
-
-/// A raw ICMP socket, and the request that it sends.
-struct Echo {
-    /// A raw socket has the same calls as one for UDP.
-    socket: UdpSocket,
-    request: [u8; 16],
-}
-
-impl Echo {
-    fn open(family: Family) -> io::Result<Self> {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let (domain, protocol, kind) = match family {
-            Family::V4 => (AddressFamily::INET, ipproto::ICMP, ECHO_REQUEST),
-            Family::V6 => (AddressFamily::INET6, ipproto::ICMPV6, ECHO_REQUEST_V6),
-        };
-        let raw = socket_with(domain, SocketType::RAW, flags, Some(protocol))?;
-        Ok(Self { socket: UdpSocket::from_std(raw.into())?, request: request(kind, rand::random()) })
-    }
-
-    /// Returns false if the socket's buffer is full, which says nothing about this node.
-    fn send(&self, to: IpAddr) -> bool {
-        let sent = self.socket.try_send_to(&self.request, (to, 0).into());
-        !sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    }
-
-    /// The sender of the next reply; `None` at the deadline.
-    async fn receive_until(&self, deadline: Instant) -> Option<IpAddr> {
-        let mut packet = [0; 128];
-        loop {
-            let received = tokio::select! {
-                received = self.socket.recv_from(&mut packet) => received,
-                () = sleep_until(deadline) => return None,
-            };
-            if let Ok((length, from)) = received
-                && is_reply(&packet[..length], &self.request)
-            {
-                return Some(from.ip());
-            }
-        }
-    }
-}
-
-/// An echo request. Its identifier, sequence number and data are random, so that a pod cannot answer for a dead node.
-/// For IPv6, the kernel replaces the checksum.
-fn request(kind: u8, random: [u8; 12]) -> [u8; 16] {
-    let mut message = [0; 16];
-    message[0] = kind;
-    message[4..].copy_from_slice(&random);
-    let words = message.as_chunks().0.iter().map(|word| u16::from_be_bytes(*word));
-    let sum = words.fold(0, |sum: u16, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    });
-    message[2..4].copy_from_slice(&(!sum).to_be_bytes());
-    message
-}
-
-/// Whether a packet is the reply to `request`. A raw socket delivers the IP header only for IPv4.
-fn is_reply(packet: &[u8], request: &[u8; 16]) -> bool {
-    let (kind, header) = match request[0] {
-        ECHO_REQUEST => (ECHO_REPLY, packet.first().map_or(0, |first| usize::from(first & 0xf) * 4)),
-        _ => (ECHO_REPLY_V6, 0),
-    };
-    packet.get(header) == Some(&kind) && packet.get(header + 4..) == request.get(4..)
 }
 
 #[cfg(test)]
@@ -193,17 +122,5 @@ mod tests {
         assert!(ask(&mut peer, 5) && ask(&mut peer, 300));
         peer.record_answer(now);
         assert_eq!([now, now + HOLD_DOWN].map(|time| peer.is_silent(time)), [true, false]);
-    }
-
-    #[test]
-    fn only_the_reply_to_our_request_counts() {
-        let request = request(ECHO_REQUEST, [0xff; 12]);
-        assert_eq!(request[..4], [8, 0, 0xf7, 0xff]);
-        let packet = |kind: u8, data: u8| [&[0x45; 20][..], &[kind, 0, 0, 0], &[data; 12]].concat();
-        assert!(is_reply(&packet(ECHO_REPLY, 0xff), &request));
-        for other in [packet(ECHO_REQUEST, 0xff), packet(ECHO_REPLY, 1), vec![0x4f; 30], Vec::new()] {
-            assert!(!is_reply(&other, &request), "{other:?}");
-        }
-        assert!(is_reply(&packet(ECHO_REPLY_V6, 0xff)[20..], &super::request(ECHO_REQUEST_V6, [0xff; 12])));
     }
 }

@@ -114,7 +114,7 @@ impl Enforcer {
                 self.enforce().await;
             }
             let is_written = if self.policies.is_empty() { self.gate.open() } else { self.gate.admit(&[]) };
-            if let Err(error) = remove(self.families.clone(), TABLE).await {
+            if let Err(error) = remove(table_families(&self.families), TABLE).await {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
                     "cannot delete the table for NetworkPolicies"
@@ -139,7 +139,7 @@ impl Enforcer {
         let lists = async { tokio::join!(selected.pods.synced(), selected.namespaces.synced()) };
         let is_forbidden = || selected.pods.is_forbidden() || selected.namespaces.is_forbidden();
         synced("pods and namespaces", lists, is_forbidden).await;
-        let mut tables = Tables::new(&self.families, &self.recorder);
+        let mut tables = Tables::new(&table_families(&self.families), &self.recorder);
         while self.is_needed() {
             let started = Instant::now();
             let done = self.sync(&selected, &mut tables).await;
@@ -186,6 +186,9 @@ impl Enforcer {
         let (policies, pods, namespaces) =
             (self.policies.list(), selected.pods.list(), selected.namespaces.list());
         let table = |family, admitted: &[_]| {
+            if !self.families.contains(&family) {
+                return (plan(&[], &[], &[], &self.local_node(family)), ());
+            }
             (plan(&plan::restricted(&policies, admitted), &pods, &namespaces, &self.local_node(family)), ())
         };
         match tables.apply(&policies, table).await {
@@ -203,6 +206,15 @@ impl Enforcer {
         let enforced = |family: &Family| plan::enforced_pods(&policies, &pods, &self.local_node(*family));
         self.gate.admit(&self.families.iter().flat_map(enforced).collect::<Vec<_>>())
     }
+}
+
+/// The families that need a table. Pods have link-local addresses of IPv6 also in a cluster without that family.
+pub(crate) fn table_families(of_cluster: &[Family]) -> Vec<Family> {
+    let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
+    Family::ALL
+        .into_iter()
+        .filter(|family| of_cluster.contains(family) || *family == Family::V6 && has_ipv6)
+        .collect()
 }
 
 /// Waits for the first lists, and logs a warning while they are missing: until then no rule changes.

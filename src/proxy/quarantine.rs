@@ -164,8 +164,9 @@ mod tests {
         for meta in services.iter().map(|service| service.metadata.clone()) {
             table.chains.insert(meta.name.unwrap(), vec![meta.resource_version.unwrap()]);
         }
-        let names = table.chains.keys().cloned().collect();
-        (table, names)
+        let mut names: Vec<String> = table.chains.keys().cloned().collect();
+        names.sort();
+        (table, names.concat())
     }
 
     /// Runs a test in a network namespace of its own; needs root.

@@ -6,11 +6,11 @@
 mod ip;
 mod overlay;
 mod peers;
+mod tunnels;
 mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,31 +19,23 @@ use futures::future::OptionFuture;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use meta::network::{Family, internal_ip, node_addresses, pod_cidr};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::Error;
+use crate::liveness::Silent;
 use ip::{KernelRoute, MAIN, PROTOCOL, ip, is_on_link};
 use peers::{Peer, peers};
+pub use tunnels::{Tunnel, Tunnels};
 use wireguard::WireGuard;
-pub(crate) use wireguard::published_key;
+pub(crate) use wireguard::published;
 
 /// Longest time between two syncs: the kernel drops the routes of an interface that goes down.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Retry interval after a failure, and minimum interval between two syncs.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The tunnel for the traffic of pods between nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Tunnel {
-    /// None within a subnet, and VXLAN between subnets.
-    #[default]
-    Auto,
-    /// VXLAN, also within a subnet.
-    Vxlan,
-    /// WireGuard, which encrypts.
-    Wireguard,
-}
+/// The routing table of the standby tunnel.
+const STANDBY: &str = "214";
 
 /// The next hop of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +66,8 @@ type Target = (&'static str, IpNet);
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Change {
     Add(Target, NextHop),
+    /// Gives a route of ours another next hop.
+    Replace(Target, NextHop),
     Remove(Target),
 }
 
@@ -83,7 +77,7 @@ pub struct Routes {
     own: String,
     pods: Vec<IpNet>,
     services: Vec<IpNet>,
-    tunnel: Tunnel,
+    tunnels: Tunnels,
     wireguard: Option<WireGuard>,
     /// The warnings of the last sync, which are not logged again.
     warnings: BTreeSet<String>,
@@ -109,24 +103,35 @@ impl Routes {
         Self { services: services.into_iter().map(|network| network.trunc()).collect(), ..self }
     }
 
-    /// Chooses the tunnel to the pod networks. WireGuard keeps its key in `key_file`, and publishes it with `kubeconfig`.
+    /// Chooses the tunnels to the pod networks.
     #[must_use]
-    pub fn through(self, tunnel: Tunnel, key_file: &Path, kubeconfig: Option<&Path>) -> Self {
-        let is_encrypted = tunnel == Tunnel::Wireguard && !self.pods.is_empty();
-        Self { tunnel, wireguard: is_encrypted.then(|| WireGuard::new(key_file, kubeconfig)), ..self }
+    pub fn through(self, tunnels: Tunnels) -> Self {
+        let has_wireguard = tunnels.has_wireguard() && !self.pods.is_empty();
+        Self { wireguard: has_wireguard.then(|| WireGuard::new(tunnels.clone())), tunnels, ..self }
     }
 
-    /// Syncs whenever `changed` is notified, until dropped.
-    pub(crate) async fn sync_loop(mut self, nodes: &Informer<Node>, changed: &Notify) {
+    /// Syncs whenever `changed` is notified or the `silent` nodes change, until dropped.
+    pub(crate) async fn sync_loop(
+        mut self,
+        nodes: &Informer<Node>,
+        changed: &Notify,
+        mut silent: watch::Receiver<Silent>,
+    ) {
         // Pods may run before the API answers, and their traffic must not take the default route meanwhile.
         if self.wireguard.is_some()
             && let Err(error) = self.route_into_wireguard().await
         {
             tracing::warn!(error = &error as &dyn std::error::Error, "cannot create the WireGuard interface");
         }
+        if self.tunnels.standby.is_none() {
+            ip::remove_rules(STANDBY).await;
+        }
         nodes.synced().await;
         let mut last_failure = None;
         loop {
+            if let Some(wireguard) = &mut self.wireguard {
+                wireguard.record_silent(&silent.borrow_and_update());
+            }
             let synced = self.sync(&nodes.list()).await;
             let failure = synced.as_ref().err().map(ToString::to_string);
             match synced {
@@ -144,7 +149,8 @@ impl Routes {
             let pause = if last_failure.is_some() { RETRY_INTERVAL } else { RESYNC_INTERVAL };
             tokio::select! {
                 _ = tokio::time::timeout(pause, changed.notified()) => {}
-                Some(()) = OptionFuture::from(self.wireguard.as_mut().map(WireGuard::stopped)) => {}
+                Some(()) = OptionFuture::from(self.wireguard.as_ref().map(WireGuard::changed)) => {}
+                Ok(()) = silent.changed(), if self.wireguard.is_some() => {}
             }
         }
     }
@@ -158,18 +164,19 @@ impl Routes {
 
     /// Syncs the kernel's routes with the nodes, and returns the number of changes.
     pub async fn sync(&mut self, nodes: &[Arc<Node>]) -> Result<usize, Error> {
-        if self.pods.is_empty() || self.wireguard.is_some() {
-            ip::remove(overlay::DEVICE).await?;
-        }
         if self.wireguard.is_some() {
-            wireguard::create(&self.pods).await?
-        } else {
-            wireguard::cleanup().await?
+            wireguard::create(&self.pods).await?;
         }
         let (present, mut warnings) = (self.present().await?, BTreeSet::new());
         let peers = peers(nodes, &self.own, &self.pods, &mut warnings);
         let changes = self.plan(nodes, &peers, &present, &mut warnings);
         let mut outcome = apply(changes.iter()).await;
+        if !self.pod_routes(&peers, &present).values().any(|hop| matches!(hop, NextHop::Overlay(_))) {
+            outcome = outcome.and(ip::remove(overlay::DEVICE).await);
+        }
+        if self.wireguard.is_none() {
+            outcome = outcome.and(wireguard::cleanup().await);
+        }
         // A new node may see other nodes' pod CIDRs before its own, so a tunnel gets its addresses separately.
         let own = nodes.iter().map(Arc::as_ref).find(|node| node.metadata.name.as_ref() == Some(&self.own));
         let ranges: Vec<IpNet> =
@@ -178,6 +185,10 @@ impl Routes {
             for range in &ranges {
                 outcome = outcome.and(ip::address_tunnel(device, *range).await);
             }
+        }
+        for range in ranges.iter().filter(|_| self.tunnels.standby.is_some()) {
+            let icmp = if Family::of(*range) == Family::V4 { "1" } else { "58" };
+            outcome = outcome.and(ip::add_rule(range.network().into(), &["ipproto", icmp], STANDBY).await);
         }
         if let Some(wireguard) = &mut self.wireguard {
             let local = wireguard::Local { node: own, pods: &self.pods, routes: &present };
@@ -197,7 +208,7 @@ impl Routes {
         Ok(all)
     }
 
-    /// The changes that the nodes require. Adds a warning for each route that cannot be set.
+    /// The changes that the nodes require, with the removals last, so that packets always have a route. Adds a warning for each route that cannot be set.
     fn plan(
         &self,
         nodes: &[Arc<Node>],
@@ -211,7 +222,7 @@ impl Routes {
         }
         let target = |route: &KernelRoute| {
             Some((
-                [MAIN, wireguard::TABLE].into_iter().find(|table| *table == route.table())?,
+                [MAIN, wireguard::TABLE, STANDBY].into_iter().find(|table| *table == route.table())?,
                 route.network()?,
             ))
         };
@@ -230,20 +241,35 @@ impl Routes {
         }
         let mut changes = Vec::new();
         for (target, route) in ours.into_iter().filter_map(|route| Some((target(route)?, route))) {
-            if wanted.get(&target).is_some_and(|next_hop| next_hop.is_of(route)) {
-                wanted.remove(&target);
-            } else {
-                changes.push(Change::Remove(target));
+            match wanted.remove(&target) {
+                Some(next_hop) if next_hop.is_of(route) => {}
+                Some(next_hop) => changes.push(Change::Replace(target, next_hop)),
+                None => changes.push(Change::Remove(target)),
             }
         }
         changes.extend(wanted.into_iter().map(|(target, next_hop)| Change::Add(target, next_hop)));
+        changes.sort_by_key(|change| matches!(change, Change::Remove(_)));
         changes
     }
 
-    /// The routes to other nodes' pods. WireGuard gets the whole pod networks, so that the packets for a node that it does
-    /// not know yet are dropped, and also those from pods to the nodes themselves.
+    /// The routes to other nodes' pods, through both tunnels.
     fn pod_routes(&self, peers: &[Peer<'_>], present: &[KernelRoute]) -> BTreeMap<Target, NextHop> {
-        if self.wireguard.is_some() {
+        let standby =
+            self.tunnels.standby.into_iter().flat_map(|tunnel| self.routes_of(tunnel, peers, present));
+        let standby =
+            standby.filter(|((table, _), _)| *table == MAIN).map(|((_, to), hop)| ((STANDBY, to), hop));
+        self.routes_of(self.tunnels.active, peers, present).into_iter().chain(standby).collect()
+    }
+
+    /// The routes of one tunnel. WireGuard gets the whole pod networks, so that the packets for a node that it does not
+    /// know yet are dropped, and also those from pods to the nodes themselves.
+    fn routes_of(
+        &self,
+        tunnel: Tunnel,
+        peers: &[Peer<'_>],
+        present: &[KernelRoute],
+    ) -> Vec<(Target, NextHop)> {
+        if tunnel == Tunnel::Wireguard {
             let nodes = peers.iter().flat_map(|peer| wireguard::own_addresses(peer.node, &self.pods));
             let targets =
                 self.pods.iter().map(|all| (MAIN, *all)).chain(nodes.map(|node| (wireguard::TABLE, node)));
@@ -251,7 +277,7 @@ impl Routes {
         }
         let route = |node: &Node, range: IpNet| {
             let near = internal_ip(node, Family::of(range))
-                .filter(|ip| self.tunnel == Tunnel::Auto && is_on_link(*ip, present));
+                .filter(|ip| tunnel == Tunnel::Auto && is_on_link(*ip, present));
             let far = || internal_ip(node, Family::of(*self.pods.first()?)).map(NextHop::Overlay);
             Some(((MAIN, range), near.map(NextHop::Via).or_else(far)?))
         };
@@ -281,6 +307,7 @@ fn main_interface(nodes: &[Arc<Node>], present: &[KernelRoute]) -> Option<String
 pub(crate) async fn cleanup(families: &[Family]) -> Result<(), Error> {
     ip::remove(overlay::DEVICE).await?;
     wireguard::cleanup().await?;
+    ip::remove_rules(STANDBY).await;
     for family in families {
         ip(&[ip::option(*family), "route", "flush", "table", "all", "proto", PROTOCOL]).await?;
     }
@@ -300,10 +327,15 @@ async fn apply(changes: impl Iterator<Item = &Change>) -> Result<(), Error> {
 /// planning.
 async fn apply_change(change: &Change) -> Result<(), Error> {
     let (verb, &(table, network), next_hop) = match change {
-        Change::Add((_, network), NextHop::Overlay(node)) => return overlay::route(*network, *node).await,
-        Change::Add(target, NextHop::Via(node)) => ("add", target, vec!["via".to_owned(), node.to_string()]),
-        Change::Add(target, NextHop::Dev(name)) => ("add", target, vec!["dev".to_owned(), name.clone()]),
-        Change::Remove(target) => ("del", target, Vec::new()),
+        Change::Add(target, next_hop) => ("add", target, Some(next_hop)),
+        Change::Replace(target, next_hop) => ("replace", target, Some(next_hop)),
+        Change::Remove(target) => ("del", target, None),
+    };
+    let next_hop = match next_hop {
+        Some(NextHop::Overlay(node)) => overlay::next_hop(Family::of(network), *node).await?,
+        Some(NextHop::Via(node)) => vec!["via".to_owned(), node.to_string()],
+        Some(NextHop::Dev(name)) => vec!["dev".to_owned(), name.clone()],
+        None => Vec::new(),
     };
     let (family, network) = (ip::option(Family::of(network)), network.to_string());
     let mut words = vec![family, "route", verb, &network, "table", table, "proto", PROTOCOL];

@@ -1,11 +1,12 @@
 //! Computes nftables rules from Services and their endpoints. Pure.
 //!
-//! One map lookup sends a packet for a Service's address and port to the Service's chain. That chain picks an
-//! endpoint's chain at random, or by session affinity, and the endpoint's chain does the DNAT:
+//! One map lookup sends a packet for a Service's address and port to the Service's chain. That chain does the DNAT to
+//! an endpoint at random. Only with session affinity does an endpoint have a chain, because nft reads and the kernel
+//! checks all chains at each change.
 //! ```text
-//! hooks ─► services ─► map service-ips ───────────► service-… ─► endpoint-… (dnat)
+//! hooks ─► services ─► map service-ips ───────────► service-… (dnat)
 //!                  └─► map service-nodeports ─► external-… ─┘
-//! hooks ─► no-endpoint-services ─► reject        postrouting ─► masquerade what is marked
+//! hooks ─► no-endpoint-services ─► reject        postrouting ─► masquerade what is marked, and hairpins
 //! ```
 //!
 //! Each IP family has a table of its own, with the addresses of that family.
@@ -51,6 +52,8 @@ pub struct Options {
     pub masquerade_all: bool,
     /// Masquerade traffic of pods that leaves the cluster.
     pub masquerade_pods: bool,
+    /// This node's pod CIDR, while the cluster changes its tunnel.
+    pub changing_range: Option<IpNet>,
     /// Prefer the endpoint on the same node for all services.
     pub prefer_same_node: bool,
 }
@@ -216,6 +219,10 @@ impl<'a> Port<'a> {
 
     fn emit(&self, rules: &mut Ruleset, options: &Options) {
         rules.put(Map::ClusterIps, self.address.to_string(), "");
+        self.targets
+            .maybe_local
+            .iter()
+            .for_each(|own| rules.put(Map::Hairpins, format!("{own} . {own}"), ""));
         let internal_local = self.spec.internal_traffic_policy.as_deref() == Some("Local");
         let external_local = self.spec.external_traffic_policy.as_deref() == Some("Local");
         let internal = if internal_local { &self.targets.local } else { &self.targets.cluster };
@@ -229,7 +236,7 @@ impl<'a> Port<'a> {
                 if has_endpoints { "drop" } else { REJECT },
             );
         } else {
-            let verdict = format!("goto {}", self.cluster_ip_chain(rules, options, internal_local));
+            let verdict = format!("goto {}", self.balance_chain(rules, internal_local));
             self.element(rules, Map::ServiceIps, cluster_ip, &verdict);
         }
         if self.node_port.is_none() && self.external.is_empty() && self.load_balancer_ips.is_empty() {
@@ -260,20 +267,6 @@ impl<'a> Port<'a> {
         if rules.frontends.claim(frontend, &self.targets.serving) {
             rules.put(map, frontend.key(), verdict);
         }
-    }
-
-    /// The chain for packets to the cluster IP. It masquerades those from outside the pod network.
-    fn cluster_ip_chain(&self, rules: &mut Ruleset, options: &Options, local: bool) -> String {
-        let (balance, ip) = (self.balance_chain(rules, local), keyword(self.family));
-        let condition = match (options.masquerade_all, options.cluster_cidr) {
-            (true, _) => format!("{ip} daddr {}", self.address),
-            (false, Some(pods)) => format!("{ip} daddr {} {ip} saddr != {pods}", self.address),
-            (false, None) => return balance,
-        };
-        let name = format!("cluster-ip-{}", self.id);
-        let lines = vec![format!("{condition} jump mark-for-masquerade"), format!("goto {balance}")];
-        rules.table.chains.insert(name.clone(), lines);
-        name
     }
 
     /// The chain for packets to node ports and external addresses.
@@ -323,36 +316,43 @@ impl<'a> Port<'a> {
         if rules.table.chains.contains_key(&name) {
             return name;
         }
-        let chains: Vec<String> = targets.iter().map(|target| self.endpoint_chain(rules, *target)).collect();
-        let mut lines: Vec<String> = Vec::new();
-        if self.affinity().is_some() {
-            let remembered = targets.iter().zip(&chains);
-            lines.extend(remembered.map(|(t, chain)| {
-                format!("{ip} saddr @{} goto {chain}", self.endpoint_name("affinity", *t))
-            }));
-        }
-        let choices: Vec<String> =
-            chains.iter().enumerate().map(|(i, c)| format!("{i} : goto {c}")).collect();
-        lines.push(match chains.as_slice() {
-            [only] => format!("goto {only}"),
-            several => format!("numgen random mod {} vmap {{ {} }}", several.len(), choices.join(", ")),
-        });
+        let lines = match self.affinity() {
+            Some(seconds) => self.rules_with_affinity(rules, targets, seconds),
+            None if targets.len() == 1 => targets.iter().map(|only| self.dnat(*only)).collect(),
+            None => {
+                let choice = at_random(
+                    "map",
+                    targets.iter().map(|target| format!("{} . {}", target.ip(), target.port())),
+                );
+                vec![format!("meta l4proto {} dnat {ip} addr . port to {choice}", self.protocol.name())]
+            }
+        };
         rules.table.chains.insert(name.clone(), lines);
         name
     }
 
-    /// The chain that sends a packet to one endpoint; a pod that reaches itself is masqueraded.
-    fn endpoint_chain(&self, rules: &mut Ruleset, target: SocketAddr) -> String {
-        let (name, ip) = (self.endpoint_name("endpoint", target), keyword(self.family));
-        let mut lines = vec![format!("{ip} saddr {} jump mark-for-masquerade", target.ip())];
-        if let Some(seconds) = self.affinity() {
-            let set = self.endpoint_name("affinity", target);
-            lines.push(format!("update @{set} {{ {ip} saddr timeout {seconds}s }}"));
+    fn dnat(&self, target: SocketAddr) -> String {
+        format!("meta l4proto {} dnat to {target}", self.protocol.name())
+    }
+
+    /// The rules that send a known client to its endpoint's chain, and any other to one at random, which remembers it.
+    fn rules_with_affinity(
+        &self,
+        rules: &mut Ruleset,
+        targets: &BTreeSet<SocketAddr>,
+        seconds: u32,
+    ) -> Vec<String> {
+        let (ip, mut lines, mut verdicts) = (keyword(self.family), Vec::new(), Vec::new());
+        for &target in targets {
+            let [chain, set] = ["endpoint", "affinity"].map(|prefix| self.endpoint_name(prefix, target));
+            lines.push(format!("{ip} saddr @{set} goto {chain}"));
+            verdicts.push(format!("goto {chain}"));
+            let remember = format!("update @{set} {{ {ip} saddr timeout {seconds}s }}");
+            rules.table.chains.insert(chain, vec![remember, self.dnat(target)]);
             rules.table.declare_clients(set, seconds);
         }
-        lines.push(format!("meta l4proto {} dnat to {target}", self.protocol.name()));
-        rules.table.chains.insert(name.clone(), lines);
-        name
+        lines.push(at_random("vmap", verdicts.into_iter()));
+        lines
     }
 
     /// The name of an endpoint's chain or set. nft allows no colons in it.
@@ -369,6 +369,13 @@ impl<'a> Port<'a> {
         let seconds = config.and_then(|c| c.timeout_seconds).unwrap_or(DEFAULT_AFFINITY_SECONDS);
         u32::try_from(seconds).ok()
     }
+}
+
+/// The expression that looks up one of the values at random, in a `map` or a `vmap`.
+fn at_random(form: &str, values: impl Iterator<Item = String>) -> String {
+    let choices: Vec<String> =
+        values.enumerate().map(|(index, value)| format!("{index} : {value}")).collect();
+    format!("numgen random mod {} {form} {{ {} }}", choices.len(), choices.join(", "))
 }
 
 /// The source ranges in the spec, else those in the annotation. Upstream leaves the annotation to the cloud's load

@@ -21,15 +21,18 @@ pub(crate) enum Map {
     NoEndpointNodePorts,
     /// All cluster IPs, for rejecting connections to ports that a Service does not have.
     ClusterIps,
+    /// The address of each local endpoint, twice: the source and the destination of a pod that reaches itself.
+    Hairpins,
 }
 
 impl Map {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::ServiceIps,
         Self::ServiceNodePorts,
         Self::NoEndpointServices,
         Self::NoEndpointNodePorts,
         Self::ClusterIps,
+        Self::Hairpins,
     ];
 
     fn name(self) -> &'static str {
@@ -39,6 +42,7 @@ impl Map {
             Self::NoEndpointServices => "no-endpoint-services",
             Self::NoEndpointNodePorts => "no-endpoint-nodeports",
             Self::ClusterIps => "cluster-ips",
+            Self::Hairpins => "hairpins",
         }
     }
 
@@ -51,6 +55,7 @@ impl Map {
                 ("map", "{ type inet_proto . inet_service : verdict ; }")
             }
             Self::ClusterIps => ("set", "{ type ADDRESS ; }"),
+            Self::Hairpins => ("set", "{ type ADDRESS . ADDRESS ; }"),
         }
     }
 }

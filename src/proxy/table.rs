@@ -5,7 +5,7 @@
 //! incremental script touches neither unchanged parts nor elements that the kernel has added to a set.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::{Arguments, Write};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(crate) struct Set {
     /// Types and flags. If they change, the set is flushed and keeps its old declaration.
     pub(crate) declaration: String,
     /// Elements with their values; empty values in sets.
-    pub(crate) elements: BTreeMap<String, String>,
+    pub(crate) elements: HashMap<String, String>,
 }
 
 /// A table and everything in it.
@@ -41,7 +41,7 @@ pub struct Table {
     /// Commands for the base chains and those that they jump to; they depend on the options only.
     pub(crate) base: Vec<String>,
     /// Rules of all other chains.
-    pub(crate) chains: BTreeMap<String, Vec<String>>,
+    pub(crate) chains: HashMap<String, Vec<String>>,
     /// Sets and maps.
     pub(crate) sets: BTreeMap<Name, Set>,
     /// The sets in which the kernel remembers clients, and for how long.
@@ -66,7 +66,7 @@ impl Table {
     pub(crate) fn declare(&mut self, name: impl Into<Name>, form: &'static str, declaration: &str) {
         let address = if self.family == Family::V4 { "ipv4_addr" } else { "ipv6_addr" };
         let new =
-            || Set { form, declaration: declaration.replace("ADDRESS", address), elements: BTreeMap::new() };
+            || Set { form, declaration: declaration.replace("ADDRESS", address), elements: HashMap::new() };
         self.sets.entry(name.into()).or_insert_with(new);
     }
 
@@ -86,7 +86,7 @@ impl Table {
 
     /// The table without chains and elements, as [`Table::render`] creates it first.
     pub(crate) fn frame(&self) -> Self {
-        let bare = |set: &Set| Set { elements: BTreeMap::new(), ..set.clone() };
+        let bare = |set: &Set| Set { elements: HashMap::new(), ..set.clone() };
         let sets = self.sets.iter().map(|(name, set)| (name.clone(), bare(set))).collect();
         Self {
             family: self.family,
@@ -132,18 +132,18 @@ impl Table {
                 None => line(text, format_args!("add {} {table} {name} {}", set.form, set.declaration)),
             }
         }
-        for name in self.chains.keys().filter(|n| !old.chains.contains_key(*n)) {
+        for name in sorted(self.chains.keys().filter(|n| !old.chains.contains_key(*n))) {
             line(text, format_args!("add chain {table} {name}"));
         }
     }
 
     fn fill_chains(&self, old: &Self, text: &mut String) {
         let table = self.id();
-        for (name, rules) in &self.chains {
-            match old.chains.get(name) {
-                Some(before) if before == rules => continue,
-                Some(_) => line(text, format_args!("flush chain {table} {name}")),
-                None => {}
+        for (name, rules) in
+            sorted(self.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules)))
+        {
+            if old.chains.contains_key(name) {
+                line(text, format_args!("flush chain {table} {name}"));
             }
             for rule in rules {
                 line(text, format_args!("add rule {table} {name} {rule}"));
@@ -152,7 +152,7 @@ impl Table {
     }
 
     fn change_elements(&self, old: &Self, text: &mut String) {
-        let none = BTreeMap::new();
+        let none = HashMap::new();
         for (name, before) in &old.sets {
             let Some(now) = self.sets.get(name) else { continue };
             let gone = before.elements.iter().filter(|(key, value)| now.elements.get(*key) != Some(value));
@@ -172,7 +172,7 @@ impl Table {
     /// Deletes chains and sets. All chains are flushed first, since they refer to each other and to sets.
     fn remove_names(&self, old: &Self, text: &mut String) {
         let table = self.id();
-        let gone: Vec<&String> = old.chains.keys().filter(|n| !self.chains.contains_key(*n)).collect();
+        let gone = sorted(old.chains.keys().filter(|n| !self.chains.contains_key(*n)));
         for name in &gone {
             line(text, format_args!("flush chain {table} {name}"));
         }
@@ -216,10 +216,16 @@ pub(crate) fn elements<'a>(
     (verb, table, set): (&str, &str, &str),
     all: impl Iterator<Item = Cow<'a, str>>,
 ) {
-    let all: Vec<_> = all.collect();
-    for some in all.chunks(ELEMENTS_PER_LINE) {
+    for some in sorted(all).chunks(ELEMENTS_PER_LINE) {
         line(text, format_args!("{verb} element {table} {set} {{ {} }}", some.join(", ")));
     }
+}
+
+/// Gives scripts a stable order. Only what has changed is sorted.
+fn sorted<T: Ord>(all: impl Iterator<Item = T>) -> Vec<T> {
+    let mut all: Vec<T> = all.collect();
+    all.sort_unstable();
+    all
 }
 
 fn line(text: &mut String, content: Arguments<'_>) {

@@ -5,6 +5,7 @@
 //	devices driver NODE [v1beta1]        a DRA driver that offers it as fuse-0 to fuse-2
 //	devices resources                    prints what the pod resources API says
 //	devices oracle COUNT                 compares the scheduler with Kubernetes' allocator on random claims
+//	devices cloud                        Kubernetes' cloud node controller on a mock cloud, for the chapter dual-stack
 //
 // KUBECONFIG names the cluster.
 package main
@@ -39,8 +40,10 @@ func main() {
 		printResources(ctx)
 	case "oracle":
 		runOracle(ctx, must(strconv.Atoi(args[1])))
+	case "cloud":
+		runCloud(ctx)
 	default:
-		log.Fatal("usage: devices plugin | driver | resources | oracle")
+		log.Fatal("usage: devices plugin | driver | resources | oracle | cloud")
 	}
 }
 

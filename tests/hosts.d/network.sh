@@ -57,9 +57,30 @@ balanced() { # balanced HOST: a pod there reaches all three pods at each address
     done
 }
 
+rent() { # h1 to h3 get public addresses in three subnets, and a router that drops all other source addresses
+    local host
+    for host in h1 h2 h3; do
+        ip -n "$switch" address add "${address[$host]%1}254/24" dev br0 && on $host ip route add default via "${address[$host]%1}254" || return 1
+    done
+    ip netns exec "$switch" sysctl net.ipv4.ip_forward=1 net.ipv4.conf.{all,br0}.send_redirects=0 &&
+        ip netns exec "$switch" nft "add table ip router; add chain ip router forward { type filter hook forward priority 0; };
+            add rule ip router forward ip saddr != { 192.0.2.0/24, 198.51.100.0/24, 203.0.113.0/24 } drop"
+}
+
+drops() { # drops HOST MATCH: the switch drops these packets to a host, until `passes`
+    ip netns exec "$switch" nft "add table bridge faults; add chain bridge faults out { type filter hook postrouting priority 0; };
+        add rule bridge faults out oifname $1 $2 drop"
+}
+passes() { ip netns exec "$switch" nft delete table bridge faults; }
+
+diagnoses() { # diagnoses PATTERN
+    until_true 30 eval "! on h1 trireme doctor >$work/answer && grep '$1' $work/answer" || { cat "$work/answer" && false; }
+}
+
 only_one_master() { json "[problem['at'] for problem in it] == ['store']" on h1 trireme doctor --output json; }
 
 leaves_nothing() { # leaves_nothing HOST: trireme reset removes the tunnels, routes and rules
     on "$1" trireme reset --force &&
-        ! on "$1" sh -c 'ip link; ip route show table all; ip -4 rule; ip -6 rule; nft list tables' | grep -E 'trireme|kube-proxy|(proto|lookup) 213'
+        ! on "$1" sh -c 'ip link; ip route show table all; ip -4 rule; ip -6 rule; nft list tables' | grep -E 'trireme|kube-proxy|(proto|lookup) 21[34]' &&
+        until_true 10 eval "! on $1 pgrep wireguard"
 }

@@ -17,6 +17,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/etcd", &[]),
     ("src/cri", &[]),
     ("src/platform", &[]),
+    ("src/probe", &[]),
     ("src/serve", &["platform"]),
     ("src/client", &["meta", "platform", "serve"]),
     // Components. Only the API server and the operator's commands reach the store.
@@ -24,11 +25,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/apiserver", &["api", "encryption", "etcd", "platform", "serve", "strategy"]),
     ("src/scheduler", &["api", "client", "meta", "platform", "serve"]),
     ("src/controllers", &["client", "meta", "serve"]),
-    ("src/kubelet", &["api", "client", "cri", "meta", "platform", "serve", "strategy"]),
-    ("src/proxy", &["client", "meta", "serve"]),
+    ("src/kubelet", &["api", "client", "cri", "meta", "platform", "probe", "serve", "strategy"]),
+    ("src/proxy", &["client", "meta", "probe", "serve"]),
     ("src/dns", &["client", "serve"]),
     ("src/admin", &["serve"]),
-    ("src/host", &["admin", "api", "client", "cri", "encryption", "etcd", "meta", "raft", "serve"]),
+    ("src/host", &["admin", "api", "client", "cri", "encryption", "etcd", "meta", "probe", "raft", "serve"]),
     ("raft/histogram", &[]),
     // The start of components.
     ("src/plane", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),

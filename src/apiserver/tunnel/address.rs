@@ -3,7 +3,8 @@
 
 use std::net::IpAddr;
 
-use api::Object;
+use api::{Object, meta::network::BEHIND_NAT};
+use ipnet::IpNet;
 use serde_json::Value;
 
 /// The parsed target name of a proxy request.
@@ -76,6 +77,14 @@ pub(crate) fn of_kubelet(node: &Object, preferred: &[String]) -> Option<(String,
     let port =
         node.i64_at("status.daemonEndpoints.kubeletEndpoint.Port").and_then(|port| u16::try_from(port).ok());
     Some((address, port.filter(|port| *port != 0).unwrap_or(10250)))
+}
+
+/// The address at which `host` is reached, if it is an address of this node and the node is behind NAT: the node's end
+/// of the tunnel.
+pub(crate) fn through_tunnel(node: &Object, host: &str) -> Option<String> {
+    node.map_at("metadata.annotations")?.get(BEHIND_NAT)?;
+    node.list_at("status.addresses").iter().find(|address| address["address"] == host)?;
+    Some(node.str_at("spec.podCIDR").parse::<IpNet>().ok()?.network().to_string())
 }
 
 #[cfg(test)]

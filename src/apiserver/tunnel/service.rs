@@ -38,9 +38,13 @@ pub(crate) fn tls(https: bool) -> Option<Arc<rustls::ClientConfig>> {
     https.then(serve::unverified)
 }
 
-/// The address as a host name, if connections to it are allowed.
-pub(crate) fn allowed_host(ip: IpAddr) -> api::Result<String> {
-    if address::is_allowed(ip) { Ok(ip.to_string()) } else { Err(Status::bad_request("address not allowed")) }
+/// The host to dial for the address of a pod on `node`, if connections to it are allowed.
+pub(crate) fn allowed_host(server: &Server, ip: IpAddr, node: &str) -> api::Result<String> {
+    if !address::is_allowed(ip) {
+        return Err(Status::bad_request("address not allowed"));
+    }
+    let (host, node) = (ip.to_string(), server.cached_get(&server.resource("", "nodes"), "", node));
+    Ok(node.and_then(|node| address::through_tunnel(&node, &host)).unwrap_or(host))
 }
 
 /// The server of a webhook or an APIService: like [`endpoint`], or the host that an ExternalName Service names.
@@ -69,12 +73,12 @@ pub(crate) fn endpoint(server: &Server, namespace: &str, name: &Name<'_>) -> Res
     };
     let slices = server.cached_list(&server.resource("discovery.k8s.io", "endpointslices"), Some(namespace));
     let own = slices.iter().filter(|slice| slice.label("kubernetes.io/service-name") == Some(name.name));
-    let ends: Vec<(IpAddr, u16)> = own.flat_map(|slice| ready_addresses(slice, &port_name)).collect();
+    let ends: Vec<_> = own.flat_map(|slice| ready_addresses(slice, &port_name)).collect();
     if ends.is_empty() {
         return Err(Error::NoEndpoints(format!("no endpoints available for service {:?}", name.name)));
     }
-    let (ip, port) = ends[rand::random_range(0..ends.len())];
-    Ok(Target { host: allowed_host(ip)?, port, tls: tls(name.https), ..Target::default() })
+    let (ip, port, node) = ends[rand::random_range(0..ends.len())];
+    Ok(Target { host: allowed_host(server, ip, node)?, port, tls: tls(name.https), ..Target::default() })
 }
 
 /// The name of the Service port that `wanted` selects: by number, by name, or the first port if empty.
@@ -90,8 +94,8 @@ fn port_name(service: &Object, wanted: &str) -> Option<String> {
     found.map(name)
 }
 
-/// The ready endpoints of a slice for a port.
-fn ready_addresses(slice: &Object, port_name: &str) -> Vec<(IpAddr, u16)> {
+/// The ready endpoints of a slice for a port, each with the name of its node.
+fn ready_addresses<'a>(slice: &'a Object, port_name: &str) -> Vec<(IpAddr, u16, &'a str)> {
     let text =
         |value: &Value, field: &str| value.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let port = slice.list_at("ports").iter().find(|port| text(port, "name") == port_name);
@@ -100,7 +104,10 @@ fn ready_addresses(slice: &Object, port_name: &str) -> Vec<(IpAddr, u16)> {
     let is_ready =
         |end: &&Value| end.get("conditions").and_then(|c| c.get("ready")) != Some(&Value::Bool(false));
     let address = |end: &Value| end.get("addresses")?.as_array()?.first()?.as_str()?.parse::<IpAddr>().ok();
-    slice.list_at("endpoints").iter().filter(is_ready).filter_map(address).map(|ip| (ip, port)).collect()
+    let ready = slice.list_at("endpoints").iter().filter(is_ready);
+    ready
+        .filter_map(|end| Some((address(end)?, port, end["nodeName"].as_str().unwrap_or_default())))
+        .collect()
 }
 
 #[cfg(test)]
@@ -135,7 +142,7 @@ mod tests {
         }))
         .unwrap();
         let ends: Vec<String> =
-            ready_addresses(&slice, "http").iter().map(|(ip, port)| format!("{ip}:{port}")).collect();
+            ready_addresses(&slice, "http").iter().map(|(ip, port, _)| format!("{ip}:{port}")).collect();
         assert_eq!(ends, ["10.0.0.1:8080", "10.0.0.3:8080"]);
         assert!(ready_addresses(&slice, "other").is_empty());
     }

@@ -10,7 +10,7 @@ mod ports;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    net::{IpAddr, Ipv4Addr},
+    net::IpAddr,
     time::Duration,
 };
 
@@ -87,9 +87,7 @@ impl Controller for Balancer {
         let pool = Pool::of(context.stores);
         match context.stores.services.get(key) {
             Some(service) if pool.serves(&service) => {
-                if let Some(assignment) = pool.assign(context.stores).remove(key) {
-                    assign(context, &service, assignment, &mut plan, &mut warnings);
-                }
+                assign(context, &service, &pool.assign(context.stores, &service), &mut plan, &mut warnings);
             }
             Some(service) if is_ours(&service) => balance(context, &service, &pool, &mut plan, &mut warnings),
             Some(service) => plan.actions.extend(release(&service)),
@@ -116,24 +114,26 @@ fn is_same(a: &Action, b: &Action) -> bool {
 fn assign(
     context: &Context<'_>,
     service: &Service,
-    assignment: Assignment,
+    assignments: &[Assignment],
     plan: &mut Plan,
     warnings: &mut Vec<Action>,
 ) {
-    let condition = |address: &Ipv4Addr| match record(service) {
-        Some(known) if assigned(service) == Some(*address) => known.clone(),
+    let addresses: Vec<IpAddr> = assignments.iter().flatten().copied().collect();
+    let message = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let condition = || match record(service) {
+        Some(known) if assigned(service) == addresses && known.message == message => known.clone(),
         _ => Condition {
             type_: ASSIGNED.into(),
             status: "True".into(),
             reason: "Assigned".into(),
-            message: address.to_string(),
+            message: message.clone(),
             last_transition_time: Time(context.now),
             observed_generation: None,
         },
     };
-    let entries = entries(assignment.iter().map(|address| IpAddr::V4(*address)), &requested(service));
-    publish(service, &with_status(service, Some(entries), assignment.iter().map(condition).next()), plan);
-    warnings.extend(assignment.err().map(|why| failure(service, &why)));
+    let entries = entries(addresses.iter().copied(), &requested(service));
+    publish(service, &with_status(service, Some(entries), (!addresses.is_empty()).then(condition)), plan);
+    warnings.extend(assignments.iter().filter_map(|one| Some(failure(service, one.as_ref().err()?))));
 }
 
 /// Writes the status of `changed`, unless `service` has it already.

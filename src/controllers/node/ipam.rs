@@ -1,4 +1,4 @@
-//! Node IPAM: allocates a pod CIDR to each node.
+//! Node IPAM: allocates a pod CIDR of each IP family to each node, also of a family that is added later.
 //!
 //! No CIDR is allocated twice. The allocator gets the used CIDRs by a consistent read, adds its own recent allocations,
 //! and writes under the leader's epoch. A deposed leader therefore cannot write once its successor has started reading.
@@ -11,6 +11,7 @@ use std::{
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
+use meta::network::{Family, pod_cidr};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -57,7 +58,9 @@ impl Controller for Ipam {
             given.remove(&key.name);
             return Plan::none();
         };
-        if has_range(&node) || node.metadata.deletion_timestamp.is_some() {
+        let lacks = |(all, _): &(IpNet, u8)| pod_cidr(&node, Family::of(*all)).is_none();
+        let lacking: Vec<(IpNet, u8)> = self.cluster.iter().copied().filter(lacks).collect();
+        if lacking.is_empty() || node.metadata.deletion_timestamp.is_some() {
             given.remove(&key.name);
             return Plan::none();
         }
@@ -71,7 +74,7 @@ impl Controller for Ipam {
         let reserved = given.iter().filter(|(n, _)| **n != key.name).flat_map(|(_, r)| r);
         let taken: Vec<IpNet> = taken.into_iter().chain(reserved.copied()).collect();
         let still_free = |list: &Vec<IpNet>| list.iter().all(|r| !taken.iter().any(|t| overlap(t, r)));
-        let ranges = mine.filter(still_free).or_else(|| choose(&self.cluster, &taken));
+        let ranges = mine.filter(still_free).or_else(|| choose(&lacking, &taken));
         let Some(ranges) = ranges else {
             let text = format!("Node {} status is now: CIDRNotAvailable", key.name);
             return Plan::of(vec![event(&*node, Severity::Normal, "CIDRNotAvailable", text)]);
@@ -81,12 +84,9 @@ impl Controller for Ipam {
     }
 }
 
-fn has_range(node: &Node) -> bool {
-    node.spec.as_ref().and_then(|s| s.pod_cidr.as_deref()).is_some_and(|c| !c.is_empty())
-}
-
 fn assign(node: &Node, ranges: &[IpNet]) -> Action {
-    let texts: Vec<String> = ranges.iter().map(ToString::to_string).collect();
+    let had = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten()).cloned();
+    let texts: Vec<String> = had.chain(ranges.iter().map(ToString::to_string)).collect();
     let meta = &node.metadata;
     let patch = json!({
         "metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version},
@@ -152,6 +152,25 @@ mod tests {
         check("10.244.0.0/23", 24, &["10.244.0.0/24", "10.244.1.0/24"], None);
         check("10.244.0.0/24", 24, &[], Some("10.244.0.0/24"));
         check("fd00::/48", 64, &["fd00::/64"], Some("fd00:0:0:1::/64"));
+    }
+
+    #[test]
+    fn a_node_gains_a_range_of_a_new_family() {
+        let stores = Stores::default();
+        let controller =
+            Ipam::new(vec![("10.244.0.0/16".parse().unwrap(), 24), ("fd00::/56".parse().unwrap(), 64)]);
+        let question = Question::Texts { resource: Resource::of::<Node>(), pointer: "/spec/podCIDRs" };
+        let answers = HashMap::from([(question, Answer::Texts(vec!["10.244.7.0/24".into()]))]);
+        load::<Node>(
+            &stores,
+            json!({"metadata": cluster_meta("a"), "spec": {"podCIDRs": ["10.244.7.0/24"]}}),
+        );
+        let plan = controller.reconcile(&context(&stores, &answers, at(NOON)), &Key::new("", "a"));
+        let [Action::Patch { patch, .. }] = &plan.actions[..] else { panic!("{plan:?}") };
+        assert_eq!(
+            patch["spec"],
+            json!({"podCIDR": "10.244.7.0/24", "podCIDRs": ["10.244.7.0/24", "fd00::/64"]})
+        );
     }
 
     #[test]

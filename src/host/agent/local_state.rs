@@ -13,6 +13,8 @@ pub(super) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()>
         return Ok(());
     };
     tracing::info!("the cluster's settings have changed: trireme config apply restarts this host with them");
+    // A command may have changed the setup while the settings were read.
+    *setup = Setup::read()?;
     setup.cluster.settings = settings.clone();
     setup.write()
 }

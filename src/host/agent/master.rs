@@ -12,12 +12,12 @@ use crate::{
     Error, Result,
     cluster::{
         api::{connect, endpoint},
-        info::{ClusterInfo, publish_masters},
+        info::{self, ClusterInfo, publish_masters, publish_witness},
         nodes,
         store_members::StoreClient,
     },
     commands::certs,
-    config::{balancer, setup::Setup, store_folder},
+    config::{balancer, components::is_master_address, setup::Setup, store_folder},
     machine::exec,
 };
 
@@ -48,12 +48,21 @@ async fn sync_members(setup: &mut Setup) -> Result<()> {
     if masters == setup.cluster.masters {
         return Ok(());
     }
+    // A new master may be a witness, which the load balancer must leave out.
+    if let Ok(Ok(info)) = tokio::time::timeout(API_TIMEOUT, info::get_as_host(&setup.host)).await {
+        save_settings(setup, &info)?;
+    }
     let next = with_masters(setup, masters);
     // `setup` is updated only after all of this succeeds, so that a failure is retried.
     block_in_place(|| {
         balancer::configure(&next)?;
-        if next.cluster.virtual_address.is_some() {
+        if !balancer::unit_names(&next).is_empty() {
             exec::run("systemctl", &["reload", balancer::HAPROXY_UNIT])?;
+        }
+        // The master that a witness's kubeconfigs name may have left.
+        if next.host.witness && is_master_address(&endpoint(&next.host.paths.config)?, &setup.cluster.masters)
+        {
+            certs::renew_for(&next, &next.nearest_server(), false)?;
         }
         next.write()
     })?;
@@ -68,7 +77,9 @@ async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
     let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(&config)?);
     let work = async {
         publish_masters(&client, &endpoint, &setup.cluster).await?;
-        save_settings(setup, &ClusterInfo::get(&client).await?)?;
+        let mut info = ClusterInfo::get(&client).await?;
+        publish_witness(&client, &mut info, &setup.host).await?;
+        save_settings(setup, &info)?;
         if setup.host.node {
             nodes::label_master(&client, &setup.host.name).await?;
         }

@@ -11,7 +11,11 @@ use kube::{
 };
 use serde_json::Value;
 
-use crate::{Error, Result, steps::StepProgress};
+use crate::{
+    Error, Result,
+    config::components::{API_PORT, Host, url},
+    steps::StepProgress,
+};
 
 /// The hint that points to the logs of a master's components.
 pub(crate) const JOURNAL_HINT: &str = "journalctl -u trireme has details";
@@ -65,6 +69,13 @@ pub(crate) async fn connect_to(kubeconfig: &Path, url: &str) -> Result<Client> {
     let mut config = config(kubeconfig).await?;
     config.cluster_url = url.parse().map_err(Error::api(format!("call {url}")))?;
     client_from_config(config)
+}
+
+/// An administrator's client for this master's own API server, because the endpoint may be what has failed. A witness
+/// has only the endpoint.
+pub(crate) async fn connect_locally(host: &Host) -> Result<Client> {
+    let admin = host.paths.config.join("admin.conf");
+    if host.witness { connect(&admin).await } else { connect_to(&admin, &url(host.address, API_PORT)).await }
 }
 
 /// Polls `check` until it succeeds or times out. Its errors are shown as progress notes.

@@ -8,6 +8,7 @@ use std::{fs, net::IpAddr, path::Path, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo};
 use kube::{Api, Client, ResourceExt, api::ListParams};
+use meta::network::is_behind_nat;
 use tokio::time::Instant;
 
 use crate::{
@@ -30,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct JoiningHost<'a> {
     pub(crate) role: Role,
     pub(crate) name: &'a str,
-    pub(crate) address: IpAddr,
+    /// `None` behind NAT, where hosts of different sites may have the same address.
+    pub(crate) address: Option<IpAddr>,
 }
 
 /// A name or address that another host uses.
@@ -79,7 +81,7 @@ async fn nodes(client: &Client, name: &str) -> Result<Vec<Node>> {
 
 fn master_conflict(new: &JoiningHost<'_>, info: &ClusterInfo) -> Option<String> {
     let JoiningHost { role, name, address } = *new;
-    if info.virtual_address == Some(address) {
+    if let Some(address) = address.filter(|address| info.virtual_address == Some(*address)) {
         return Some(format!("{address} is the cluster's endpoint: give this host another with --address"));
     }
     // A joining master is checked against the store's member list instead.
@@ -92,7 +94,7 @@ fn master_conflict(new: &JoiningHost<'_>, info: &ClusterInfo) -> Option<String> 
              {name} on a master if that one is lost"
         ));
     }
-    let unnamed = unnamed_masters(&info.masters);
+    let (address, unnamed) = (address?, unnamed_masters(&info.masters));
     let master = &info.members.iter().chain(&unnamed).find(|master| master.address == address)?.name;
     Some(format!(
         "the address {address} is taken by the master {master}: give this host another, with --address if it has one, \
@@ -112,15 +114,18 @@ fn node_conflict(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: &Node) -
     } else {
         ("node", format!("kubectl delete node {name}"))
     };
+    let is_taken = |address: &IpAddr| {
+        !is_behind_nat(node)
+            && status.addresses.iter().flatten().any(|one| one.address.parse() == Ok(*address))
+    };
     let why = if name == new.name {
         format!("the cluster has a {kind} {name}, and it is Ready: give this one another name with --name")
-    } else if status.addresses.iter().flatten().any(|one| one.address.parse() == Ok(address)) {
+    } else {
+        let address = address.filter(is_taken)?;
         format!(
             "the address {address} is taken by the {kind} {name}, which is Ready: give this host another, with --address if \
              it has one"
         )
-    } else {
-        return None;
     };
     let why = format!("{why}, or run {removal} if that was this host");
     Some(Conflict { why, may_be_own: alike.is_some() })
@@ -168,7 +173,7 @@ mod tests {
             Cluster { masters, virtual_address: Some([10, 0, 0, 100].into()), ..Cluster::default() };
         let info = ClusterInfo::new("https://10.0.0.100:6443", "authority", &cluster);
         let taken = |info: &ClusterInfo, role, name, last: u8| {
-            master_conflict(&JoiningHost { role, name, address: [10, 0, 0, last].into() }, info)
+            master_conflict(&JoiningHost { role, name, address: Some([10, 0, 0, last].into()) }, info)
         };
         expect(taken(&info, Role::Worker, "w1", 2), None);
         expect(taken(&info, Role::Worker, "m1", 2), Some("has a master m1 already"));
@@ -187,7 +192,7 @@ mod tests {
     fn a_masters_node_is_not_to_be_deleted_by_hand() {
         let node = json!({"metadata": {"name": "m1", "labels": {CONTROL_PLANE_LABEL: ""}},
             "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-        let new = JoiningHost { role: Role::Master, name: "m1", address: [10, 0, 0, 2].into() };
+        let new = JoiningHost { role: Role::Master, name: "m1", address: Some([10, 0, 0, 2].into()) };
         let taken = node_conflict(&new, &NodeSystemInfo::default(), &serde_json::from_value(node).unwrap());
         expect(taken.map(|taken| taken.why), Some("trireme remove m1"));
     }
@@ -204,7 +209,7 @@ mod tests {
             let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}],
                 "conditions": [{"type": "Ready", "status": ready}], "nodeInfo": machine(same)});
             let node = serde_json::from_value(json!({"metadata": {"name": "w1"}, "status": status})).unwrap();
-            let new = JoiningHost { role: Role::Worker, name, address: [10, 0, 0, last].into() };
+            let new = JoiningHost { role: Role::Worker, name, address: Some([10, 0, 0, last].into()) };
             let taken = node_conflict(&new, &machine(own), &node)?;
             assert_eq!(taken.may_be_own, own == rebooted);
             Some(taken.why)

@@ -26,6 +26,9 @@ use crate::{
 const NAME: &str = "cluster-info";
 const NAMESPACE: &str = "kube-public";
 
+/// The ConfigMap in kube-system with the plan of an unfinished `trireme change`.
+pub(crate) const CHANGE: &str = "trireme-change";
+
 /// Keys in addition to kubeadm's `kubeconfig`. A value is empty if it does not apply to the cluster.
 const VIRTUAL_ADDRESS: &str = "virtualAddress";
 const MASTERS: &str = "masters";
@@ -57,7 +60,7 @@ impl ClusterInfo {
     /// Builds the information from a master's local state.
     pub(crate) fn new(endpoint: &str, authority: &str, cluster: &Cluster) -> Self {
         let masters = if is_master_address(endpoint, &cluster.masters) {
-            cluster.masters.iter().map(|master| master.address).collect()
+            cluster.servers().iter().map(|master| master.address).collect()
         } else {
             Vec::new()
         };
@@ -150,6 +153,15 @@ pub(crate) async fn update_settings(client: &Client, settings: &Settings) -> Res
     let patch = Patch::Merge(json!({"data": {SETTINGS: json!(settings).to_string()}}));
     let changed = api(client).patch(NAME, &PatchParams::default(), &patch).await;
     changed.map(drop).map_err(Error::api("change the settings in kube-public/cluster-info"))
+}
+
+/// Makes the settings say whether this master is a witness.
+pub(crate) async fn publish_witness(client: &Client, info: &mut ClusterInfo, host: &Host) -> Result<()> {
+    let is_outdated = |settings: &&mut Settings| settings.witnesses.contains(&host.name) != host.witness;
+    let Some(settings) = info.settings.as_mut().filter(is_outdated) else { return Ok(()) };
+    settings.witnesses.remove(&host.name);
+    settings.witnesses.extend(host.witness.then(|| host.name.clone()));
+    update_settings(client, settings).await
 }
 
 /// Updates the lists of masters if they have changed. Other keys are not written, because a CA rotation may

@@ -44,8 +44,8 @@ pub(crate) async fn check(
         Some(false) => {
             return Err(Error::Refused(format!(
                 "a master cannot connect to this host at {to}, and nothing was changed. Give the address at which \
-                 masters reach this host with --address, or open the port in the firewall. --skip-address-check skips \
-                 this check"
+                 masters reach this host with --address, or open the port in the firewall. If this is a worker that \
+                 cannot be reached, give --behind-nat. --skip-address-check skips this check"
             )));
         }
     }

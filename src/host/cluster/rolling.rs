@@ -27,7 +27,7 @@ use crate::{
 
 /// The beginning of every command on a host. A command outlives the SSH connection that has started it.
 const LOCK: &str = "exec 9>/run/trireme-rollout.lock && flock --wait 300 9 || \
-    { echo 'an earlier upgrade or rotation still runs there, or this user is not root' >&2; exit 1; }";
+    { echo 'an earlier upgrade, rotation or change still runs there, or this user is not root' >&2; exit 1; }";
 /// How long the API may take to come back from a restart that an interrupted run has begun.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -66,6 +66,7 @@ impl Target {
 }
 
 /// All hosts of the cluster, and those that were ready at the beginning.
+#[derive(Clone)]
 pub(crate) struct Rollout {
     setup: Setup,
     targets: Vec<Target>,

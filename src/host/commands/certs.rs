@@ -17,7 +17,7 @@ use crate::{
     cluster::api::endpoint,
     config::{
         check::is_certificate_name,
-        components::{API_PORT, HostPaths, Role, host_of, is_master_address, url},
+        components::{HostPaths, Role, host_of, is_master_address},
         keys,
         options::Options,
         setup::Setup,
@@ -37,18 +37,23 @@ struct Row {
 /// soon.
 pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     let config = &setup.host.paths.config;
+    // A lost `admin.conf` is issued again, for the endpoint that the scheduler uses.
+    let of_scheduler = || Kubeconfig::parse_cluster(&fs::read_to_string(config.join("scheduler.conf")).ok()?);
+    let endpoint = endpoint(config).or_else(|error| of_scheduler().map(|(url, _)| url).ok_or(error))?;
+    // In earlier releases, all masters used the first master's API server.
+    let endpoint =
+        if is_master_address(&endpoint, &setup.cluster.masters) { setup.nearest_server() } else { endpoint };
+    renew_for(setup, &endpoint, all)
+}
+
+/// Like [`renew`], with `endpoint` as the server in the kubeconfigs.
+pub(crate) fn renew_for(setup: &Setup, endpoint: &str, all: bool) -> Result<()> {
+    let config = &setup.host.paths.config;
     keys::check_usable(&config.join("pki"), setup.cluster.encrypts_secrets)?;
     let file = config.join("admin.conf");
     let read = || fs::read_to_string(&file).map_err(Error::file("read", &file));
     let before = read().unwrap_or_default();
-    // A lost `admin.conf` is issued again, for the endpoint that the scheduler uses.
-    let of_scheduler = || Kubeconfig::parse_cluster(&fs::read_to_string(config.join("scheduler.conf")).ok()?);
-    let mut endpoint = endpoint(config).or_else(|error| of_scheduler().map(|(url, _)| url).ok_or(error))?;
-    if is_master_address(&endpoint, &setup.cluster.masters) {
-        // In earlier releases, all masters used the first master's API server.
-        endpoint = url(setup.host.address, API_PORT);
-    }
-    admin::ensure_host(&admin::Host { renew: all, ..pki_host(setup, &endpoint, &Options::current()) })?;
+    admin::ensure_host(&admin::Host { renew: all, ..pki_host(setup, endpoint, &Options::current()) })?;
     let now = read()?;
     if now != before && setup.host.node {
         issue_bootstrap(setup)?;

@@ -47,6 +47,10 @@ pub struct JoinFlags {
     /// Join as a master instead of a worker.
     #[arg(long, visible_alias = "control-plane", requires = "certificate_key")]
     pub master: bool,
+    /// With --master: run only a member of the store, which votes and keeps the data, but leaves leadership, the API
+    /// and pods to the others. It lets a cluster of two masters outlive either.
+    #[arg(long, requires = "master")]
+    pub witness: bool,
     /// Key that decrypts the cluster's CA keys, as printed by `trireme token create --master`. Required with
     /// --master.
     #[arg(long, value_name = "KEY")]
@@ -96,6 +100,7 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
     let (urls, request) = (urls(&flags.addresses)?, Request::new(&flags.options)?);
     // The address is chosen later, because it depends on the route to the cluster.
     let mut host = request.host(role, Ipv4Addr::UNSPECIFIED.into())?;
+    (host.witness, host.node) = (flags.witness, host.node && !flags.witness);
     steps.step("checks", |progress| {
         check_role_options(role, &request.options)?;
         preflight::check(&host, progress)?;
@@ -110,7 +115,8 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
             let found = find(&urls, &flags.token, &flags.discovery_token_ca_cert_hash, progress).await?;
             try_token(&found).await?;
             host.address = address::choose(request.options.address, Some(&found.url))?;
-            let new = JoiningHost { role, name: &host.name, address: host.address };
+            let address = Some(host.address).filter(|_| !request.options.is_behind_nat());
+            let new = JoiningHost { role, name: &host.name, address };
             conflicts::check(&new, &found.client, &found.anonymous, progress).await?;
             let masters =
                 found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
@@ -121,12 +127,13 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
     let settings = found.info.settings.clone().unwrap_or_default();
     let setup = Setup { cluster: Cluster { joined: true, settings, ..Cluster::default() }, host };
     steps.step("the cluster's settings", |progress| {
+        check_cluster(&found.info, &setup)?;
         check_same_endpoint(&request.options, &found.info, &setup)?;
         request.check(&setup)?;
         preflight::changes(&setup, flags.consent, progress)
     })?;
     // This comes after the warnings about the firewall, which say how to open the port.
-    if !flags.skip_address_check {
+    if !flags.skip_address_check && !request.options.is_behind_nat() {
         let address = setup.host.address;
         let check = |progress: &mut StepProgress| {
             handle.block_on(reachability::check(&found.client, role, address, progress))
@@ -153,6 +160,21 @@ fn check_role_options(role: Role, options: &Options) -> Result<()> {
     }
 }
 
+/// Rejects a cluster that this host cannot join now.
+fn check_cluster(info: &ClusterInfo, Setup { cluster, host }: &Setup) -> Result<()> {
+    let others = info.names.iter().filter(|name| **name != host.name);
+    let (witnesses, servers): (Vec<_>, Vec<_>) =
+        others.partition(|name| cluster.settings.witnesses.contains(*name));
+    let why = if cluster.settings.transition.is_some() {
+        "a trireme change is unfinished: wait for it, or run trireme change --resume on a master"
+    } else if host.witness && (servers.len() < witnesses.len() + 2 || info.settings.is_none()) {
+        "a witness needs two more masters than the cluster has witnesses: join another master first, and wait ten seconds"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Refused(why.into()))
+}
+
 /// Rejects an `endpoint` option that differs from the cluster's endpoint.
 fn check_same_endpoint(options: &Options, info: &ClusterInfo, setup: &Setup) -> Result<()> {
     match options
@@ -162,7 +184,7 @@ fn check_same_endpoint(options: &Options, info: &ClusterInfo, setup: &Setup) -> 
         .transpose()?
     {
         Some(given) if given != info.endpoint => Err(Error::Refused(format!(
-            "the option endpoint is {given}, and the cluster has {}, which cannot change: correct or remove the option",
+            "the option endpoint is {given}, and the cluster has {}: correct or remove the option",
             info.endpoint
         ))),
         _ => Ok(()),

@@ -14,9 +14,9 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result, Steps,
     cluster::{
-        api::{self, JOURNAL_HINT, connect, wait, wait_until_ready},
+        api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
         ca_transfer,
-        info::ClusterInfo,
+        info::{ClusterInfo, publish_witness},
         store_members::{self, StoreClient},
     },
     commands::{certs, init, node},
@@ -44,9 +44,13 @@ pub(crate) fn prepare(
     let (config, name, address) =
         (setup.host.paths.config.clone(), setup.host.name.clone(), setup.host.address);
     let (pki, ClusterInfo { endpoint, virtual_address, masters: known, .. }) = (config.join("pki"), info);
-    virtual_address.map_or(Ok(()), |_| preflight::check_balancer(Role::Master))?;
-    // Without a load balancer, each master uses its own API server.
-    let endpoint = if known.is_empty() { endpoint } else { url(address, API_PORT) };
+    virtual_address
+        .filter(|_| !setup.host.witness)
+        .map_or(Ok(()), |_| preflight::check_balancer(Role::Master))?;
+    // Without a load balancer, each master uses its own API server, and a witness another's.
+    let endpoint = known
+        .first()
+        .map_or(endpoint, |other| url(if setup.host.witness { *other } else { address }, API_PORT));
     ca_transfer::check_same_cluster("the token", authorities, &pki)?;
     leftovers::check_keys_for_join(&pki, authorities)?;
     steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
@@ -91,6 +95,18 @@ pub(crate) async fn add_member(setup: &mut Setup) -> Result<()> {
     if store_folder::has_data(&store_folder::of(&setup.host)) {
         return Ok(());
     }
+    if setup.host.witness || setup.cluster.settings.witnesses.contains(name) {
+        // Without a load balancer, the kubeconfig of a new master names its own API server, which does not run yet.
+        let admin = paths.config.join("admin.conf");
+        let other = setup.cluster.servers().into_iter().find(|master| master.name != *name);
+        let client = match other.filter(|_| !setup.host.witness) {
+            Some(other) => connect_to(&admin, &url(other.address, API_PORT)).await?,
+            None => connect(&admin).await?,
+        };
+        let mut info = ClusterInfo::get(&client).await?;
+        publish_witness(&client, &mut info, &setup.host).await?;
+        setup.cluster.settings = info.settings.unwrap_or_default();
+    }
     let mut group = StoreClient::connect_any(&paths.config.join("pki"), &setup.other_masters()).await?;
     let own = |one: Master| if one.address == *address { Master { name: name.clone(), ..one } } else { one };
     setup.cluster.masters =
@@ -111,17 +127,16 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
             async || store_members::check_voter(&mut group, address).await,
         ))
     })?;
-    steps.step("API server", |progress| {
-        handle.block_on(wait_until_ready(
-            &config.join("admin.conf"),
-            &url(address, API_PORT),
-            JOURNAL_HINT,
-            progress,
-        ))
-    })?;
+    if !setup.host.witness {
+        let (admin, here) = (config.join("admin.conf"), url(address, API_PORT));
+        steps.step("API server", |progress| {
+            handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))
+        })?;
+    }
     store_folder::confirm(&store_folder::of(&setup.host))?;
     let kubectl = init::install_root_kubeconfig(&config.join("admin.conf"));
-    Ok(format!("\n{name} is a master of the cluster at {} now.{kubectl}\n", api::endpoint(config)?))
+    let role = if setup.host.witness { "witness" } else { "master" };
+    Ok(format!("\n{name} is a {role} of the cluster at {} now.{kubectl}\n", api::endpoint(config)?))
 }
 
 /// Refuses a name or an address that another master has.

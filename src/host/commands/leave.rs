@@ -93,7 +93,8 @@ async fn check_may_leave(setup: &Setup) -> Result<bool> {
     let Some(own_id) = membership::own_member(setup, &members).map(|member| member.id) else {
         return Ok(false);
     };
-    if !members.iter().any(|member| !member.is_learner && member.id != own_id) {
+    let is_server = |name: &String| !setup.cluster.settings.witnesses.contains(name);
+    if !members.iter().any(|member| !member.is_learner && member.id != own_id && is_server(&member.name)) {
         return Err(last_master_error());
     }
     let (own, endpoint) = (setup.host.address, endpoint(config)?);

@@ -39,6 +39,11 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
     if setup.host.role == Role::Worker {
         return Err(Error::Refused("a worker is a Node already: run this on a master".into()));
     }
+    if setup.host.witness {
+        return Err(Error::Refused(
+            "a witness runs no pods: run trireme leave, and join again without --witness".into(),
+        ));
+    }
     own_address::refuse_copy(&setup, handle)?;
     if !setup.host.node {
         let request = Request::new(&Options { dedicated: dedicated.then_some(true), ..Options::default() })?;

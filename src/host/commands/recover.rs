@@ -97,6 +97,13 @@ fn check_host(setup: &Setup, handle: &Handle) -> Result<()> {
             "a worker does not have the cluster's state: run this on a master".into(),
         ));
     }
+    if setup.host.witness {
+        return Err(Error::Refused(
+            "a witness does not serve the API: run this on a master. If none is left, trireme restore --to-time latest makes this host \
+             one, from its archive"
+                .into(),
+        ));
+    }
     own_address::refuse_copy(setup, handle)?;
     if let Some(loss) = own_address::lost_message(&setup.host) {
         return Err(Error::Refused(format!("{loss}: {}", own_address::REMEDY)));

@@ -3,7 +3,7 @@
 //! Every step is idempotent, and the store member is looked up by name, so a second run completes an
 //! interrupted one.
 
-mod worker;
+pub(crate) mod worker;
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
@@ -149,7 +149,7 @@ fn check(setup: &Setup, address: IpAddr) -> Result<()> {
         (Some(virtual_ip), _) if virtual_ip == address => {
             "is the cluster's virtual IP: give another --address".into()
         }
-        (Some(virtual_ip), _) if !address::shares_subnet(address, virtual_ip) => {
+        (Some(virtual_ip), _) if !setup.host.witness && !address::shares_subnet(address, virtual_ip) => {
             format!(
                 "is not in the subnet of the virtual IP {virtual_ip}, which all masters must share. Only trireme \
                      restore takes a cluster to another subnet"
@@ -193,7 +193,7 @@ fn stop(setup: &Setup) -> Result<()> {
 }
 
 /// Points a kubeconfig, if it exists, to a server.
-fn set_kubeconfig_server(file: &Path, server: &str) -> Result<()> {
+pub(crate) fn set_kubeconfig_server(file: &Path, server: &str) -> Result<()> {
     let Ok(text) = fs::read_to_string(file) else { return Ok(()) };
     match Kubeconfig::parse_cluster(&text) {
         Some((old, _)) if old != server => Ok(admin::write(file, &text.replace(&old, server), Mode::Secret)?),
@@ -214,7 +214,7 @@ async fn update_member(setup: &Setup, address: IpAddr) -> Result<Vec<Master>> {
 /// Writes the masters' addresses to cluster-info.
 async fn publish(setup: &Setup, cluster: &Cluster, progress: &mut StepProgress) -> Result<()> {
     let config = &setup.host.paths.config;
-    let (admin, here) = (config.join("admin.conf"), url(setup.host.address, API_PORT));
+    let (admin, here) = (config.join("admin.conf"), setup.nearest_server());
     wait_until_ready(&admin, &here, JOURNAL_HINT, progress).await?;
     let client = connect_to(&admin, &here).await?;
     let ClusterInfo { authority, settings, .. } = ClusterInfo::get(&client).await?;

@@ -5,18 +5,12 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result, Steps,
     cluster::{
-        api::{connect_to, is_serving},
+        api::{connect_locally, is_serving},
         health::{self, Heartbeat},
         nodes,
         store_members::{self, StoreClient},
     },
-    config::{
-        components::{API_PORT, Host, url},
-        last_known_good::LastKnownGood,
-        obstacles,
-        setup::Setup,
-        units::Unit,
-    },
+    config::{components::Host, last_known_good::LastKnownGood, obstacles, setup::Setup, units::Unit},
     machine::exec,
 };
 
@@ -60,6 +54,8 @@ async fn control_plane_works(host: &Host) -> std::result::Result<(), String> {
         .await
         .map_err(|error| error.to_string())?;
     store_members::check_voter(&mut group, host.address).await?;
-    let client = connect_to(&config.join("admin.conf"), &url(host.address, API_PORT)).await;
-    is_serving(&client.map_err(|error| error.to_string())?).await
+    if host.witness {
+        return Ok(());
+    }
+    is_serving(&connect_locally(host).await.map_err(|error| error.to_string())?).await
 }

@@ -66,7 +66,8 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
             .and(crate::machine::runtime::devices::configure(setup.host.runtime)),
     };
     warn(prepared);
-    let components = COMPONENTS.iter().filter(|component| unit.runs(component));
+    let components =
+        COMPONENTS.iter().filter(|component| unit.runs(component) && component.runs_on(&setup.host));
     let lines =
         components.map(|one| command_line::build(one, &setup.cluster, &setup.host, &sources, &options));
     let agent =

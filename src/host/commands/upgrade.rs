@@ -23,16 +23,12 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result, Steps,
     cluster::{
-        api::{apply, connect, connect_to},
+        api::{apply, connect, connect_locally},
         rolling::{self, Rollout, Ssh, Target},
         skew,
     },
     commands::{init, restart},
-    config::{
-        components::{API_PORT, Role, url},
-        settings::Settings,
-        setup::Setup,
-    },
+    config::{components::Role, settings::Settings, setup::Setup},
     machine::{
         files,
         package::{LIST_INSTALLED, Package},
@@ -205,6 +201,8 @@ fn unknown_to_format(format: u8, setup: &Setup, has_master_node: bool) -> Option
     let since_3 = [
         (settings.pod_network.of(Family::V6).is_some(), "IPv6"),
         (!settings.pod_tunnel.is_auto(), "pod-tunnel"),
+        (setup.cluster.servers() != setup.cluster.masters, "witnesses"),
+        (settings.transition.is_some(), "trireme change, which is unfinished"),
     ];
     let used = used.into_iter().filter(|_| format < 2).chain(since_3.into_iter().filter(|_| format < 3));
     used.filter(|(is_used, _)| *is_used).map(|(_, what)| what).next()
@@ -222,12 +220,10 @@ async fn restart_dns(kubeconfig: &Path) -> Result<()> {
 /// Restarts this host's components with the installed binary, and installs its images and RBAC rules.
 fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     restart::all(setup, steps, handle)?;
-    if setup.host.role == Role::Master {
-        let (admin, server) = (setup.host.paths.config.join("admin.conf"), url(setup.host.address, API_PORT));
-        steps.step("RBAC rules for hosts", |_| {
-            handle.block_on(async { apply(&connect_to(&admin, &server).await?, init::RBAC_MANIFEST).await })
-        })?;
-        handle.block_on(async { set_rollback(connect_to(&admin, &server).await?, None).await })?;
+    if setup.host.is_server() {
+        let client = handle.block_on(connect_locally(&setup.host))?;
+        steps.step("RBAC rules for hosts", |_| handle.block_on(apply(&client, init::RBAC_MANIFEST)))?;
+        handle.block_on(set_rollback(client, None))?;
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
     if setup.host.is_node() {

@@ -175,10 +175,13 @@ fn servers(masters: &[Master]) -> Vec<(String, String)> {
     masters.iter().map(server).collect()
 }
 
-/// HAProxy on a master. It binds the virtual IP even while another master holds it.
-fn master_config(address: IpAddr, masters: &[Master], host: &Host) -> Balancer {
+/// HAProxy on a master. It binds a virtual IP even while another master holds it.
+fn master_config(addresses: &[IpAddr], masters: &[Master], host: &Host) -> Balancer {
     Balancer {
-        binds: vec![format!("{} transparent", SocketAddr::new(address, API_PORT))],
+        binds: addresses
+            .iter()
+            .map(|address| format!("{} transparent", SocketAddr::new(*address, API_PORT)))
+            .collect(),
         servers: servers(masters),
         authority: host.paths.config.join("pki/ca.crt"),
         timeouts: Timeouts::MASTER,
@@ -200,18 +203,28 @@ fn worker_config(masters: &[Master], host: &Host) -> Balancer {
     }
 }
 
+/// The ID of a virtual IP in VRRP: its last byte.
+pub(crate) fn router_id(address: IpAddr) -> u8 {
+    match address {
+        IpAddr::V4(address) => address.octets()[3].max(1),
+        IpAddr::V6(address) => address.octets()[15].max(1),
+    }
+}
+
 /// keepalived's configuration. A master that sends no VRRP advertisement for 0.75 s loses the virtual IP.
-fn keepalived(address: IpAddr, interface: &str) -> String {
-    let id = match address {
-        IpAddr::V4(address) => address.octets()[3],
-        IpAddr::V6(address) => address.octets()[15],
+fn keepalived(addresses: &[IpAddr], interface: &str) -> String {
+    let instance = |address: &IpAddr| {
+        format!(
+            "vrrp_instance endpoint-{id} {{\n  state BACKUP\n  interface {interface}\n  virtual_router_id {id}\n  \
+             priority 100\n  advert_int 0.25\n  virtual_ipaddress {{\n    {address}\n  }}\n  track_script {{\n    \
+             haproxy\n  }}\n}}\n",
+            id = router_id(*address),
+        )
     };
     format!(
         "global_defs {{\n  vrrp_version 3\n  enable_script_security\n  script_user root\n}}\nvrrp_script haproxy {{\n  \
-         script \"/usr/bin/systemctl is-active --quiet {HAPROXY_UNIT}\"\n  interval 1\n}}\nvrrp_instance endpoint {{\n  \
-         state BACKUP\n  interface {interface}\n  virtual_router_id {id}\n  priority 100\n  advert_int 0.25\n  \
-         virtual_ipaddress {{\n    {address}\n  }}\n  track_script {{\n    haproxy\n  }}\n}}\n",
-        id = id.max(1),
+         script \"/usr/bin/systemctl is-active --quiet {HAPROXY_UNIT}\"\n  interval 1\n}}\n{}",
+        addresses.iter().map(instance).collect::<String>()
     )
 }
 
@@ -223,9 +236,11 @@ const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
 const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
 
 /// The load balancer units that run on this host.
-fn unit_names(setup: &Setup) -> &'static [&'static str] {
+pub(crate) fn unit_names(setup: &Setup) -> &'static [&'static str] {
     match setup.host.role {
-        Role::Master if setup.cluster.virtual_address.is_some() => &[HAPROXY_UNIT, KEEPALIVED_UNIT],
+        Role::Master if !setup.host.witness && !setup.cluster.virtual_addresses().is_empty() => {
+            &[HAPROXY_UNIT, KEEPALIVED_UNIT]
+        }
         // A worker has a list of masters only in a cluster without an endpoint.
         Role::Worker if !setup.cluster.masters.is_empty() => &[HAPROXY_UNIT],
         _ => &[],
@@ -250,7 +265,7 @@ pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
     let run = "/run/trireme-keepalived";
     let keepalived = format!(
         "ExecStart=/usr/sbin/keepalived --vrrp --dont-fork --log-console --use-file {KEEPALIVED_CONFIG} --pid {run}.pid \
-         --vrrp_pid {run}-vrrp.pid\n"
+         --vrrp_pid {run}-vrrp.pid\nExecReload=/bin/kill -HUP $MAINPID\n"
     );
     let all = [
         (HAPROXY_UNIT, unit("the balancer in front of the masters", &haproxy)),
@@ -261,15 +276,16 @@ pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
 
 /// Writes the HAProxy and keepalived configurations that this host needs.
 pub(crate) fn configure(setup: &Setup) -> Result<()> {
-    let (masters, host) = (&setup.cluster.masters, &setup.host);
-    let balancer = match setup.cluster.virtual_address {
+    let (masters, host) = (&setup.cluster.servers(), &setup.host);
+    let balancer = match host.role {
         _ if unit_names(setup).is_empty() => return Ok(()),
-        Some(address) => {
-            let interface = address::interface(host.address)?;
-            admin::write(Path::new(KEEPALIVED_CONFIG), &keepalived(address, &interface), Mode::Public)?;
-            master_config(address, masters, host)
+        Role::Master => {
+            let (addresses, interface) =
+                (setup.cluster.virtual_addresses(), address::interface(host.address)?);
+            admin::write(Path::new(KEEPALIVED_CONFIG), &keepalived(&addresses, &interface), Mode::Public)?;
+            master_config(&addresses, masters, host)
         }
-        None => worker_config(masters, host),
+        Role::Worker => worker_config(masters, host),
     };
     Ok(admin::write(Path::new(HAPROXY_CONFIG), &balancer.config(), Mode::Public)?)
 }
@@ -344,7 +360,7 @@ mod tests {
         };
         let Setup { cluster, host } = setup(Role::Master, None, &[("m1", 1), ("m2", 2)]);
         check(
-            master_config(address(100), &cluster.masters, &host),
+            master_config(&[address(100)], &cluster.masters, &host),
             &[
                 "timeout connect 250ms",
                 "bind 10.0.0.100:6443 transparent",
@@ -381,7 +397,7 @@ mod tests {
 
     #[test]
     fn the_keepalived_config_has_the_virtual_ip_and_interface() {
-        let text = keepalived(address(100), "eth0");
+        let text = keepalived(&[address(100)], "eth0");
         assert!(text.contains("  interface eth0\n  virtual_router_id 100\n"), "{text}");
         assert!(text.contains("    10.0.0.100\n"), "{text}");
     }

@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::settings::{Failover, NetworkPlugin, Settings, Tunnel},
+    config::settings::{Failover, NetworkPlugin, Settings, Transition, Tunnel},
     machine::{
         address,
         runtime::{Runtime, devices},
@@ -57,6 +57,24 @@ pub struct Cluster {
     pub settings: Settings,
 }
 
+impl Cluster {
+    /// The masters that serve the API: all but the witnesses. A witness that was restored as the only master serves it.
+    pub(crate) fn servers(&self) -> Vec<Master> {
+        let all = self.masters.iter().filter(|master| !self.settings.witnesses.contains(&master.name));
+        Some(all.cloned().collect::<Vec<_>>())
+            .filter(|all| !all.is_empty())
+            .unwrap_or_else(|| self.masters.clone())
+    }
+
+    /// The virtual IPs that the masters serve. During a change of the endpoint, these are the old and the new one.
+    pub(crate) fn virtual_addresses(&self) -> Vec<IpAddr> {
+        match &self.settings.transition {
+            Some(Transition::Endpoint(both)) => both.clone(),
+            _ => Vec::from_iter(self.virtual_address),
+        }
+    }
+}
+
 /// The name and address of a master.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Master {
@@ -79,6 +97,9 @@ pub struct Host {
     /// Whether a master also runs a kubelet. Masters of earlier releases do not; see [`Self::is_node`].
     #[serde(default)]
     pub node: bool,
+    /// Whether a master runs only the store, which leaves leadership to the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
     /// Its container runtime.
     #[serde(default)]
     pub runtime: Runtime,
@@ -157,6 +178,9 @@ impl Component {
     /// Whether `host` runs this component. A master that is also a Node runs the workers' components too.
     #[must_use]
     pub fn runs_on(&self, host: &Host) -> bool {
+        if host.witness {
+            return self.program == "store";
+        }
         self.roles.contains(&host.role) || host.is_node() && self.roles.contains(&Role::Worker)
     }
 }
@@ -200,6 +224,11 @@ impl Host {
         self.role == Role::Worker || self.node
     }
 
+    /// Whether it runs an API server.
+    pub(crate) fn is_server(&self) -> bool {
+        self.role == Role::Master && !self.witness
+    }
+
     pub(super) fn config(&self, file: &str) -> String {
         text(&self.paths.config.join(file))
     }
@@ -232,7 +261,7 @@ pub(crate) fn host_of(url: &str) -> Option<String> {
 
 fn store(cluster: &Cluster, host: &Host) -> Vec<String> {
     let member = |master: &Master| format!("{}={}", master.name, url(master.address, 2380));
-    flags(&[
+    let mut words = flags(&[
         ("name", host.name.clone()),
         ("data-dir", text(&host.paths.store)),
         ("listen-client-urls", format!("{},https://127.0.0.1:2379", url(host.address, 2379))),
@@ -253,12 +282,14 @@ fn store(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("listen-metrics-urls", "http://127.0.0.1:2381".into()),
         ("metrics-bind-address", std::net::SocketAddr::new(host.address, 2381).to_string()),
         ("metrics-kubeconfig", host.config("proxy.conf")),
-    ])
+    ]);
+    words.extend(host.witness.then(|| "--witness=true".into()));
+    words
 }
 
 fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
     // The local store member comes first; the others are fallbacks.
-    let mut masters: Vec<&Master> = cluster.masters.iter().collect();
+    let mut masters = cluster.servers();
     masters.sort_by_key(|master| master.name != host.name);
     let stores: Vec<_> = masters.iter().map(|master| url(master.address, 2379)).collect();
     let pki = |file: &str| host.pki(file);
@@ -284,7 +315,10 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
         ),
         ("service-account-key-file", pki("sa.pub")),
         ("service-account-signing-key-file", pki("sa.key")),
-        ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
+        (
+            "service-cluster-ip-range",
+            cluster.settings.assignable(cluster.settings.service_network).to_string(),
+        ),
         ("service-node-port-range", "30000-32767".into()),
         ("enable-admission-plugins", "NodeRestriction".into()),
         ("enable-bootstrap-token-auth", "true".into()),
@@ -303,7 +337,7 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
         // The delay gives a load balancer time for three health checks.
         words.extend(flags(&[("shutdown-delay-duration", "2s".into())]));
     }
-    if cluster.virtual_address.is_some() {
+    if !cluster.virtual_addresses().is_empty() {
         // HAProxy listens on the same port at the virtual IP.
         words.extend(flags(&[("bind-address", host.address.to_string())]));
     } else {
@@ -358,8 +392,11 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("service-account-private-key-file", host.pki("sa.key")),
         ("use-service-account-credentials", "true".into()),
         ("allocate-node-cidrs", "true".into()),
-        ("cluster-cidr", cluster.settings.pod_network.to_string()),
-        ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
+        ("cluster-cidr", cluster.settings.assignable(cluster.settings.pod_network).to_string()),
+        (
+            "service-cluster-ip-range",
+            cluster.settings.assignable(cluster.settings.service_network).to_string(),
+        ),
     ]));
     if let Some(Failover { grace, .. }) = failover(cluster) {
         words.extend(flags(&[
@@ -442,7 +479,10 @@ fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
     if !cluster.settings.pod_tunnel.is_auto() {
         words.push(format!("--pod-tunnel={}", cluster.settings.pod_tunnel.name()));
     }
-    if cluster.settings.pod_tunnel == Tunnel::Wireguard {
+    words.extend(
+        cluster.settings.standby_tunnel().map(|tunnel| format!("--standby-pod-tunnel={}", tunnel.name())),
+    );
+    if cluster.settings.has_tunnel(Tunnel::Wireguard) {
         let key = host.paths.kubelet.join("pki/wireguard.key");
         words.extend(flags(&[
             ("wireguard-key-file", text(&key)),

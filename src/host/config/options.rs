@@ -36,6 +36,9 @@ pub struct Options {
     /// Public IP address that NAT translates to this host's address. It becomes the Node's ExternalIP.
     #[arg(long, help_heading = HOST_HEADING, value_name = "ADDRESS")]
     pub external_address: Option<IpAddr>,
+    /// Other hosts cannot connect to this worker. They reach it through WireGuard, which the cluster must have.
+    #[arg(long, help_heading = HOST_HEADING, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
+    pub behind_nat: Option<bool>,
     /// Taint this master's Node, so that only pods that tolerate the control-plane taint run on it.
     #[arg(long, help_heading = HOST_HEADING, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub dedicated: Option<bool>,
@@ -79,19 +82,19 @@ pub struct Options {
     #[arg(long, help_heading = HOST_HEADING, value_name = "FILE")]
     pub load_balancer_hook: Option<PathBuf>,
 
-    /// Name or address at which hosts and users reach the API. It cannot change later. If you give an unused
+    /// Name or address at which hosts and users reach the API. If you give an unused
     /// address in the hosts' subnet, the masters serve it as a virtual IP. Any other address must point to a
     /// load balancer that you run. If omitted, each worker runs a local load balancer for the masters.
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "HOST[:PORT]")]
     pub endpoint: Option<String>,
     /// Address range of pods; each node gets a /24 of it, or a /64 with IPv6. For a dual-stack cluster, give a range of
-    /// each family, with a comma. It cannot change later [default: 10.244.0.0/16].
+    /// each family, with a comma [default: 10.244.0.0/16].
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "CIDR")]
     pub pod_network: Option<Ranges>,
-    /// Address ranges of Services, of the same families and in the same order. It cannot change later [default: 10.96.0.0/12].
+    /// Address ranges of Services, of the same families and in the same order [default: 10.96.0.0/12].
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "CIDR")]
     pub service_network: Option<Ranges>,
-    /// Tunnel for the traffic of pods between nodes. It cannot change later [default: auto].
+    /// Tunnel for the traffic of pods between nodes [default: auto].
     #[arg(long, help_heading = CLUSTER_HEADING, value_enum)]
     pub pod_tunnel: Option<Tunnel>,
     /// DNS domain of Services and pods. It cannot change later [default: cluster.local].
@@ -188,6 +191,7 @@ impl Options {
             address,
             role,
             node: role == Role::Master && self.no_kubelet != Some(true),
+            witness: false,
             runtime,
             paths,
         }
@@ -233,10 +237,15 @@ impl Options {
             "kubelet" => self.kubelet_flags(),
             "kube-proxy" => {
                 let hook = self.load_balancer_hook.as_ref();
-                Vec::from_iter(hook.map(|hook| format!("--load-balancer-hook={}", hook.display())))
+                let hook = hook.map(|hook| format!("--load-balancer-hook={}", hook.display()));
+                hook.into_iter().chain(self.is_behind_nat().then(|| "--behind-nat=true".into())).collect()
             }
             _ => Vec::new(),
         }
+    }
+
+    pub(crate) fn is_behind_nat(&self) -> bool {
+        self.behind_nat == Some(true)
     }
 
     fn kubelet_flags(&self) -> Vec<String> {

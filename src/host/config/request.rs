@@ -7,6 +7,7 @@ use std::{
 };
 
 use admin::Mode;
+use meta::network::Family;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -104,9 +105,13 @@ impl Request {
     pub(crate) fn check(&self, setup: &Setup) -> Result<()> {
         self.check_settings(setup)?;
         self.refuse(check::pool::conflicts(setup, &self.options, &[]).into_iter())?;
+        self.check_networks(setup, setup.cluster.settings.pod_network.families())
+    }
+
+    /// Refuses networks that this host cannot have, or that collide with its routes of the `new` families.
+    pub(crate) fn check_networks(&self, setup: &Setup, new: impl Iterator<Item = Family>) -> Result<()> {
         preflight::check_network(setup)?;
-        let routes =
-            without_pod_routes(address::routes(setup.cluster.settings.pod_network.families())?, setup);
+        let routes = without_pod_routes(address::routes(new)?, setup);
         self.refuse(check::validate_against_routes(&setup.cluster.settings, &routes.into()).into_iter())
     }
 

@@ -1,7 +1,10 @@
 //! The settings that are equal on all hosts of a cluster. `init` chooses them, the cluster keeps them in
 //! `kube-public/cluster-info`, and every host has a copy.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use ipnet::IpNet;
 use meta::network::{Ranges, nth};
@@ -38,6 +41,18 @@ impl Tunnel {
     pub(crate) fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
+}
+
+/// The part of a `trireme change` that is in force only while hosts differ.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Transition {
+    /// Nodes also receive through this tunnel.
+    Tunnel(Tunnel),
+    /// Nodes are ready for the second IP family, but the control plane does not assign its addresses yet.
+    Family,
+    /// The masters serve these virtual IPs.
+    Endpoint(Vec<IpAddr>),
 }
 
 /// The built-in Ingress controller.
@@ -81,6 +96,12 @@ pub struct Settings {
     /// The flags that all masters keep from the control plane that was taken over, by component.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited_flags: BTreeMap<String, Vec<String>>,
+    /// The names of the masters that run only the store.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub witnesses: BTreeSet<String>,
+    /// Set during a `trireme change`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transition: Option<Transition>,
 }
 
 impl Default for Settings {
@@ -98,6 +119,8 @@ impl Default for Settings {
             ingress: Ingress::None,
             scheduled_backups: false,
             inherited_flags: BTreeMap::new(),
+            witnesses: BTreeSet::new(),
+            transition: None,
         }
     }
 }
@@ -116,6 +139,21 @@ impl Settings {
     #[must_use]
     pub fn of_new_cluster() -> Self {
         Self { pod_failover_seconds: Some(40), scheduled_backups: true, ..Self::default() }
+    }
+
+    /// The tunnel through which nodes only receive.
+    pub(crate) fn standby_tunnel(&self) -> Option<Tunnel> {
+        if let Some(Transition::Tunnel(tunnel)) = self.transition { Some(tunnel) } else { None }
+    }
+
+    /// Whether nodes receive through this tunnel.
+    pub(crate) fn has_tunnel(&self, tunnel: Tunnel) -> bool {
+        self.pod_tunnel == tunnel || self.standby_tunnel() == Some(tunnel)
+    }
+
+    /// Those of the ranges from which the control plane assigns addresses.
+    pub(crate) fn assignable(&self, ranges: Ranges) -> Ranges {
+        if self.transition == Some(Transition::Family) { ranges.primary().into() } else { ranges }
     }
 
     /// The address of the Service `kubernetes`.

@@ -14,7 +14,7 @@ use crate::{
     cluster::ca_transfer,
     config::{
         balancer,
-        components::{Cluster, Host, Role},
+        components::{API_PORT, Cluster, Host, Role, url},
         options::Options,
         units::{SLICE, Unit},
     },
@@ -85,6 +85,12 @@ impl Setup {
             .collect()
     }
 
+    /// The server in this master's kubeconfigs if the cluster has no endpoint: its own, or another's on a witness.
+    pub(crate) fn nearest_server(&self) -> String {
+        let other = self.cluster.servers().first().filter(|_| self.host.witness).map(|master| master.address);
+        url(other.unwrap_or(self.host.address), API_PORT)
+    }
+
     /// The name of the unit that runs the agent: a master's control plane, or all of a worker.
     pub(crate) fn unit(&self) -> &'static str {
         Unit::of(&self.host)[0].name()
@@ -113,6 +119,12 @@ impl Setup {
         exec::run("systemctl", &[&["enable", "--quiet", "--now"], &names[..]].concat()).map(drop)
     }
 
+    /// Stops and removes the units of a load balancer that this host no longer needs.
+    pub(crate) fn remove_unused_balancer(&self) -> Result<()> {
+        let all = [balancer::KEEPALIVED_UNIT, balancer::HAPROXY_UNIT].into_iter();
+        all.filter(|name| !balancer::unit_names(self).contains(name)).try_for_each(remove_unit)
+    }
+
     /// Stops and removes all units.
     pub(crate) fn stop(&self) -> Result<()> {
         // The order matters: the kubelet needs the API until it has stopped, and the virtual IP must move to
@@ -124,10 +136,8 @@ impl Setup {
             Unit::ControlPlane.name(),
         ];
         for name in names {
-            let file = Path::new(UNIT_DIR).join(name);
-            if file.exists() && (name != Unit::Worker.name() || self.host.is_node()) {
-                exec::run("systemctl", &["disable", "--quiet", "--now", name])?;
-                files::remove(&file)?;
+            if name != Unit::Worker.name() || self.host.is_node() {
+                remove_unit(name)?;
             }
         }
         files::remove(&Path::new(UNIT_DIR).join(SLICE.0))?;
@@ -142,6 +152,14 @@ impl Setup {
             host: Options::default().host(role, "m1".into(), [10, 0, 0, 1].into()),
         }
     }
+}
+
+fn remove_unit(name: &str) -> Result<()> {
+    let file = Path::new(UNIT_DIR).join(name);
+    if file.exists() {
+        exec::run("systemctl", &["disable", "--quiet", "--now", name])?;
+    }
+    files::remove(&file)
 }
 
 /// The path of a running program, without the suffix that Linux adds after a package has replaced the file.

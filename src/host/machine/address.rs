@@ -228,14 +228,9 @@ fn has_servers(text: &str) -> bool {
     servers.map(str::trim).any(|server| server.parse::<IpAddr>().is_ok_and(|address| !address.is_loopback()))
 }
 
-/// The IPv4 subnets to which this host is attached.
-pub(crate) fn subnets() -> Vec<ipnet::Ipv4Net> {
-    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let subnet = |one: nix::ifaddrs::InterfaceAddress| {
-        ipnet::Ipv4Net::with_netmask(one.address?.as_sockaddr_in()?.ip(), one.netmask?.as_sockaddr_in()?.ip())
-            .ok()
-    };
-    all.filter_map(subnet).collect()
+/// The subnets to which this host is attached.
+pub(crate) fn subnets() -> Vec<IpNet> {
+    interface_addresses().unwrap_or_default().iter().map(|one| one.subnet).collect()
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ fn announcement(listing: &str, pods: IpNet) -> Option<String> {
 
 /// Warnings for a host that is being set up, each with the commands that allow the blocked traffic.
 pub(crate) fn warnings(setup: &Setup) -> Vec<String> {
-    let pods = setup.cluster.settings.pod_network.primary();
+    let pods = setup.cluster.settings.pod_network;
     let warning = |one: &Blocked| {
         let remedy = one.remedy(pods).replace("that host", "this host").replace('\n', "\n        ");
         format!("{}, which the cluster needs: {remedy}", one.description())
@@ -82,37 +82,41 @@ pub(crate) fn blocked(setup: &Setup) -> Result<Vec<Blocked>> {
 }
 
 fn find_blocked(setup: &Setup, is_new: bool) -> Result<Vec<Blocked>> {
-    let pods = setup.cluster.settings.pod_network.primary();
-    // The rules of IPv6 are not understood.
-    if Family::of(pods) == Family::V6 {
-        return Ok(Vec::new());
-    }
     let flows = flows::needed(setup, is_new, nix::net::if_::if_nametoindex(OVERLAY_DEVICE).is_ok());
-    Ok(evaluate(&read_tables(pods)?, &flows, setup, address::interface(setup.host.address).ok().as_deref()))
+    let (interface, mut found) = (address::interface(setup.host.address).ok(), Vec::new());
+    for pods in setup.cluster.settings.pod_network.iter() {
+        found.extend(evaluate(&read_tables(pods)?, &flows, setup, pods, interface.as_deref()));
+    }
+    Ok(found)
 }
 
-/// The flows that `tables` block, grouped by the commands' target. `interface` has the host's address.
+/// The flows that `tables` block in the family of `pods`, grouped by the commands' target. `interface` has the host's address.
 fn evaluate(
     tables: &[(Manager, Table)],
     flows: &[Flow],
     setup: &Setup,
+    pods: IpNet,
     interface: Option<&str>,
 ) -> Vec<Blocked> {
-    let mut found: Vec<Blocked> = Vec::new();
+    let (mut found, is_ipv6): (Vec<Blocked>, _) = (Vec::new(), Family::of(pods) == Family::V6);
+    // Hosts use only the primary family with each other.
+    let is_used = |flow: &&Flow| {
+        pods == setup.cluster.settings.pod_network.primary() || matches!(flow, Flow::FromPods | Flow::ToPods)
+    };
     for (manager, table) in tables {
-        for &flow in flows {
-            let Some(trail) = table.blocks(&flow.packet(setup, interface)) else { continue };
+        for &flow in flows.iter().filter(is_used) {
+            let Some(trail) = table.blocks(&flow.packet(setup, pods, interface)) else { continue };
             let manager = match manager.clone() {
                 Manager::Nftables([family, table, _]) => Manager::Nftables([family, table, trail[0].into()]),
                 Manager::Firewalld { .. } => {
-                    let inbound = table.blocks(&Flow::Tcp(0).packet(setup, interface));
+                    let inbound = table.blocks(&Flow::Tcp(0).packet(setup, pods, interface));
                     Manager::Firewalld { zone: zone(&inbound.unwrap_or_default()) }
                 }
                 other => other,
             };
             match found.iter_mut().find(|one| one.manager == manager) {
                 Some(one) => one.flows.push(flow),
-                None => found.push(Blocked { manager, flows: vec![flow] }),
+                None => found.push(Blocked { manager, flows: vec![flow], is_ipv6 }),
             }
         }
     }
@@ -125,17 +129,18 @@ fn zone(trail: &[&str]) -> Option<String> {
     names.find(|name| !name.starts_with("policy_")).map(str::to_owned)
 }
 
-/// Reads the tables that may filter IPv4.
+/// Reads the tables that may filter the family of `pods`.
 fn read_tables(pods: IpNet) -> Result<Vec<(Manager, Table)>> {
     let listing = iptables(pods, "-S").unwrap_or_default();
+    let own = flows::keyword(pods);
     let mut tables = vec![iptables_table(&listing, pods)];
     for table in nftables::objects(&nft(&["tables"])?, "table") {
         let (family, name) = (nftables::text(&table["family"]), nftables::text(&table["name"]));
-        if LARGE_TABLES.contains(&name) || !["ip", "inet"].contains(&family) {
+        if LARGE_TABLES.contains(&name) || ![own, "inet"].contains(&family) {
             continue;
         }
         let (manager, mut table) = nftables_table(family, name, &nft(&["table", family, name])?);
-        if (family, name) == ("ip", "filter") && !listing.is_empty() {
+        if (family, name) == (own, "filter") && !listing.is_empty() {
             table.0.retain(|chain, _| !["INPUT", "FORWARD"].contains(&chain.as_str()));
         }
         tables.push((manager, table));
@@ -147,9 +152,11 @@ fn read_tables(pods: IpNet) -> Result<Vec<(Manager, Table)>> {
 /// because they outlast a reload.
 fn iptables_table(listing: &str, pods: IpNet) -> (Manager, Table) {
     // A disabled ufw leaves its first chains behind, but not this one.
-    if has(listing, "-N ufw-user-input") {
-        let mut own =
-            listing.lines().filter(|line| line.starts_with("-A ufw-user-") && !line.contains("-limit "));
+    let ufw = if Family::of(pods) == Family::V4 { "ufw" } else { "ufw6" };
+    if has(listing, &format!("-N {ufw}-user-input")) {
+        let mut own = listing
+            .lines()
+            .filter(|line| line.starts_with(&format!("-A {ufw}-user-")) && !line.contains("-limit "));
         let has_denials = own.any(|rule| rule.contains("-j DROP") || rule.contains("-j REJECT"));
         return (Manager::Ufw { has_denials }, iptables::parse(listing));
     }
@@ -175,7 +182,7 @@ fn nft(what: &[&str]) -> Result<Value> {
 /// Runs the program for the family of `pods`.
 fn iptables(pods: IpNet, words: &str) -> Result<String> {
     exec::run(
-        if Family::of(pods) == Family::V4 { "iptables" } else { "ip6tables" },
+        &format!("{}tables", flows::keyword(pods)),
         &["--wait", "5"].into_iter().chain(words.split(' ')).collect::<Vec<_>>(),
     )
 }

@@ -60,6 +60,12 @@ pub(crate) fn has_ipv6(root: &Path) -> bool {
     value(root, &format!("{IPV6_INTERFACES}/default/disable_ipv6")).is_some_and(|value| value == "0")
 }
 
+/// Whether the kernel below `root` drops a packet that comes on `interface` if it would reply on another.
+pub(crate) fn filters_strictly(root: &Path, interface: &str) -> bool {
+    let modes = ["all", interface].map(|name| value(root, &format!("net/ipv4/conf/{name}/rp_filter")));
+    modes.into_iter().max().flatten().is_some_and(|mode| mode == "1")
+}
+
 /// The changes that [`prepare`] makes to the kernel whose `/proc` and `/sys` are below `root`.
 pub(crate) fn changes(root: &Path, settings: &Settings) -> Vec<String> {
     let unloaded = MODULES.iter().filter(|(_, folder)| !root.join(folder).exists());

@@ -191,10 +191,10 @@ pub(crate) fn changes(setup: &Setup, consent: Consent, progress: &mut StepProgre
 fn clear_text_warning(Setup { cluster: Cluster { settings, .. }, host }: &Setup) -> Option<String> {
     let is_clear =
         settings.network_plugin == NetworkPlugin::Trireme && settings.pod_tunnel != Tunnel::Wireguard;
-    (is_clear && address::is_public(host.address)).then(|| {
+    (is_clear && !host.witness && address::is_public(host.address)).then(|| {
         format!(
             "{} is a public address, and the traffic of pods between hosts will not be encrypted. To encrypt it, create \
-             the cluster with --pod-tunnel wireguard",
+             the cluster with --pod-tunnel wireguard, or run trireme change with that flag",
             host.address
         )
     })
@@ -217,7 +217,7 @@ pub(crate) fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &
              net.ipv6.conf.default.disable_ipv6 to 0, and boot without ipv6.disable=1"
         ));
     }
-    if settings.pod_tunnel == Tunnel::Wireguard {
+    if settings.has_tunnel(Tunnel::Wireguard) && !host.witness {
         let is_in_kernel = || {
             Path::new("/sys/module/wireguard").exists()
                 || exec::run("modprobe", &["--dry-run", "wireguard"]).is_ok()

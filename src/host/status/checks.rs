@@ -8,6 +8,8 @@ use std::{
 };
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::{Api, ResourceExt};
 
 use super::{
     context::{Cluster, Context},
@@ -19,9 +21,9 @@ use super::{
     publish, volumes,
 };
 use crate::{
-    Result,
+    Error, Result,
     backup::health,
-    cluster::{addons::Records, copies, membership::is_known_removed},
+    cluster::{addons::Records, copies, info, membership::is_known_removed},
     config::{
         check, components::Role, last_known_good::LastKnownGood, obstacles, setup::Setup, sources::Sources,
         units::Unit,
@@ -43,7 +45,7 @@ pub(super) enum Check {
 const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid)";
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 16] = [
+const CHECKS: [(&str, Check); 18] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
@@ -53,8 +55,10 @@ const CHECKS: [(&str, Check); 16] = [
     ("this host's units", Check::AnyHost(own_units)),
     ("this host's firewall", Check::AnyHost(|context| own_faults(context, faults::of_firewall))),
     ("the other hosts' own reports", Check::Master(publish::examine)),
+    ("unfinished changes", Check::Api(unfinished_change)),
     ("copies of hosts", Check::Api(copies)),
     ("the kubelets", Check::Api(kubelets::examine)),
+    ("the network between the nodes", Check::Api(network::links::examine)),
     ("cluster DNS, Services and the pod network", Check::Api(network::examine)),
     ("local volumes", Check::Api(volumes::examine)),
     ("dependencies on a single master", Check::Api(dependents)),
@@ -139,7 +143,7 @@ fn own_units(context: &Context) -> Result<Outcome> {
 
 fn own_faults(context: &Context, find: faults::Finder) -> Result<Outcome> {
     let setup = &context.setup;
-    let pods = setup.cluster.settings.pod_network.primary();
+    let pods = setup.cluster.settings.pod_network;
     Ok(find(setup)?.iter().map(|fault| fault.problem(&setup.host.name, pods)).collect())
 }
 
@@ -147,6 +151,15 @@ fn hosts(context: &Context) -> Result<Outcome> {
     let report = context.report();
     let removal = doctor::removal_problem(report, &context.setup.host);
     Ok(removal.into_iter().chain(doctor::problems(report, Timestamp::now())).collect())
+}
+
+fn unfinished_change(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+    let maps = Api::<ConfigMap>::namespaced(cluster.client.clone(), "kube-system");
+    let plan =
+        context.block_on(maps.get_opt(info::CHANGE)).map_err(Error::api("read the plan of a change"))?;
+    let remedy = "if it no longer runs, run trireme change with --resume or --roll-back";
+    let since = plan.iter().map(|plan| plan.creation_timestamp().map(|time| time.0));
+    Ok(since.map(|since| problem("cluster", "a trireme change is unfinished", since, remedy)).collect())
 }
 
 /// Reports the machines that try to start with the identity of a running host.

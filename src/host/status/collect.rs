@@ -10,6 +10,7 @@ use k8s_openapi::api::{
     core::v1::{Node, NodeCondition},
 };
 use kube::{Api, Client, api::ListParams};
+use meta::network::{is_behind_nat, tunnel_address};
 use rustls::pki_types::ServerName;
 use tokio::{
     net::TcpStream,
@@ -40,6 +41,7 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a query that needs the answer to another one.
 const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const KUBELET_PORT: u16 = 10250;
+const STORE_PORT: u16 = 2379;
 const LEASES: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
 /// Collects the full report of masters, nodes and Leases.
@@ -85,8 +87,9 @@ pub(super) async fn probe(setup: &Setup) -> Report {
 /// members only with a quorum.
 async fn masters(setup: &Setup) -> Report {
     let query = async |master: &Master, limit| {
+        let port = if setup.cluster.servers().contains(master) { API_PORT } else { STORE_PORT };
         let (report, certificate_expires) =
-            tokio::join!(master_report(setup, master, limit), expiry(master.address, API_PORT));
+            tokio::join!(master_report(setup, master, limit), expiry(master.address, port));
         HostReport { certificate_expires, ..report }
     };
     let (saved, end) = (&setup.cluster.masters, Instant::now() + QUERY_TIMEOUT + FOLLOW_UP_TIMEOUT);
@@ -117,12 +120,18 @@ async fn masters(setup: &Setup) -> Report {
 async fn master_report(setup: &Setup, master: &Master, limit: Duration) -> HostReport {
     let pki = setup.host.paths.config.join("pki");
     let member = async { StoreClient::connect(&pki, master.address).await?.status().await };
+    let is_own = master.name == setup.host.name;
+    let witness =
+        if is_own { setup.host.witness } else { setup.cluster.settings.witnesses.contains(&master.name) };
     let server = async {
+        if witness {
+            return Ok(None);
+        }
         let client = connect_to(&admin_kubeconfig(setup), &url(master.address, API_PORT)).await?;
         let ready = http::Request::get("/readyz").body(Vec::new()).map_err(Error::api("ask"))?;
         client.request_text(ready).await.map_err(Error::api("ask its API server for /readyz"))?;
         let version = client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
-        Ok(version.git_version)
+        Ok(Some(version.git_version))
     };
     let (member, server) = tokio::join!(ask(limit, member), ask(limit, server));
     let store = member.as_ref().ok().map(|status| match &status.header {
@@ -138,10 +147,11 @@ async fn master_report(setup: &Setup, master: &Master, limit: Duration) -> HostR
         name: master.name.clone(),
         address: master.address.to_string(),
         role: Role::Master,
+        witness,
         ready: message.is_none(),
         since: None,
         message,
-        version: server.ok(),
+        version: server.ok().flatten(),
         store,
         certificate_expires: None,
         node: None,
@@ -200,10 +210,16 @@ async fn leader(client: &Client, lease: &'static str) -> Result<Leader> {
     })
 }
 
-/// The address that a Node reports; empty if there is none.
-pub(super) fn node_address(node: &Node) -> &str {
+/// The address at which masters reach a Node; empty if there is none.
+pub(super) fn node_address(node: &Node) -> String {
+    if let Some(address) = tunnel_address(node).filter(|_| is_behind_nat(node)) {
+        return address.to_string();
+    }
     let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.find(|address| address.type_ == "InternalIP").map_or("", |found| &found.address)
+    addresses
+        .find(|address| address.type_ == "InternalIP")
+        .map(|found| found.address.clone())
+        .unwrap_or_default()
 }
 
 async fn node_report(node: &Node) -> HostReport {
@@ -227,8 +243,9 @@ async fn node_report(node: &Node) -> HostReport {
     });
     HostReport {
         name: node.metadata.name.clone().unwrap_or_default(),
-        address: printable(address),
+        address: printable(&address),
         role: Role::Worker,
+        witness: false,
         ready: is_ready,
         since,
         message: message.clone(),

@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-use ipnet::IpNet;
 use jiff::Timestamp;
+use meta::network::Ranges;
 use nix::sys::statvfs::statvfs;
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +85,7 @@ impl Service {
 }
 
 impl Fault {
-    pub(super) fn problem(&self, host: &str, pods: IpNet) -> Problem {
+    pub(super) fn problem(&self, host: &str, pods: Ranges) -> Problem {
         let (what, remedy): (String, String) = match self {
             Self::Stopped(service) => {
                 let unit = service.unit().trim_end_matches(".service");
@@ -186,7 +186,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(ignored_settings(folder.path()), None);
         fs::write(folder.path().join(IGNORED_SETTINGS_FILE), "cpuManagerPolicy\nmemorySwap\n").unwrap();
-        let problem = ignored_settings(folder.path()).unwrap().problem("w1", IpNet::default());
+        let problem = ignored_settings(folder.path()).unwrap().problem("w1", ipnet::IpNet::default().into());
         assert_eq!(problem.what, "the kubelet ignores these settings: cpuManagerPolicy, memorySwap");
     }
 
@@ -195,7 +195,7 @@ mod tests {
         let names = Service::ALL.map(Service::unit);
         let found: Vec<_> = stopped(&names, "running\n\nstart\n\nauto-restart\n\ndead\n").collect();
         assert_eq!(found, [Service::Haproxy, Service::Keepalived].map(Fault::Stopped));
-        let text = found[1].problem("m2", IpNet::default()).to_string();
+        let text = found[1].problem("m2", ipnet::IpNet::default().into()).to_string();
         assert!(
             text.contains("virtual IP cannot move") && text.contains("systemctl start trireme-keepalived ")
         );

@@ -29,7 +29,7 @@ const MAX_NODES_FOR_EACH_MASTER: usize = 100;
 pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     // A Node that is not Ready has its own problem.
     let nodes: Vec<&Node> = cluster.nodes.iter().filter(|node| is_ready(node)).collect();
-    let masters = &context.setup.cluster.masters;
+    let masters = &context.setup.cluster.servers();
     let masters = masters.iter().filter(|_| masters.len() > 1 && nodes.len() <= MAX_NODES_FOR_EACH_MASTER);
     let directly = join_all(masters.map(async |master| {
         let client = context.client(Some(master.address)).await.ok()?;
@@ -76,10 +76,14 @@ fn unreachable(node: &Node, answer: &Answer<()>, failed: &[(&str, &String)]) -> 
     let why = failed.first().map(|(_, why)| *why).or(answer.as_ref().err())?;
     let masters: Vec<&str> = failed.iter().map(|(master, _)| *master).collect();
     let asker = if masters.is_empty() { "the API server".into() } else { masters.join(", ") };
-    let address = printable(node_address(node));
+    let address = printable(&node_address(node));
     let what =
         format!("its kubelet at {address} does not answer {asker}, so kubectl logs and exec fail: {why}");
-    let remedy =
-        format!("open TCP port {KUBELET_PORT} there for the masters, and see journalctl -u kubelet there");
+    let way = if meta::network::is_behind_nat(node) {
+        "let that host reach UDP port 51820 of the masters".into()
+    } else {
+        format!("open TCP port {KUBELET_PORT} there for the masters")
+    };
+    let remedy = format!("{way}, and see journalctl -u kubelet there");
     Some(problem(&node.name_any(), what, None, remedy))
 }

@@ -28,6 +28,7 @@ use crate::{
     machine::address,
 };
 
+pub(super) mod links;
 mod probe;
 mod targets;
 #[cfg(test)]
@@ -63,6 +64,11 @@ struct Round<'a> {
 
 pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     let setup = &context.setup;
+    if setup.host.witness {
+        return Ok(Outcome::incomplete(
+            "cluster DNS and Services, to which a witness has no way: run trireme doctor on a master",
+        ));
+    }
     // Replies from pods in another subnet pass routers, which may drop them.
     let is_routed = |name: &str| {
         let node = cluster.nodes.iter().find(|node| node.name_any() == name);
@@ -78,7 +84,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         // Each round begins with another pod, because a pod may have routes or rules of its own.
         let first = number.min(targets.own_pods.len());
         targets.own_pods.rotate_left(first);
-        let pod = targets.own_pods.iter().find_map(|address| probe::namespace_of(*address));
+        let pod = targets.own_pods.iter().find_map(|address| ::probe::namespace_of(*address));
         let (from_host, from_pod) =
             send(setup, &targets, pod.as_ref(), ROUND_TIMEOUT.min(context.time_left()))?;
         let outcome =

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
-    collect::{QUERY_TIMEOUT, admin_kubeconfig},
+    collect::QUERY_TIMEOUT,
     context::Context,
     deadline::{Answer, ask, reason},
     faults::{self, Fault},
@@ -28,13 +28,8 @@ use super::{
 };
 use crate::{
     Error, Result,
-    cluster::api::{connect, connect_to},
-    config::{
-        components::{API_PORT, Role, url},
-        last_known_good::LastKnownGood,
-        setup::Setup,
-        units::Unit,
-    },
+    cluster::api::{connect, connect_locally},
+    config::{components::Role, last_known_good::LastKnownGood, setup::Setup, units::Unit},
 };
 
 const ANNOTATION: &str = "trireme.io/faults";
@@ -125,11 +120,7 @@ impl Publisher {
             Role::Worker => {
                 annotate(connect(&host.paths.config.join("kubelet.conf")).await?, &host.name, &text).await
             }
-            // The endpoint may be what has failed.
-            Role::Master => {
-                let client = connect_to(&admin_kubeconfig(setup), &url(host.address, API_PORT)).await?;
-                write_key(client, &host.name, &text).await
-            }
+            Role::Master => write_key(connect_locally(host).await?, &host.name, &text).await,
         };
         if has_written.map_err(Error::api("write the record"))? {
             self.rested_at = Some(rested_at + WRITE_INTERVAL);
@@ -165,7 +156,7 @@ async fn write_key(client: Client, name: &str, text: &str) -> kube::Result<bool>
 /// The check of `trireme doctor`.
 pub(super) fn examine(context: &Context) -> Result<Outcome> {
     let (report, cluster) = (context.report(), context.cluster());
-    let ready = report.hosts.iter().filter(|host| host.role == Role::Master && host.ready);
+    let ready = report.hosts.iter().filter(|host| host.role == Role::Master && !host.witness && host.ready);
     let masters: Vec<_> = ready.filter_map(|host| host.address.parse().ok()).collect();
     if masters.is_empty() {
         return Ok(Outcome::incomplete(
@@ -199,13 +190,15 @@ pub(super) fn evaluate(
 ) -> Outcome {
     let (mut outcome, mut silent) = (Outcome::default(), Vec::new());
     for host in hosts.iter().filter(|host| host.ready) {
-        let has_kubelet = match record(host).filter(|record| Some(&record.version) == host.version.as_ref()) {
+        let has_kubelet = match record(host)
+            .filter(|record| host.witness || Some(&record.version) == host.version.as_ref())
+        {
             _ if host.name == setup.host.name => setup.host.is_node(),
             Some(record) => {
                 let faults = record.faults.iter().take(MAX_FAULTS);
-                outcome.problems.extend(
-                    faults.map(|one| one.problem(&host.name, setup.cluster.settings.pod_network.primary())),
-                );
+                outcome
+                    .problems
+                    .extend(faults.map(|one| one.problem(&host.name, setup.cluster.settings.pod_network)));
                 record.has_kubelet
             }
             None => {

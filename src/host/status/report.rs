@@ -70,6 +70,9 @@ pub(crate) struct HostReport {
     pub(crate) name: String,
     pub(crate) address: String,
     pub(crate) role: Role,
+    /// Whether a master runs only the store.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) witness: bool,
     pub(crate) ready: bool,
     /// The time of the last transition, if known.
     pub(crate) since: Option<Timestamp>,
@@ -92,6 +95,7 @@ impl HostReport {
             name: name.into(),
             address: address.into(),
             role: if is_master { Role::Master } else { Role::Worker },
+            witness: false,
             ready: true,
             since: None,
             message: None,

@@ -74,7 +74,7 @@ fn interfaces() -> Option<Vec<Value>> {
     serde_json::from_slice(&shown.ok()?.stdout).ok()
 }
 
-/// Writes the configuration unless it is up to date. Returns whether it had other CIDRs before.
+/// Writes the configuration unless it is up to date. Returns whether it had a CIDR that it no longer has.
 ///
 /// # Errors
 /// When the directory is not writable.
@@ -94,8 +94,8 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<bool> {
     }
     crate::os::atomic_file::write(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
     tracing::info!(file = %file.display(), ?cidrs, "CNI configured");
-    let ranges = |list: &Value| list["plugins"][0]["ipam"]["ranges"].clone();
-    Ok(serde_json::from_str::<Value>(&known).is_ok_and(|known| ranges(&known) != ranges(&list)))
+    let ranges = |list: &Value| list["plugins"][0]["ipam"]["ranges"].as_array().cloned().unwrap_or_default();
+    Ok(serde_json::from_str::<Value>(&known).is_ok_and(|known| !ranges(&list).starts_with(&ranges(&known))))
 }
 
 /// Stops the sandboxes on the pod network, so that their pods get new ones. A Node that was registered again may have

@@ -1,13 +1,13 @@
 //! The nodes that can answer for each address, in the order of preference. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
-use meta::network::{self, Family};
+use meta::network::{Family, internal_ip};
 use meta::rules::load_balancer::{EXCLUDED, assigned};
 use sha2::{Digest, Sha256};
 
@@ -17,15 +17,7 @@ use crate::rules::is_proxied;
 const UNREADY_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
 /// The addresses of the silent nodes.
-pub(super) type Silent = BTreeSet<Ipv4Addr>;
-
-/// The address by which ARP knows a node.
-fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
-    match network::internal_ip(node, Family::V4)? {
-        IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
-    }
-}
+pub(super) type Silent = BTreeSet<IpAddr>;
 
 /// The drawbacks of a node, the gravest first. An address moves from a live node only to one that is less than it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,48 +33,52 @@ pub(super) struct Drawbacks {
 pub(super) struct Candidates {
     pub(super) services: Vec<ObjectReference>,
     /// The nodes' addresses. Nodes with equal drawbacks are in an order that differs for each address.
-    pub(super) nodes: Vec<(Ipv4Addr, Drawbacks)>,
+    pub(super) nodes: Vec<(IpAddr, Drawbacks)>,
 }
 
-/// The cluster as this node has last seen it.
+/// The cluster as this node has last seen it, in one IP family.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct View {
     /// This node's address, if this host is a node.
-    pub(super) own: Option<Ipv4Addr>,
+    pub(super) own: Option<IpAddr>,
     /// The names of all nodes.
-    pub(super) nodes: BTreeMap<Ipv4Addr, String>,
+    pub(super) nodes: BTreeMap<IpAddr, String>,
     pub(super) silent: Silent,
-    pub(super) addresses: BTreeMap<Ipv4Addr, Candidates>,
+    pub(super) addresses: BTreeMap<IpAddr, Candidates>,
 }
 
 impl View {
     /// The view is empty if no Service has an address of the pool. `silent` has the names of the silent nodes.
     pub(crate) fn new(
+        family: Family,
         services: &[Arc<Service>],
         slices: &[Arc<EndpointSlice>],
         nodes: &[Arc<Node>],
         own: Option<&Node>,
         silent: &BTreeSet<String>,
     ) -> Self {
-        let mut sharing: BTreeMap<Ipv4Addr, Vec<&Service>> = BTreeMap::new();
+        let mut sharing: BTreeMap<IpAddr, Vec<&Service>> = BTreeMap::new();
         for service in services.iter().filter(|service| is_proxied(service)) {
             assigned(service)
                 .into_iter()
+                .filter(|address| Family::of(*address) == family)
                 .for_each(|address| sharing.entry(address).or_default().push(service));
         }
         if sharing.is_empty() {
             return Self::default();
         }
-        let of = |(address, services): (Ipv4Addr, Vec<_>)| {
-            (address, candidates(address, &services, slices, nodes))
-        };
+        let of =
+            |(address, services): (IpAddr, Vec<_>)| (address, candidates(address, &services, slices, nodes));
         Self {
-            own: own.and_then(internal_ip),
-            nodes: nodes.iter().filter_map(|node| Some((internal_ip(node)?, node.name_any()))).collect(),
+            own: own.and_then(|own| internal_ip(own, family)),
+            nodes: nodes
+                .iter()
+                .filter_map(|node| Some((internal_ip(node, family)?, node.name_any())))
+                .collect(),
             silent: nodes
                 .iter()
                 .filter(|node| silent.contains(&node.name_any()))
-                .filter_map(|node| internal_ip(node))
+                .filter_map(|node| internal_ip(node, family))
                 .collect(),
             addresses: sharing.into_iter().map(of).collect(),
         }
@@ -93,14 +89,14 @@ impl View {
     }
 
     /// A node's place among the candidates of an address, and its drawbacks; `None` if it is no candidate.
-    pub(super) fn standing(&self, address: Ipv4Addr, node: Ipv4Addr) -> Option<(usize, Drawbacks)> {
+    pub(super) fn standing(&self, address: IpAddr, node: IpAddr) -> Option<(usize, Drawbacks)> {
         let mut all = self.addresses.get(&address)?.nodes.iter().enumerate();
         all.find(|(_, (one, _))| *one == node).map(|(place, (_, drawbacks))| (place, *drawbacks))
     }
 }
 
 fn candidates(
-    address: Ipv4Addr,
+    address: IpAddr,
     services: &[&Service],
     slices: &[Arc<EndpointSlice>],
     nodes: &[Arc<Node>],
@@ -117,7 +113,7 @@ fn candidates(
             is_cordoned: spec.is_some_and(|spec| spec.unschedulable == Some(true)),
         };
         let order: [u8; 32] = Sha256::digest(format!("{address} {name}")).into();
-        Some((drawbacks, order, internal_ip(node)?))
+        Some((drawbacks, order, internal_ip(node, Family::of(address))?))
     };
     let allowed = nodes.iter().filter(|node| !node.labels().contains_key(EXCLUDED));
     let mut found: Vec<_> = allowed.filter_map(|node| candidate(node)).collect();
@@ -185,7 +181,7 @@ mod tests {
         let metadata = json!({"labels": {"kubernetes.io/service-name": "web"}});
         let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
         let nodes: Vec<_> = nodes.into_iter().zip(1..).map(node).collect();
-        let view = View::new(&[parse(service)], &[parse(slice)], &nodes, None, &BTreeSet::new());
+        let view = View::new(Family::V4, &[parse(service)], &[parse(slice)], &nodes, None, &BTreeSet::new());
         let all = view.addresses.values().flat_map(|candidates| &candidates.nodes);
         all.map(|(node, _)| view.nodes[node].clone()).collect()
     }

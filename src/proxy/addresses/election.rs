@@ -1,4 +1,4 @@
-//! Elects the node that answers for one address, with nothing but ARP. Pure.
+//! Elects the node that answers for one address, with nothing but ARP or neighbor discovery. Pure.
 //!
 //! The other candidates keep asking who has the address. One that gets no answer, or only that of a node with more
 //! drawbacks, announces that it has the address now. Preferred candidates ask more often, and so come first.
@@ -8,13 +8,13 @@
 //! - The address is never taken from a machine that is no node.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::arp::{Frame, Mac, Operation};
 use super::candidates::View;
+use super::frame::{Frame, Mac, Operation};
 
 /// The time between two probes of the first candidate, and what each further place adds.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ const ANNOUNCEMENTS: u8 = 3;
 const FOREIGN_AFTER: Duration = Duration::from_secs(7);
 
 /// The MAC addresses of nodes, by the nodes' IP addresses.
-pub(super) type Neighbours = BTreeMap<Ipv4Addr, Mac>;
+pub(super) type Neighbours = BTreeMap<IpAddr, Mac>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Output {
@@ -44,7 +44,7 @@ pub(super) enum Output {
 #[derive(Clone, Copy, Debug)]
 struct Claimant {
     mac: Mac,
-    node: Option<Ipv4Addr>,
+    node: Option<IpAddr>,
     /// The time at which it is reported unless it is a node; `None` once it was.
     foreign_at: Option<Instant>,
 }
@@ -58,7 +58,7 @@ enum Role {
 /// This node's state for one address.
 #[derive(Debug)]
 pub(super) struct Election {
-    address: Ipv4Addr,
+    address: IpAddr,
     mac: Mac,
     role: Role,
     other: Option<Claimant>,
@@ -67,12 +67,12 @@ pub(super) struct Election {
 }
 
 impl Election {
-    pub(super) fn new(address: Ipv4Addr, mac: Mac) -> Self {
+    pub(super) fn new(address: IpAddr, mac: Mac) -> Self {
         Self { address, mac, role: Role::Standby { misses: 0 }, other: None, due: Instant::now() }
     }
 
     /// The node from which this one has taken the address.
-    pub(super) fn predecessor(&self) -> Option<Ipv4Addr> {
+    pub(super) fn predecessor(&self) -> Option<IpAddr> {
         self.other.filter(|_| self.is_holder())?.node
     }
 
@@ -117,7 +117,7 @@ impl Election {
         }
         let node = neighbours.iter().find(|(_, mac)| **mac == frame.sender_mac).map(|(node, _)| *node);
         let foreign = self.record(frame.sender_mac, node, now);
-        let drawbacks = |node: Option<Ipv4Addr>| Some(view.standing(self.address, node?)?.1);
+        let drawbacks = |node: Option<IpAddr>| Some(view.standing(self.address, node?)?.1);
         let is_worse = |own| node.is_some() && drawbacks(node).is_none_or(|other| own < other);
         match (self.role, frame.operation) {
             (Role::Holder { .. }, Operation::Reply) if node.is_some() => vec![self.announce()],
@@ -137,7 +137,7 @@ impl Election {
     }
 
     /// Records who has answered, and reports a foreign machine once.
-    fn record(&mut self, mac: Mac, node: Option<Ipv4Addr>, now: Instant) -> Option<Output> {
+    fn record(&mut self, mac: Mac, node: Option<IpAddr>, now: Instant) -> Option<Output> {
         let known = self.other.filter(|other| other.mac == mac);
         let foreign_at = known.map_or(Some(now + FOREIGN_AFTER), |known| known.foreign_at);
         let is_foreign = node.is_none() && foreign_at.is_some_and(|at| at <= now);
@@ -157,7 +157,7 @@ impl Election {
         self.request(self.address, Mac::BROADCAST)
     }
 
-    fn request(&self, sender: Ipv4Addr, destination: Mac) -> Output {
+    fn request(&self, sender: IpAddr, destination: Mac) -> Output {
         let (operation, sender_mac, target) = (Operation::Request, self.mac, self.address);
         Output::Send(Frame { destination, operation, sender_mac, sender, target })
     }

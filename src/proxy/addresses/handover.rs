@@ -3,10 +3,12 @@
 //! Only the former node knows the endpoints of these connections. It answers the clients directly.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
+
+use meta::network::Family;
 
 use crate::nft::KernelTable;
-use crate::table::Table;
+use crate::table::{Table, keyword};
 
 pub(crate) const TABLE: &str = "trireme-handover";
 const CHAIN: &str = "prerouting";
@@ -24,17 +26,17 @@ const PASSED_TTL: u8 = 8;
 pub(super) struct Handover {
     kernel: KernelTable,
     /// `None` until the table of an earlier run has been replaced.
-    applied: Option<BTreeMap<Ipv4Addr, Ipv4Addr>>,
+    applied: Option<BTreeMap<IpAddr, IpAddr>>,
 }
 
 impl Handover {
     /// Sets the former node of each address. A failure only breaks connections, so it does not delay the move.
-    pub(super) async fn set(&mut self, predecessors: BTreeMap<Ipv4Addr, Ipv4Addr>) {
+    pub(super) async fn set(&mut self, family: Family, predecessors: BTreeMap<IpAddr, IpAddr>) {
         if self.applied.as_ref() == Some(&predecessors) {
             return;
         }
         self.kernel.check();
-        if let Err(error) = self.kernel.apply(table(&predecessors)).await {
+        if let Err(error) = self.kernel.apply(table(family, &predecessors)).await {
             tracing::warn!(%error, "cannot pass connections on to an address's former node, so a move resets them");
         }
         self.applied = Some(predecessors);
@@ -43,15 +45,16 @@ impl Handover {
 
 /// The rules for these former nodes, by address.
 #[must_use]
-pub fn table(predecessors: &BTreeMap<Ipv4Addr, Ipv4Addr>) -> Table {
+pub fn table(family: Family, predecessors: &BTreeMap<IpAddr, IpAddr>) -> Table {
+    let (ip, ttl) = (keyword(family), if family == Family::V4 { "ip ttl" } else { "ip6 hoplimit" });
     // The chain runs after connection tracking, and before NAT.
-    let chain = format!("add chain ip {TABLE} {CHAIN} {{ type filter hook prerouting priority mangle ; }}");
+    let chain = format!("add chain {ip} {TABLE} {CHAIN} {{ type filter hook prerouting priority mangle ; }}");
     let rule = |packets| {
-        let pass_on = format!("ip ttl set {PASSED_TTL} dup to ip daddr map @{MAP} drop");
-        format!("add rule ip {TABLE} {CHAIN} ip daddr @{MAP} ip ttl > {PASSED_TTL} {packets} {pass_on}")
+        let pass_on = format!("{ttl} set {PASSED_TTL} dup to {ip} daddr map @{MAP} drop");
+        format!("add rule {ip} {TABLE} {CHAIN} {ip} daddr @{MAP} {ttl} > {PASSED_TTL} {packets} {pass_on}")
     };
     let base = [chain].into_iter().chain(UNKNOWN.map(rule)).collect();
-    let mut table = Table { name: TABLE, main: CHAIN, base, ..Table::default() };
+    let mut table = Table { family, name: TABLE, main: CHAIN, base, ..Table::default() };
     table.declare(MAP, "map", "{ type ADDRESS : ADDRESS ; }");
     predecessors.iter().for_each(|(address, node)| table.put(MAP, address.to_string(), &node.to_string()));
     table

@@ -4,7 +4,7 @@
 //! candidate asks again whenever a node falls silent or returns: another may have asked during a partition.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Runs `program ADDRESS NODE` for each address that comes to this node, until dropped.
 pub(super) async fn run(program: &Path, mut views: watch::Receiver<View>, recorder: &Recorder) {
     // The addresses for which the program has succeeded, each with the nodes that were silent then.
-    let mut routed: BTreeMap<Ipv4Addr, Silent> = BTreeMap::new();
+    let mut routed: BTreeMap<IpAddr, Silent> = BTreeMap::new();
     loop {
         let view = views.borrow_and_update().clone();
         let wanted = own_addresses(&view);
@@ -55,7 +55,7 @@ pub(super) async fn run(program: &Path, mut views: watch::Receiver<View>, record
     }
 }
 
-fn own_addresses(view: &View) -> Vec<Ipv4Addr> {
+fn own_addresses(view: &View) -> Vec<IpAddr> {
     let own = view.addresses.iter().filter(|(_, candidates)| {
         let mut alive = candidates.nodes.iter().filter(|(node, _)| !view.silent.contains(node));
         alive.next().is_some_and(|(first, _)| Some(*first) == view.own)
@@ -63,7 +63,7 @@ fn own_addresses(view: &View) -> Vec<Ipv4Addr> {
     own.map(|(address, _)| *address).collect()
 }
 
-async fn call(program: &Path, address: Ipv4Addr, node: &str) -> Result<(), String> {
+async fn call(program: &Path, address: IpAddr, node: &str) -> Result<(), String> {
     let mut command = Command::new(program);
     command.arg(address.to_string()).arg(node);
     match timeout(TIMEOUT, exec::run(command, "", "")).await {
@@ -83,8 +83,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_live_candidate_runs_the_hook_until_it_succeeds() {
-        let [first, own, third, address] = [1, 2, 3, 100].map(|last| Ipv4Addr::new(10, 0, 0, last));
-        let view = |silent: &[Ipv4Addr]| {
+        let [first, own, third, address] = [1, 2, 3, 100].map(|last| IpAddr::from([10, 0, 0, last]));
+        let view = |silent: &[IpAddr]| {
             let nodes = [first, own, third].map(|node| (node, Drawbacks::default())).into();
             let addresses = [(address, Candidates { services: Vec::new(), nodes })].into();
             View {

@@ -98,6 +98,31 @@ pub(super) async fn remove(device: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// Sets a tunnel up. A reply may come through it although its request went another way, and strict filtering by the
+/// reverse path would drop that.
+pub(super) async fn bring_up(device: &str) -> Result<(), Error> {
+    // The file is read-only in some containers.
+    let _ = std::fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), "2");
+    ip(&["link", "set", device, "up"]).await.map(drop)
+}
+
+/// Makes the packets from a network that match `selector` look into a table first. Its number is the rule's priority.
+pub(super) async fn add_rule(from: IpNet, selector: &[&str], table: &str) -> Result<(), Error> {
+    let (family, from) = (option(Family::of(from)), from.trunc().to_string());
+    let rule = ["from", &from, "priority", table, "table", table];
+    if ip(&[&[family, "rule", "show"], &rule[..]].concat()).await?.trim().is_empty() {
+        ip(&[&[family, "rule", "add"], &rule[..], selector].concat()).await?;
+    }
+    Ok(())
+}
+
+/// Removes the rules that [`add_rule`] has made for a table.
+pub(super) async fn remove_rules(table: &str) {
+    for family in Family::ALL {
+        while ip(&[option(family), "rule", "delete", "priority", table, "table", table]).await.is_ok() {}
+    }
+}
+
 /// Gives a tunnel the first address of this node's pod CIDR, so that replies to the node's own traffic return through it.
 pub(super) async fn address_tunnel(device: &str, own: IpNet) -> Result<(), Error> {
     let at_once: &[&str] = if Family::of(own) == Family::V6 { &["nodad", "noprefixroute"] } else { &[] };

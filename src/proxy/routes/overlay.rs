@@ -6,12 +6,11 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use ipnet::IpNet;
 use meta::network::Family;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::ip::{PROTOCOL, exists, ip, option, run};
+use super::ip::{bring_up, exists, ip, run};
 use crate::Error;
 
 /// Name of the VXLAN interface.
@@ -21,17 +20,16 @@ const PORT: &str = "4789";
 /// The VXLAN network identifier (VNI), which separates this overlay from others on the same port.
 const VNI: &str = "213";
 
-/// Routes a pod CIDR of a node through the overlay.
-pub(super) async fn route(pods: IpNet, node: IpAddr) -> Result<(), Error> {
+/// Connects a node to the overlay, and returns the words with which `ip route` leads to it.
+pub(super) async fn next_hop(family: Family, node: IpAddr) -> Result<Vec<String>, Error> {
     if !exists(DEVICE) {
         create(node).await?;
     }
-    let (link, gateway) = (mac_text(node), gateway(Family::of(pods), node));
+    let (link, gateway) = (mac_text(node), gateway(family, node));
     let (kind, gateway) = (if gateway.is_ipv4() { "inet" } else { "inet6" }, gateway.to_string());
     run("bridge", &["fdb", "replace", &link, "dev", DEVICE, "dst", &node.to_string()]).await?;
     ip(&["neighbour", "replace", &gateway, "lladdr", &link, "dev", DEVICE, "nud", "permanent"]).await?;
-    let route = [option(Family::of(pods)), "route", "add", &pods.to_string(), "proto", PROTOCOL];
-    ip(&[&route[..], &["via", kind, &gateway, "dev", DEVICE, "onlink"]].concat()).await.map(drop)
+    Ok(["via", kind, &gateway, "dev", DEVICE, "onlink"].map(str::to_owned).into())
 }
 
 /// The gateway that stands for a node in a route of this family. A link-local one serves for both families.
@@ -55,7 +53,7 @@ async fn create(node: IpAddr) -> Result<(), Error> {
     let link = ["link", "add", DEVICE, "address", &mac_text(address), "type", "vxlan"];
     let vxlan = ["id", VNI, "dstport", PORT, "local", &address.to_string(), "dev", below, "nolearning"];
     ip(&[&link[..], &vxlan].concat()).await?;
-    ip(&["link", "set", DEVICE, "up"]).await.map(drop)
+    bring_up(DEVICE).await
 }
 
 /// A node's MAC address in the overlay, from the locally administered range.

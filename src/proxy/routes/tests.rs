@@ -45,6 +45,7 @@ fn check(routes: &Routes, nodes: &[Arc<Node>], present: Value, expect: &[&str]) 
     let written = |change: &Change| match change {
         Change::Add((MAIN, network), next_hop) => format!("{network} {next_hop:?}"),
         Change::Add((table, network), next_hop) => format!("{network} {next_hop:?} in {table}"),
+        Change::Replace((_, network), next_hop) => format!("{network} now {next_hop:?}"),
         Change::Remove((_, network)) => format!("remove {network}"),
     };
     assert_eq!(changes.iter().map(written).collect::<Vec<_>>(), expect);
@@ -63,7 +64,7 @@ fn routes_follow_the_nodes() {
     check(&routes, &[own(), near()], json!([link(), ours, services()]), &[]);
     check(&routes, &[own()], json!([link(), ours, services()]), &["remove 10.244.2.0/24"]);
     let moved = route("10.244.2.0/24", "10.90.0.99", "eth0", "213");
-    check(&routes, &[near()], json!([link(), moved, services()]), &["remove 10.244.2.0/24", TO_NEAR]);
+    check(&routes, &[near()], json!([link(), moved, services()]), &["10.244.2.0/24 now Via(10.90.0.22)"]);
     let far = [node("w3", "10.244.3.0/24", "10.91.0.23")];
     check(&routes, &far, json!([link(), services()]), &["10.244.3.0/24 Overlay(10.91.0.23)"]);
     let tunnel = route("10.244.3.0/24", "10.91.0.23", "trireme-vxlan", "213");
@@ -82,7 +83,7 @@ fn routes_of_other_programs_stay() {
 #[test]
 fn without_pod_routes_services_keep_theirs() {
     let present = json!([link(), route("10.244.2.0/24", "10.90.0.22", "eth0", "213")]);
-    check(&routes().to_pods(None), &[own(), near()], present, &["remove 10.244.2.0/24", TO_SERVICES]);
+    check(&routes().to_pods(None), &[own(), near()], present, &[TO_SERVICES, "remove 10.244.2.0/24"]);
 }
 
 #[test]
@@ -103,9 +104,9 @@ fn a_node_cannot_take_the_routes_of_others() {
 
 #[test]
 fn each_family_takes_the_way_that_it_has() {
-    let dual = |tunnel| {
+    let dual = |active| {
         let pods = ["10.244.0.0/16", "fd00:244::/56"].map(|range| range.parse().unwrap());
-        Routes::new("w1").to_pods(pods).through(tunnel, Path::new("key"), None)
+        Routes::new("w1").to_pods(pods).through(Tunnels { active, ..Tunnels::default() })
     };
     let peer = |addresses: &[&str]| {
         let addresses: Vec<Value> =
@@ -127,4 +128,17 @@ fn each_family_takes_the_way_that_it_has() {
         "fd00:244::/56 Dev(\"trireme-wg\")",
     ];
     check(&dual(Tunnel::Wireguard), &both, links, &encrypted);
+}
+
+#[test]
+fn a_change_of_the_tunnel_leaves_no_moment_without_a_route() {
+    let through =
+        |active, standby| routes().through(Tunnels { active, standby: Some(standby), ..Tunnels::default() });
+    let (nodes, wireguard) =
+        ([own(), near()], json!({"dst": "10.244.0.0/16", "dev": "trireme-wg", "protocol": "213"}));
+    let direct = route("10.244.2.0/24", "10.90.0.22", "eth0", "213");
+    let standby = "10.244.0.0/16 Dev(\"trireme-wg\") in 214";
+    check(&through(Tunnel::Auto, Tunnel::Wireguard), &nodes, json!([link(), services(), direct]), &[standby]);
+    let back = [standby, TO_NEAR, "remove 10.244.0.0/16"];
+    check(&through(Tunnel::Auto, Tunnel::Wireguard), &nodes, json!([link(), services(), wireguard]), &back);
 }

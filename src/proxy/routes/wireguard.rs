@@ -5,28 +5,30 @@
 //! - The private key is made here and never leaves the node.
 //! - The interface and its routes outlive the proxy and `wireguard-go`, so traffic is dropped and never sent in clear text.
 
+mod daemon;
+mod nat;
 mod plan;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use kube::api::{Api, Patch, PatchParams};
-use meta::network::{Family, node_addresses};
+use meta::network::{is_behind_nat, node_addresses};
 use serde_json::{Value, json};
 use serve::file::{Durability, folder, write};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
-use super::ip::{exists, ip, option, remove};
+use super::ip::{add_rule, bring_up, exists, ip, remove, remove_rules};
 use super::peers::Peer;
-use crate::{Error, exec};
-pub(crate) use plan::published_key;
-use plan::{KEY_ANNOTATION, Link};
+use super::tunnels::Tunnels;
+use crate::{Error, exec, liveness::Silent};
+use nat::{Observed, Silence};
+pub(crate) use plan::published;
+use plan::{ANNOTATIONS, End, Link};
 pub(super) use plan::{Local, own_addresses};
 
 /// Name of the interface.
@@ -37,8 +39,9 @@ pub(super) const TABLE: &str = "213";
 const OVERHEAD: u64 = 80;
 /// The limits of the link's MTU that counts: what IPv6 needs inside, and that of Ethernet.
 const LINK_MTU: (u64, u64) = (1280 + OVERHEAD, 1500);
-/// The names of `wireguard-go`. Debian 12 has the second.
-const PROGRAMS: [&str; 2] = ["wireguard-go", "wireguard"];
+/// The time between two looks for a handshake with another node behind NAT. Their traffic is lost from the moment that
+/// one node has seen it until the other has, which must be less than the time after which a node is silent.
+const HANDSHAKE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time that `wireguard-go` has to open its socket, and the time between two checks.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,45 +49,72 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interface, and what it was last told.
 #[derive(Default)]
 pub(super) struct WireGuard {
-    key_file: PathBuf,
-    /// The credentials with which this node may annotate its Node.
-    kubeconfig: Option<PathBuf>,
-    daemon: Option<Child>,
+    config: Tunnels,
     /// `None` while the interface's configuration is unknown.
     applied: Option<Vec<Link>>,
+    observed: Observed,
+    /// Whether this node and another are behind NAT.
+    awaits_handshakes: bool,
 }
 
 impl WireGuard {
-    pub(super) fn new(key_file: &Path, kubeconfig: Option<&Path>) -> Self {
-        Self { key_file: key_file.into(), kubeconfig: kubeconfig.map(Into::into), ..Self::default() }
+    pub(super) fn new(config: Tunnels) -> Self {
+        Self { config, ..Self::default() }
     }
 
-    /// Brings the interface up to date, and publishes this node's key.
+    /// Brings the interface up to date, and publishes what other nodes need.
     pub(super) async fn sync(
         &mut self,
         local: &Local<'_>,
         peers: &[Peer<'_>],
         warnings: &mut BTreeSet<String>,
     ) -> Result<(), Error> {
-        let (private, public) = self.keys().await?;
-        let is_current = self.current_key().await? == public;
-        let links = plan::links(local, &public, peers, self.applied.as_deref().unwrap_or_default(), warnings);
-        if !is_current || self.applied.as_ref() != Some(&links) {
+        let ((private, public), dump) = (self.keys().await?, served_dump().await?);
+        let (current, sessions) = nat::parse_dump(&dump);
+        (self.observed.now, self.observed.sessions) = (jiff::Timestamp::now().as_second(), sessions);
+        self.awaits_handshakes =
+            self.config.is_behind_nat && peers.iter().any(|peer| is_behind_nat(peer.node));
+        let this = End { key: &public, is_behind_nat: self.config.is_behind_nat, observed: &self.observed };
+        let links = plan::links(local, &this, peers, self.applied.as_deref().unwrap_or_default(), warnings);
+        if current != public || self.applied.as_ref() != Some(&links) {
             wg(&["syncconf", DEVICE, "/dev/stdin"], &plan::configuration(&private, &links)).await?;
             tracing::info!(peers = links.len(), "configured WireGuard");
             self.applied = Some(links);
         }
         let Some(own) = local.node else { return Ok(()) };
         ip(&["link", "set", DEVICE, "mtu", &(link_mtu(own).await? - OVERHEAD).to_string()]).await?;
-        if published_key(own) == Some(&public) { Ok(()) } else { self.publish(own, &public).await }
+        let wanted = plan::to_publish(own, &this, peers);
+        if published(own) == wanted.each_ref().map(Option::as_ref) {
+            Ok(())
+        } else {
+            self.publish(own, wanted).await
+        }
     }
 
-    /// Waits until `wireguard-go` has exited.
-    pub(super) async fn stopped(&mut self) {
-        let Some(daemon) = &mut self.daemon else { return std::future::pending().await };
-        let status = daemon.wait().await;
-        tracing::warn!(?status, "wireguard-go has exited, starting it again");
-        self.daemon = None;
+    /// Records the nodes that do not answer pings now.
+    pub(super) fn record_silent(&mut self, silent: &Silent) {
+        let (now, silences) = (jiff::Timestamp::now().as_second(), &mut self.observed.silences);
+        silences.iter_mut().for_each(|(node, silence)| silence.lasts &= silent.contains(node));
+        for node in silent {
+            let silence = silences.entry(*node).or_default();
+            *silence = Silence { since: if silence.lasts { silence.since } else { now }, lasts: true };
+        }
+    }
+
+    /// Waits until `wireguard-go` has exited, or a session has changed that may decide a way.
+    pub(super) async fn changed(&self) {
+        let handshake = async {
+            loop {
+                tokio::time::sleep(HANDSHAKE_POLL_INTERVAL).await;
+                if dump().await.is_ok_and(|dump| nat::parse_dump(&dump).1 != self.observed.sessions) {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            () = daemon::stopped(DEVICE) => {}
+            () = handshake, if self.awaits_handshakes => {}
+        }
     }
 
     /// The private and the public key. Makes a new pair if the file is missing.
@@ -92,15 +122,15 @@ impl WireGuard {
         let failed = |why: String| Error::Refused {
             message: format!(
                 "cannot use the WireGuard key {}: {why}. Remove the file to get a new key",
-                self.key_file.display()
+                self.config.key_file.display()
             ),
         };
-        let private = match std::fs::read_to_string(&self.key_file) {
+        let private = match std::fs::read_to_string(&self.config.key_file) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let key = wg(&["genkey"], "").await?;
-                let created = std::fs::create_dir_all(folder(&self.key_file));
+                let created = std::fs::create_dir_all(folder(&self.config.key_file));
                 created
-                    .and_then(|()| write(&self.key_file, key.as_bytes(), 0o600, Durability::Synced))
+                    .and_then(|()| write(&self.config.key_file, key.as_bytes(), 0o600, Durability::Synced))
                     .map(|()| key)
             }
             read => read,
@@ -112,28 +142,11 @@ impl WireGuard {
         }
     }
 
-    /// The public key that the interface has. Starts `wireguard-go` if nothing serves the interface.
-    async fn current_key(&mut self) -> Result<String, Error> {
-        let shown = async || wg(&["show", DEVICE, "public-key"], "").await;
-        if let Ok(key) = shown().await {
-            return Ok(key);
-        }
-        self.daemon = Some(spawn()?);
-        let deadline = tokio::time::Instant::now() + START_TIMEOUT;
-        loop {
-            match shown().await {
-                Err(_) if tokio::time::Instant::now() < deadline => {
-                    tokio::time::sleep(START_POLL_INTERVAL).await
-                }
-                outcome => return outcome,
-            }
-        }
-    }
-
-    async fn publish(&self, own: &Node, key: &str) -> Result<(), Error> {
-        let Some(path) = &self.kubeconfig else { return Ok(()) };
+    async fn publish(&self, own: &Node, values: [Option<String>; 3]) -> Result<(), Error> {
+        let Some(path) = &self.config.kubeconfig else { return Ok(()) };
+        let annotations: BTreeMap<_, _> = ANNOTATIONS.into_iter().zip(values).collect();
         let client = client::connect(path, "kube-proxy").await.map_err(|source| Error::Client { source })?;
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {KEY_ANNOTATION: key}}}));
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
         let patched =
             Api::<Node>::all(client.kube()).patch(&own.name_any(), &PatchParams::default(), &patch).await;
         let why =
@@ -148,38 +161,39 @@ pub(super) async fn create(pods: &[IpNet]) -> Result<(), Error> {
         // Unlike a device that wireguard-go makes, this one stays when that program exits.
         ip(&["tuntap", "add", "dev", DEVICE, "mode", "tun"]).await?;
     }
-    // A pod's reply to another node comes through the tunnel, even if the request went past it. Strict filtering would
-    // drop it. The file is read-only in some containers.
-    let _ = std::fs::write(format!("/proc/sys/net/ipv4/conf/{DEVICE}/rp_filter"), "2");
-    ip(&["link", "set", DEVICE, "up"]).await?;
+    bring_up(DEVICE).await?;
     for network in pods {
-        let (family, network) = (option(Family::of(*network)), network.trunc().to_string());
-        let rule = ["from", &network, "priority", TABLE, "table", TABLE];
-        if ip(&[&[family, "rule", "show"], &rule[..]].concat()).await?.trim().is_empty() {
-            ip(&[&[family, "rule", "add"], &rule[..]].concat()).await?;
-        }
+        add_rule(*network, &[], TABLE).await?;
     }
     Ok(())
 }
 
 /// Removes the interface and the rules, if there are any.
 pub(super) async fn cleanup() -> Result<(), Error> {
-    for family in Family::ALL.into_iter().filter(|_| exists(DEVICE)) {
-        // It fails for a family that the cluster does not have.
-        let _ = ip(&[option(family), "rule", "delete", "priority", TABLE, "table", TABLE]).await;
+    if exists(DEVICE) {
+        remove_rules(TABLE).await;
     }
     remove(DEVICE).await
 }
 
-fn spawn() -> Result<Child, Error> {
-    let start = |program: &str| {
-        Command::new(program).args(["--foreground", DEVICE]).stdin(Stdio::null()).kill_on_drop(true).spawn()
-    };
-    start(PROGRAMS[0]).or_else(|_| start(PROGRAMS[1])).map_err(|source| Error::Run {
-        program: "wireguard-go, which a kernel without WireGuard needs".into(),
-        package: "wireguard-go",
-        source,
-    })
+/// The state of the interface. It has the private key, and must not be logged.
+async fn dump() -> Result<String, Error> {
+    wg(&["show", DEVICE, "dump"], "").await
+}
+
+/// Like [`dump`], but starts `wireguard-go` if nothing serves the interface.
+async fn served_dump() -> Result<String, Error> {
+    if let Ok(dump) = dump().await {
+        return Ok(dump);
+    }
+    daemon::start(DEVICE)?;
+    let deadline = tokio::time::Instant::now() + START_TIMEOUT;
+    loop {
+        match dump().await {
+            Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(START_POLL_INTERVAL).await,
+            outcome => return outcome,
+        }
+    }
 }
 
 /// The MTU of the interface that has the node's address, within [`LINK_MTU`].

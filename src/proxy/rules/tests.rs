@@ -51,19 +51,11 @@ fn a_service_with_two_endpoints() {
     check(
         json!({"clusterIP": "10.96.0.5", "ports": [port()]}),
         &[("10.244.1.2", "w1"), ("10.244.2.3", "w2")],
-        "add chain cluster-ip-ID
-        add chain endpoint-ID__10.244.1.2/8080
-        add chain endpoint-ID__10.244.2.3/8080
-        add chain service-ID
-        add rule cluster-ip-ID ip daddr 10.96.0.5 ip saddr != 10.244.0.0/16 jump mark-for-masquerade
-        add rule cluster-ip-ID goto service-ID
-        add rule endpoint-ID__10.244.1.2/8080 ip saddr 10.244.1.2 jump mark-for-masquerade
-        add rule endpoint-ID__10.244.1.2/8080 meta l4proto tcp dnat to 10.244.1.2:8080
-        add rule endpoint-ID__10.244.2.3/8080 ip saddr 10.244.2.3 jump mark-for-masquerade
-        add rule endpoint-ID__10.244.2.3/8080 meta l4proto tcp dnat to 10.244.2.3:8080
-        add rule service-ID numgen random mod 2 vmap { 0 : goto endpoint-ID__10.244.1.2/8080, 1 : goto endpoint-ID__10.244.2.3/8080 }
+        "add chain service-ID
+        add rule service-ID meta l4proto tcp dnat ip addr . port to numgen random mod 2 map { 0 : 10.244.1.2 . 8080, 1 : 10.244.2.3 . 8080 }
         add element cluster-ips { 10.96.0.5 }
-        add element service-ips { 10.96.0.5 . tcp . 80 : goto cluster-ip-ID }",
+        add element hairpins { 10.244.1.2 . 10.244.1.2 }
+        add element service-ips { 10.96.0.5 . tcp . 80 : goto service-ID }",
     );
 }
 
@@ -95,23 +87,18 @@ fn node_ports_with_local_policy_keep_the_source() {
     check(
         json!({"type": "NodePort", "clusterIP": "10.96.0.5", "externalTrafficPolicy": "Local", "ports": [node_port]}),
         &[("10.244.1.2", "w1")],
-        "add chain cluster-ip-ID
-        add chain endpoint-ID__10.244.1.2/8080
-        add chain external-ID
+        "add chain external-ID
         add chain local-ID
         add chain service-ID
-        add rule cluster-ip-ID ip daddr 10.96.0.5 ip saddr != 10.244.0.0/16 jump mark-for-masquerade
-        add rule cluster-ip-ID goto service-ID
-        add rule endpoint-ID__10.244.1.2/8080 ip saddr 10.244.1.2 jump mark-for-masquerade
-        add rule endpoint-ID__10.244.1.2/8080 meta l4proto tcp dnat to 10.244.1.2:8080
         add rule external-ID ip saddr 10.244.0.0/16 goto service-ID
         add rule external-ID fib saddr type local jump mark-for-masquerade
         add rule external-ID fib saddr type local goto service-ID
         add rule external-ID goto local-ID
-        add rule local-ID goto endpoint-ID__10.244.1.2/8080
-        add rule service-ID goto endpoint-ID__10.244.1.2/8080
+        add rule local-ID meta l4proto tcp dnat to 10.244.1.2:8080
+        add rule service-ID meta l4proto tcp dnat to 10.244.1.2:8080
         add element cluster-ips { 10.96.0.5 }
-        add element service-ips { 10.96.0.5 . tcp . 80 : goto cluster-ip-ID }
+        add element hairpins { 10.244.1.2 . 10.244.1.2 }
+        add element service-ips { 10.96.0.5 . tcp . 80 : goto service-ID }
         add element service-nodeports { tcp . 30080 : goto external-ID }",
     );
 }
@@ -175,11 +162,10 @@ fn only_what_changed_is_changed() {
     assert_eq!(two.table.difference(&two.table), "");
     let change = one.table.difference(&two.table);
     let lines: Vec<&str> = change.lines().collect();
-    assert_eq!(lines.len(), 4, "{change}");
+    assert_eq!(lines.len(), 3, "{change}");
     assert!(lines[0].starts_with("flush chain ip kube-proxy service-"));
-    assert!(lines[1].contains("goto endpoint-"));
-    assert!(lines[2].starts_with("flush chain ip kube-proxy endpoint-"));
-    assert!(lines[3].starts_with("delete chain ip kube-proxy endpoint-"));
+    assert!(lines[1].ends_with("dnat to 10.244.2.3:8080"));
+    assert_eq!(lines[2], "delete element ip kube-proxy hairpins { 10.244.1.2 . 10.244.1.2 }");
     let none = rules(&spec(), &endpoints(&[]));
     let change = none.table.difference(&one.table);
     assert!(change.contains("delete element ip kube-proxy service-ips { 10.96.0.5 . tcp . 80 }"), "{change}");

@@ -119,13 +119,17 @@ fn swap(node: &Object, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A node's `podCIDRs` and `providerID` are immutable once set.
+/// A node's `podCIDRs` and `providerID` are immutable once set. Unlike in Kubernetes, the range of a second IP family may
+/// be appended, so that a running cluster can gain IPv6.
 fn set_once(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
+    let is_extended = |field| field == RANGES && new.list_at(RANGES).starts_with(old.list_at(RANGES));
     for (field, why) in [
         (RANGES, "node updates may not change podCIDR except from \"\" to valid"),
         ("spec.providerID", "node updates may not change providerID except from \"\" to valid"),
     ] {
-        if old.get(field).is_some_and(|value| !rules::is_empty(value) && Some(value) != new.get(field)) {
+        if !is_extended(field)
+            && old.get(field).is_some_and(|value| !rules::is_empty(value) && Some(value) != new.get(field))
+        {
             errors.push(FieldError::forbidden(&Path::new(field), why));
         }
     }

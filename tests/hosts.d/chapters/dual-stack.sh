@@ -24,11 +24,29 @@ isolated() { # the pod on h2 answers the pod on h1 at none of its addresses
     for ip in $(pod_addresses h2); do ! pod_gets h1 "$(url "$ip" 8080)" || return 1; done
 }
 
-cloud_initializes() { # as a cloud's controller does it
-    k get node h3 --output yaml | tee "$work/node" | grep -F node.cloudprovider.kubernetes.io/uninitialized &&
-        grep -F "provided-node-ip: ${address[h3]}" "$work/node" &&
-        k patch node h3 --subresource status --type json --patch '[{"op": "add", "path": "/status/addresses/-", "value": {"type": "ExternalIP", "address": "192.0.2.3"}}]' &&
-        k taint node h3 node.cloudprovider.kubernetes.io/uninitialized-
+cloud_initializes() { # Kubernetes' cloud node controller does
+    k get node h3 --output yaml | grep -F node.cloudprovider.kubernetes.io/uninitialized &&
+        on h1 systemd-run --unit cloud --setenv KUBECONFIG=/etc/kubernetes/admin.conf /shared/devices cloud &&
+        k wait --for 'jsonpath={.spec.providerID}=mock://h3' node/h3 && until_true 20 eval '! k get node h3 --output yaml | grep uninitialized' &&
+        k get node h3 --show-labels | grep -F topology.kubernetes.io/zone=east && on h1 systemctl stop cloud
+}
+
+pool=fd00:92::100
+holder() { k get events --field-selector reason=NodeAssigned --output 'jsonpath={range .items[*]}{.message}{"\n"}{end}' | grep -F $pool | tail -1 | cut -d' ' -f2; }
+
+moving_address() { # a client finds it by neighbor discovery, also after its node has given it up
+    local first
+    on h1 tee -a /etc/trireme/config.yaml <<<"load-balancer-addresses: [10.92.0.200, '$pool']" && on h1 trireme config apply &&
+        until_true 30 eval "k get service web | grep -F 10.92.0.200,$pool" && until_true 20 host_gets "" "$(url $pool 80)" &&
+        until_true 20 host_gets "" "$(url 10.92.0.200 80)" && first=$(holder) && k cordon "$first" &&
+        until_true 20 eval "ip -n $switch neighbour show $pool | grep -v $(on "$first" cat /sys/class/net/eth0/address)" &&
+        host_gets "" "$(url $pool 80)" && k uncordon "$first" && ! on h1 journalctl | grep "cannot pass connections\|cannot join"
+}
+
+firewall() { # doctor's commands open it
+    on h2 nft 'add table ip6 own; add chain ip6 own forward { type filter hook forward priority 0; policy drop; }' &&
+        diagnoses "^h2: nftables. chain ip6 own forward blocks .* in IPv6" && diagnoses "^h2: in IPv6, its pods exchange no packets" &&
+        grep '^ *nft ' "$work/answer" | on h2 sh -ex && reaches h1 h2 2
 }
 
 more_range() {
@@ -39,6 +57,7 @@ more_range() {
         k wait --for condition=Ready=False servicecidr/more && k delete service more && k wait --for delete servicecidr/more
 }
 
+step "the mock cloud" env -C "$repository/tests/devices" CGO_ENABLED=0 go build -o "$shared/devices" .
 hosts h1 h2 h3
 step "a router advertises IPv6" router
 step "ranges of different families are refused" refused "must have the families of pod-network" on h1 trireme init "${dual_stack[@]:0:2}"
@@ -57,6 +76,8 @@ step "a NetworkPolicy holds in both families" eval 'apply <<<"{apiVersion: netwo
     until_true 20 isolated && k patch networkpolicy closed --type merge --patch "{\"spec\": {\"ingress\": [{\"from\": [{\"podSelector\": {}}]}]}}" &&
     until_true 20 eval "pod_gets h1 $(url "$(pod_addresses h2 | cut -d" " -f2)" 8080)" && k delete networkpolicy closed'
 step "another ServiceCIDR serves, and stays while it is needed" more_range
+step "an address of the pool in each family" moving_address
+step "a firewall that blocks IPv6" firewall
 step "the cloud's addresses have stayed" [ "$(addresses h3 ExternalIP)" = 192.0.2.3 ]
 step "trireme doctor misses only more masters" until_true 30 only_one_master
 step "trireme reset leaves nothing" leaves_nothing h3

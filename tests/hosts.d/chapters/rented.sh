@@ -5,16 +5,6 @@
 address=([h1]=192.0.2.1 [h2]=198.51.100.1 [h3]=203.0.113.1)
 text=a-known-text
 
-router() {
-    local host
-    for host in h1 h2 h3; do
-        ip -n "$switch" address add "${address[$host]%1}254/24" dev br0 && on $host ip route add default via "${address[$host]%1}254" || return 1
-    done
-    on h3 ip link set eth0 mtu 1400 && ip netns exec "$switch" sysctl net.ipv4.ip_forward=1 net.ipv4.conf.{all,br0}.send_redirects=0 &&
-        ip netns exec "$switch" nft "add table ip router; add chain ip router forward { type filter hook forward priority 0; };
-            add rule ip router forward ip saddr != { ${address[h1]}, ${address[h2]}, ${address[h3]} } drop"
-}
-
 capture() { # all packets on the hosts' links go into a file
     install_packages "$work/packages.log" tcpdump && serve tcpdump -Z root --immediate-mode -U -i br0 -w "$work/capture" &&
         until_true 10 grep 'listening on' "$work/served.log"
@@ -40,7 +30,7 @@ unreadable() { # and the capture would have shown the text
 
 with_packages wireguard-go wireguard-tools
 hosts h1 h2 h3
-step "a router between the hosts, and a capture" eval 'router && capture'
+step "a router between the hosts, and a capture" eval 'rent && on h3 ip link set eth0 mtu 1400 && capture'
 step "a host without wg is refused" eval 'on h1 mv /usr/bin/wg /root &&
     refused "apt-get install wireguard-tools" on h1 trireme init --pod-tunnel wireguard && on h1 mv /root/wg /usr/bin'
 step "h1: trireme init --pod-tunnel wireguard" join_node h1 trireme init --pod-tunnel wireguard "${dual_stack[@]}"
@@ -52,8 +42,10 @@ step "the Service, and another node's host port" until_true 30 eval 'balanced h3
 step "the MTU follows the link" eval 'on h2 ip link show trireme-wg | grep "mtu 1420" && on h3 ip link show trireme-wg | grep "mtu 1320"'
 step "only root can read the key" [ "$(on h2 stat -c %a /var/lib/kubelet/pki/wireguard.key)" = 600 ]
 step "wireguard-go is killed" eval 'on h2 pkill -KILL wireguard && connected'
-step "kube-proxy stops for a while" eval 'on h2 systemctl stop kubelet && sleep 2 && on h2 systemctl start kubelet && connected'
+step "the tunnel works while kube-proxy is stopped" eval 'on h2 systemctl stop kubelet && reaches h1 h2 2 && on h2 systemctl start kubelet && connected'
 step "a new key" rotate
 step "the links have carried no text of a pod" unreadable
-step "trireme doctor misses only more masters" until_true 30 only_one_master
+step "trireme doctor finds that the router exceeds h3's MTU" diagnoses "^h3: packets of .* the MTU is wrong"
+step "then it misses only more masters" eval 'ip -n $switch route add ${address[h3]} dev br0 mtu 1400 && until_true 30 only_one_master'
+step "it finds a closed port" eval 'drops h2 "udp dport 51820" && diagnoses "^h2: its WireGuard tunnel with h1, h3 .* 51820" && passes && connected'
 step "trireme reset leaves nothing" leaves_nothing h3

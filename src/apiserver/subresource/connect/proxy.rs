@@ -123,7 +123,12 @@ async fn pod(server: &Server, namespace: &str, name: &Name<'_>) -> api::Result<T
         return Err(Status::bad_request(format!("pod {} has no address yet", pod.name())));
     };
     let port = number(name.port, default)?;
-    Ok(Target { host: allowed_host(ip)?, port, tls: tls(name.https), ..Target::default() })
+    Ok(Target {
+        host: allowed_host(server, ip, pod.str_at("spec.nodeName"))?,
+        port,
+        tls: tls(name.https),
+        ..Target::default()
+    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    net::Ipv4Addr,
+    net::IpAddr,
     sync::Arc,
 };
 
@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use super::{
     nodes::is_local,
-    ports::{CLASS, POOL_CLASS, Port, class, ingress, is_ours, requested},
+    ports::{POOL_CLASS, Port, class, ingress, is_ours, requested},
 };
 use crate::framework::{controller::Key, store::Stores};
 
@@ -26,8 +26,8 @@ use crate::framework::{controller::Key, store::Stores};
 const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
 const WHERE_TO_ADD: &str = "load-balancer-addresses in /etc/trireme/config.yaml";
 
-/// An address, or the reason why a Service has none.
-pub(super) type Assignment = Result<Ipv4Addr, String>;
+/// An address of one family, or the reason why a Service has none.
+pub(super) type Assignment = Result<IpAddr, String>;
 
 /// The ranges of the cluster's settings.
 pub(super) struct Pool {
@@ -53,14 +53,35 @@ impl Pool {
 
     /// Whether a Service gets its address from the pool, and not from the nodes.
     pub(super) fn serves(&self, service: &Service) -> bool {
-        let by_default = self.ranges.as_ref().map_or(assigned(service).is_some(), |all| !all.is_empty());
+        let by_default = self.ranges.as_ref().map_or(!assigned(service).is_empty(), |all| !all.is_empty());
         is_ours(service) && class(service).map_or(by_default, |class| class == POOL_CLASS)
     }
 
-    /// The assignment of each Service that the pool serves.
-    pub(super) fn assign(&self, stores: &Stores) -> HashMap<Key, Assignment> {
+    /// The assignments of a Service that the pool serves, in the order of its families.
+    pub(super) fn assign(&self, stores: &Stores, service: &Service) -> Vec<Assignment> {
+        let key = Key::of_meta(&service.metadata);
+        self.families(service)
+            .into_iter()
+            .filter_map(|family| self.assign_all(stores, family).remove(&key))
+            .collect()
+    }
+
+    /// The families in which a Service needs an address: those of its own that the pool has, or else its first.
+    fn families(&self, service: &Service) -> Vec<Family> {
+        let own = service_families(service);
+        let is_offered = |family: &Family| match self.ranges {
+            Some(_) => self.ranges_for(service, *family).next().is_some(),
+            None => assigned(service).into_iter().any(|address| Family::of(address) == *family),
+        };
+        let offered: Vec<Family> = own.iter().copied().filter(is_offered).collect();
+        if offered.is_empty() { own.into_iter().take(1).collect() } else { offered }
+    }
+
+    /// The assignment of each Service that needs an address of this family.
+    fn assign_all(&self, stores: &Stores, family: Family) -> HashMap<Key, Assignment> {
         let (mut ours, others): (Vec<_>, Vec<_>) =
             stores.services.all().into_iter().partition(|service| self.serves(service));
+        ours.retain(|service| self.families(service).contains(&family));
         ours.sort_by_cached_key(|service| {
             let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);
             (has_new_port(service), created, Key::of_meta(&service.metadata))
@@ -69,7 +90,8 @@ impl Pool {
         let mut found = HashMap::new();
         let mut waiting = Vec::new();
         for service in &ours {
-            match assigned(service).filter(|address| self.may_keep(service, *address, &users)) {
+            let own = assigned(service).into_iter().find(|address| Family::of(*address) == family);
+            match own.filter(|address| self.may_keep(service, *address, &users)) {
                 Some(address) => {
                     users.add(address, service);
                     found.insert(Key::of_meta(&service.metadata), Ok(address));
@@ -78,43 +100,49 @@ impl Pool {
             }
         }
         // Services that name their address come first, so that no other takes it by chance.
-        waiting.sort_by_key(|service| matches!(wanted_address(service), Ok(None)));
+        waiting.sort_by_key(|service| matches!(wanted_address(service, family), Ok(None)));
         for service in waiting {
-            let assignment = self.choose(service, &users);
+            let assignment = self.choose(service, family, &users);
             assignment.iter().for_each(|address| users.add(*address, service));
             found.insert(Key::of_meta(&service.metadata), assignment);
         }
         found
     }
 
-    /// The ranges of the pool that the Service asks for, or else all.
-    fn ranges_for<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a AddressRange> {
+    /// The ranges of a family in the pool that the Service asks for, or else in all.
+    fn ranges_for<'a>(
+        &'a self,
+        service: &'a Service,
+        family: Family,
+    ) -> impl Iterator<Item = &'a AddressRange> {
         let name = annotation(service, "address-pool");
-        self.ranges.iter().flatten().filter(move |range| name.is_none_or(|name| name == range.pool))
+        self.ranges
+            .iter()
+            .flatten()
+            .filter(move |range| range.family() == family && name.is_none_or(|name| name == range.pool))
     }
 
-    fn contains(&self, service: &Service, address: Ipv4Addr) -> bool {
-        self.ranges_for(service).any(|range| range.addresses.contains(&address))
+    fn contains(&self, service: &Service, address: IpAddr) -> bool {
+        self.ranges_for(service, Family::of(address)).any(|range| range.addresses.contains(&address))
     }
 
-    fn may_keep(&self, service: &Service, address: Ipv4Addr, users: &Users<'_>) -> bool {
-        wanted_address(service).is_ok_and(|wanted| wanted.is_none_or(|wanted| wanted == address))
+    fn may_keep(&self, service: &Service, address: IpAddr, users: &Users<'_>) -> bool {
+        wanted_address(service, Family::of(address))
+            .is_ok_and(|wanted| wanted.is_none_or(|wanted| wanted == address))
             && (self.ranges.is_none() || self.contains(service, address))
             && users.conflict(address, service).is_none()
     }
 
-    fn choose(&self, service: &Service, users: &Users<'_>) -> Assignment {
-        if !service_families(service).contains(&Family::V4) {
-            return Err(format!(
-                "the pool has only IPv4 addresses: add IPv4 to the Service's ipFamilies, or give it the loadBalancerClass {CLASS}"
-            ));
-        }
+    fn choose(&self, service: &Service, family: Family, users: &Users<'_>) -> Assignment {
         let name = annotation(service, "address-pool");
         let pool = name.map_or("the pool".into(), |name| format!("the pool {name:?}"));
-        if self.ranges_for(service).next().is_none() {
-            return Err(format!("{pool} does not exist: add it to {WHERE_TO_ADD}"));
+        if self.ranges_for(service, family).next().is_none() {
+            return Err(match self.ranges_for(service, family.other()).next() {
+                Some(_) => format!("{pool} has no {family} addresses: add some to {WHERE_TO_ADD}"),
+                None => format!("{pool} does not exist: add it to {WHERE_TO_ADD}"),
+            });
         }
-        if let Some(address) = wanted_address(service)? {
+        if let Some(address) = wanted_address(service, family)? {
             if !self.contains(service, address) {
                 return Err(format!(
                     "{address} is not in {pool}: choose another, or add it to {WHERE_TO_ADD}"
@@ -123,13 +151,17 @@ impl Pool {
             return users.conflict(address, service).map_or(Ok(address), Err);
         }
         // A named pool is used only on request, unless there is no other.
-        let has_default = self.ranges_for(service).any(|range| range.pool == DEFAULT_POOL);
-        let ranges = || self.ranges_for(service).filter(|range| !has_default || range.pool == DEFAULT_POOL);
+        let has_default = self.ranges_for(service, family).any(|range| range.pool == DEFAULT_POOL);
+        let ranges =
+            || self.ranges_for(service, family).filter(|range| !has_default || range.pool == DEFAULT_POOL);
         let shared = users.services.keys().copied();
         let shared = shared.filter(|address| ranges().any(|range| range.addresses.contains(address)));
         // Some clients take these for the address of a network or of its broadcasts.
-        let free = ranges().flat_map(|range| range.addresses.clone());
-        let free = free.filter(|address| !matches!(address.octets()[3], 0 | 255));
+        let free = ranges().flat_map(AddressRange::iter);
+        let free = free.filter(|address| match address {
+            IpAddr::V4(address) => !matches!(address.octets()[3], 0 | 255),
+            IpAddr::V6(address) => address.segments()[7] != 0,
+        });
         shared.chain(free).find(|address| users.conflict(*address, service).is_none()).ok_or_else(|| {
             format!("{pool} has no free address: delete a Service, share an address, or add some to {WHERE_TO_ADD}")
         })
@@ -139,17 +171,17 @@ impl Pool {
 /// The users of addresses.
 struct Users<'a> {
     /// The addresses that the pool must not assign, each with the name of its user.
-    foreign: HashMap<Ipv4Addr, String>,
-    services: BTreeMap<Ipv4Addr, Vec<&'a Service>>,
+    foreign: HashMap<IpAddr, String>,
+    services: BTreeMap<IpAddr, Vec<&'a Service>>,
 }
 
 impl<'a> Users<'a> {
-    fn add(&mut self, address: Ipv4Addr, service: &'a Service) {
+    fn add(&mut self, address: IpAddr, service: &'a Service) {
         self.services.entry(address).or_default().push(service);
     }
 
     /// The reason why `service` cannot have the address.
-    fn conflict(&self, address: Ipv4Addr, service: &Service) -> Option<String> {
+    fn conflict(&self, address: IpAddr, service: &Service) -> Option<String> {
         if let Some(user) = self.foreign.get(&address) {
             return Some(format!("{address} belongs to {user}: choose another"));
         }
@@ -175,9 +207,9 @@ fn sharing_conflict(service: &Service, other: &Service) -> Option<String> {
 }
 
 /// The addresses of nodes, and those that other load balancers have assigned.
-fn foreign_addresses(stores: &Stores, others: &[Arc<Service>]) -> HashMap<Ipv4Addr, String> {
+fn foreign_addresses(stores: &Stores, others: &[Arc<Service>]) -> HashMap<IpAddr, String> {
     let mut found = HashMap::new();
-    for service in others.iter().filter(|service| assigned(service).is_none()) {
+    for service in others.iter().filter(|service| assigned(service).is_empty()) {
         let addresses = ingress(service).iter().filter_map(|one| one.ip.as_ref()?.parse().ok());
         found.extend(addresses.map(|ip| (ip, format!("Service {}", Key::of_meta(&service.metadata)))));
     }
@@ -196,14 +228,17 @@ fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
     Some(value.trim()).filter(|value| !value.is_empty())
 }
 
-/// The address that a Service asks for. Of a dual-stack list, that is the IPv4 one.
-fn wanted_address(service: &Service) -> Result<Option<Ipv4Addr>, String> {
+/// The address of a family that a Service asks for. It may name one of each, or of only one of its families.
+fn wanted_address(service: &Service, family: Family) -> Result<Option<IpAddr>, String> {
     let field = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
     let Some(text) = annotation(service, "loadBalancerIPs").or(field.filter(|text| !text.is_empty())) else {
         return Ok(None);
     };
-    let address = text.split(',').find_map(|one| one.trim().parse().ok());
-    address.map(Some).ok_or_else(|| format!("the requested address {text:?} is no IPv4 address"))
+    let of = |family: Family| text.split(',').find_map(|one| family.address(one.trim()));
+    let is_usable = service_families(service).into_iter().any(|own| of(own).is_some());
+    is_usable
+        .then(|| of(family))
+        .ok_or_else(|| format!("the requested address {text:?} is no {family} address"))
 }
 
 /// Whether the Service requests a port that its address does not serve yet.
@@ -214,7 +249,7 @@ fn has_new_port(service: &Service) -> bool {
 }
 
 /// The part of a Service, other than its spec, on which the assignments depend.
-pub(super) fn inputs(service: &Service) -> (Option<Ipv4Addr>, [Option<&str>; 3]) {
+pub(super) fn inputs(service: &Service) -> (Vec<IpAddr>, [Option<&str>; 3]) {
     let names = ["address-pool", "allow-shared-ip", "loadBalancerIPs"];
     (assigned(service), names.map(|name| annotation(service, name)))
 }

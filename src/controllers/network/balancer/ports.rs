@@ -114,7 +114,7 @@ pub(super) fn reserved(service: &Service) -> BTreeMap<Port, Option<Timestamp>> {
             };
             condition.message.split(", ").filter_map(read).collect()
         }
-        None if ingress(service).is_empty() || assigned(service).is_some() => BTreeMap::new(),
+        None if ingress(service).is_empty() || !assigned(service).is_empty() => BTreeMap::new(),
         None => requested.into_iter().map(|port| (port, None)).collect(),
     }
 }

@@ -20,7 +20,7 @@ use crate::{
         own_address,
         setup::Setup,
     },
-    machine::{address, exec, preflight},
+    machine::{address, preflight},
 };
 
 /// How long the cluster gets to answer at its new address.
@@ -31,11 +31,11 @@ const KUBECONFIGS: [&str; 3] = ["kubelet.conf", "bootstrap-kubelet.conf", "proxy
 
 /// The way in which a worker reaches its cluster.
 #[derive(Debug, Eq, PartialEq)]
-struct Route {
+pub(crate) struct Route {
     /// The server in its kubeconfigs.
-    server: String,
+    pub(crate) server: String,
     /// The masters behind its local load balancer, if it needs one.
-    masters: Vec<IpAddr>,
+    pub(crate) masters: Vec<IpAddr>,
 }
 
 /// Moves a worker by restarting it: a worker detects its address at startup.
@@ -137,12 +137,9 @@ fn route(info: &ClusterInfo, url: &str, master: Option<IpAddr>) -> Route {
 }
 
 /// Writes the route to this worker's files.
-fn follow(setup: &mut Setup, route: &Route) -> Result<()> {
-    if route.masters.is_empty() && !setup.cluster.masters.is_empty() {
-        // The unit is missing if an earlier run was interrupted before it was written.
-        exec::output("systemctl", &["disable", "--quiet", "--now", balancer::HAPROXY_UNIT])?;
-    }
+pub(crate) fn follow(setup: &mut Setup, route: &Route) -> Result<()> {
     setup.cluster.masters = unnamed_masters(&route.masters);
+    setup.remove_unused_balancer()?;
     setup.write()?;
     KUBECONFIGS
         .iter()

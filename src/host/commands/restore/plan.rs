@@ -189,12 +189,13 @@ fn current_master() -> Result<Option<Setup>> {
     Ok(Some(setup))
 }
 
-/// The restored master, without its address. A master stays as it is, but for the name and the store's directory.
+/// The restored master, without its address. A master stays as it is, but for the name and the store's directory,
+/// and a witness becomes a whole master.
 fn new_host(request: &Request, old: Option<&Setup>) -> Result<Host> {
     let Some(Setup { host, .. }) = old else {
         return request.host(Role::Master, Ipv4Addr::UNSPECIFIED.into());
     };
-    let (options, mut host) = (&request.options, host.clone());
+    let (options, mut host) = (&request.options, Host { witness: false, ..host.clone() });
     host.name = address::name(options.name.clone().or(Some(host.name)))?;
     if options.data_dir.is_some() {
         host.paths.store = options.host(Role::Master, String::new(), host.address).paths.store;

@@ -2,40 +2,32 @@
 //!
 //! Only commands ask: the pool may come from another host's file, and must not keep this host from starting.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv4Net};
-use meta::network::Family;
+use ipnet::IpNet;
 use meta::rules::load_balancer::AddressRange;
 
 use super::rules::{InvalidOption, validate_each};
-use crate::config::{options::Options, setup::Setup};
+use crate::config::{components::host_of, options::Options, setup::Setup};
 
 /// The ranges of the pool that contain an address with another use. `nodes` has the names and addresses of Nodes.
 pub(crate) fn conflicts(setup: &Setup, options: &Options, nodes: &[(String, IpAddr)]) -> Vec<InvalidOption> {
     let Setup { cluster, host } = setup;
     let settings = options.apply_to(&cluster.settings);
-    let typed = options
-        .endpoint
-        .as_ref()
-        .and_then(|text| text.trim_start_matches("https://").split(':').next()?.parse().ok());
+    let typed =
+        options.endpoint.as_ref().and_then(|text| text.parse().ok().or_else(|| host_of(text)?.parse().ok()));
     let endpoint =
         cluster.virtual_address.or(typed).map(|address| ("the API's endpoint".to_owned(), address));
     let masters = cluster.masters.iter().map(|master| (&master.name, master.address));
     let hosts = [(&host.name, host.address)].into_iter().chain(masters);
     let hosts = hosts.chain(nodes.iter().map(|(name, address)| (name, *address)));
     let addresses = hosts.map(|(name, address)| (format!("the host {name:?}"), address)).chain(endpoint);
-    let mut used: Vec<(String, Ipv4Net)> = addresses
-        .filter_map(|(user, address)| match address {
-            IpAddr::V4(address) => Some((format!("{address}, the address of {user}"), address.into())),
-            IpAddr::V6(_) => None,
-        })
-        .collect();
-    let networks = [("pod", settings.pod_network), ("Service", settings.service_network)];
-    used.extend(networks.iter().filter_map(|(name, ranges)| match ranges.of(Family::V4)? {
-        IpNet::V4(network) => Some((format!("the {name} network {network}"), network)),
-        IpNet::V6(_) => None,
-    }));
+    let addresses =
+        addresses.map(|(user, address)| (format!("{address}, the address of {user}"), IpNet::from(address)));
+    let networks = [("pod", settings.pod_network), ("Service", settings.service_network)].into_iter();
+    let networks = networks
+        .flat_map(|(name, all)| all.iter().map(move |one| (format!("the {name} network {one}"), one)));
+    let used: Vec<(String, IpNet)> = addresses.chain(networks).collect();
     validate_each("load-balancer-addresses", &settings.load_balancer_addresses, |text| {
         let range: AddressRange = text.parse().ok()?;
         let (what, _) = used.iter().find(|(_, network)| range.overlaps(*network))?;
@@ -44,8 +36,8 @@ pub(crate) fn conflicts(setup: &Setup, options: &Options, nodes: &[(String, IpAd
 }
 
 /// A warning for each range that lies outside `subnets`, those of this host, unless a hook routes it.
-pub(crate) fn unreachable(options: &Options, subnets: &[Ipv4Net]) -> Vec<String> {
-    let is_near = |address: &Ipv4Addr| subnets.iter().any(|subnet| subnet.contains(address));
+pub(crate) fn unreachable(options: &Options, subnets: &[IpNet]) -> Vec<String> {
+    let is_near = |address: &IpAddr| subnets.iter().any(|subnet| subnet.contains(address));
     let is_far = |text: &&String| {
         let addresses = text.parse().map(|range: AddressRange| range.addresses);
         options.load_balancer_hook.is_none()

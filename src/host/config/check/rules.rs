@@ -158,8 +158,18 @@ fn unusable_tunnel(options: &Options, Setup { cluster, host }: &Setup) -> Option
         (_, NetworkPlugin::None) => {
             Some("is a part of Trireme's pod network, which network-plugin turns off".into())
         }
-        _ => (!host.is_node()).then(|| "reaches only Nodes: use dedicated instead of no-kubelet".into()),
+        _ => (!host.is_node() && !host.witness)
+            .then(|| "reaches only Nodes: use dedicated instead of no-kubelet".into()),
     }
+}
+
+/// Why this host cannot be behind NAT.
+fn unusable_behind_nat(Setup { cluster, host }: &Setup) -> Option<String> {
+    if host.role == Role::Master {
+        return Some("is an option of workers: all hosts must be able to connect to a master".into());
+    }
+    (cluster.settings.pod_tunnel != Tunnel::Wireguard)
+        .then(|| "needs a cluster with pod-tunnel wireguard: trireme change turns that on".into())
 }
 
 /// The options that conflict with settings that were fixed when the host or its cluster was set up.
@@ -171,6 +181,9 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
     };
     let fixed = |now: &dyn Display| {
         format!("the cluster has {now}, which cannot change: correct or remove this option")
+    };
+    let other = |now: &dyn Display| {
+        format!("the cluster has {now}: correct or remove this option, or see trireme change")
     };
     let (store, socket) = (host.paths.store.display(), host.paths.runtime.display());
     let data_dir = options
@@ -194,9 +207,9 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
         validate_each("no-kubelet", &options.no_kubelet, |none| {
             (*none && host.is_node()).then(|| rejoin(&"a kubelet"))
         }),
-        validate_each("pod-network", &options.pod_network, |range| (*range != pods).then(|| fixed(&pods))),
+        validate_each("pod-network", &options.pod_network, |range| (*range != pods).then(|| other(&pods))),
         validate_each("service-network", &options.service_network, |range| {
-            (*range != services).then(|| fixed(&services))
+            (*range != services).then(|| other(&services))
         }),
         validate_each("cluster-domain", &options.cluster_domain, |domain| {
             (*domain != settings.cluster_domain).then(|| fixed(&settings.cluster_domain))
@@ -211,9 +224,12 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
         }),
         validate_each("service-network", [&services], |_| other_families(pods, services)),
         validate_each("pod-tunnel", &options.pod_tunnel.map(Tunnel::name), |name| {
-            (*name != settings.pod_tunnel.name()).then(|| fixed(&settings.pod_tunnel.name()))
+            (*name != settings.pod_tunnel.name()).then(|| other(&settings.pod_tunnel.name()))
         }),
         validate_each("pod-tunnel", [&settings.pod_tunnel.name()], |_| unusable_tunnel(options, setup)),
+        validate_each("behind-nat", &options.behind_nat.filter(|is_set| *is_set), |_| {
+            unusable_behind_nat(setup)
+        }),
     ]
     .concat()
 }

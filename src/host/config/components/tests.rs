@@ -12,6 +12,7 @@ fn line(role: Role) -> String {
         address,
         role,
         node: false,
+        witness: false,
         runtime: Runtime::Containerd,
         paths: HostPaths::standard(),
     };

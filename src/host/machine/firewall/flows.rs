@@ -1,8 +1,9 @@
 //! The traffic that a host must accept, and the commands that allow it in each firewall. Pure.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use meta::network::{Family, Ranges};
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Addresses, Hook, Packet};
@@ -12,8 +13,6 @@ use crate::config::{
     setup::Setup,
 };
 
-/// The destination of VRRP advertisements.
-const VRRP_GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 18);
 /// The bridge of Trireme's pod network.
 const BRIDGE: &str = "cni0";
 /// A port that stands for any port of a pod.
@@ -53,6 +52,21 @@ pub(crate) enum Manager {
 pub(crate) struct Blocked {
     pub(super) manager: Manager,
     pub(super) flows: Vec<Flow>,
+    #[serde(default, rename = "ipv6", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_ipv6: bool,
+}
+
+/// nft's name for the family of a network, which also begins that of iptables.
+pub(super) fn keyword(network: IpNet) -> &'static str {
+    if Family::of(network) == Family::V4 { "ip" } else { "ip6" }
+}
+
+/// The destination of VRRP advertisements in the family of a network.
+fn vrrp_group(network: IpNet) -> IpAddr {
+    match network {
+        IpNet::V4(_) => Ipv4Addr::new(224, 0, 0, 18).into(),
+        IpNet::V6(_) => Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0x12).into(),
+    }
 }
 
 /// The flows that a host needs. `is_new` adds those for masters that may join later.
@@ -60,15 +74,15 @@ pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay:
     let (is_master, is_node) = (host.role == Role::Master, host.is_node());
     let has_peers = is_master && (is_new || cluster.masters.len() > 1);
     // A new master does not know yet whether the endpoint is a virtual IP.
-    let has_virtual_ip = is_new || cluster.virtual_address.is_some();
+    let has_virtual_ip = is_new || !cluster.virtual_addresses().is_empty();
     let all = [
-        (Flow::Tcp(API_PORT), is_master),
+        (Flow::Tcp(API_PORT), host.is_server()),
         (Flow::Tcp(2379), has_peers),
         (Flow::Tcp(2380), has_peers),
         (Flow::Tcp(10250), is_node && (has_peers || !is_master)),
-        (Flow::Udp(4789), has_overlay || cluster.settings.pod_tunnel == Tunnel::Vxlan),
-        (Flow::Udp(51820), cluster.settings.pod_tunnel == Tunnel::Wireguard),
-        (Flow::Vrrp, has_peers && has_virtual_ip),
+        (Flow::Udp(4789), has_overlay || is_node && cluster.settings.has_tunnel(Tunnel::Vxlan)),
+        (Flow::Udp(51820), is_node && cluster.settings.has_tunnel(Tunnel::Wireguard)),
+        (Flow::Vrrp, has_peers && has_virtual_ip && !host.witness),
         (Flow::PodsToApi, is_master && is_node),
         (Flow::FromPods, is_node),
         (Flow::ToPods, is_node),
@@ -77,18 +91,18 @@ pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay:
 }
 
 impl Flow {
-    /// A packet of this flow. `interface` has the host's address.
-    pub(super) fn packet<'a>(self, setup: &Setup, interface: Option<&'a str>) -> Packet<'a> {
+    /// A packet of this flow in the family of `network`, that of pods. `interface` has the host's address.
+    pub(super) fn packet<'a>(self, setup: &Setup, network: IpNet, interface: Option<&'a str>) -> Packet<'a> {
         let settings = &setup.cluster.settings;
-        let (pods, hosts) = (
-            Addresses::Within(settings.pod_network.primary()),
-            Addresses::Outside(settings.pod_network.primary()),
-        );
+        let (pods, hosts) = (Addresses::Within(network), Addresses::Outside(network));
         let bridge = (settings.network_plugin == NetworkPlugin::Trireme).then_some(BRIDGE);
         let inbound = Packet {
+            family: Family::of(network),
             hook: Hook::Input,
             source: hosts,
-            destination: interface.map_or(hosts, |_| Addresses::Within(setup.host.address.into())),
+            destination: interface
+                .filter(|_| Family::of(setup.host.address) == Family::of(network))
+                .map_or(hosts, |_| Addresses::Within(setup.host.address.into())),
             protocol: ["tcp", "6"],
             port: Some(API_PORT),
             input: interface,
@@ -104,7 +118,7 @@ impl Flow {
             Self::Tcp(port) => Packet { port: Some(port), ..inbound },
             Self::Udp(port) => Packet { protocol: ["udp", "17"], port: Some(port), ..inbound },
             Self::Vrrp => {
-                let destination = Addresses::Within(IpAddr::V4(VRRP_GROUP).into());
+                let destination = Addresses::Within(vrrp_group(network).into());
                 Packet { destination, protocol: ["vrrp", "112"], port: None, ..inbound }
             }
         }
@@ -129,7 +143,7 @@ impl Flow {
             Self::Tcp(port) => format!("{allow} {port}/tcp"),
             Self::Udp(port) => format!("{allow} {port}/udp"),
             // Only recent versions of ufw have a name for the protocol.
-            Self::Vrrp => format!("{allow} to {VRRP_GROUP}"),
+            Self::Vrrp => format!("{allow} to {}", vrrp_group(pods)),
         }
     }
 
@@ -165,11 +179,11 @@ impl Flow {
 
     fn nftables(self, pods: IpNet) -> String {
         match self {
-            Self::PodsToApi | Self::FromPods => format!("ip saddr {pods}"),
-            Self::ToPods => format!("ip daddr {pods}"),
+            Self::PodsToApi | Self::FromPods => format!("{} saddr {pods}", keyword(pods)),
+            Self::ToPods => format!("{} daddr {pods}", keyword(pods)),
             Self::Tcp(port) => format!("tcp dport {port}"),
             Self::Udp(port) => format!("udp dport {port}"),
-            Self::Vrrp => "ip protocol 112".into(),
+            Self::Vrrp => "meta l4proto 112".into(),
         }
     }
 }
@@ -183,11 +197,16 @@ impl Blocked {
             Manager::Iptables => "iptables".into(),
             Manager::Nftables(chain) => format!("nftables' chain {}", words(chain)),
         };
-        format!("{name} blocks {}", self.flows.iter().map(|flow| flow.name()).collect::<Vec<_>>().join(", "))
+        let family = if self.is_ipv6 { " in IPv6" } else { "" };
+        format!(
+            "{name} blocks {}{family}",
+            self.flows.iter().map(|flow| flow.name()).collect::<Vec<_>>().join(", ")
+        )
     }
 
     /// An instruction, followed by the commands that allow the flows, each on a line of its own.
-    pub(crate) fn remedy(&self, pods: IpNet) -> String {
+    pub(crate) fn remedy(&self, pods: Ranges) -> String {
+        let pods = pods.of(if self.is_ipv6 { Family::V6 } else { Family::V4 }).unwrap_or(pods.primary());
         let keep = match self.manager {
             Manager::Ufw { .. } | Manager::Firewalld { .. } => "",
             Manager::Iptables => ", and save the rules for the next boot",
@@ -203,9 +222,9 @@ impl Blocked {
                 let allow = if *has_denials { "prepend allow" } else { "allow" };
                 flows.map(|flow| format!("ufw {}", flow.ufw(pods, allow))).collect()
             }
-            Manager::Iptables => {
-                flows.map(|flow| format!("iptables -I {} -j ACCEPT", flow.iptables(pods))).collect()
-            }
+            Manager::Iptables => flows
+                .map(|flow| format!("{}tables -I {} -j ACCEPT", keyword(pods), flow.iptables(pods)))
+                .collect(),
             Manager::Nftables(chain) => flows
                 .map(|flow| format!("nft insert rule {} {} accept", words(chain), flow.nftables(pods)))
                 .collect(),

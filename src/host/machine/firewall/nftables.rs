@@ -79,7 +79,8 @@ fn action(statement: &Value) -> Option<Action> {
 fn compare(left: &Value, operator: &str, right: &Value) -> Vec<Condition> {
     let header = text(&left["payload"]["protocol"]);
     let implied = match header {
-        "" | "ip" | "th" | "ether" | "vlan" => None,
+        "" | "th" | "ether" | "vlan" => None,
+        "ip" => Some(Condition::is(Field::Family, "ipv4")),
         "ip6" => Some(Condition::is(Field::Family, "ipv6")),
         protocol => Some(Condition::is(Field::Protocol, protocol)),
     };
@@ -91,9 +92,9 @@ fn compare(left: &Value, operator: &str, right: &Value) -> Vec<Condition> {
 fn field(left: &Value) -> Field {
     let (payload, fib) = (&left["payload"], &left["fib"]);
     match (text(&payload["protocol"]), text(&payload["field"]), text(&left["meta"]["key"])) {
-        ("ip", "saddr", _) => Field::Source,
-        ("ip", "daddr", _) => Field::Destination,
-        ("ip", "protocol", _) | (_, _, "l4proto") => Field::Protocol,
+        ("ip" | "ip6", "saddr", _) => Field::Source,
+        ("ip" | "ip6", "daddr", _) => Field::Destination,
+        ("ip", "protocol", _) | ("ip6", "nexthdr", _) | (_, _, "l4proto") => Field::Protocol,
         (_, "dport", _) => Field::Port,
         (_, _, "nfproto") => Field::Family,
         (_, _, "iif" | "iifname") => Field::Input,

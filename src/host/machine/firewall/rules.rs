@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
+use meta::network::Family;
 
 /// The kernel's limit on nested jumps.
 const MAX_DEPTH: usize = 16;
@@ -27,6 +28,7 @@ pub(super) enum Addresses {
 /// The first packet of a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Packet<'a> {
+    pub(super) family: Family,
     pub(super) hook: Hook,
     pub(super) source: Addresses,
     pub(super) destination: Addresses,
@@ -177,7 +179,7 @@ impl Packet<'_> {
             // `@` begins the name of a set, whose elements may change at any time.
             _ if value.starts_with('@') => None,
             Field::Unknown => None,
-            Field::Family => Some(is("ipv4")),
+            Field::Family => Some(is(self.family.name())),
             Field::Source => self.source.are_in(value),
             Field::Destination => self.destination.are_in(value),
             Field::AddressType if is_multicast => Some(is("multicast")),
@@ -203,7 +205,6 @@ fn is_interface(name: Option<&str>, pattern: &str) -> Option<bool> {
 impl Addresses {
     fn are_in(self, network: &str) -> Option<bool> {
         let network: IpNet = network.parse().ok().or(network.parse::<IpAddr>().ok().map(Into::into))?;
-        let network = Some(network).filter(|network| network.addr().is_ipv4())?;
         match self {
             Self::Within(own) if network.contains(&own) => Some(true),
             Self::Within(own) => (!own.contains(&network)).then_some(false),

@@ -44,7 +44,7 @@ const FIREWALLD: &str = include_str!("testdata/firewalld.json");
 fn commands(table: (Manager, Table)) -> Vec<String> {
     let mut setup = Setup::example(Role::Master);
     setup.host.node = true;
-    let blocked = evaluate(&[table], &flows::needed(&setup, true, false), &setup, Some("eth0"));
+    let blocked = evaluate(&[table], &flows::needed(&setup, true, false), &setup, PODS, Some("eth0"));
     blocked.iter().flat_map(|one| one.commands(PODS)).collect()
 }
 
@@ -143,6 +143,29 @@ fn a_rule_that_is_not_understood_is_not_blamed() {
 #[test]
 fn names_from_another_host_stay_words() {
     let manager = Manager::Nftables(["inet", "a; reboot", "$(b)\n"].map(str::to_owned));
-    let commands = Blocked { manager, flows: vec![Flow::Tcp(1)] }.commands(PODS);
+    let commands = Blocked { manager, flows: vec![Flow::Tcp(1)], is_ipv6: false }.commands(PODS);
     assert_eq!(commands, ["nft insert rule inet a__reboot __b__ tcp dport 1 accept"]);
+}
+
+#[test]
+fn the_second_family_needs_only_its_pods_forwarded() {
+    let (mut setup, pods) = (Setup::example(Role::Worker), "fd00:244::/56".parse().unwrap());
+    setup.cluster.settings.pod_network = format!("{PODS},{pods}").parse().unwrap();
+    let remedy = |table| {
+        let found = evaluate(&[table], &flows::needed(&setup, true, false), &setup, pods, Some("eth0"));
+        found.iter().map(|one| one.remedy(setup.cluster.settings.pod_network)).collect::<String>()
+    };
+    let text = remedy(iptables_table("-P INPUT DROP\n-P FORWARD ACCEPT\n-A FORWARD -j DROP", pods));
+    assert!(text.contains("ip6tables -I FORWARD -s fd00:244::/56") && !text.contains("INPUT"), "{text}");
+    let from = |header: &str, network: IpNet| {
+        let source = json!({"payload": {"protocol": header, "field": "saddr"}});
+        json!({"rule": {"chain": "own", "expr": [test(&source, &json!(network)), {"accept": null}]}})
+    };
+    let chain = json!({"chain": {"name": "own", "hook": "forward", "policy": "drop"}});
+    let with = |rule| remedy(nftables_table("inet", "filter", &json!({"nftables": [chain, rule]})));
+    assert!(with(from("ip", PODS)).contains("own ip6 saddr fd00:244::/56 accept"));
+    assert!(
+        with(from("ip6", pods))
+            .ends_with("boot:\n  nft insert rule inet filter own ip6 daddr fd00:244::/56 accept")
+    );
 }

@@ -1,8 +1,7 @@
 //! Sends probes from this host's network namespace, or from that of one of its pods. Nothing in either is changed.
 
 use std::{
-    collections::BTreeSet,
-    fs::{self, File},
+    fs::File,
     io::{self, ErrorKind},
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -41,28 +40,6 @@ pub(super) enum Probe {
 
 /// A name, and the address that it must have.
 pub(super) struct Question(pub(super) String, pub(super) IpAddr);
-
-/// Opens the network namespace of the pod that has `address`. It works with any container runtime.
-pub(super) fn namespace_of(address: IpAddr) -> Option<File> {
-    let mut seen = BTreeSet::from([fs::read_link("/proc/self/ns/net").ok()?]);
-    let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
-    let list = if address.is_ipv4() { "net/fib_trie" } else { "net/if_inet6" };
-    let is_process = |name: &str| name.parse::<u32>().is_ok();
-    processes
-        .filter(|process| process.file_name().and_then(|name| name.to_str()).is_some_and(is_process))
-        .filter(|process| fs::read_link(process.join("ns/net")).is_ok_and(|namespace| seen.insert(namespace)))
-        .filter(|process| fs::read_to_string(process.join(list)).is_ok_and(|text| is_local(&text, address)))
-        .find_map(|process| File::open(process.join("ns/net")).ok())
-}
-
-/// Whether the text of `/proc/net/fib_trie`, or of `/proc/net/if_inet6`, has `address` as a local address.
-fn is_local(trie: &str, address: IpAddr) -> bool {
-    if let IpAddr::V6(address) = address {
-        return trie.lines().any(|line| line.starts_with(&hex::encode(address.octets())));
-    }
-    let (leaf, lines) = (format!("|-- {address}"), trie.lines().map(str::trim));
-    lines.clone().zip(lines.skip(1)).any(|(line, next)| line == leaf && next == "/32 host LOCAL")
-}
 
 /// Sends all probes at once. The calling thread stays in `namespace`, so it must be one of its own.
 pub(super) fn send(
@@ -164,12 +141,5 @@ mod tests {
         assert_eq!(answers[..2], [Ok(()), Ok(())]);
         assert!(answers[2].as_ref().unwrap_err().contains("lacks 10.96.0.1"));
         assert_eq!(answers[3], Err(NO_ANSWER.into()));
-    }
-
-    #[test]
-    fn a_gateway_is_not_a_pods_address() {
-        let trie =
-            "Local:\n  |-- 10.244.0.1\n     /32 link UNICAST\n  |-- 10.244.0.12\n     /32 host LOCAL\n";
-        assert!(is_local(trie, [10, 244, 0, 12].into()) && !is_local(trie, [10, 244, 0, 1].into()));
     }
 }

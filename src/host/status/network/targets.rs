@@ -115,7 +115,7 @@ fn senders(pods: &[Pod], isolated: &BTreeSet<Option<String>>, plugin: NetworkPlu
 
 /// The address of a pod that has a network namespace of its own, and is not being deleted. A sandboxed runtime,
 /// such as Kata or gVisor, has its own network stack.
-fn own_address(pod: &Pod) -> Option<IpAddr> {
+pub(super) fn own_address(pod: &Pod) -> Option<IpAddr> {
     let spec = pod.spec.as_ref()?;
     let is_usable = spec.host_network != Some(true)
         && spec.runtime_class_name.is_none()

@@ -3,12 +3,12 @@
 use super::*;
 use crate::addresses::candidates::{Candidates, Drawbacks};
 
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
+const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 100));
 const STEP: Duration = Duration::from_millis(10);
 const STRANGER: Mac = Mac([9; 6]);
 
-fn address(node: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 0, 0, node as u8 + 1)
+fn address(node: usize) -> IpAddr {
+    [10, 0, 0, node as u8 + 1].into()
 }
 
 fn mac(node: usize) -> Mac {

@@ -3,20 +3,23 @@
 //! Invariants: a key or an address that several nodes publish belongs to this node, else to the node that has the key
 //! already, else to the oldest. Nothing that a node publishes reaches the configuration unparsed.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
-use meta::network::{Family, internal_ip, node_addresses};
+use meta::network::{BEHIND_NAT, Family, internal_ip, is_behind_nat, node_addresses, tunnel_address};
 
+use super::nat::{ENDPOINTS_ANNOTATION, Observed, can_relay, endpoints_seen_by};
 use crate::routes::ip::{KernelRoute, is_on_link};
 use crate::routes::peers::Peer;
 
 /// The annotation of a Node with its public key.
-pub(super) const KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
+const KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
+/// All annotations that a node publishes.
+pub(super) const ANNOTATIONS: [&str; 3] = [KEY_ANNOTATION, BEHIND_NAT, ENDPOINTS_ANNOTATION];
 const PORT: u16 = 51820;
 /// The interval of packets that keep a mapping of NAT or of a firewall open, in seconds.
 const KEEPALIVE: u8 = 25;
@@ -26,13 +29,28 @@ const KEEPALIVE: u8 = 25;
 pub(crate) struct Link {
     name: String,
     key: String,
-    endpoint: Option<IpAddr>,
-    /// Its pod CIDRs and its own addresses.
+    /// `None` leaves it to WireGuard, which answers where packets come from.
+    endpoint: Option<SocketAddr>,
+    /// Its pod CIDRs and its own addresses, and those of the nodes for which it relays.
     allowed: Vec<IpNet>,
 }
 
-/// The text of a Node's annotation.
-pub(crate) fn published_key(node: &Node) -> Option<&String> {
+/// A Node's values of [`ANNOTATIONS`].
+pub(crate) fn published(node: &Node) -> [Option<&String>; 3] {
+    ANNOTATIONS.map(|name| node.annotations().get(name))
+}
+
+/// The values of [`ANNOTATIONS`] that this node must have.
+pub(super) fn to_publish(own: &Node, this: &End<'_>, peers: &[Peer<'_>]) -> [Option<String>; 3] {
+    let endpoint =
+        |node: &Node| Some((node.name_any(), this.observed.sessions.get(published_key(node)?)?.endpoint?));
+    let hidden = peers.iter().map(|peer| peer.node).filter(|node| can_relay(own) && is_behind_nat(node));
+    let endpoints: BTreeMap<String, SocketAddr> = hidden.filter_map(endpoint).collect();
+    let endpoints = serde_json::to_string(&endpoints).ok().filter(|_| !endpoints.is_empty());
+    [Some(this.key.to_owned()), this.is_behind_nat.then(|| "true".into()), endpoints]
+}
+
+fn published_key(node: &Node) -> Option<&String> {
     node.annotations().get(KEY_ANNOTATION)
 }
 
@@ -49,15 +67,23 @@ pub(crate) struct Local<'a> {
     pub(crate) routes: &'a [KernelRoute],
 }
 
-/// The links to `peers`, for a node with this public `key` and these `known` links.
+/// This node's end of the links.
+pub(super) struct End<'a> {
+    /// The public key.
+    pub(super) key: &'a str,
+    pub(super) is_behind_nat: bool,
+    pub(super) observed: &'a Observed,
+}
+
+/// The links to `peers`, for a node that has these `known` links.
 pub(super) fn links(
     local: &Local<'_>,
-    key: &str,
+    this: &End<'_>,
     peers: &[Peer<'_>],
     known: &[Link],
     warnings: &mut BTreeSet<String>,
 ) -> Vec<Link> {
-    let mut keys = BTreeSet::from([key.to_owned()]);
+    let mut keys = BTreeSet::from([this.key.to_owned()]);
     let mut addresses: BTreeSet<IpNet> =
         local.node.iter().flat_map(|own| own_addresses(own, local.pods)).collect();
     let mut keyed: Vec<_> = peers
@@ -65,7 +91,7 @@ pub(super) fn links(
         .filter_map(|peer| Some((peer.node.name_any(), published_key(peer.node)?, peer)))
         .collect();
     let held: BTreeSet<_> = known.iter().map(|link| (&link.name, &link.key)).collect();
-    keyed.sort_by_key(|(name, key, _)| !held.contains(&(name, *key)));
+    keyed.sort_by_key(|(name, key, peer)| (!held.contains(&(name, *key)), is_behind_nat(peer.node)));
     let mut links = Vec::new();
     for (name, key, peer) in keyed {
         // The decoder accepts only the one spelling of each key.
@@ -80,24 +106,54 @@ pub(super) fn links(
         } else {
             let own = own_addresses(peer.node, local.pods).filter(|address| addresses.insert(*address));
             let allowed = peer.ranges.iter().copied().chain(own).collect();
-            links.push(Link { name, key: key.clone(), endpoint: endpoint(peer.node, local.routes), allowed });
+            let endpoint = endpoint(peer.node, local.routes).filter(|_| !is_behind_nat(peer.node));
+            links.push((Link { name, key: key.clone(), endpoint, allowed }, peer.node));
         }
     }
-    links.sort_by(|a, b| a.name.cmp(&b.name));
-    links
+    links.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+    if this.is_behind_nat {
+        relay(&mut links, &local.node.map(ResourceExt::name_any).unwrap_or_default(), this.observed);
+    }
+    links.into_iter().map(|(link, _)| link).collect()
+}
+
+/// Leads the traffic for other nodes behind NAT through the first live master, unless the direct way works, and lets
+/// WireGuard keep trying that way.
+fn relay(links: &mut [(Link, &Node)], own: &str, observed: &Observed) {
+    let relays = links.iter().enumerate().filter(|(_, (_, node))| can_relay(node));
+    let relay = relays.min_by_key(|(_, (link, node))| !observed.is_alive(&link.key, tunnel_address(node)));
+    let Some((index, seen)) = relay.map(|(index, (_, node))| (index, endpoints_seen_by(node))) else {
+        return;
+    };
+    let mut relayed = Vec::new();
+    for (link, node) in links.iter_mut() {
+        if is_behind_nat(node) && !observed.is_direct(&link.key, tunnel_address(node)) {
+            relayed.append(&mut link.allowed);
+            link.endpoint = match (seen.get(own), seen.get(&link.name)) {
+                // Few routers pass packets from their own network to their public address.
+                (Some(ours), Some(theirs)) if ours.ip() == theirs.ip() => {
+                    node_addresses(node, "InternalIP").next().map(|address| SocketAddr::new(address, PORT))
+                }
+                (_, theirs) => theirs.copied(),
+            };
+        }
+    }
+    links[index].0.allowed.append(&mut relayed);
 }
 
 /// The address at which a node is reached: from another subnet, its `ExternalIP` if it has one.
-fn endpoint(node: &Node, routes: &[KernelRoute]) -> Option<IpAddr> {
+fn endpoint(node: &Node, routes: &[KernelRoute]) -> Option<SocketAddr> {
     let internal = node_addresses(node, "InternalIP").next();
     let near = internal.filter(|address| is_on_link(*address, routes));
-    near.or_else(|| node_addresses(node, "ExternalIP").next()).or(internal)
+    near.or_else(|| node_addresses(node, "ExternalIP").next())
+        .or(internal)
+        .map(|address| SocketAddr::new(address, PORT))
 }
 
 /// The configuration, as `wg syncconf` reads it.
 pub(super) fn configuration(private_key: &str, links: &[Link]) -> String {
     let peer = |Link { key, endpoint, allowed, .. }: &Link| {
-        let endpoint = endpoint.map(|address| format!("Endpoint = {}\n", SocketAddr::new(address, PORT)));
+        let endpoint = endpoint.map(|address| format!("Endpoint = {address}\n"));
         let allowed = allowed.iter().map(|range| format!("AllowedIPs = {range}\n"));
         format!(
             "[Peer]\nPublicKey = {key}\nPersistentKeepalive = {KEEPALIVE}\n{}",
@@ -118,6 +174,7 @@ mod tests {
 
     use super::*;
     use crate::routes::peers::peers;
+    use crate::routes::wireguard::nat::{Session, Silence};
 
     fn key(number: u8) -> String {
         BASE64_STANDARD.encode([number; 32])
@@ -135,6 +192,10 @@ mod tests {
 
     /// The links and warnings of w0, which is in 10.0.0.0/24 and has the key 0.
     fn plan(nodes: &[Arc<Node>], known: &[Link]) -> (Vec<Link>, Vec<String>) {
+        plan_for(&End { key: &key(0), is_behind_nat: false, observed: &Observed::default() }, nodes, known)
+    }
+
+    fn plan_for(this: &End<'_>, nodes: &[Arc<Node>], known: &[Link]) -> (Vec<Link>, Vec<String>) {
         let (pods, own, mut warnings) =
             (["10.244.0.0/16".parse().unwrap()], node(0, "", &["10.0.0.9"]), BTreeSet::new());
         let routes =
@@ -142,7 +203,7 @@ mod tests {
         let peers = peers(nodes, "w0", &pods, &mut warnings);
         let links = links(
             &Local { node: Some(&own), pods: &pods, routes: &routes },
-            &key(0),
+            this,
             &peers,
             known,
             &mut warnings,
@@ -162,6 +223,45 @@ mod tests {
             "{text}"
         );
         assert!(text.ends_with("Endpoint = [2001:db8::2]:51820\n"), "{text}");
+    }
+
+    #[test]
+    fn a_live_master_relays_until_the_direct_way_works() {
+        let mut nodes =
+            [1, 2, 3, 4].map(|n| Arc::unwrap_or_clone(node(n, &key(n), &[&format!("10.0.{n}.1")])));
+        for master in &mut nodes[..2] {
+            let seen = json!({"w0": "192.0.2.9:1", "w3": "192.0.2.3:3", "w4": "192.0.2.9:4"});
+            master.labels_mut().insert("node-role.kubernetes.io/control-plane".into(), String::new());
+            master.annotations_mut().insert(ENDPOINTS_ANNOTATION.into(), seen.to_string());
+        }
+        nodes[2..]
+            .iter_mut()
+            .for_each(|node| drop(node.annotations_mut().insert(BEHIND_NAT.into(), "true".into())));
+        let nodes = nodes.map(Arc::new);
+        let ways = |is_behind_nat, handshakes: [i64; 4], silent: &[(u8, bool)]| {
+            let sessions =
+                (1..).zip(handshakes).map(|(n, handshake)| (key(n), Session { endpoint: None, handshake }));
+            let silences =
+                silent.iter().map(|&(n, lasts)| ([10, 244, n, 0].into(), Silence { since: 990, lasts }));
+            let observed = Observed { now: 1000, sessions: sessions.collect(), silences: silences.collect() };
+            let links = plan_for(&End { key: &key(0), is_behind_nat, observed: &observed }, &nodes, &[]).0;
+            let hints =
+                links[2..].iter().filter_map(|link| link.endpoint.map(|endpoint| endpoint.to_string()));
+            (
+                links.iter().map(|link| link.allowed.len() / 2).collect::<Vec<_>>(),
+                hints.collect::<Vec<_>>().join(" "),
+            )
+        };
+        assert_eq!(ways(false, [0; 4], &[]), (vec![1, 1, 1, 1], String::new()));
+        assert_eq!(
+            ways(true, [900, 900, 0, 0], &[]),
+            (vec![3, 1, 0, 0], "192.0.2.3:3 10.0.4.1:51820".into())
+        );
+        assert_eq!(
+            ways(true, [900, 900, 900, 800], &[(1, true)]),
+            (vec![1, 2, 1, 0], "10.0.4.1:51820".into())
+        );
+        assert_eq!(ways(true, [900, 900, 900, 995], &[(1, false), (3, false), (4, true)]).0, [2, 1, 0, 1]);
     }
 
     #[test]

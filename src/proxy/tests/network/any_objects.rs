@@ -156,6 +156,7 @@ impl Random {
             node_port_networks: (0..3).filter_map(|_| family.network(self.one(NETWORKS))).collect(),
             masquerade_all: self.flag(),
             masquerade_pods: self.flag(),
+            changing_range: None,
             prefer_same_node: self.flag(),
         }
     }

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use meta::network::Family;
 use proxy::{KernelTable, handover_table};
 
 use crate::world::{WAIT, World, wait};
@@ -25,7 +26,7 @@ fn two_nodes_that_name_each_other_do_not_pass_a_packet_back_and_forth() {
     let _server = world.inside("one", || TcpListener::bind((ADDRESS, 80)).unwrap());
     let mut client = world.inside("out", || TcpStream::connect((ADDRESS, 80)).unwrap());
     for (node, former) in [("one", "10.91.0.2"), ("other", "10.91.0.1")] {
-        let table = handover_table(&[(ADDRESS.parse().unwrap(), former.parse().unwrap())].into());
+        let table = handover_table(Family::V4, &[(ADDRESS.parse().unwrap(), former.parse().unwrap())].into());
         world.inside(node, || wait(KernelTable::default().apply(table)).unwrap());
     }
     let (before, begun) = (received(&world, "other"), Instant::now());

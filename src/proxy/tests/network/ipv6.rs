@@ -2,12 +2,12 @@
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
-use std::path::Path;
 use std::sync::Arc;
 
 use meta::network::Family;
 use proxy::{
-    Applied, KernelTable, LocalNode, NodeView, Options, Routes, Ruleset, Tunnel, clean, plan, plan_policies,
+    Applied, KernelTable, LocalNode, NodeView, Options, Routes, Ruleset, Tunnel, Tunnels, clean, plan,
+    plan_policies,
 };
 use serde_json::{Value, json};
 
@@ -156,7 +156,7 @@ fn the_overlay_carries_both_families_over_either() {
         });
         for (host, changes) in [("one", 2), ("two", 2), ("one", 0)] {
             let routes = Routes::new(host).to_pods(pods.map(|range| range.parse().unwrap()));
-            let mut routes = routes.through(Tunnel::Vxlan, Path::new(""), None);
+            let mut routes = routes.through(Tunnels { active: Tunnel::Vxlan, ..Tunnels::default() });
             assert_eq!(
                 world.inside(host, || wait(routes.sync(&nodes))).unwrap(),
                 changes,

@@ -9,4 +9,5 @@ mod handover;
 mod ipv6;
 mod policies;
 mod services;
+mod wireguard;
 mod world;

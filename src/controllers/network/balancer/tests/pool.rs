@@ -70,6 +70,26 @@ fn a_service_gets_the_address_that_it_asks_for_or_the_reason_why_not() {
 }
 
 #[test]
+fn a_service_gets_an_address_in_each_of_its_families_that_the_pool_has() {
+    let both = ["10.0.0.3", "fd00::100/120"];
+    for (pool, spec, expect) in [
+        (&both[..], json!({"ipFamilies": ["IPv6", "IPv4"]}), "fd00::101 10.0.0.3"),
+        (&both, json!({"ipFamilies": ["IPv4", "IPv6"], "loadBalancerIP": "FD00::1AB"}), "10.0.0.3 fd00::1ab"),
+        (&both[..1], json!({"ipFamilies": ["IPv6", "IPv4"]}), "10.0.0.3"),
+        (&both[..1], json!({"ipFamilies": ["IPv6"]}), "the pool has no IPv6 addresses"),
+    ] {
+        let stores = pooled(json!({"spec": spec}));
+        set_pool(&stores, pool);
+        for found in [outcome(&stores, "web"), outcome(&stores, "web")] {
+            assert!(
+                found == expect || found.starts_with("Sync") && found.contains(expect),
+                "{spec}: {found}"
+            );
+        }
+    }
+}
+
+#[test]
 fn an_address_is_kept_until_it_leaves_the_pool() {
     let stores = pooled(json!({}));
     assert_eq!(outcome(&stores, "web"), "10.0.0.3");
