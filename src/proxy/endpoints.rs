@@ -5,7 +5,7 @@
 //! no endpoints, and so is the silence of nodes.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
@@ -33,8 +33,6 @@ pub(crate) struct Targets {
     pub(crate) local: BTreeSet<SocketAddr>,
     /// All ready or serving endpoints. They keep their UDP flows, even if they get no new ones.
     pub(crate) serving: Endpoints,
-    /// The addresses of those that are not known to be on another node.
-    pub(crate) maybe_local: Vec<IpAddr>,
 }
 
 struct Candidate<'a> {
@@ -92,9 +90,7 @@ pub(crate) fn choose(
     };
     let everywhere = usable(&|_| true);
     let addresses = |from: Vec<&Candidate<'_>>| from.into_iter().map(|c| c.address).collect();
-    let maybe_local = all.iter().filter(|c| c.on(node) || c.endpoint.node_name.is_none());
     Targets {
-        maybe_local: maybe_local.map(|c| c.address.ip()).collect(),
         serving: Endpoints::new(all.iter().map(|c| c.address).collect()),
         local: addresses(usable(&|c| c.on(node))),
         cluster: addresses(prefer_near(service, everywhere, node, prefer_same_node)),

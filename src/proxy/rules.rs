@@ -219,10 +219,9 @@ impl<'a> Port<'a> {
 
     fn emit(&self, rules: &mut Ruleset, options: &Options) {
         rules.put(Map::ClusterIps, self.address.to_string(), "");
-        self.targets
-            .maybe_local
-            .iter()
-            .for_each(|own| rules.put(Map::Hairpins, format!("{own} . {own}"), ""));
+        for endpoint in self.targets.serving.iter() {
+            rules.put(Map::Hairpins, format!("{0} . {0}", endpoint.ip()), "");
+        }
         let internal_local = self.spec.internal_traffic_policy.as_deref() == Some("Local");
         let external_local = self.spec.external_traffic_policy.as_deref() == Some("Local");
         let internal = if internal_local { &self.targets.local } else { &self.targets.cluster };

@@ -21,7 +21,7 @@ pub(crate) enum Map {
     NoEndpointNodePorts,
     /// All cluster IPs, for rejecting connections to ports that a Service does not have.
     ClusterIps,
-    /// The address of each local endpoint, twice: the source and the destination of a pod that reaches itself.
+    /// The address of each endpoint, twice: the source and the destination of a pod that reaches itself.
     Hairpins,
 }
 

@@ -54,7 +54,7 @@ fn a_service_with_two_endpoints() {
         "add chain service-ID
         add rule service-ID meta l4proto tcp dnat ip addr . port to numgen random mod 2 map { 0 : 10.244.1.2 . 8080, 1 : 10.244.2.3 . 8080 }
         add element cluster-ips { 10.96.0.5 }
-        add element hairpins { 10.244.1.2 . 10.244.1.2 }
+        add element hairpins { 10.244.1.2 . 10.244.1.2, 10.244.2.3 . 10.244.2.3 }
         add element service-ips { 10.96.0.5 . tcp . 80 : goto service-ID }",
     );
 }
@@ -76,6 +76,7 @@ fn services_without_endpoints_refuse() {
         json!({"clusterIP": "10.96.0.5", "internalTrafficPolicy": "Local", "ports": [port()]}),
         &[("10.244.2.3", "w2")],
         "add element cluster-ips { 10.96.0.5 }
+        add element hairpins { 10.244.2.3 . 10.244.2.3 }
         add element no-endpoint-services { 10.96.0.5 . tcp . 80 : drop }",
     );
 }

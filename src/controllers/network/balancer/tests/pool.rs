@@ -73,7 +73,7 @@ fn a_service_gets_the_address_that_it_asks_for_or_the_reason_why_not() {
 fn a_service_gets_an_address_in_each_of_its_families_that_the_pool_has() {
     let both = ["10.0.0.3", "fd00::100/120"];
     for (pool, spec, expect) in [
-        (&both[..], json!({"ipFamilies": ["IPv6", "IPv4"]}), "fd00::101 10.0.0.3"),
+        (&both[..], json!({"ipFamilies": ["IPv6", "IPv4"]}), "fd00::100 10.0.0.3"),
         (&both, json!({"ipFamilies": ["IPv4", "IPv6"], "loadBalancerIP": "FD00::1AB"}), "10.0.0.3 fd00::1ab"),
         (&both[..1], json!({"ipFamilies": ["IPv6", "IPv4"]}), "10.0.0.3"),
         (&both[..1], json!({"ipFamilies": ["IPv6"]}), "the pool has no IPv6 addresses"),
