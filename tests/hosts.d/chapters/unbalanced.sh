@@ -6,9 +6,16 @@ accepts() { # accepts HOST NUMBER: iptables' FORWARD chain has that number of ru
     [ "$(on "$1" iptables --wait 5 -S FORWARD | grep -c 'comment "\?trireme"\? ')" = "$2" ]
 }
 
+# HAProxy's health checks keep one connection of their own to each master, which carries no client's request.
+declare -A checks
+find_checks() { # find_checks HOST: of its connections to h1, that one has sent the most segments
+    checks[$1]=$(ip netns exec "$switch-$1" ss -HtniO state established dst "${address[h1]}:6443" |
+        sed -E 's/^[0-9 ]+ ([0-9.:]+) .* data_segs_out:([0-9]+) .*/\2 \1/' | sort -n | tail -1 | cut -d' ' -f2 | grep :)
+}
+
 moved() { # moved HOST: the host's API connections go to masters other than h1
     local open
-    open=$(ip netns exec "$switch-$1" ss -Htn state established dport = :6443)
+    open=$(ip netns exec "$switch-$1" ss -Htn state established dport = :6443 | grep -vF "${checks[$1]} ")
     ! grep -F "${address[h1]}:" <<<"$open" && grep -E "(${address[h4]}|${address[h5]}):" <<<"$open"
 }
 
@@ -31,7 +38,7 @@ for host in h2 h3; do step "$host drops forwarded packets, as with Docker" on $h
 step "those of pods are accepted" until_true 30 eval 'accepts h2 2 && accepts h3 2'
 step "an app on both workers" app
 for host in h2 h3; do step "it answers $host by its name" until_true 60 answers $host; done
-step "h1 loses its power" lose_power h1
+step "h1 loses its power" eval 'find_checks h2 && find_checks h3 && lose_power h1'
 for host in h2 h3; do step "$host has moved on" until_true 2 moved $host; done
 for host in h2 h3; do step "$host renews its lease" renews $host; done
 step "new pods run" eval 'on h4 kubectl scale deployment web --replicas=4 &&
