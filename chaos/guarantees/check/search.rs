@@ -216,6 +216,9 @@ impl<'a> Search<'a> {
             }
         }
         found.retain(|index| now.reads_match(*index));
+        // Conditional writes are tried first: their condition expires, while an unconditional write can still explain
+        // a later read.
+        found.sort_by_key(|index| self.operations[*index].reads.len());
         found
     }
 

@@ -344,6 +344,24 @@ fn a_search_over_its_step_limit_is_undecided() {
     assert_eq!(rules(1000), BTreeSet::new());
 }
 
+/// Either lost deletion explains the first read, but only the unconditional one explains the last. The search must not
+/// need to backtrack over the requests between them.
+#[test]
+fn a_conditional_write_with_unknown_outcome_is_used_first() {
+    let mut calls = vec![
+        put((1, 2), "a", "1", 2, None),
+        unknown(cas((3, 4), "a", Some(kv("a", "1", 2, 2, 1)), None, (0, true, None))),
+        unknown(delete((5, 6), Span::key("a"), 0, &[])),
+        read((7, 8), 3, &[]),
+        put((9, 10), "a", "2", 4, None),
+        read((13, 14), 25, &[]),
+    ];
+    calls.extend((0..20).map(|n| put((11, 12), &format!("z{n}"), &format!("v{n}"), 5 + n, None)));
+    let history = History { calls, ..History::default() };
+    let found = search::check_within(&history, history.calls.len());
+    assert!(found.is_empty(), "{found:#?}");
+}
+
 #[test]
 fn different_hashes_are_reported() {
     let check = |members: &[MemberHash], same: bool| {
