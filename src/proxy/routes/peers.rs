@@ -14,7 +14,7 @@ use meta::network::{Family, pod_cidr};
 /// Another node.
 pub(crate) struct Peer<'a> {
     pub(super) node: &'a Node,
-    /// Its pod CIDRs that are its own.
+    /// The Node's pod CIDRs, without those that are outside the pod network or that another node has claimed.
     pub(super) ranges: Vec<IpNet>,
 }
 

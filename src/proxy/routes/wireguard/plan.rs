@@ -31,7 +31,7 @@ pub(crate) struct Link {
     key: String,
     /// `None` leaves it to WireGuard, which answers where packets come from.
     endpoint: Option<SocketAddr>,
-    /// Its pod CIDRs and its own addresses, and those of the nodes for which it relays.
+    /// WireGuard's allowed IPs: the pod CIDRs and addresses of the peer, and of the nodes for which it relays.
     allowed: Vec<IpNet>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn own_addresses<'a>(node: &'a Node, pods: &'a [IpNet]) -> impl Itera
     pods.iter().filter_map(of).map(IpNet::from)
 }
 
-/// What this node knows before it plans its links.
+/// The local Node, the pod networks and the kernel's routes, from which the links are planned.
 pub(crate) struct Local<'a> {
     pub(crate) node: Option<&'a Node>,
     pub(crate) pods: &'a [IpNet],
