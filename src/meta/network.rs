@@ -13,6 +13,17 @@ use serde::{Deserialize, Serialize};
 /// The annotation of a Node that other hosts cannot connect to. They reach it through WireGuard.
 pub const BEHIND_NAT: &str = "trireme.io/behind-nat";
 
+/// The UDP port of the VXLAN tunnel between nodes.
+pub const VXLAN_PORT: u16 = 4789;
+/// The UDP port of the WireGuard tunnel between nodes.
+pub const WIREGUARD_PORT: u16 = 51820;
+
+/// Parses a CIDR, or an address as the range of only itself, as `ip` and the firewalls print them.
+#[must_use]
+pub fn range_or_address(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
 /// An IP family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
@@ -45,6 +56,18 @@ impl Family {
             Self::V4 => "IPv4",
             Self::V6 => "IPv6",
         }
+    }
+
+    /// nft's name, as in `ip6 saddr`. It also begins the name of the family's iptables.
+    #[must_use]
+    pub fn keyword(self) -> &'static str {
+        if self == Self::V4 { "ip" } else { "ip6" }
+    }
+
+    /// The option of `ip` that selects the family.
+    #[must_use]
+    pub fn option(self) -> &'static str {
+        if self == Self::V4 { "-4" } else { "-6" }
     }
 
     /// The other family.

@@ -78,13 +78,18 @@ fn request(kind: u8, random: [u8; 12]) -> [u8; 16] {
     let mut message = [0; 16];
     message[0] = kind;
     message[4..].copy_from_slice(&random);
-    let words = message.as_chunks().0.iter().map(|word| u16::from_be_bytes(*word));
-    let sum = words.fold(0, |sum: u16, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    });
-    message[2..4].copy_from_slice(&(!sum).to_be_bytes());
+    let sum = checksum(&message);
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
     message
+}
+
+/// The Internet checksum (RFC 1071) of an even number of bytes.
+#[must_use]
+pub fn checksum(bytes: &[u8]) -> u16 {
+    !bytes.as_chunks().0.iter().fold(0, |sum: u16, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    })
 }
 
 /// Whether a packet is the reply to `request`. A raw socket delivers the IP header only for IPv4.

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-pub use echo::Echo;
+pub use echo::{Echo, checksum};
 pub use namespace::namespace_of;
 
 /// The size of the smallest packet that is sent, in bytes with the IP header.

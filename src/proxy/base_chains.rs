@@ -6,7 +6,7 @@
 use meta::network::Family;
 
 use crate::rules::{MASQUERADE_MARK, Options};
-use crate::table::{Table, keyword, network_set};
+use crate::table::{Table, network_set};
 
 /// Name of the table that replaces the Service table when another program proxies Services.
 pub(crate) const POD_TABLE: &str = "trireme-pod-network";
@@ -20,7 +20,7 @@ const CLAMP_MSS: &str = "tcp flags syn tcp option maxseg size set rt mtu";
 
 /// The commands that create the base chains and the chains that they share.
 pub(crate) fn base(options: &Options) -> Vec<String> {
-    let ip = keyword(options.family);
+    let ip = options.family.keyword();
     let loopback = if options.family == Family::V4 { "127.0.0.0/8" } else { "::1" };
     let local = format!("fib daddr type local {ip} daddr != {loopback}");
     let networks = network_set(options.node_port_networks.iter().copied());
@@ -64,7 +64,7 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
 
 /// The rule that masquerades the packets to cluster IPs from outside the pod network.
 fn cluster_ip_marking(options: &Options) -> Option<String> {
-    let ip = keyword(options.family);
+    let ip = options.family.keyword();
     let sources = if options.masquerade_all {
         String::new()
     } else {
@@ -74,7 +74,7 @@ fn cluster_ip_marking(options: &Options) -> Option<String> {
 }
 
 fn masquerading(options: &Options) -> Vec<String> {
-    let ip = keyword(options.family);
+    let ip = options.family.keyword();
     let marked = format!(
         "meta mark & {MASQUERADE_MARK} == {MASQUERADE_MARK} meta mark set meta mark xor {MASQUERADE_MARK}"
     );
@@ -92,14 +92,14 @@ fn masquerading(options: &Options) -> Vec<String> {
 
 fn pod_masquerading(options: &Options) -> Option<String> {
     let pods = options.cluster_cidr.filter(|_| options.masquerade_pods)?;
-    let ip = keyword(options.family);
+    let ip = options.family.keyword();
     Some(format!("{ip} saddr {pods} {ip} daddr != {pods} masquerade fully-random"))
 }
 
 /// The table with the rules that pods need even when another program proxies Services.
 #[must_use]
 pub fn pod_table(options: &Options) -> Table {
-    let ip = keyword(options.family);
+    let ip = options.family.keyword();
     let chain = |name: &str, hook: &str, rule: &str| {
         let declaration = format!("add chain {ip} {POD_TABLE} {name} {{ type {hook} ; }}");
         [declaration, format!("add rule {ip} {POD_TABLE} {name} {rule}")]

@@ -309,7 +309,7 @@ pub(crate) async fn cleanup(families: &[Family]) -> Result<(), Error> {
     wireguard::cleanup().await?;
     ip::remove_rules(STANDBY).await;
     for family in families {
-        ip(&[ip::option(*family), "route", "flush", "table", "all", "proto", PROTOCOL]).await?;
+        ip(&[family.option(), "route", "flush", "table", "all", "proto", PROTOCOL]).await?;
     }
     Ok(())
 }
@@ -337,7 +337,7 @@ async fn apply_change(change: &Change) -> Result<(), Error> {
         Some(NextHop::Dev(name)) => vec!["dev".to_owned(), name.clone()],
         None => Vec::new(),
     };
-    let (family, network) = (ip::option(Family::of(network)), network.to_string());
+    let (family, network) = (Family::of(network).option(), network.to_string());
     let mut words = vec![family, "route", verb, &network, "table", table, "proto", PROTOCOL];
     words.extend(next_hop.iter().map(String::as_str));
     ip(&words).await.map(drop)

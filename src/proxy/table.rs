@@ -48,18 +48,10 @@ pub struct Table {
     pub(crate) client_timeouts: BTreeMap<Name, Duration>,
 }
 
-/// nft's name of a family, in the names of tables and in matches such as `ip saddr`.
-pub(crate) fn keyword(family: Family) -> &'static str {
-    match family {
-        Family::V4 => "ip",
-        Family::V6 => "ip6",
-    }
-}
-
 impl Table {
     /// The family and the name, as commands name the table.
     pub(crate) fn id(&self) -> String {
-        format!("{} {}", keyword(self.family), self.name)
+        format!("{} {}", self.family.keyword(), self.name)
     }
 
     /// Declares a set or map, unless the name is declared already. `ADDRESS` stands for the type of the table's addresses.
@@ -187,7 +179,7 @@ impl Table {
 
 /// The script that deletes a table, whether it exists or not.
 pub(crate) fn delete_script(family: Family, name: &str) -> String {
-    let table = format!("{} {name}", keyword(family));
+    let table = format!("{} {name}", family.keyword());
     format!("add table {table}\ndelete table {table}\n")
 }
 

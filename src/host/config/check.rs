@@ -22,7 +22,7 @@ use crate::{
 
 pub(crate) use files::missing_files;
 pub(crate) use rules::{
-    InvalidOption, destination, is_certificate_name, validate_against_routes, validate_against_settings,
+    InvalidOption, is_certificate_name, validate_against_routes, validate_against_settings,
 };
 
 /// Where an error is.

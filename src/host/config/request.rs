@@ -183,7 +183,7 @@ pub(crate) fn remove_added_flags() -> Result<()> {
 fn without_pod_routes(mut routes: Vec<Value>, Setup { cluster, host }: &Setup) -> Vec<Value> {
     let settings = &cluster.settings;
     let leads_to_pods = |route: &Value| {
-        let to = route["dst"].as_str().and_then(check::destination);
+        let to = route["dst"].as_str().and_then(meta::network::range_or_address);
         to.is_some_and(|to| settings.pod_network.contains(to) && !to.contains(&host.address))
     };
     if settings.network_plugin == NetworkPlugin::None || !settings.inherited_flags.is_empty() {

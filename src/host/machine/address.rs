@@ -57,7 +57,7 @@ pub(crate) fn choose(given: Option<IpAddr>, toward: Option<&str>) -> Result<IpAd
 
 /// The address of a family on the default route's interface, or the host's only one.
 pub(crate) fn default_address(family: Family) -> Result<IpAddr> {
-    let routes = query(&[family_option(family), "route", "show", "default"])?;
+    let routes = query(&[family.option(), "route", "show", "default"])?;
     default_route_address(family, &routes, &interface_addresses()?).ok_or_else(|| {
         Error::Refused(format!(
             "this host has no default route, and no single {family} address to use: choose one with --address"
@@ -76,12 +76,8 @@ pub(crate) fn of_other_family(own: IpAddr) -> Option<IpAddr> {
 /// The host's routes of these families, as `ip -json route` prints them.
 pub(crate) fn routes(families: impl Iterator<Item = Family>) -> Result<Vec<Value>> {
     let lists: Vec<Value> =
-        families.map(|family| query(&[family_option(family), "route", "show"])).collect::<Result<_>>()?;
+        families.map(|family| query(&[family.option(), "route", "show"])).collect::<Result<_>>()?;
     Ok(lists.iter().filter_map(Value::as_array).flatten().cloned().collect())
-}
-
-fn family_option(family: Family) -> &'static str {
-    if family == Family::V4 { "-4" } else { "-6" }
 }
 
 /// Whether an address is one of the Internet, and not of a private, shared or local range.

@@ -132,7 +132,7 @@ fn zone(trail: &[&str]) -> Option<String> {
 /// Reads the tables that may filter the family of `pods`.
 fn read_tables(pods: IpNet) -> Result<Vec<(Manager, Table)>> {
     let listing = iptables(pods, "-S").unwrap_or_default();
-    let own = flows::keyword(pods);
+    let own = Family::of(pods).keyword();
     let mut tables = vec![iptables_table(&listing, pods)];
     for table in nftables::objects(&nft(&["tables"])?, "table") {
         let (family, name) = (nftables::text(&table["family"]), nftables::text(&table["name"]));
@@ -182,7 +182,7 @@ fn nft(what: &[&str]) -> Result<Value> {
 /// Runs the program for the family of `pods`.
 fn iptables(pods: IpNet, words: &str) -> Result<String> {
     exec::run(
-        &format!("{}tables", flows::keyword(pods)),
+        &format!("{}tables", Family::of(pods).keyword()),
         &["--wait", "5"].into_iter().chain(words.split(' ')).collect::<Vec<_>>(),
     )
 }

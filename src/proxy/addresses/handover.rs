@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use meta::network::Family;
 
 use crate::nft::KernelTable;
-use crate::table::{Table, keyword};
+use crate::table::Table;
 
 pub(crate) const TABLE: &str = "trireme-handover";
 const CHAIN: &str = "prerouting";
@@ -46,7 +46,7 @@ impl Handover {
 /// The rules for these former nodes, by address.
 #[must_use]
 pub fn table(family: Family, predecessors: &BTreeMap<IpAddr, IpAddr>) -> Table {
-    let (ip, ttl) = (keyword(family), if family == Family::V4 { "ip ttl" } else { "ip6 hoplimit" });
+    let (ip, ttl) = (family.keyword(), if family == Family::V4 { "ip ttl" } else { "ip6 hoplimit" });
     // The chain runs after connection tracking, and before NAT.
     let chain = format!("add chain {ip} {TABLE} {CHAIN} {{ type filter hook prerouting priority mangle ; }}");
     let rule = |packets| {

@@ -81,11 +81,7 @@ pub(super) fn encode(frame: &Frame, sender: Ipv6Addr, target: Ipv6Addr) -> Vec<u
 
 /// The checksum of a message that follows the two addresses of its packet.
 fn checksum(packet: &[u8]) -> u16 {
-    let words = packet.as_chunks().0.iter().map(|word| u16::from_be_bytes(*word));
-    !words.chain([LENGTH.into(), ICMP.into()]).fold(0, |sum: u16, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    })
+    probe::checksum(&[packet, &[0, LENGTH, 0, ICMP]].concat())
 }
 
 #[cfg(test)]

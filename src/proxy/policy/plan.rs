@@ -27,7 +27,7 @@ use meta::selector::LabelSelector;
 use super::pod::{NamedPort, Pod};
 use super::ports;
 use crate::quarantine::Source;
-use crate::table::{Table, keyword, network_set, unique_name};
+use crate::table::{Table, network_set, unique_name};
 
 /// Name of the table with all rules for policies.
 pub(crate) const TABLE: &str = "trireme-network-policy";
@@ -85,7 +85,7 @@ impl Direction {
 
     /// The packet's address fields for the selected pod and for its peer.
     fn fields(self, family: Family) -> (String, String) {
-        let [source, destination] = ["saddr", "daddr"].map(|field| format!("{} {field}", keyword(family)));
+        let [source, destination] = ["saddr", "daddr"].map(|field| format!("{} {field}", family.keyword()));
         match self {
             Self::Ingress => (destination, source),
             Self::Egress => (source, destination),
@@ -216,7 +216,7 @@ fn on_node<'a>(pods: &'a [Arc<Pod>], here: &LocalNode) -> impl Iterator<Item = &
 
 /// Base chains. The priorities of the two forward chains differ, so that a packet has to pass both.
 fn base(family: Family) -> Vec<String> {
-    let ip = keyword(family);
+    let ip = family.keyword();
     let chain = |(name, direction, hook): (&'static str, Direction, &str)| {
         let ((own, _), map) = (direction.fields(family), direction.map());
         // The node has addresses in its pod range, on the bridge and on the overlay.
@@ -380,7 +380,7 @@ fn api_rules(api: IpAddr, (peers, ports): Rule<'_>) -> BTreeSet<String> {
         return BTreeSet::new();
     }
     let family = Family::of(api);
-    let ip = keyword(family);
+    let ip = family.keyword();
     let accept =
         format!("meta l4proto tcp ct original {ip} daddr {api} ct original proto-dst {API_PORT} accept");
     let of_block = |block: &IPBlock| {
@@ -422,7 +422,7 @@ fn port_matches(
                 }
             }
         }
-        format!("{} daddr . meta l4proto . th dport @{set}", keyword(table.family))
+        format!("{} daddr . meta l4proto . th dport @{set}", table.family.keyword())
     });
     let named: Vec<String> = named.collect();
     ports.numbers.into_iter().chain(named).collect()

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use meta::network::Family;
+use meta::network::{Family, range_or_address};
 use serde::Deserialize;
 use tokio::process::Command;
 
@@ -41,7 +41,7 @@ impl KernelRoute {
     pub(super) fn network(&self) -> Option<IpNet> {
         match self.dst.as_str() {
             "default" => Some(self.family.everything()),
-            text => text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from)),
+            text => range_or_address(text),
         }
     }
 
@@ -73,14 +73,9 @@ pub(super) fn is_on_link(address: IpAddr, present: &[KernelRoute]) -> bool {
     present.iter().any(|route| route.is_direct() && route.network().is_some_and(|n| n.contains(&address)))
 }
 
-/// The option of `ip` that selects a family.
-pub(super) fn option(family: Family) -> &'static str {
-    if family == Family::V4 { "-4" } else { "-6" }
-}
-
 /// The routes of a family, in all tables.
 pub(super) async fn routes(family: Family) -> Result<Vec<KernelRoute>, Error> {
-    let text = ip(&[option(family), "-j", "route", "show", "table", "all"]).await?;
+    let text = ip(&[family.option(), "-j", "route", "show", "table", "all"]).await?;
     let all: Vec<KernelRoute> = serde_json::from_str(if text.trim().is_empty() { "[]" } else { &text })
         .map_err(|e| Error::Refused { message: format!("cannot parse the output of ip route show: {e}") })?;
     Ok(all.into_iter().map(|route| KernelRoute { family, ..route }).collect())
@@ -108,7 +103,7 @@ pub(super) async fn bring_up(device: &str) -> Result<(), Error> {
 
 /// Makes the packets from a network that match `selector` look into a table first. Its number is the rule's priority.
 pub(super) async fn add_rule(from: IpNet, selector: &[&str], table: &str) -> Result<(), Error> {
-    let (family, from) = (option(Family::of(from)), from.trunc().to_string());
+    let (family, from) = (Family::of(from).option(), from.trunc().to_string());
     let rule = ["from", &from, "priority", table, "table", table];
     if ip(&[&[family, "rule", "show"], &rule[..]].concat()).await?.trim().is_empty() {
         ip(&[&[family, "rule", "add"], &rule[..], selector].concat()).await?;
@@ -119,7 +114,7 @@ pub(super) async fn add_rule(from: IpNet, selector: &[&str], table: &str) -> Res
 /// Removes the rules that [`add_rule`] has made for a table.
 pub(super) async fn remove_rules(table: &str) {
     for family in Family::ALL {
-        while ip(&[option(family), "rule", "delete", "priority", table, "table", table]).await.is_ok() {}
+        while ip(&[family.option(), "rule", "delete", "priority", table, "table", table]).await.is_ok() {}
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use meta::network::Family;
+use meta::network::{Family, VXLAN_PORT};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -15,8 +15,6 @@ use crate::Error;
 
 /// Name of the VXLAN interface.
 pub(super) const DEVICE: &str = "trireme-vxlan";
-/// VXLAN's port (IANA).
-const PORT: &str = "4789";
 /// The VXLAN network identifier (VNI), which separates this overlay from others on the same port.
 const VNI: &str = "213";
 
@@ -51,7 +49,17 @@ async fn create(node: IpAddr) -> Result<(), Error> {
         return Err(Error::Refused { message: format!("no route to {node}") });
     };
     let link = ["link", "add", DEVICE, "address", &mac_text(address), "type", "vxlan"];
-    let vxlan = ["id", VNI, "dstport", PORT, "local", &address.to_string(), "dev", below, "nolearning"];
+    let vxlan = [
+        "id",
+        VNI,
+        "dstport",
+        &VXLAN_PORT.to_string(),
+        "local",
+        &address.to_string(),
+        "dev",
+        below,
+        "nolearning",
+    ];
     ip(&[&link[..], &vxlan].concat()).await?;
     bring_up(DEVICE).await
 }

@@ -16,7 +16,7 @@ use k8s_openapi::{
     api::core::v1::{LoadBalancerIngress, Service, ServicePort},
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
-use meta::rules::load_balancer::assigned;
+use meta::{network::VXLAN_PORT, rules::load_balancer::assigned};
 
 use crate::framework::controller::Key;
 
@@ -34,7 +34,7 @@ const HOST_PORTS: &[(i32, &str, &str)] = &[
     (10249, "TCP", "kube-proxy"),
     (10250, "TCP", "the kubelet"),
     (10256, "TCP", "kube-proxy"),
-    (4789, "UDP", "the pods' network"),
+    (VXLAN_PORT as i32, "UDP", "the pods' network"),
 ];
 
 /// A port of the nodes.

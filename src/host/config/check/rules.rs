@@ -266,7 +266,7 @@ pub(crate) fn validate_against_routes(settings: &Settings, routes: &Value) -> Ve
     let collision = |range: &IpNet| {
         routes.as_array()?.iter().find_map(|route| {
             let (to, device) = (route["dst"].as_str()?, route["dev"].as_str().unwrap_or_default());
-            let to = destination(to)?;
+            let to = meta::network::range_or_address(to)?;
             let is_direct = route["gateway"].is_null() && to.prefix_len() >= 8;
             let collides = device != "cni0" && (range.contains(&to) || is_direct && to.contains(range));
             collides.then(|| format!(
@@ -279,11 +279,6 @@ pub(crate) fn validate_against_routes(settings: &Settings, routes: &Value) -> Ve
         validate_each("service-network", &Vec::from_iter(settings.service_network.iter()), collision),
     ]
     .concat()
-}
-
-/// The destination of a route, as `ip` prints it; `None` for the default route.
-pub(crate) fn destination(text: &str) -> Option<IpNet> {
-    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
 fn overlap(one: IpNet, other: IpNet) -> bool {

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use meta::network::{Family, Ranges};
+use meta::network::{Family, Ranges, VXLAN_PORT, WIREGUARD_PORT};
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Addresses, Hook, Packet};
@@ -56,11 +56,6 @@ pub(crate) struct Blocked {
     pub(super) is_ipv6: bool,
 }
 
-/// nft's name for the family of a network, which also begins that of iptables.
-pub(super) fn keyword(network: IpNet) -> &'static str {
-    if Family::of(network) == Family::V4 { "ip" } else { "ip6" }
-}
-
 /// The destination of VRRP advertisements in the family of a network.
 fn vrrp_group(network: IpNet) -> IpAddr {
     match network {
@@ -80,8 +75,8 @@ pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay:
         (Flow::Tcp(2379), has_peers),
         (Flow::Tcp(2380), has_peers),
         (Flow::Tcp(10250), is_node && (has_peers || !is_master)),
-        (Flow::Udp(4789), has_overlay || is_node && cluster.settings.has_tunnel(Tunnel::Vxlan)),
-        (Flow::Udp(51820), is_node && cluster.settings.has_tunnel(Tunnel::Wireguard)),
+        (Flow::Udp(VXLAN_PORT), has_overlay || is_node && cluster.settings.has_tunnel(Tunnel::Vxlan)),
+        (Flow::Udp(WIREGUARD_PORT), is_node && cluster.settings.has_tunnel(Tunnel::Wireguard)),
         (Flow::Vrrp, has_peers && has_virtual_ip && !host.witness),
         (Flow::PodsToApi, is_master && is_node),
         (Flow::FromPods, is_node),
@@ -179,8 +174,8 @@ impl Flow {
 
     fn nftables(self, pods: IpNet) -> String {
         match self {
-            Self::PodsToApi | Self::FromPods => format!("{} saddr {pods}", keyword(pods)),
-            Self::ToPods => format!("{} daddr {pods}", keyword(pods)),
+            Self::PodsToApi | Self::FromPods => format!("{} saddr {pods}", Family::of(pods).keyword()),
+            Self::ToPods => format!("{} daddr {pods}", Family::of(pods).keyword()),
             Self::Tcp(port) => format!("tcp dport {port}"),
             Self::Udp(port) => format!("udp dport {port}"),
             Self::Vrrp => "meta l4proto 112".into(),
@@ -223,7 +218,9 @@ impl Blocked {
                 flows.map(|flow| format!("ufw {}", flow.ufw(pods, allow))).collect()
             }
             Manager::Iptables => flows
-                .map(|flow| format!("{}tables -I {} -j ACCEPT", keyword(pods), flow.iptables(pods)))
+                .map(|flow| {
+                    format!("{}tables -I {} -j ACCEPT", Family::of(pods).keyword(), flow.iptables(pods))
+                })
                 .collect(),
             Manager::Nftables(chain) => flows
                 .map(|flow| format!("nft insert rule {} {} accept", words(chain), flow.nftables(pods)))

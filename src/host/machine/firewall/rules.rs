@@ -2,10 +2,10 @@
 //!
 //! Invariants: a packet counts as blocked only if it is blocked whichever way the unknown conditions turn out.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use meta::network::Family;
+use meta::network::{Family, range_or_address};
 
 /// The kernel's limit on nested jumps.
 const MAX_DEPTH: usize = 16;
@@ -204,7 +204,7 @@ fn is_interface(name: Option<&str>, pattern: &str) -> Option<bool> {
 
 impl Addresses {
     fn are_in(self, network: &str) -> Option<bool> {
-        let network: IpNet = network.parse().ok().or(network.parse::<IpAddr>().ok().map(Into::into))?;
+        let network = range_or_address(network)?;
         match self {
             Self::Within(own) if network.contains(&own) => Some(true),
             Self::Within(own) => (!own.contains(&network)).then_some(false),

@@ -10,7 +10,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
-use meta::network::{BEHIND_NAT, Family, internal_ip, is_behind_nat, node_addresses, tunnel_address};
+use meta::network::{
+    BEHIND_NAT, Family, WIREGUARD_PORT, internal_ip, is_behind_nat, node_addresses, tunnel_address,
+};
 
 use super::nat::{ENDPOINTS_ANNOTATION, Observed, can_relay, endpoints_seen_by};
 use crate::routes::ip::{KernelRoute, is_on_link};
@@ -20,7 +22,6 @@ use crate::routes::peers::Peer;
 const KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
 /// All annotations that a node publishes.
 pub(super) const ANNOTATIONS: [&str; 3] = [KEY_ANNOTATION, BEHIND_NAT, ENDPOINTS_ANNOTATION];
-const PORT: u16 = 51820;
 /// The interval of packets that keep a mapping of NAT or of a firewall open, in seconds.
 const KEEPALIVE: u8 = 25;
 
@@ -131,9 +132,9 @@ fn relay(links: &mut [(Link, &Node)], own: &str, observed: &Observed) {
             relayed.append(&mut link.allowed);
             link.endpoint = match (seen.get(own), seen.get(&link.name)) {
                 // Few routers pass packets from their own network to their public address.
-                (Some(ours), Some(theirs)) if ours.ip() == theirs.ip() => {
-                    node_addresses(node, "InternalIP").next().map(|address| SocketAddr::new(address, PORT))
-                }
+                (Some(ours), Some(theirs)) if ours.ip() == theirs.ip() => node_addresses(node, "InternalIP")
+                    .next()
+                    .map(|address| SocketAddr::new(address, WIREGUARD_PORT)),
                 (_, theirs) => theirs.copied(),
             };
         }
@@ -147,7 +148,7 @@ fn endpoint(node: &Node, routes: &[KernelRoute]) -> Option<SocketAddr> {
     let near = internal.filter(|address| is_on_link(*address, routes));
     near.or_else(|| node_addresses(node, "ExternalIP").next())
         .or(internal)
-        .map(|address| SocketAddr::new(address, PORT))
+        .map(|address| SocketAddr::new(address, WIREGUARD_PORT))
 }
 
 /// The configuration, as `wg syncconf` reads it.
@@ -161,7 +162,7 @@ pub(super) fn configuration(private_key: &str, links: &[Link]) -> String {
         )
     };
     format!(
-        "[Interface]\nPrivateKey = {private_key}\nListenPort = {PORT}\n{}",
+        "[Interface]\nPrivateKey = {private_key}\nListenPort = {WIREGUARD_PORT}\n{}",
         links.iter().map(peer).collect::<String>()
     )
 }

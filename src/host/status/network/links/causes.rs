@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meta::network::{VXLAN_PORT, WIREGUARD_PORT};
 use probe::FULL;
 
 use crate::{
@@ -52,7 +53,8 @@ impl Link<'_> {
 impl Cause {
     /// The fault of a node with `others`, and its remedy.
     fn describe(self, others: &str, tunnel: Tunnel) -> (String, String) {
-        let (name, port) = if tunnel == Tunnel::Wireguard { ("WireGuard", 51820) } else { ("VXLAN", 4789) };
+        let (name, port) =
+            if tunnel == Tunnel::Wireguard { ("WireGuard", WIREGUARD_PORT) } else { ("VXLAN", VXLAN_PORT) };
         match self {
             Self::Unreachable => (
                 format!("neither it nor its pods exchange packets with {others}"),
