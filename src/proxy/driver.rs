@@ -1,7 +1,7 @@
 //! Watches Services, EndpointSlices and Nodes, and syncs rules, routes and conntrack entries.
 //!
-//! Invariants: the first change after an idle period is applied at once, later ones at most `min_sync_period`
-//! later. Rules and routes are synced independently. Failures are retried. Stale conntrack entries are
+//! Invariants: the first change after an idle period is applied at once, later ones after a pause as long as
+//! the last sync. Rules and routes are synced independently. Failures are retried. Stale conntrack entries are
 //! deleted after the rules are applied.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,11 +143,12 @@ impl Driver {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
         let mut silent = self.silent.subscribe();
         loop {
+            let started = Instant::now();
             if !self.sync(replaced).await {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            tokio::time::sleep(self.config.min_sync_period).await;
+            tokio::time::sleep(self.config.min_sync_period.unwrap_or_else(|| started.elapsed())).await;
             tokio::select! {
                 biased;
                 () = self.tables.wait_until_lost() => tracing::warn!("the rules were removed from the kernel, restoring them"),

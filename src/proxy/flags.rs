@@ -50,7 +50,8 @@ pub struct Flags {
     /// Maximum interval between two syncs of the rules (default 30s).
     #[arg(long, alias = "nftables-sync-period", value_parser = serve::flags::duration)]
     pub iptables_sync_period: Option<Duration>,
-    /// Minimum interval between two syncs of the rules; the first change is applied at once (default 100ms).
+    /// Minimum interval between two syncs of the rules; the first change is applied at once (default: the time
+    /// that the last sync took).
     #[arg(long, alias = "nftables-min-sync-period", value_parser = serve::flags::duration)]
     pub iptables_min_sync_period: Option<Duration>,
     /// Masquerade (SNAT) all traffic to Services.
@@ -122,7 +123,7 @@ pub struct Config {
     /// Whether only loopback clients may read metrics without a token.
     pub(crate) metrics_need_token: bool,
     pub(crate) sync_period: Duration,
-    pub(crate) min_sync_period: Duration,
+    pub(crate) min_sync_period: Option<Duration>,
     pub(crate) sysctls: Vec<Parameter>,
     pub(crate) manage_routes: bool,
     pub(crate) tunnels: Tunnels,
@@ -210,7 +211,7 @@ impl Config {
             metrics_need_token: metrics.iter().flatten().all(String::is_empty),
             metrics: metrics.map_or(Ok(None), |text| address(text, any, 10249))?,
             sync_period: flags.iptables_sync_period.unwrap_or(Duration::from_secs(30)),
-            min_sync_period: flags.iptables_min_sync_period.unwrap_or(Duration::from_millis(100)),
+            min_sync_period: flags.iptables_min_sync_period,
             sysctls: if flags.proxy_services {
                 sysctl::plan(&flags.conntrack, &file.conntrack, cores)
             } else {
