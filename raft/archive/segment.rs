@@ -41,12 +41,14 @@ pub(crate) enum Record {
 pub(crate) struct Writer {
     file: BufWriter<File>,
     pub(crate) bytes: u64,
+    /// Whether a record other than a mark has not been synced yet.
+    needs_sync: bool,
 }
 
 impl Writer {
     pub(crate) fn create(path: &Path, head: Header) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        let mut writer = Self { file: BufWriter::new(file), bytes: 0 };
+        let mut writer = Self { file: BufWriter::new(file), bytes: 0, needs_sync: false };
         writer.file.write_all(MAGIC)?;
         writer.add(&Record::Header(head))?;
         Ok(writer)
@@ -55,13 +57,21 @@ impl Writer {
     pub(crate) fn add(&mut self, record: &Record) -> io::Result<()> {
         let bytes = framed(record)?;
         self.bytes += bytes.len() as u64;
+        self.needs_sync |= !matches!(record, Record::Mark(_));
         self.file.write_all(&bytes)
     }
 
     /// Flushes and syncs the file.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.file.flush()?;
+        self.needs_sync = false;
         self.file.get_ref().sync_data()
+    }
+
+    /// Like [`Writer::sync`], but marks alone are only flushed: they hold no data, and an idle store would write a
+    /// block to its disk for each.
+    pub(crate) fn sync_entries(&mut self) -> io::Result<()> {
+        if self.needs_sync { self.sync() } else { self.file.flush() }
     }
 }
 

@@ -118,7 +118,7 @@ impl FolderWriter {
         Ok(())
     }
 
-    /// Records the time up to which the archive is complete, and syncs.
+    /// Records the time up to which the archive is complete, and syncs the entries.
     pub(crate) fn mark(&mut self, at: Position) -> io::Result<()> {
         if self.end != Some(at.index) {
             return self.sync();
@@ -131,7 +131,7 @@ impl FolderWriter {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.segment.as_mut().map_or(Ok(()), |(_, writer)| writer.sync())
+        self.segment.as_mut().map_or(Ok(()), |(_, writer)| writer.sync_entries())
     }
 
     /// Returns the segment that is being written. If there is none, starts one at log index `first`.

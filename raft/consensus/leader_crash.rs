@@ -14,7 +14,7 @@ use crate::{
 };
 use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 use std::{pin::pin, sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How many times the leader's port is probed. A dying process closes its connections before its listener,
 /// which may still accept for a while on a busy machine. The pause between probes doubles, up to half a
@@ -58,7 +58,7 @@ pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport
 /// Watches each leader that this member follows for the silence of its host. Never returns.
 pub(crate) async fn watch_host(local: &Local, peers: &Peers) {
     loop {
-        sleep(local.heartbeat()).await;
+        sleep_until(local.next_tick(local.heartbeat())).await;
         let leader = local.raft.metrics().borrow_watched().current_leader.filter(|id| *id != local.id);
         let Some((leader, url)) = leader.and_then(|id| Some((id, local.url(id)?))) else { continue };
         if let Some(vote) = wait_for_silence(local, &peers.transport, leader, &url).await {

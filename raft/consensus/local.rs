@@ -109,6 +109,12 @@ impl Local {
         self.started.elapsed().saturating_sub(heard)
     }
 
+    /// The next multiple of `period` since the start. Timers that use this fire together, and wake their thread once.
+    pub(crate) fn next_tick(&self, period: Duration) -> Instant {
+        let ticks = self.started.elapsed().as_millis() / period.as_millis().max(1) + 1;
+        self.started + period.mul_f64(ticks as f64)
+    }
+
     /// `--heartbeat-interval`.
     pub(crate) fn heartbeat(&self) -> Duration {
         Duration::from_millis(self.raft.config().heartbeat_interval)
@@ -134,8 +140,8 @@ impl Local {
         self.deadlines.lock()
     }
 
-    /// Handles a request of the member `from`.
-    pub(crate) async fn answer(&self, from: u64, request: Request) -> Reply {
+    /// Handles a request of another member.
+    pub(crate) async fn answer(&self, request: Request) -> Reply {
         match request {
             Request::Append(append) => match self.raft.append_entries(append).await {
                 Ok(reply) => {
@@ -174,16 +180,8 @@ impl Local {
             Request::Propose(commands) if commands.open().is_err() => {
                 Reply::Refused(Refusal::Failed("this member cannot decode the commands".into()))
             }
-            Request::Propose(commands) => {
-                let reply = self.propose(commands).await;
-                self.peers.send_commit_now(from);
-                reply
-            }
-            Request::ReadIndex => {
-                let index = self.read_index().await;
-                self.peers.send_commit_now(from);
-                index.map_or_else(Reply::Refused, Reply::ReadIndex)
-            }
+            Request::Propose(commands) => self.propose(commands).await,
+            Request::ReadIndex => self.read_index().await.map_or_else(Reply::Refused, Reply::ReadIndex),
             Request::KeepAlive(id) => self.keep_alive(id).await,
             Request::TimeToLive(id) => self.time_to_live(id).await,
             Request::Change(change) => self.change(change).await,

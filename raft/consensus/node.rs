@@ -31,12 +31,12 @@ use prometheus_client::metrics::counter::Counter;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
 /// Pause before retrying after a refusal that had no effect.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// How often leadership is checked, in addition to every change.
+/// How often a member without a leader checks for one, in addition to every change. With a leader, it checks half as often.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for pinging the target of a leadership transfer.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
@@ -193,7 +193,8 @@ impl Node {
                 changed
             });
             // Check again after a change or the timeout.
-            is_closed = matches!(timeout(LEADER_POLL_INTERVAL, changes.changed()).await, Ok(Err(_)));
+            let due = self.local.next_tick(LEADER_POLL_INTERVAL * if leader.is_some() { 2 } else { 1 });
+            is_closed = matches!(timeout_at(due, changes.changed()).await, Ok(Err(_)));
         }
     }
 
@@ -234,7 +235,7 @@ impl Node {
 
     async fn expire_leases(&self) {
         loop {
-            sleep(LEASE_EXPIRY_INTERVAL).await;
+            sleep_until(self.local.next_tick(LEASE_EXPIRY_INTERVAL)).await;
             let leading = self.leader() == Some(self.local.id);
             let ready = leading && (self.local.deadlines().leading() || self.confirmed().await);
             let leases = if ready { self.local.machine.leases().await } else { Ok(Vec::new()) };
@@ -257,7 +258,7 @@ impl Node {
     async fn promote(&self) {
         let mut half = None;
         loop {
-            sleep(members::CATCH_UP_POLL_INTERVAL).await;
+            sleep_until(self.local.next_tick(members::CATCH_UP_POLL_INTERVAL)).await;
             if self.leader() == Some(self.local.id) {
                 // A leader change or another membership change may interfere; the next round tries again.
                 let _ = timeout(Duration::from_secs(5), self.local.leave_joint_config(&mut half)).await;
@@ -315,11 +316,11 @@ impl Node {
         let deadline = Instant::now() + self.timeout;
         let mut leaders = self.leadership();
         loop {
-            let known = tokio::time::timeout_at(deadline, leader_elected(&mut leaders)).await;
+            let known = timeout_at(deadline, leader_elected(&mut leaders)).await;
             let leader = known.map_err(|_| NodeError::Timeout)?;
             let here = leader == self.local.id;
             let asked = async { if here { Ok(local().await) } else { self.forward(leader, remote()).await } };
-            match tokio::time::timeout_at(deadline, asked).await.map_err(|_| NodeError::Timeout)? {
+            match timeout_at(deadline, asked).await.map_err(|_| NodeError::Timeout)? {
                 Ok(Reply::Refused(Refusal::NotLeader)) | Err(CallError::NotSent(_)) => {
                     sleep(RETRY_INTERVAL).await
                 }

@@ -9,7 +9,7 @@ use super::node::Node;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Watches the disk and the timers. All limits are multiples of `election`, the election timeout. Never returns.
 pub(super) async fn watch(node: &Node, election: Duration) {
@@ -17,7 +17,7 @@ pub(super) async fn watch(node: &Node, election: Duration) {
     disk.set_threshold(election / 2);
     let (mut noted, mut starved_until) = (None, Instant::now());
     loop {
-        let due = Instant::now() + POLL_INTERVAL;
+        let due = local.next_tick(POLL_INTERVAL);
         sleep_until(due).await;
         if due.elapsed() > election / 4 {
             starved_until = Instant::now() + election * 10;

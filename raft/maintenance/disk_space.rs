@@ -29,8 +29,11 @@ use tokio::{
 const RESERVE_BYTES: u64 = 64 << 20;
 /// On a small disk the reserve is its size divided by this.
 const RESERVE_DIVISOR: u64 = 10;
-/// How often free space is checked.
+/// The shortest and the longest time between two checks of free space.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// In between, the time is that in which the disk would fill at this rate.
+const MAX_BYTES_PER_SECOND: f64 = 2e9;
 /// Minimum wait before a member restarts after a full disk.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 /// Timeout for proposing an alarm.
@@ -70,6 +73,12 @@ impl Space {
         let low = all < if low { reserve * 5 / 2 } else { reserve * 2 };
         let held = self.ballast > 0;
         Plan { low, ballast: if held { self.available >= reserve / 2 } else { !low } }
+    }
+
+    /// The time until the next check.
+    fn pause(&self) -> Duration {
+        Duration::from_secs_f64(self.available as f64 / MAX_BYTES_PER_SECOND)
+            .clamp(POLL_INTERVAL, MAX_POLL_INTERVAL)
     }
 
     /// Whether there is space to open a database, which rewrites its write-ahead log.
@@ -113,8 +122,8 @@ impl Disk {
         }
     }
 
-    /// Creates or deletes the ballast as planned. Returns whether space is low.
-    fn update_ballast(&self, low: bool) -> io::Result<bool> {
+    /// Creates or deletes the ballast as planned. Returns whether space is low, and the time until the next check.
+    fn update_ballast(&self, low: bool) -> io::Result<(bool, Duration)> {
         let space = self.space()?;
         let plan = space.plan(low);
         if plan.ballast && space.ballast == 0 {
@@ -124,7 +133,7 @@ impl Disk {
             tracing::warn!(available = space.available, "the disk is full: deleting the ballast file");
             self.delete_ballast()?;
         }
-        Ok(plan.low)
+        Ok((plan.low, space.pause()))
     }
 
     /// Deletes the ballast and returns whether a database can be opened.
@@ -155,14 +164,11 @@ pub(crate) async fn watch(config: &Config, node: &Node) {
     let looking = async {
         loop {
             let before = *low.borrow();
-            match disk.blocking(move |disk| disk.update_ballast(before)).await {
-                Ok(now) => low.send_if_modified(|low| std::mem::replace(low, now) != now),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot check free disk space");
-                    false
-                }
-            };
-            sleep(POLL_INTERVAL).await;
+            let checked = disk.blocking(move |disk| disk.update_ballast(before)).await;
+            let checked = checked.inspect_err(|error| tracing::warn!(%error, "cannot check free disk space"));
+            let (now, pause) = checked.unwrap_or((before, POLL_INTERVAL));
+            low.send_replace(now);
+            sleep(pause).await;
         }
     };
     tokio::join!(looking, update_alarm(config.id, node, seen));
@@ -189,8 +195,8 @@ async fn update_alarm(id: u64, node: &Node, mut seen: watch::Receiver<bool>) {
         if low && node.leader() == Some(id) {
             yield_leadership(node).await;
         }
-        // Check again after a change or the timeout.
-        let _ = timeout(POLL_INTERVAL, seen.changed()).await;
+        // Cannot fail: `watch` owns the sender, which reports every check.
+        let _ = seen.changed().await;
     }
 }
 

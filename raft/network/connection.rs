@@ -30,15 +30,17 @@ use std::{
 use tokio::{
     runtime::Handle,
     sync::{Notify, mpsc, oneshot, watch},
-    time::{Instant, MissedTickBehavior},
+    time::{Instant, sleep_until},
 };
 use tokio_util::{
     codec::{Framed, LengthDelimitedCodec},
     sync::CancellationToken,
 };
 
-/// How often a peer is pinged.
+/// How often a peer is pinged while a reply is awaited.
 const PING_INTERVAL: Duration = Duration::from_millis(125);
+/// How often it is pinged otherwise, which measures the round trip and finds a connection that has broken.
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A peer that answers no ping for this long is considered dead.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer is considered dead only if this many pings are unanswered as well, so that a member that was itself
@@ -217,9 +219,7 @@ impl Runner {
     /// Runs until the connection breaks (an error) or the last handle is dropped.
     async fn exchange(&mut self, frames: &mut Frames, first: Call, pending: &mut Pending) -> io::Result<()> {
         let mut next = 1;
-        let mut heard = Liveness { at: Instant::now(), pings: 0 };
-        let mut ping = tokio::time::interval(PING_INTERVAL);
-        ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut heard, mut last_ping) = (Liveness::new(), Instant::now());
         // The send times of the unanswered pings, which the peer answers in order.
         let mut pinged = VecDeque::<Instant>::new();
         let sent = self.traffic.sent.clone();
@@ -229,9 +229,15 @@ impl Runner {
         };
         write(frames, counted(first), &mut next, pending).await?;
         loop {
+            let is_idle = pending.is_empty() && pinged.is_empty();
+            let ping_at = if is_idle {
+                last_ping + IDLE_PING_INTERVAL
+            } else {
+                last_ping.max(heard.at) + PING_INTERVAL
+            };
             tokio::select! {
                 reply = frames.next() => {
-                    heard = Liveness { at: Instant::now(), pings: 0 };
+                    heard = Liveness::new();
                     let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)??;
                     self.traffic.received.inc_by(reply.len() as u64);
                     let (id, reply) = parse(&reply)?;
@@ -252,12 +258,17 @@ impl Runner {
                     }
                     flush(frames).await?;
                 }
-                _ = ping.tick() => {
+                () = sleep_until(ping_at) => {
                     heard.check()?;
-                    pinged.push_back(Instant::now());
+                    last_ping = Instant::now();
+                    pinged.push_back(last_ping);
                     frames.feed(frame(0, &codec::encode(&Request::Ping))).await?;
                     flush(frames).await?;
                 }
+            }
+            if is_idle {
+                // The peer owed no reply until now.
+                heard = Liveness::new();
             }
         }
     }
@@ -305,6 +316,10 @@ struct Liveness {
 }
 
 impl Liveness {
+    fn new() -> Self {
+        Self { at: Instant::now(), pings: 0 }
+    }
+
     fn check(&mut self) -> io::Result<()> {
         self.pings += 1;
         if self.pings > MAX_UNANSWERED_PINGS && self.at.elapsed() >= PING_TIMEOUT {

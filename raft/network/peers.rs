@@ -14,7 +14,7 @@ use crate::{
     storage::snapshot::{Snapshot, SnapshotData},
     types::{Membership, PeerNode, TypeConfig, Vote},
 };
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, poll, stream};
 use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
@@ -23,19 +23,14 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, task::Poll};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    runtime::Handle,
-    sync::{Notify, watch},
-};
+use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of append requests in flight to one follower.
 const MAX_IN_FLIGHT: usize = 32;
-/// How long a request that only carries the commit index may be delayed.
-const MAX_COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 /// The four connections to a peer.
 pub(crate) struct Peer {
@@ -46,8 +41,6 @@ pub(crate) struct Peer {
     snapshot: Connection,
     /// For client requests that this member forwards.
     pub(crate) forward: Connection,
-    /// Notified when a request on this peer waits for the commit index.
-    awaited: Notify,
 }
 
 /// The connections to all peers. Clones share them.
@@ -104,7 +97,7 @@ impl Peers {
             };
             let (control, append, snapshot, forward) =
                 (connection(), connection(), connection(), connection());
-            Arc::new(Peer { url: address, control, append, snapshot, forward, awaited: Notify::new() })
+            Arc::new(Peer { url: address, control, append, snapshot, forward })
         };
         let peer = self.lock().entry(id).or_insert_with(make).clone();
         peer.set_url(url);
@@ -119,13 +112,6 @@ impl Peers {
 
     fn link(&self, id: u64, node: &PeerNode, heartbeats: bool) -> Link {
         Link { id, peer: self.get(id, url(node)), acks: self.acks.clone(), heartbeats }
-    }
-
-    /// Sends a follower the commit index without delay, because one of its requests waits for it.
-    pub(crate) fn send_commit_now(&self, id: u64) {
-        if let Some(peer) = self.lock().get(&id) {
-            peer.awaited.notify_one();
-        }
     }
 
     /// Updates the peers' URLs. openraft does not recreate its client when only a member's URL changes.
@@ -214,36 +200,20 @@ impl Link {
     }
 }
 
-/// Drops a request that only carries the commit index if another follows within [`MAX_COMMIT_DELAY`], unless
-/// the follower is waiting for that index. openraft accepts the later request's reply for both.
-fn coalesce_commit_updates<S>(input: S, peer: Arc<Peer>) -> impl Stream<Item = Append> + Send
+/// Drops a request that only carries the commit index if another is queued behind it. openraft accepts the later
+/// request's reply for both.
+fn coalesce_commit_updates<S>(input: S) -> impl Stream<Item = Append> + Send
 where
     S: Stream<Item = Append> + Send + Unpin + 'static,
 {
-    stream::unfold((input.fuse(), peer), |(mut input, peer)| async move {
+    stream::unfold(input.fuse(), |mut input| async move {
         let mut request = input.next().await?;
-        if !request.entries.is_empty() {
-            return Some((request, (input, peer)));
+        while request.entries.is_empty()
+            && let Poll::Ready(Some(next)) = poll!(input.next())
+        {
+            request = next;
         }
-        let asked = peer.clone();
-        let over = async {
-            tokio::select! {
-                () = asked.awaited.notified() => {}
-                () = tokio::time::sleep(MAX_COMMIT_DELAY) => {}
-            }
-        };
-        let mut over = std::pin::pin!(over);
-        while request.entries.is_empty() {
-            tokio::select! {
-                biased;
-                next = input.next() => match next {
-                    Some(next) => request = next,
-                    None => break,
-                },
-                () = &mut over => break,
-            }
-        }
-        Some((request, (input, peer)))
+        Some((request, input))
     })
 }
 
@@ -279,11 +249,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let (connection, id, acks) = (self.bulk().clone(), self.id, self.acks.clone());
         // Each request is written to the connection, in order, when it is taken from the input; the replies come
         // back in the same order.
-        let input: stream::BoxStream<'s, _> = if self.heartbeats {
-            input.boxed()
-        } else {
-            coalesce_commit_updates(input, self.peer.clone()).boxed()
-        };
+        let input: stream::BoxStream<'s, _> =
+            if self.heartbeats { input.boxed() } else { coalesce_commit_updates(input).boxed() };
         let replies = input.map(move |request| {
             let prev = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(prev);

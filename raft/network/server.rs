@@ -251,10 +251,7 @@ impl Session<'_> {
                 let spool = self.spool.take();
                 self.start(id, async move { install(&local, vote, meta, spool).await }).await;
             }
-            request => {
-                let from = self.from;
-                self.start(id, async move { local.answer(from, request).await }).await;
-            }
+            request => self.start(id, async move { local.answer(request).await }).await,
         }
     }
 

@@ -17,7 +17,10 @@ use crate::{
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt, stream::SplitSink};
 use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::{
     net::TcpListener,
     sync::{Mutex, mpsc},
