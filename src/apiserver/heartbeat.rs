@@ -2,10 +2,14 @@
 //! which a node renews its own. If they are late, the cluster stops, so they have seats of their own in flow
 //! control, and wait only briefly for webhooks and policies.
 //!
-//! Invariant: a heartbeat changes only the spec and the epoch of a Lease. Any other write gets full admission.
+//! Invariant: a heartbeat changes only the spec of a Lease and the annotations of elections. Any other write gets full
+//! admission.
 
 use crate::{protocol::request::RequestInfo, user::UserInfo};
-use api::{Object, meta::epoch::EPOCH_ANNOTATION};
+use api::{
+    Object,
+    meta::epoch::{EPOCH_ANNOTATION, QUIET_ANNOTATION},
+};
 use std::time::Duration;
 
 /// The time that a heartbeat waits in each phase of admission. A leader has 1 s for a renewal.
@@ -41,20 +45,21 @@ pub(crate) fn is_heartbeat(user: &UserInfo, new: &Object, old: Option<&Object>) 
     }
     let nothing = Object::default();
     let before = old.unwrap_or(&nothing);
-    let is_same = |path: &str, except: &str| {
+    let is_same = |path: &str, except: &[&str]| {
         let [new, before] = [new, before].map(|lease| {
-            lease.map_at(path).into_iter().flatten().filter(|(key, _)| *key != except).collect::<Vec<_>>()
+            let entries = lease.map_at(path).into_iter().flatten();
+            entries.filter(|(key, _)| !except.contains(&key.as_str())).collect::<Vec<_>>()
         });
         new.len() == before.len() && new.iter().all(|entry| before.contains(entry))
     };
-    let keeps_metadata = is_same("metadata.labels", "")
-        && is_same("metadata.annotations", EPOCH_ANNOTATION)
+    let keeps_metadata = is_same("metadata.labels", &[])
+        && is_same("metadata.annotations", &[EPOCH_ANNOTATION, QUIET_ANNOTATION])
         && ["metadata.finalizers", "metadata.ownerReferences"]
             .iter()
             .all(|path| new.list_at(path) == before.list_at(path));
     match holder(user, new.namespace(), new.name()) {
         Some(Holder::Leader) => keeps_metadata,
-        Some(Holder::Node) => keeps_metadata && old.is_some() && is_same("spec", "renewTime"),
+        Some(Holder::Node) => keeps_metadata && old.is_some() && is_same("spec", &["renewTime"]),
         None => false,
     }
 }
@@ -86,6 +91,7 @@ mod tests {
         check(leader, election, "metadata.finalizers", json!(["a"]), [false, false]);
         check(leader, election, "metadata.ownerReferences", json!([{}]), [false, false]);
         check(leader, election, "kind", json!("ConfigMap"), [false, false]);
+        check(leader, election, "metadata.annotations", json!({QUIET_ANNOTATION: "me"}), [true, true]);
         check(leader, "default/kube-scheduler", "spec.renewTime", json!("now"), [false, false]);
         check("jane", election, "spec.renewTime", json!("now"), [false, false]);
         let (node, own) = ("system:node:w1", "kube-node-lease/w1");

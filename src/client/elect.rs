@@ -4,19 +4,22 @@
 //! - The API server rejects the writes of `lead` as soon as another candidate holds the Lease. With an API server that
 //!   assigns no epochs, the future of `lead` is dropped before the Lease expires by the holder's clock.
 //! - A clean shutdown releases the Lease, so that a standby takes over at once.
-//! - A standby waits at least the configured duration for a renewal, whatever the clocks say, unless probes
-//!   show that the holder has died.
+//! - A standby waits at least the configured duration for a renewal or a heartbeat, whatever the clocks say, unless
+//!   probes show that the holder has died.
 
 mod config;
+mod fields;
 mod hold;
 mod observed;
 mod probe;
+mod quiet;
 
 pub use config::ElectionConfig;
 
 use crate::{Client, Decoded, Error, RawObject, RequestError, raw_api, watch::watch};
+use fields::{holder, seconds};
 use futures::{StreamExt, stream::FuturesUnordered};
-use hold::{Held, RenewalLatency, seconds};
+use hold::{Held, RenewalLatency};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::coordination::v1::{Lease, LeaseSpec},
@@ -28,14 +31,14 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use meta::epoch::EPOCH_ANNOTATION;
-use observed::{Observed, holder};
+use observed::Observed;
 use platform::threads::{Priority, RuntimeThread};
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep, sleep_until},
+    sync::{oneshot, watch::Sender},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -66,10 +69,12 @@ impl Leadership {
 
 /// Takes part in the election until `stop`. Each time this candidate wins, `lead` is called with a fenced
 /// client and runs until it returns, leadership is lost (its future is dropped), or `stop`. Returns after
-/// giving up a held Lease. Keep caches outside `lead`, so that a standby is warm.
+/// giving up a held Lease. Keep caches outside `lead`, so that a standby is warm. The caller serves
+/// `heartbeats` at the address in the identity.
 pub async fn elect<F, Fut>(
     config: ElectionConfig,
     client: Client,
+    heartbeats: Sender<()>,
     stop: CancellationToken,
     lead: F,
 ) -> Result<(), Error>
@@ -82,7 +87,7 @@ where
     let thread =
         RuntimeThread::start("election", Priority::High).map_err(|source| Error::Thread { source })?;
     let api = Api::namespaced(thread.within(|| client.without_retries())?.kube(), &config.namespace);
-    let candidate = Arc::new(Candidate::new(config, api));
+    let candidate = Arc::new(Candidate::new(config, api, heartbeats));
     loop {
         let (won, winning) = oneshot::channel();
         let mut campaign = thread.run(candidate.clone().campaign(won));
@@ -115,11 +120,13 @@ struct Candidate {
     /// candidate that acquires it.
     stored: Api<RawObject>,
     latency: Mutex<RenewalLatency>,
+    /// Notified whenever the API server confirms that this candidate holds the Lease.
+    heartbeats: Sender<()>,
 }
 
 impl Candidate {
-    fn new(config: ElectionConfig, api: Api<Lease>) -> Self {
-        Self { config, stored: raw_api(api.clone()), api, latency: Mutex::default() }
+    fn new(config: ElectionConfig, api: Api<Lease>, heartbeats: Sender<()>) -> Self {
+        Self { config, stored: raw_api(api.clone()), api, latency: Mutex::default(), heartbeats }
     }
 
     async fn read(&self) -> kube::Result<Option<Lease>> {
@@ -135,7 +142,7 @@ impl Candidate {
     }
 
     /// Waits until this candidate has acquired the Lease. Watches the Lease, so that a release is seen at
-    /// once, and probes its holder.
+    /// once, and follows its holder.
     async fn wait_until_acquired(&self) -> Held {
         let fields = format!("metadata.name={}", self.config.name);
         let mut events = watch(self.stored.clone(), watcher::Config::default().fields(&fields));
@@ -150,7 +157,8 @@ impl Candidate {
             };
             let current = tokio::select! {
                 () = sleep_until(expiry.max(next_attempt)) => {
-                    match self.overlapped(|| self.acquire(observed.as_ref().map(|o| &o.lease))).await {
+                    let known = observed.as_ref().map(|o| &o.lease);
+                    match self.overlapped(|| self.acquire(known)).await {
                         Ok(held) => return held,
                         Err(error) => tracing::debug!(error = %RequestError::from(error), "did not get the lease"),
                     }
@@ -159,7 +167,14 @@ impl Candidate {
                     let Ok(current) = current else { continue };
                     current
                 }
-                () = Observed::probe(&mut observed) => continue,
+                request = Observed::follow(&mut observed, &self.config) => {
+                    if let Some(lease) = request {
+                        // If this fails, another standby was faster, or the Lease expires in the configured time.
+                        let post = PostParams::default();
+                        let _ = timeout(self.config.retry, self.api.replace(&self.config.name, &post, &lease)).await;
+                    }
+                    continue;
+                }
                 event = event => match event {
                     Some(Ok(Event::Apply(new) | Event::InitApply(new))) => {
                         next_attempt = Instant::now();
@@ -224,7 +239,7 @@ impl Candidate {
             }
             Ok::<_, kube::Error>(())
         };
-        match tokio::time::timeout(self.config.lease, attempt).await {
+        match timeout(self.config.lease, attempt).await {
             Ok(Ok(())) => tracing::info!(lease = self.config.name, "released the lease"),
             Ok(Err(error)) => {
                 tracing::debug!(error = %RequestError::from(error), "could not release the lease")

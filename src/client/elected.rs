@@ -12,6 +12,7 @@ use prometheus_client::{
 };
 use serve::{flags::ConfigError, health::Checks};
 use std::path::Path;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Why a leader-elected component failed.
@@ -73,7 +74,8 @@ where
     crate::register(&mut registry);
     let gauge = leader_gauge(config, &mut registry);
     let tokens = Scrapers::through(client.kube());
-    let (checks, serving_stop) = (checks(informers.clone()), CancellationToken::new());
+    let (heartbeats, serving_stop) = (watch::Sender::new(()), CancellationToken::new());
+    let checks = checks(informers.clone()).with_heartbeats(heartbeats.subscribe());
     let server = config.status.clone().serve(checks, registry, tokens, serving_stop.clone()).await;
     let server = tokio::spawn(server.map_err(|source| ElectedError::Serve { source })?);
     let term = move |client: Client| {
@@ -88,13 +90,15 @@ where
         _ if !is_synced => Ok(()),
         Some(election) => {
             let term = move |fenced: Client, _: Leadership| term(fenced);
-            Box::pin(crate::elect(election, client, stop, term)).await
+            Box::pin(crate::elect(election, client, heartbeats.clone(), stop, term)).await
         }
         None => {
             stop.run_until_cancelled(term(client)).await;
             Ok(())
         }
     };
+    // Ends the standbys' streams, for which the server would wait.
+    drop(heartbeats);
     serving_stop.cancel();
     if let Err(error) = server.await {
         tracing::warn!(%error, "the health and metrics server failed");

@@ -8,3 +8,7 @@ pub const EPOCH_HEADER: &str = "trireme-epoch";
 
 /// The annotation in which the API server publishes a Lease's epoch.
 pub const EPOCH_ANNOTATION: &str = "trireme.local/epoch";
+
+/// The annotation of a quiet Lease, whose holder sends most of its heartbeats directly to the standbys. Its value is the
+/// holder's identity.
+pub const QUIET_ANNOTATION: &str = "trireme.local/quiet-holder";

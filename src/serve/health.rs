@@ -1,18 +1,23 @@
 //! `/healthz`, `/livez` and `/readyz` with named checks, in Kubernetes' format.
 //!
 //! The response is `ok`, or one line per check with `?verbose`. `/readyz/NAME` runs a single check, and
-//! `?exclude=NAME` skips one.
+//! `?exclude=NAME` skips one. An elected component also streams its heartbeats at `/heartbeats`.
 
 use axum::{
     Router,
+    body::Body,
     extract::{Path, RawQuery, State},
     http::StatusCode,
     response::{IntoResponse, Response},
     routing::get,
 };
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
+use tokio::sync::watch;
 
 use crate::slis::{self, Slis};
+
+/// The path of a response that gets an empty line for each heartbeat.
+pub const HEARTBEATS_PATH: &str = "/heartbeats";
 
 /// A named condition: `Err` says in a few words what is wrong.
 pub type Check = (&'static str, Box<dyn Fn() -> Result<(), String> + Send + Sync>);
@@ -22,11 +27,13 @@ pub struct Checks {
     live: Vec<Check>,
     ready: Vec<Check>,
     slis: Slis,
+    heartbeats: Option<watch::Receiver<()>>,
 }
 
 impl Default for Checks {
     fn default() -> Self {
-        Self { live: Vec::new(), ready: Vec::new(), slis: Slis::default() }.live("ping", || Ok(()))
+        Self { live: Vec::new(), ready: Vec::new(), slis: Slis::default(), heartbeats: None }
+            .live("ping", || Ok(()))
     }
 }
 
@@ -58,6 +65,12 @@ impl Checks {
         self.ready.push((name, Box::new(check)));
         self
     }
+
+    /// Serves each change of `heartbeats` at [`HEARTBEATS_PATH`], until their sender is dropped.
+    #[must_use]
+    pub fn with_heartbeats(self, heartbeats: watch::Receiver<()>) -> Self {
+        Self { heartbeats: Some(heartbeats), ..self }
+    }
 }
 
 /// The health endpoints over these checks.
@@ -73,7 +86,18 @@ pub fn router(checks: impl Into<Arc<Checks>>) -> Router {
         router = router.route(&format!("/{endpoint}"), get(all));
         router = router.route(&format!("/{endpoint}/{{name}}"), get(one));
     }
-    router.with_state(checks.into())
+    router.route(HEARTBEATS_PATH, get(heartbeats)).with_state(checks.into())
+}
+
+async fn heartbeats(State(checks): State<Arc<Checks>>) -> Response {
+    let Some(mut heartbeats) = checks.heartbeats.clone() else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    heartbeats.mark_unchanged();
+    let lines = futures::stream::unfold(heartbeats, async |mut heartbeats| {
+        heartbeats.changed().await.ok().map(|()| (Ok::<_, Infallible>("\n"), heartbeats))
+    });
+    Body::from_stream(lines).into_response()
 }
 
 /// `/metrics/slis` over these checks.

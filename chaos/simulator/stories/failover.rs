@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use http::Method;
-use serde_json::json;
-use tokio::time::{Instant, sleep};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{SCHEDULER_LEASE, Setting, Story};
 use crate::plan::CONTROL_PLANE;
@@ -60,6 +60,51 @@ fn a_paused_leader_keeps_its_lease_until_it_expires() {
         sleep(Duration::from_secs(3)).await;
         set_paused(false);
         assert_eq!(story.leader().await.name, leader.name);
+    });
+}
+
+#[test]
+fn an_idle_leader_writes_rarely_and_is_replaced_as_soon_when_it_pauses() {
+    replicated().play(async |story| {
+        story.node("w1", "4").await;
+        let (leader, mut versions) = (story.leader().await, Vec::new());
+        sleep(Duration::from_secs(3)).await;
+        for _ in 0..120 {
+            versions.push(story.get(SCHEDULER_LEASE).await["metadata"]["resourceVersion"].clone());
+            sleep(Duration::from_millis(250)).await;
+        }
+        versions.dedup();
+        assert!((3..=5).contains(&versions.len()), "{versions:?}");
+        assert_eq!(story.leader().await.name, leader.name);
+
+        story.cluster.processes(leader, None).iter().for_each(|one| one.set_paused(true));
+        let start = Instant::now();
+        let lease = loop {
+            story.api.close();
+            let read = timeout(Duration::from_millis(100), story.get(SCHEDULER_LEASE)).await;
+            let is_new =
+                |lease: &Value| !lease["spec"]["holderIdentity"].as_str().unwrap().starts_with(&leader.name);
+            if let Some(lease) = read.ok().filter(is_new) {
+                break lease;
+            }
+            assert!(start.elapsed() < Duration::from_secs(10), "nobody took over");
+            sleep(Duration::from_millis(20)).await;
+        };
+        assert!(start.elapsed() < Duration::from_secs(3), "{lease} after {:?}", start.elapsed());
+    });
+}
+
+#[test]
+fn a_leader_that_standbys_cannot_reach_renews_and_stays() {
+    let flags = &["scheduler=--advertise-address=192.0.2.1"];
+    Setting { flags, ..replicated() }.play(async |story| {
+        let holder = story.get(SCHEDULER_LEASE).await["spec"]["holderIdentity"].clone();
+        // Longer than two periods after which the leader tries to be quiet again.
+        for _ in 0..30 {
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(story.get(SCHEDULER_LEASE).await["spec"]["holderIdentity"], holder);
+        }
+        story.until(SCHEDULER_LEASE, |lease| lease["spec"]["leaseDurationSeconds"] == 2).await;
     });
 }
 

@@ -2,7 +2,12 @@
 //! busy machine keeps its leader. Otherwise the configured duration applies, and failover is as fast as
 //! configured.
 
-use super::{Candidate, MAX_REQUESTS_IN_FLIGHT, observed::is_fenced};
+use super::{
+    Candidate, MAX_REQUESTS_IN_FLIGHT,
+    fields::is_fenced,
+    probe::location,
+    quiet::{self, is_quiet},
+};
 use crate::RequestError;
 use futures::{StreamExt, stream::FuturesUnordered};
 use jiff::Timestamp;
@@ -58,14 +63,19 @@ impl RenewalLatency {
     }
 }
 
-/// A duration as `leaseDurationSeconds`: rounded up, at least 1.
-pub(super) fn seconds(term: Duration) -> i32 {
-    i32::try_from(term.as_millis().div_ceil(1000).max(1)).unwrap_or(i32::MAX)
+/// The ways to keep the Lease for another period.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    Renew,
+    /// Renews it as a [quiet] Lease.
+    RenewQuietly,
+    /// Only checks that the quiet Lease is unchanged.
+    Read,
 }
 
 enum Outcome {
     Renewed(Held),
-    /// The Lease is still ours, but the renewal used a stale version because an earlier response was lost.
+    /// The Lease is still ours, but has another version: a response was lost, or a standby has asked for renewals.
     Behind(Lease),
     Lost,
     Failed,
@@ -97,16 +107,24 @@ impl Candidate {
     pub(super) async fn hold(&self, mut held: Held) {
         let mut attempts = FuturesUnordered::new();
         let mut next = held.next;
+        let (mut written, mut quiet_from) = (Instant::now(), Instant::now());
         loop {
             tokio::select! {
                 biased;
                 Some(outcome) = attempts.next() => match outcome {
                     Outcome::Renewed(renewed) => {
+                        self.heartbeats.send_replace(());
+                        if renewed.lease.metadata.resource_version != held.lease.metadata.resource_version {
+                            written = Instant::now();
+                        }
                         held = renewed;
                         attempts.clear();
                         next = held.next.max(Instant::now());
                     }
                     Outcome::Behind(lease) => {
+                        if is_quiet(&held.lease) {
+                            quiet_from = Instant::now() + quiet::RENEWAL_PERIOD;
+                        }
                         held.lease = lease;
                         attempts.clear();
                         next = Instant::now();
@@ -121,7 +139,9 @@ impl Candidate {
                     // The first attempt is never given up, because it is ahead of every standby's.
                     let patience = self.config.renew.max(self.term() / 2);
                     let deadline = if attempts.is_empty() { held.until } else { Instant::now() + patience };
-                    attempts.push(self.renewal(held.lease.clone(), deadline));
+                    let is_calm = attempts.is_empty() && quiet_from <= Instant::now();
+                    let attempt = if is_calm { self.calm_attempt(&held.lease, written) } else { Attempt::Renew };
+                    attempts.push(self.attempt(attempt, held.lease.clone(), deadline));
                     // Retry without waiting for the response: its API server may have died.
                     next = Instant::now() + self.config.retry / 2;
                 }
@@ -129,25 +149,22 @@ impl Candidate {
         }
     }
 
-    async fn renewal(&self, mut lease: Lease, deadline: Instant) -> Outcome {
-        let (sent, term) = (Instant::now(), self.term());
-        if let Some(spec) = lease.spec.as_mut() {
-            spec.renew_time = Some(MicroTime(Timestamp::now()));
-            spec.lease_duration_seconds = Some(seconds(term));
+    /// The attempt to make while no response is late and no standby has asked for renewals. Only a fenced holder is
+    /// quiet, because a standby may then take over before the Lease expires.
+    fn calm_attempt(&self, lease: &Lease, written: Instant) -> Attempt {
+        if !is_fenced(lease) || location(&self.config.identity).is_none() || self.term() != self.config.lease
+        {
+            Attempt::Renew
+        } else if is_quiet(lease) && written.elapsed() + self.config.retry <= quiet::WRITE_INTERVAL {
+            Attempt::Read
+        } else {
+            Attempt::RenewQuietly
         }
-        let (name, post) = (&self.config.name, PostParams::default());
-        match timeout_at(deadline, self.api.replace(name, &post, &lease)).await {
-            Ok(Ok(lease)) => {
-                self.record(sent.elapsed());
-                Outcome::Renewed(self.held(lease, sent, term))
-            }
-            Ok(Err(kube::Error::Api(status))) if status.code == 409 => {
-                match timeout_at(deadline, self.read()).await {
-                    Ok(Ok(Some(current))) if self.holds(&current) => Outcome::Behind(current),
-                    Ok(Ok(_)) => Outcome::Lost,
-                    Ok(Err(_)) | Err(_) => Outcome::Failed,
-                }
-            }
+    }
+
+    async fn attempt(&self, attempt: Attempt, lease: Lease, deadline: Instant) -> Outcome {
+        match timeout_at(deadline, self.send(attempt, lease)).await {
+            Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => {
                 tracing::debug!(error = %RequestError::from(error), "cannot renew the lease yet");
                 Outcome::Failed
@@ -157,6 +174,35 @@ impl Candidate {
                 Outcome::Failed
             }
         }
+    }
+
+    async fn send(&self, attempt: Attempt, mut lease: Lease) -> kube::Result<Outcome> {
+        let (sent, term) = (Instant::now(), self.term());
+        let renewed = |lease| {
+            self.record(sent.elapsed());
+            Outcome::Renewed(self.held(lease, sent, term))
+        };
+        if attempt != Attempt::Read {
+            lease.spec.get_or_insert_default().renew_time = Some(MicroTime(Timestamp::now()));
+            match attempt {
+                Attempt::RenewQuietly => quiet::begin(&mut lease, &self.config),
+                _ => quiet::end(&mut lease, term),
+            }
+            match self.api.replace(&self.config.name, &PostParams::default(), &lease).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                answer => return answer.map(renewed),
+            }
+        }
+        Ok(match self.read().await?.filter(|current| self.holds(current)) {
+            Some(current)
+                if attempt == Attempt::Read
+                    && current.metadata.resource_version == lease.metadata.resource_version =>
+            {
+                renewed(current)
+            }
+            Some(current) => Outcome::Behind(current),
+            None => Outcome::Lost,
+        })
     }
 }
 

@@ -2,48 +2,84 @@
 
 use super::{
     config::ElectionConfig,
+    fields::{duration, holder, is_fenced, renew_time},
     probe::{Probe, Verdict, is_predecessor},
+    quiet::{self, is_quiet},
 };
+use futures::{StreamExt, future::OptionFuture, stream::BoxStream};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use meta::epoch::EPOCH_ANNOTATION;
 use std::{future::pending, time::Duration};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
+
+/// The number of heartbeats that a standby misses before it asks for renewals.
+const MAX_MISSED_HEARTBEATS: u32 = 2;
 
 /// The last observed Lease.
-#[derive(Clone, Debug)]
 pub(super) struct Observed {
     pub(super) lease: Lease,
     /// The local time at which this resourceVersion was first observed.
+    written: Instant,
+    /// The local time of the last renewal or heartbeat.
     since: Instant,
     /// Whether no renewal has been seen yet, as after a power cut of all masters.
     is_first: bool,
     probe: Option<Probe>,
+    /// The heartbeats of a quiet Lease.
+    heartbeats: Option<BoxStream<'static, ()>>,
+    /// Whether this standby has asked for renewals since the last one.
+    has_asked: bool,
 }
 
 impl Observed {
     /// Records the current Lease. Its age counts from when this version was first seen.
     pub(super) fn after(previous: Option<Self>, lease: Lease, config: &ElectionConfig) -> Self {
-        let is_first = previous.is_none();
-        let probe = match previous {
-            Some(same) if same.lease.metadata.resource_version == lease.metadata.resource_version => {
-                return same;
-            }
-            Some(Self { lease: old, probe: Some(mut probe), .. }) if holder(&old) == holder(&lease) => {
-                probe.renewed(config.retry);
-                Some(probe)
-            }
-            _ => Probe::new(holder(&lease)).filter(|_| is_fenced(&lease)),
+        let (is_first, now) = (previous.is_none(), Instant::now());
+        let Some(mut known) = previous.filter(|known| holder(&known.lease) == holder(&lease)) else {
+            let probe = Probe::new(holder(&lease)).filter(|_| is_fenced(&lease));
+            let heartbeats = quiet::heartbeats(&lease);
+            return Self { lease, written: now, since: now, is_first, probe, heartbeats, has_asked: false };
         };
-        Self { lease, since: Instant::now(), is_first, probe }
+        if known.lease.metadata.resource_version == lease.metadata.resource_version {
+            return known;
+        }
+        // A standby's request for renewals is no sign of life.
+        if !is_quiet(&known.lease) || renew_time(&known.lease) != renew_time(&lease) {
+            known.record_renewal(config);
+            known.written = now;
+        }
+        let heartbeats = known.heartbeats.filter(|_| is_quiet(&lease)).or_else(|| quiet::heartbeats(&lease));
+        let probe = known.probe.or_else(|| Probe::new(holder(&lease)).filter(|_| is_fenced(&lease)));
+        Self { lease, probe, heartbeats, ..known }
     }
 
-    /// Makes the next probe of the holder, or never returns if it cannot be probed. It is cancel safe.
-    pub(super) async fn probe(observed: &mut Option<Self>) {
-        match observed.as_mut().and_then(|observed| observed.probe.as_mut()) {
-            Some(probe) => probe.run().await,
-            None => pending().await,
+    fn record_renewal(&mut self, config: &ElectionConfig) {
+        (self.since, self.is_first, self.has_asked) = (Instant::now(), false, false);
+        self.probe.iter_mut().for_each(|probe| probe.renewed(config.retry));
+    }
+
+    /// Waits for the holder's next heartbeat, or makes the next probe. If heartbeats are missing, returns the Lease
+    /// whose write asks for renewals. It is cancel safe.
+    pub(super) async fn follow(observed: &mut Option<Self>, config: &ElectionConfig) -> Option<Lease> {
+        let Some(observed) = observed else { return pending().await };
+        let is_waiting =
+            is_quiet(&observed.lease) && !observed.has_asked && !observed.expires_in(config).is_zero();
+        let missed = observed.since + config.retry * MAX_MISSED_HEARTBEATS;
+        tokio::select! {
+            biased;
+            Some(Some(())) = OptionFuture::from(observed.heartbeats.as_mut().map(StreamExt::next)) => {
+                observed.record_renewal(config);
+            }
+            Some(()) = OptionFuture::from(observed.probe.as_mut().map(Probe::run)) => {}
+            () = sleep_until(missed), if is_waiting => {
+                let mut lease = observed.lease.clone();
+                quiet::end(&mut lease, config.lease);
+                observed.has_asked = true;
+                return Some(lease);
+            }
+            else => pending().await,
         }
+        None
     }
 
     /// The time until the candidate may acquire the Lease, by the local clock.
@@ -57,30 +93,19 @@ impl Observed {
         let seems_dead = verdict == Some(Verdict::Unreachable) || has_long_expired(&self.lease);
         let term = duration(&self.lease);
         let term = if self.is_first && seems_dead { term.min(config.lease) } else { term };
+        if is_quiet(&self.lease) {
+            let unheard = config.lease.saturating_sub(self.since.elapsed());
+            return unheard.min(term.saturating_sub(self.written.elapsed()));
+        }
         term.saturating_sub(self.since.elapsed())
     }
-}
-
-pub(super) fn holder(lease: &Lease) -> &str {
-    lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default()
-}
-
-fn duration(lease: &Lease) -> Duration {
-    let seconds = lease.spec.as_ref().and_then(|s| s.lease_duration_seconds).unwrap_or_default();
-    Duration::from_secs(u64::try_from(seconds).unwrap_or_default())
-}
-
-/// Whether the Lease has an epoch, which API servers other than Trireme's do not assign.
-pub(super) fn is_fenced(lease: &Lease) -> bool {
-    let epoch = lease.metadata.annotations.as_ref().and_then(|all| all.get(EPOCH_ANNOTATION));
-    epoch.is_some_and(|epoch| !epoch.is_empty())
 }
 
 /// Whether a Lease expired by the wall clock, with its duration as a margin for skew. Only a Lease with an epoch
 /// can count as expired: if the clocks differ by more, its holder's writes are fenced.
 fn has_long_expired(lease: &Lease) -> bool {
-    let renewed = lease.spec.as_ref().and_then(|s| s.renew_time.as_ref());
-    let age = renewed.and_then(|time| Duration::try_from(Timestamp::now().duration_since(time.0)).ok());
+    let age =
+        renew_time(lease).and_then(|time| Duration::try_from(Timestamp::now().duration_since(time)).ok());
     is_fenced(lease) && age.is_some_and(|age| age > 2 * duration(lease))
 }
 
@@ -88,6 +113,7 @@ fn has_long_expired(lease: &Lease) -> bool {
 mod tests {
     use super::*;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+    use meta::epoch::EPOCH_ANNOTATION;
     use serde_json::json;
 
     fn config() -> ElectionConfig {

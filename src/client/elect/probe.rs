@@ -24,7 +24,7 @@ pub(super) fn identity(host: &str, address: Option<SocketAddr>) -> String {
 }
 
 /// The host and the address in an identity.
-fn location(identity: &str) -> Option<(&str, SocketAddr)> {
+pub(super) fn location(identity: &str) -> Option<(&str, SocketAddr)> {
     let (name, address) = identity.rsplit_once('@')?;
     Some((name.rsplit_once('_')?.0, address.parse().ok()?))
 }

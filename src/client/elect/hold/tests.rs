@@ -1,7 +1,7 @@
 //! Tests of Lease renewal against a fake API server with configurable latency.
 
 use super::*;
-use crate::ElectionConfig;
+use crate::{ElectionConfig, elect::fields::seconds};
 use kube::{Api, client::Body};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ fn world(holder: &str) -> (Shared, Candidate) {
     });
     let api = Api::namespaced(kube::Client::new(service, "kube-system"), "kube-system");
     let config = ElectionConfig { identity: "me".into(), ..ElectionConfig::new("x", "host", None) };
-    (server, Candidate::new(config, api))
+    (server, Candidate::new(config, api, tokio::sync::watch::Sender::new(())))
 }
 
 /// The number of seconds for which the candidate keeps the Lease, at most 60.
@@ -109,6 +109,22 @@ async fn a_fenced_leader_outlasts_a_sudden_overload_but_not_an_outage() {
         server.lock().delay = Duration::from_secs(delay);
         server.lock().losing = losing;
         assert_eq!(holds(&server, &candidate).await, expect);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_fenced_holder_with_an_address_and_quick_responses_is_quiet() {
+    let placed = "m1_0@192.0.2.1:10259";
+    for (identity, epoch, delay, is_quiet) in
+        [(placed, "7", 4, true), (placed, "", 4, false), ("me", "7", 4, false), (placed, "7", 400, false)]
+    {
+        let (server, mut candidate) = world(identity);
+        candidate.config.identity = identity.into();
+        server.lock().lease["metadata"]["annotations"] = json!({meta::epoch::EPOCH_ANNOTATION: epoch});
+        server.lock().delay = Duration::from_millis(delay);
+        assert_eq!(holds(&server, &candidate).await, 60);
+        let writes = server.lock().version - 1;
+        assert_eq!(writes <= 7, is_quiet, "{writes} writes of {identity}, epoch {epoch:?}, {delay} ms");
     }
 }
 
