@@ -68,12 +68,15 @@ fn stopping(server: &Server) -> Result<(), String> {
     if server.stopping().is_cancelled() { Err("process is shutting down".into()) } else { Ok(()) }
 }
 
-/// Probes the store periodically until `stop` is cancelled.
+/// Probes the store whenever it has been silent for a while, until `stop` is cancelled.
 pub(crate) async fn watch_store(server: Arc<Server>, stop: CancellationToken) {
     let mut tick = tokio::time::interval(PROBE_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while stop.run_until_cancelled(tick.tick()).await.is_some() {
-        let _ = stop.run_until_cancelled(tokio::time::timeout(PROBE_INTERVAL, server.cache().probe())).await;
+        if server.cache().since_last_response() >= PROBE_INTERVAL / 2 {
+            let _ =
+                stop.run_until_cancelled(tokio::time::timeout(PROBE_INTERVAL, server.cache().probe())).await;
+        }
     }
 }
 

@@ -64,6 +64,8 @@ pub(crate) struct WatchCache {
     shards: RwLock<Topology>,
     /// All changes up to this revision are in the shards. 0 until the first list is loaded.
     applied: watch::Sender<u64>,
+    /// Notified when a key that belongs to no resource changes.
+    others_changed: watch::Sender<()>,
     fresh: fresh::Fresh,
     /// When the store last responded.
     seen: RwLock<Instant>,
@@ -109,6 +111,7 @@ impl WatchCache {
             root: format!("{prefix}/"),
             shards: RwLock::default(),
             applied: watch::Sender::new(0),
+            others_changed: watch::Sender::new(()),
             seen: RwLock::new(Instant::now()),
         };
         cache.register(catalog);
@@ -152,6 +155,11 @@ impl WatchCache {
         let topology = self.shards.read();
         let below = topology.raw.range(prefix.to_string()..).take_while(|(key, _)| key.starts_with(prefix));
         below.map(|(key, kv)| (key[prefix.len()..].to_string(), kv.value.clone())).collect()
+    }
+
+    /// Subscribes to the watch events that may change [`WatchCache::others`].
+    pub(crate) fn follow_others(&self) -> watch::Receiver<()> {
+        self.others_changed.subscribe()
     }
 
     /// The store that the cache follows.

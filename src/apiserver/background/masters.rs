@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use api::Object;
 use api::meta::status::Reason;
+use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -28,14 +29,14 @@ use crate::{
 const LEASE_TTL_SECONDS: i64 = 3;
 /// Interval between lease renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which the watch cache is polled for servers that joined or left.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Key prefix, below the store prefix, under which each server publishes the CRD revision that it serves.
 const SERVERS: &str = "trireme/servers/";
+/// Key prefix, below the store prefix, of the addresses in the endpoints.
+const ADDRESSES: &str = "masterleases/";
 
 fn prefix(config: &Config) -> String {
-    format!("{}/masterleases/", config.prefix)
+    format!("{}/{ADDRESSES}", config.prefix)
 }
 
 /// This server's unique name: `ADDRESS:PORT`.
@@ -71,16 +72,12 @@ pub(crate) async fn run(server: Arc<Server>, stop: CancellationToken) {
     tokio::join!(repair, announce(&server, &stop));
 }
 
-/// The names of all live servers, from the watch cache.
-fn servers(server: &Server) -> Vec<String> {
-    server.cache().others(SERVERS).into_iter().map(|(name, _)| name).collect()
-}
-
-/// Waits until the set of live API servers changes. It polls: following the cache would wake it on every write.
-async fn wait_for_change(server: &Server, known: &[String]) {
-    while servers(server) == known {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+/// What the reconciler's result depends on, from the watch cache: the servers' addresses, and the versions of the
+/// resources that it writes.
+fn inputs(server: &Server) -> (Vec<(String, Bytes)>, [u64; 3]) {
+    let written = [("", "services"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")];
+    let versions = written.map(|(group, plural)| server.cached_version(&server.resource(group, plural)));
+    (server.cache().others(ADDRESSES), versions)
 }
 
 /// The lease and the CRD revision that this server last wrote to the store.
@@ -100,26 +97,25 @@ async fn announce(server: &Server, stop: &CancellationToken) {
     // Log each error only once: some are permanent, such as an advertise address that is invalid for
     // Endpoints.
     let mut last_error = None;
-    let mut known = servers(server);
+    let (mut others, mut reconciled) = (server.cache().follow_others(), None);
     loop {
-        let is_due = tokio::select! {
+        tokio::select! {
             () = stop.cancelled() => break,
-            _ = ticks.tick() => true,
-            () = wait_for_change(server, &known) => true,
-            Ok(()) = served.changed() => false,
-        };
-        if is_due {
-            known = servers(server);
+            _ = ticks.tick() => {}
+            Ok(()) = others.changed() => {}
+            Ok(()) = served.changed() => {}
         }
         if let Err(error) = heartbeat(server, &mut presence).await {
             tracing::warn!(error = &error as &dyn std::error::Error, "could not renew the master lease");
             continue;
         }
-        if is_due {
+        let current = Some(inputs(server));
+        if current != reconciled {
             let problem = reconcile(server).await.err().map(|error| error.message().to_owned());
             if let Some(error) = problem.as_ref().filter(|_| problem != last_error) {
                 tracing::warn!(error, "could not reconcile the endpoints of default/kubernetes");
             }
+            reconciled = current.filter(|_| problem.is_none());
             last_error = problem;
         }
     }

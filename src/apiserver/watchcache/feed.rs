@@ -161,6 +161,7 @@ impl WatchCache {
         for (key, event) in strangers {
             topology.route(key, event);
         }
+        self.others_changed.send_replace(());
     }
 }
 
