@@ -172,6 +172,13 @@ fn plugins_for<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'static dyn DynPl
     PLUGINS.iter().filter(concerns).filter(runs).map(|row| row.plugin)
 }
 
+/// Whether a built-in plug-in may change the object of a write so that it needs its defaults again. Only those for
+/// certain resources do that, and not in a status. Policies and webhooks apply the defaults themselves.
+pub(crate) fn may_add_fields(scope: &Scope<'_>) -> bool {
+    let plural = scope.resource.plural.as_str();
+    scope.subresource != "status" && PLUGINS.iter().any(|row| row.plurals.contains(&plural))
+}
+
 /// Runs the mutating phase, before validation.
 pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
     let server = review.scope.server;

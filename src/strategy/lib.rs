@@ -39,8 +39,9 @@ pub use gates::dropped_field_warnings;
 pub use interface::{Requester, Strategy};
 pub use kinds::{check_deletion, set_condition_times};
 pub use semantics::{
-    allows_create_on_update, allows_unconditional_update, default_propagation_warning, is_garbage_collected,
-    is_legacy_api_version, is_named_by_server, orphans_by_default, ownable_fields, returns_deleted_object,
+    allows_create_on_update, allows_unconditional_update, default_propagation_warning,
+    has_independent_status, is_garbage_collected, is_legacy_api_version, is_named_by_server,
+    orphans_by_default, ownable_fields, returns_deleted_object,
 };
 use serde_json::Value;
 pub use validation::{validation_errors, validation_is_slow};
@@ -116,8 +117,10 @@ pub fn prepare_status_update(resource: &Resource, new: &mut Object, old: &Object
     let kept = old.get("metadata").and_then(Value::as_object).into_iter().flatten();
     metadata.retain(|field, _| is_taken(field));
     metadata.extend(kept.filter(|(field, _)| !is_taken(field)).map(copy));
-    new.0 =
-        old.0.iter().filter(|(name, _)| !matches!(name.as_str(), "metadata" | "status")).map(copy).collect();
+    new.0.retain(|name, value| old.0.get(name) == Some(value));
+    for (name, value) in old.0.iter().filter(|(name, _)| !matches!(name.as_str(), "metadata" | "status")) {
+        new.0.entry(name).or_insert_with(|| value.clone());
+    }
     new.0.insert("metadata".into(), metadata.into());
     new.0.extend(status.map(|status| ("status".into(), status)));
     gates::drop_disabled(resource, new, Some(old));

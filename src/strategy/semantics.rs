@@ -140,6 +140,12 @@ pub fn ownable_fields(r: &Resource, subresource: &str) -> WritableFields<'static
     }
 }
 
+/// Whether the defaults of the status and the metadata are known not to depend on the spec.
+pub fn has_independent_status(r: &Resource) -> bool {
+    const KINDS: &[(&str, &str)] = &[("", "Node"), ("", "Pod"), ("batch", "CronJob")];
+    !r.custom && (r.group == "apps" || is_listed(KINDS, r))
+}
+
 /// Whether a deletion returns the deleted object.
 pub fn returns_deleted_object(r: &Resource) -> bool {
     !r.custom && is_listed(RETURNS_DELETED_OBJECT, r)

@@ -44,7 +44,9 @@ pub fn validation_errors(
     old: Option<&Object>,
 ) -> Vec<FieldError> {
     let mut found = crate::validate(r, subresource, new, old);
-    let mut errors = schema_errors(r, new, old);
+    // In a built-in status the schema has only types, which were checked when it was decoded.
+    let mut errors =
+        if subresource == "status" && !r.custom { Vec::new() } else { schema_errors(r, new, old) };
     found.truncate(MAX_ERRORS);
     errors.truncate(MAX_ERRORS);
     let same = |own: &FieldError, error: &FieldError| {

@@ -370,8 +370,9 @@ pub fn is_equal_ignoring(one: &Object, other: &Object, ignored: &[&str]) -> bool
     let body = |(name, _): &(&String, &Value)| *name != "metadata";
     let metadata = |(name, _): &(&String, &Value)| !ignored.contains(&name.as_str());
     let [ours, theirs] = [one, other].map(|object| object.map_at("metadata").into_iter().flatten());
-    one.0.iter().filter(body).eq(other.0.iter().filter(body))
-        && ours.filter(metadata).eq(theirs.filter(metadata))
+    // The status comes last, and is what differs most often.
+    ours.filter(metadata).eq(theirs.filter(metadata))
+        && one.0.iter().rev().filter(body).eq(other.0.iter().rev().filter(body))
 }
 
 /// The paths of the `changed` fields that `entries` own, each with its owner. Fields in `free` may be taken

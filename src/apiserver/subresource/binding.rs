@@ -4,7 +4,6 @@ use super::call::{admit_posted, check_name, decode_posted, success};
 use crate::{
     admission::scope::Scope,
     server::Preconditions,
-    store::Extra,
     verbs::{Change, Context, Plan},
 };
 use api::{Object, catalog::GroupResource, meta::status::Status};
@@ -40,11 +39,12 @@ impl Change for Bind<'_> {
         let given = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
         let (uid, version) = (given(self.binding.uid()), given(self.binding.resource_version()));
         Preconditions { uid, resource_version: version }.check(self.scope.resource, pod)?;
-        decide(&self.binding, pod).map(|pod| Plan::Put(Box::new(pod), Extra::default()))
+        decide(&self.binding, pod).map(Plan::Merge)
     }
 }
 
-fn decide(binding: &Object, pod: &Object) -> api::Result<Object> {
+/// The merge patch that binds a pod.
+fn decide(binding: &Object, pod: &Object) -> api::Result<Value> {
     let conflict =
         |why: String| Err(Status::conflict(&GroupResource::new("", "pods/binding"), pod.name(), why));
     if pod.deletion_timestamp().is_some() {
@@ -57,23 +57,18 @@ fn decide(binding: &Object, pod: &Object) -> api::Result<Object> {
     if !pod.list_at("spec.schedulingGates").is_empty() {
         return conflict(format!("pod {} has non-empty .spec.schedulingGates", pod.name()));
     }
-    let mut pod = pod.clone();
-    pod.set("spec.nodeName", binding.str_at("target.name"));
-    // The nominated node is only a hint for the scheduler, which has now decided.
-    pod.remove("status.nominatedNodeName");
-    for (key, value) in binding.annotations().into_iter().flatten() {
-        pod.set_annotation(key, value.as_str().unwrap_or_default());
-    }
-    if let Some(added) = binding.labels() {
-        let mut labels = pod.labels().cloned().unwrap_or_default();
-        labels.extend(added.clone());
-        pod.set_meta("labels", labels);
-    }
-    schedule_condition(&mut pod);
-    Ok(pod)
+    let added = [("annotations", binding.annotations()), ("labels", binding.labels())];
+    let metadata =
+        added.into_iter().filter_map(|(name, map)| Some((name, map.filter(|map| !map.is_empty())?.clone())));
+    Ok(json!({
+        "metadata": Value::from_iter(metadata),
+        "spec": {"nodeName": binding.str_at("target.name")},
+        // The nominated node is only a hint for the scheduler, which has now decided.
+        "status": {"nominatedNodeName": null, "conditions": scheduled_conditions(pod)},
+    }))
 }
 
-fn schedule_condition(pod: &mut Object) {
+fn scheduled_conditions(pod: &Object) -> Vec<Value> {
     let mut conditions: Vec<Value> = pod.list_at("status.conditions").to_vec();
     let scheduled = json!({
         "type": "PodScheduled",
@@ -85,7 +80,7 @@ fn schedule_condition(pod: &mut Object) {
         Some(known) => *known = scheduled,
         None => conditions.push(scheduled),
     }
-    pod.set("status.conditions", conditions);
+    conditions
 }
 
 #[cfg(test)]
@@ -98,7 +93,8 @@ mod tests {
         let conditions =
             json!([{"type": "PodScheduled", "status": "False"}, {"type": "Other", "status": "False"}]);
         let pod = json!({"metadata": {"name": "a"}, "status": {"conditions": conditions}});
-        let bound = decide(&binding, &Object::try_from(pod).unwrap()).unwrap();
+        let patch = decide(&binding, &Object::try_from(pod.clone()).unwrap()).unwrap();
+        let bound = Object::try_from(api::patch::merge(pod, &patch).unwrap()).unwrap();
         let conditions = bound.list_at("status.conditions").iter().map(|c| json!([c["type"], c["status"]]));
         assert_eq!(conditions.collect::<Value>(), json!([["PodScheduled", "True"], ["Other", "False"]]));
         assert_eq!(

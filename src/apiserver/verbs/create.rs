@@ -2,13 +2,11 @@
 
 use super::{context::Context, decode, encode, managed_fields, owners};
 use crate::{
-    admission::{Operation, parents, resource_quota, scope::Scope},
-    protocol::respond,
+    admission::{self, Operation, parents, resource_quota, scope::Scope},
     registry,
     server::Server,
     side_effects,
     store::Extra,
-    watchcache,
 };
 use api::{
     Object,
@@ -42,12 +40,7 @@ pub(super) async fn create_and_respond(
     object: Object,
 ) -> api::Result<Response> {
     let (created, value) = insert(scope, object).await?;
-    let is_as_stored = ctx.can_send_cached_json() && ctx.resource.is_storage() && !ctx.dry_run;
-    let revision = created.resource_version().parse().ok().filter(|_| is_as_stored);
-    match revision.and_then(|revision| watchcache::versioned(value, revision)) {
-        Some(line) => Ok(respond::raw(StatusCode::CREATED, respond::JSON, line)),
-        None => encode::object(ctx, StatusCode::CREATED, created),
-    }
+    encode::stored(ctx, StatusCode::CREATED, created, value)
 }
 
 /// Creates an object as the server itself.
@@ -101,7 +94,12 @@ async fn mutate(scope: &Scope<'_>, sent_name: &str, object: &mut Object) -> api:
 async fn try_insert(scope: &Scope<'_>, sent_name: &str, mut object: Object) -> api::Result<(Object, Bytes)> {
     fill_metadata(scope.resource, &mut object);
     let name = object.name().to_string();
-    scope.default(&mut object);
+    if admission::may_add_fields(scope) {
+        scope.default(&mut object);
+    } else {
+        // Some defaults contain the name or the UID.
+        strategy::of(scope.resource).default(&mut object);
+    }
     owners::deduplicate(scope, &mut object);
     strategy::prepare_create(scope.resource, &mut object);
     if let Some(user) = scope.user {

@@ -1,12 +1,12 @@
 //! Responses with an object, in the version and format that the request asked for.
 
-use super::context::Context;
+use super::{context::Context, target::Outcome};
 use crate::{
     protocol::{
         respond::{Format, JSON, Shape, partial, raw, value},
         table,
     },
-    watchcache::Entry,
+    watchcache::{self, Entry},
 };
 use api::{
     Object,
@@ -14,6 +14,7 @@ use api::{
     meta::status::Status,
 };
 use axum::response::Response;
+use bytes::Bytes;
 use http::StatusCode;
 use serde_json::json;
 use std::sync::Arc;
@@ -42,6 +43,29 @@ pub(crate) fn object(ctx: &Context, code: StatusCode, object: Object) -> api::Re
         }
     };
     Ok(value(ctx.accept, code, &shown))
+}
+
+/// Like [`object`], for an object that has just been stored as `value`, which is sent as it is if possible.
+pub(super) fn stored(
+    ctx: &Context,
+    code: StatusCode,
+    written: Object,
+    value: Bytes,
+) -> api::Result<Response> {
+    let is_as_stored = ctx.can_send_cached_json() && ctx.resource.is_storage() && !ctx.dry_run;
+    let revision = written.resource_version().parse().ok().filter(|_| is_as_stored);
+    match revision.and_then(|revision| watchcache::versioned(value, revision)) {
+        Some(line) => Ok(raw(code, JSON, line)),
+        None => object(ctx, code, written),
+    }
+}
+
+/// Responds with the result of an update.
+pub(super) fn updated(ctx: &Context, outcome: Outcome) -> api::Result<Response> {
+    match outcome {
+        Outcome::Written(written, value) => stored(ctx, StatusCode::OK, written, value),
+        other => object(ctx, StatusCode::OK, other.object()),
+    }
 }
 
 /// Like [`object`], for a cached object, which is parsed only if it needs a conversion.

@@ -26,7 +26,7 @@ use api::{
 };
 use axum::response::Response;
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::HeaderMap;
 use serde_json::Value;
 
 /// Maximum bytes of a patch that an error quotes.
@@ -48,7 +48,7 @@ pub(super) async fn patch(ctx: &Context, bytes: Bytes) -> api::Result<Response> 
     let patch = Patch::read(ctx, &bytes)?;
     let name = ctx.info.name.as_str();
     let outcome = ctx.scope().target(name).guaranteed_update(&patch).await?;
-    encode::object(ctx, StatusCode::OK, outcome.object())
+    encode::updated(ctx, outcome)
 }
 
 /// Whether the request is a server-side apply.
@@ -95,6 +95,13 @@ impl<'a> Patch<'a> {
         self.kind == STRATEGIC || (self.ctx.resource.custom && self.ctx.info.subresource == "status")
     }
 
+    /// Whether the patch is one of a status and cannot concern the spec, which was checked when it was stored.
+    fn leaves_spec(&self) -> bool {
+        let is_known = |name: &String| name == "status" || name == "metadata";
+        self.ctx.scope().is_status_alone()
+            && self.patch.as_object().is_some_and(|all| all.keys().all(is_known))
+    }
+
     /// Applies the patch and checks that the result is still the object that the request names.
     pub(crate) fn apply(&self, current: Value) -> api::Result<Object> {
         let ctx = self.ctx;
@@ -131,8 +138,11 @@ impl<'a> Patch<'a> {
 impl Change for Patch<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let ctx = self.ctx;
-        let before = ctx.to_requested_version(current.clone())?.into_value();
-        let mut new = ctx.to_storage_version(self.apply(before)?)?;
+        let mut before = ctx.to_requested_version(current.clone())?;
+        let spec = if self.leaves_spec() { before.0.remove("spec") } else { None };
+        let mut after = self.apply(before.into_value())?;
+        after.0.extend(spec.map(|spec| ("spec".into(), spec)));
+        let mut new = ctx.to_storage_version(after)?;
         let scope = ctx.scope();
         ensure_namespace(&scope, &mut new)?;
         update::replace(&scope, new, current).await
@@ -244,7 +254,7 @@ async fn apply(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     loop {
         attempt += 1;
         match ctx.scope().target(name).guaranteed_update(&change).await {
-            Ok(outcome) => return encode::object(ctx, StatusCode::OK, outcome.object()),
+            Ok(outcome) => return encode::updated(ctx, outcome),
             Err(status)
                 if !update::is_absent(&ctx.scope(), name, &status) || !ctx.info.subresource.is_empty() =>
             {

@@ -13,6 +13,11 @@ impl Scope<'_> {
         Target { scope: self, name }
     }
 
+    /// Whether this is a write to a status that can be decoded and defaulted without the spec.
+    pub(super) fn is_status_alone(&self) -> bool {
+        self.subresource == "status" && strategy::has_independent_status(self.resource)
+    }
+
     /// Mutating admission.
     pub(crate) async fn admit_mutating(
         &self,

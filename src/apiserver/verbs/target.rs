@@ -17,6 +17,7 @@ use crate::{
 use api::{Object, meta::status::Status};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use serde_json::Value;
 use std::{mem::take, sync::Arc, time::Duration};
 
 /// Maximum attempts at a change before the client is asked to retry later.
@@ -35,6 +36,8 @@ pub(crate) struct Target<'a> {
 pub(crate) enum Plan {
     /// Write the object.
     Put(Box<Object>, Extra),
+    /// Write the object with this merge patch, which is applied without copying the object.
+    Merge(Value),
     /// Delete the object. Holds its last state.
     Delete(Box<Object>, Extra),
     /// Leave the object unchanged.
@@ -44,8 +47,8 @@ pub(crate) enum Plan {
 /// What was done with an object.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// The object was written. It has its new resourceVersion.
-    Written(Object),
+    /// The object was written. Holds it with its new resourceVersion, and its stored value.
+    Written(Object, Bytes),
     /// The object was deleted. Holds its last state, with the revision of the deletion.
     Deleted(Object),
     /// The object is unchanged.
@@ -56,13 +59,13 @@ impl Outcome {
     /// The object of any outcome.
     pub(crate) fn object(self) -> Object {
         match self {
-            Outcome::Written(object) | Outcome::Deleted(object) | Outcome::Kept(object) => object,
+            Outcome::Written(object, _) | Outcome::Deleted(object) | Outcome::Kept(object) => object,
         }
     }
 
     fn at(self, revision: u64) -> Self {
         match self {
-            Outcome::Written(object) => Outcome::Written(with_revision(object, revision)),
+            Outcome::Written(object, value) => Outcome::Written(with_revision(object, revision), value),
             Outcome::Deleted(object) => Outcome::Deleted(with_revision(object, revision)),
             kept @ Outcome::Kept(_) => kept,
         }
@@ -168,27 +171,27 @@ impl Target<'_> {
                     (Op::Delete { key: self.key() }, Extra::default(), Outcome::Deleted(current))
                 }
                 Ok(Plan::Keep) => match self.reencode_if_outdated(&current, &stored).await? {
-                    Some(value) => {
-                        let put = Op::Put { key: self.key(), value, lease: self.lease().await? };
-                        (put, Extra::default(), Outcome::Written(current))
-                    }
+                    Some(value) => self.put(current, value, Extra::default()).await?,
                     None => return Ok(Outcome::Kept(current)),
                 },
-                Ok(Plan::Delete(last, _)) if self.scope.dry_run => return Ok(Outcome::Deleted(*last)),
                 Ok(Plan::Put(object, extra)) => {
                     // The tree is large, and many requests wait for the store at once.
                     drop(current);
                     let value = self.encode(&object).await?;
-                    if self.scope.dry_run {
-                        return Ok(Outcome::Written(*object));
-                    }
-                    let put = Op::Put { key: self.key(), value, lease: self.lease().await? };
-                    (put, extra, Outcome::Written(*object))
+                    self.put(*object, value, extra).await?
+                }
+                Ok(Plan::Merge(patch)) => {
+                    let object = Object::try_from(api::patch::merge(current.into_value(), &patch)?)?;
+                    let value = self.encode(&object).await?;
+                    self.put(object, value, Extra::default()).await?
                 }
                 Ok(Plan::Delete(last, extra)) => {
                     (Op::Delete { key: self.key() }, extra, Outcome::Deleted(*last))
                 }
             };
+            if self.scope.dry_run {
+                return Ok(outcome);
+            }
             let (done, found) = self.commit(revision, op, extra).await?;
             if done.succeeded {
                 return Ok(outcome.at(done.revision));
@@ -200,6 +203,12 @@ impl Target<'_> {
             }
         }
         Err(Status::server_timeout(&resource.group_resource(), "update", 1))
+    }
+
+    /// The write of an object that is encoded as `value`, and its outcome.
+    async fn put(&self, object: Object, value: Bytes, extra: Extra) -> api::Result<(Op, Extra, Outcome)> {
+        let lease = if self.scope.dry_run { 0 } else { self.lease().await? };
+        Ok((Op::Put { key: self.key(), value: value.clone(), lease }, extra, Outcome::Written(object, value)))
     }
 
     /// Whether to change the object in the version in which it is stored, which avoids calling a conversion

@@ -7,7 +7,7 @@ use super::{
     target::{Change, Outcome, Plan},
 };
 use crate::{
-    admission::{Operation, resource_quota, scope::Scope},
+    admission::{self, Operation, resource_quota, scope::Scope},
     authz, registry,
     server::Server,
     side_effects,
@@ -22,7 +22,6 @@ use api::{
 };
 use axum::response::Response;
 use bytes::Bytes;
-use http::StatusCode;
 use serde_json::Value;
 
 /// Maximum attempts of a create-on-update while other clients create or delete the object.
@@ -37,7 +36,7 @@ pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response>
     let creates = scope.subresource.is_empty() && strategy::allows_create_on_update(scope.resource);
     for attempt in 1.. {
         match scope.target(name).guaranteed_update(&Update { scope, object: &object }).await {
-            Ok(outcome) => return encode::object(ctx, StatusCode::OK, outcome.object()),
+            Ok(outcome) => return encode::updated(ctx, outcome),
             Err(status) if !creates || !is_absent(&scope, name, &status) => return Err(status),
             Err(_) => {}
         }
@@ -119,20 +118,23 @@ fn check_unconditional_update(scope: &Scope<'_>, object: &Object) -> api::Result
 /// Plans to write `new` over `current`: the part of an update that patches and subresources share.
 pub(crate) async fn replace(scope: &Scope<'_>, mut new: Object, current: &Object) -> api::Result<Plan> {
     check_version_and_uid(scope, &new, current)?;
-    scope.default_decoded(&mut new);
+    let keeps_spec = scope.is_status_alone() && new.get("spec") == current.get("spec");
+    leaving_out_spec(keeps_spec, &mut new, |new| scope.default_decoded(new));
     owners::deduplicate(scope, &mut new);
     managed_fields::update(scope, &mut new, Some(current))?;
     let name = current.name().to_string();
     scope.admit_mutating(Operation::Update, &name, Some(&mut new), Some(current)).await?;
     keep_system_metadata(scope, &mut new, current);
-    scope.default(&mut new);
+    if admission::may_add_fields(scope) {
+        scope.default(&mut new);
+    }
     owners::deduplicate(scope, &mut new);
     match scope.subresource {
         "status" => strategy::prepare_status_update(scope.resource, &mut new, current),
         "" => strategy::prepare_update(scope.resource, &mut new, current),
         _ => new = managed_fields::restrict_to_subresource(scope, new, current)?,
     }
-    scope.canonicalize(&mut new);
+    leaving_out_spec(scope.is_status_alone(), &mut new, |new| scope.canonicalize(new));
     if scope.subresource != "status" {
         strategy::set_generation(scope.resource, &mut new, current);
     }
@@ -145,6 +147,13 @@ pub(crate) async fn replace(scope: &Scope<'_>, mut new: Object, current: &Object
         texts.into_iter().for_each(|text| warnings.add(text));
     }
     plan_write(scope, new, current).await
+}
+
+/// Runs a pass over an object, and with `is_left_out` over all of it but the spec.
+fn leaving_out_spec(is_left_out: bool, object: &mut Object, pass: impl FnOnce(&mut Object)) {
+    let spec = if is_left_out { object.0.remove("spec") } else { None };
+    pass(object);
+    object.0.extend(spec.map(|spec| ("spec".into(), spec)));
 }
 
 /// Validates an update. An object of an earlier release may lack a default that `new` has got, which must not

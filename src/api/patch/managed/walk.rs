@@ -52,11 +52,11 @@ fn compare(view: View<'_>, old: Option<&Value>, new: Option<&Value>, unowned: Un
     };
     match merge_strategy(view, old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null)) {
         MergeStrategy::None => difference.changed.own = new.is_some() && old != new,
+        MergeStrategy::Fields | MergeStrategy::Items if old == new => {}
         MergeStrategy::Fields => {
             let Difference { changed, removed } = compare_fields(view, &map(old), &map(new), unowned);
             (difference.changed.below, difference.removed.below) = (changed.below, removed.below);
         }
-        MergeStrategy::Items if old == new => {}
         MergeStrategy::Items => compare_items(view, list(old), list(new), &mut difference),
     }
     difference

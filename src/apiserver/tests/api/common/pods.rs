@@ -91,6 +91,21 @@ pub async fn a_pod_changes_by_its_subresources(api: Api) {
     let written = ask(&api, "PUT", &format!("{path}/status"), JSON, &status).await;
     assert_eq!(is(&written, 200)["status"], json!({"phase": "Running", "qosClass": "Guaranteed"}));
     assert_eq!(written.1["metadata"].get("ownerReferences"), None);
+
+    // A status patch never changes the spec, but is refused for a wrong type in any part that it names.
+    let status_path = format!("{path}/status");
+    for (patch, code) in [
+        (json!({"status": {"podIP": "10.0.0.1"}}), 200),
+        (json!({"status": {"message": "m"}, "spec": {"nodeName": "w2"}}), 200),
+        (json!({"status": {"podIP": 1}}), 422),
+        (json!({"spec": {"nodeName": 1}}), 422),
+    ] {
+        let answer = ask(&api, "PATCH", &status_path, STRATEGIC, &patch).await;
+        let (answer, stored) = (is(&answer, code), ask(&api, "GET", &path, JSON, &Value::Null).await.1);
+        assert_eq!(stored["spec"], written.1["spec"], "{patch}");
+        assert_eq!(stored["status"]["podIPs"], json!([{"ip": "10.0.0.1"}]), "{patch}");
+        assert!(code != 200 || *answer == stored, "{answer} is not {stored}");
+    }
     api.stop().await;
 }
 
