@@ -5,7 +5,6 @@
 //! cluster is either a [`sandbox`], with [`runner`] and `faults`, or that of the [`simulator`]. [`store`] tests the
 //! store alone.
 
-mod cpu;
 mod faults;
 mod history;
 pub mod plan;
@@ -15,9 +14,10 @@ pub mod runner;
 mod script;
 pub mod simulator;
 pub mod store;
+mod usage;
 mod workloads;
 
 use host::exec;
 
-pub use cpu::cpu_seconds;
 pub use sandbox::{Error, Result};
+pub use usage::{cpu_seconds, megabytes};

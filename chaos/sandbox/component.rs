@@ -66,7 +66,11 @@ const COMPONENTS: [Component; 8] = [
         is_trireme: true,
         namespace: NetworkNamespace::Host,
         roles: &[Role::Master],
-        arguments: |layout, host| flags("store", layout, host),
+        arguments: |layout, host| {
+            let has_archive = layout.spec.host_settings && !host.replaces("store");
+            let archive = has_archive.then(|| format!("--archive-dir={}", host.path("archive")));
+            flags("store", layout, host).into_iter().chain(archive).collect()
+        },
     },
     Component {
         name: "apiserver",

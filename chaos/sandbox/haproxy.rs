@@ -20,7 +20,7 @@ pub(crate) fn config(layout: &Layout) -> String {
         binds: binds.into(),
         servers: masters.iter().map(server).collect(),
         authority: layout.shared().join("ca.crt"),
-        timeouts: if layout.spec.chaos.is_some() { Timeouts::MASTER } else { Timeouts::ONE_MACHINE },
+        timeouts: if layout.spec.has_host_timers() { Timeouts::MASTER } else { Timeouts::ONE_MACHINE },
         global: "  hard-stop-after 1s\n",
     }
     .config()

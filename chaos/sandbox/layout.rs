@@ -60,6 +60,9 @@ pub struct Spec {
     /// Whether the masters are also Nodes and run pods.
     #[serde(default)]
     pub master_nodes: bool,
+    /// Whether the hosts have the timers of real ones, and Trireme's store members an archive.
+    #[serde(default)]
+    pub host_settings: bool,
     /// The kind of pod network.
     #[serde(default)]
     pub network: PodNetwork,
@@ -84,11 +87,17 @@ impl Spec {
             binary,
             one_process: false,
             master_nodes: false,
+            host_settings: false,
             network: PodNetwork::default(),
             upstream: None,
             flags: Vec::new(),
             chaos: None,
         }
+    }
+
+    /// Whether failures are detected with the timers of real hosts.
+    pub(crate) fn has_host_timers(&self) -> bool {
+        self.host_settings || self.chaos.is_some()
     }
 
     /// Describes the options that cannot change while the sandbox exists.
@@ -279,13 +288,19 @@ impl Layout {
     pub(crate) fn cluster(&self) -> host::Cluster {
         let master = |host: Host| host::Master { name: host.name, address: host.address.into() };
         let masters = self.with_role(Role::Master).into_iter().map(master).collect();
-        let chaos = self.spec.chaos.as_ref();
-        let mut settings = chaos.map(ChaosConfig::settings).unwrap_or_default();
+        let mut settings = match &self.spec.chaos {
+            Some(chaos) => chaos.settings(),
+            // kubeadm leaves Kubernetes' default timers.
+            None if self.spec.host_settings && self.spec.upstream.is_none() => {
+                host::Settings::of_new_cluster()
+            }
+            None => host::Settings::default(),
+        };
         self.spec.network.apply_to(&mut settings);
         host::Cluster {
             token: self.name.clone(),
             masters,
-            short_timers: chaos.is_none(),
+            short_timers: !self.spec.has_host_timers(),
             settings,
             ..host::Cluster::default()
         }

@@ -25,23 +25,25 @@ impl Latencies {
     }
 }
 
-/// Each client sends its next request when the last one is answered, while `continues` accepts the sequence number.
+/// Keeps `at_once` requests in flight while `continues` accepts the sequence number. They use the connections in turn.
 pub(crate) async fn closed_loop(
-    clients: &[Client],
+    connections: &[Client],
+    at_once: usize,
     continues: impl Fn(usize) -> bool,
     requests: Requests<'_>,
 ) -> Result<Latencies> {
     let next = Cell::new(0);
-    let run = async |client: &Client| -> Result<Vec<Duration>> {
+    let run = async |_: usize| -> Result<Vec<Duration>> {
         let mut latencies = Vec::new();
         while continues(next.get()) {
-            let (request, sent) = (requests(next.replace(next.get() + 1))?, Instant::now());
-            download(client, request).await?;
+            let number = next.replace(next.get() + 1);
+            let (request, sent) = (requests(number)?, Instant::now());
+            download(&connections[number % connections.len()], request).await?;
             latencies.push(sent.elapsed());
         }
         Ok(latencies)
     };
-    Ok(Latencies(try_join_all(clients.iter().map(run)).await?.concat()))
+    Ok(Latencies(try_join_all((0..at_once).map(run)).await?.concat()))
 }
 
 /// Sends one request at each of the `times`, whether or not earlier ones are answered. A latency counts from the

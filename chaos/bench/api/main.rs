@@ -1,72 +1,93 @@
-//! Measures control planes on loopback: `tests/bench api` beside Kubernetes, and `tests/bench scale` with a large
-//! cluster of hollow nodes.
+//! Measures clusters. `tests/bench api` and `node` compare three masters with Kubernetes' in a sandbox, `soak` looks
+//! for what grows, and `scale` runs a large cluster of hollow nodes.
 //!
-//! One control plane runs at a time, and rounds alternate between them. CPU time and memory are sums over all its
-//! processes. This program shares the machine with them, which caps the rates.
+//! One cluster runs at a time, and rounds alternate between them. CPU time and memory are sums over all components.
+//! This program shares the machine with them, which caps the rates.
 
+mod cluster;
 mod hollow;
 mod load;
+mod node;
 mod objects;
 mod plane;
 mod request;
+mod round;
 mod rows;
 mod scale;
+mod soak;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 
-use plane::{ControlPlane, Programs};
+use cluster::{Cluster, Programs};
+use plane::ControlPlane;
 use request::Result;
-use rows::{Figure, Part, RATE, Round};
+use round::Round;
 
-/// Measure control planes.
+/// Measure clusters. Run it in the repository's root.
 #[derive(Parser)]
 struct Arguments {
     /// Release build of trireme to measure.
     #[arg(long, env = "TRIREME_BIN")]
     binary: PathBuf,
-    /// Folder for data and logs. It must be on a disk, not in memory.
-    #[arg(long, default_value = "/var/tmp/trireme-bench", global = true)]
-    folder: PathBuf,
     #[command(subcommand)]
     benchmark: Benchmark,
 }
 
 #[derive(Subcommand)]
 enum Benchmark {
-    /// Measure latency, rates, CPU time and memory.
-    Api(Api),
+    /// Measure the latency, rates, CPU time and memory of the control plane.
+    Api {
+        /// Parts to run. Default: all.
+        parts: Vec<rows::Part>,
+        /// Duration of each timed load, in seconds.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+        seconds: u32,
+        #[command(flatten)]
+        comparison: Comparison,
+    },
+    /// Measure masters that are nodes: when they idle, start pods, and route to a new pod.
+    Node {
+        /// Parts to run. Default: all.
+        parts: Vec<node::Part>,
+        /// Duration of the idle part, in seconds.
+        #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+        seconds: u32,
+        #[command(flatten)]
+        comparison: Comparison,
+    },
+    /// Create and delete applications and definitions, and fail unless memory, threads, files, rules and disk use level off.
+    Soak {
+        /// Duration, in minutes.
+        #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
+        minutes: u16,
+    },
     /// Fill a cluster of hollow nodes with 30 pods per node, then kill the store's leader.
     Scale {
         /// Number of nodes.
         #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u16).range(10..))]
         nodes: u16,
+        /// Folder for data and logs. It must be on a disk, not in memory.
+        #[arg(long, default_value = "/var/tmp/trireme-bench")]
+        folder: PathBuf,
     },
 }
 
 #[derive(clap::Args)]
-struct Api {
-    /// Parts to run. "scheduler" includes "pods", and "rollout" includes both. Default: all.
-    parts: Vec<Part>,
-    /// Folder with Kubernetes' kube-apiserver, kube-scheduler and kube-controller-manager, to measure them too.
-    #[arg(long, requires = "etcd")]
+struct Comparison {
+    /// Folder with etcd and Kubernetes' programs, to measure them too.
+    #[arg(long)]
     upstream: Option<PathBuf>,
-    /// The etcd binary for --upstream.
-    #[arg(long, requires = "upstream")]
-    etcd: Option<PathBuf>,
     /// Another build of trireme to measure too.
     #[arg(long)]
     former: Option<PathBuf>,
-    /// Number of measurements per control plane.
+    /// Number of measurements per cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
-    /// Duration of each timed load, in seconds.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    seconds: u32,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -81,80 +102,92 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Runs the benchmark until it ends or a signal arrives. After an error, the logs stay.
-async fn run(arguments: Arguments) -> Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let (binary, folder) = (arguments.binary, arguments.folder.join(std::process::id().to_string()));
-    let ours = Programs::Trireme(binary.clone());
-    let start = async |programs: Programs| -> Result<ControlPlane> {
-        if folder.exists() {
-            std::fs::remove_dir_all(&folder)?;
+async fn run(Arguments { binary, benchmark }: Arguments) -> Result<()> {
+    let ours = Programs { trireme: binary.clone(), upstream: None };
+    match benchmark {
+        Benchmark::Api { parts, seconds, comparison } => {
+            let work = async |round: &mut Round| Box::pin(rows::run(round, &chosen(&parts))).await;
+            in_sandbox(comparison.run(ours, false, seconds, work)).await
         }
-        ControlPlane::start(programs, &binary, &folder).await
-    };
-    let work = async {
-        match arguments.benchmark {
-            Benchmark::Api(api) => api.run(ours, start).await,
-            Benchmark::Scale { nodes } => scale::run(start(ours).await?, nodes.into()).await,
+        Benchmark::Node { parts, seconds, comparison } => {
+            let work = async |round: &mut Round| Box::pin(node::run(round, &chosen(&parts))).await;
+            in_sandbox(comparison.run(ours, true, seconds, work)).await
         }
-    };
-    tokio::select! {
-        done = Box::pin(work) => done?,
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+        Benchmark::Soak { minutes } => {
+            in_sandbox(run_soak(ours, Duration::from_secs(60) * minutes.into())).await
+        }
+        Benchmark::Scale { nodes, folder } => {
+            run_scale(&binary, &folder.join(std::process::id().to_string()), nodes.into()).await
+        }
     }
-    Ok(std::fs::remove_dir_all(&folder)?)
 }
 
-impl Api {
-    async fn run(self, ours: Programs, start: impl AsyncFn(Programs) -> Result<ControlPlane>) -> Result<()> {
-        let upstream =
-            self.upstream.zip(self.etcd).map(|(folder, etcd)| Programs::Kubernetes { folder, etcd });
-        let planes = [
-            ("Kubernetes", upstream),
-            ("Former", self.former.map(Programs::Trireme)),
+/// The given parts in their usual order, or all of them.
+fn chosen<P: ValueEnum + PartialEq>(parts: &[P]) -> Vec<P> {
+    P::value_variants().iter().filter(|part| parts.is_empty() || parts.contains(part)).cloned().collect()
+}
+
+/// Runs `work` until it ends or a signal arrives.
+async fn until_signal(work: impl Future<Output = Result<()>>) -> Result<()> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    tokio::select! {
+        done = Box::pin(work) => done,
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+/// Runs work on the sandbox, which stays after an error.
+async fn in_sandbox(work: impl Future<Output = Result<()>>) -> Result<()> {
+    let name = cluster::NAME;
+    let hint = |_: &_| {
+        eprintln!("The logs are in .sandbox/{name}. Remove the cluster with: deploy/down --name {name}")
+    };
+    until_signal(work).await.inspect_err(hint)?;
+    cluster::remove()
+}
+
+async fn run_soak(ours: Programs, length: Duration) -> Result<()> {
+    cluster::remove()?;
+    let cluster = Cluster::start(&ours, true).await?;
+    tokio::task::spawn_blocking(move || soak::run(&cluster, length)).await?
+}
+
+/// After an error, the logs stay.
+async fn run_scale(binary: &Path, folder: &Path, nodes: usize) -> Result<()> {
+    until_signal(async { scale::run(ControlPlane::start(binary, folder).await?, nodes).await }).await?;
+    Ok(std::fs::remove_dir_all(folder)?)
+}
+
+impl Comparison {
+    /// Measures `work` on a new cluster of each kind in turn, and prints the table.
+    async fn run(
+        self,
+        ours: Programs,
+        has_nodes: bool,
+        seconds: u32,
+        work: impl AsyncFn(&mut Round) -> Result<()>,
+    ) -> Result<()> {
+        let kinds = [
+            ("Kubernetes", self.upstream.map(|folder| Programs { upstream: Some(folder), ..ours.clone() })),
+            ("Former", self.former.map(|trireme| Programs { trireme, upstream: None })),
             ("Trireme", Some(ours)),
         ];
-        let mut planes: Vec<_> =
-            planes.into_iter().filter_map(|(name, programs)| Some((name, programs?, Vec::new()))).collect();
-        let is_needed = |part: &&Part| {
-            self.parts.is_empty()
-                || self.parts.iter().any(|chosen| chosen == *part || (Part::Pods..*chosen).contains(part))
-        };
-        let parts: Vec<Part> = Part::value_variants().iter().filter(is_needed).copied().collect();
+        let mut kinds: Vec<_> =
+            kinds.into_iter().filter_map(|(name, programs)| Some((name, programs?, Vec::new()))).collect();
         for number in 1..=self.rounds {
-            for (name, programs, rounds) in &mut planes {
+            for (name, programs, rounds) in &mut kinds {
                 eprintln!("round {number}: {name}");
+                cluster::remove()?;
                 let begun = Instant::now();
-                let plane = start(programs.clone()).await?;
-                let figures = vec![("Start until ready".to_owned(), "s", begun.elapsed().as_secs_f64())];
-                let mut round = Round { plane, seconds: self.seconds, figures };
-                Box::pin(round.run(&parts)).await?;
+                let cluster = Cluster::start(programs, has_nodes).await?;
+                let mut round = Round { cluster, seconds, figures: Vec::new() };
+                round.record("Start of a new cluster", "s", begun.elapsed().as_secs_f64());
+                work(&mut round).await?;
                 rounds.push(round.figures);
             }
         }
-        print(&Vec::from_iter(planes.into_iter().map(|(name, _, rounds)| (name, rounds))));
+        round::print(&Vec::from_iter(kinds.into_iter().map(|(name, _, rounds)| (name, rounds))));
         Ok(())
     }
-}
-
-/// Prints the medians of each control plane's rounds, and the advantage of the last plane over the first.
-fn print(planes: &[(&str, Vec<Vec<Figure>>)]) {
-    let names: String = planes.iter().map(|(name, _)| format!(" {name} |")).collect();
-    println!("| Work | Figure |{names} Factor |\n|---|---|{}", "--:|".repeat(planes.len() + 1));
-    for (row, (work, unit, _)) in planes[0].1[0].iter().enumerate() {
-        let medians: Vec<f64> = planes
-            .iter()
-            .map(|(_, rounds)| median(rounds.iter().map(|figures| figures[row].2).collect()))
-            .collect();
-        let ratio = medians[0] / medians[medians.len() - 1];
-        let digits = |value: f64| usize::from(value < 100.0) + usize::from(value < 10.0);
-        let cells: String = medians.iter().map(|value| format!(" {value:.*} |", digits(*value))).collect();
-        println!("| {work} | {unit} |{cells} {:.1}× |", if *unit == RATE { 1.0 / ratio } else { ratio });
-    }
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
 }

@@ -21,8 +21,19 @@ fn pod_spec() -> Value {
     }]})
 }
 
+/// A pod that no scheduler takes up.
 pub(crate) fn pod(number: usize) -> Value {
-    json!({"metadata": {"name": format!("web-{number}"), "labels": {"app": "web"}}, "spec": pod_spec()})
+    let mut spec = pod_spec();
+    spec["schedulerName"] = "none".into();
+    json!({"metadata": {"name": format!("web-{number}"), "labels": {"app": "web"}}, "spec": spec})
+}
+
+/// A pod for a real node, as `kubectl run` creates it. With `has_probe`, it is Ready only when it serves.
+pub(crate) fn running_pod(app: &str, number: usize, has_probe: bool) -> Value {
+    let probe = has_probe.then(|| json!({"httpGet": {"port": 8080}, "periodSeconds": 1}));
+    let container = json!({"name": "web", "image": "demo.local/web:1", "readinessProbe": probe});
+    let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 1});
+    json!({"metadata": {"name": format!("{app}-{number}"), "labels": {"app": app}}, "spec": spec})
 }
 
 pub(crate) fn deployment(name: &str, replicas: usize) -> Value {

@@ -1,5 +1,5 @@
-//! A control plane on loopback, Trireme's or Kubernetes': three store members, one API server, and on request
-//! the scheduler and the controller manager. Both kinds get the same flags and certificates.
+//! A control plane on loopback for `tests/bench scale`: three store members, one API server, and on request the
+//! scheduler and the controller manager, each in a process of its own.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,26 +11,15 @@ use kube::Client;
 use procfs::process::Process;
 use tokio::process::{Child, Command};
 
-use crate::request::{JSON, Result, connect, download, get};
+use crate::request::{JSON, Result, WAIT_TIMEOUT, connect, download, get};
 
 pub(crate) const API_SERVER: &str = "kube-apiserver";
 pub(crate) const SCHEDULER: &str = "kube-scheduler";
 pub(crate) const CONTROLLERS: &str = "kube-controller-manager";
-/// Time limit of every wait.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
-
-/// The programs of a control plane.
-#[derive(Clone)]
-pub(crate) enum Programs {
-    /// A `trireme` binary.
-    Trireme(PathBuf),
-    /// A folder with Kubernetes' programs, and etcd.
-    Kubernetes { folder: PathBuf, etcd: PathBuf },
-}
 
 /// A running control plane. Dropping it kills its processes; the folder stays.
 pub(crate) struct ControlPlane {
-    programs: Programs,
+    trireme: PathBuf,
     folder: PathBuf,
     port: u16,
     pub(crate) store: Members,
@@ -40,8 +29,8 @@ pub(crate) struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts the store and the API server in an empty `folder`. `trireme` generates the certificates.
-    pub(crate) async fn start(programs: Programs, trireme: &Path, folder: &Path) -> Result<Self> {
+    /// Starts the store and the API server in an empty `folder`.
+    pub(crate) async fn start(trireme: &Path, folder: &Path) -> Result<Self> {
         let (port, at) = (Ports::free()?.client, folder.display());
         std::fs::create_dir_all(folder)?;
         let pki = format!(
@@ -49,14 +38,17 @@ impl ControlPlane {
              --endpoint=https://127.0.0.1:{port}"
         );
         host::exec::run(&trireme.to_string_lossy(), &Vec::from_iter(pki.split(' ')))?;
-        let kind = match &programs {
-            Programs::Trireme(binary) => Kind::Ours(binary.clone()),
-            Programs::Kubernetes { etcd, .. } => Kind::Etcd(etcd.clone()),
-        };
+        let kind = Kind::Ours(trireme.into());
         let store = Members::start(kind, folder, 3, &["--quota-backend-bytes=8589934592"]).await?;
         let client = connect(&folder.join("admin.conf")).await?;
-        let mut plane =
-            Self { programs, folder: folder.into(), port, store, running: BTreeMap::new(), client };
+        let mut plane = Self {
+            trireme: trireme.into(),
+            folder: folder.into(),
+            port,
+            store,
+            running: BTreeMap::new(),
+            client,
+        };
         plane.start_api_server().await?;
         Ok(plane)
     }
@@ -65,11 +57,8 @@ impl ControlPlane {
         self.folder.join("admin.conf")
     }
 
-    /// Starts the API server, after killing a running one, and waits until it is ready.
-    pub(crate) async fn start_api_server(&mut self) -> Result<()> {
-        if let Some(mut former) = self.running.remove(API_SERVER) {
-            former.kill().await?;
-        }
+    /// Starts the API server, and waits until it is ready.
+    async fn start_api_server(&mut self) -> Result<()> {
         let (pki, servers) = (self.folder.join("pki"), self.store.client_urls().join(","));
         let (pki, port) = (pki.display(), self.port);
         let flags = format!(
@@ -87,23 +76,15 @@ impl ControlPlane {
 
     /// Starts the scheduler or the controller manager, with the kubeconfig of `user`.
     pub(crate) fn start_component(&mut self, name: &'static str, user: &str, flags: &str) -> Result<()> {
-        // By default, Kubernetes limits these clients to between 20 and 50 requests per second.
-        let unlimited = match self.programs {
-            Programs::Trireme(_) => "",
-            Programs::Kubernetes { .. } => "--kube-api-qps=10000 --kube-api-burst=10000",
-        };
         let folder = self.folder.display();
-        self.spawn(name, &format!("--kubeconfig={folder}/{user}.conf --secure-port=0 {unlimited} {flags}"))
+        self.spawn(name, &format!("--kubeconfig={folder}/{user}.conf --secure-port=0 {flags}"))
     }
 
     fn spawn(&mut self, name: &'static str, flags: &str) -> Result<()> {
-        let (program, subcommand) = match &self.programs {
-            Programs::Trireme(binary) => (binary.clone(), Some(name)),
-            Programs::Kubernetes { folder, .. } => (folder.join(name), None),
-        };
+        let program = &self.trireme;
         let log = File::options().create(true).append(true).open(self.folder.join(format!("{name}.log")))?;
-        let mut command = Command::new(&program);
-        command.args(subcommand).args(flags.split_whitespace()).stdout(log.try_clone()?).stderr(log);
+        let mut command = Command::new(program);
+        command.arg(name).args(flags.split_whitespace()).stdout(log.try_clone()?).stderr(log);
         let child = command.kill_on_drop(true).spawn().map_err(|e| format!("{}: {e}", program.display()))?;
         self.running.insert(name, child);
         Ok(())
@@ -149,9 +130,7 @@ impl ControlPlane {
     pub(crate) fn megabytes(&self) -> Result<BTreeMap<&'static str, f64>> {
         let mut sums = BTreeMap::new();
         for (name, process) in self.processes()? {
-            let maps = process.smaps_rollup()?.memory_map_rollup;
-            let bytes: u64 = maps.iter().filter_map(|map| map.extension.map.get("Pss")).sum();
-            *sums.entry(name).or_default() += bytes as f64 / 1e6;
+            *sums.entry(name).or_default() += chaos::megabytes(&process, "Pss")?;
         }
         Ok(sums)
     }

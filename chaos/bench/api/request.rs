@@ -1,8 +1,8 @@
 //! Sends API requests over HTTP/2 with a client certificate, as client-go does.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
-use futures::future::try_join_all;
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use hyper_rustls::HttpsConnector;
@@ -14,12 +14,17 @@ use kube::{Client, Config};
 use serde_json::Value;
 use tower::Layer;
 
+use crate::cluster::MASTERS;
+
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 /// Number of concurrent requests on one connection. Kubernetes allows 100.
 const STREAMS_PER_CONNECTION: usize = 50;
+/// Time limit of every wait.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client with a connection of its own.
 pub(crate) async fn connect(kubeconfig: &Path) -> Result<Client> {
@@ -36,14 +41,33 @@ pub(crate) async fn connect(kubeconfig: &Path) -> Result<Client> {
     Ok(Client::new(config.base_uri_layer().layer(http), "default"))
 }
 
-/// One client for each of `requests` concurrent requests, with open connections.
-pub(crate) async fn clients(kubeconfig: &Path, requests: usize) -> Result<Vec<Client>> {
-    let open = async |_: usize| -> Result<Client> {
+/// Enough open connections for this many concurrent requests, and as many to each master as to the others.
+pub(crate) async fn connections(kubeconfig: &Path, requests: usize) -> Result<Vec<Client>> {
+    let mut all = Vec::new();
+    // HAProxy takes the masters in turn.
+    while all.len() < requests.div_ceil(STREAMS_PER_CONNECTION).next_multiple_of(MASTERS.into()) {
         let client = connect(kubeconfig).await?;
-        download(&client, get("/version", JSON)?).await.map(|()| client)
-    };
-    let connections = try_join_all((0..requests.div_ceil(STREAMS_PER_CONNECTION)).map(open)).await?;
-    Ok(connections.into_iter().cycle().take(requests).collect())
+        download(&client, get("/version", JSON)?).await?;
+        all.push(client);
+    }
+    Ok(all)
+}
+
+/// One client for each of `requests` concurrent requests.
+pub(crate) async fn clients(kubeconfig: &Path, requests: usize) -> Result<Vec<Client>> {
+    Ok(connections(kubeconfig, requests).await?.into_iter().cycle().take(requests).collect())
+}
+
+/// Polls until a condition holds.
+pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let begun = Instant::now();
+    while !holds().await? {
+        if begun.elapsed() > WAIT_TIMEOUT {
+            return Err(format!("timed out waiting for {what}").into());
+        }
+        tokio::time::sleep(POLL_INTERVAL.max(begun.elapsed().min(Duration::from_secs(10)) / 50)).await;
+    }
+    Ok(())
 }
 
 pub(crate) fn get(path: &str, accept: &str) -> Result<Request<Vec<u8>>> {

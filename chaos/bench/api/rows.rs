@@ -1,5 +1,4 @@
-//! The work that is measured on each control plane. The parts run in the order of [`Part`], and the last three
-//! each need the one before.
+//! The work that is measured on each control plane. Its Nodes are only objects.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -11,72 +10,49 @@ use serde_json::json;
 
 use crate::load::{self, Latencies, Requests};
 use crate::objects;
-use crate::plane::{CONTROLLERS, ControlPlane, SCHEDULER};
-use crate::request::{JSON, PROTOBUF, Result, clients, events, get, namespace, open, post, read, write};
+use crate::request::{
+    JSON, PROTOBUF, Result, clients, connections, events, get, namespace, open, post, read, until, write,
+};
+use crate::round::{RATE, Round};
 
 const PODS: usize = 10_000;
 const NODES: usize = 1_000;
 const REPLICAS: usize = 2_000;
 /// The numbers of concurrent requests.
-const CONCURRENCY_LEVELS: [usize; 4] = [1, 8, 16, 200];
+const CONCURRENCY_LEVELS: [usize; 3] = [1, 16, 200];
 const MANY_PODS_PATH: &str = "/api/v1/namespaces/many/pods";
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The unit of the figures for which more is better.
-pub(crate) const RATE: &str = "per second";
+/// Time for the controllers to start after the API is ready.
+const WARM_UP_TIME: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Part {
     Reads,
     Writes,
+    Statuses,
     Watches,
     Pods,
-    Scheduler,
     Rollout,
 }
 
-/// A measurement: the work, the unit and the value.
-pub(crate) type Figure = (String, &'static str, f64);
-
-/// One round on one control plane.
-pub(crate) struct Round {
-    pub(crate) plane: ControlPlane,
-    /// Duration of each timed load.
-    pub(crate) seconds: u32,
-    pub(crate) figures: Vec<Figure>,
+pub(crate) async fn run(round: &mut Round, parts: &[Part]) -> Result<()> {
+    tokio::time::sleep(WARM_UP_TIME).await;
+    round.memory("Memory, idle")?;
+    for part in parts {
+        match part {
+            Part::Reads => round.reads().await?,
+            Part::Writes => round.writes().await?,
+            Part::Statuses => round.statuses().await?,
+            Part::Watches => round.watches().await?,
+            Part::Pods => round.pods().await?,
+            Part::Rollout => round.rollout().await?,
+        }
+    }
+    round.memory("Memory at the end")
 }
 
 impl Round {
-    pub(crate) async fn run(&mut self, parts: &[Part]) -> Result<()> {
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        self.memory("Memory, idle")?;
-        for part in parts {
-            match part {
-                Part::Reads => self.reads().await?,
-                Part::Writes => self.writes().await?,
-                Part::Watches => self.watches().await?,
-                Part::Pods => self.pods().await?,
-                Part::Scheduler => self.scheduler().await?,
-                Part::Rollout => self.rollout().await?,
-            }
-        }
-        Ok(())
-    }
-
-    fn record(&mut self, work: &str, unit: &'static str, value: f64) {
-        self.figures.push((work.to_owned(), unit, value));
-    }
-
-    fn memory(&mut self, work: &str) -> Result<()> {
-        self.plane.megabytes().map(|parts| self.record(work, "MB", parts.values().sum()))
-    }
-
-    fn latencies(&mut self, work: &str, mut latencies: Latencies) {
-        self.record(work, "p50, ms", latencies.percentile(50));
-        self.record(work, "p99, ms", latencies.percentile(99));
-    }
-
-    async fn clients(&self, count: usize) -> Result<Vec<Client>> {
-        clients(&self.plane.kubeconfig(), count).await
+    async fn connections(&self, requests: usize) -> Result<Vec<Client>> {
+        connections(&self.cluster.sandbox.kubeconfig(), requests).await
     }
 
     /// Measures a closed loop, which ends after `count` requests or else after the time of a load.
@@ -87,21 +63,21 @@ impl Round {
         count: Option<usize>,
         requests: Requests<'_>,
     ) -> Result<()> {
-        let (clients, work) = (self.clients(at_once).await?, format!("{work}, {at_once} in flight"));
-        let (begun, before) = (Instant::now(), self.plane.cpu_seconds()?);
+        let (connections, work) = (self.connections(at_once).await?, format!("{work}, {at_once} in flight"));
+        let (begun, before) = (Instant::now(), self.cluster.cpu_seconds()?);
         let continues = |number: usize| {
             count.map_or(begun.elapsed().as_secs() < self.seconds.into(), |count| number < count)
         };
-        let latencies = load::closed_loop(&clients, continues, requests).await?;
+        let latencies = load::closed_loop(&connections, at_once, continues, requests).await?;
         let (done, seconds) = (latencies.0.len() as f64, begun.elapsed().as_secs_f64());
         self.record(&work, RATE, done / seconds);
         self.latencies(&work, latencies);
-        self.plane.cpu_seconds().map(|after| self.record(&work, "CPU, µs", (after - before) * 1e6 / done))
+        self.cluster.cpu_seconds().map(|after| self.record(&work, "CPU, µs", (after - before) * 1e6 / done))
     }
 
     async fn reads(&mut self) -> Result<()> {
-        let pods = namespace(&self.plane.client, "reads").await? + "/pods";
-        post(&self.plane.client, &pods, &objects::pod(0)).await?;
+        let pods = namespace(&self.cluster.client, "reads").await? + "/pods";
+        post(&self.cluster.client, &pods, &objects::pod(0)).await?;
         let path = format!("{pods}/web-0");
         for at_once in CONCURRENCY_LEVELS {
             self.closed_loop("GET pod", at_once, None, &|_| get(&path, PROTOBUF)).await?;
@@ -111,25 +87,39 @@ impl Round {
 
     async fn writes(&mut self) -> Result<()> {
         for at_once in CONCURRENCY_LEVELS {
-            let path = namespace(&self.plane.client, &format!("writes-{at_once}")).await? + "/configmaps";
+            let path = namespace(&self.cluster.client, &format!("writes-{at_once}")).await? + "/configmaps";
             let create = |number: usize| write(Method::POST, &path, &objects::config_map(number));
             self.closed_loop("Create ConfigMap", at_once, Some((600 * at_once).min(5000)), &create).await?;
         }
-        let path = namespace(&self.plane.client, "steady").await? + "/configmaps";
+        let path = namespace(&self.cluster.client, "steady").await? + "/configmaps";
         let create = |number: usize| write(Method::POST, &path, &objects::config_map(number));
-        let clients = self.clients(200).await?;
+        let clients = self.connections(200).await?;
         let latencies = load::scheduled(&clients, &load::schedule(300, self.seconds), &create).await?;
         self.latencies("Create ConfigMap, 300 per second", latencies);
         Ok(())
     }
 
+    /// Measures what kubelets write most. Each pod has one request in flight at most.
+    async fn statuses(&mut self) -> Result<()> {
+        const COUNT: usize = 256;
+        let pods = namespace(&self.cluster.client, "statuses").await? + "/pods";
+        let create = |number: usize| write(Method::POST, &pods, &objects::pod(number));
+        load::closed_loop(&self.connections(16).await?, 16, |number| number < COUNT, &create).await?;
+        let patch = |number: usize| {
+            let status = objects::running((0x0a00_0001 + number as u32).into());
+            write(Method::PATCH, &format!("{pods}/web-{}/status", number % COUNT), &json!({"status": status}))
+        };
+        self.closed_loop("Patch a pod's status", 16, Some(8 * COUNT), &patch).await
+    }
+
     /// Measures the time from the start of a write until a watcher has its event.
     async fn watches(&mut self) -> Result<()> {
-        let path = namespace(&self.plane.client, "watched").await? + "/configmaps";
-        let (watchers, mut watches) = (self.clients(1000).await?, Vec::new());
+        let path = namespace(&self.cluster.client, "watched").await? + "/configmaps";
+        let (watchers, mut watches) = (clients(&self.cluster.sandbox.kubeconfig(), 1000).await?, Vec::new());
         for client in &watchers {
             watches.push(open(client, get(&format!("{path}?watch=true"), JSON)?).await?);
         }
+        let writers = self.connections(1).await?;
         let times = &load::schedule(10, self.seconds);
         let received = watches.iter_mut().map(async |watch| -> Result<Vec<Duration>> {
             let mut latencies = Vec::new();
@@ -140,97 +130,68 @@ impl Round {
             Ok(latencies)
         });
         let create = |number: usize| write(Method::POST, &path, &objects::config_map(number));
-        let writer = std::slice::from_ref(&self.plane.client);
         let (received, _) =
-            tokio::try_join!(try_join_all(received), load::scheduled(writer, times, &create))?;
+            tokio::try_join!(try_join_all(received), load::scheduled(&writers, times, &create))?;
         self.latencies("Write to 1,000 watchers", Latencies(received.concat()));
         Ok(())
     }
 
     async fn pods(&mut self) -> Result<()> {
-        namespace(&self.plane.client, "many").await?;
+        namespace(&self.cluster.client, "many").await?;
         self.closed_loop("Create pod", 64, Some(PODS), &|number| {
             write(Method::POST, MANY_PODS_PATH, &objects::pod(number))
         })
         .await?;
-        let (lister, reader) = (self.clients(1).await?, self.clients(1).await?);
+        let (lister, reader) = (self.connections(1).await?, self.connections(1).await?);
         for (name, accept) in [("JSON", JSON), ("protobuf", PROTOBUF)] {
             let Latencies(mut times) =
-                load::closed_loop(&lister, |number| number < 6, &|_| get(MANY_PODS_PATH, accept)).await?;
+                load::closed_loop(&lister[..1], 1, |number| number < 6, &|_| get(MANY_PODS_PATH, accept))
+                    .await?;
             let work = format!("LIST 10,000 pods as {name}");
             self.record(&work, "first, ms", times.remove(0).as_secs_f64() * 1e3);
             self.record(&work, "p50, ms", Latencies(times).percentile(50));
         }
         let (is_listing, one) = (Cell::new(true), format!("{MANY_PODS_PATH}/web-0"));
         let lists = async {
-            let done = load::closed_loop(&lister, |number| number < 6, &|_| get(MANY_PODS_PATH, JSON)).await;
+            let done =
+                load::closed_loop(&lister[..1], 1, |number| number < 6, &|_| get(MANY_PODS_PATH, JSON)).await;
             is_listing.set(false);
             done
         };
         let get_one = |_: usize| get(&one, PROTOBUF);
         let (_, beside) =
-            tokio::try_join!(lists, load::closed_loop(&reader, |_| is_listing.get(), &get_one))?;
+            tokio::try_join!(lists, load::closed_loop(&reader, 1, |_| is_listing.get(), &get_one))?;
         self.latencies("GET pod during those lists", beside);
-        self.memory("Memory with 10,000 pods")?;
-        let begun = Instant::now();
-        self.plane.start_api_server().await?;
-        read(
-            &self.plane.client,
-            &format!("{MANY_PODS_PATH}?resourceVersion=0&fieldSelector=metadata.name=web-0"),
-        )
-        .await?;
-        self.record("API server restart with 10,000 pods", "s", begun.elapsed().as_secs_f64());
         Ok(())
     }
 
-    /// Measures from the scheduler's start until the last pod is bound.
-    async fn scheduler(&mut self) -> Result<()> {
-        let clients = self.clients(64).await?;
+    async fn rollout(&mut self) -> Result<()> {
+        let connections = self.connections(64).await?;
         let create = |number: usize| write(Method::POST, "/api/v1/nodes", &objects::node(number));
         let untaint = |number: usize| {
             let path = format!("/api/v1/nodes/{}", objects::node_name(number));
             write(Method::PATCH, &path, &json!({"spec": {"taints": null}}))
         };
-        load::closed_loop(&clients, |number| number < NODES, &create).await?;
-        load::closed_loop(&clients, |number| number < NODES, &untaint).await?;
-        let (begun, before, client) = (Instant::now(), self.plane.cpu_seconds()?, &clients[0]);
-        self.plane.start_component(SCHEDULER, "admin", "--leader-elect=false")?;
-        let last = format!("{MANY_PODS_PATH}/web-{}", PODS - 1);
-        // A list is load itself, so wait for one pod first.
-        let is_done = async || {
-            Ok(read(client, &last).await?["spec"]["nodeName"].is_string()
-                && are_bound(client, MANY_PODS_PATH).await?)
-        };
-        self.plane.wait("the pods to be bound", POLL_INTERVAL, is_done).await?;
-        let (work, after) = ("Bind 10,000 pods to 1,000 nodes", self.plane.cpu_seconds()?);
-        self.record(work, RATE, PODS as f64 / begun.elapsed().as_secs_f64());
-        self.record(work, "CPU, µs", (after - before) * 1e6 / PODS as f64);
-        Ok(())
-    }
-
-    async fn rollout(&mut self) -> Result<()> {
-        self.plane.start_component(
-            CONTROLLERS,
-            "admin",
-            "--leader-elect=false --controllers=deployment,replicaset",
-        )?;
-        namespace(&self.plane.client, "rollout").await?;
+        load::closed_loop(&connections, 64, |number| number < NODES, &create).await?;
+        load::closed_loop(&connections, 64, |number| number < NODES, &untaint).await?;
+        namespace(&self.cluster.client, "rollout").await?;
         self.deploy("warm-up", 1).await?;
-        let begun = Instant::now();
+        let (begun, before) = (Instant::now(), self.cluster.cpu_seconds()?);
         self.deploy("shop", REPLICAS).await?;
-        self.record("Deployment of 2,000 pods created and bound", "s", begun.elapsed().as_secs_f64());
-        self.memory("Memory at the end, with scheduler and controllers")
+        let work = "Deployment of 2,000 pods created and bound to 1,000 nodes";
+        self.record(work, "s", begun.elapsed().as_secs_f64());
+        self.cluster.cpu_seconds().map(|after| self.record(work, "CPU, s", after - before))
     }
 
     /// Creates a Deployment and waits until its pods are bound.
-    async fn deploy(&mut self, name: &str, replicas: usize) -> Result<()> {
-        let (client, path) = (&self.plane.client.clone(), "/apis/apps/v1/namespaces/rollout/deployments");
+    async fn deploy(&self, name: &str, replicas: usize) -> Result<()> {
+        let (client, path) = (&self.cluster.client, "/apis/apps/v1/namespaces/rollout/deployments");
         post(client, path, &objects::deployment(name, replicas)).await?;
         let is_done = async || {
             let are_made = read(client, &format!("{path}/{name}")).await?["status"]["replicas"] == replicas;
             Ok(are_made && are_bound(client, "/api/v1/namespaces/rollout/pods").await?)
         };
-        self.plane.wait("the Deployment's pods", POLL_INTERVAL, is_done).await
+        until("the Deployment's pods", is_done).await
     }
 }
 
