@@ -84,7 +84,10 @@ pub(super) fn components(
         words.strip_prefix(&["trireme".into(), "all".into()]).unwrap_or(&words).split(|word| word == "--");
     let simulated = sections.filter(|section| section[0] != "kube-proxy");
     simulated
-        .map(|section| Ok((section[0].trim_start_matches("kube-").to_owned(), parse(section)?)))
+        .map(|section| {
+            let words = [section, &credentials::serving_flags(&section[0], host)].concat();
+            Ok((section[0].trim_start_matches("kube-").to_owned(), parse(&words)?))
+        })
         .collect()
 }
 

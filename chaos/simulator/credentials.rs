@@ -34,6 +34,13 @@ struct Authority {
     endpoint: String,
 }
 
+/// The flags that keep a program from generating an ECDSA certificate for its health port, to which standbys connect.
+pub(super) fn serving_flags(program: &str, host: &Host) -> Vec<String> {
+    let is_elected = ["kube-scheduler", "kube-controller-manager"].contains(&program);
+    let files = [("tls-cert-file", "pki/apiserver.crt"), ("tls-private-key-file", "pki/apiserver.key")];
+    files.iter().filter(|_| is_elected).map(|(flag, file)| format!("--{flag}={}", host.path(file))).collect()
+}
+
 pub(super) fn write(layout: &Layout) -> Result<()> {
     let write_all = || -> BoxResult<()> {
         let (authority, hosts) = (Authority::new("kubernetes", layout.endpoint())?, layout.hosts());
