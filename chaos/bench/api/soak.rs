@@ -1,7 +1,7 @@
 //! The soak: applications and definitions come and go, and what the components hold must level off.
 //!
-//! Each cycle uses new names, and ends with the same objects with which it began. A figure grows if its highest value
-//! in the last third of the run is more than a tenth above the highest before.
+//! Each cycle uses new names, and ends with the same objects with which it began. A figure grows if it is more than a
+//! tenth above its earlier peak in most periods of the last third. A single peak, as of a thread pool, is no growth.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ const FIGURES: [(&str, Measure); 7] = [
     ("Open files", |cluster| cluster.sum(|process| Ok(process.fd_count()? as f64))),
     ("Lines of rules", rules),
     ("Mounts", mounts),
-    ("Store, MB", |cluster| disk_use(cluster, &["store"]).map(|bytes| bytes / 1e6)),
+    ("Store, MB", |cluster| disk_use(cluster, &["store/member"]).map(|bytes| bytes / 1e6)),
     ("Pods' files, kB", |cluster| {
         disk_use(cluster, &["kubelet", "pods-log", "cni"]).map(|bytes| bytes / 1e3)
     }),
@@ -66,9 +66,9 @@ pub(crate) fn run(cluster: &Cluster, length: Duration) -> Result<()> {
 
 fn grows(values: impl Iterator<Item = f64>) -> bool {
     let values = Vec::from_iter(values);
-    let highest = |part: &[f64]| part.iter().copied().fold(0.0, f64::max);
     let (before, last) = values.split_at(values.len() * 2 / 3);
-    highest(last) > highest(before) * MAX_GROWTH
+    let limit = before.iter().copied().fold(0.0, f64::max) * MAX_GROWTH;
+    last.iter().filter(|value| **value > limit).count() > last.len() / 2
 }
 
 /// Deploys an application and a custom resource in a new namespace, uses them, and deletes everything.
