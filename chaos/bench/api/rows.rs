@@ -116,8 +116,10 @@ impl Round {
     async fn watches(&mut self) -> Result<()> {
         let path = namespace(&self.cluster.client, "watched").await? + "/configmaps";
         let (watchers, mut watches) = (clients(&self.cluster.sandbox.kubeconfig(), 1000).await?, Vec::new());
+        // The controller manager puts that ConfigMap into every namespace.
+        let watch = format!("{path}?watch=true&fieldSelector=metadata.name!=kube-root-ca.crt");
         for client in &watchers {
-            watches.push(open(client, get(&format!("{path}?watch=true"), JSON)?).await?);
+            watches.push(open(client, get(&watch, JSON)?).await?);
         }
         let writers = self.connections(1).await?;
         let times = &load::schedule(10, self.seconds);
