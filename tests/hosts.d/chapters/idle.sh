@@ -3,7 +3,7 @@
 . tests/hosts.d/cluster.sh
 
 seconds=60
-units=(trireme kubelet haproxy keepalived containerd)
+units=(trireme kubelet trireme-haproxy trireme-keepalived containerd)
 
 usage() { # the CPU ticks and the bytes written of each unit's processes and of the programs that they ran, on all hosts
     local host
@@ -11,7 +11,7 @@ usage() { # the CPU ticks and the bytes written of each unit's processes and of 
         on $host bash -s "${units[@]}" <<'SCRIPT' || return 1
 for unit; do
     main=$(systemctl show --value --property MainPID "$unit") && [ "$main" != 0 ] || exit 1
-    for pid in $main $(pgrep --parent "$main" --exact 'haproxy|keepalived'); do
+    for pid in $main $(pgrep --parent "$main" --exact '(hap|keep).*'); do
         echo "$unit $(awk '{ print $14 + $15 + $16 + $17 }' "/proc/$pid/stat") $(awk '/^write_bytes/ { print $2 }' "/proc/$pid/io")"
     done
 done
@@ -29,7 +29,7 @@ idle() {
     first=$(revision) && usage >"$work/before" && sleep $seconds && usage >"$work/after" && writes=$(($(revision) - first)) || return 1
     while read -r line; do note "$line"; done < <(awk -v seconds=$seconds -v ticks="$(getconf CLK_TCK)" '
         { sign = FILENAME ~ /after$/ ? 1 : -1; cpu[$1] += sign * $2; bytes[$1] += sign * $3 }
-        END { for (unit in cpu) printf "%-10s %5.2f %% of a core, %5.2f GB written per day\n", unit,
+        END { for (unit in cpu) printf "%-18s %5.2f %% of a core, %5.2f GB written per day\n", unit,
             100 * cpu[unit] / ticks / seconds, bytes[unit] * 86400 / seconds / 1e9 }' "$work/before" "$work/after" | sort)
     note "$writes store revisions in $seconds s"
     [ "$writes" -le $((seconds + 10)) ]
