@@ -36,7 +36,7 @@ use tokio::{
 
 /// Pause before retrying after a refusal that had no effect.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// How often a member without a leader checks for one, in addition to every change. With a leader, it checks half as often.
+/// The interval of leadership checks while there is no leader. It doubles while there is one.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for pinging the target of a leadership transfer.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);

@@ -32,7 +32,7 @@ const RESERVE_DIVISOR: u64 = 10;
 /// The shortest and the longest time between two checks of free space.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// In between, the time is that in which the disk would fill at this rate.
+/// The assumed write rate. The next check is due before the disk can fill at this rate.
 const MAX_BYTES_PER_SECOND: f64 = 2e9;
 /// Minimum wait before a member restarts after a full disk.
 const RESTART_DELAY: Duration = Duration::from_secs(2);

@@ -72,8 +72,8 @@ pub(crate) async fn run(server: Arc<Server>, stop: CancellationToken) {
     tokio::join!(repair, announce(&server, &stop));
 }
 
-/// What the reconciler's result depends on, from the watch cache: the servers' addresses, and the versions of the
-/// resources that it writes.
+/// The reconciler's inputs in the watch cache: the API servers' addresses, and the last revisions of Services,
+/// Endpoints and EndpointSlices.
 fn inputs(server: &Server) -> (Vec<(String, Bytes)>, [u64; 3]) {
     let written = [("", "services"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")];
     let versions = written.map(|(group, plural)| server.cached_version(&server.resource(group, plural)));
