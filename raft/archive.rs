@@ -150,15 +150,13 @@ impl Archiver {
         // Remove outdated files first, because that may free the space needed for the writes below.
         self.retain().await?;
         let age = self.config.flags.archive_base_interval;
-        let has_base = move |writer: &mut FolderWriter| {
+        let inspect = move |writer: &mut FolderWriter| {
             writer.check_space()?;
-            Ok(writer.end().is_some() && writer.has_base(age, at.index)?)
+            Ok((writer.end(), writer.end().is_some() && writer.has_base(age, at.index)?))
         };
-        if !self.run_job(has_base).await? {
-            self.base(asked).await?;
-        }
-        let end = self.entries(at.index, asked).await?;
-        if end == Some(at.index) {
+        let (end, has_base) = self.run_job(inspect).await?;
+        let end = if has_base { end } else { self.base(asked).await? };
+        if self.entries(end, at.index, asked).await? == Some(at.index) {
             // Every write acknowledged before `asked` is now in the archive.
             if confirmed {
                 self.confirmed = asked;
@@ -175,28 +173,26 @@ impl Archiver {
         threads::blocking(move || machine.position()).await
     }
 
-    /// Writes a base. If the store is empty, the base gets the time `asked`.
-    async fn base(&self, asked: i64) -> io::Result<()> {
+    /// Writes a base. If the store is empty, the base gets the time `asked`. Returns the last archived index.
+    async fn base(&self, asked: i64) -> io::Result<Option<u64>> {
         let SnapshotData::Live(chunks) =
             snapshot::live(self.node.local.machine.engine.clone()).await?.snapshot
         else {
             return Err(io::Error::other("a live snapshot is not a file"));
         };
-        let at = self.run_job(move |writer| writer.base(chunks, asked)).await?;
+        let (at, end) = self.run_job(move |writer| Ok((writer.base(chunks, asked)?, writer.end()))).await?;
         tracing::info!(revision = at.revision, "wrote a base of the archive");
-        Ok(())
+        Ok(end)
     }
 
-    /// Archives the entries up to `last`. Returns the last archived index.
-    async fn entries(&self, last: u64, asked: i64) -> io::Result<Option<u64>> {
-        let mut end = self.run_job(|writer| Ok(writer.end())).await?;
+    /// Archives the entries after `end`, up to `last`. Returns the last archived index.
+    async fn entries(&self, mut end: Option<u64>, last: u64, asked: i64) -> io::Result<Option<u64>> {
         while let Some(from) = end.map(|end| end + 1).filter(|from| *from <= last) {
             let entries = self.log.read_limited(from, last + 1).await?;
             if entries.first().is_none_or(|entry| entry.index() != from) {
                 tracing::warn!(from, "the log is purged past the archive's end: writing a new base");
                 self.run_job(FolderWriter::close_at_gap).await?;
-                self.base(asked).await?;
-                return self.run_job(|writer| Ok(writer.end())).await;
+                return self.base(asked).await;
             }
             end = self.run_job(|writer| writer.append(entries)).await?;
         }

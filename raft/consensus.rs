@@ -12,3 +12,4 @@ mod proposals;
 pub(crate) mod rejoin;
 mod slowness;
 pub(crate) mod state_machine;
+mod ticks;

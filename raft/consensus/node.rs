@@ -12,7 +12,7 @@ use crate::{
         local::Local,
         members::{self},
         proposals::{self, Cork, Proposal, Queue},
-        slowness,
+        slowness, ticks,
     },
     mvcc::{
         command::{Command, Commands, Fault, Outcome, Range, RangeResult},
@@ -121,6 +121,7 @@ impl Node {
             why = self.track_leadership(election) => why,
             () = proposals::run_queue(&self, queues.proposals) => "the proposal queue closed".into(),
             () = self.serve_reads(queues.reads) => "the read queue closed".into(),
+            () = ticks::run(&self.local) => "the heartbeat task ended".into(),
             () = self.expire_leases() => "the lease expiry task ended".into(),
             () = self.promote() => "the learner promotion task ended".into(),
             () = leader_crash::watch_host(&self.local, &self.peers) => "the watch of the leader ended".into(),
