@@ -51,12 +51,13 @@ fn start(
     stop: CancellationToken,
 ) -> std::io::Result<impl Future<Output = bool>> {
     let (is_command, (exit, exited)) = (component.is_interactive(), oneshot::channel());
+    let name = component.thread_name();
     let work = move || {
         if priority == Priority::High {
             raise_priority();
         }
         let mut threads = Builder::new_multi_thread();
-        let runtime = threads.worker_threads(component.threads()).thread_name("trireme").enable_all().build();
+        let runtime = threads.worker_threads(component.threads()).thread_name(name).enable_all().build();
         let done =
             runtime.map_err(BoxError::from).and_then(|runtime| runtime.block_on(component.run(shared, stop)));
         let done = done.inspect_err(|failure| match serve::error::chain(failure.as_ref()) {
@@ -66,7 +67,7 @@ fn start(
         // The receiver is dropped only if another component could not be started.
         let _ = exit.send(done.is_ok());
     };
-    std::thread::Builder::new().name("trireme".into()).stack_size(STACK_BYTES).spawn(work)?;
+    std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(work)?;
     // The panic hook has already logged a panic.
     Ok(async { exited.await.unwrap_or(false) })
 }

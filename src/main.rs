@@ -153,6 +153,17 @@ impl Component {
         matches!(self, Self::Admin(_) | Self::Completion { .. } | Self::Host(_) | Self::Manual { .. })
     }
 
+    /// The name of its threads, as `top -H` and `perf` show it.
+    fn thread_name(&self) -> &'static str {
+        match self {
+            Self::Plane(component) => component.thread_name(),
+            Self::Kubelet(_) => "kubelet",
+            Self::KubeProxy(_) => "kube-proxy",
+            Self::Agent { .. } => "agent",
+            _ => "trireme",
+        }
+    }
+
     /// The number of Tokio worker threads.
     fn threads(&self) -> usize {
         self.of_plane().map_or(1, plane::Component::threads)

@@ -67,6 +67,16 @@ impl Component {
         if matches!(self, Self::Store(_)) { Priority::High } else { Priority::Normal }
     }
 
+    /// The name of its threads, as `top -H` and `perf` show it.
+    pub fn thread_name(&self) -> &'static str {
+        match self {
+            Self::Store(_) => "store",
+            Self::KubeApiserver(_) => "apiserver",
+            Self::KubeScheduler(_) => "scheduler",
+            Self::KubeControllerManager(_) => "controllers",
+        }
+    }
+
     /// The number of Tokio worker threads. Each thread costs memory, so only the busy components get several.
     pub fn threads(&self) -> usize {
         let cpus = std::thread::available_parallelism().map_or(2, usize::from);

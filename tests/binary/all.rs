@@ -143,7 +143,7 @@ fn only_the_stores_threads_have_a_high_priority() {
     let words = ["-L", "-o", "comm=,nice=", "-p", &running.0.id().to_string()];
     let threads = String::from_utf8(Command::new("ps").args(words).output().unwrap().stdout).unwrap();
     let has = |name: &str, nice: &str| threads.lines().any(|line| line.split_whitespace().eq([name, nice]));
-    assert!(has("raft", "-10") && has("trireme", "-10") && has("trireme", "0"), "{threads}");
+    assert!(has("raft", "-10") && has("store", "-10") && has("apiserver", "0"), "{threads}");
 }
 
 /// Forwards each connection to a port after a second. Returns the port that it listens on.
