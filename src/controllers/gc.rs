@@ -16,6 +16,7 @@ use graph::{FOREGROUND, Graph, Node, ORPHAN};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
+use tokio::sync::Notify;
 
 use crate::framework::{
     controller::{
@@ -33,13 +34,18 @@ pub(crate) struct GarbageCollector {
     graph: Mutex<Graph>,
     /// UIDs that the last change affected. `wake` is called right after `observe`, on the same thread.
     woken: Mutex<Vec<String>>,
+    /// Notified when an object is being deleted, which may need a new round of API discovery.
+    deleting: Notify,
 }
 
 impl Controller for GarbageCollector {
     fn observe(&self, _: &Stores, change: &Change, _: Duration) {
-        let (resource, old, _) = change.meta();
+        let (resource, old, new) = change.meta();
         let woken = self.graph().apply(resource, old, change.object());
         self.woken.lock().extend(woken);
+        if new.is_some_and(|new| new.deletion_timestamp.is_some()) {
+            self.deleting.notify_one();
+        }
     }
 
     fn keys(&self, _: &Stores) -> Vec<Key> {

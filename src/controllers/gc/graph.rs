@@ -268,6 +268,7 @@ impl Graph {
     }
 
     pub(crate) fn set_resources(&mut self, resources: &[Resource]) {
+        self.resources.retain(|interned| Arc::strong_count(interned) > 1);
         self.kinds = resources.iter().map(|r| ((r.api_version(), r.kind.to_string()), r.clone())).collect();
     }
 

@@ -31,8 +31,8 @@ use crate::framework::{
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
 /// Interval between discoveries while some resource is not yet listed.
 const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval for checking whether the deletion of an owner needs a new round of API discovery, or can proceed
-/// because that round has finished.
+/// The shortest time between two discoveries, and the interval at which the deletion of an owner checks whether its
+/// discovery has finished.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long groups and resources that cannot be read hold up foreground and orphan deletions. One broken conversion
 /// webhook or extension API server must not block them for ever.
@@ -133,13 +133,13 @@ fn is_listed(state: InitialList, failing_since: &mut Option<Instant>, now: Insta
 
 /// Sleeps for `longest`, or until the deletion of an owner needs a new round of API discovery.
 async fn wait_for_next_discovery(collector: &GarbageCollector, longest: Duration) {
-    let due = Instant::now() + longest;
-    loop {
+    let needed = async {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if Instant::now() >= due || collector.graph().needs_discovery() {
-            return;
+        while !collector.graph().needs_discovery() {
+            collector.deleting.notified().await;
         }
-    }
+    };
+    let _ = tokio::time::timeout(longest, needed).await;
 }
 
 /// Whether a resource needs a metadata watch. Fully cached resources do not, nor do Events, which own nothing
