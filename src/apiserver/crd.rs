@@ -29,7 +29,11 @@ use api::{
 };
 use futures::{TryStreamExt, stream};
 use names::{Names, Taken};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
 
 const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -189,12 +193,26 @@ impl Controller {
         let same = now.len() == all.len() && now.iter().zip(&all).all(|(a, b)| Arc::ptr_eq(a, b));
         if !same {
             for old in now.iter().filter(|old| !all.iter().any(|r| r.prefix == old.prefix)) {
-                self.server.metrics().requests.forget(&old.group, &old.plural);
                 self.server.extension::<Conversions>().forget(old);
             }
             self.server.set_catalog(Arc::new(catalog.with(all)));
+            self.prune_metrics();
             self.server.extension::<Documents>().clear().await;
         }
+    }
+
+    /// Removes the metrics of resources that neither this server nor an extension API server has.
+    fn prune_metrics(&self) {
+        let catalog = self.server.catalog();
+        let own: BTreeSet<(&str, &str)> = catalog.iter().map(|r| (&*r.group, &*r.plural)).collect();
+        let services = self.server.resource("apiregistration.k8s.io", "apiservices");
+        let is_aggregated = |name: String| {
+            let service = self.server.cached_get(&services, "", &name);
+            service.is_some_and(|service| service.map_at("spec.service").is_some())
+        };
+        self.server.metrics().requests.retain(|group, version, resource| {
+            own.contains(&(group, resource)) || is_aggregated(format!("{version}.{group}"))
+        });
     }
 
     /// The names in this CRD's group that belong to built-in resources or other CRDs.

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - Requests for unknown resources are labeled only by verb and code, so clients cannot create unbounded
 //!   series.
-//! - The series of a custom resource are removed with its CRD.
+//! - The series of a custom resource are removed with its CRD. Those of a request that was still in flight are removed
+//!   at the next change of any CRD.
 
 use crate::protocol::request::RequestInfo;
 use prometheus_client::{
@@ -146,11 +147,12 @@ impl Requests {
         }
     }
 
-    /// Removes the series of a resource that is no longer served.
-    pub(crate) fn forget(&self, group: &str, resource: &str) {
+    /// Removes the series of resources that are no longer served. `is_served` gets the group, the version and the resource.
+    pub(crate) fn retain(&self, is_served: impl Fn(&str, &str, &str) -> bool) {
         let mut known = self.series.write();
         known.retain(|_, Series { answered, .. }| {
-            let stays = answered.request.group != group || answered.request.resource != resource;
+            let Labels { group, version, resource, .. } = &answered.request;
+            let stays = resource.is_empty() || is_served(group, version, resource);
             if !stays {
                 self.counts.remove(answered);
                 self.terminations.remove(answered);
@@ -236,7 +238,11 @@ mod tests {
         }
         let others = lines(&registry, "others").len();
         assert!(lines(&registry, "things").len() > others && others > 2);
-        requests.forget("example.com", "things");
+        let remove_things = || requests.retain(|_, _, resource| resource == "others");
+        remove_things();
+        // This request was in flight.
+        requests.observe("LIST", &request("list", "things"), true, 200, [Duration::ZERO; 2]);
+        remove_things();
         assert_eq!((lines(&registry, "things").len(), lines(&registry, "others").len()), (0, others));
         assert_eq!(requests.series.read().len(), 1);
     }
