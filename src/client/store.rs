@@ -60,6 +60,7 @@ pub fn version(meta: &ObjectMeta) -> u64 {
 /// Returns an object's index entries as pairs of index and value.
 pub type Indexer<K, I> = fn(&K) -> Vec<(I, String)>;
 
+type Transform<K> = Arc<dyn Fn(&mut K) + Send + Sync>;
 type Objects<K> = BTreeMap<Arc<NamespacedName>, Arc<K>>;
 type Names = BTreeSet<Arc<NamespacedName>>;
 
@@ -73,27 +74,33 @@ struct Inner<K, I> {
 /// Objects of kind `K`, with indexes named by `I`. Clones share the objects.
 pub struct Store<K, I = ()> {
     inner: Arc<RwLock<Inner<K, I>>>,
-    transform: Option<fn(&mut K)>,
+    transform: Option<Transform<K>>,
 }
 
 impl<K, I> Clone for Store<K, I> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), transform: self.transform }
+        Self { inner: self.inner.clone(), transform: self.transform.clone() }
     }
 }
 
 impl<K, I> Default for Store<K, I> {
     fn default() -> Self {
-        Self::new(|_| Vec::new(), None)
+        Self::new(|_| Vec::new())
     }
 }
 
 impl<K, I> Store<K, I> {
-    /// An empty store; `transform` drops from objects what its readers do not need.
+    /// An empty store.
     #[must_use]
-    pub fn new(indexer: Indexer<K, I>, transform: Option<fn(&mut K)>) -> Self {
+    pub fn new(indexer: Indexer<K, I>) -> Self {
         let inner = Inner { objects: BTreeMap::new(), indexer, indexes: HashMap::new(), observed: 0 };
-        Self { inner: Arc::new(RwLock::new(inner)), transform }
+        Self { inner: Arc::new(RwLock::new(inner)), transform: None }
+    }
+
+    /// Sets the function that drops from objects what the store's readers do not need.
+    #[must_use]
+    pub fn with_transform(self, transform: impl Fn(&mut K) + Send + Sync + 'static) -> Self {
+        Self { transform: Some(Arc::new(transform)), ..self }
     }
 
     /// Prepares an object for caching: applies the transform and drops spare capacity.
@@ -101,7 +108,7 @@ impl<K, I> Store<K, I> {
     where
         K: Clone,
     {
-        if let Some(transform) = self.transform {
+        if let Some(transform) = &self.transform {
             transform(&mut object);
         }
         // Decoded vectors grow by doubling and have large items. A clone allocates exact sizes.
@@ -249,7 +256,7 @@ mod tests {
 
     #[test]
     fn indexes_follow_a_new_list() {
-        let store: Store<Secret, &'static str> = Store::new(by_type, None);
+        let store: Store<Secret, &'static str> = Store::new(by_type);
         let check = |kind: &str, expect: &[&str]| {
             let found = store.by("type", kind);
             let names: Vec<&str> = found.iter().filter_map(|s| s.metadata.name.as_deref()).collect();

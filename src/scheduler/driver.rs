@@ -110,7 +110,12 @@ impl Driver {
         });
         let me = self.clone();
         let keeps_objects = self.state().settings.extenders.iter().any(Extender::reads_victims);
-        let store = Store::<PodInfo>::new(|_| Vec::new(), (!keeps_objects).then_some(PodInfo::trim));
+        let profiles = self.state().settings.profiles.clone();
+        let store = Store::<PodInfo>::default().with_transform(move |pod| {
+            if !keeps_objects {
+                pod.trim(|scheduler| profiles.names().any(|name| name == scheduler));
+            }
+        });
         let pods = inform(store, Api::all(kube.clone()), watcher::Config::default(), tasks, move |c| {
             me.change(|state, now| state.pod(c.old.as_ref(), c.new.as_ref(), now));
         });

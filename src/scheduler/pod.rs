@@ -230,9 +230,9 @@ impl PodInfo {
         }
     }
 
-    /// Drops the API object if the pod is bound.
-    pub(crate) fn trim(&mut self) {
-        self.pod.take_if(|_| self.node.is_some());
+    /// Drops the API object if the pod is bound, or waits for a scheduler that `is_own` rejects.
+    pub(crate) fn trim(&mut self, is_own: impl Fn(&str) -> bool) {
+        self.pod.take_if(|pod| self.node.is_some() || !is_own(scheduler_name(pod)));
     }
 
     /// The API object, unless [`PodInfo::trim`] has dropped it.
@@ -240,7 +240,7 @@ impl PodInfo {
         self.pod.as_deref()
     }
 
-    /// The pod as a pending one; `None` if it is bound.
+    /// The pod as a pending one; `None` if it is bound or trimmed.
     pub(crate) fn pending(self: &Arc<Self>) -> Option<PendingPod> {
         let pod = self.pod.clone().filter(|_| self.node.is_none())?;
         Some(PendingPod { info: self.clone(), pod })
@@ -360,7 +360,7 @@ impl PendingPod {
 
     /// `spec.schedulerName`, or the default scheduler.
     pub(crate) fn scheduler_name(&self) -> &str {
-        self.spec().scheduler_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SCHEDULER)
+        scheduler_name(&self.pod)
     }
 
     pub(crate) fn tolerations(&self) -> &[Toleration] {
@@ -407,9 +407,24 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
         .collect()
 }
 
+fn scheduler_name(pod: &Pod) -> &str {
+    let name = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
+    name.filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SCHEDULER)
+}
+
 #[cfg(test)]
 mod tests {
+    use super::{DEFAULT_SCHEDULER, PodInfo};
     use crate::testing::pod;
+
+    #[test]
+    fn a_pod_that_waits_for_another_scheduler_has_no_object() {
+        for (scheduler, is_kept) in [("", true), (DEFAULT_SCHEDULER, true), ("batch", false)] {
+            let mut info = PodInfo::new(pod("p").set("/spec/schedulerName", scheduler).build());
+            info.trim(|name| name == DEFAULT_SCHEDULER);
+            assert_eq!(info.object().is_some(), is_kept, "{scheduler}");
+        }
+    }
 
     #[test]
     fn a_bound_pod_has_no_object_and_cannot_pass_for_a_pending_one() {

@@ -75,7 +75,7 @@ impl MakePod {
     /// The pod as the informer caches it.
     pub(crate) fn info(self) -> Arc<PodInfo> {
         let mut info = PodInfo::new(self.build());
-        info.trim();
+        info.trim(|_| true);
         Arc::new(info)
     }
 }

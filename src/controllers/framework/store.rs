@@ -164,7 +164,8 @@ macro_rules! kinds {
         impl Default for Stores {
             fn default() -> Self {
                 Self {
-                    $($field: Store::<$kind>::new(<$kind as Watched>::indexes, <$kind as Watched>::TRANSFORM),)*
+                    $($field: Store::<$kind>::new(<$kind as Watched>::indexes)
+                        .with_transform(<$kind as Watched>::TRANSFORM.unwrap_or(|_| {})),)*
                     bootstrap_tokens: Store::<Secret>::default(),
                     cluster_info: Store::<ConfigMap>::default(),
                 }
