@@ -16,7 +16,7 @@ const OBJECTS: &str = include_str!("soak.yaml");
 /// Number of rows in the table. The last third of them is compared with the others.
 const PERIODS: u32 = 12;
 /// The time between the starts of two cycles. It keeps the work the same on every machine.
-const CYCLE_TIME: Duration = Duration::from_secs(30);
+const CYCLE_TIME: Duration = Duration::from_secs(15);
 const MAX_GROWTH: f64 = 1.1;
 const TIMEOUT: &str = "--timeout=180s";
 
