@@ -24,11 +24,26 @@ isolated() { # the pod on h2 answers the pod on h1 at none of its addresses
     for ip in $(pod_addresses h2); do ! pod_gets h1 "$(url "$ip" 8080)" || return 1; done
 }
 
+start_cloud() { on h1 systemd-run --collect --unit cloud --setenv KUBECONFIG=/etc/kubernetes/admin.conf /shared/devices cloud; }
+has_cloud_taint() { k get node h3 --output 'jsonpath={.spec.taints}' | grep -F "node.cloudprovider.kubernetes.io/$1"; } # has_cloud_taint NAME
+
 cloud_initializes() { # Kubernetes' cloud node controller does
-    k get node h3 --output yaml | grep -F node.cloudprovider.kubernetes.io/uninitialized &&
-        on h1 systemd-run --unit cloud --setenv KUBECONFIG=/etc/kubernetes/admin.conf /shared/devices cloud &&
-        k wait --for 'jsonpath={.spec.providerID}=mock://h3' node/h3 && until_true 20 eval '! k get node h3 --output yaml | grep uninitialized' &&
+    has_cloud_taint uninitialized && start_cloud &&
+        k wait --for 'jsonpath={.spec.providerID}=mock://h3' node/h3 && until_true 20 eval '! has_cloud_taint ""' &&
         k get node h3 --show-labels | grep -F topology.kubernetes.io/zone=east && on h1 systemctl stop cloud
+}
+
+cloud_balances() { # its service controller replaces the built-in one
+    on h1 tee -a /etc/trireme/config.yaml <<<"kube-controller-manager-arg: ['--controllers=*,-service-lb-controller']" &&
+        on h1 trireme config apply && start_cloud &&
+        apply <<<'{apiVersion: v1, kind: Service, metadata: {name: rented}, spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 8080}]}}' &&
+        until_true 30 eval 'k get service rented | grep -F 10.92.0.80' && until_true 20 pod_gets h2 "$(url 10.92.0.80 8080)" &&
+        k delete service rented --timeout 30s
+}
+
+cloud_taints() { # its node lifecycle controller marks a machine that is shut down
+    on h3 systemctl stop kubelet && until_true 90 has_cloud_taint shutdown &&
+        on h3 systemctl start kubelet && until_true 30 eval '! has_cloud_taint shutdown'
 }
 
 pool=fd00:92::100
@@ -80,4 +95,6 @@ step "an address of the pool in each family" moving_address
 step "a firewall that blocks IPv6" firewall
 step "the cloud's addresses have stayed" [ "$(addresses h3 ExternalIP)" = 192.0.2.3 ]
 step "trireme doctor misses only more masters" until_true 30 only_one_master
+step "the cloud gives a Service its load balancer" cloud_balances
+step "the cloud taints a Node while it is down" cloud_taints
 step "trireme reset leaves nothing" leaves_nothing h3
