@@ -7,17 +7,18 @@
 //! - A pass that waits for a metrics API, which a third party may serve, does not occupy a worker.
 //! - A key whose read or write met an outage is retried soon after the outage, however long its backoff has grown.
 
+mod key_states;
 #[cfg(test)]
 mod tests;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use client::{Clock, WorkQueue};
+use key_states::{EXPECTATION_TIMEOUT, KeyStates};
 use parking_lot::{Mutex, RwLock};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
-    time::Instant,
 };
 
 use crate::framework::{
@@ -30,9 +31,6 @@ use crate::framework::{
 /// Interval for rechecking whether the stores reflect a key's writes. Usually their watch events wake the key
 /// sooner.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Stop waiting for a write to appear in the stores after this time. It may never appear if its object was
-/// created and deleted between two lists.
-const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest delay of a requeue. A field such as `tolerationSeconds` can exceed what a clock represents.
 const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum rounds of questions in one pass.
@@ -123,13 +121,6 @@ impl Drop for Term<'_> {
     }
 }
 
-/// The state kept for a key between passes.
-struct KeyState {
-    waits: Vec<Expectation>,
-    until: Instant,
-    failure: Option<String>,
-}
-
 /// The work queue and workers of one controller during a leadership term.
 struct WorkerPool {
     runner: Arc<Runner>,
@@ -137,7 +128,7 @@ struct WorkerPool {
     controller: Arc<dyn Controller>,
     queue: WorkQueue<Key>,
     api: Api,
-    key_states: Mutex<HashMap<Key, KeyState>>,
+    key_states: Mutex<KeyStates>,
     workers: Arc<Semaphore>,
 }
 
@@ -168,10 +159,10 @@ impl WorkerPool {
     }
 
     async fn process(&self, key: &Key, worker: &mut Worker, timer: Timer<'_>) {
-        if !self.has_seen_own_writes(key) {
+        if !self.key_states.lock().has_seen_own_writes(&self.runner.stores, key) {
             return self.queue.add_after(key.clone(), RECHECK_INTERVAL);
         }
-        let failure = self.last_failure(key);
+        let failure = self.key_states.lock().last_failure(key);
         let (plan, has_missed_answers) = self.decide(key, worker, failure.as_deref()).await;
         let (outcome, waits) = self.perform(plan.actions).await;
         let message = match &outcome {
@@ -181,7 +172,7 @@ impl WorkerPool {
             Err(error) => Some(error.message()),
         };
         let is_repeated = message == failure;
-        self.save_state(key, waits, message);
+        self.key_states.lock().save(key, waits, message);
         match outcome {
             Ok(()) => {
                 if has_missed_answers {
@@ -255,36 +246,5 @@ impl WorkerPool {
             }
         }
         (Ok(()), waits)
-    }
-
-    fn has_seen_own_writes(&self, key: &Key) -> bool {
-        let mut key_states = self.key_states.lock();
-        let Some(known) = key_states.get_mut(key) else { return true };
-        let stores = &self.runner.stores;
-        known.waits.retain(|wait| !is_satisfied(stores, wait));
-        known.waits.is_empty() || known.until <= Instant::now()
-    }
-
-    fn last_failure(&self, key: &Key) -> Option<String> {
-        self.key_states.lock().get(key)?.failure.clone()
-    }
-
-    fn save_state(&self, key: &Key, waits: Vec<Expectation>, failure: Option<String>) {
-        let mut key_states = self.key_states.lock();
-        if waits.is_empty() && failure.is_none() {
-            key_states.remove(key);
-        } else {
-            key_states.insert(
-                key.clone(),
-                KeyState { waits, until: Instant::now() + EXPECTATION_TIMEOUT, failure },
-            );
-        }
-    }
-}
-
-fn is_satisfied(stores: &Stores, wait: &Expectation) -> bool {
-    match wait {
-        Expectation::Version(resource, key, version) => stores.has_seen(resource, key, *version),
-        Expectation::Leaving(resource, key, uid) => stores.is_leaving(resource, key, uid),
     }
 }
