@@ -46,11 +46,15 @@ pub(crate) fn backing_service(server: &Server, info: &RequestInfo) -> Option<Arc
         let path = info.path.trim_matches('/');
         path.strip_prefix("openapi/v3/").unwrap_or(path).strip_prefix("apis/")?.split_once('/')?
     };
-    let service =
-        server.cached_get(&server.resource(GROUP, "apiservices"), "", &format!("{version}.{group}"))?;
-    service.map_at("spec.service")?;
+    let service = remote_service(server, group, version)?;
     let available = holds(&service, AVAILABLE);
     is_delegated(server, group, version, available).then_some(service)
+}
+
+/// The APIService of a group and version, if it names the Service of an extension API server.
+pub(crate) fn remote_service(server: &Server, group: &str, version: &str) -> Option<Arc<Object>> {
+    let found = server.cached_get(&server.resource(GROUP, "apiservices"), "", &format!("{version}.{group}"));
+    found.filter(|service| service.map_at("spec.service").is_some())
 }
 
 /// The groups and versions of extension API servers, for discovery. An unchecked one is listed as unavailable

@@ -12,6 +12,7 @@ mod resource;
 
 use crate::{
     admission::{parents::LiveDefinitions, scope::Scope},
+    aggregator,
     background::masters,
     blocking,
     conversion::Conversions,
@@ -205,13 +206,9 @@ impl Controller {
     fn prune_metrics(&self) {
         let catalog = self.server.catalog();
         let own: BTreeSet<(&str, &str)> = catalog.iter().map(|r| (&*r.group, &*r.plural)).collect();
-        let services = self.server.resource("apiregistration.k8s.io", "apiservices");
-        let is_aggregated = |name: String| {
-            let service = self.server.cached_get(&services, "", &name);
-            service.is_some_and(|service| service.map_at("spec.service").is_some())
-        };
         self.server.metrics().requests.retain(|group, version, resource| {
-            own.contains(&(group, resource)) || is_aggregated(format!("{version}.{group}"))
+            own.contains(&(group, resource))
+                || aggregator::remote_service(&self.server, group, version).is_some()
         });
     }
 

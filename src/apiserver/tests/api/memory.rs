@@ -41,6 +41,7 @@ cases! {
     custom::a_stricter_rule_holds_nothing_up,
     custom::objects_follow_the_storage_version,
     custom::a_definition_must_make_sense,
+    custom::a_deleted_definition_leaves_no_metrics,
     custom::rules_of_custom_resources,
     custom::dear_rules_hold_nobody_up,
     custom::custom_resources_answer_as_in_kubernetes,

@@ -95,6 +95,22 @@ pub async fn an_established_definition_keeps_its_names(api: Api) {
     api.stop().await;
 }
 
+pub async fn a_deleted_definition_leaves_no_metrics(api: Api) {
+    let metrics = async |group: &str| {
+        let (_, page) = api.call("GET", "/metrics", "", "").await;
+        Vec::from_iter(page.lines().filter(|line| line.contains(group)).map(str::to_owned))
+    };
+    for group in ["kept.example.com", "deleted.example.com"] {
+        let things = define(&api, &definition(group, json!({}))).await;
+        done(&api, "POST", &things, &thing(group, "v1", "t", json!({}))).await;
+        assert!(!metrics(group).await.is_empty());
+    }
+    done(&api, "DELETE", &format!("{DEFINITIONS}/things.deleted.example.com"), &json!({})).await;
+    wait::eventually(async || metrics("deleted.example.com").await.pop().map_or(Ok(()), Err)).await;
+    assert!(metrics("kept.example.com").await.iter().any(|line| line.starts_with("apiserver_request_total")));
+    api.stop().await;
+}
+
 pub async fn a_status_has_its_own_subresource(api: Api) {
     let mut with = definition("with.example.com", json!({"a": {"type": "string"}}));
     with["spec"]["versions"][0]["subresources"] = json!({"status": {}});
