@@ -114,6 +114,14 @@ pub(crate) type Delta<K> = client::Change<K>;
 /// All objects of a kind that a watch has delivered.
 pub(crate) type Store<K> = client::Store<K, Index>;
 
+fn empty_store<K: Watched>() -> Store<K> {
+    let store = Store::<K>::new(K::indexes);
+    match K::TRANSFORM {
+        Some(transform) => store.with_transform(transform),
+        None => store,
+    }
+}
+
 /// A change of the metadata of an object of any resource, for the garbage collector.
 #[derive(Clone, Debug)]
 pub(crate) struct MetaDelta {
@@ -164,8 +172,7 @@ macro_rules! kinds {
         impl Default for Stores {
             fn default() -> Self {
                 Self {
-                    $($field: Store::<$kind>::new(<$kind as Watched>::indexes)
-                        .with_transform(<$kind as Watched>::TRANSFORM.unwrap_or(|_| {})),)*
+                    $($field: empty_store::<$kind>(),)*
                     bootstrap_tokens: Store::<Secret>::default(),
                     cluster_info: Store::<ConfigMap>::default(),
                 }

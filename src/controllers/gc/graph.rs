@@ -288,3 +288,22 @@ impl Graph {
         self.nodes.iter().filter(|(_, n)| open(n)).map(|(uid, _)| uid.to_string()).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Pod;
+
+    use super::*;
+
+    #[test]
+    fn resources_without_objects_are_forgotten() {
+        let (mut graph, meta) =
+            (Graph::default(), ObjectMeta { uid: Some("a".into()), ..Default::default() });
+        graph.apply(Resource::of::<Pod>(), None, Some(Arc::new(meta.clone())));
+        graph.set_resources(&[]);
+        assert_eq!(graph.resources.len(), 1);
+        graph.apply(Resource::of::<Pod>(), Some(&meta), None);
+        graph.set_resources(&[]);
+        assert!(graph.resources.is_empty());
+    }
+}
