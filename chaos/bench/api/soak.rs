@@ -1,7 +1,7 @@
 //! The soak: applications and definitions come and go, and what the components hold must level off.
 //!
-//! Each cycle uses new names, and ends with the same objects with which it began. A figure grows if it is more than a
-//! tenth above its earlier peak in most periods of the last third. A single peak, as of a thread pool, is no growth.
+//! Each cycle uses new names, and ends with the same objects with which it began. A figure grows if its highest value
+//! in the last third of the run is more than a tenth above the highest before.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -21,44 +21,51 @@ const MAX_GROWTH: f64 = 1.1;
 const TIMEOUT: &str = "--timeout=180s";
 
 type Measure = fn(&Cluster) -> Result<f64>;
+/// Chooses which of two samples stands for their period.
+type Pick = fn(f64, f64) -> f64;
 
 /// The figures, each a sum over the three hosts. The archive is left out: it grows until its retention ends.
-const FIGURES: [(&str, Measure); 7] = [
-    ("Heap, MB", |cluster| cluster.sum(|process| chaos::megabytes(process, "Pss_Anon"))),
-    ("Threads", |cluster| cluster.sum(|process| Ok(process.stat()?.num_threads as f64))),
-    ("Open files", |cluster| cluster.sum(|process| Ok(process.fd_count()? as f64))),
-    ("Lines of rules", rules),
-    ("Mounts", mounts),
-    ("Store, MB", |cluster| disk_use(cluster, &["store/member"]).map(|bytes| bytes / 1e6)),
-    ("Pods' files, kB", |cluster| {
+const FIGURES: [(&str, Pick, Measure); 7] = [
+    ("Heap, MB", f64::max, |cluster| cluster.sum(|process| chaos::megabytes(process, "Pss_Anon"))),
+    // Thread pools grow for some seconds in a burst. Only leaked threads raise the lowest count.
+    ("Threads", f64::min, |cluster| cluster.sum(|process| Ok(process.stat()?.num_threads as f64))),
+    ("Open files", f64::max, |cluster| cluster.sum(|process| Ok(process.fd_count()? as f64))),
+    ("Lines of rules", f64::max, rules),
+    ("Mounts", f64::max, mounts),
+    ("Store, MB", f64::max, |cluster| disk_use(cluster, &["store/member"]).map(|bytes| bytes / 1e6)),
+    ("Pods' files, kB", f64::max, |cluster| {
         disk_use(cluster, &["kubelet", "pods-log", "cni"]).map(|bytes| bytes / 1e3)
     }),
 ];
 
-/// Runs the soak and prints the highest figures of each period. Fails if one grows.
+/// Runs the soak and prints the figures of each period. Fails if one grows.
 pub(crate) fn run(cluster: &Cluster, length: Duration) -> Result<()> {
-    let names: String = FIGURES.iter().map(|(name, _)| format!(" {name} |")).collect();
+    let names: String = FIGURES.iter().map(|(name, ..)| format!(" {name} |")).collect();
     println!("| Minute | Cycles |{names}\n|{}", "--:|".repeat(FIGURES.len() + 2));
     let (begun, mut cycles, mut rows) = (Instant::now(), 0, Vec::new());
     for period in 1..=PERIODS {
-        let mut highest = [0.0_f64; FIGURES.len()];
+        let mut row = Vec::new();
         loop {
             cycles += 1;
             cycle(cluster, &format!("soak-{cycles}"))?;
             std::thread::sleep((CYCLE_TIME * cycles).saturating_sub(begun.elapsed()));
-            for (highest, (_, measure)) in highest.iter_mut().zip(FIGURES) {
-                *highest = highest.max(measure(cluster)?);
+            for (column, (_, pick, measure)) in FIGURES.iter().enumerate() {
+                let sample = measure(cluster)?;
+                match row.get_mut(column) {
+                    Some(figure) => *figure = pick(*figure, sample),
+                    None => row.push(sample),
+                }
             }
             if begun.elapsed() >= length * period / PERIODS {
                 break;
             }
         }
-        let cells: String = highest.iter().map(|figure| format!(" {figure:.0} |")).collect();
+        let cells: String = row.iter().map(|figure| format!(" {figure:.0} |")).collect();
         println!("| {} | {cycles} |{cells}", begun.elapsed().as_secs() / 60);
-        rows.push(highest);
+        rows.push(row);
     }
     let grown = FIGURES.iter().enumerate().filter(|(column, _)| grows(rows.iter().map(|row| row[*column])));
-    match Vec::from_iter(grown.map(|(_, (name, _))| *name)).as_slice() {
+    match Vec::from_iter(grown.map(|(_, (name, ..))| *name)).as_slice() {
         [] => Ok(()),
         names => Err(format!("these figures did not level off: {}", names.join("; ")).into()),
     }
@@ -66,9 +73,9 @@ pub(crate) fn run(cluster: &Cluster, length: Duration) -> Result<()> {
 
 fn grows(values: impl Iterator<Item = f64>) -> bool {
     let values = Vec::from_iter(values);
+    let highest = |part: &[f64]| part.iter().copied().fold(0.0, f64::max);
     let (before, last) = values.split_at(values.len() * 2 / 3);
-    let limit = before.iter().copied().fold(0.0, f64::max) * MAX_GROWTH;
-    last.iter().filter(|value| **value > limit).count() > last.len() / 2
+    highest(last) > highest(before) * MAX_GROWTH
 }
 
 /// Deploys an application and a custom resource in a new namespace, uses them, and deletes everything.
@@ -127,4 +134,17 @@ fn disk_use(cluster: &Cluster, folders: &[&str]) -> Result<f64> {
         }
     }
     Ok(bytes as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_rise_is_growth_and_a_sawtooth_is_not() {
+        let rise = [241, 278, 285, 295, 296, 302, 310, 318, 332, 349, 351, 342];
+        let sawtooth = [120, 179, 247, 202, 285, 233, 257, 267, 275, 279, 234, 283];
+        assert!(grows(rise.into_iter().map(f64::from)));
+        assert!(!grows(sawtooth.into_iter().map(f64::from)));
+    }
 }
