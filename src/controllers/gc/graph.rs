@@ -291,7 +291,7 @@ impl Graph {
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::Pod;
+    use k8s_openapi::api::core::v1::Service;
 
     use super::*;
 
@@ -299,10 +299,10 @@ mod tests {
     fn resources_without_objects_are_forgotten() {
         let (mut graph, meta) =
             (Graph::default(), ObjectMeta { uid: Some("a".into()), ..Default::default() });
-        graph.apply(Resource::of::<Pod>(), None, Some(Arc::new(meta.clone())));
+        graph.apply(Resource::of::<Service>(), None, Some(Arc::new(meta.clone())));
         graph.set_resources(&[]);
         assert_eq!(graph.resources.len(), 1);
-        graph.apply(Resource::of::<Pod>(), Some(&meta), None);
+        graph.apply(Resource::of::<Service>(), Some(&meta), None);
         graph.set_resources(&[]);
         assert!(graph.resources.is_empty());
     }

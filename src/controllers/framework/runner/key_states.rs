@@ -63,7 +63,7 @@ fn is_satisfied(stores: &Stores, wait: &Expectation) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::Pod;
+    use k8s_openapi::api::core::v1::Service;
 
     use super::*;
     use crate::framework::controller::Resource;
@@ -75,7 +75,7 @@ mod tests {
         states.save(&key(0), Vec::new(), Some("forbidden".into()));
         for second in 1..=600 {
             tokio::time::advance(Duration::from_secs(1)).await;
-            let write = Expectation::Version(Resource::of::<Pod>(), key(second), 7);
+            let write = Expectation::Version(Resource::of::<Service>(), key(second), 7);
             states.save(&key(second), vec![write], None);
             assert!(states.states.len() <= 60, "after {second} s");
         }
