@@ -21,7 +21,7 @@ const MAX_GROWTH: f64 = 1.1;
 const TIMEOUT: &str = "--timeout=180s";
 
 type Measure = fn(&Cluster) -> Result<f64>;
-/// Chooses which of two samples stands for their period.
+/// The function that reduces the samples of a period to one figure: the maximum or the minimum.
 type Pick = fn(f64, f64) -> f64;
 
 /// The figures, each a sum over the three hosts. The archive is left out: it grows until its retention ends.

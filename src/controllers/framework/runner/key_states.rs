@@ -1,4 +1,4 @@
-//! What is kept for a key between its passes: the writes that the stores must reflect, and its last failure.
+//! Per-key state between reconciles: the expectations of the last writes, and the last error.
 
 use std::{collections::HashMap, time::Duration};
 
