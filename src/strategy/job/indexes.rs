@@ -1,6 +1,6 @@
 //! Sets of completion indexes, parsed from lists such as `1,3-5`.
 
-use std::ops::RangeInclusive;
+use std::{fmt, ops::RangeInclusive};
 
 /// The indexes that a list names.
 #[derive(Default)]
@@ -16,21 +16,33 @@ impl IndexSet {
     pub(super) fn parse(list: &str, completions: i64) -> Self {
         let mut set = Self::default();
         for entry in list.split(',').filter(|_| !list.is_empty()) {
-            if let Err(why) = parse_entry(entry, completions).and_then(|range| set.append(range)) {
-                set.error.get_or_insert(why);
+            let mut bounds = entry.split('-').map(|text| match text.parse::<i64>() {
+                Ok(index) if index < completions => Ok(index),
+                Ok(_) => Err(Mistake::TooLarge(text)),
+                Err(_) => Err(Mistake::NotDecimal(text)),
+            });
+            let mistake = match [bounds.next(), bounds.next(), bounds.next()] {
+                [Some(Ok(only)), None, None] => set.append(only..=only),
+                [Some(Ok(first)), Some(Ok(last)), None] if first < last => set.append(first..=last),
+                [Some(Ok(first)), Some(Ok(last)), None] => Some(Mistake::Order(first, last)),
+                [Some(Err(mistake)), _, None] | [_, Some(Err(mistake)), None] => Some(mistake),
+                _ => Some(Mistake::Hyphens(entry)),
+            };
+            if set.error.is_none() {
+                set.error = mistake.as_ref().map(Mistake::to_string);
             }
         }
         set
     }
 
-    /// Adds the part of `range` that is above the set. It is an error if that is not all of it.
-    fn append(&mut self, range: RangeInclusive<i64>) -> Result<(), String> {
+    /// Adds the part of `range` that is above the set. It is a mistake if that is not all of it.
+    fn append(&mut self, range: RangeInclusive<i64>) -> Option<Mistake<'static>> {
         let highest = self.ranges.last().map_or(-1, |last| *last.end());
         let above = (highest + 1).max(*range.start())..=*range.end();
         if !above.is_empty() {
             self.ranges.push(above);
         }
-        ascending(highest, *range.start())
+        (*range.start() <= highest).then_some(Mistake::Order(highest, *range.start()))
     }
 
     /// The number of indexes.
@@ -50,30 +62,27 @@ impl IndexSet {
     }
 }
 
-/// Parses `INDEX` or `FIRST-LAST`.
-fn parse_entry(entry: &str, completions: i64) -> Result<RangeInclusive<i64>, String> {
-    let index = |text: &str| match text.parse::<i64>() {
-        Ok(index) if index < completions => Ok(index),
-        Ok(_) => Err(format!("too large index: {text:?}")),
-        Err(_) => Err(format!("cannot convert string to integer for index: {text:?}")),
-    };
-    match entry.split_once('-') {
-        None => index(entry).map(|only| only..=only),
-        Some((_, rest)) if rest.contains('-') => Err(format!(
-            "the fragment {entry:?} violates the requirement that an index interval can have at most two parts separated by '-'"
-        )),
-        Some((first, last)) => {
-            let (first, last) = (index(first)?, index(last)?);
-            ascending(first, last).map(|()| first..=last)
-        }
-    }
+/// What can be wrong with an entry of a list. It is displayed as Kubernetes' message.
+enum Mistake<'a> {
+    NotDecimal(&'a str),
+    TooLarge(&'a str),
+    /// Two neighbouring numbers that do not ascend.
+    Order(i64, i64),
+    /// An entry with more than one hyphen.
+    Hyphens(&'a str),
 }
 
-fn ascending(previous: i64, current: i64) -> Result<(), String> {
-    if previous < current {
-        Ok(())
-    } else {
-        Err(format!("non-increasing order, previous: {previous}, current: {current}"))
+impl fmt::Display for Mistake<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotDecimal(text) => write!(f, "cannot convert string to integer for index: {text:?}"),
+            Self::TooLarge(text) => write!(f, "too large index: {text:?}"),
+            Self::Order(left, right) => write!(f, "non-increasing order, previous: {left}, current: {right}"),
+            Self::Hyphens(entry) => write!(
+                f,
+                "the fragment {entry:?} violates the requirement that an index interval can have at most two parts separated by '-'"
+            ),
+        }
     }
 }
 
