@@ -33,6 +33,8 @@ pub(super) enum Rule {
     Given(&'static str),
     /// One of these strings.
     OneOf(&'static [&'static str]),
+    /// This boolean, with a custom error message.
+    Is(bool, &'static str),
     /// A string for which this function returns no errors.
     Like(fn(&str) -> Vec<String>),
     /// A number in this inclusive range.
@@ -59,6 +61,8 @@ pub(super) enum Rule {
     As(&'static str, &'static Rule),
     /// Nested rules for a map, with paths relative to it.
     All(&'static [Check]),
+    /// A combination of fields that a map may not have: a test of the map, and the error for the map's path.
+    Never(fn(&Json) -> bool, fn(&Path) -> FieldError),
     /// A validation function for a map.
     Code(fn(&Json, &Path, &mut Vec<FieldError>)),
     /// An immutable field. A change gives an `Invalid` error with this message.
@@ -111,6 +115,7 @@ pub(super) fn check(map: &Json, at: &Path, rules: &[Check], errors: &mut Vec<Fie
     for (path, rule) in rules {
         match (*path, rule) {
             ("", Rule::Code(find)) => find(map, at, errors),
+            ("", Rule::Never(found, error)) => errors.extend(found(map).then(|| error(at))),
             (path, rule) => walk(map, path, &LazyPath::Root(at), rule, errors),
         }
     }
@@ -180,6 +185,12 @@ impl Rule {
             (Rule::Like(mistakes), Some(Value::String(text))) => {
                 let texts = mistakes(text).into_iter();
                 errors.extend(texts.map(|why| FieldError::invalid(&at.path(), text.as_str(), why)));
+            }
+            (Rule::Is(expected, why), Some(Value::Bool(given))) if given != expected => {
+                errors.push(FieldError::invalid(&at.path(), *given, *why));
+            }
+            (Rule::Never(found, error), Some(Value::Object(map))) if found(map) => {
+                errors.push(error(&at.path()))
             }
             (Rule::All(rules), Some(Value::Object(map))) => check(map, &at.path(), rules, errors),
             (Rule::Code(find), Some(Value::Object(map))) => find(map, &at.path(), errors),

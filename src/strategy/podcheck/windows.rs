@@ -40,6 +40,36 @@ const OPTIONS: &[Check] = &[
     ("windowsOptions.runAsUserName", Rule::Like(user_name)),
 ];
 
+/// Rules for the security contexts in a pod that turns `hostProcess` on, and in one that turns it off.
+const HOST_PROCESS_ON: &[Check] = &[(
+    "windowsOptions.hostProcess",
+    Rule::Is(true, "pod hostProcess value must be identical if both are specified, was true"),
+)];
+const HOST_PROCESS_OFF: &[Check] = &[(
+    "windowsOptions.hostProcess",
+    Rule::Is(false, "pod hostProcess value must be identical if both are specified, was false"),
+)];
+
+const MIXED: &str =
+    "If pod contains any hostProcess containers then all containers must be HostProcess containers";
+const OWN_NETWORK: &str = "hostNetwork must be true if pod contains any hostProcess containers";
+const SPEC: &[Check] = &[
+    (
+        "",
+        Rule::Never(
+            |spec| any_effective(spec, true) && any_effective(spec, false),
+            |at| FieldError::invalid(at, "", MIXED),
+        ),
+    ),
+    (
+        "",
+        Rule::Never(
+            |spec| any_effective(spec, true) && !is(spec, "hostNetwork"),
+            |at| FieldError::invalid(&at.child("hostNetwork"), false, OWN_NETWORK),
+        ),
+    ),
+];
+
 /// The name of a pod's operating system, or "" if it has none.
 pub(super) fn os_name(spec: &Json) -> &str {
     map(spec, "os").map_or("", |os| text(os, "name"))
@@ -57,18 +87,20 @@ pub(super) fn validate(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
         );
     };
     forbid(spec, &LINUX_SPEC, path, errors);
+    let inherited = host_process(spec).map(|on| if on { HOST_PROCESS_ON } else { HOST_PROCESS_OFF });
     let owners = containers(spec, path).map(|(_, at, container)| (at, container));
     for (at, owner) in std::iter::once((path.clone(), spec)).chain(owners) {
         let Some(context) = map(owner, "securityContext") else { continue };
         let at = at.child("securityContext");
         check(context, &at, OPTIONS, errors);
+        check(context, &at, inherited.unwrap_or_default(), errors);
         forbid(context, &LINUX_CONTEXT, &at, errors);
         if os_name == "linux" && has(context, "windowsOptions") {
             let why = "windows options cannot be set for a linux pod";
             errors.push(FieldError::forbidden(&at.child("windowsOptions"), why));
         }
     }
-    validate_host_processes(spec, path, errors);
+    check(spec, path, SPEC, errors);
 }
 
 /// The `hostProcess` option of a pod or a container, if it is set.
@@ -76,32 +108,11 @@ fn host_process(owner: &Json) -> Option<bool> {
     owner.get("securityContext")?.pointer("/windowsOptions/hostProcess")?.as_bool()
 }
 
-/// A container inherits the pod's `hostProcess` and may not contradict it. All containers have the same
-/// effective value, and host processes use the host's network.
-fn validate_host_processes(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
-    let of_pod = host_process(spec);
-    let contradictions = containers(spec, path).filter_map(|(_, at, container)| {
-        let (pod, own) = of_pod.zip(host_process(container)).filter(|(pod, own)| pod != own)?;
-        let why = format!("pod hostProcess value must be identical if both are specified, was {pod}");
-        Some(FieldError::invalid(&at.child("securityContext.windowsOptions.hostProcess"), own, why))
-    });
-    errors.extend(contradictions);
-    let any_is = |value: bool| {
-        let mut all = CONTAINERS.into_iter().flat_map(|field| items(spec, field));
-        all.any(|container| host_process(container).or(of_pod).unwrap_or(false) == value)
-    };
-    if !any_is(true) {
-        return;
-    }
-    if any_is(false) {
-        let why =
-            "If pod contains any hostProcess containers then all containers must be HostProcess containers";
-        errors.push(FieldError::invalid(path, "", why));
-    }
-    if !is(spec, "hostNetwork") {
-        let why = "hostNetwork must be true if pod contains any hostProcess containers";
-        errors.push(FieldError::invalid(&path.child("hostNetwork"), false, why));
-    }
+/// Whether `value` is the effective `hostProcess` of some container: its own, or else the pod's.
+fn any_effective(spec: &Json, value: bool) -> bool {
+    let default = host_process(spec).unwrap_or(false);
+    let mut all = CONTAINERS.into_iter().flat_map(|field| items(spec, field));
+    all.any(|container| host_process(container).unwrap_or(default) == value)
 }
 
 fn credential_spec(value: &str) -> Vec<String> {
