@@ -25,21 +25,35 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The interval at which images are adjusted while their use changes.
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest wait for a removal. One that takes longer goes on in the background.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs until dropped.
 pub(crate) async fn run(context: &Context, kube: &kube::Client) {
+    let disk = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            tidy(context).await;
+            publish(context, kube).await;
+        }
+    };
+    tokio::join!(disk, adjust_images(context));
+}
+
+/// A loop of its own, because pods that need space must not wait for a removal or for the API server.
+async fn adjust_images(context: &Context) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        tidy(context).await;
-        publish(context, kube).await;
+        let adjusted = on_disk(context, "adjust", REMOVAL_TIMEOUT, |space| Ok(space.adjust())).await;
+        let is_busy = adjusted.unwrap_or(true);
+        tokio::time::sleep(if is_busy { BUSY_INTERVAL } else { INTERVAL }).await;
     }
 }
 
 /// Empties the trash as far as needed, and unmounts the images that nothing uses.
 pub(crate) async fn tidy(context: &Context) {
-    let work = |space: Space| space.purge().and(local::tidy(&space.root, &space.pods));
+    let work = |space: Space| space.purge().and(local::lifecycle::tidy(&space.root, &space.pods));
     if let Err(error) = on_disk(context, "tidy", REMOVAL_TIMEOUT, work).await {
         tracing::warn!(error = error.chain(), "cannot clean up the local volumes");
     }

@@ -62,8 +62,11 @@ impl Disks {
     }
 }
 
-/// Usage of the filesystem that a path is on.
+/// Usage of the filesystem that a path is on. The headroom of a local volume is left out.
 fn filesystem(path: &Path) -> Option<Usage> {
+    if let Some((capacity, claim)) = volume::local::image::usage::of_claim(path) {
+        return Some(Usage { bytes: Some([claim.free, capacity, claim.used]), inodes: None });
+    }
     let used = |(left, all): (u64, u64)| [left, all, all.saturating_sub(left)];
     Some(Usage { bytes: Some(used(machine::disk(path)?)), inodes: machine::inodes(path).map(used) })
 }

@@ -1,5 +1,7 @@
 //! Tests of subPaths and of a pod's teardown, with real mounts in a private mount namespace.
 
+mod images;
+
 use std::{
     os::unix::fs::{MetadataExt, symlink},
     sync::atomic::AtomicBool,
@@ -167,66 +169,30 @@ fn local_volumes_wait_for_their_disk() {
         fs::create_dir(&disk).unwrap();
         bind(&disk, &all);
         local::tests::create(root, "old").unwrap();
-        fs::write(local::acquire(root, "old", &link).unwrap().join("file"), "x").unwrap();
+        fs::write(local::tests::acquire(root, "old", &link).unwrap().join("file"), "x").unwrap();
         local::release(&pods.join("uid-1"));
         nix::mount::umount(&all).unwrap();
         // A copy from before the move to the disk must not be taken for the volume.
         fs::create_dir(all.join("old")).unwrap();
         local::record_disk(root);
-        for refused in [local::acquire(root, "old", &link).map(drop), local::tests::create(root, "new")] {
+        for refused in
+            [local::tests::acquire(root, "old", &link).map(drop), local::tests::create(root, "new")]
+        {
             let error = refused.unwrap_err().to_string();
             assert!(error.contains(&format!("is not mounted: mount it at {}.", all.display())), "{error}");
         }
         assert!(matches!(
-            local::remove(root, &pods, "old", std::time::Duration::ZERO),
-            Err(local::RemoveError::Disk(_))
+            local::lifecycle::remove(root, &pods, "old", std::time::Duration::ZERO),
+            Err(local::lifecycle::RemoveError::Disk(_))
         ));
         assert_eq!(fs::read_dir(&all).unwrap().count(), 1);
         bind(&disk, &all);
         assert_eq!(fs::read_to_string(all.join("old/file")).unwrap(), "x");
-        local::remove(root, &pods, "old", std::time::Duration::ZERO).unwrap();
+        local::lifecycle::remove(root, &pods, "old", std::time::Duration::ZERO).unwrap();
 
         nix::mount::umount(&all).unwrap();
         fs::remove_file(root.join("local-volumes.mount")).unwrap();
         local::tests::create(root, "new").unwrap();
-    });
-}
-
-#[test]
-fn an_image_holds_its_size_grows_and_is_copied_while_in_use() {
-    const MIB: u64 = 1 << 20;
-    in_own_namespace(|root| {
-        let (space, link) = (local::tests::space(root), links::path(&root.join("pods/uid-1"), "data"));
-        local::copy::create_empty(&space, "a.image", 128 * MIB).unwrap();
-        let data = local::acquire(root, "a.image", &link).unwrap();
-        let fits = |name: &str, mebibytes: u64| {
-            let mut file = fs::File::create(data.join(name)).unwrap();
-            std::io::copy(&mut std::io::Read::take(std::io::repeat(1), mebibytes * MIB), &mut file).is_ok()
-        };
-        assert!(!fits("file", 128));
-        fs::remove_file(data.join("file")).unwrap();
-        assert!(fits("file", 1));
-        space.grow("a.image", 256 * MIB).unwrap();
-        assert!(fits("large", 130));
-        assert!(space.grow("a.image", u64::MAX / 2).unwrap_err().to_string().contains("too little space"));
-        let refusal = local::copy::locally(&space, "a.image", "b.image", 128 * MIB).unwrap_err().to_string();
-        assert!(refusal.contains("tar: ./large"), "{refusal}");
-        fs::remove_file(data.join("large")).unwrap();
-        local::copy::locally(&space, "a.image", "b.image", 128 * MIB).unwrap();
-        assert_eq!(
-            fs::read_dir(data.parent().unwrap()).unwrap().count(),
-            1,
-            "the temporary snapshots are deleted"
-        );
-
-        local::tidy(root, &space.pods).unwrap();
-        assert!(data.exists());
-        local::release(&root.join("pods/uid-1"));
-        local::tidy(root, &space.pods).unwrap();
-        assert!(!data.exists(), "an unused image is unmounted");
-        local::remove(root, &space.pods, "b.image", std::time::Duration::from_secs(60)).unwrap();
-        let copy = local::acquire(root, "b.image", &link).unwrap();
-        assert_eq!(fs::metadata(copy.join("file")).unwrap().len(), MIB);
     });
 }
 

@@ -1,40 +1,62 @@
 //! The image of a volume: a preallocated file with a Btrfs file system, mounted through a loop device.
 //!
 //! ```text
-//! FOLDER/image          the file
-//! FOLDER/mount/data     the subvolume that pods get
-//! FOLDER/mount/copy-*   snapshots of it, each for as long as it is being copied
+//! FOLDER/image             the file
+//! FOLDER/size.json         its `sizing::Record`
+//! FOLDER/mount/data        the subvolume that pods get
+//! FOLDER/mount/copy-*      snapshots of it, each for as long as it is being copied
+//! FOLDER/mount/ballast-*   headroom that pods must not use
 //! ```
+
+mod resize;
+pub(super) mod sizing;
+pub(crate) mod usage;
 
 use std::{
     ffi::OsStr,
     fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use meta::rules::local_volume::IMAGE_DATA;
 use nix::sys::statfs::{self, statfs};
 use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
 
+use self::sizing::Record;
 use super::entries;
 use crate::{
     Error,
     error::Result,
+    node::machine,
     volume::mountpoints::{is_mounted, resolve},
 };
 
 const FILE: &str = "image";
 const MOUNT: &str = "mount";
 const SNAPSHOT_PREFIX: &str = "copy-";
+/// Without `--mixed`, a volume that was full once keeps all its space for data, and has none for metadata.
+/// `tests/volumes/bench` reads these options and the next from this file.
+const FORMAT_OPTIONS: [&str; 5] = ["--quiet", "--nodiscard", "--mixed", "--metadata=single", "--data=single"];
 /// A discard would give the image's unused blocks back to the node's disk, which may not have them when they are needed.
-const MOUNT_OPTIONS: &str = "loop,nodiscard,noatime,user_subvol_rm_allowed";
+/// With `nodatacow`, new files are overwritten in place, whichever program creates them.
+const MOUNT_OPTIONS: &str = "nodatacow,nodiscard,noatime,user_subvol_rm_allowed";
 
 /// The image in a folder.
 pub(super) struct Image<'a>(pub(super) &'a Path);
 
 /// A read-only snapshot of an image's data, which is deleted on drop.
-pub(super) struct Snapshot(pub(super) PathBuf);
+pub(crate) struct Snapshot {
+    path: PathBuf,
+    /// Set when the volume's pods need its space.
+    is_revoked: Arc<AtomicBool>,
+}
 
 impl Image<'_> {
     /// The size of the image; zero if there is none.
@@ -42,15 +64,32 @@ impl Image<'_> {
         fs::metadata(self.0.join(FILE)).map_or(0, |found| found.len())
     }
 
-    /// Makes an empty file system in the allocated file, and mounts it. Without `--mixed`, a volume that was full once
-    /// keeps all its space for data, and stays full for lack of space for metadata.
+    /// The bytes that the image has of the node's disk.
+    pub(super) fn allocated(&self) -> u64 {
+        allocated(&self.0.join(FILE))
+    }
+
+    /// The bytes whose blocks fstrim(8) or a copy of the file has freed.
+    pub(super) fn holes(&self) -> u64 {
+        self.bytes().saturating_sub(self.allocated())
+    }
+
+    /// Reserves those blocks again, if the disk has them. The data are worth more than their reservation, so this never fails.
+    pub(super) fn fill_holes(&self) {
+        let (free, _) = machine::disk(self.0).unwrap_or_default();
+        if !(1..free).contains(&self.holes()) {
+            return;
+        }
+        if let Err(error) = self.allocate(self.bytes()) {
+            tracing::warn!(error = error.chain(), "a local volume may not get all of its space");
+        }
+    }
+
+    /// Makes an empty file system in the allocated file, and mounts it.
     pub(super) fn format(&self) -> Result<()> {
-        run(
-            "mkfs.btrfs",
-            &["--quiet", "--nodiscard", "--mixed", "--metadata=single", "--data=single"],
-            &[&self.0.join(FILE)],
-        )?;
+        run("mkfs.btrfs", &FORMAT_OPTIONS, &[&self.0.join(FILE)])?;
         fs::create_dir(self.0.join(MOUNT)).map_err(Error::file("create a directory in", self.0))?;
+        self.set_record(Record { limit: self.bytes(), is_new: true, ..Record::default() })?;
         self.mount()?;
         run("btrfs", &["subvolume", "create"], &[&self.0.join(IMAGE_DATA)]).map(drop)
     }
@@ -61,8 +100,12 @@ impl Image<'_> {
         let allocate = || {
             let file = File::options().create(true).truncate(false).write(true).open(&path)?;
             // On a disk with Btrfs, each write would otherwise need new blocks. Other file systems lack the flag.
-            let _ = ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags | IFlags::NOCOW));
-            fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+            let _ = disable_copy_on_write(&file);
+            // XFS can demand free space also for blocks that the file has.
+            let start = if self.holes() > 0 { 0 } else { self.bytes() };
+            if bytes > start {
+                fallocate(&file, FallocateFlags::empty(), start, bytes - start)?;
+            }
             file.sync_all()
         };
         allocate().map_err(Error::file("reserve the space of", &path))
@@ -72,30 +115,43 @@ impl Image<'_> {
     pub(super) fn mount(&self) -> Result<()> {
         // The file's lock keeps two pods from mounting it at the same time.
         let turn = File::open(self.0.join(FILE)).and_then(|file| file.lock().map(|()| file));
-        let (_turn, point) = (turn.map_err(Error::file("open the image in", self.0))?, self.0.join(MOUNT));
+        let _turn = turn.map_err(Error::file("open the image in", self.0))?;
+        let point = self.0.join(MOUNT);
         if is_mounted(&point) {
             return Ok(());
         }
-        // fstrim(8) or a copy may have made holes. The data are worth more than their reservation.
-        if let Err(error) = self.allocate(self.bytes()) {
-            tracing::warn!(error = error.chain(), "a local volume may not get all of its space");
-        }
-        run("mount", &["--types=btrfs", "--options", MOUNT_OPTIONS], &[&self.0.join(FILE), &point])?;
+        self.fill_holes();
+        let options = format!("--options=loop,{MOUNT_OPTIONS}");
+        run("mount", &["--types=btrfs", &options], &[&self.0.join(FILE), &point])?;
         // Direct I/O keeps the data from being cached twice. Not every disk supports it.
         let _ = self.on_device("--direct-io=on");
         Ok(())
     }
 
-    /// Enlarges the mounted file system to the size of its file.
-    pub(super) fn grow(&self) -> Result<()> {
-        self.on_device("--set-capacity")?;
-        run("btrfs", &["filesystem", "resize", "max"], &[&self.0.join(MOUNT)]).map(drop)
+    /// Turns copy-on-write off for new files, also if release 0.2 has mounted the image, or mounts it later.
+    pub(super) fn write_in_place(&self) -> Result<()> {
+        if !self.mount_column("--output=OPTIONS")?.contains("nodatacow") {
+            run("mount", &[&format!("--options=remount,{MOUNT_OPTIONS}")], &[&self.0.join(MOUNT)])?;
+        }
+        let data = self.0.join(IMAGE_DATA);
+        let set = File::open(&data).and_then(|directory| disable_copy_on_write(&directory));
+        set.map_err(Error::file("set the attributes of", &data))
+    }
+
+    /// Whether the pods' subvolume was made as a snapshot of another, as after a move.
+    pub(super) fn began_as_snapshot(&self) -> Result<bool> {
+        let shown = run("btrfs", &["subvolume", "show"], &[&self.0.join(IMAGE_DATA)])?;
+        let parent = shown.lines().find_map(|line| line.trim().strip_prefix("Parent UUID:"));
+        Ok(parent.is_some_and(|uuid| uuid.trim() != "-"))
+    }
+
+    fn mount_column(&self, column: &str) -> Result<String> {
+        let point = resolve(&self.0.join(MOUNT));
+        run("findmnt", &["--noheadings", "--first-only", column, "--mountpoint"], &[&point])
     }
 
     fn on_device(&self, option: &str) -> Result<()> {
-        let point = resolve(&self.0.join(MOUNT));
-        let device =
-            run("findmnt", &["--noheadings", "--first-only", "--output=SOURCE", "--mountpoint"], &[&point])?;
+        let device = self.mount_column("--output=SOURCE")?;
         run("losetup", &[option], &[Path::new(device.trim())]).map(drop)
     }
 
@@ -105,42 +161,83 @@ impl Image<'_> {
         File::open(&point).and_then(|open| Ok(rustix::fs::syncfs(open)?)).map_err(Error::file("sync", &point))
     }
 
-    /// Takes a snapshot of the data. It is atomic, so it has a state that a loss of power could have left.
+    /// Takes a snapshot, for which `Space::snapshot` has reserved the space.
     pub(super) fn snapshot(&self) -> Result<Snapshot> {
-        let path = self.0.join(MOUNT).join(format!("{SNAPSHOT_PREFIX}{}", uuid::Uuid::new_v4()));
-        match run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.0.join(IMAGE_DATA), &path]) {
-            Err(error) if error.to_string().contains("No space left") => Err(too_full()),
-            taken => taken.map(|_| Snapshot(path)),
-        }
+        let path = self.new_entry(SNAPSHOT_PREFIX);
+        run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.0.join(IMAGE_DATA), &path])?;
+        Ok(Snapshot { path, is_revoked: Arc::default() })
     }
 
-    /// Deletes the snapshots that a former kubelet has left.
+    pub(super) fn snapshots(&self) -> impl Iterator<Item = PathBuf> {
+        self.entries_with(SNAPSHOT_PREFIX)
+    }
+
+    /// Deletes all snapshots, such as those that a former kubelet has left.
     pub(super) fn remove_snapshots(&self) -> Result<()> {
-        let is_snapshot = |path: &PathBuf| {
-            path.file_name().and_then(OsStr::to_str).is_some_and(|name| name.starts_with(SNAPSHOT_PREFIX))
-        };
-        entries(&self.0.join(MOUNT)).filter(is_snapshot).try_for_each(|path| delete_snapshot(&path))
+        self.snapshots().try_for_each(|path| delete_snapshot(&path))
+    }
+
+    fn new_entry(&self, prefix: &str) -> PathBuf {
+        self.0.join(MOUNT).join(format!("{prefix}{}", uuid::Uuid::new_v4()))
+    }
+
+    fn entries_with(&self, prefix: &'static str) -> impl Iterator<Item = PathBuf> {
+        entries(&self.0.join(MOUNT)).filter(move |path| {
+            path.file_name().and_then(OsStr::to_str).is_some_and(|name| name.starts_with(prefix))
+        })
+    }
+}
+
+impl Snapshot {
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Checks that a copy may go on. Files that were read before a successful check are complete.
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.path.exists() && !self.is_revoked.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        Err(Error::Volume(
+            "the copy was ended, because the volume's pods need the space of its snapshot: free space on the node's \
+             disk, and try again"
+                .into(),
+        ))
+    }
+
+    /// The flag that makes [`Self::check`] fail.
+    pub(super) fn revocation(&self) -> Weak<AtomicBool> {
+        Arc::downgrade(&self.is_revoked)
     }
 }
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        if let Err(error) = delete_snapshot(&self.0) {
+        if self.path.exists()
+            && let Err(error) = delete_snapshot(&self.path)
+        {
             tracing::warn!(%error, "a temporary snapshot of a local volume is deleted later");
         }
     }
 }
 
-/// The commit starts the kernel's work of freeing the space.
+/// Btrfs' own sync wakes the kernel's thread that frees the space.
 fn delete_snapshot(path: &Path) -> Result<()> {
-    run("btrfs", &["subvolume", "delete", "--commit-after"], &[path]).map(drop)
+    run("btrfs", &["subvolume", "delete"], &[path])?;
+    run("btrfs", &["filesystem", "sync"], &[path.parent().unwrap_or(path)]).map(drop)
 }
 
-pub(super) fn too_full() -> Error {
-    Error::Volume(
-        "the volume has too little free space to keep a snapshot while it is copied: expand its claim, or delete files"
-            .into(),
-    )
+fn disable_copy_on_write(file: &File) -> io::Result<()> {
+    let flags = ioctl_getflags(file)?;
+    if !flags.contains(IFlags::NOCOW) {
+        ioctl_setflags(file, flags | IFlags::NOCOW)?;
+    }
+    Ok(())
+}
+
+/// The bytes of a file that have blocks; zero if it is missing.
+pub(super) fn allocated(file: &Path) -> u64 {
+    fs::metadata(file).map(|found| found.len().min(found.blocks() * 512)).unwrap_or_default()
 }
 
 /// The reason why a node cannot hold images in the directory `volumes`, with the way out.
@@ -173,7 +270,7 @@ pub(crate) fn obstacle(volumes: &Path) -> Option<&'static str> {
 }
 
 /// Runs a program, and returns its output.
-fn run(program: &str, options: &[&str], paths: &[&Path]) -> Result<String> {
+pub(super) fn run(program: &str, options: &[&str], paths: &[&Path]) -> Result<String> {
     let what = || format!("{program} {}", options.join(" "));
     let output =
         Command::new(program).args(options).args(paths).env("LC_ALL", "C").stdin(Stdio::null()).output();

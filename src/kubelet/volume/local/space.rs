@@ -3,17 +3,33 @@
 //! Invariants:
 //! - Images and snapshots never take the space that keeps the node from evicting pods.
 //! - The trash counts as free, and is emptied only as far as a request that can succeed needs it.
+//! - The deleted data of a claim that was created again do not count as free, and no request deletes them.
+
+mod headroom;
+mod purge;
 
 use std::{
-    fs,
+    ffi::OsStr,
     path::{Path, PathBuf},
 };
 
 use jiff::Timestamp;
-use meta::{quantity::Quantity, rules::local_volume::Kind};
+use meta::{
+    quantity::Quantity,
+    rules::local_volume::{Kind, image_bytes, is_name},
+};
 use parking_lot::Mutex;
+use volume_model::disk::{Label, Role};
 
-use super::{CREATING_DIR, FOLDER, Hold, copy::ARCHIVE, entries, image::Image, kind, purge, trash::Trash};
+use self::purge::{Worth, purge, ranked};
+use super::{
+    CREATING_DIR, FOLDER,
+    copy::ARCHIVE,
+    entries,
+    image::{self, Image},
+    kind, labels,
+    trash::{Entry, Trash},
+};
 use crate::{
     Error,
     config::{
@@ -54,83 +70,149 @@ impl Space {
         i128::from(free) - i128::from(kept_free(&self.thresholds, [Signal::Nodefs, Signal::Imagefs], total))
     }
 
-    fn lacks_inodes(&self) -> bool {
-        let signals = [Signal::NodefsInodes, Signal::ImagefsInodes];
-        machine::inodes(&self.all())
-            .is_some_and(|(free, total)| free < kept_free(&self.thresholds, signals, total))
+    /// Whether the disk's bytes or inodes have used more than `percent` of the margin.
+    fn is_short(&self, percent: u64) -> bool {
+        let is_below = |found: Option<(u64, u64)>, signals| {
+            found.is_some_and(|(free, total)| {
+                free + margin(total) * percent / 100 < kept_free(&self.thresholds, signals, total)
+            })
+        };
+        is_below(machine::disk(&self.all()), [Signal::Nodefs, Signal::Imagefs])
+            || is_below(machine::inodes(&self.all()), [Signal::NodefsInodes, Signal::ImagefsInodes])
     }
 
-    /// The bytes that a new image or snapshot can have. Directories in the trash are not measured.
-    fn available(&self) -> u64 {
-        let archive = |path: &Path| fs::metadata(path.join(ARCHIVE)).map_or(0, |found| found.len());
-        let size =
-            |path: PathBuf| match Kind::of(path.to_string_lossy().rsplit_once('@').unwrap_or_default().0) {
-                Kind::Image => Image(&path).bytes(),
-                Kind::Snapshot => archive(&path),
-                Kind::Directory => 0,
-            };
-        let deleted: u64 = Trash::of(&self.all()).paths().map(size).sum();
-        u64::try_from(self.spare() + i128::from(deleted)).unwrap_or_default()
+    fn images(&self) -> impl Iterator<Item = PathBuf> {
+        folders(&self.root).filter(|folder| kind(folder) == Kind::Image)
     }
 
-    /// The bytes that all images together can have. The result does not change when one is created or deleted.
+    /// The spare bytes without those that images have lost to holes, and will take again.
+    fn unpromised(&self) -> i128 {
+        let promised: u64 = self.images().map(|folder| Image(&folder).holes()).sum();
+        self.spare() - i128::from(promised)
+    }
+
+    /// The bytes that a new image or snapshot can have.
+    pub(crate) fn available(&self) -> u64 {
+        self.available_with(&ranked(&self.root, Timestamp::now(), None))
+    }
+
+    /// Directories in the trash are not measured.
+    fn available_with(&self, trash: &[(Worth, Entry)]) -> u64 {
+        let size = |entry: &Entry| match Kind::of(&entry.name) {
+            Kind::Image => Image(&self.path_of(entry)).allocated(),
+            Kind::Snapshot => image::allocated(&self.path_of(entry).join(ARCHIVE)),
+            Kind::Directory => 0,
+        };
+        let displaceable = trash.iter().filter(|(worth, _)| *worth < Worth::Predecessor);
+        let deleted: u64 = displaceable.map(|(_, entry)| size(entry)).sum();
+        u64::try_from(self.unpromised() + i128::from(deleted)).unwrap_or_default()
+    }
+
+    fn path_of(&self, entry: &Entry) -> PathBuf {
+        Trash::of(&self.all()).path(&entry.name, entry.expires)
+    }
+
+    /// The bytes that the claims of all images together can have. The result does not change when one is created.
     pub(crate) fn for_images(&self) -> u64 {
         let _turn = ALLOCATION.lock();
-        let folders = entries(&self.all()).chain(entries(&self.all().join(CREATING_DIR)));
-        let images =
-            folders.filter(|folder| kind(folder) == Kind::Image).map(|folder| Image(&folder).bytes());
-        images.sum::<u64>() + self.available()
+        let claimed = |folder: PathBuf| {
+            let image = Image(&folder);
+            let recorded = image.record().unwrap_or_default().claimed;
+            scheduled_bytes(image.bytes(), recorded, label(&self.root, name_of(&folder)).as_ref())
+        };
+        self.images().map(claimed).sum::<u64>() + self.available()
     }
 
-    /// Deletes the folders in the trash that have expired, and then the oldest ones while the disk is short.
+    /// Deletes the folders in the trash that have expired, and then others while the disk is short. Requests can take
+    /// all space up to the margin, so a predecessor's data stay until half of that is used too.
     pub(crate) fn purge(&self) -> Result<()> {
-        self.purge_until(0)
+        self.purge_while(None, |worth| self.is_short(if worth == Worth::Predecessor { 50 } else { 0 }))
     }
 
-    fn purge_until(&self, spare: u64) -> Result<()> {
-        let is_short = || self.spare() < spare.into() || self.lacks_inodes();
-        purge(&self.root, Timestamp::now(), is_short).map_err(Error::file("empty the trash in", &self.all()))
+    fn purge_while(&self, owner: Option<&Label>, is_needed: impl Fn(Worth) -> bool) -> Result<()> {
+        purge(&self.root, Timestamp::now(), owner, is_needed)
+            .map_err(Error::file("empty the trash in", &self.all()))
     }
 
     /// Checks that the disk can spare `bytes`.
     pub(super) fn check(&self, bytes: u64) -> Result<()> {
-        let available = self.available();
+        self.check_for(bytes, None)
+    }
+
+    fn check_for(&self, bytes: u64, owner: Option<&Label>) -> Result<()> {
+        let trash = ranked(&self.root, Timestamp::now(), owner);
+        let available = self.available_with(&trash);
         if bytes <= available {
             return Ok(());
         }
         let [needed, available] = [bytes.div_ceil(1 << 20), available >> 20]
             .map(|mebibytes| Quantity::from_bytes(mebibytes.cast_signed().saturating_mul(1 << 20)));
+        let kept = trash.iter().filter(|(worth, _)| *worth == Worth::Predecessor);
+        let kept: Vec<String> = kept.map(|(_, entry)| self.path_of(entry).display().to_string()).collect();
+        let advice = if kept.is_empty() {
+            "Delete volumes, snapshots or other files there, or enlarge the disk".to_owned()
+        } else {
+            format!(
+                "A claim was deleted and created again, and its former data are kept in {}. Run trireme undo to get them \
+                 back, or delete that folder on the node",
+                kept.join(" and ")
+            )
+        };
         Err(Error::Volume(format!(
             "the node's disk has too little space: {needed} are needed, and {available} are free above the eviction \
-             thresholds. Delete volumes, snapshots or other files there, or enlarge the disk"
+             thresholds. {advice}"
         )))
     }
 
-    /// Frees `bytes` for `take`.
-    pub(super) fn with<T>(&self, bytes: u64, take: impl FnOnce() -> Result<T>) -> Result<T> {
+    /// Frees `bytes` for `take`. `owner` is the label of the new folder that gets them.
+    pub(crate) fn with<T>(
+        &self,
+        bytes: u64,
+        owner: Option<&Label>,
+        take: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         let _turn = ALLOCATION.lock();
-        self.check(bytes)?;
-        self.purge_until(bytes)?;
+        self.check_for(bytes, owner)?;
+        let is_short = || self.unpromised() < bytes.into() || self.is_short(0);
+        self.purge_while(owner, |worth| worth < Worth::Predecessor && is_short())?;
         take()
     }
+}
 
-    /// Enlarges an image to `bytes`, also while pods use it. An interrupted call is completed by the next.
-    pub(crate) fn grow(&self, name: &str, bytes: u64) -> Result<()> {
-        if Kind::of(name) != Kind::Image {
-            return Err(Error::Volume(format!("local volume {name} has no size")));
-        }
-        let hold = Hold::open(&self.root, name)?;
-        let image = Image(&hold.0);
-        self.with(bytes.saturating_sub(image.bytes()), || image.allocate(bytes))?;
-        image.grow()
+/// The folders outside the trash, with those that are being created.
+fn folders(root: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let all = root.join(FOLDER);
+    entries(&all).chain(entries(&all.join(CREATING_DIR))).filter(|folder| is_name(name_of(folder)))
+}
+
+fn name_of(folder: &Path) -> &str {
+    folder.file_name().and_then(OsStr::to_str).unwrap_or_default()
+}
+
+/// An unreadable label must not keep a full disk from being purged.
+fn label(root: &Path, name: &str) -> Option<Label> {
+    labels::read(root, name).ok().flatten()
+}
+
+/// The part of an image of `bytes` that the scheduler subtracts for a PersistentVolume.
+fn scheduled_bytes(bytes: u64, recorded: u64, label: Option<&Label>) -> u64 {
+    match label {
+        Some(Label { role: Role::Staged | Role::Moved(_), .. }) => 0,
+        _ if recorded > 0 => bytes.min(recorded),
+        Some(label) => bytes.min(image_bytes(Quantity::from_bytes(label.capacity.cast_signed()))),
+        None => bytes,
     }
+}
+
+fn margin(total: u64) -> u64 {
+    (total / 100 * MARGIN_PERCENT).min(MAX_MARGIN_BYTES)
 }
 
 /// The amount that stays free of the `total` that `signals` measure.
 fn kept_free(thresholds: &[Threshold], signals: [Signal; 2], total: u64) -> u64 {
     let relevant = thresholds.iter().filter(|threshold| signals.contains(&threshold.signal));
     let highest = relevant.map(|threshold| threshold.min_available.of(total)).max().unwrap_or_default();
-    highest.saturating_add((total / 100 * MARGIN_PERCENT).min(MAX_MARGIN_BYTES))
+    highest.saturating_add(margin(total))
 }
 
 #[cfg(test)]
@@ -150,13 +232,34 @@ mod tests {
     }
 
     #[test]
+    fn only_the_claimed_part_of_an_image_is_published() {
+        for (recorded, role, expect) in [
+            (232, Some(Role::Current), 232),
+            (0, Some(Role::Current), 132),
+            (0, Some(Role::Staged), 0),
+            (600, None, 500),
+            (0, None, 500),
+        ] {
+            let label = role.map(|role| Label {
+                volume: "a".into(),
+                claim: None,
+                capacity: 100 << 20,
+                generation: 0,
+                role,
+            });
+            assert_eq!(scheduled_bytes(500 << 20, recorded << 20, label.as_ref()), expect << 20, "{label:?}");
+        }
+    }
+
+    #[test]
     fn a_request_that_cannot_succeed_deletes_nothing() {
         let place = tempfile::tempdir().unwrap();
         let space =
             Space { root: place.path().into(), pods: place.path().join("pods"), thresholds: Vec::new() };
         super::super::tests::create(&space.root, "a").unwrap();
-        super::super::remove(&space.root, &space.pods, "a", std::time::Duration::from_secs(60)).unwrap();
-        let refusal = space.with(1 << 60, || Ok(())).unwrap_err().to_string();
+        super::super::lifecycle::remove(&space.root, &space.pods, "a", std::time::Duration::from_secs(60))
+            .unwrap();
+        let refusal = space.with(1 << 60, None, || Ok(())).unwrap_err().to_string();
         assert!(refusal.contains("1Ei are needed"), "{refusal}");
         assert!(super::super::is_in_trash(&space.root, "a"));
     }

@@ -42,14 +42,9 @@ impl<'a> Trash<'a> {
         Some(self.path(name, entry.expires))
     }
 
-    /// The paths of all entries.
-    pub(super) fn paths(&self) -> impl Iterator<Item = PathBuf> {
-        self.entries().map(|entry| self.path(&entry.name, entry.expires))
-    }
-
-    /// The entry that expires first.
-    pub(super) fn oldest(&self) -> Option<Entry> {
-        self.entries().min()
+    /// The names of the folders that can be taken back.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> + use<> {
+        self.entries().filter(|entry| entry.expires > Timestamp::UNIX_EPOCH).map(|entry| entry.name)
     }
 
     /// Marks an entry for removal, and returns its new path.
@@ -59,18 +54,17 @@ impl<'a> Trash<'a> {
         fs::File::open(self.volumes.join(FOLDER))?.sync_all().map(|()| doomed)
     }
 
-    fn path(&self, name: &str, expires: Timestamp) -> PathBuf {
+    pub(super) fn path(&self, name: &str, expires: Timestamp) -> PathBuf {
         self.volumes.join(FOLDER).join(format!("{name}@{}", expires.as_second()))
     }
 
-    fn entries(&self) -> impl Iterator<Item = Entry> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> + use<> {
         fs::read_dir(self.volumes.join(FOLDER)).into_iter().flatten().filter_map(|file| {
             let file = file.ok()?.file_name();
             let (name, seconds) = file.to_str()?.split_once('@')?;
-            Some(Entry {
-                expires: Timestamp::from_second(seconds.parse().ok()?).ok()?,
-                name: name.to_owned(),
-            })
+            let expires = Timestamp::from_second(seconds.parse().ok()?).ok()?;
+            // The entry's path must be that of the file.
+            (expires.as_second().to_string() == seconds).then(|| Entry { expires, name: name.to_owned() })
         })
     }
 }
