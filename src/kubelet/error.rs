@@ -72,6 +72,9 @@ pub enum Error {
     /// A volume could not be set up; the text becomes the message of an event.
     #[error("{0}")]
     Volume(String),
+    /// A local volume cannot be used until a master has finished its work on it; the text says why.
+    #[error("{0}")]
+    VolumeBusy(String),
     /// The setup of a pod's volume failed.
     #[error("{step}")]
     Mount {
@@ -133,6 +136,15 @@ impl Error {
         match self {
             Self::Api { source, .. } => source.code().is_none_or(|code| code == 429 || code >= 500),
             Self::Mount { source, .. } => source.is_api_outage(),
+            _ => false,
+        }
+    }
+
+    /// Whether a pod's volume waits for a master.
+    pub(crate) fn is_volume_busy(&self) -> bool {
+        match self {
+            Self::VolumeBusy(_) => true,
+            Self::Mount { source, .. } => source.is_volume_busy(),
             _ => false,
         }
     }

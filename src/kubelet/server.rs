@@ -35,7 +35,9 @@ use tokio_util::sync::CancellationToken;
 
 use meta::network::bracketed;
 
-use crate::{Error, context::Context, error::Result, manager::Manager, node::certificates};
+use crate::{
+    Error, context::Context, error::Result, manager::Manager, node::certificates, volume::local::space::Space,
+};
 
 use app::{App, Shared, text};
 pub use metrics::{container_metrics, resource_metrics};
@@ -149,6 +151,7 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         };
         debugging = debugging.route_layer(middleware::from_fn(refuse));
     }
+    let space = Space::of(&app.context.config);
     debugging
         .route("/pods", get(pods))
         .route("/pods/", get(pods))
@@ -158,8 +161,8 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/metrics/resource", get(metrics::resource))
         .route("/stats/summary", get(stats::summary))
         .route("/pings", post(pings))
-        .nest("/local-volumes/{name}", local_volumes::router())
         .with_state(app)
+        .merge(local_volumes::router(space))
         .merge(health::slis_router(checks.clone()))
         .merge(health::router(checks))
         .layer(middleware::from_fn_with_state(Arc::new(access), access::check))

@@ -31,6 +31,7 @@ pub(crate) mod subpath;
 mod tree;
 mod trust;
 mod users;
+mod waiting;
 
 use std::{
     collections::BTreeMap,
@@ -48,6 +49,7 @@ use crate::{
     error::Result,
     metrics,
     os::blocking,
+    pod::events::record_event,
     podspec::{image_volume, spec, uid},
 };
 use claim::Reference;
@@ -126,7 +128,7 @@ fn find_plugin(volume: &Volume) -> Result<&'static Plugin> {
     found.ok_or_else(|| failure::no_plugin(&volume.name, &volume.name))
 }
 
-/// Sets up the volumes that the pod's init and regular containers use.
+/// Sets up the volumes that the pod's init and regular containers use. Waits while a master fills or moves one of them.
 ///
 /// # Errors
 /// The first failure, in the wording of upstream's `FailedMount` event.
@@ -134,10 +136,11 @@ pub async fn set_up(context: &Context, pod: &Pod, ips: &[String]) -> Result<Vec<
     let directory = context.config.pod_dir(uid(pod));
     make_private_dir(&directory.join("volumes"))?;
     chmod(&directory, PRIVATE)?;
-    futures::future::try_join_all(
-        users::required_volumes(pod).map(|volume| set_up_one(context, pod, ips, volume)),
-    )
-    .await
+    let report = |error: &Error| record_event(context, pod, None, true, "FailedMount", error.chain());
+    let work = users::required_volumes(pod).map(|volume| {
+        waiting::retry_while_busy(&local::CHANGED, move || set_up_one(context, pod, ips, volume), report)
+    });
+    futures::future::try_join_all(work).await
 }
 
 /// Sets up a volume that only ephemeral containers use. Returns `None` if the pod

@@ -1,15 +1,23 @@
 //! Requests to a kubelet about the folder of a local volume, through the API server.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream, stream::BoxStream};
-use http::{Method, Request};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::Frame;
+use hyper::body::{Frame, Incoming};
 use kube::Client;
 use meta::rules::local_volume::Location;
 use parking_lot::Mutex;
+use volume_model::disk::{Inventory, Relabel, Usage};
 
 use crate::{Error, Result, machine::exec::shorten};
 
@@ -17,6 +25,10 @@ use crate::{Error, Result, machine::exec::shorten};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A tar archive ends with at least this many zero bytes.
 const END_MARK_BYTES: usize = 1024;
+/// The header of an export that is `true` if pods can change the files while they are read.
+const IN_USE_HEADER: &str = "trireme-in-use";
+/// The longest wait for the reason of a failed export.
+const REASON_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A tar archive of a volume's files.
 pub(crate) type Archive = BoxStream<'static, io::Result<Bytes>>;
@@ -49,13 +61,57 @@ pub(crate) async fn delete(client: &Client, at: &Location, keep: Duration) -> Re
     request(client, Method::DELETE, url(at, &format!("?keep={}", keep.as_secs()))).await.map(drop)
 }
 
+/// The folders of a node; `None` if its kubelet is of release 0.2, which lacks the route.
+pub(crate) async fn inventory(client: &Client, host: &str) -> Result<Option<Inventory>> {
+    let request = build(Method::GET, format!("/api/v1/nodes/{host}/proxy/local-volumes"), Vec::new())?;
+    match client.request::<Inventory>(request).await {
+        Ok(inventory) => Ok(Some(inventory)),
+        // The API server's 404 for an unknown node has this reason.
+        Err(kube::Error::Api(status)) if status.code == 404 && status.reason != "NotFound" => Ok(None),
+        Err(error) => Err(failure(host, error)),
+    }
+}
+
+/// Changes a folder's label, unless it has another one than expected.
+pub(crate) async fn relabel(client: &Client, at: &Location, change: &Relabel) -> Result<()> {
+    let body = serde_json::to_vec(change).map_err(Error::api("encode a label"))?;
+    let request = build(Method::PUT, url(at, "/label"), body)?;
+    client.request_text(request).await.map(drop).map_err(|error| failure(&at.host, error))
+}
+
+/// Measures a folder. For a directory, the node visits every file.
+pub(crate) async fn usage(client: &Client, at: &Location) -> Result<Usage> {
+    let request = build(Method::GET, url(at, "/usage"), Vec::new())?;
+    client.request::<Usage>(request).await.map_err(|error| failure(&at.host, error))
+}
+
+/// Enlarges an image to `bytes`.
+pub(crate) async fn grow(client: &Client, at: &Location, bytes: u64) -> Result<()> {
+    let request = build(Method::PATCH, url(at, &format!("?bytes={bytes}")), Vec::new())?;
+    client.request_text(request).await.map(drop).map_err(|error| failure(&at.host, error))
+}
+
+fn build(method: Method, path: String, body: Vec<u8>) -> Result<Request<Vec<u8>>> {
+    Request::builder().method(method).uri(path).body(body).map_err(Error::api("build a request"))
+}
+
+fn failure(host: &str, error: kube::Error) -> Error {
+    match error {
+        kube::Error::Api(status) => refusal(host, &status.message, status.code),
+        other => Error::api(format!("reach node {host}"))(other),
+    }
+}
+
+fn refusal(host: &str, why: &str, code: u16) -> Error {
+    Error::Refused(format!("node {host}: {} ({code})", shorten(why)))
+}
+
 fn url(Location { host, folder }: &Location, rest: &str) -> String {
     format!("/api/v1/nodes/{host}/proxy/local-volumes/{folder}{rest}")
 }
 
 async fn request(client: &Client, method: Method, path: String) -> Result<Directory> {
-    let request = Request::builder().method(method).uri(path).body(Vec::new());
-    match client.request_text(request.map_err(Error::api("build a request"))?).await {
+    match client.request_text(build(method, path, Vec::new())?).await {
         Ok(_) => Ok(Directory::Present),
         Err(kube::Error::Api(status)) if status.code == 410 => Ok(Directory::Kept),
         // An unknown node and another kubelet answer 404 too.
@@ -69,40 +125,147 @@ async fn request(client: &Client, method: Method, path: String) -> Result<Direct
     }
 }
 
-/// The files that a folder has now.
-pub(crate) async fn export(client: &client::Client, from: &Location) -> Result<Archive> {
-    let answer =
-        tokio::time::timeout(IDLE_TIMEOUT, post(client, from, "/export", stream::empty().boxed())).await;
-    let chunks = answer.map_err(Error::api(format!("reach node {}", from.host)))??.into_data_stream();
-    let why = format!(
-        "node {} has ended the copy, perhaps because the volume is nearly full: its kubelet's log has the reason",
-        from.host
-    );
-    Ok(complete(chunks.map_err(move |_| io::Error::other(why.clone())).boxed()))
+/// The files that a folder has now, also if it is a directory that pods use. In that case the flag is true, and the
+/// files are not of one moment.
+pub(crate) async fn export_live(client: &client::Client, from: &Location) -> Result<(Archive, bool)> {
+    export(client, from, "/export?live=true").await
 }
 
-/// Creates a folder from an archive, unless it exists. `bytes` is the size of an image.
+async fn export(client: &client::Client, from: &Location, rest: &str) -> Result<(Archive, bool)> {
+    let answer = post_in_time(client, from, rest, no_body()).await?;
+    let is_in_use = answer.headers().get(IN_USE_HEADER).is_some_and(|value| value == "true");
+    let client = client.clone();
+    let from = from.clone();
+    let chunks = answer.into_body().into_data_stream();
+    let chunks = chunks.or_else(move |_| export_failure(client.clone(), from.clone()));
+    Ok((complete(chunks.boxed()), is_in_use))
+}
+
+/// Fails with the reason why an export broke off, which the archive cannot carry.
+async fn export_failure(client: client::Client, from: Location) -> io::Result<Bytes> {
+    let query = async {
+        let answer = post(&client, &from, "/export/failure", no_body()).await.ok()?;
+        Some(message(answer.into_body()).await)
+    };
+    let why = match tokio::time::timeout(REASON_TIMEOUT, query).await {
+        Ok(Some(why)) if !why.is_empty() => shorten(&why),
+        _ => "the connection was lost, or its kubelet's log has the reason".to_owned(),
+    };
+    Err(io::Error::other(format!("node {} has ended the copy: {why}", from.host)))
+}
+
+/// Creates a folder from an archive, unless it exists. An image has the size `bytes`, or more if the files need it.
 pub(crate) async fn import(
     client: &client::Client,
     to: &Location,
     bytes: u64,
     archive: Archive,
 ) -> Result<()> {
-    // The HTTP client reports only that the body has failed.
-    let failure = Arc::new(Mutex::new(None));
-    let noted = failure.clone();
-    let archive = complete(archive).inspect_err(move |error| *noted.lock() = Some(error.to_string()));
-    let sent = post(client, to, &format!("/import?bytes={bytes}"), archive.boxed()).await;
-    sent.map(drop).map_err(|error| failure.lock().take().map_or(error, Error::Refused))
+    if exists(client, to).await? {
+        return Ok(());
+    }
+    upload(client, to, &format!("/import?bytes={bytes}&grow=true"), complete(archive)).await
 }
 
-/// Creates a folder from another one, unless it exists.
-pub(crate) async fn copy(client: &client::Client, from: &Location, to: &Location, bytes: u64) -> Result<()> {
+/// Creates a folder from another one, unless it exists. With `may_grow`, an image can become larger than `bytes`.
+pub(crate) async fn copy(
+    client: &client::Client,
+    from: &Location,
+    to: &Location,
+    bytes: u64,
+    may_grow: bool,
+) -> Result<()> {
+    let rest = format!("/import?bytes={bytes}&grow={may_grow}");
     if from.host == to.host {
-        let rest = format!("/import?bytes={bytes}&from={}", from.folder);
-        return post(client, to, &rest, stream::empty().boxed()).await.map(drop);
+        return post(client, to, &format!("{rest}&from={}", from.folder), no_body()).await.map(drop);
     }
-    import(client, to, bytes, export(client, from).await?).await
+    if exists(client, to).await? {
+        return Ok(());
+    }
+    let (archive, _) = export(client, from, "/export").await?;
+    upload(client, to, &rest, archive).await
+}
+
+async fn exists(client: &client::Client, at: &Location) -> Result<bool> {
+    Ok(directory(&client.kube(), at).await? == Directory::Present)
+}
+
+/// Sends what has changed since the last round of a move to its staged target, whose image has at least the size
+/// `bytes`. Returns the number of bytes sent, which is 0 only if the target is complete.
+pub(crate) async fn send_changes(
+    client: &client::Client,
+    from: &Location,
+    to: &Location,
+    bytes: u64,
+) -> Result<u64> {
+    relay_round(client, from, to, bytes, false).await
+}
+
+/// Completes the target of a move. The source must be closed, and have no users.
+pub(crate) async fn send_rest(
+    client: &client::Client,
+    from: &Location,
+    to: &Location,
+    bytes: u64,
+) -> Result<()> {
+    relay_round(client, from, to, bytes, true).await.map(drop)
+}
+
+/// Takes the target's request to the source, and the source's changes to the target. Only kubelets read either.
+async fn relay_round(
+    client: &client::Client,
+    from: &Location,
+    to: &Location,
+    bytes: u64,
+    is_last: bool,
+) -> Result<u64> {
+    let request = post_in_time(client, to, "/transfer/begin", no_body()).await?;
+    if request.status() == StatusCode::NO_CONTENT {
+        return Ok(0);
+    }
+    let send = format!("/transfer/send?last={is_last}");
+    let changes = post_in_time(client, from, &send, relayed(request, to)).await?;
+    let sent = Arc::new(AtomicU64::new(0));
+    let counter = sent.clone();
+    let changes = relayed(changes, from).inspect_ok(move |chunk| {
+        counter.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+    });
+    upload(client, to, &format!("/transfer/receive?bytes={bytes}"), changes.boxed()).await?;
+    Ok(sent.load(Ordering::Relaxed))
+}
+
+/// One node's answer as the body of a request to another.
+fn relayed(answer: Response<Incoming>, from: &Location) -> Archive {
+    let why = format!("the connection to node {} was lost", from.host);
+    answer.into_body().into_data_stream().map_err(move |_| io::Error::other(why.clone())).boxed()
+}
+
+async fn upload(client: &client::Client, to: &Location, rest: &str, body: Archive) -> Result<()> {
+    // The HTTP client reports only that the body has failed.
+    let reason = Arc::new(Mutex::new(None));
+    let noted = reason.clone();
+    let body = body.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
+    let sent = post(client, to, rest, body.boxed()).await;
+    let reason = reason.lock().take();
+    match (sent, reason) {
+        (Err(_), Some(reason)) => Err(Error::Refused(reason)),
+        (sent, _) => sent.map(drop),
+    }
+}
+
+fn no_body() -> Archive {
+    stream::empty().boxed()
+}
+
+/// As [`post`], for a request whose answer begins soon.
+async fn post_in_time(
+    client: &client::Client,
+    at: &Location,
+    rest: &str,
+    body: Archive,
+) -> Result<Response<Incoming>> {
+    let answer = tokio::time::timeout(IDLE_TIMEOUT, post(client, at, rest, body)).await;
+    answer.map_err(Error::api(format!("reach node {}", at.host)))?
 }
 
 async fn post(
@@ -110,26 +273,31 @@ async fn post(
     at: &Location,
     rest: &str,
     body: Archive,
-) -> Result<hyper::body::Incoming> {
+) -> Result<Response<Incoming>> {
     let request = Request::post(url(at, rest)).body(StreamBody::new(body.map_ok(Frame::data)));
     let answer = client
         .stream(request.map_err(Error::api("build a request"))?)
         .map_err(Error::api("set up a client"))?
         .await;
-    let (head, body) = answer
-        .map_err(|source| Error::Api { action: format!("reach node {}", at.host), source })?
-        .into_parts();
-    if head.status.is_success() {
-        return Ok(body);
+    let answer = answer.map_err(|source| Error::Api { action: format!("reach node {}", at.host), source })?;
+    let status = answer.status();
+    if status.is_success() {
+        return Ok(answer);
     }
+    Err(refusal(&at.host, &message(answer.into_body()).await, status.as_u16()))
+}
+
+/// A kubelet's text, or the message in the API server's Status.
+async fn message(body: Incoming) -> String {
     let text = http_body_util::Limited::new(body, 1 << 16)
         .collect()
         .await
         .map(|all| all.to_bytes())
         .unwrap_or_default();
-    let status = serde_json::from_slice::<kube::core::Status>(&text);
-    let why = status.map_or_else(|_| String::from_utf8_lossy(&text).into_owned(), |status| status.message);
-    Err(Error::Refused(format!("node {}: {} ({})", at.host, shorten(&why), head.status.as_u16())))
+    match serde_json::from_slice::<kube::core::Status>(&text) {
+        Ok(status) => status.message,
+        Err(_) => String::from_utf8_lossy(&text).into_owned(),
+    }
 }
 
 /// The archive, with an error if it stalls or ends early. tar(1) accepts an archive that ends between two files.

@@ -1,43 +1,73 @@
-//! `/local-volumes/NAME`: the folder of a volume of the `trireme.io/local` provisioner. N is the size of an image.
+//! `/local-volumes`: the inventory of the `trireme.io/local` provisioner's folders, and `/local-volumes/NAME`: one of
+//! them. N is the size of an image. Data leave only by POST, so that, as for exec, `get nodes/proxy` is not enough.
 //!
 //! ```text
-//! GET                               200 if it exists, 410 if it is in the trash, 404 if it is missing
-//! DELETE [?keep=SECONDS]            removes it, or moves it to the trash
-//! PUT                               takes it out of the trash
-//! PATCH ?bytes=N                    enlarges it
-//! POST /export                      answers with a tar archive; as for exec, `get nodes/proxy` is not enough
-//! POST /import?bytes=N[&from=NAME]  creates it from the request's archive, or from another folder
+//! GET                              200 if it exists, 410 if it is in the trash, 404 if it is missing
+//! DELETE [?keep=SECONDS]           removes it, or moves it to the trash
+//! PUT                              takes it out of the trash
+//! PATCH ?bytes=N                   enlarges it
+//! GET /usage                       measures it
+//! PUT /label                       changes its label; 409 if it has another one than expected
+//! POST /export[?live=true]         answers with a tar archive; with `live`, also of a directory in use
+//! POST /export/failure             answers with the reason why the last archive broke off
+//! POST /import?bytes=N[&grow=true] creates it from the request's archive, or with `&from=NAME` from another folder
+//! POST /transfer/begin             answers with the request for a round of a move; 204 if it is complete
+//! POST /transfer/send[?last=true]  answers such a request with its changes
+//! POST /transfer/receive?bytes=N   applies such changes
 //! ```
 
-use std::{io, os::fd::OwnedFd, sync::Arc, time::Duration};
+mod bodies;
+
+use std::{collections::BTreeMap, io, os::unix::net::UnixStream, sync::Arc, time::Duration};
 
 use axum::{
-    Router,
+    Json, Router,
     body::Body,
     extract::{Path, Query, State},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::{get, post, put},
 };
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, stream};
 use meta::rules::local_volume::is_name;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::{net::unix::pipe, sync::oneshot};
-use tokio_util::io::{ReaderStream, StreamReader};
+use tokio_util::io::ReaderStream;
 
-use super::app::{App, Shared, text};
+use super::app::text;
 use crate::{
     Error,
     error::Result,
     os::blocking,
     volume::local::{
-        self, RemoveError,
-        copy::{self, Source, Target},
+        self,
+        copy::{self, Size, Source},
+        inventory,
+        lifecycle::{self, RemoveError},
         space::Space,
+        transfer::{source::Round, target},
     },
 };
 
 const BUFFER_BYTES: usize = 64 << 10;
+/// The header of an export that is `true` if pods can change the files while they are read.
+const IN_USE_HEADER: &str = "trireme-in-use";
+/// The longest pause in an archive, which is longer than the master's own limit.
+const IMPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
+/// The longest pause in a round. A master that has lost power does not close its connections.
+const ROUND_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The purpose of all requests that fill a folder.
+const FILLING: (&str, Duration) = ("import", Duration::MAX);
+
+struct Volumes {
+    space: Space,
+    /// The reason why a folder's last export broke off, until it is queried.
+    export_failures: Mutex<BTreeMap<String, String>>,
+}
+
+type Shared = State<Arc<Volumes>>;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -45,18 +75,31 @@ struct Options {
     keep: u64,
     bytes: u64,
     from: Option<String>,
+    grow: bool,
+    live: bool,
+    last: bool,
 }
 
-pub(super) fn router() -> Router<Arc<App>> {
-    Router::new()
+pub(super) fn router(space: Space) -> Router {
+    let folder = Router::new()
         .route("/", get(check).put(restore).delete(remove).patch(grow))
+        .route("/usage", get(usage))
+        .route("/label", put(relabel))
         .route("/export", post(export))
+        .route("/export/failure", post(export_failure))
         .route("/import", post(import))
+        .route("/transfer/begin", post(begin_round))
+        .route("/transfer/send", post(send_round))
+        .route("/transfer/receive", post(receive_round));
+    Router::new()
+        .route("/local-volumes", get(list))
+        .nest("/local-volumes/{name}", folder)
+        .with_state(Arc::new(Volumes { space, export_failures: Mutex::default() }))
 }
 
 /// Runs `work` on a folder, on a thread of its own. Requests with the same `purpose` take turns.
 async fn on_folder<T: Send + 'static>(
-    app: Arc<App>,
+    volumes: Arc<Volumes>,
     name: String,
     (purpose, limit): (&'static str, Duration),
     work: impl FnOnce(&Space, &str) -> Result<T> + Send + 'static,
@@ -64,7 +107,7 @@ async fn on_folder<T: Send + 'static>(
     if !is_name(&name) {
         return Err(invalid_name(&name));
     }
-    let space = Space::of(&app.context.config);
+    let space = volumes.space.clone();
     let folder = local::folder(&space.root, &name);
     blocking::call(&folder, purpose, limit, move |_| work(&space, &name))
         .await
@@ -89,31 +132,39 @@ fn done(outcome: Result<()>) -> Response {
     answer(outcome.map(|()| StatusCode::OK))
 }
 
-async fn check(State(app): Shared, Path(name): Path<String>) -> Response {
+async fn check(State(volumes): Shared, Path(name): Path<String>) -> Response {
     let check = |Space { root, .. }: &Space, name: &str| match local::check(root, name) {
         Err(Error::Volume(_)) if local::is_in_trash(root, name) => Ok(StatusCode::GONE),
         checked => checked.map(|()| StatusCode::OK),
     };
-    answer(on_folder(app, name, ("check", blocking::TIMEOUT), check).await)
+    answer(on_folder(volumes, name, ("check", blocking::TIMEOUT), check).await)
 }
 
-async fn restore(State(app): Shared, Path(name): Path<String>) -> Response {
+async fn restore(State(volumes): Shared, Path(name): Path<String>) -> Response {
     done(
-        on_folder(app, name, ("check", blocking::TIMEOUT), |space, name| local::restore(&space.root, name))
-            .await,
+        on_folder(volumes, name, ("check", blocking::TIMEOUT), |space, name| {
+            local::restore(&space.root, name)
+        })
+        .await,
     )
 }
 
-async fn grow(State(app): Shared, Path(name): Path<String>, Query(options): Query<Options>) -> Response {
+async fn grow(State(volumes): Shared, Path(name): Path<String>, Query(options): Query<Options>) -> Response {
     done(
-        on_folder(app, name, ("grow", blocking::TIMEOUT), move |space, name| space.grow(name, options.bytes))
-            .await,
+        on_folder(volumes, name, ("grow", blocking::TIMEOUT), move |space, name| {
+            space.grow(name, options.bytes)
+        })
+        .await,
     )
 }
 
-async fn remove(State(app): Shared, Path(name): Path<String>, Query(options): Query<Options>) -> Response {
+async fn remove(
+    State(volumes): Shared,
+    Path(name): Path<String>,
+    Query(options): Query<Options>,
+) -> Response {
     let remove = move |space: &Space, name: &str| {
-        let why = match local::remove(&space.root, &space.pods, name, Duration::from_secs(options.keep)) {
+        let why = match lifecycle::remove(&space.root, &space.pods, name, Duration::from_secs(options.keep)) {
             Ok(()) => return Ok(text(StatusCode::OK, "")),
             Err(RemoveError::InUse(user)) => {
                 return Err(Error::Volume(format!("local volume \"{name}\" is used by {user}")));
@@ -125,62 +176,152 @@ async fn remove(State(app): Shared, Path(name): Path<String>, Query(options): Qu
         tracing::warn!("{message}");
         Ok(text(StatusCode::INTERNAL_SERVER_ERROR, message))
     };
-    on_folder(app, name, ("remove", Duration::MAX), remove).await.unwrap_or_else(|error| answer(Err(error)))
+    on_folder(volumes, name, ("remove", Duration::MAX), remove)
+        .await
+        .unwrap_or_else(|error| answer(Err(error)))
 }
 
-/// A failure after the start of the archive breaks the connection, and only the log has the reason.
-async fn export(State(app): Shared, Path(name): Path<String>) -> Response {
-    let (started, archive) = oneshot::channel::<OwnedFd>();
+fn respond(outcome: Result<impl IntoResponse>) -> Response {
+    match outcome {
+        Ok(response) => response.into_response(),
+        Err(error) => answer(Err(error)),
+    }
+}
+
+async fn list(State(volumes): Shared) -> Response {
+    let all = local::folder(&volumes.space.root, "");
+    let read = blocking::call(&all, "inventory", blocking::TIMEOUT, move |_| inventory::read(&volumes.space));
+    respond(read.await.map_err(Error::file("reach", &all)).flatten().map(Json))
+}
+
+async fn usage(State(volumes): Shared, Path(name): Path<String>) -> Response {
+    respond(on_folder(volumes, name, ("usage", blocking::TIMEOUT), inventory::usage).await.map(Json))
+}
+
+async fn relabel(State(volumes): Shared, Path(name): Path<String>, body: Bytes) -> Response {
+    let relabel = move |space: &Space, name: &str| match serde_json::from_slice(&body) {
+        Ok(request) => lifecycle::relabel(&space.root, name, &request),
+        Err(error) => Err(Error::Config(format!("the request for a label is invalid: {error}"))),
+    };
+    done(on_folder(volumes, name, ("label", blocking::TIMEOUT), relabel).await)
+}
+
+async fn export(
+    State(volumes): Shared,
+    Path(name): Path<String>,
+    Query(options): Query<Options>,
+) -> Response {
+    respond(start_export(volumes, name, options.live).await)
+}
+
+/// A failure after the start of the archive breaks the connection.
+async fn start_export(volumes: Arc<Volumes>, name: String, may_be_in_use: bool) -> Result<Response> {
+    let failed = || Error::file("open a pipe in", &volumes.space.root);
+    let (output, archive) = pipe::pipe().map_err(failed())?;
+    let output = output.into_blocking_fd().map_err(failed())?;
+    let (start, started) = oneshot::channel();
+    let shared = volumes.clone();
     let export = move |space: &Space, name: &str| {
-        let source = Source::open(space, name)?;
-        let (input, output) = io::pipe().map_err(Error::file("open a pipe in", &space.root))?;
-        let _ = started.send(input.into());
-        source.write(output).inspect_err(|error| {
-            tracing::warn!(volume = name, error = error.chain(), "the copy of a local volume has failed")
+        shared.export_failures.lock().remove(name);
+        let source = Source::open(space, name, may_be_in_use)?;
+        let _ = start.send(source.is_in_use);
+        source.write(output.into()).inspect_err(|error| {
+            log_failure(name, error);
+            shared.export_failures.lock().insert(name.to_owned(), error.chain());
         })
     };
-    let mut work = on_folder(app, name, ("export", Duration::MAX), export).boxed();
-    let (archive, verdict) = match futures::future::select(archive, &mut work).await {
-        futures::future::Either::Left((archive, _)) => (archive, work),
-        futures::future::Either::Right((ended, archive)) => (archive.await, async { ended }.boxed()),
-    };
-    let Some(archive) = archive.ok().and_then(|archive| pipe::Receiver::from_owned_fd(archive).ok()) else {
-        return done(verdict.await);
-    };
+    let work = on_folder(volumes, name, ("export", Duration::MAX), export).boxed();
+    let (is_in_use, verdict) = bodies::wait_for_start(started, work).await?;
     let failure =
         stream::once(verdict).filter_map(async |ended| Some(Err(io::Error::other(ended.err()?.chain()))));
-    Body::from_stream(ReaderStream::with_capacity(archive, BUFFER_BYTES).chain(failure)).into_response()
+    let body = Body::from_stream(ReaderStream::with_capacity(archive, BUFFER_BYTES).chain(failure));
+    Ok(([(IN_USE_HEADER, is_in_use.to_string())], body).into_response())
+}
+
+async fn export_failure(State(volumes): Shared, Path(name): Path<String>) -> Response {
+    text(StatusCode::OK, volumes.export_failures.lock().remove(&name).unwrap_or_default())
+}
+
+fn log_failure(name: &str, error: &Error) {
+    tracing::warn!(volume = name, error = error.chain(), "the copy of a local volume has failed");
 }
 
 async fn import(
-    State(app): Shared,
+    State(volumes): Shared,
     Path(name): Path<String>,
     Query(options): Query<Options>,
     body: Body,
 ) -> Response {
-    let (Options { bytes, from, .. }, purpose) = (options, ("import", Duration::MAX));
-    if let Some(from) = from {
-        let copy = move |space: &Space, name: &str| {
-            if is_name(&from) { copy::locally(space, &from, name, bytes) } else { Err(invalid_name(&from)) }
-        };
-        return done(on_folder(app, name, purpose, copy).await);
-    }
-    let ((started, pipe), (complete, verdict)) = (oneshot::channel::<OwnedFd>(), oneshot::channel());
-    let import = move |space: &Space, name: &str| {
-        let Some(target) = Target::begin(space, name, bytes)? else { return Ok(()) };
-        let (input, output) = io::pipe().map_err(Error::file("open a pipe in", &space.root))?;
-        let _ = started.send(output.into());
-        target.read(input)?;
-        verdict
-            .blocking_recv()
-            .map_err(|_| Error::Volume("the archive has not arrived completely".into()))?;
-        target.commit()
+    let size = Size { bytes: options.bytes, may_grow: options.grow };
+    let import = |archive| {
+        on_folder(volumes, name, FILLING, move |space, name| match options.from {
+            Some(from) if is_name(&from) => copy::duplicate(space, &from, name, size),
+            Some(from) => Err(invalid_name(&from)),
+            None => copy::import(space, name, size, archive).inspect_err(|error| log_failure(name, error)),
+        })
     };
-    let receive = async move {
-        let mut pipe = pipe::Sender::from_owned_fd(pipe.await.ok()?).ok()?;
-        let mut archive = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
-        tokio::io::copy_buf(&mut archive, &mut pipe).await.ok()?;
-        complete.send(()).ok()
-    };
-    done(tokio::join!(on_folder(app, name, purpose, import), receive).0)
+    done(bodies::read_with(body, IMPORT_IDLE_TIMEOUT, import).await)
 }
+
+async fn begin_round(State(volumes): Shared, Path(name): Path<String>) -> Response {
+    let request = on_folder(volumes, name, FILLING, |space, name| target::begin(&space.root, name)).await;
+    match request.transpose() {
+        Some(request) => respond(request),
+        None => StatusCode::NO_CONTENT.into_response(),
+    }
+}
+
+async fn send_round(
+    State(volumes): Shared,
+    Path(name): Path<String>,
+    Query(options): Query<Options>,
+    body: Body,
+) -> Response {
+    let start = |request| start_round(volumes, name, request, options.last);
+    respond(bodies::read_with(body, ROUND_IDLE_TIMEOUT, start).await)
+}
+
+/// A failure after the start is part of the stream.
+async fn start_round(
+    volumes: Arc<Volumes>,
+    name: String,
+    request: bodies::Input,
+    is_last: bool,
+) -> Result<Body> {
+    let (output, changes) = socket_pair().map_err(Error::file("open a socket in", &volumes.space.root))?;
+    let (start, started) = oneshot::channel();
+    let send = move |space: &Space, name: &str| {
+        let round = Round::open(space, name, request, is_last)?;
+        let _ = start.send(());
+        round.send(output).inspect_err(|error| log_failure(name, error))
+    };
+    let work = on_folder(volumes, name, ("send", Duration::MAX), send).boxed();
+    // The thread goes on without its future.
+    drop(bodies::wait_for_start(started, work).await?);
+    Ok(Body::from_stream(ReaderStream::with_capacity(changes, BUFFER_BYTES)))
+}
+
+/// A writer that blocks, with its reader. Unlike a pipe, a socket has a timeout.
+fn socket_pair() -> io::Result<(UnixStream, tokio::net::UnixStream)> {
+    let (writer, reader) = UnixStream::pair()?;
+    writer.set_write_timeout(Some(ROUND_IDLE_TIMEOUT))?;
+    reader.set_nonblocking(true)?;
+    Ok((writer, tokio::net::UnixStream::from_std(reader)?))
+}
+
+async fn receive_round(
+    State(volumes): Shared,
+    Path(name): Path<String>,
+    Query(options): Query<Options>,
+    body: Body,
+) -> Response {
+    let receive = |changes| {
+        on_folder(volumes, name, FILLING, move |space, name| {
+            target::receive(space, name, options.bytes, changes).inspect_err(|error| log_failure(name, error))
+        })
+    };
+    done(bodies::read_with(body, ROUND_IDLE_TIMEOUT, receive).await)
+}
+
+#[cfg(test)]
+mod tests;

@@ -71,13 +71,27 @@ pub(super) fn release(pod: &Path) {
 
 /// The UIDs of the pods that use the path, each with its link.
 pub(super) fn users(pods: &Path, path: &Path) -> io::Result<Vec<(String, PathBuf)>> {
-    let mut users = Vec::new();
+    Ok(users_by_path(pods)?.remove(path).unwrap_or_default())
+}
+
+/// The [`users`] of every path that has some.
+pub(super) fn users_by_path(pods: &Path) -> io::Result<BTreeMap<PathBuf, Vec<(String, PathBuf)>>> {
+    let mut users: BTreeMap<PathBuf, Vec<_>> = BTreeMap::new();
     for pod in list(pods)?.iter().filter(|pod| pod.file_type().is_ok_and(|kind| !kind.is_file())) {
         let uid = pod.file_name().to_string_lossy().into_owned();
-        let own = all(&pod.path())?.into_iter().filter(|(_, target)| target == path);
-        users.extend(own.map(|(link, _)| (uid.clone(), link)));
+        for (link, target) in all(&pod.path())? {
+            users.entry(target).or_default().push((uid.clone(), link));
+        }
     }
     Ok(users)
+}
+
+/// The path that a link records; `None` if the link does not exist.
+pub(super) fn target(link: &Path) -> io::Result<Option<PathBuf>> {
+    match fs::read_link(link) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
 }
 
 /// The former directory is read first, so that a link that is being adopted is not missed.
@@ -88,12 +102,19 @@ fn all(pod: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
 /// The links in a directory, with their targets. The entry type comes from `readdir`, because other entries may be
 /// mounts, and a `stat` of one could hang.
 fn read(directory: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
-    let links =
-        list(directory)?.into_iter().filter(|one| one.file_type().is_ok_and(|kind| kind.is_symlink()));
-    Ok(links.filter_map(|link| Some((link.path(), fs::read_link(link.path()).ok()?))).collect())
+    let mut links = Vec::new();
+    for entry in list(directory)? {
+        if entry.file_type().is_ok_and(|kind| kind.is_symlink())
+            && let Some(target) = target(&entry.path())?
+        {
+            links.push((entry.path(), target));
+        }
+    }
+    Ok(links)
 }
 
-fn list(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
+/// The entries of a directory; none if it does not exist.
+pub(super) fn list(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
     match fs::read_dir(directory) {
         Ok(entries) => entries.collect(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

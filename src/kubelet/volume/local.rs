@@ -5,24 +5,33 @@
 //! - While the disk of the volumes is not mounted, no folder is used, created or reported as removed.
 //! - A removed folder may wait in the `trash`. It is taken back if a volume of its name is needed again.
 //! - A pod's use is recorded by `links` in its directory, so it survives a kubelet restart.
+//!
+//! `admission` gives folders to pods, and `lifecycle` relabels, removes and tidies them.
 
+pub(super) mod admission;
 pub(crate) mod copy;
 pub(crate) mod image;
+pub(crate) mod inventory;
+pub(crate) mod labels;
+pub(crate) mod lifecycle;
+mod program;
+mod records;
 pub(crate) mod space;
+mod target;
+pub(crate) mod transfer;
 mod trash;
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
-use jiff::Timestamp;
-use meta::rules::local_volume::{IMAGE_DATA, Kind};
-use parking_lot::Mutex;
+use meta::rules::local_volume::{IMAGE_DATA, Kind, is_name};
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
 
 use self::{image::Image, trash::Trash};
-use super::{disk, links, mountpoints, tree};
+use super::{disk, links};
 use crate::{Error, error::Result};
 
 /// The parent of all folders, below the root directory.
@@ -31,8 +40,11 @@ const FOLDER: &str = "local-volumes";
 const CREATING_DIR: &str = ".new";
 const REMOVING_DIR: &str = ".removed";
 
-/// The folders that have a [`Hold`]. The lock also serializes taking and removing a folder.
+/// The folders that have a [`Hold`]. The lock also serializes renaming a folder, labelling it and admitting a pod.
 static HELD: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static HOLD_ENDED: Condvar = Condvar::new();
+/// Notified when a folder was completed or relabelled, because a waiting pod can usually start soon after that.
+pub(super) static CHANGED: Notify = Notify::const_new();
 
 /// The kubelet's own use of a folder, which is neither unmounted nor removed until this is dropped.
 struct Hold(PathBuf);
@@ -56,19 +68,23 @@ impl Hold {
         Ok(hold)
     }
 
-    /// Holds a folder that is to be created; `None` if it exists.
+    /// Holds a folder that is to be created; `None` if it exists, or was taken out of the trash.
     fn create(root: &Path, name: &str) -> Result<Option<Self>> {
-        let (mut held, folder) = (HELD.lock(), folder(root, name));
+        let mut held = HELD.lock();
         match take_back(root, name) {
-            Err(Error::Volume(_)) if held.contains(&folder) => {
-                Err(Error::Volume(format!("local volume {name} is still being created")))
-            }
-            Err(Error::Volume(_)) => {
-                held.push(folder.clone());
-                Ok(Some(Self(folder)))
-            }
+            Err(Error::Volume(_)) => Self::exclusive(&mut held, root, name).map(Some),
             checked => checked.map(|()| None),
         }
+    }
+
+    /// Holds a folder that has no other hold, for work on its incomplete copy.
+    fn exclusive(held: &mut Vec<PathBuf>, root: &Path, name: &str) -> Result<Self> {
+        let folder = folder(root, name);
+        if held.contains(&folder) {
+            return Err(Error::Volume(format!("local volume {name} is still being created")));
+        }
+        held.push(folder.clone());
+        Ok(Self(folder))
     }
 }
 
@@ -78,6 +94,7 @@ impl Drop for Hold {
         if let Some(index) = held.iter().position(|folder| *folder == self.0) {
             held.swap_remove(index);
         }
+        HOLD_ENDED.notify_all();
     }
 }
 
@@ -99,46 +116,20 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// Records that a pod uses the volume in an existing folder, and returns its directory.
-pub(super) fn acquire(root: &Path, name: &str, link: &Path) -> Result<PathBuf> {
-    restore(root, name)?;
-    let Hold(folder) = &Hold::open(root, name)?;
-    links::set(link, &data(folder)).map_err(Error::file("record the use of", folder))?;
-    record_disk(root);
-    Ok(data(folder))
-}
-
-/// Unmounts the images that nothing uses, and removes what an interrupted copy has left.
-pub(crate) fn tidy(root: &Path, pods: &Path) -> Result<()> {
-    let all = root.join(FOLDER);
-    for partial in entries(&all.join(CREATING_DIR)) {
-        let name = partial.file_name().unwrap_or_default().to_string_lossy();
-        if let Ok(Some(_hold)) = Hold::create(root, &name) {
-            discard(&partial)?;
+/// The entries of a directory that have this type and the name of a folder. Unlike [`entries`], this hides no error.
+fn names(directory: &Path, has_type: fn(&fs::FileType) -> bool) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in links::list(directory).map_err(Error::file("read", directory))? {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_name(&name) && has_type(&entry.file_type().map_err(Error::file("read", directory))?) {
+            names.push(name);
         }
     }
-    for folder in entries(&all).filter(|folder| kind(folder) == Kind::Image && data(folder).exists()) {
-        let is_unused = || links::users(pods, &data(&folder)).is_ok_and(|users| users.is_empty());
-        let was_unused = is_unused();
-        if was_unused {
-            // Otherwise the unmount would write the data while it has the lock.
-            Image(&folder).sync()?;
-        }
-        let held = HELD.lock();
-        if !held.contains(&folder) {
-            Image(&folder).remove_snapshots()?;
-            if was_unused && is_unused() {
-                mountpoints::unmount(&folder)?;
-            }
-        }
-    }
-    Ok(())
+    Ok(names)
 }
 
-/// Removes a folder that was not completed.
-fn discard(partial: &Path) -> Result<()> {
-    mountpoints::unmount(partial)?;
-    tree::remove(partial).map_err(Error::file("remove", partial))
+fn check_disk(root: &Path) -> Result<()> {
+    disk::check_local(root, &root.join(FOLDER))
 }
 
 /// Records on which disk the volumes are, if there are any and their disk is mounted.
@@ -157,7 +148,7 @@ pub(crate) fn record_disk(root: &Path) {
 /// # Errors
 /// [`Error::DiskMissing`] if its disk is not mounted, and [`Error::Volume`] if only the folder is missing.
 pub(crate) fn check(root: &Path, name: &str) -> Result<()> {
-    disk::check_local(root, &root.join(FOLDER))?;
+    check_disk(root)?;
     let folder = folder(root, name);
     if folder.try_exists().map_err(Error::file("read", &folder))? {
         return Ok(());
@@ -196,22 +187,6 @@ fn take_back(root: &Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the folders in the trash that have expired, and then the oldest ones while the disk `is_short`.
-fn purge(root: &Path, now: Timestamp, is_short: impl Fn() -> bool) -> io::Result<()> {
-    let all = root.join(FOLDER);
-    let trash = Trash::of(&all);
-    loop {
-        let turn = HELD.lock();
-        let Some(entry) = trash.oldest().filter(|entry| entry.expires <= now || is_short()) else {
-            return Ok(());
-        };
-        let doomed = trash.condemn(&entry)?;
-        drop(turn);
-        tracing::info!(volume = entry.name, expires = %entry.expires, "deleting the data of a deleted local volume");
-        tree::remove(&doomed)?;
-    }
-}
-
 /// Checks that the path of a `local` PersistentVolume that an administrator has created exists.
 pub(super) fn check_static(path: &Path) -> Result<()> {
     disk::check_static(path)?;
@@ -227,54 +202,5 @@ pub(crate) fn release(pod: &Path) {
     links::release(pod);
 }
 
-/// Why a folder was not removed.
-#[derive(Debug)]
-pub(crate) enum RemoveError {
-    /// It is in use; the text says by what.
-    InUse(String),
-    /// The volume's disk is not mounted, so the folder would seem to be removed already, or its image stays mounted.
-    Disk(Error),
-    /// It could not be removed.
-    Failed(io::Error),
-}
-
-/// Moves a folder to the trash for the time `keep`. If that is zero, removes it with its content.
-///
-/// # Errors
-/// When a pod uses it, or the removal fails partway; the next call then continues.
-pub(crate) fn remove(
-    root: &Path,
-    pods: &Path,
-    name: &str,
-    keep: Duration,
-) -> std::result::Result<(), RemoveError> {
-    let all = root.join(FOLDER);
-    disk::check_local(root, &all).map_err(RemoveError::Disk)?;
-    let (folder, doomed) = (all.join(name), all.join(REMOVING_DIR).join(name));
-    // The remains of an earlier call would block the rename. Removing them may be slow, so the lock is not held.
-    tree::remove(&doomed).map_err(RemoveError::Failed)?;
-    {
-        let held = HELD.lock();
-        if let Some((pod, _)) = links::users(pods, &data(&folder)).map_err(RemoveError::Failed)?.pop() {
-            return Err(RemoveError::InUse(format!("the pod with uid {pod}")));
-        }
-        if held.contains(&folder) {
-            return Err(RemoveError::InUse("a copy or a starting pod".into()));
-        }
-        if Kind::of(name) == Kind::Image {
-            mountpoints::unmount(&folder).map_err(RemoveError::Disk)?;
-        }
-        if folder.exists() && !keep.is_zero() {
-            let expires = Timestamp::now().saturating_add(keep).unwrap_or(Timestamp::MAX);
-            return Trash::of(&all).put(name, expires).map_err(RemoveError::Failed);
-        }
-        if folder.exists() {
-            fs::create_dir_all(all.join(REMOVING_DIR)).map_err(RemoveError::Failed)?;
-            fs::rename(&folder, &doomed).map_err(RemoveError::Failed)?;
-        }
-    }
-    tree::remove(&doomed).map_err(RemoveError::Failed)
-}
-
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

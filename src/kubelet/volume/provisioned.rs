@@ -14,9 +14,11 @@ use meta::rules::{
     storage::{annotation, capacity},
 };
 use serde_json::{Value, json};
+use volume_model::disk::{Label, Role};
 
 use super::{
-    local::{self, copy, space::Space},
+    claim_name, links,
+    local::{self, admission::Request, space::Space},
     setup::Setup,
     sharing, users,
 };
@@ -29,23 +31,30 @@ pub(super) async fn set_up(
     volume: &PersistentVolume,
     name: &str,
 ) -> Result<PathBuf> {
-    if annotation(&volume.metadata, FILL).is_some() {
-        return Err(Error::Volume(
-            "the volume is being restored: the events of its claim have the progress".into(),
-        ));
-    }
-    let (space, name, link) = (Space::of(&setup.context.config), name.to_owned(), setup.link());
-    let (folder, bytes) = (local::folder(&space.root, &name), image_bytes(capacity(volume)));
-    let is_new = is_new(setup.pod, &setup.volume.name, claim, volume);
-    let take = move |_: &Path, _: &AtomicBool| {
-        if is_new {
-            copy::create_empty(&space, &name, bytes)?;
-        }
-        local::acquire(&space.root, &name, &link)
+    let space = Space::of(&setup.context.config);
+    let folder = local::folder(&space.root, name);
+    let is_filling = annotation(&volume.metadata, FILL).is_some();
+    let is_new = !is_filling && is_new(setup.pod, &setup.volume.name, claim, volume);
+    let request = Request {
+        name: name.to_owned(),
+        link: setup.link(),
+        claim_links: claim_links(setup),
+        label: first_label(claim, volume),
+        bytes: image_bytes(capacity(volume)),
+        is_new,
+        is_filling,
+    };
+    let take = move |_: &Path, abandoned: &AtomicBool| {
+        let directory = request.acquire(&space, abandoned)?;
+        space.prepare(&request.name, request.bytes);
+        Ok(directory)
     };
     let turn = sharing::volume_lock(&folder).lock_owned().await;
     let taken = setup.run_blocking(&folder, blocking::TIMEOUT, take).await;
     drop(turn);
+    if is_filling || taken.as_ref().is_err_and(Error::is_volume_busy) {
+        return taken;
+    }
     // A missing folder is recorded too: the pod's status, which may be the only evidence of its use, changes.
     if !is_recorded(claim) && (taken.is_ok() || !is_new) {
         let recorded = setup.context.cluster.patch_claim_status(claim, &record(claim)).await;
@@ -56,6 +65,27 @@ pub(super) async fn set_up(
         }
     }
     taken
+}
+
+/// The links of all the pod's volumes that name this volume's claim.
+fn claim_links(setup: &Setup<'_>) -> Vec<PathBuf> {
+    let claim = claim_name(setup.pod, setup.volume);
+    let same = users::volumes(setup.pod).filter(|other| claim_name(setup.pod, other) == claim);
+    same.map(|other| links::path(&setup.pod_dir(), &other.name)).collect()
+}
+
+/// The label of a folder that has none.
+fn first_label(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Label {
+    let is_ephemeral = claim.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Pod");
+    let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    Label {
+        volume: volume.metadata.name.clone().unwrap_or_default(),
+        claim: if is_ephemeral { None } else { Some(format!("{namespace}/{name}")) },
+        capacity: capacity(volume).value().unsigned_abs(),
+        generation: 0,
+        role: Role::Current,
+    }
 }
 
 fn is_recorded(claim: &PersistentVolumeClaim) -> bool {
@@ -94,6 +124,17 @@ fn record(claim: &PersistentVolumeClaim) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_label_names_the_claim_unless_a_pod_owns_it() {
+        let volume = json!({"metadata": {"name": "pv"}, "spec": {"capacity": {"storage": "1Ki"}}});
+        let volume = serde_json::from_value(volume).unwrap();
+        for (owner, expect) in [("StatefulSet", Some("shop/db")), ("Pod", None)] {
+            let metadata = json!({"namespace": "shop", "name": "db", "ownerReferences": [{"kind": owner}]});
+            let label = first_label(&serde_json::from_value(json!({"metadata": metadata})).unwrap(), &volume);
+            assert_eq!((&*label.volume, label.claim.as_deref(), label.capacity), ("pv", expect, 1024));
+        }
+    }
 
     #[test]
     fn a_directory_is_created_only_for_the_first_use() {

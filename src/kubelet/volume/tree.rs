@@ -25,7 +25,8 @@ use nix::{
 /// New files in a directory with this bit inherit its group.
 const SETGID: u32 = 0o2000;
 
-fn open(parent: impl AsFd, name: &OsStr, flags: OFlag) -> nix::Result<OwnedFd> {
+/// Opens a path below `parent` without following a symlink or entering a mount.
+pub(super) fn open(parent: impl AsFd, name: &OsStr, flags: OFlag) -> nix::Result<OwnedFd> {
     let stay = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_XDEV | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let how = OpenHow::new().flags(flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).resolve(stay);
     openat2(parent, name, how)
@@ -38,7 +39,7 @@ fn root(path: &Path) -> nix::Result<OwnedFd> {
 }
 
 /// A path to an open file that stays valid if the file is renamed or replaced.
-fn fd_path(file: &OwnedFd) -> PathBuf {
+pub(super) fn fd_path(file: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 

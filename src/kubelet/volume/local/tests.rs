@@ -1,15 +1,95 @@
-//! Folders that are directories or snapshots. Images need mounts, and are tested in `volume/tests.rs`.
+//! Folders that are directories or snapshots, and the helpers of all tests of folders.
 
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+mod imports;
+mod labelling;
 
-use super::{space::Space, *};
+use std::{
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+    sync::atomic::AtomicBool,
+    time::Duration,
+};
 
-pub(in crate::volume) fn space(root: &Path) -> Space {
+use nix::{
+    mount::{MsFlags, mount},
+    sched::{CloneFlags, unshare},
+};
+use volume_model::disk::{Label, Relabel, Role};
+
+use super::{
+    admission::Request,
+    lifecycle::{RemoveError, remove, tidy},
+    space::Space,
+    target::{Size, Target},
+    *,
+};
+use crate::volume::{memory::tmpfs, tree};
+
+pub(super) const MIB: u64 = 1 << 20;
+
+pub(crate) fn space(root: &Path) -> Space {
     Space { root: root.into(), pods: root.join("pods"), thresholds: Vec::new() }
 }
 
-pub(in crate::volume) fn create(root: &Path, name: &str) -> Result<()> {
-    copy::create_empty(&space(root), name, 0)
+pub(crate) fn create(root: &Path, name: &str) -> Result<()> {
+    create_empty(&space(root), name, 128 * MIB)
+}
+
+pub(crate) fn create_empty(space: &Space, name: &str, bytes: u64) -> Result<()> {
+    match Target::begin(space, name, Size { bytes, may_grow: false }, labels::read(&space.root, name)?)? {
+        Some(target) => target.commit(),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn locally(space: &Space, from: &str, to: &str, bytes: u64) -> Result<()> {
+    copy::duplicate(space, from, to, Size { bytes, may_grow: false })
+}
+
+pub(crate) fn label(role: Role) -> Label {
+    Label { volume: "pv".into(), claim: None, capacity: 96 * MIB, generation: 0, role }
+}
+
+pub(super) fn set_role(root: &Path, name: &str, role: Role) {
+    let expected = labels::read(root, name).unwrap();
+    lifecycle::relabel(root, name, &Relabel { expected, label: label(role) }).unwrap();
+}
+
+pub(crate) fn link(root: &Path, pod: &str) -> PathBuf {
+    links::path(&root.join("pods").join(pod), "data")
+}
+
+fn request(name: &str, link: &Path) -> Request {
+    Request {
+        name: name.into(),
+        link: link.into(),
+        claim_links: vec![link.into()],
+        label: label(Role::Current),
+        bytes: 0,
+        is_new: false,
+        is_filling: false,
+    }
+}
+
+/// Makes a pod a user of an existing folder.
+pub(crate) fn acquire(root: &Path, name: &str, link: &Path) -> Result<PathBuf> {
+    request(name, link).acquire(&space(root), &AtomicBool::new(false))
+}
+
+/// Runs a test on a tmpfs of this size. Its mounts and loop devices end with its mount namespace.
+pub(super) fn on_own_disk(bytes: u64, test: impl FnOnce(&Path) + Send) {
+    let place = tempfile::tempdir().unwrap();
+    let run = || {
+        unshare(CloneFlags::CLONE_NEWNS).expect("this test mounts file systems: run it as root");
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+        tmpfs(place.path(), Some(bytes)).unwrap();
+        test(place.path());
+    };
+    program::together(|| (), run);
+}
+
+pub(super) fn assert_fails<T>(outcome: Result<T>, expect: &str) {
+    let Err(error) = outcome else { panic!("no failure with {expect:?}") };
+    assert!(error.chain().contains(expect), "{}", error.chain());
 }
 
 #[test]
@@ -24,11 +104,11 @@ fn a_copy_has_the_files_with_their_properties() {
     fs::hard_link(a.join("file"), a.join("--help")).unwrap();
     symlink("/etc/passwd", a.join("link")).unwrap();
     fs::File::create(a.join("holes")).unwrap().set_len(1 << 30).unwrap();
-    copy::locally(&space, "a", "s.snapshot", 0).unwrap();
+    locally(&space, "a", "s.snapshot", 0).unwrap();
     fs::write(a.join("file"), "later").unwrap();
     // A repeated request changes nothing.
-    copy::locally(&space, "a", "s.snapshot", 0).unwrap();
-    copy::locally(&space, "s.snapshot", "b", 0).unwrap();
+    locally(&space, "a", "s.snapshot", 0).unwrap();
+    locally(&space, "s.snapshot", "b", 0).unwrap();
 
     let found = |name: &str| fs::metadata(b.join(name)).unwrap();
     assert_eq!(fs::read_to_string(b.join("file")).unwrap(), "x");
@@ -44,7 +124,7 @@ fn a_copy_has_the_files_with_their_properties() {
 fn a_copy_that_fails_leaves_nothing() {
     let place = tempfile::tempdir().unwrap();
     let (root, space) = (place.path(), space(place.path()));
-    let refusal = |from| copy::locally(&space, from, "b", 0).unwrap_err().to_string();
+    let refusal = |from| locally(&space, from, "b", 0).unwrap_err().to_string();
     assert!(refusal("a").contains("local volume a is missing"));
     create(root, "a").unwrap();
     acquire(root, "a", &links::path(&space.pods.join("uid-1"), "data")).unwrap();
@@ -57,33 +137,6 @@ fn a_copy_that_fails_leaves_nothing() {
     fs::create_dir_all(folder(root, CREATING_DIR).join("killed/half")).unwrap();
     tidy(root, &space.pods).unwrap();
     assert_eq!(entries(&folder(root, CREATING_DIR)).count(), 0);
-}
-
-#[test]
-fn a_removed_volume_is_kept_until_it_expires_or_the_disk_is_short() {
-    let place = tempfile::tempdir().unwrap();
-    let (root, pods, hour) = (place.path(), place.path().join("pods"), Duration::from_secs(3600));
-    for (name, hours) in [("c", 1), ("b", 3), ("a", 5), ("d", 7)] {
-        create(root, name).unwrap();
-        fs::write(folder(root, name).join("file"), name).unwrap();
-        remove(root, &pods, name, hour * hours).unwrap();
-        // The provisioner repeats a request whose answer was lost.
-        remove(root, &pods, name, hour).unwrap();
-        assert!(check(root, name).is_err());
-    }
-    let kept = || ["a", "b", "c", "d"].into_iter().filter(|name| is_in_trash(root, name)).collect::<String>();
-    purge(root, Timestamp::now() + hour * 2, || false).unwrap();
-    assert_eq!(kept(), "abd");
-    purge(root, Timestamp::now(), || kept().len() > 2).unwrap();
-    assert_eq!(kept(), "ad");
-    assert!(restore(root, "b").unwrap_err().to_string().contains("is missing"));
-    restore(root, "a").unwrap();
-    acquire(root, "d", &links::path(&pods.join("uid-1"), "data")).unwrap();
-    purge(root, Timestamp::MAX, || true).unwrap();
-    assert_eq!(
-        ["a", "d"].map(|name| fs::read_to_string(folder(root, name).join("file")).unwrap()),
-        ["a", "d"]
-    );
 }
 
 #[test]

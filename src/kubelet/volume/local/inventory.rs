@@ -1,0 +1,98 @@
+//! Reports the node's folders to the masters.
+//!
+//! Invariant: a folder that exists is never reported as missing. A read error fails the whole report, and no folder is
+//! renamed or relabelled while it is made.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use meta::rules::local_volume::{Kind, is_name};
+use volume_model::disk::{Folder, Inventory, LABELS, Presence, Usage};
+
+use super::{
+    FOLDER, HELD, Hold, check, check_disk,
+    copy::ARCHIVE,
+    data, folder,
+    image::{self, Image},
+    labels, names,
+    space::Space,
+    trash::Trash,
+};
+use crate::{
+    Error,
+    error::Result,
+    volume::{links, mountpoints, tree},
+};
+
+const TRASH_DIR: &str = ".deleted";
+
+/// Lists the folders and labels. This mounts nothing, runs no program, and enters no volume.
+pub(crate) fn read(space: &Space) -> Result<Inventory> {
+    check_disk(&space.root)?;
+    let folders = folders(&space.root, &space.pods)?;
+    // The disk may have been unmounted in the meantime.
+    check_disk(&space.root)?;
+    let has_images = image::obstacle(&space.root.join(FOLDER)).is_none();
+    Ok(Inventory { folders, available: space.available(), has_images })
+}
+
+fn folders(root: &Path, pods: &Path) -> Result<BTreeMap<String, Folder>> {
+    let _turn = HELD.lock();
+    let mut presences = presences(root)?;
+    for name in names(&folder(root, LABELS), fs::FileType::is_file)? {
+        presences.entry(name).or_insert(Presence::Missing);
+    }
+    let mut links = links::users_by_path(pods).map_err(Error::file("read", pods))?;
+    let mut folders = BTreeMap::new();
+    for (name, presence) in presences {
+        let own = links.remove(&data(&folder(root, &name))).unwrap_or_default();
+        let mut users: Vec<String> = own.into_iter().map(|(uid, _)| uid).collect();
+        users.sort();
+        users.dedup();
+        let label = labels::read(root, &name)?;
+        let bytes = bytes(root, &name, presence).unwrap_or_default();
+        folders.insert(name, Folder { presence, label, users, bytes });
+    }
+    Ok(folders)
+}
+
+/// The folders that are present or in the trash. The caller has the lock.
+pub(super) fn presences(root: &Path) -> Result<BTreeMap<String, Presence>> {
+    let all = root.join(FOLDER);
+    let mut presences = BTreeMap::new();
+    // `Trash` takes a directory that it cannot read for an empty one.
+    links::list(&all.join(TRASH_DIR)).map_err(Error::file("read the trash in", &all))?;
+    for name in Trash::of(&all).names().filter(|name| is_name(name)) {
+        presences.insert(name, Presence::Trashed);
+    }
+    // Pods can use a folder that an administrator has replaced with a symlink to another disk.
+    for name in names(&all, |kind| kind.is_dir() || kind.is_symlink())? {
+        presences.insert(name, Presence::Present);
+    }
+    Ok(presences)
+}
+
+fn bytes(root: &Path, name: &str, presence: Presence) -> Option<u64> {
+    let path = || match presence {
+        Presence::Present => Some(folder(root, name)),
+        Presence::Trashed => Trash::of(&root.join(FOLDER)).find(name),
+        Presence::Missing => None,
+    };
+    match Kind::of(name) {
+        Kind::Image => Some(Image(&path()?).bytes()),
+        Kind::Snapshot => Some(fs::metadata(path()?.join(ARCHIVE)).ok()?.len()),
+        Kind::Directory => None,
+    }
+}
+
+/// Measures a folder. An image is mounted for that, and a directory is walked.
+pub(crate) fn usage(space: &Space, name: &str) -> Result<Usage> {
+    if Kind::of(name) == Kind::Image {
+        let hold = Hold::open(&space.root, name)?;
+        return Image(&hold.0).usage();
+    }
+    check(&space.root, name)?;
+    let folder = mountpoints::resolve(&folder(&space.root, name));
+    let (used, _) = tree::size(&folder).map_err(Error::file("measure", &folder))?;
+    let free = if Kind::of(name) == Kind::Directory { space.available() } else { 0 };
+    Ok(Usage { used, free })
+}

@@ -1,0 +1,40 @@
+//! Copies that need more space than their targets have.
+
+use super::*;
+use crate::config::thresholds::{Settings, Thresholds};
+
+#[test]
+fn an_image_grows_for_an_overfull_directory() {
+    on_own_disk(1024 * MIB, |root| {
+        let space = space(root);
+        create(root, "a").unwrap();
+        let content = vec![1; 10 << 20];
+        for number in 0..16 {
+            fs::write(folder(root, "a").join(number.to_string()), &content).unwrap();
+        }
+        assert_fails(locally(&space, "a", "b.image", 128 * MIB), "tar: ./");
+        copy::duplicate(&space, "a", "b.image", Size { bytes: 128 * MIB, may_grow: true }).unwrap();
+        let usage = inventory::usage(&space, "b.image").unwrap();
+        assert!(usage.used >= 160 * MIB && (16 * MIB..80 * MIB).contains(&usage.free), "{usage:?}");
+        let files = acquire(root, "b.image", &link(root, "p")).unwrap();
+        assert!(fs::read(files.join("9")).unwrap() == content);
+        fs::write(files.join("more"), &content).unwrap();
+    });
+}
+
+#[test]
+fn a_directory_stops_above_the_eviction_thresholds() {
+    on_own_disk(200 * MIB, |root| {
+        create(root, "a").unwrap();
+        fs::write(folder(root, "a").join("file"), vec![1; 40 << 20]).unwrap();
+        for (signal, least, expect) in
+            [("nodefs.available", "55%", "too little space"), ("nodefs.inodesFree", "1G", "too few inodes")]
+        {
+            let settings = Settings { hard: [(signal, least)].into(), ..Settings::default() };
+            let space = Space { thresholds: Thresholds::new(&settings).unwrap().list(false), ..space(root) };
+            assert_fails(locally(&space, "a", "b", 0), expect);
+            assert!(!target::path(root, "b").exists());
+        }
+        locally(&space(root), "a", "b", 0).unwrap();
+    });
+}
