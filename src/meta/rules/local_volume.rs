@@ -22,7 +22,7 @@ pub const SPACE: &str = "trireme.io/local-volume-space";
 pub const UNSIZED: &str = "trireme.io/local-volumes-unsized";
 /// Annotation of a volume: the UID of its first claim. The kubelet creates the folder only for that claim.
 pub const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
-/// Annotation of a volume: a master has yet to copy its data into its folder. The value is JSON.
+/// Annotation of a volume: no pod may mount it, because a master has yet to fill its folder or to finish a switch.
 pub const FILL: &str = "trireme.io/fill";
 /// The value of [`FILL`] for a volume whose claim has a `dataSourceRef`.
 pub const FILL_FROM_DATA_SOURCE: &str = r#"{"from":"dataSource"}"#;
@@ -83,7 +83,8 @@ impl Kind {
 }
 
 /// A folder on a node, written as `HOST/FOLDER`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, serde::Serialize)]
+#[serde(into = "String", try_from = "String")]
 pub struct Location {
     /// The node's label `kubernetes.io/hostname`.
     pub host: String,
@@ -106,6 +107,20 @@ impl Location {
 
     fn new(host: &str, folder: &str) -> Option<Self> {
         (is_name(host) && is_name(folder)).then(|| Self { host: host.into(), folder: folder.into() })
+    }
+}
+
+impl From<Location> for String {
+    fn from(location: Location) -> Self {
+        location.to_string()
+    }
+}
+
+impl TryFrom<String> for Location {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Self::parse(&text).ok_or("a location must be HOST/FOLDER")
     }
 }
 

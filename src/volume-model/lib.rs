@@ -1,0 +1,24 @@
+//! The life of a local volume and its copies, as a pure state machine. `docs/architecture.md` has its rules.
+//!
+//! ```text
+//! store (record) ─┐
+//! nodes (disk) ───┼─► World ─► plan ─► Steps, which one master performs
+//! bucket (backups)┘     └────► request ─► a Transition, which a command writes to the store
+//! ```
+
+pub mod backups;
+pub mod disk;
+mod mutant;
+mod plan;
+mod record;
+mod request;
+#[cfg(test)]
+mod simulation;
+mod step;
+mod world;
+
+pub use plan::{newer_copy, plan};
+pub use record::{BackupRef, Failure, Former, Part, Phase, Record, Source, Stage, Transition};
+pub use request::{Wanted, cancel, choose_backup, request};
+pub use step::{Job, Step};
+pub use world::{Claim, Pod, Site, Volume, World};

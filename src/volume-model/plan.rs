@@ -1,0 +1,113 @@
+//! Decides the next steps for all volumes and folders.
+//!
+//! ```text
+//! transition   makes new copies, and points the volumes at them
+//! settle       brings a volume's labels and pods in line with its record, or the record in line with newer labels
+//! leftovers    gives each other folder a label and an object
+//! ```
+
+mod leftovers;
+mod settle;
+mod transition;
+
+use meta::rules::local_volume::Location;
+
+use crate::{
+    Pod, Record, Step, Volume, World,
+    disk::{Label, Relabel},
+    request::recovery,
+};
+
+pub use self::settle::newer_copy;
+
+/// The steps that are due. There are none for a cluster at rest.
+#[must_use]
+pub fn plan(world: &World) -> Vec<Step> {
+    let mut steps = leftovers::plan(world);
+    steps
+        .extend(world.transitions().flat_map(|(lead, transition)| transition::plan(world, lead, transition)));
+    // Each recovery takes space and volumes that the next one must know of, so a plan begins only one.
+    let mut may_begin = true;
+    for volume in world.volumes.values() {
+        if volume.claim.is_none() || world.transition_of(&volume.name).is_some() {
+            continue;
+        }
+        if !world.is_lost(volume) || newer_copy(world, volume).is_some() {
+            steps.extend(settle::plan(world, volume));
+            continue;
+        }
+        match recovery(world, volume) {
+            Ok(Some(transition)) if may_begin => {
+                steps.push(write(volume, volume.record.beginning(transition)));
+                may_begin = false;
+            }
+            Ok(_) => {}
+            Err(why) => {
+                let text = format!(
+                    "the volume is lost on node {}, and is not restored: {why}",
+                    volume.record.at.host
+                );
+                steps.push(Step::Report(volume.name.clone(), text));
+            }
+        }
+    }
+    steps
+}
+
+/// The result of one requirement of a sequence. The error has the steps that meet it; none if it takes only time.
+type Progress = Result<(), Vec<Step>>;
+
+/// Holds a sequence back while there are steps.
+fn first(steps: impl IntoIterator<Item = Step>) -> Progress {
+    let steps = Vec::from_iter(steps);
+    if steps.is_empty() { Ok(()) } else { Err(steps) }
+}
+
+/// Holds a sequence back until a condition is true.
+fn until(is_met: bool) -> Progress {
+    if is_met { Ok(()) } else { Err(Vec::new()) }
+}
+
+/// Works on several requirements at once.
+fn all(each: impl IntoIterator<Item = Progress>) -> Progress {
+    let unmet: Vec<Vec<Step>> = each.into_iter().filter_map(Result::err).collect();
+    if unmet.is_empty() { Ok(()) } else { Err(unmet.concat()) }
+}
+
+/// The claimed volume that a folder is a copy of. The name of a folder of release 0.2 begins with its volume's.
+fn owner<'a>(world: &'a World, at: &Location) -> Option<&'a Volume> {
+    match world.label(at) {
+        Some(label) => world.claimed(&label.volume),
+        None => world.claimed(at.folder.trim_end_matches(".image").split("-restored-").next()?),
+    }
+}
+
+fn write(volume: &Volume, record: Record) -> Step {
+    Step::Write(volume.name.clone(), record.into())
+}
+
+/// Requires that a folder has a label.
+fn labelled(world: &World, at: &Location, label: Label) -> Progress {
+    until(world.folder(at).is_some())?;
+    let expected = world.label(at).cloned();
+    if expected.as_ref() == Some(&label) {
+        return Ok(());
+    }
+    Err(vec![Step::Relabel(at.clone(), Relabel { expected, label }.into())])
+}
+
+/// Requires that pods have ended.
+fn stopped<'a>(world: &World, pods: impl IntoIterator<Item = &'a Pod>) -> Progress {
+    all(pods.into_iter().map(|pod| {
+        let is_forced = pod.host.as_ref().is_some_and(|host| world.is_down(host));
+        until(is_forced || !pod.is_terminating)?;
+        Err(vec![Step::Stop { pod: pod.uid.clone(), is_forced }])
+    }))
+}
+
+/// Requires that no Released volume has a folder. Its deletion would take the data of the folder's next volume.
+fn unkept(world: &World, at: &Location) -> Progress {
+    let keepers =
+        world.volumes.values().filter(|volume| volume.kept_for.is_some() && volume.record.at == *at);
+    first(keepers.map(|volume| Step::Forget(volume.name.clone())))
+}

@@ -1,0 +1,84 @@
+//! The steps for folders that are not the current copy of a claim.
+//!
+//! Invariant: a folder is discarded only if no pod has used it, or if its volume's current copy is present and has its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meta::rules::local_volume::{Kind, Location};
+
+use super::{Progress, first, labelled, newer_copy, owner, unkept, until};
+use crate::{
+    Phase, Site, Step, Volume, World,
+    disk::{Folder, Label, Presence, Role},
+};
+
+/// The most Released volumes that one node's folders get, so that a node cannot fill the store.
+const MAX_KEPT: usize = 1000;
+
+pub(super) fn plan(world: &World) -> Vec<Step> {
+    let (keepers, others): (Vec<_>, Vec<_>) =
+        world.volumes.values().partition(|volume| volume.kept_for.is_some());
+    let kept: BTreeSet<&Location> = keepers.iter().map(|volume| &volume.record.at).collect();
+    let mut taken: BTreeSet<&Location> = others.iter().map(|volume| &volume.record.at).collect();
+    // `trireme undo` or an administrator may have given a kept folder another volume.
+    let mut steps: Vec<Step> =
+        kept.intersection(&taken).filter_map(|at| unkept(world, at).err()).flatten().collect();
+    let parts = world.transitions().flat_map(|(_, transition)| &transition.parts);
+    taken.extend(parts.flat_map(|part| [&part.from, &part.to]));
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for at in &kept {
+        *counts.entry(at.host.clone()).or_default() += 1;
+    }
+    for (at, folder) in world.folders() {
+        if taken.contains(&at) || Kind::of(&at.folder) == Kind::Snapshot {
+            continue;
+        }
+        let owner = owner(world, &at);
+        let is_kept = kept.contains(&at);
+        let count = counts.entry(at.host.clone()).or_default();
+        match tidy(world, &at, folder, owner, is_kept) {
+            Err(due) => steps.extend(due),
+            Ok(()) if is_kept || *count >= MAX_KEPT => {}
+            Ok(()) => {
+                *count += 1;
+                steps.push(Step::Keep { at, of: owner.map(|volume| volume.name.clone()) });
+            }
+        }
+    }
+    steps
+}
+
+/// Labels or discards a folder. It is to be kept if nothing is left to do.
+fn tidy(world: &World, at: &Location, folder: &Folder, owner: Option<&Volume>, is_kept: bool) -> Progress {
+    let role = folder.label.as_ref().map(|label| &label.role);
+    if let (Some(Role::Moved(next)), Presence::Trashed, Some(volume)) = (role, folder.presence, owner) {
+        // The copy that a move has left is no longer a spare one if its successor is lost.
+        let is_lost = world.presence(next) == Some(Presence::Missing)
+            || matches!(world.sites.get(&next.host), Some(Site::Absent(_)));
+        first(
+            (is_lost && *next == volume.record.at && newer_copy(world, volume).is_none())
+                .then(|| Step::TakeBack(at.clone())),
+        )?;
+    }
+    let is_staged = role == Some(&Role::Staged);
+    until(folder.presence == Presence::Present || is_staged && folder.presence == Presence::Missing)?;
+    let discard = || first((!is_kept).then(|| Step::Discard(at.clone())));
+    let Some(volume) = owner else { return if is_staged { discard() } else { Ok(()) } };
+    let record = &volume.record;
+    until(newer_copy(world, volume).is_none())?;
+    if !world.is_present(&record.at) {
+        // A staged copy can turn out to be the current one, when the node of the present one returns.
+        let is_incomplete = folder.presence == Presence::Missing;
+        let is_useless = is_incomplete || world.folder(&record.at).is_some();
+        return if is_staged && is_useless { discard() } else { until(!is_staged) };
+    }
+    until(record.phase == Phase::Open && world.label(&record.at).is_some_and(Label::is_current))?;
+    match role {
+        Some(Role::Staged) => discard(),
+        Some(Role::Moved(next)) if *next == record.at => discard(),
+        Some(Role::Moved(_) | Role::Replaced(_)) => Ok(()),
+        None | Some(Role::Current | Role::Closed) => {
+            labelled(world, at, volume.label(Role::Replaced(record.at.clone())))
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! The steps of a transition.
+//!
+//! Invariants:
+//! - No pod is stopped before all new copies are made, but for the last changes of a move.
+//! - No pod can use a new copy while the transition exists, so it can be given up until its end.
+
+use super::{Progress, all, first, labelled, newer_copy, stopped, unkept, until, write};
+use crate::{
+    BackupRef, Former, Job, Part, Phase, Record, Source, Stage, Step, Transition, Volume, World,
+    disk::{Folder, Label, Presence, Role},
+    mutant::Mutant,
+};
+
+struct Planner<'a> {
+    world: &'a World,
+    lead: &'a Volume,
+    transition: &'a Transition,
+}
+
+pub(super) fn plan(world: &World, lead: &Volume, transition: &Transition) -> Vec<Step> {
+    let planner = Planner { world, lead, transition };
+    if let Some(why) = planner.obstacle() {
+        return vec![write(lead, lead.record.failed(world.now, why))];
+    }
+    match planner.advance() {
+        Ok(Some(stage)) => vec![write(lead, lead.record.at_stage(stage))],
+        Ok(None) => vec![write(lead, Record { transition: None, ..lead.record.clone() })],
+        Err(steps) => steps,
+    }
+}
+
+fn job(part: &Part, is_final: bool) -> Job {
+    Job { volume: part.volume.clone(), source: part.source.clone(), to: part.to.clone(), is_final }
+}
+
+impl Planner<'_> {
+    /// The parts whose volumes still have their claims.
+    fn parts(&self) -> impl Iterator<Item = (&Part, &Volume)> {
+        self.transition.parts.iter().filter_map(|part| Some((part, self.world.claimed(&part.volume)?)))
+    }
+
+    fn moves(&self) -> impl Iterator<Item = (&Part, &Volume)> {
+        self.parts().filter(|(part, _)| part.source == Source::Present)
+    }
+
+    /// Whether the store was set back into the transition, which may have ended long ago.
+    fn is_stale(&self) -> bool {
+        self.transition.revision <= self.world.stale_revision
+    }
+
+    /// Completes the present stage, and returns the next.
+    fn advance(&self) -> Result<Option<Stage>, Vec<Step>> {
+        match self.transition.stage {
+            Stage::Copying if self.moves().next().is_some() => self.copy().map(|()| Some(Stage::Stopping)),
+            Stage::Copying if Mutant::SwitchesFirst.is_on() => Ok(Some(Stage::Committed)),
+            Stage::Copying => self.copy().and_then(|()| self.confirm()).map(|()| Some(Stage::Committed)),
+            Stage::Stopping => {
+                self.send_rest().and_then(|()| self.confirm()).map(|()| Some(Stage::Committed))
+            }
+            Stage::Committed => self.point().and_then(|()| self.await_pod()).map(|()| None),
+            Stage::Returning => self.point_back().map(|()| None),
+        }
+    }
+
+    /// The reason to give the transition up.
+    fn obstacle(&self) -> Option<String> {
+        let mut parts = self.transition.parts.iter();
+        match self.transition.stage {
+            Stage::Returning => None,
+            Stage::Committed if self.may_have_ended() => None,
+            Stage::Committed => parts.find_map(|part| self.obstacle_to_switch(part)),
+            _ if self.is_stale() => Some("the cluster was restored meanwhile".into()),
+            _ => parts.find_map(|part| self.obstacle_to_copy(part).or_else(|| self.obstacle_to_switch(part))),
+        }
+    }
+
+    /// Whether pods may have used the new copies before the store was set back.
+    fn may_have_ended(&self) -> bool {
+        let is_unused =
+            |part: &Part| self.world.label(&part.to).is_some_and(|label| label.role == Role::Staged);
+        self.is_stale() && !self.transition.parts.iter().all(is_unused)
+    }
+
+    fn obstacle_to_copy(&self, part: &Part) -> Option<String> {
+        let world = self.world;
+        let Some(volume) = world.claimed(&part.volume) else {
+            return Some(format!("the claim of the volume {} was deleted", part.volume));
+        };
+        let has_priority =
+            world.transition_of(&part.volume).is_some_and(|(lead, _)| lead.name == self.lead.name);
+        if !has_priority || volume.record.generation != part.generation || newer_copy(world, volume).is_some()
+        {
+            return Some(format!("the claim {} has got other data meanwhile", volume.claim_name()));
+        }
+        let is_gone = |at| world.presence(at).is_some_and(|presence| presence != Presence::Present);
+        match part.source {
+            Source::Present if world.is_down(&part.from.host) => {
+                Some(format!("node {} is down", part.from.host))
+            }
+            Source::Present if is_gone(&part.from) => Some(format!("the folder {} is missing", part.from)),
+            Source::Former if is_gone(&part.to) => Some(format!("the folder {} is missing", part.to)),
+            Source::Empty if world.is_present(&part.from) => {
+                Some(format!("a pod has begun to use the claim {}", volume.claim_name()))
+            }
+            _ => [false, true]
+                .into_iter()
+                .find_map(|is_final| world.outcomes.get(&job(part, is_final))?.clone().err()),
+        }
+    }
+
+    fn obstacle_to_switch(&self, part: &Part) -> Option<String> {
+        let world = self.world;
+        let host = &part.to.host;
+        if world.is_down(host) {
+            return Some(format!("node {host} is down"));
+        }
+        let is_made = self.transition.is_committed() || world.outcomes.contains_key(&job(part, true));
+        let is_gone = |folder: &Folder| folder.presence != Presence::Present || folder.label.is_none();
+        if is_made && world.folder(&part.to).is_some_and(is_gone) && !Mutant::SwitchesFirst.is_on() {
+            return Some(format!("the folder {} is missing", part.to));
+        }
+        if !self.transition.is_automatic {
+            return None;
+        }
+        let is_back = match world.presence(&part.from) {
+            Some(presence) => presence != Presence::Missing,
+            None => *host != part.from.host && !world.is_down(&part.from.host),
+        };
+        if is_back && !Mutant::IgnoresReturn.is_on() {
+            return Some(format!("node {} is back with newer data", part.from.host));
+        }
+        self.obstacle_to_pods(part).filter(|_| *host != part.from.host)
+    }
+
+    /// The reason why a failover would wait for its pod in vain.
+    fn obstacle_to_pods(&self, part: &Part) -> Option<String> {
+        let world = self.world;
+        let host = &part.to.host;
+        let mut group = world.group(world.claimed(&part.volume)?).into_iter();
+        if let Some(apart) =
+            group.find(|other| !self.transition.has(&other.name) && other.record.at.host != *host)
+        {
+            return Some(format!("a pod also needs the claim {}, on another node", apart.claim_name()));
+        }
+        let mut waiting = world.pods_of(&part.volume).filter(|pod| pod.host.is_none());
+        waiting.find_map(|pod| {
+            Some(format!("pod {} cannot run on node {host}: {}", pod.name, pod.obstacles.get(host)?))
+        })
+    }
+
+    fn run(&self, job: Job) -> Progress {
+        first((!self.world.outcomes.contains_key(&job)).then_some(Step::Copy(job)))
+    }
+
+    fn copy(&self) -> Progress {
+        let world = self.world;
+        all(self.parts().map(|(part, volume)| {
+            if part.source == Source::Former {
+                // The folder may be that of the claim's predecessor.
+                return labelled(world, &part.to, volume.label(Role::Replaced(part.from.clone())));
+            }
+            labelled(
+                world,
+                &part.to,
+                Label { generation: self.transition.generation, ..volume.label(Role::Staged) },
+            )?;
+            match part.source {
+                // The last round alone needs no headroom on the old node, which may be full.
+                Source::Present if world.pods_of(&part.volume).next().is_none() => Ok(()),
+                Source::Present => self.run(job(part, false)),
+                _ => self.run(job(part, true)),
+            }
+        }))
+    }
+
+    fn send_rest(&self) -> Progress {
+        let world = self.world;
+        all(self.moves().map(|(part, volume)| labelled(world, &part.from, volume.label(Role::Closed))))?;
+        let folders = self.moves().filter_map(|(part, _)| world.folder(&part.from));
+        let users: Vec<&String> = folders.flat_map(|folder| &folder.users).collect();
+        stopped(world, world.pods.iter().filter(|pod| users.contains(&&pod.uid)))?;
+        until(users.is_empty())?;
+        all(self.moves().map(|(part, _)| self.run(job(part, true))))
+    }
+
+    fn confirm(&self) -> Progress {
+        until(self.parts().all(|(part, _)| self.world.is_present(&part.to)))
+    }
+
+    fn point(&self) -> Progress {
+        let generation = self.transition.generation;
+        all(self.parts().filter(|(_, volume)| volume.record.generation < generation).map(|(part, volume)| {
+            unkept(self.world, &part.to)?;
+            let last_backup = match &part.source {
+                Source::Backup(backup) => {
+                    let was_chosen = volume
+                        .record
+                        .last_backup
+                        .as_ref()
+                        .is_some_and(|last| last.is_chosen && last.id == backup.id);
+                    Some(BackupRef {
+                        is_chosen: was_chosen || !self.transition.is_automatic,
+                        ..backup.clone()
+                    })
+                }
+                Source::Present => volume.record.last_backup.clone(),
+                _ => None,
+            };
+            let former = Former { at: part.from.clone(), is_moved: part.source == Source::Present };
+            let phase = Phase::Switching(Some(former));
+            first([write(
+                volume,
+                Record { at: part.to.clone(), generation, phase, last_backup, ..volume.record.clone() },
+            )])
+        }))
+    }
+
+    /// Keeps a failover open until a pod is scheduled to its node. Until then, the old node's return cancels it.
+    fn await_pod(&self) -> Progress {
+        if !self.transition.is_automatic || self.may_have_ended() {
+            return Ok(());
+        }
+        all(self.parts().filter(|(part, _)| part.from.host != part.to.host).map(|(part, _)| {
+            let scheduled = self.world.pods_of(&part.volume).filter(|pod| pod.host.is_some());
+            let (arrived, left): (Vec<_>, Vec<_>) =
+                scheduled.partition(|pod| pod.host.as_ref() == Some(&part.to.host));
+            stopped(self.world, left)?;
+            until(!arrived.is_empty())
+        }))
+    }
+
+    fn point_back(&self) -> Progress {
+        let pointed =
+            self.parts().filter(|(_, volume)| volume.record.generation == self.transition.generation);
+        all(pointed.map(|(part, volume)| {
+            unkept(self.world, &part.from)?;
+            let phase = Phase::Switching(None);
+            first([write(
+                volume,
+                Record { at: part.from.clone(), generation: part.generation, phase, ..volume.record.clone() },
+            )])
+        }))
+    }
+}

@@ -1,0 +1,218 @@
+//! The state of a volume in the store. A PersistentVolume holds it in its spec and annotations.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use meta::rules::local_volume::Location;
+use serde::{Deserialize, Serialize};
+
+use crate::backups::Backup;
+
+/// The part of a volume that the state machine changes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Record {
+    /// The current copy.
+    pub at: Location,
+    /// Rises with each switch. It is at least the switch's time in milliseconds, so that it also rises in a store that
+    /// was set back.
+    pub generation: u64,
+    /// Whether pods may use the current copy.
+    pub phase: Phase,
+    /// The transition that this volume leads.
+    pub transition: Option<Transition>,
+    /// Why its last transition or its filling has failed.
+    pub failure: Option<Failure>,
+    /// The backup with its latest known state.
+    pub last_backup: Option<BackupRef>,
+    /// Whether the cluster was restored on a new host, and the copy has not been seen since.
+    pub is_in_doubt: bool,
+}
+
+/// Whether pods may use a volume's current copy.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Phase {
+    /// They may.
+    Open,
+    /// The copy has yet to be made, as for a clone.
+    Filling(Source),
+    /// The copy is complete. The labels and the pods have yet to follow.
+    Switching(Option<Former>),
+}
+
+/// The copy that a volume is leaving.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Former {
+    /// Its folder.
+    pub at: Location,
+    /// Whether the new copy has all of its data.
+    pub is_moved: bool,
+}
+
+/// A failed attempt.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Failure {
+    /// When it was given up.
+    pub time: Timestamp,
+    /// The reason.
+    pub why: String,
+}
+
+/// The switch of a pod's volumes to other copies on one node. The first volume holds it, so that one write decides for all.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Transition {
+    /// The generation that the volumes get.
+    pub generation: u64,
+    /// The store's revision at its start.
+    pub revision: u64,
+    /// Whether it replaces lost data, without a person's request.
+    pub is_automatic: bool,
+    /// How far it has come.
+    pub stage: Stage,
+    /// One part for each volume.
+    pub parts: Vec<Part>,
+}
+
+/// The stages of a transition. Before `Committed`, giving it up changes nothing for its volumes.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Stage {
+    /// The new copies are made while pods run.
+    Copying,
+    /// Pods stop, and their last changes are sent.
+    Stopping,
+    /// The new copies are complete, and the volumes are pointed at them.
+    Committed,
+    /// The volumes are pointed back, before a pod has used the new copies.
+    Returning,
+}
+
+/// One volume's share of a transition.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Part {
+    /// The volume's name.
+    pub volume: String,
+    /// Its generation before.
+    pub generation: u64,
+    /// Its copy before.
+    pub from: Location,
+    /// Its new copy.
+    pub to: Location,
+    /// The new copy's data.
+    pub source: Source,
+    /// The space that the new copy is expected to take.
+    pub bytes: u64,
+}
+
+/// The origin of a new copy's data.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Source {
+    /// The `dataSourceRef` of the volume's claim.
+    #[serde(rename = "dataSource")]
+    Claim,
+    /// A backup.
+    Backup(BackupRef),
+    /// The local volume with this name.
+    Volume(String),
+    /// The volume's own data, with all writes until its pods stop.
+    Present,
+    /// A former copy, which is used where it is.
+    Former,
+    /// No data, because no pod has used the volume yet.
+    Empty,
+}
+
+/// The name of a backup.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub struct BackupRef {
+    /// The moment of its files.
+    pub time: Timestamp,
+    /// restic's ID, or its beginning.
+    pub id: String,
+    /// The generation of the volume that it was made of.
+    #[serde(default)]
+    pub generation: u64,
+    /// Whether a person has restored it, and thus given up the data of later backups.
+    #[serde(default, rename = "isChosen", skip_serializing_if = "std::ops::Not::not")]
+    pub is_chosen: bool,
+}
+
+impl Record {
+    /// The record of a volume that has never had another copy.
+    #[must_use]
+    pub fn new(at: Location) -> Self {
+        Self {
+            at,
+            generation: 0,
+            phase: Phase::Open,
+            transition: None,
+            failure: None,
+            last_backup: None,
+            is_in_doubt: false,
+        }
+    }
+
+    /// The IDs of the backups that the volume has last made or is getting.
+    #[must_use]
+    pub fn backups(&self) -> Vec<String> {
+        let filling = if let Phase::Filling(source) = &self.phase { Some(source) } else { None };
+        let parts = self.transition.iter().flat_map(|transition| &transition.parts);
+        let sources = parts.map(|part| &part.source).chain(filling);
+        let restored = sources
+            .filter_map(|source| if let Source::Backup(backup) = source { Some(backup) } else { None });
+        restored.chain(&self.last_backup).map(|backup| backup.id.clone()).collect()
+    }
+
+    /// The record with a new transition.
+    #[must_use]
+    pub fn beginning(&self, transition: Transition) -> Self {
+        Self { transition: Some(transition), failure: None, ..self.clone() }
+    }
+
+    /// The record with its transition at another stage.
+    pub(crate) fn at_stage(&self, stage: Stage) -> Self {
+        let transition = self.transition.clone().map(|transition| Transition { stage, ..transition });
+        Self { transition, ..self.clone() }
+    }
+
+    /// The record after its transition or its filling is given up.
+    pub(crate) fn failed(&self, time: Timestamp, why: String) -> Self {
+        let mut record = self.at_stage(Stage::Returning);
+        if !self.transition.as_ref().is_some_and(Transition::is_committed) {
+            record.transition = None;
+        }
+        Self { failure: Some(Failure { time, why }), ..record }
+    }
+}
+
+impl Transition {
+    pub(crate) fn is_committed(&self) -> bool {
+        matches!(self.stage, Stage::Committed | Stage::Returning)
+    }
+
+    pub(crate) fn has(&self, volume: &str) -> bool {
+        self.parts.iter().any(|part| part.volume == volume)
+    }
+}
+
+impl From<&Backup> for BackupRef {
+    fn from(backup: &Backup) -> Self {
+        Self { time: backup.time, id: backup.id.clone(), generation: backup.generation, is_chosen: false }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Claim => write!(f, "its data source"),
+            Self::Backup(backup) => write!(f, "its backup of {:.0}", backup.time),
+            Self::Volume(name) => write!(f, "a copy of the volume {name}"),
+            Self::Present => write!(f, "its present data"),
+            Self::Former => write!(f, "its former data"),
+            Self::Empty => write!(f, "an empty volume"),
+        }
+    }
+}

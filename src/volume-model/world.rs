@@ -1,0 +1,289 @@
+//! All that a decision depends on: volumes, nodes, pods, backups and finished copies.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use jiff::Timestamp;
+use meta::rules::local_volume::Location;
+
+use crate::{
+    Job, Phase, Record, Transition,
+    backups::{Catalog, Subject},
+    disk::{Folder, Inventory, Label, Presence, Role},
+};
+
+/// The state of a cluster's local volumes at one time.
+#[derive(Clone, Debug, Default)]
+pub struct World {
+    /// The time.
+    pub now: Timestamp,
+    /// The store's revision.
+    pub revision: u64,
+    /// Anything with this revision or a lower one was written before the store was last set back.
+    pub stale_revision: u64,
+    /// When the store was last set back, if ever.
+    pub set_back: Option<Timestamp>,
+    /// The local PersistentVolumes by name.
+    pub volumes: BTreeMap<String, Volume>,
+    /// The nodes, and all other hosts that a volume names.
+    pub sites: BTreeMap<String, Site>,
+    /// The pods that use local volumes, or will. They are needed only if a volume [is busy](Self::is_busy).
+    pub pods: Vec<Pod>,
+    /// The backups, or why they are unknown. They are needed only if a volume [is lost](Self::is_lost).
+    pub catalog: Option<Result<Catalog, String>>,
+    /// The bytes that volumes' files take. They are needed only for a request that may move those volumes.
+    pub used: BTreeMap<String, u64>,
+    /// The copies that have ended. They are made again if the executor forgets them.
+    pub outcomes: BTreeMap<Job, Result<(), String>>,
+}
+
+/// A local PersistentVolume.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Volume {
+    /// Its name.
+    pub name: String,
+    /// Its creation time.
+    pub created: Timestamp,
+    /// Its capacity in bytes.
+    pub capacity: u64,
+    /// Its claim, if that exists.
+    pub claim: Option<Claim>,
+    /// `NAMESPACE/NAME` of the claim whose former data it retains, if it was created for that.
+    pub kept_for: Option<String>,
+    /// Its state.
+    pub record: Record,
+}
+
+/// The claim of a volume.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Claim {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// Whether it ends with its pod.
+    pub is_ephemeral: bool,
+    /// Whether no pod has used it yet, so that it has no folder.
+    pub is_unused: bool,
+    /// Whether its StorageClass asks for plain directories.
+    pub wants_directory: bool,
+    /// The time for which its node may be down before a backup takes the place of its data.
+    pub failover_after: Option<Duration>,
+}
+
+/// The state of a host.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Site {
+    /// Its kubelet has listed its folders.
+    Up {
+        /// Since when its Node is ready, if it is.
+        ready_since: Option<Timestamp>,
+        /// Whether it is cordoned.
+        is_cordoned: bool,
+        /// Its folders.
+        inventory: Inventory,
+    },
+    /// Its kubelet runs, but has not listed its folders, for this reason.
+    Unlisted(String),
+    /// A restored store calls it alive, but it has not reported since. It may belong to the original of this cluster.
+    Unconfirmed,
+    /// Its Node has been Unknown since then.
+    Silent(Timestamp),
+    /// It has had no Node since then.
+    Absent(Timestamp),
+}
+
+/// A pod that has not ended.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Pod {
+    /// Its UID.
+    pub uid: String,
+    /// Its name, in the namespace of its claims.
+    pub name: String,
+    /// The names of its local volumes.
+    pub volumes: Vec<String>,
+    /// The host that it is scheduled to.
+    pub host: Option<String>,
+    /// Whether its deletion has begun.
+    pub is_terminating: bool,
+    /// The hosts on which it could not run even if its local volumes were there, each with the reason.
+    pub obstacles: BTreeMap<String, String>,
+}
+
+impl Volume {
+    /// `NAMESPACE/NAME` of its claim; empty if it has none.
+    #[must_use]
+    pub fn claim_name(&self) -> &str {
+        self.claim.as_ref().map_or("", |claim| &claim.name)
+    }
+
+    /// The facts by which its backups are found.
+    #[must_use]
+    pub fn subject(&self) -> Subject<'_> {
+        let continued = self.record.last_backup.as_ref().filter(|backup| !backup.is_chosen);
+        Subject {
+            volume: &self.name,
+            claim: self.claim_name(),
+            created: self.created,
+            generation: continued.map_or(self.record.generation, |backup| backup.generation),
+            named: self.record.last_backup.as_ref().map(|backup| &*backup.id),
+        }
+    }
+
+    /// The label of one of its copies, in its present generation.
+    pub(crate) fn label(&self, role: Role) -> Label {
+        Label {
+            volume: self.name.clone(),
+            claim: self.claim.as_ref().filter(|claim| !claim.is_ephemeral).map(|claim| claim.name.clone()),
+            capacity: self.capacity,
+            generation: self.record.generation,
+            role,
+        }
+    }
+}
+
+impl World {
+    /// The volume with this name, if it has a claim.
+    #[must_use]
+    pub fn claimed(&self, name: &str) -> Option<&Volume> {
+        self.volumes.get(name).filter(|volume| volume.claim.is_some())
+    }
+
+    /// The folders of a host that is up.
+    #[must_use]
+    pub fn inventory(&self, host: &str) -> Option<&Inventory> {
+        match self.sites.get(host)? {
+            Site::Up { inventory, .. } => Some(inventory),
+            _ => None,
+        }
+    }
+
+    /// The folders of all hosts that are up.
+    pub fn folders(&self) -> impl Iterator<Item = (Location, &Folder)> {
+        self.sites.keys().flat_map(|host| {
+            let folders = self.inventory(host).into_iter().flat_map(|inventory| &inventory.folders);
+            folders.map(|(name, folder)| (Location { host: host.clone(), folder: name.clone() }, folder))
+        })
+    }
+
+    /// A folder, which may be missing; `None` if its host is not up.
+    #[must_use]
+    pub fn folder(&self, at: &Location) -> Option<&Folder> {
+        static MISSING: Folder =
+            Folder { presence: Presence::Missing, label: None, users: Vec::new(), bytes: 0 };
+        Some(self.inventory(&at.host)?.folders.get(&at.folder).unwrap_or(&MISSING))
+    }
+
+    /// Whether a folder exists; `None` if its host is not up.
+    #[must_use]
+    pub fn presence(&self, at: &Location) -> Option<Presence> {
+        self.folder(at).map(|folder| folder.presence)
+    }
+
+    /// Whether a folder is known to exist.
+    #[must_use]
+    pub fn is_present(&self, at: &Location) -> bool {
+        self.presence(at) == Some(Presence::Present)
+    }
+
+    pub(crate) fn label(&self, at: &Location) -> Option<&Label> {
+        self.folder(at)?.label.as_ref()
+    }
+
+    /// Whether a host is silent or absent.
+    pub(crate) fn is_down(&self, host: &str) -> bool {
+        matches!(self.sites.get(host), None | Some(Site::Silent(_) | Site::Absent(_)))
+    }
+
+    /// Each transition, with the volume that leads it.
+    pub(crate) fn transitions(&self) -> impl Iterator<Item = (&Volume, &Transition)> {
+        self.volumes.values().filter_map(|lead| Some((lead, lead.record.transition.as_ref()?)))
+    }
+
+    /// The transition that a volume takes part in, with its leader. If two were begun at once, one has priority.
+    #[must_use]
+    pub fn transition_of(&self, volume: &str) -> Option<(&Volume, &Transition)> {
+        let all = self.transitions().filter(|(_, transition)| transition.has(volume));
+        all.min_by_key(|(_, transition)| (!transition.is_committed(), transition.generation))
+    }
+
+    /// The pods that use a volume, or will.
+    pub fn pods_of<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = &'a Pod> {
+        self.pods.iter().filter(move |pod| pod.volumes.iter().any(|name| name == volume))
+    }
+
+    /// A volume, followed by all that pods tie to its node.
+    #[must_use]
+    pub fn group<'a>(&'a self, volume: &'a Volume) -> Vec<&'a Volume> {
+        let mut group = vec![volume];
+        let mut seen = BTreeSet::from([&volume.name]);
+        let mut next = 0;
+        while let Some(&member) = group.get(next) {
+            let others = self.pods_of(&member.name).flat_map(|pod| &pod.volumes);
+            group.extend(others.filter(|name| seen.insert(name)).filter_map(|name| self.claimed(name)));
+            next += 1;
+        }
+        group
+    }
+
+    /// Whether a backup may take the place of a volume's data, without a person's request.
+    #[must_use]
+    pub fn is_lost(&self, volume: &Volume) -> bool {
+        let Some(claim) = &volume.claim else { return false };
+        let Record { at, is_in_doubt, .. } = &volume.record;
+        match self.sites.get(&at.host) {
+            Some(Site::Up { .. }) => *is_in_doubt && self.presence(at) == Some(Presence::Missing),
+            Some(Site::Absent(_)) if *is_in_doubt => true,
+            Some(Site::Silent(since) | Site::Absent(since)) => {
+                // The node may have returned after the time that the store was set back to.
+                let since = self.set_back.unwrap_or(*since).max(*since);
+                claim
+                    .failover_after
+                    .is_some_and(|limit| self.has_lasted(since, limit) && self.has_witness(limit))
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a node has been ready throughout `limit`. Otherwise the masters were cut off, and all nodes may return.
+    fn has_witness(&self, limit: Duration) -> bool {
+        self.sites.values().any(|site| {
+            matches!(site, Site::Up { ready_since: Some(since), .. } if self.has_lasted(*since, limit))
+        })
+    }
+
+    pub(crate) fn has_lasted(&self, since: Timestamp, limit: Duration) -> bool {
+        since.checked_add(limit).is_ok_and(|end| end <= self.now)
+    }
+
+    /// Whether the plan for a volume depends on its pods.
+    #[must_use]
+    pub fn is_busy(&self, volume: &Volume) -> bool {
+        let is_switching = volume.claim.is_some() && matches!(volume.record.phase, Phase::Switching(_));
+        is_switching || self.is_lost(volume) || self.transition_of(&volume.name).is_some()
+    }
+
+    /// Whether a copy is still of use. One that is not is ended, and its outcome is forgotten.
+    #[must_use]
+    pub fn wants(&self, job: &Job) -> bool {
+        let is_filled = |volume: &Volume| {
+            matches!(volume.record.phase, Phase::Filling(_))
+                && volume.record.at == job.to
+                && !self.rests(volume)
+        };
+        let mut parts = self.transitions().flat_map(|(_, transition)| &transition.parts);
+        parts.any(|part| part.to == job.to) || self.claimed(&job.volume).is_some_and(is_filled)
+    }
+
+    /// Whether a volume's last failure is too recent for another automatic attempt.
+    pub(crate) fn rests(&self, volume: &Volume) -> bool {
+        const RETRY_DELAY: Duration = Duration::from_secs(15);
+        let failure = volume.record.failure.as_ref();
+        failure.is_some_and(|failure| failure.time <= self.now && !self.has_lasted(failure.time, RETRY_DELAY))
+    }
+
+    /// The generation that follows `last`.
+    pub(crate) fn next_generation(&self, last: u64) -> u64 {
+        last.saturating_add(1).max(self.now.as_millisecond().unsigned_abs())
+    }
+}
