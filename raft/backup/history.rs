@@ -166,6 +166,21 @@ impl Moment {
     }
 }
 
+/// The `wanted` keys in a snapshot file, with their values.
+///
+/// # Errors
+///
+/// When the file is damaged, or `scratch` cannot be written.
+pub fn snapshot_keys(
+    file: &Path,
+    scratch: &Path,
+    wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<(String, Bytes)>, BackupError> {
+    let target = Target::begin(NewMember::alone(scratch.join("state")))?;
+    restore::fill(&target, &SnapshotFile::open(file, false)?, &CancellationToken::new())?;
+    values(target.engine(), wanted).map_err(|source| plan::read(scratch, source))
+}
+
 fn values(engine: &Engine, wanted: impl Fn(&str) -> bool) -> io::Result<Vec<(String, Bytes)>> {
     let ((state, _), all) = (schema::load(engine)?, KeyRange::all());
     let mut found = Vec::new();

@@ -27,6 +27,7 @@ use crate::{
         setup::Setup,
         units::Unit,
     },
+    error::warn_once,
     machine::firewall,
     status,
     volumes::manager,
@@ -146,15 +147,6 @@ async fn history_loop(is_master: bool) {
         warn_once(status::record_history().await, &mut last_error);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Logs an error unless it repeats `last_error`. The loops retry often, and would flood the log.
-fn warn_once(done: Result<()>, last_error: &mut String) {
-    let failure = done.err().map(|error| error.with_cause()).unwrap_or_default();
-    if !failure.is_empty() && failure != *last_error {
-        tracing::warn!("{failure}");
-    }
-    *last_error = failure;
 }
 
 /// Keeps this host in line with the cluster: its masters and its settings.

@@ -116,10 +116,15 @@ impl Archive {
         let Some(config) = configs.reduce(|config, older| encryption::merge_configs(&config, &older)) else {
             return Ok(stored);
         };
-        let file = self.scratch.0.path().join(admin::ENCRYPTION_CONFIG_FILE);
-        admin::write(&file, &config, admin::Mode::Secret)?;
-        handle.block_on(::encryption::decrypt(file, stored)).map_err(Error::Refused)
+        decrypt(&config, stored, self.scratch.0.path(), handle)
     }
+}
+
+/// Decrypts values with an EncryptionConfiguration, which is written to the private directory `scratch`.
+pub(crate) fn decrypt(config: &str, stored: Stored, scratch: &Path, handle: &Handle) -> Result<Stored> {
+    let file = scratch.join(admin::ENCRYPTION_CONFIG_FILE);
+    admin::write(&file, config, admin::Mode::Secret)?;
+    handle.block_on(::encryption::decrypt(file, stored)).map_err(Error::Refused)
 }
 
 /// Creates a private directory in `parent`, which the returned file locks. Removes those of killed runs, because

@@ -37,3 +37,5 @@ pub(crate) mod source;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;
+
+pub(crate) use self::{history::REVISION_BUMP, member::lineage};

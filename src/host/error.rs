@@ -101,3 +101,12 @@ impl Error {
         move |error| Self::Api { action, source: source(error) }
     }
 }
+
+/// Logs an error unless it repeats `last_error`. The agent's loops retry often, and would flood the log.
+pub(crate) fn warn_once(done: Result<()>, last_error: &mut String) {
+    let failure = done.err().map(|error| error.with_cause()).unwrap_or_default();
+    if !failure.is_empty() && failure != *last_error {
+        tracing::warn!("{failure}");
+    }
+    *last_error = failure;
+}

@@ -60,7 +60,7 @@ pub use commands::run::RunFlags;
 pub use commands::takeover::TakeoverFlags;
 pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
-pub use commands::volume::{VolumeCommand, VolumeRestoreFlags};
+pub use commands::volume::{ClaimName, VolumeCommand, VolumeMoveFlags, VolumeRestoreFlags};
 pub use config::balancer::{Balancer, Timeouts};
 pub use config::components::{
     API_PORT, COMPONENTS, Cluster, Component, Host, HostPaths, Master, Role, SharedMachine, all_arguments,
@@ -131,7 +131,7 @@ pub enum Command {
     Undo(UndoFlags),
     /// Show how an object has changed, or print objects as they were at a time.
     History(HistoryFlags),
-    /// List and restore the backups of local volumes, and turn on their snapshots.
+    /// List, back up, restore and move local volumes, and turn on their snapshots.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Recover from the permanent loss of a majority of the masters, by making this host the only master.

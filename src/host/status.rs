@@ -154,8 +154,7 @@ fn json(value: &impl Serialize) -> String {
 }
 
 fn table(report: &Report, now: Timestamp) -> String {
-    let head =
-        ["HOST", "ROLE", "ADDRESS", "STATUS", "STORE", "VERSION", "CERTIFICATE", "PODS"].map(str::to_owned);
+    let head = ["HOST", "ROLE", "ADDRESS", "STATUS", "STORE", "VERSION", "CERTIFICATE", "PODS"];
     let row = |host: &HostReport| {
         let text = |value: Option<&str>| value.unwrap_or("-").to_owned();
         let role = match host.role {
@@ -176,19 +175,12 @@ fn table(report: &Report, now: Timestamp) -> String {
             text(host.node.as_ref().map(|node| if node.takes_pods { "yes" } else { "no" })),
         ]
     };
-    let rows: Vec<_> = std::iter::once(head).chain(report.hosts.iter().map(row)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0) + 3;
-    let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
-    let line = |row: &[String; 8]| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        format!("{}\n", cells.collect::<String>().trim_end())
-    };
     let leader =
         |leader: &Leader| format!("{}: {}\n", leader.lease, leader.holder.as_deref().unwrap_or("no leader"));
     let failure = report.api_failure.iter().map(|why| format!("the API does not answer: {why}\n"));
     format!(
         "{}\nendpoint: {}\n{}{}{}",
-        rows.iter().map(line).collect::<String>(),
+        crate::steps::table(head, report.hosts.iter().map(row)),
         report.endpoint,
         report.leaders.iter().map(leader).collect::<String>(),
         report.alarms.iter().map(|alarm| format!("alarm: {alarm}\n")).collect::<String>(),

@@ -18,6 +18,18 @@ pub fn print(text: &str) -> crate::Result<()> {
     Ok(admin::print(text)?)
 }
 
+/// Rows below a heading, in aligned columns. A cell may have the text of a user or a node.
+pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let rows: Vec<_> = std::iter::once(head.map(str::to_owned)).chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0) + 3;
+    let widths: [usize; N] = std::array::from_fn(width);
+    let line = |row: &[String; N]| {
+        let cells: String = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        cells.trim_end().replace(char::is_control, " ") + "\n"
+    };
+    rows.iter().map(line).collect()
+}
+
 /// Prints a progress line. Write errors are ignored, so that a closed output does not abort a change to the
 /// host.
 fn print_progress(line: &str) {

@@ -255,6 +255,17 @@ pub fn decide(snapshot: &Snapshot, pod: &PendingPod, profile: &Profile, options:
     }
 }
 
+/// The nodes on which a pod does not fit, each with the reason.
+#[must_use]
+pub fn obstacles(snapshot: &Snapshot, pod: &PendingPod, profile: &Profile) -> BTreeMap<String, String> {
+    let rules = PreparedPlugins::new(snapshot, pod, profile);
+    let obstacle = |node: &NodeInfo| {
+        let rejection = rules.pre_filter().and_then(|()| rules.filter(node)).err()?;
+        Some((node.name().to_owned(), rejection.reject.reasons.join(", ")))
+    };
+    snapshot.nodes().filter_map(obstacle).collect()
+}
+
 /// The name of the node with the highest score; `tie` breaks ties.
 pub(crate) fn best(nodes: &[&NodeInfo], scores: &[i64], tie: u64) -> String {
     let max = scores.iter().copied().max().unwrap_or(0);

@@ -42,7 +42,7 @@ use client::Recorder;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use crate::cycle::{Decision, Diagnosis, Options, decide};
+pub use crate::cycle::{Decision, Diagnosis, Options, decide, obstacles};
 pub use crate::event::Event;
 pub use crate::flags::{Config, Flags};
 pub use crate::pod::{HostPort, PendingPod, PodInfo};

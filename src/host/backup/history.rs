@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use volume_model::backups::Lineage;
 
 /// The number of revisions that a restore or a recovery of the store skips.
-pub(super) const REVISION_BUMP: i64 = 1_000_000_000;
+pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
 
 /// The event with which a history began.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -47,6 +48,9 @@ pub(super) type Machine = BTreeMap<String, String>;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Ledger {
     pub(super) history: History,
+    /// The ancestors of the history's parent, each with the time at which its successor began.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    earlier: BTreeMap<String, Timestamp>,
     /// The masters, by the IDs of their store members.
     members: BTreeMap<String, Seat>,
 }
@@ -93,9 +97,10 @@ impl Reading {
         now: Timestamp,
     ) -> Ledger {
         let begin = |cause, parent: Option<&Ledger>| {
+            let earlier = parent.map(|ledger| ledger.lineage().ancestors).unwrap_or_default();
             let parent = parent.map(|ledger| ledger.history.id.clone());
             let history = History { id: random.into(), parent, cause, began: now, store: self.store.clone() };
-            Ledger { history, members: BTreeMap::new() }
+            Ledger { history, earlier, members: BTreeMap::new() }
         };
         let mut ledger = match self.ledger.as_ref() {
             None if self.revision < REVISION_BUMP => begin(Cause::NewStore, None),
@@ -117,6 +122,12 @@ impl Reading {
 }
 
 impl Ledger {
+    pub(super) fn lineage(&self) -> Lineage {
+        let mut ancestors = self.earlier.clone();
+        ancestors.extend(self.history.parent.clone().map(|parent| (parent, self.history.began)));
+        Lineage { own: self.history.id.clone(), ancestors }
+    }
+
     fn is_copied(&self, reader: &Reader, seen: Option<&Seen>) -> bool {
         let Seat { machine, token, previous } = self.members.get(&reader.member).cloned().unwrap_or_default();
         let differs = |(name, hash): (&String, &String)| machine.get(name).is_some_and(|known| known != hash);
@@ -181,6 +192,18 @@ mod tests {
         let busy = Reading { revision: REVISION_BUMP / 2, ..running.clone() };
         let same = running.settle(&m1, None, "new", now);
         assert!(busy.needs(&same) && !running.needs(&same));
+    }
+
+    #[test]
+    fn a_history_knows_when_it_left_each_ancestor() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let restore = |ledger, (id, second): (&str, i64)| {
+            let reading = Reading { ledger, store: id.into(), ..Reading::default() };
+            Some(reading.settle(&reader("1", &[]), None, id, at(second)))
+        };
+        let last = [("a", 1), ("b", 2), ("c", 3)].into_iter().fold(None, restore).unwrap();
+        let ancestors = [("a".into(), at(2)), ("b".into(), at(3))].into();
+        assert_eq!(last.lineage(), Lineage { own: "c".into(), ancestors });
     }
 
     #[test]

@@ -12,6 +12,7 @@ use etcd::pb::{self, compare, kv_client::KvClient, request_op};
 use jiff::Timestamp;
 use tokio::{runtime::Handle, time::timeout};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use volume_model::backups::Lineage;
 
 use super::{
     folder::{ARCHIVE_DIR, Folder},
@@ -24,12 +25,13 @@ use crate::{
     config::{
         components::{Host, url},
         previous_cluster::sha256_hex,
+        setup::Setup,
     },
     machine::address,
 };
 
 /// The store's key of the [`Ledger`]. It is outside the API server's prefix.
-const KEY: Bytes = Bytes::from_static(b"/trireme/backup-history");
+pub(super) const KEY: Bytes = Bytes::from_static(b"/trireme/backup-history");
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The attempts to change the ledger, which other masters may change at the same time.
 const ATTEMPTS: usize = 8;
@@ -157,6 +159,13 @@ impl<'a> Member<'a> {
         let answer = self.handle.block_on(async { timeout(REQUEST_TIMEOUT, request).await });
         Ok(answer.map_err(Error::api(action))?.map_err(Error::api(action))?.into_inner())
     }
+}
+
+/// The lineage of the history that this master's store is in.
+pub(crate) async fn lineage() -> Result<Lineage> {
+    let handle = Handle::current();
+    let read = move || Ok(Member::connect(&Setup::read()?.host, &handle)?.settle(None)?.lineage());
+    tokio::task::spawn_blocking(read).await.map_err(Error::api("read the cluster's history"))?
 }
 
 /// The error for a round in whose course another history has begun.

@@ -17,6 +17,7 @@ use raft::backup::{
     history::{self, Moment},
 };
 use tempfile::TempDir;
+use volume_model::backups::Lineage;
 
 use super::{
     age::{self, Identities},
@@ -26,12 +27,14 @@ use super::{
     check, download, encryption,
     file::{self, Contents, PkiFiles},
     folder::{self, Entry, Folder, backups, by_member, newest_first},
+    history::Ledger,
     local::Local,
+    member,
     remote::{Object, Remote},
     time::before,
 };
 use crate::{
-    Error, Result,
+    Error, Result, archive,
     config::{components::HostPaths, options::Options, previous_cluster},
     machine::files::create_private,
 };
@@ -49,8 +52,10 @@ pub(crate) struct Recovery {
     pub(crate) time: Timestamp,
     /// The arguments of `trireme store` that create a data directory from the saved state.
     pub(crate) tool: Vec<String>,
+    /// The saved state's place in the archive; `None` for a backup file.
+    moment: Option<Moment>,
     /// Holds the unpacked and downloaded files.
-    _scratch: TempDir,
+    scratch: TempDir,
 }
 
 /// A point in time to restore.
@@ -109,7 +114,7 @@ impl Recovery {
         let (contents, authorities) = file::unpack(path, Some(&store)).map_err(|error| named(error, path))?;
         check::snapshot(&store, scratch.path()).map_err(|fault| named(fault.into(), &store))?;
         let tool = vec!["snapshot".into(), "restore".into(), store.display().to_string()];
-        Ok(Self { time: contents.created_at, contents, authorities, tool, _scratch: scratch })
+        Ok(Self { time: contents.created_at, contents, authorities, tool, moment: None, scratch })
     }
 
     /// Loads a point in time from a cluster's archive. Without an answer from the bucket, only a time that this host's
@@ -143,7 +148,26 @@ impl Recovery {
         let (archive, to) =
             (format!("--archive={}", moment.folder.display()), format!("--to-time={}", moment.time));
         let tool = ["restore".into(), archive].into_iter().chain(wanted.time.map(|_| to)).collect();
-        Ok(Self { contents, authorities, time: moment.time, tool, _scratch: scratch })
+        Ok(Self { contents, authorities, time: moment.time, tool, moment: Some(moment), scratch })
+    }
+
+    /// A private directory.
+    pub(crate) fn scratch(&self) -> &Path {
+        self.scratch.path()
+    }
+
+    /// The saved keys with a prefix, with their values, and the lineage of the saved state.
+    pub(crate) fn read(&self, prefix: &str) -> Result<(archive::Stored, Lineage)> {
+        let scratch = self.scratch();
+        let wanted = |key: &str| key.starts_with(prefix) || key == member::KEY;
+        let found = match &self.moment {
+            Some(moment) => moment.keys(scratch, wanted),
+            None => raft::backup::history::snapshot_keys(&scratch.join("store.db"), scratch, wanted),
+        };
+        let mut found = found.map_err(Error::api("read the saved store"))?;
+        let ledger = found.extract_if(.., |(key, _)| *key == member::KEY).next();
+        let ledger = ledger.and_then(|(_, value)| serde_json::from_slice::<Ledger>(&value).ok());
+        Ok((found, ledger.map(|ledger| ledger.lineage()).unwrap_or_default()))
     }
 }
 

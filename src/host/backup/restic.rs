@@ -1,12 +1,15 @@
 //! The restic repository with the backups of local volumes, in the bucket's folder `volumes/CLUSTER`.
 //!
 //! A backup is one file, `/NAMESPACE_CLAIM.tar`. Its host name is the ID of the history that made it, so a copy of the
-//! cluster never expires the original's.
+//! cluster never expires the original's. Its tags have the volume's identity.
+
+mod verify;
 
 use std::{
     io,
     path::{Path, PathBuf},
     process::{Output, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
@@ -19,8 +22,10 @@ use tokio::{
     task::spawn_blocking,
 };
 use tokio_util::io::ReaderStream;
+use volume_model::backups::{Backup, Health};
 
-use super::{attempts::Attempts, bucket::Bucket, credentials, folder::Folder};
+pub(crate) use self::verify::Sample;
+use super::{bucket::Bucket, credentials, folder::Folder};
 use crate::{
     Error, Result,
     cluster::volumes::Archive,
@@ -39,33 +44,73 @@ pub(crate) struct Repository {
     arguments: Vec<String>,
     environment: Vec<(&'static str, String)>,
     password_file: PathBuf,
-    /// The ID of the cluster's present history, once this master knows it.
-    pub(crate) history: Option<String>,
+    bucket: Arc<Bucket>,
     exists: bool,
 }
 
-/// A backup of a claim's volume.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub(crate) struct Backup {
-    pub(crate) id: String,
-    pub(crate) time: Timestamp,
-    #[serde(rename = "hostname", default)]
-    pub(crate) history: String,
-    pub(crate) paths: Vec<String>,
+/// An entry of `restic snapshots --json`.
+#[derive(Deserialize)]
+struct Listed {
+    id: String,
+    time: Timestamp,
+    /// The ID of its only directory.
+    tree: String,
+    #[serde(default)]
+    hostname: String,
+    paths: Vec<String>,
+    #[serde(default)]
+    tags: Vec<String>,
 }
 
-/// The name of a claim's file. Neither a namespace nor a claim has an underscore in its name.
-pub(crate) fn file_name(namespace: &str, claim: &str) -> String {
-    format!("/{namespace}_{claim}.tar")
+impl Listed {
+    /// `None` for a snapshot that is not of a claim.
+    fn backup(&self) -> Option<Backup> {
+        let tag = |key: &str| self.tags.iter().find_map(|tag| tag.strip_prefix(key)?.strip_prefix('='));
+        let number = |key: &str| tag(key)?.parse().ok();
+        let (namespace, name) =
+            self.paths.first()?.strip_prefix('/')?.strip_suffix(".tar")?.split_once('_')?;
+        Some(Backup {
+            id: self.id.clone(),
+            time: self.time,
+            history: self.hostname.clone(),
+            claim: format!("{namespace}/{name}"),
+            volume: tag("volume").map(str::to_owned),
+            generation: number("generation").unwrap_or_default(),
+            bytes: number("bytes"),
+            is_live: tag("live") == Some("true"),
+            health: Health::Unchecked,
+        })
+    }
+}
+
+fn tags(backup: &Backup) -> Vec<String> {
+    let tags = [
+        backup.volume.as_ref().map(|volume| format!("volume={volume}")),
+        Some(format!("generation={}", backup.generation)),
+        backup.bytes.map(|bytes| format!("bytes={bytes}")),
+        backup.is_live.then(|| "live=true".into()),
+    ];
+    tags.into_iter().flatten().collect()
+}
+
+/// The name of the file of the claim `NAMESPACE/NAME`. Neither part has an underscore.
+fn file_name(claim: &str) -> String {
+    format!("{}.tar", claim.replace('/', "_"))
 }
 
 impl Repository {
     /// Checks this master's options, and that the bucket answers.
     pub(crate) async fn open() -> Result<Self> {
-        spawn_blocking(|| Self::read(&Options::current())).await.map_err(Error::api("open the bucket"))?
+        let open = || {
+            let options = Options::current();
+            let folder = Folder::of(options.backup.dir(), &HostPaths::standard().config.join("pki"))?;
+            Self::of_cluster(&folder.id, &options)
+        };
+        spawn_blocking(open).await.map_err(Error::api("open the bucket"))?
     }
 
-    fn read(options: &Options) -> Result<Self> {
+    /// As [`Self::open`], for the cluster with this ID. Blocks.
+    pub(crate) fn of_cluster(id: &str, options: &Options) -> Result<Self> {
         let (Some(bucket), Some(file)) =
             (Bucket::from_options(options)?, &options.backup.volumes_password_file)
         else {
@@ -81,29 +126,31 @@ impl Repository {
                 "the backups of volumes need restic on each master: install that package".into(),
             ));
         }
-        let folder = Folder::of(options.backup.dir(), &HostPaths::standard().config.join("pki"))?;
-        let bucket = bucket.folder("volumes").folder(&folder.id);
-        let ((arguments, environment), history) =
-            (bucket.for_restic(options), Attempts::read(&folder).history);
+        let bucket = Arc::new(bucket.folder("volumes").folder(id));
+        let (arguments, environment) = bucket.for_restic(options);
         Ok(Self {
             arguments,
             environment,
             password_file: file.clone(),
-            history,
             exists: bucket.has("config")?,
+            bucket,
         })
     }
 
     /// The backups, oldest first.
     pub(crate) async fn list(&self) -> Result<Vec<Backup>> {
+        Ok(self.snapshots().await?.iter().filter_map(Listed::backup).collect())
+    }
+
+    async fn snapshots(&self) -> Result<Vec<Listed>> {
         if !self.exists {
             return Ok(Vec::new());
         }
-        let listed = self.run(&["snapshots", "--no-lock", "--json"], TIMEOUT).await?;
-        let mut backups: Vec<Backup> =
-            serde_json::from_slice(&listed).map_err(Error::api("read restic's list of backups"))?;
-        backups.sort_by_key(|backup| backup.time);
-        Ok(backups)
+        let printed = self.run(&["snapshots", "--no-lock", "--json"], TIMEOUT).await?;
+        let mut listed: Vec<Listed> =
+            serde_json::from_slice(&printed).map_err(Error::api("read restic's list of backups"))?;
+        listed.sort_by_key(|snapshot| snapshot.time);
+        Ok(listed)
     }
 
     /// Creates the repository unless it exists, and checks the password.
@@ -112,25 +159,22 @@ impl Repository {
         self.run(&[if self.exists { "unlock" } else { "init" }], TIMEOUT).await.map(drop)
     }
 
-    /// Stores an archive with the files of the moment `time`, and returns the backup's ID.
-    pub(crate) async fn save(&self, file: &str, time: Timestamp, mut archive: Archive) -> Result<String> {
-        let history = self.history.as_deref().ok_or_else(|| {
-            Error::Refused(
-                "this master has not backed up the cluster itself yet: run trireme backup there".into(),
-            )
-        })?;
-        let time = time.strftime("%Y-%m-%d %H:%M:%S").to_string();
+    /// Removes all locks, also those of processes that may still run.
+    pub(crate) async fn unlock(&self) -> Result<()> {
+        self.run(&["unlock", "--remove-all"], TIMEOUT).await.map(drop)
+    }
+
+    /// Stores an archive with the properties of `backup`, and returns its ID.
+    pub(crate) async fn save(&self, backup: &Backup, mut archive: Archive) -> Result<String> {
         let arguments = [
             "backup",
             "--json",
             "--quiet",
             "--stdin",
-            "--stdin-filename",
-            &file[1..],
-            "--host",
-            history,
-            "--time",
-            &time,
+            &format!("--stdin-filename={}", file_name(&backup.claim)),
+            &format!("--host={}", backup.history),
+            &format!("--time={}", backup.time.strftime("%Y-%m-%d %H:%M:%S")),
+            &format!("--tag={}", tags(backup).join(",")),
         ];
         // The pipe must outlive restic, which would take its end for the end of the archive.
         let mut input;
@@ -154,8 +198,9 @@ impl Repository {
         saved_id(&printed).ok_or_else(|| Error::Refused("restic has not named the new backup".into()))
     }
 
-    /// The archive of a backup.
-    pub(crate) fn load(&self, id: &str, file: &str) -> Result<Archive> {
+    /// The archive of a backup of the claim `NAMESPACE/NAME`.
+    pub(crate) fn load(&self, id: &str, claim: &str) -> Result<Archive> {
+        let file = &format!("/{}", file_name(claim));
         let mut restic = self.spawn(&["dump", "--no-lock", "--", id, file], Stdio::null())?;
         let chunks = restic.stdout.take().map(|output| ReaderStream::with_capacity(output, BUFFER_BYTES));
         let (ended, own) =
@@ -201,8 +246,16 @@ impl Repository {
             format!(
                 "the password in {file} is not that of the volumes' backups in the bucket: put the original one there"
             )
+        } else if said.contains("already locked") {
+            "another restic has locked the repository. The lock of one that has died is removed after 30 minutes. If you \
+             are sure that none runs, remove it now: trireme volume unlock"
+                .into()
         } else {
-            let fatal = said.lines().rfind(|line| line.contains("Fatal")).or(said.lines().next());
+            let fatal = said
+                .lines()
+                .rfind(|line| line.contains("Fatal"))
+                .or(said.lines().rfind(|line| line.starts_with("cannot ")))
+                .or(said.lines().next());
             fatal.map_or_else(|| output.status.to_string(), exec::shorten)
         };
         Err(Error::Failed { command: format!("restic {verb}"), message })
@@ -225,4 +278,27 @@ fn saved_id(printed: &[u8]) -> Option<String> {
         .into_iter::<serde_json::Value>()
         .map_while(|line| line.ok());
     lines.find_map(|line| Some(line["snapshot_id"].as_str()?.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn tags_have_the_identity_that_release_0_2_did_not_record() {
+        let read = |entry: &Value| from_value::<Listed>(entry.clone()).unwrap().backup();
+        let mut entry = json!({"id": "1", "tree": "2", "time": "1970-01-01T00:00:00Z", "hostname": "h", "paths": ["/shop_db.a.tar"]});
+        let former =
+            Backup { id: "1".into(), history: "h".into(), claim: "shop/db.a".into(), ..Backup::default() };
+        assert_eq!(read(&entry).unwrap(), former);
+        let current =
+            Backup { volume: Some("v".into()), generation: 7, bytes: Some(9), is_live: true, ..former };
+        assert_eq!(tags(&current), ["volume=v", "generation=7", "bytes=9", "live=true"]);
+        entry["tags"] = json!(tags(&current));
+        assert_eq!(read(&entry), Some(current));
+        entry["paths"] = json!(["/etc"]);
+        assert_eq!(read(&entry), None);
+    }
 }

@@ -15,7 +15,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use kube::Client;
-use meta::rules::local_volume::Location;
+use meta::rules::local_volume::{Location, is_name};
 use parking_lot::Mutex;
 use volume_model::disk::{Inventory, Relabel, Usage};
 
@@ -65,7 +65,11 @@ pub(crate) async fn delete(client: &Client, at: &Location, keep: Duration) -> Re
 pub(crate) async fn inventory(client: &Client, host: &str) -> Result<Option<Inventory>> {
     let request = build(Method::GET, format!("/api/v1/nodes/{host}/proxy/local-volumes"), Vec::new())?;
     match client.request::<Inventory>(request).await {
-        Ok(inventory) => Ok(Some(inventory)),
+        Ok(mut inventory) => {
+            // A node has written the names, and they become parts of URLs.
+            inventory.folders.retain(|name, _| is_name(name));
+            Ok(Some(inventory))
+        }
         // The API server's 404 for an unknown node has this reason.
         Err(kube::Error::Api(status)) if status.code == 404 && status.reason != "NotFound" => Ok(None),
         Err(error) => Err(failure(host, error)),
@@ -83,12 +87,6 @@ pub(crate) async fn relabel(client: &Client, at: &Location, change: &Relabel) ->
 pub(crate) async fn usage(client: &Client, at: &Location) -> Result<Usage> {
     let request = build(Method::GET, url(at, "/usage"), Vec::new())?;
     client.request::<Usage>(request).await.map_err(|error| failure(&at.host, error))
-}
-
-/// Enlarges an image to `bytes`.
-pub(crate) async fn grow(client: &Client, at: &Location, bytes: u64) -> Result<()> {
-    let request = build(Method::PATCH, url(at, &format!("?bytes={bytes}")), Vec::new())?;
-    client.request_text(request).await.map(drop).map_err(|error| failure(&at.host, error))
 }
 
 fn build(method: Method, path: String, body: Vec<u8>) -> Result<Request<Vec<u8>>> {

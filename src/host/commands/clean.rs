@@ -15,7 +15,7 @@ use crate::{
     cluster::{api::connect_to, nodes},
     config::{
         components::{API_PORT, Host, Role, url},
-        leaving::{Departure, Leaving, Volumes},
+        leaving::{Departure, Leaving},
         obstacles, previous_cluster, request,
         setup::Setup,
         sources::CONFIG,
@@ -45,7 +45,7 @@ const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fails if the host's files could not be deleted after its pods have stopped. Changes nothing.
 pub(crate) fn check(setup: &Setup) -> Result<()> {
     let mounts = Mounts::read()?.without_those_below(&cleanup::volume_folders(&setup.host.paths.kubelet)?);
-    plan(&setup.host, Volumes::Keep, mounts).map(drop)
+    plan(&setup.host, mounts).map(drop)
 }
 
 /// Stops the components and pods on this host and deletes their data. Returns notes on what is left.
@@ -142,14 +142,14 @@ async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
 }
 
 /// Plans the deletion of all files but `host.json`. Also returns whether local volumes stay.
-fn plan(host: &Host, volumes: Volumes, mounts: Mounts) -> Result<(Cleanup, bool)> {
+fn plan(host: &Host, mounts: Mounts) -> Result<(Cleanup, bool)> {
     let (paths, is_master) = (&host.paths, host.role == Role::Master);
     let mut cleanup = Cleanup::new(mounts, fs::read_to_string(CONFIG).unwrap_or_default());
     let mut has_volumes = false;
     // After a takeover, the kubelet's directory and the logs are those of kubeadm's running kubelet.
     if host.is_node() {
         cleanup.add_logs(&pod_logs(host))?;
-        has_volumes = cleanup.add_kubelet(&paths.kubelet, volumes == Volumes::Keep)?;
+        has_volumes = cleanup.add_kubelet(&paths.kubelet)?;
     }
     let network =
         [paths.cni_data.join("trireme"), paths.cni.join("10-trireme.conflist"), paths.policy_gate()];
@@ -200,7 +200,7 @@ fn remove_files(leaving: &Leaving) -> Result<String> {
     if !(Path::new(BACKUP_DIR).exists() || !host.is_node() && static_pods::has_kubelet()) {
         request::remove_added_flags()?;
     }
-    let (cleanup, has_volumes) = plan(host, leaving.volumes, Mounts::read()?)?;
+    let (cleanup, has_volumes) = plan(host, Mounts::read()?)?;
     cleanup.delete()?;
     let mut notes = aside.finish()?.map(|sentence| format!("\n{sentence}")).unwrap_or_default();
     files::remove(Path::new(HOST_FILE))?;

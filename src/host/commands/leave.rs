@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A node's pods are evicted before the host stops.
+//! - Local volumes stay on the host's disk.
 //! - A master is removed from the store's members before it stops.
 //! - The last master cannot leave, nor one that the majority or a node depends on.
 
@@ -20,12 +21,13 @@ use crate::{
     commands::{clean, reset},
     config::{
         components::{Role, host_of, is_master_address},
-        leaving::{Departure, Leaving, Volumes},
+        leaving::{Departure, Leaving},
         own_address,
         setup::Setup,
     },
-    steps::StepProgress,
+    steps::{self, StepProgress},
     takeover,
+    volumes::departure,
 };
 
 /// The polling interval while draining.
@@ -61,6 +63,7 @@ fn depart(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<Leaving>
         clean::check(&setup)?;
         if is_master { handle.block_on(check_may_leave(&setup)) } else { Ok(true) }
     })?;
+    steps::print(&departure::before_leaving(&setup, handle))?;
     reset::confirm(&reset::loss(&setup), flags.force)?;
     if setup.host.is_node() && is_in_cluster {
         let kubeconfig = setup.host.paths.config.join(if is_master { "admin.conf" } else { "kubelet.conf" });
@@ -71,12 +74,11 @@ fn depart(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<Leaving>
         })?;
     }
     if !is_master {
-        return Ok(Leaving { setup, departure: Departure::Worker, volumes: Volumes::Delete });
+        return Ok(Leaving { setup, departure: Departure::Worker });
     }
     match steps.step("remove the store member", |_| handle.block_on(membership::leave(&setup)))? {
         Departure::Last => Err(last_master_error()),
-        // A master's local volumes may be needed after a restore, and backups do not include them.
-        departure => Ok(Leaving { setup, departure, volumes: Volumes::Keep }),
+        departure => Ok(Leaving { setup, departure }),
     }
 }
 

@@ -7,6 +7,7 @@ use crate::{
     cluster::{api::connect, membership, nodes},
     config::{components::Role, own_address, setup::Setup},
     status,
+    volumes::departure,
 };
 
 /// Removes a host's Node, and a master's member from the store. A host that still works is refused.
@@ -35,18 +36,29 @@ async fn remove_host(setup: &Setup, name: &str) -> Result<String> {
             None => format!("the cluster has no host {name}: trireme status shows its hosts"),
         })
     })?;
+    let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
+    let claims = departure::claims_on(&client, name).await;
     if host.ready || host.store.is_some() {
-        return Err(Error::Refused(format!("{name} still answers: run trireme leave there")));
+        let moves = departure::moves(name, &claims.unwrap_or_default());
+        return Err(Error::Refused(
+            format!("{name} still answers: run trireme leave there\n{moves}").trim_end().into(),
+        ));
     }
-    let config = &setup.host.paths.config;
     if host.role == Role::Master {
         let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
         membership::majority(setup).await?.0.remove(address).await?;
     }
     if host.node.is_some() {
-        nodes::delete(&connect(&config.join("admin.conf")).await?, name, nodes::Containers::MayRun).await?;
+        nodes::delete(&client, name, nodes::Containers::MayRun).await?;
     }
+    let claims = match claims {
+        Ok(claims) => departure::restores(name, &claims),
+        Err(error) => format!(
+            "Its local volumes are unknown: {}. trireme volume list shows them.\n",
+            error.with_cause()
+        ),
+    };
     Ok(format!(
-        "{name} is removed. If it comes back, run trireme reset --force there before it joins again.\n"
+        "{name} is removed. If it comes back, run trireme reset --force there before it joins again.\n{claims}"
     ))
 }

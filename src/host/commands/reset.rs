@@ -17,7 +17,7 @@ use crate::{
     commands::clean,
     config::{
         components::Role,
-        leaving::{Departure, Leaving, Volumes},
+        leaving::{Departure, Leaving},
         options::Options,
         own_address, previous_cluster,
         setup::Setup,
@@ -36,7 +36,7 @@ pub struct ResetFlags {
 /// Resets the host. Returns the message for the operator.
 pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let leaving = Leaving::read().map_or_else(|| depart(flags.force, steps, handle), Ok)?;
-    let notes = clean::clean(&Leaving { volumes: Volumes::Keep, ..leaving }, steps, handle)?;
+    let notes = clean::clean(&leaving, steps, handle)?;
     Ok(format!("\nThis host no longer belongs to a cluster.{notes}\n"))
 }
 
@@ -65,7 +65,7 @@ fn depart(force: bool, steps: &Steps, handle: &Handle) -> Result<Leaving> {
             remove_member(&setup, force, steps, handle)?
         }
     };
-    Ok(Leaving { setup, departure, volumes: Volumes::Keep })
+    Ok(Leaving { setup, departure })
 }
 
 /// The setup of a host without a readable `host.json`. An `init` or `join` that was killed early has no units either.
@@ -115,7 +115,7 @@ pub(crate) fn loss(setup: &Setup) -> String {
             "its pods, its copy of the cluster's data, and the keys of its CAs"
         }
         Role::Master => "its copy of the cluster's data, and the keys of its certificate authorities",
-        Role::Worker => "its pods with their data",
+        Role::Worker => "its pods. Local volumes stay on its disk",
     };
     format!("This removes {} from its cluster, with {what}.", setup.host.name)
 }

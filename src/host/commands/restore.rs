@@ -15,6 +15,7 @@ mod rivals;
 mod stage;
 mod swap;
 mod text;
+mod volume_backups;
 mod volumes;
 
 use std::{fs, time::Duration};

@@ -15,15 +15,6 @@ const FILE: &str = "/etc/trireme/leaving.json";
 pub(crate) struct Leaving {
     pub(crate) setup: Setup,
     pub(crate) departure: Departure,
-    pub(crate) volumes: Volumes,
-}
-
-/// The treatment of local volumes that have no disk of their own.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Volumes {
-    Keep,
-    Delete,
 }
 
 /// How a host has parted from its cluster.

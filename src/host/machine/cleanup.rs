@@ -89,19 +89,18 @@ impl Cleanup {
         Ok(())
     }
 
-    /// Adds the kubelet's root directory. Local volumes stay if `keeps_volumes` is set or they have a disk of
-    /// their own. Returns whether any stay.
-    pub(crate) fn add_kubelet(&mut self, root: &Path, keeps_volumes: bool) -> Result<bool> {
+    /// Adds the kubelet's root directory. Local volumes stay. Returns whether there are any.
+    pub(crate) fn add_kubelet(&mut self, root: &Path) -> Result<bool> {
         let volumes = root.join(LOCAL_VOLUMES);
         let is_theirs = self.is_other_disk(&volumes)? || self.mount_inside(&volumes)?.is_some();
         let has_volumes = !files::entries(&volumes)?.is_empty();
         // The record of a disk that is not mounted must outlive a reset, like the volumes on that disk.
         let has_record = root.join(format!("{LOCAL_VOLUMES}.mount")).exists();
-        let stay = is_theirs || keeps_volumes && (has_volumes || has_record);
+        let stay = is_theirs || has_volumes || has_record;
         let is_volumes = |name: &str| name.starts_with(LOCAL_VOLUMES);
         let is_ours = |name: &str| KUBELET_NAMES.contains(&name) || is_volumes(name);
         self.add_folder(root, is_ours, |name| stay && is_volumes(name))?;
-        Ok(stay && has_volumes)
+        Ok(has_volumes)
     }
 
     /// Adds `/var/lib/trireme`, except for the entries with these names.
@@ -266,30 +265,30 @@ mod tests {
     }
 
     #[track_caller]
-    fn kubelet(entries: &str, keeps_volumes: bool, kept: &str, deleted: &str) {
+    fn kubelet(entries: &str, kept: &str, deleted: &str) {
         let mut tree = Tree::new(entries, "");
-        tree.1.add_kubelet(&tree.path("k"), keeps_volumes).unwrap();
+        tree.1.add_kubelet(&tree.path("k")).unwrap();
         tree.expect(kept, deleted);
     }
 
     #[test]
     fn the_operators_disks_links_and_files_stay() {
-        kubelet("k/pods/a k/other k/local-volumes/v/a", false, "", "k");
-        kubelet("k/pods/a k/local-volumes/v/a", true, "k/local-volumes/v/a", "k/pods");
-        kubelet("data/pods/a data/theirs k>data", false, "k data/theirs", "data/pods");
-        kubelet("k/pki/a k/theirs @k", false, "k/theirs", "k/pki");
-        kubelet("k/pki/a k/local-volumes/v/a @k/local-volumes", false, "k/local-volumes/v/a", "k/pki");
-        kubelet("k/local-volumes/v/a @k/local-volumes/v", false, "k/local-volumes/v/a", "");
-        kubelet("data/v/a k/local-volumes>data", false, "k/local-volumes/v/a", "");
-        kubelet("k/pki/a k/local-volumes>unmounted", false, "k/local-volumes", "k/pki");
-        kubelet("home/a k/home>home k/x/y/a @k/x/y", false, "k/home/a k/x/y/a", "");
-        kubelet("data/uid/a k/pods>data", false, "k/pods", "data/uid");
+        kubelet("k/pods/a k/other", "", "k");
+        kubelet("k/pods/a k/local-volumes/v/a", "k/local-volumes/v/a", "k/pods");
+        kubelet("data/pods/a data/theirs k>data", "k data/theirs", "data/pods");
+        kubelet("k/pki/a k/theirs @k", "k/theirs", "k/pki");
+        kubelet("k/pki/a k/local-volumes/v/a @k/local-volumes", "k/local-volumes/v/a", "k/pki");
+        kubelet("k/local-volumes/v/a @k/local-volumes/v", "k/local-volumes/v/a", "");
+        kubelet("data/v/a k/local-volumes>data", "k/local-volumes/v/a", "");
+        kubelet("k/pki/a k/local-volumes>unmounted", "k/local-volumes", "k/pki");
+        kubelet("home/a k/home>home k/x/y/a @k/x/y", "k/home/a k/x/y/a", "");
+        kubelet("data/uid/a k/pods>data", "k/pods", "data/uid");
     }
 
     #[test]
     fn a_mount_in_a_folder_of_ours_is_named() {
         let mut tree = Tree::new("k/pki/disk/a @k/pki/disk", "");
-        let error = tree.1.add_kubelet(&tree.path("k"), false).unwrap_err().to_string();
+        let error = tree.1.add_kubelet(&tree.path("k")).unwrap_err().to_string();
         assert!(error.contains("k/pki/disk is a mount point"), "{error}");
     }
 

@@ -1,4 +1,6 @@
-//! Checks bound local volumes: whether their folders exist, and whether their backups are recent.
+//! Checks bound local volumes: whether their folders exist and have space, and whether their backups are recent and sound.
+
+mod repository;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,9 +12,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use meta::rules::{
-    local_volume::{FILL, Kind, Location, UNSIZED, hostname},
+    local_volume::{Kind, Location, UNSIZED, hostname},
     storage::{LOCAL_VOLUMES, annotation},
 };
+use volume_model::Phase;
 
 use super::{
     collect::QUERY_TIMEOUT,
@@ -28,18 +31,22 @@ use crate::{
     },
     cluster::{
         conflicts::is_ready,
-        volumes::{Directory, directory},
+        volumes::{Directory, directory, usage},
     },
     config::options::Options,
     volumes::{
         backups,
-        notes::{self, FAILOVER_AFTER, LAST_ERROR, LastBackup, RESTORE_IF_LOST},
+        checks::Verdict,
+        kept,
+        notes::{self, FAILOVER_AFTER, LAST_ERROR, RESTORE_IF_LOST},
     },
 };
 
 const MAX_CONCURRENT_REQUESTS: usize = 100;
 /// How much later than planned a backup may be.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
+/// The free space below which an image counts as full.
+const MIN_FREE_BYTES: u64 = 12 << 20;
 const RETRY: &str = "fix the cause; a master retries automatically";
 
 /// A bound local volume.
@@ -63,6 +70,7 @@ impl Volume<'_> {
 
 enum State {
     Present,
+    Full,
     Kept,
     Missing,
     NotMounted,
@@ -98,7 +106,12 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         context.block_on(stream::iter(used.iter().map(&query)).buffered(MAX_CONCURRENT_REQUESTS).collect());
     let mut outcome = evaluate(used.iter().zip(states).filter_map(|(volume, state)| Some((volume, state?))));
     outcome.problems.extend(waiting.iter().filter_map(unfinished));
-    outcome.add(examine_backups(&used, &Options::current().backup, Timestamp::now()));
+    let options = Options::current().backup;
+    outcome.add(examine_backups(&used, &options, Timestamp::now()));
+    if options.volume_interval().is_some() {
+        outcome.add(repository::examine(&context.block_on(Verdict::read(&client))?, Timestamp::now()));
+    }
+    outcome.summary.extend(unclaimed(&volumes.items));
     for (host, node) in nodes.iter().filter(|(host, _)| used.iter().any(|volume| volume.at.host == **host)) {
         let line = |why| {
             printable(&format!("New local volumes on {host} have no size limit, because {why}.")) + "\n"
@@ -108,20 +121,27 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
     Ok(outcome)
 }
 
+/// The line about the Released volumes of former copies and of found folders.
+fn unclaimed(volumes: &[PersistentVolume]) -> Option<String> {
+    let name = |volume| Some(format!("{} ({})", ResourceExt::name_any(volume), kept::claim_of(volume)?));
+    let names: Vec<String> = volumes.iter().filter_map(name).collect();
+    let text = format!("These Released volumes have data that no claim uses: {}.", some_of(&names));
+    (!names.is_empty()).then(|| printable(&text) + "\n")
+}
+
 /// The problem of a volume that waits for its data.
 fn unfinished(volume: &Volume<'_>) -> Option<Problem> {
-    let [fill, mark, error] =
-        [FILL, RESTORE_IF_LOST, LAST_ERROR].map(|key| annotation(&volume.object.metadata, key));
-    Some(match (fill, mark, error) {
-        (None, None, _) => return None,
-        (_, _, Some(why)) => volume.problem(&format!("cannot get its data: {why}"), RETRY),
-        (Some(_), ..) => volume.problem(
+    let record =
+        notes::record(volume.object).filter(|record| record.phase != Phase::Open || record.is_in_doubt)?;
+    Some(match record.failure {
+        Some(failure) => volume.problem(&format!("cannot get its data: {}", failure.why), RETRY),
+        None if record.phase != Phase::Open || record.transition.is_some() => volume.problem(
             "is waiting for its data",
-            "a master copies them as soon as the claim has a scheduled pod",
+            "trireme volume list and the claim's events have the progress",
         ),
-        _ => volume.problem(
+        None => volume.problem(
             "waits for its node since the cluster was restored",
-            "join that host again, or run trireme remove for it",
+            "join that host again, or run trireme remove for it. The claim's events say if it waits for more",
         ),
     })
 }
@@ -154,7 +174,7 @@ fn backup_problem(volume: &Volume<'_>, options: &BackupOptions, now: Timestamp) 
         Ok((interval, _)) => interval?,
     };
     let (last, error) = (
-        LastBackup::of(volume.object).map(|last| last.time),
+        notes::record(volume.object)?.last_backup.map(|last| last.time),
         annotation(&volume.object.metadata, LAST_ERROR),
     );
     let due = last.map_or_else(
@@ -163,20 +183,17 @@ fn backup_problem(volume: &Volume<'_>, options: &BackupOptions, now: Timestamp) 
     )?;
     let what = last
         .map_or_else(|| "has no backup".into(), |time| format!("was last backed up {} ago", age(time, now)));
-    let is_plain = Kind::of(&volume.at.folder) == Kind::Directory;
     match error {
-        Some(why) if is_plain && why.contains("plain directory") => Some(volume.problem(
-            &format!("{what}: it is a plain directory that a pod uses"),
-            "stop its pods, and after its backup run trireme volume restore, which makes it an image. To do without backups, \
-             annotate the claim with trireme.io/backup-interval=0",
-        )),
         Some(why) => Some(volume.problem(&format!("{what}: {why}"), RETRY)),
-        None => (due < before(now, GRACE_PERIOD)).then(|| volume.problem(&what, "check that all masters have the same backup options")),
+        None => (due < before(now, GRACE_PERIOD))
+            .then(|| volume.problem(&what, "check that all masters have the same backup options")),
     }
 }
 
 async fn state(client: &Client, at: &Location) -> Result<State> {
+    let is_full = async || usage(client, at).await.is_ok_and(|usage| usage.free < MIN_FREE_BYTES);
     Ok(match directory(client, at).await? {
+        Directory::Present if Kind::of(&at.folder) == Kind::Image && is_full().await => State::Full,
         Directory::Present => State::Present,
         Directory::Kept => State::Kept,
         Directory::Missing => State::Missing,
@@ -190,6 +207,9 @@ fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -
         let path = format!("{LOCAL_VOLUMES}/{}", volume.at.folder);
         let (what, remedy) = match state {
             Ok(State::Present) => continue,
+            Ok(State::Full) => {
+                ("is full".into(), "raise the claim's spec.resources.requests.storage, or delete files")
+            }
             Ok(State::Kept) => (
                 "was deleted, and its node keeps the data only for a while".into(),
                 "start a pod with the claim, which takes them back",
@@ -204,8 +224,8 @@ fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -
             ),
             Ok(State::WithoutNode) => (
                 format!("is on a host that has no Node; its data may still be in {path} there"),
-                "run systemctl restart kubelet there, or join that host again under its name if it has left. Keep the \
-                 claim, and copy the folder before you reset the host",
+                "run systemctl restart kubelet there, or join that host again under its name if it has left. If its \
+                 disk is lost, run trireme volume restore",
             ),
             Err(why) => {
                 unknown.insert(&volume.at.host);
@@ -233,10 +253,7 @@ mod tests {
     fn a_missing_or_old_backup_is_named() {
         let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
         let check = |options: &str, of_claim: Value, of_volume: Value, expect: &str| {
-            let object = from_value(
-                json!({"metadata": {"name": "v", "creationTimestamp": at(0), "annotations": of_volume}}),
-            )
-            .unwrap();
+            let object = notes::tests::volume(of_volume);
             let claim =
                 from_value(json!({"metadata": {"namespace": "shop", "name": "db", "annotations": of_claim}}))
                     .unwrap();
@@ -248,8 +265,7 @@ mod tests {
             assert!(said.contains(expect) && said.is_empty() == expect.is_empty(), "{said}");
         };
         let (on, none) = ("volumes-password-file: /p", || json!({}));
-        let last =
-            |minute| json!({LAST_BACKUP: notes::text(&LastBackup { time: at(minute), id: "a".into() })});
+        let last = |minute| json!({LAST_BACKUP: notes::text(&json!({"time": at(minute), "id": "a"}))});
         check(on, none(), last(140), "");
         check(on, none(), last(130), "of the claim shop/db was last backed up 70 min ago");
         check(on, json!({BACKUP_INTERVAL: "1d"}), last(130), "");

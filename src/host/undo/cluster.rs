@@ -175,12 +175,11 @@ impl Cluster {
             .is_some_and(|own| all.iter().all(|one| one.name != format!("{}/status", own.name)))
     }
 
-    /// Asks the kubelets whether the directories exist of the namespace's local volumes that are no longer bound.
+    /// Asks the kubelets whether they have the namespace's local snapshots, and its volumes that are no longer bound.
     async fn directories(&self, state: &State) -> BTreeMap<String, bool> {
         let is_bound =
             |id: &Id| state.live.get(id).is_some_and(|live| text(live, "/status/phase") == "Bound");
-        let unbound =
-            state.past.iter().chain(&state.last).filter(|(id, _)| id.builtin() == VOLUME && !is_bound(id));
+        let unbound = state.past.iter().chain(&state.last).filter(|(id, _)| id.is_storage() && !is_bound(id));
         let folders: BTreeMap<_, _> =
             unbound.filter_map(|(id, volume)| Some((id.name.clone(), volumes::location(volume)?))).collect();
         let ask = |(name, at): (String, _)| async move {

@@ -17,7 +17,7 @@ pub(crate) struct State {
     /// The objects that were written since, each as it last was before any deletion began.
     pub(crate) last: Objects,
     pub(crate) live: Objects,
-    /// For the local volumes whose kubelet has answered: whether the node has the data.
+    /// For the local volumes and snapshot contents whose kubelet has answered: whether the node has the data.
     pub(crate) directories: BTreeMap<String, bool>,
     /// The groups and kinds whose status is no subresource, so that a recreated object keeps it.
     pub(crate) keeps_status: BTreeSet<(String, String)>,

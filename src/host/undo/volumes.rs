@@ -4,7 +4,7 @@
 //! - A volume or snapshot content that the API still has is never called deleted, and is set to `Retain` first.
 //! - undo never sets a policy back to `Delete`. It prints the command.
 
-use meta::rules::local_volume::Location;
+use meta::rules::{local_volume::Location, storage::LOCAL_PROVISIONER};
 use serde_json::{Value, json};
 
 use super::{
@@ -59,9 +59,12 @@ pub(super) fn protection_of(claim: &Value, state: &State) -> Option<Step> {
     protection(&Id::core(VOLUME, text(claim, VOLUME_NAME)), claim, state)
 }
 
-/// The folder of a volume of the provisioner `trireme.io/local`.
-pub(super) fn location(volume: &Value) -> Option<Location> {
-    Location::of(&serde::Deserialize::deserialize(volume).ok()?)
+/// The folder of a volume or a snapshot content of the provisioner `trireme.io/local`.
+pub(super) fn location(storage: &Value) -> Option<Location> {
+    if text(storage, "/spec/driver") == LOCAL_PROVISIONER {
+        return Location::parse(text(storage, "/status/snapshotHandle"));
+    }
+    Location::of(&serde::Deserialize::deserialize(storage).ok()?)
 }
 
 /// The claim other than `claim` to which a volume belongs, as `NAMESPACE/NAME`.
@@ -175,9 +178,12 @@ fn rebinding(past: &Value, volume: &Value, state: &State) -> Step {
 pub(super) fn deleted_snapshot(past: &Value, is_named: bool, state: &State) -> Vec<Step> {
     let name = ever(past, "/status/boundVolumeSnapshotContentName", state);
     let id = Id { kind: SNAPSHOT_CONTENT.into(), name: name.into(), ..Id::of(past) };
-    let content = state.live.get(&id).or(state.newest(&id).filter(|content| is_retained(content)));
+    // A node keeps the archive of a deleted snapshot only for a while, so that is imported without being named.
+    let is_kept = state.directories.get(name) == Some(&true);
+    let content = state.live.get(&id).or(state.newest(&id).filter(|content| is_kept || is_retained(content)));
+    let is_expiring = is_kept && content.is_some_and(|content| !is_retained(content));
     let mut steps = Vec::from_iter(protection(&id, past, state));
-    match (content.and_then(|content| imported(content, past)), is_named) {
+    match (content.and_then(|content| imported(content, past)), is_named || is_expiring) {
         (Some(_), false) => {
             steps.push(Step::new(past, Action::Skip, "its data were retained: name it to import them again"));
         }

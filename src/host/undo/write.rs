@@ -113,7 +113,7 @@ impl Writer<'_> {
         let remark = self.release(&step.past).await?;
         self.reserve(volume, &step.past).await?;
         if let Some(at) = volumes::location(volume) {
-            // A node that does not answer takes the data back when a pod needs them.
+            // The volume manager does this too, but only after the claim exists, and the data may expire until then.
             let _ = timeout(KUBELET_TIMEOUT, take_back(&self.cluster.client, &at)).await;
         }
         self.write(&step.past, step.doomed.as_deref()).await.map(|_| remark)

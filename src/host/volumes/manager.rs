@@ -1,14 +1,14 @@
 //! Runs the jobs for local volumes, on the master whose store member is the leader.
 //!
 //! The work needs no election of its own. Two masters that overlap do no harm: a kubelet creates a folder only once, and
-//! each change of a volume has its resourceVersion.
+//! each change of a volume or of a label names the state that it replaces.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Debug, hash::Hash, sync::Arc, time::Duration};
 
 use client::{Backoff, Change, Informer, Recorder, WorkQueue};
 use futures::StreamExt;
 use k8s_openapi::{
-    api::core::v1::{PersistentVolume, PersistentVolumeClaim},
+    api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
 };
 use kube::{
@@ -21,19 +21,18 @@ use meta::rules::{
     storage::{annotation, volume_name},
 };
 use serde_json::json;
-use tokio::task::JoinSet;
+use tokio::{sync::Notify, task::JoinSet};
 
 use super::{
-    backups,
+    backups::{self, Backups},
     context::Context,
-    fill,
-    notes::{LAST_BACKUP, RESTORE_IF_LOST},
+    driver,
+    notes::{BACKUP_REQUEST, FAILOVER_AFTER, RESTORE_IF_LOST, STATE},
     snapshot_api::{Content, Snapshot},
-    snapshots,
+    snapshots, survey,
 };
 use crate::{
     Error, Result,
-    backup::options::BackupOptions,
     cluster::{api, store_members::StoreClient},
     config::{
         components::{API_PORT, url},
@@ -44,7 +43,7 @@ use crate::{
 
 /// How often a master checks whether its store member is the leader.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The number of copies that run at the same time, beside one backup.
+/// The number of snapshots that are taken at the same time.
 const WORKERS: usize = 8;
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), most: Duration::from_secs(60) };
 /// A backup that fails has taken a snapshot, and may have read much of it.
@@ -52,20 +51,13 @@ const BACKUP_BACKOFF: Backoff = Backoff { first: Duration::from_secs(2), most: D
 /// The definition that `trireme volume enable-snapshots` creates last.
 const LAST_DEFINITION: &str = "volumesnapshots.snapshot.storage.k8s.io";
 
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-enum Job {
-    Fill(String),
-    Backup(String),
-    Expire,
-    Snapshot { namespace: String, name: String },
-    Content(String),
-}
-
 #[derive(Clone)]
 struct Queues {
-    copies: WorkQueue<Job>,
+    /// Wakes the driver of the state machine.
+    changes: Arc<Notify>,
+    snapshots: WorkQueue<snapshots::Job>,
     /// restic's jobs take turns, because it deletes nothing while a backup runs.
-    backups: WorkQueue<Job>,
+    backups: WorkQueue<backups::Job>,
 }
 
 /// Waits until this master's store member is the leader, and manages the volumes until another one is, or the
@@ -80,20 +72,29 @@ pub(crate) async fn run() -> Result<()> {
     let mut config = api::config(&setup.host.paths.config.join("admin.conf")).await?;
     config.cluster_url = url(setup.host.address, API_PORT).parse().map_err(Error::api("call the API"))?;
     let client = client::Client::new(config, "trireme-volumes").map_err(Error::api("set up a client"))?;
-    let (mut tasks, options) = (JoinSet::new(), Options::current().backup);
-    let queues = Queues { copies: WorkQueue::new(BACKOFF), backups: WorkQueue::new(BACKUP_BACKOFF) };
+    let options = Options::current().backup;
     let keep = options.policy(&setup.cluster.settings).archive.unwrap_or_default();
-    let context = watch_volumes(client, &queues, &mut tasks);
-    let manager = Arc::new(Manager { context, options, keep });
-    queues.backups.add_after(Job::Expire, manager.expiry_interval().min(Duration::from_secs(600)));
-    for queue in std::iter::repeat_n(&queues.copies, WORKERS).chain([&queues.backups]) {
-        tasks.spawn(manager.clone().work(queue.clone()));
+    let queues = Queues {
+        changes: Arc::default(),
+        snapshots: WorkQueue::new(BACKOFF),
+        backups: WorkQueue::new(BACKUP_BACKOFF),
+    };
+    let mut tasks = JoinSet::new();
+    let context = Arc::new(watch_volumes(client, &queues, &mut tasks));
+    let backups = Arc::new(Backups::new(context.clone(), options.clone(), queues.backups.clone()));
+    tasks.spawn(driver::run(context.clone(), queues.changes, queues.backups.clone(), keep));
+    tasks.spawn(work(context.clone(), queues.backups, move |job| backups.clone().perform(job)));
+    for _ in 0..WORKERS {
+        let own = context.clone();
+        let perform = move |job| snapshots::perform(own.clone(), job, keep);
+        tasks.spawn(work(context.clone(), queues.snapshots.clone(), perform));
     }
-    tasks.spawn(watch_snapshots(manager.context.kube(), queues.copies));
+    tasks.spawn(watch_snapshots(context.kube(), queues.snapshots));
     // An election that this member wins again does not interrupt the copies.
-    while leads(&mut store).await? != Some(false)
-        && json!(Options::current().backup) == json!(manager.options)
-    {
+    while leads(&mut store).await? != Some(false) && json!(Options::current().backup) == json!(options) {
+        if let Some(ended) = tasks.try_join_next() {
+            ended.map_err(Error::api("manage the local volumes"))?;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
@@ -105,42 +106,67 @@ async fn leads(store: &mut StoreClient) -> Result<Option<bool>> {
     Ok((status.leader != 0).then(|| status.header.is_some_and(|header| header.member_id == status.leader)))
 }
 
-fn watch_volumes(client: client::Client, queues: &Queues, tasks: &mut JoinSet<()>) -> Context {
-    let queues = queues.clone();
-    let wake = move |name: &str| {
-        queues.copies.add(Job::Fill(name.into()));
-        queues.backups.add(Job::Backup(name.into()));
-    };
-    let wake_volume = wake.clone();
-    let on_volume = move |change: Change<PersistentVolume>| {
-        // The note of a failure must not cut its back-off short.
-        let has_news = change.differs(|volume| {
-            [FILL, LAST_BACKUP, RESTORE_IF_LOST].map(|key| annotation(&volume.metadata, key))
-        });
-        if local_volume::folder(change.latest()).is_some()
-            && (has_news || change.differs(|volume| &volume.spec))
-        {
-            wake_volume(&change.latest().name_any());
+impl Queues {
+    fn on_volume(&self, change: &Change<PersistentVolume>) {
+        if local_volume::folder(change.latest()).is_none() {
+            return;
         }
-    };
-    let on_claim = move |change: Change<PersistentVolumeClaim>| {
-        wake(
-            &volume_name(change.latest())
-                .map_or_else(|| local_volume::volume_name(change.latest()), str::to_owned),
-        );
-    };
+        let has_news = change.differs(|volume| {
+            (&volume.spec, [FILL, STATE, RESTORE_IF_LOST].map(|key| annotation(&volume.metadata, key)))
+        });
+        if has_news {
+            self.changes.notify_one();
+        }
+        // The note of a failure must not cut its back-off short.
+        if has_news || change.differs(|volume| annotation(&volume.metadata, BACKUP_REQUEST)) {
+            self.backups.add(backups::Job::Backup(change.latest().name_any()));
+        }
+    }
+
+    fn on_claim(&self, change: &Change<PersistentVolumeClaim>) {
+        let claim = change.latest();
+        if change.differs(|claim| (volume_name(claim), annotation(&claim.metadata, FAILOVER_AFTER))) {
+            self.changes.notify_one();
+        }
+        if let Some(name) = volume_name(claim) {
+            self.backups.add(backups::Job::Backup(name.into()));
+        }
+        if snapshots::is_held(claim) {
+            let namespace = claim.namespace().unwrap_or_default();
+            self.snapshots.add(snapshots::Job::Source { namespace, claim: claim.name_any() });
+        }
+    }
+
+    fn on_node(&self, change: &Change<Node>) {
+        let state = |node| survey::readiness(node).map(|condition| &condition.status);
+        if change
+            .differs(|node| (&node.spec, state(node), node.status.as_ref().map(|status| &status.node_info)))
+        {
+            self.changes.notify_one();
+        }
+    }
+}
+
+fn watch_volumes(client: client::Client, queues: &Queues, tasks: &mut JoinSet<()>) -> Context {
     let all = watcher::Config::default;
+    let [volumes, claims, nodes] = std::array::from_fn(|_| queues.clone());
+    Informer::start(Api::all(client.kube()), all(), tasks, move |change| nodes.on_node(&change));
     Context {
-        volumes: Informer::start(Api::all(client.kube()), all(), tasks, on_volume),
-        claims: Informer::start(Api::all(client.kube()), all(), tasks, on_claim),
+        volumes: Informer::start(Api::all(client.kube()), all(), tasks, move |change| {
+            volumes.on_volume(&change)
+        }),
+        claims: Informer::start(Api::all(client.kube()), all(), tasks, move |change| {
+            claims.on_claim(&change)
+        }),
         recorder: Recorder::new(&client, "trireme-volumes", "", tasks),
-        absent: parking_lot::Mutex::default(),
         client,
     }
 }
 
 /// Watches snapshots and their contents, as soon as the cluster has these kinds.
-async fn watch_snapshots(client: kube::Client, queue: WorkQueue<Job>) {
+async fn watch_snapshots(client: kube::Client, queue: WorkQueue<snapshots::Job>) {
+    use snapshots::Job;
+
     let definitions = Api::<PartialObjectMeta<CustomResourceDefinition>>::all(client.clone());
     let only = watcher::Config::default().fields(&format!("metadata.name={LAST_DEFINITION}"));
     let mut defined = watcher(definitions, only).default_backoff().applied_objects().boxed();
@@ -149,6 +175,9 @@ async fn watch_snapshots(client: kube::Client, queue: WorkQueue<Job>) {
     let (mut tasks, for_contents) = (JoinSet::new(), queue.clone());
     let on_snapshot = move |change: Change<Snapshot>| {
         let snapshot = change.latest();
+        if let Some(claim) = snapshot.spec.source.persistent_volume_claim_name.clone() {
+            queue.add(Job::Source { namespace: snapshot.namespace().unwrap_or_default(), claim });
+        }
         if change.differs(|snapshot| (snapshot.uid(), snapshot.metadata.generation)) {
             queue.add(Job::Snapshot {
                 namespace: snapshot.namespace().unwrap_or_default(),
@@ -174,68 +203,31 @@ async fn watch_snapshots(client: kube::Client, queue: WorkQueue<Job>) {
     tasks.join_all().await;
 }
 
-struct Manager {
-    context: Context,
-    options: BackupOptions,
-    /// How long a node keeps the data of a deleted snapshot.
-    keep: Duration,
-}
-
-impl Manager {
-    async fn work(self: Arc<Self>, queue: WorkQueue<Job>) {
-        tokio::join!(self.context.volumes.synced(), self.context.claims.synced());
-        loop {
-            let job = queue.get().await;
-            match Box::pin(self.perform(&job)).await {
-                Ok(again) => {
-                    queue.forget(&job);
-                    again.into_iter().for_each(|delay| queue.add_after(job.clone(), delay));
-                }
-                Err(error) => {
-                    if queue.failures(&job) == 0 {
-                        tracing::warn!(
-                            ?job,
-                            error = error.with_cause(),
-                            "a job for local volumes has failed, and is retried"
-                        );
-                    }
-                    queue.add_rate_limited(job.clone());
-                }
+/// Performs the jobs of a queue, one at a time. `perform` returns when its job is due again.
+async fn work<J, F>(context: Arc<Context>, queue: WorkQueue<J>, perform: impl Fn(J) -> F)
+where
+    J: Clone + Debug + Hash + Ord + Send + 'static,
+    F: Future<Output = Result<Option<Duration>>>,
+{
+    tokio::join!(context.volumes.synced(), context.claims.synced());
+    loop {
+        let job = queue.get().await;
+        match Box::pin(perform(job.clone())).await {
+            Ok(again) => {
+                queue.forget(&job);
+                again.into_iter().for_each(|delay| queue.add_after(job.clone(), delay));
             }
-            queue.done(&job);
-        }
-    }
-
-    /// Returns when the job is due again.
-    async fn perform(&self, job: &Job) -> Result<Option<Duration>> {
-        let context = &self.context;
-        match job {
-            Job::Fill(name) | Job::Backup(name) => {
-                let Some(bound) = context.bound(name) else { return Ok(None) };
-                let (reason, done) = match job {
-                    Job::Fill(_) => ("CopyFailed", Box::pin(fill::reconcile(context, &bound)).await),
-                    _ => ("BackupFailed", backups::reconcile(context, &self.options, &bound).await),
-                };
-                if let Some(error) = done.as_ref().err().filter(|error| !is_conflict(error)) {
-                    context.report(&bound, reason, error).await;
+            Err(error) => {
+                if queue.failures(&job) == 0 {
+                    tracing::warn!(
+                        ?job,
+                        error = error.with_cause(),
+                        "a job for local volumes has failed, and is retried"
+                    );
                 }
-                done
+                queue.add_rate_limited(job.clone());
             }
-            Job::Expire if self.options.volume_interval().is_none() => Ok(None),
-            Job::Expire => backups::expire(context, self.options.volume_retention())
-                .await
-                .map(|()| Some(self.expiry_interval())),
-            Job::Snapshot { namespace, name } => snapshots::reconcile(context, namespace, name).await,
-            Job::Content(name) => snapshots::reconcile_content(context, name, self.keep).await.map(|()| None),
         }
+        queue.done(&job);
     }
-
-    fn expiry_interval(&self) -> Duration {
-        (self.options.volume_retention() / 4).clamp(Duration::from_secs(10), Duration::from_secs(24 * 3600))
-    }
-}
-
-/// Whether a write has failed because the cache was behind.
-fn is_conflict(error: &Error) -> bool {
-    matches!(error, Error::Api { source, .. } if source.downcast_ref::<client::RequestError>().is_some_and(|error| error.code() == Some(409)))
 }

@@ -4,74 +4,119 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::{
-    Api, Client, ResourceExt,
-    api::{Patch, PatchParams},
-};
+use kube::{Api, Client};
 use meta::rules::{
-    local_volume::{CREATED, FILL, PROVISIONED_FOR},
-    storage::annotation,
+    local_volume::{CREATED, FILL, Location, PROVISIONED_FOR, affinity, path},
+    storage::{annotation, claim_of},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
+use volume_model::{BackupRef, Failure, Former, Phase, Record, Source, Transition};
 
+use super::context::{is_conflict, update};
 use crate::{Error, Period, Result};
 
 /// Annotation of a claim: the interval of its backups; 0 turns them off.
 pub(crate) const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 /// Annotation of a claim: the time for which its node may be Unknown before the volume is restored on another one.
 pub(crate) const FAILOVER_AFTER: &str = "trireme.io/failover-after";
-/// Annotation of a volume: its [`LastBackup`].
+/// Annotation of a volume: its [`BackupRef`].
 pub(crate) const LAST_BACKUP: &str = "trireme.io/last-backup";
-/// Annotation of a volume: the error of its last backup or copy.
+/// Annotation of a volume: the error of its last backup.
 pub(crate) const LAST_ERROR: &str = "trireme.io/last-error";
 /// Annotation of a volume in a restored cluster: the last backup is restored if the data are lost.
 pub(crate) const RESTORE_IF_LOST: &str = "trireme.io/restore-if-lost";
+/// Annotation of a volume: a backup is due now. The value tells one request from another.
+pub(crate) const BACKUP_REQUEST: &str = "trireme.io/backup-request";
+/// Annotation of a volume: its [`State`].
+pub(crate) const STATE: &str = "trireme.io/state";
+/// The value of [`FILL`] during a switch. A master of release 0.2 cannot parse it, and leaves the volume alone.
+const SWITCHING: &str = "switching";
 
-/// The work that is left until a volume has its data.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct Fill {
-    pub(crate) from: Source,
-    /// The volume's former folder as `HOST/FOLDER`, until it has a volume of its own.
-    pub(crate) former: Option<String>,
-    /// Whether pods may still use the former folder.
-    pub(crate) has_former_pods: bool,
-    /// Since when the volume waits for the scheduler to choose its node.
-    pub(crate) unplaced_since: Option<Timestamp>,
+/// The parts of a [`Record`] that release 0.2 did not have.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct State {
+    generation: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    former: Option<Former>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transition: Option<Transition>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failure: Option<Failure>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+/// The value of [`FILL`] for a clone, or for a restore that release 0.2 has begun.
+#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Source {
-    /// The `dataSourceRef` of the volume's claim.
-    #[default]
-    #[serde(rename = "dataSource")]
-    Claim,
-    Backup(LastBackup),
-    /// The local volume with this name.
-    Volume(String),
+struct Fill {
+    from: Source,
+    /// Set if that restore has no node yet.
+    unplaced_since: Option<Timestamp>,
 }
 
-/// The backup with the latest known state of a volume.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct LastBackup {
-    pub(crate) time: Timestamp,
-    /// restic's ID of it, or the beginning of that.
-    pub(crate) id: String,
+fn parsed<T: DeserializeOwned>(volume: &PersistentVolume, key: &str) -> Option<T> {
+    serde_json::from_str(annotation(&volume.metadata, key)?).ok()
 }
 
-impl Fill {
-    pub(crate) fn of(volume: &PersistentVolume) -> Result<Option<Self>> {
-        let parsed = annotation(&volume.metadata, FILL).map(serde_json::from_str).transpose();
-        parsed.map_err(Error::api(format!("read the annotation {FILL}")))
+/// The state of a volume; `None` for one of another provisioner. The labels on the disks correct a damaged annotation.
+pub(crate) fn record(volume: &PersistentVolume) -> Option<Record> {
+    let State { generation, former, transition, failure } = parsed(volume, STATE).unwrap_or_default();
+    let is_closed = annotation(&volume.metadata, FILL).is_some();
+    let mut record = Record {
+        at: Location::of(volume)?,
+        generation,
+        phase: if is_closed { Phase::Switching(former) } else { Phase::Open },
+        transition,
+        failure,
+        last_backup: parsed(volume, LAST_BACKUP),
+        is_in_doubt: annotation(&volume.metadata, RESTORE_IF_LOST).is_some(),
+    };
+    match parsed(volume, FILL) {
+        Some(Fill { from, unplaced_since: None }) => record.phase = Phase::Filling(from),
+        // The volume counts as lost. In a new generation, its chosen backup counts as the newest.
+        Some(Fill { from: Source::Backup(backup), .. }) => {
+            record.at.host = "unplaced.invalid".into();
+            record.generation = generation.saturating_add(1);
+            record.last_backup = Some(BackupRef { is_chosen: true, ..backup });
+            record.is_in_doubt = true;
+        }
+        _ => {}
     }
+    Some(record)
 }
 
-impl LastBackup {
-    pub(crate) fn of(volume: &PersistentVolume) -> Option<Self> {
-        serde_json::from_str(annotation(&volume.metadata, LAST_BACKUP)?).ok()
+/// The merge patch that gives a volume another record.
+pub(crate) fn patch(volume: &PersistentVolume, record: &Record) -> Value {
+    let (fill, former) = match &record.phase {
+        Phase::Open => (None, None),
+        Phase::Filling(_) => (annotation(&volume.metadata, FILL), None),
+        Phase::Switching(former) => (Some(SWITCHING), former.clone()),
+    };
+    let Record { at, generation, transition, failure, last_backup, is_in_doubt, .. } = record.clone();
+    let mut patch = annotations(&json!({
+        FILL: fill,
+        STATE: text(&State { generation, former, transition, failure }),
+        LAST_BACKUP: last_backup.as_ref().map(text),
+        RESTORE_IF_LOST: is_in_doubt.then_some("true"),
+    }));
+    if Location::of(volume).as_ref() != Some(&at) {
+        patch["metadata"]["annotations"][PROVISIONED_FOR] = "".into();
+        patch["metadata"]["annotations"][LAST_ERROR] = Value::Null;
+        patch["spec"] = json!({"local": {"path": path(&at.folder)}, "nodeAffinity": affinity(&[at.host])});
     }
+    patch
+}
+
+/// `NAMESPACE/NAME` of the claim that a volume refers to.
+pub(crate) fn claim_name(volume: &PersistentVolume) -> Option<String> {
+    let claim = claim_of(volume)?;
+    Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))
+}
+
+/// Whether the phase of a volume is Bound.
+pub(crate) fn is_bound(volume: &PersistentVolume) -> bool {
+    volume.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"))
 }
 
 /// The value of an annotation that holds JSON.
@@ -89,10 +134,14 @@ pub(crate) fn duration(claim: &PersistentVolumeClaim, key: &str) -> Result<Optio
 
 /// Whether the folder of a bound volume must exist. Otherwise it is made on its first use, or is being filled.
 pub(crate) fn has_data(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    !is_unused(volume, claim) && annotation(&volume.metadata, FILL).is_none()
+}
+
+/// Whether a volume still waits for its first pod, which gets an empty folder.
+pub(super) fn is_unused(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let mut conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_new = annotation(&volume.metadata, PROVISIONED_FOR) == claim.metadata.uid.as_deref()
-        && !conditions.any(|condition| condition.type_ == CREATED);
-    !is_new && annotation(&volume.metadata, FILL).is_none()
+    annotation(&volume.metadata, PROVISIONED_FOR) == claim.metadata.uid.as_deref()
+        && !conditions.any(|condition| condition.type_ == CREATED)
 }
 
 /// A merge patch of annotations.
@@ -100,15 +149,72 @@ pub(crate) fn annotations(changes: &Value) -> Value {
     json!({"metadata": {"annotations": changes}})
 }
 
-/// Applies a merge patch, unless the volume has changed since it was read.
-pub(crate) async fn update(
+/// Applies the merge patch that `change` makes for a volume's latest version.
+pub(crate) async fn edit(
     client: &Client,
-    volume: &PersistentVolume,
-    mut patch: Value,
-) -> Result<PersistentVolume> {
-    patch["metadata"]["resourceVersion"] = json!(volume.metadata.resource_version);
-    let (api, name) = (Api::all(client.clone()), volume.name_any());
-    api.patch(&name, &PatchParams::default(), &Patch::Merge(patch))
-        .await
-        .map_err(Error::api(format!("update volume {name}")))
+    name: &str,
+    change: impl Fn(&PersistentVolume) -> Result<Value>,
+) -> Result<()> {
+    let api = Api::<PersistentVolume>::all(client.clone());
+    let mut attempts = 5;
+    loop {
+        let volume = api.get(name).await.map_err(Error::api(format!("read volume {name}")))?;
+        match update(&api, &volume, change(&volume)?).await {
+            Err(error) if is_conflict(&error) && attempts > 1 => attempts -= 1,
+            updated => return updated,
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use meta::rules::storage::{LOCAL_PROVISIONER, PROVISIONED_BY};
+
+    use super::*;
+
+    /// The volume `v` of the claim `shop/db`, in `w1/v.image`.
+    pub(crate) fn volume(mut annotations: Value) -> PersistentVolume {
+        annotations[PROVISIONED_BY] = LOCAL_PROVISIONER.into();
+        annotations.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        let metadata =
+            json!({"name": "v", "creationTimestamp": Timestamp::UNIX_EPOCH, "annotations": annotations});
+        let spec = json!({"capacity": {"storage": "1Gi"}, "claimRef": {"namespace": "shop", "name": "db", "uid": "u"},
+            "local": {"path": path("v.image")}, "nodeAffinity": affinity(&["w1"])});
+        serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": "Bound"}}))
+            .unwrap()
+    }
+
+    #[test]
+    fn the_annotations_of_release_0_2_are_read() {
+        let read = |annotations| record(&volume(annotations)).unwrap();
+        let backup = json!({"time": "2026-01-01T00:00:00Z", "id": "ab"});
+        let named = read(json!({LAST_BACKUP: text(&backup)})).last_backup.unwrap();
+        assert_eq!(read(json!({STATE: "{"})), Record::new(Location::parse("w1/v.image").unwrap()));
+        assert_eq!(read(json!({FILL: r#"{"from":"dataSource"}"#})).phase, Phase::Filling(Source::Claim));
+        let mut fill = json!({"from": {"backup": backup}, "former": null, "hasFormerPods": false, "unplacedSince": null});
+        assert_eq!(read(json!({FILL: text(&fill)})).phase, Phase::Filling(Source::Backup(named.clone())));
+        fill["unplacedSince"] = backup["time"].clone();
+        let unplaced = read(json!({FILL: text(&fill)}));
+        assert!(unplaced.is_in_doubt && unplaced.at.host != "w1" && unplaced.backups() == [named.id]);
+    }
+
+    #[test]
+    fn the_format_of_a_switch_is_frozen() {
+        let part = json!({"volume": "v", "generation": 0, "from": "w2/a", "to": "w1/v.image", "source": "present", "bytes": 1});
+        let state = json!({
+            "generation": 5,
+            "former": {"at": "w2/a", "isMoved": true},
+            "transition": {"generation": 5, "revision": 9, "isAutomatic": false, "stage": "committed", "parts": [part]},
+            "failure": {"time": "2026-01-01T00:00:00Z", "why": "x"},
+        });
+        let stored = volume(json!({FILL: "switching", STATE: text(&state)}));
+        let read = record(&stored).unwrap();
+        let mut same = patch(&stored, &read);
+        assert_eq!(
+            (volume(same["metadata"]["annotations"].take()), &same["spec"]),
+            (stored.clone(), &Value::Null)
+        );
+        let moved = patch(&stored, &Record { at: Location::parse("w3/b").unwrap(), ..read });
+        assert_eq!(moved["spec"], json!({"local": {"path": path("b")}, "nodeAffinity": affinity(&["w3"])}));
+    }
 }

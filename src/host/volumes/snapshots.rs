@@ -4,12 +4,13 @@
 //! Invariants:
 //! - The VolumeSnapshotContent exists before the folder, and until the folder is deleted.
 //! - Only a content's own VolumeSnapshot gets its data.
+//! - A claim's deletion waits until its snapshots are taken.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use client::{EventType, reference};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use kube::{
     Api, Resource, ResourceExt,
     api::{DeleteParams, ListParams, Patch, PatchParams},
@@ -18,13 +19,13 @@ use meta::{
     quantity::Quantity,
     rules::{
         local_volume::{Kind, Location},
-        storage::{LOCAL_PROVISIONER, annotation, capacity, volume_name},
+        storage::{LOCAL_PROVISIONER, annotation, capacity, digest, volume_name},
     },
 };
 use serde_json::{Value, json};
 
 use super::{
-    context::{Context, get},
+    context::{Context, Object, get, update},
     notes,
     snapshot_api::{Class, Content, ContentSource, ContentSpec, Snapshot},
 };
@@ -34,11 +35,73 @@ use crate::{
 };
 
 const FINALIZER: &str = "trireme.io/snapshot-data";
+/// The finalizer of a claim of which a snapshot is being taken.
+const SOURCE_FINALIZER: &str = "trireme.io/snapshot-source";
 /// The annotation of a content with the size of its volume, in bytes.
 const RESTORE_SIZE: &str = "trireme.io/restore-size";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 /// How often a snapshot is looked at whose claim is not bound, or does not exist.
 const CLAIM_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub(super) enum Job {
+    Snapshot { namespace: String, name: String },
+    Content(String),
+    Source { namespace: String, claim: String },
+}
+
+/// Returns when the job is due again. A node keeps the data of a deleted snapshot for `keep`.
+pub(super) async fn perform(context: Arc<Context>, job: Job, keep: Duration) -> Result<Option<Duration>> {
+    match job {
+        Job::Snapshot { namespace, name } => reconcile(&context, &namespace, &name).await,
+        Job::Content(name) => reconcile_content(&context, &name, keep).await.map(|()| None),
+        Job::Source { namespace, claim } => hold_source(&context, &namespace, &claim).await.map(|()| None),
+    }
+}
+
+/// Whether a claim is kept for a snapshot.
+pub(super) fn is_held(claim: &PersistentVolumeClaim) -> bool {
+    claim.finalizers().iter().any(|name| name == SOURCE_FINALIZER)
+}
+
+/// Keeps a claim with a local volume for as long as one of its snapshots is not ready.
+async fn hold_source(context: &Context, namespace: &str, name: &str) -> Result<()> {
+    let claims = Api::<PersistentVolumeClaim>::namespaced(context.kube(), namespace);
+    let Some(claim) = get(&claims, name).await? else { return Ok(()) };
+    let is_waiting = |snapshot: &Snapshot| {
+        let source = snapshot.spec.source.persistent_volume_claim_name.as_deref();
+        source == Some(name) && snapshot.metadata.deletion_timestamp.is_none() && !is_ready(&snapshot.status)
+    };
+    let is_local = volume_name(&claim).and_then(|volume| context.bound(volume)).is_some();
+    let may_hold = is_local && (is_held(&claim) || claim.metadata.deletion_timestamp.is_none());
+    let snapshots = list(&Api::<Snapshot>::namespaced(context.kube(), namespace)).await?.unwrap_or_default();
+    set_finalizer(&claims, &claim, SOURCE_FINALIZER, may_hold && snapshots.iter().any(is_waiting)).await
+}
+
+/// Gives each of these folders a retained content if it has none, as after the store was set back. Only an
+/// administrator can use it, because the snapshot's namespace is unknown.
+pub(super) async fn keep_found(context: &Context, folders: &[Location]) -> Result<()> {
+    let Some(contents) = list(&Api::<Content>::all(context.kube())).await? else { return Ok(()) };
+    let known: Vec<Location> = contents.iter().filter_map(location).collect();
+    for at in folders.iter().filter(|at| !known.contains(at)) {
+        // The folder may have been deleted with its content since it was listed.
+        if volumes::directory(&context.kube(), at).await? == Directory::Present {
+            let name = format!("snapcontent-found-{:.16}", digest(at.to_string()));
+            let spec = json!({"driver": LOCAL_PROVISIONER, "deletionPolicy": "Retain", "source": {"snapshotHandle": at},
+                "volumeSnapshotRef": {"namespace": "kube-system", "name": name}});
+            create(context, &json!({"name": name}), &spec).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The objects of a kind; `None` if the cluster lacks its definition.
+async fn list<K: Object>(api: &Api<K>) -> Result<Option<Vec<K>>> {
+    match api.list(&ListParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        listed => listed.map(|list| Some(list.items)).map_err(Error::api("list the objects of snapshots")),
+    }
+}
 
 /// The name of the content that a snapshot has or will get.
 pub(super) fn content_name(snapshot: &Snapshot) -> String {
@@ -84,7 +147,7 @@ pub(super) async fn folder(context: &Context, namespace: &str, name: &str) -> Re
 }
 
 /// Gives a snapshot its content, and shows the content's status.
-pub(super) async fn reconcile(context: &Context, namespace: &str, name: &str) -> Result<Option<Duration>> {
+async fn reconcile(context: &Context, namespace: &str, name: &str) -> Result<Option<Duration>> {
     let (snapshots, contents) =
         (Api::<Snapshot>::namespaced(context.kube(), namespace), Api::<Content>::all(context.kube()));
     let Some(snapshot) = get(&snapshots, name).await?.filter(|one| one.metadata.deletion_timestamp.is_none())
@@ -95,7 +158,7 @@ pub(super) async fn reconcile(context: &Context, namespace: &str, name: &str) ->
     let status = match get(&contents, &content_name).await? {
         Some(content) if belongs_to(&content, &snapshot) => {
             if content.spec.volume_snapshot_ref.uid.is_none() {
-                patch(&contents, &content, json!({"spec": {"volumeSnapshotRef": {"uid": snapshot.uid()}}}))
+                update(&contents, &content, json!({"spec": {"volumeSnapshotRef": {"uid": snapshot.uid()}}}))
                     .await?;
             }
             let has = &content.status;
@@ -139,8 +202,7 @@ async fn create_content(context: &Context, snapshot: &Snapshot) -> Result<Option
     if !notes::has_data(&bound.volume, &bound.claim) {
         return Ok(Some(CLAIM_INTERVAL));
     }
-    let classes = Api::<Class>::all(context.kube()).list(&ListParams::default()).await;
-    let classes = classes.map_err(Error::api("list the VolumeSnapshotClasses"))?.items;
+    let classes = list(&Api::<Class>::all(context.kube())).await?.unwrap_or_default();
     let class = choose_class(&classes, snapshot.spec.volume_snapshot_class_name.as_deref())?;
     let spec = ContentSpec {
         driver: LOCAL_PROVISIONER.into(),
@@ -152,11 +214,15 @@ async fn create_content(context: &Context, snapshot: &Snapshot) -> Result<Option
     let annotations = json!({RESTORE_SIZE: capacity(&bound.volume).value().to_string()});
     let metadata =
         json!({"name": content_name(snapshot), "finalizers": [FINALIZER], "annotations": annotations});
+    create(context, &metadata, &json!(spec)).await.map(|()| None)
+}
+
+async fn create(context: &Context, metadata: &Value, spec: &Value) -> Result<()> {
     let content = json!({"apiVersion": Content::api_version(&()), "kind": Content::kind(&()), "metadata": metadata, "spec": spec});
     let request = kube::core::Request::new(Content::url_path(&(), None))
         .create(&kube::api::PostParams::default(), content.to_string().into());
     let created = context.kube().request_text(request.map_err(Error::api("build a request"))?).await;
-    created.map(|_| None).map_err(Error::api("create the VolumeSnapshotContent"))
+    created.map(drop).map_err(Error::api("create the VolumeSnapshotContent"))
 }
 
 /// The class with this name, or else the default one for local volumes.
@@ -175,7 +241,7 @@ fn choose_class<'a>(classes: &'a [Class], name: Option<&str>) -> Result<&'a Clas
 }
 
 /// Takes the snapshot of a content, or deletes it. Its node keeps deleted data for `keep`.
-pub(super) async fn reconcile_content(context: &Context, name: &str, keep: Duration) -> Result<()> {
+async fn reconcile_content(context: &Context, name: &str, keep: Duration) -> Result<()> {
     let contents = Api::<Content>::all(context.kube());
     let Some(content) =
         get(&contents, name).await?.filter(|content| content.spec.driver == LOCAL_PROVISIONER)
@@ -190,11 +256,7 @@ pub(super) async fn reconcile_content(context: &Context, name: &str, keep: Durat
     {
         volumes::delete(&context.kube(), &at, keep).await?;
     }
-    if is_deleted == content.finalizers().iter().any(|name| name == FINALIZER) {
-        let others = content.finalizers().iter().map(String::as_str).filter(|name| *name != FINALIZER);
-        let finalizers: Vec<&str> = others.chain((!is_deleted).then_some(FINALIZER)).collect();
-        patch(&contents, &content, json!({"metadata": {"finalizers": finalizers}})).await?;
-    }
+    set_finalizer(&contents, &content, FINALIZER, !is_deleted).await?;
     if is_deleted {
         return Ok(());
     }
@@ -232,7 +294,7 @@ async fn take(context: &Context, content: &Content) -> Result<Value> {
         location(content).ok_or_else(|| Error::Refused("the handle must be NODE/NAME.snapshot".into()))?;
     let time = Timestamp::now();
     match content.spec.source.volume_handle.as_deref().and_then(Location::parse) {
-        Some(from) => volumes::copy(&context.client, &from, &at, 0).await?,
+        Some(from) => volumes::copy(&context.client, &from, &at, 0, false).await?,
         None if volumes::take_back(&context.kube(), &at).await? == Directory::Present => {}
         None => return Err(Error::Refused(format!("node {} has no snapshot {}", at.host, at.folder))),
     }
@@ -247,19 +309,17 @@ fn failure(error: &Error) -> Value {
     json!({"readyToUse": false, "error": {"message": error.with_cause(), "time": format!("{:.0}", Timestamp::now())}})
 }
 
-async fn patch(api: &Api<Content>, content: &Content, mut patch: Value) -> Result<()> {
-    patch["metadata"]["resourceVersion"] = json!(content.metadata.resource_version);
-    let patched = api.patch(&content.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await;
-    patched.map(drop).map_err(Error::api(format!("update {}", content.name_any())))
+async fn set_finalizer<K: Object>(api: &Api<K>, object: &K, finalizer: &str, is_wanted: bool) -> Result<()> {
+    if is_wanted == object.finalizers().iter().any(|name| name == finalizer) {
+        return Ok(());
+    }
+    let others = object.finalizers().iter().map(String::as_str).filter(|name| *name != finalizer);
+    let finalizers: Vec<&str> = others.chain(is_wanted.then_some(finalizer)).collect();
+    update(api, object, json!({"metadata": {"finalizers": finalizers}})).await
 }
 
 /// Merges `wanted` into an object's status, unless that `has` it.
-async fn set_status<K: Resource + serde::de::DeserializeOwned>(
-    api: &Api<K>,
-    object: &K,
-    has: &Value,
-    wanted: Value,
-) -> Result<()> {
+async fn set_status<K: Object>(api: &Api<K>, object: &K, has: &Value, wanted: Value) -> Result<()> {
     if wanted.as_object().into_iter().flatten().all(|(field, value)| has[field] == *value) {
         return Ok(());
     }

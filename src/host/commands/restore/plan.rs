@@ -17,6 +17,7 @@ use super::{
     keys,
     rivals::Rivals,
     stage::{Load, MEMBER_DIR, Stage},
+    volume_backups,
 };
 use crate::{
     Error, Result, StepProgress, Steps, TargetTime,
@@ -57,6 +58,8 @@ pub(super) struct Plan {
     pub(super) running: Vec<String>,
     /// Whether this host's CAs are newer than the backup's, and stay.
     pub(super) keeps_authorities: bool,
+    /// The result of `--check` for the local volumes.
+    pub(super) volumes: String,
 }
 
 /// The inputs of a plan.
@@ -109,6 +112,9 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         stage.load(Load::First, &setup, &saved.tool)?;
         stage.check_space(0)
     })?;
+    let check_volumes = |_: &mut StepProgress| volume_backups::check(&saved, options, handle);
+    let volumes =
+        if flags.check { steps.step("the volumes' backups", check_volumes)? } else { String::new() };
     let journal = Journal {
         job,
         phase: Phase::Staged,
@@ -130,7 +136,7 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         former,
         rivals,
     };
-    Ok(Plan { journal, stage, running, keeps_authorities: rotated.is_some() })
+    Ok(Plan { journal, stage, running, keeps_authorities: rotated.is_some(), volumes })
 }
 
 /// An estimate of the space for unpacking and loading, in bytes, so that a running store does not find its disk full.

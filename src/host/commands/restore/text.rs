@@ -39,10 +39,10 @@ pub(super) fn plan(Plan { journal, keeps_authorities, .. }: &Plan) -> String {
 }
 
 /// The result of `--check`.
-pub(super) fn checked(Plan { journal, running, .. }: &Plan) -> String {
-    let verdict = "The backup can be restored on this host. Nothing was changed.\n";
+pub(super) fn checked(Plan { journal, running, volumes, .. }: &Plan) -> String {
+    let verdict = format!("The backup can be restored on this host. Nothing was changed.\n{volumes}");
     match running.as_slice() {
-        [] => verdict.into(),
+        [] => verdict,
         running => {
             format!("{verdict}\nThe restore itself is refused while {}.\n", journal.rivals.advice(running))
         }

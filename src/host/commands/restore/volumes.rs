@@ -1,34 +1,29 @@
-//! The claims of a restored cluster whose local volumes lack their data. On a fresh host, those that have a backup are
-//! handed to the volume manager. A claim that was deleted after the restored time gets its folder back if its node keeps it.
+//! The claims of a restored cluster whose local volumes are not as the store says, and the folders that it does not know.
+//! On a fresh host, the claims that have a backup are handed to the volume manager.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
-use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
-use kube::{
-    Api, Client, ResourceExt,
-    api::{ListParams, Patch, PatchParams},
+use kube::Client;
+use meta::rules::{
+    local_volume::{Kind, Location},
+    storage::LOCAL_VOLUMES,
 };
-use meta::rules::{local_volume::Location, storage::LOCAL_VOLUMES};
 use serde_json::json;
+use tokio::time::Instant;
+use volume_model::{Site, Volume, World, disk::Presence};
 
+use super::POLL_INTERVAL;
 use crate::{
-    Error, Result,
-    cluster::volumes::{Directory, take_back},
-    volumes::notes::{self, LastBackup, RESTORE_IF_LOST},
+    Result,
+    volumes::{
+        checks,
+        notes::{self, RESTORE_IF_LOST},
+        survey::Survey,
+    },
 };
 
-/// The timeout for querying the kubelets of other nodes.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const CONCURRENCY: usize = 64;
-
-/// A bound local volume.
-#[derive(Clone, Debug, Eq, PartialEq)]
-struct Volume {
-    at: Location,
-    /// `NAMESPACE/NAME` of its claim.
-    claim: String,
-}
+/// How long the nodes of volumes get to report to the restored cluster.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a volume's directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -43,58 +38,89 @@ enum State {
     Unknown,
     /// The volume has a backup, which is restored if the data are lost.
     BackedUp,
+    /// The volume has got another folder since the restored time.
+    Switched,
+    /// No claim uses the folder.
+    Unclaimed,
 }
 
 /// The part of the final message about volumes. `own` is this host's name. Unless it `is_fresh`, the
 /// former masters are expected back, with newer data than any backup.
 pub(super) async fn report(client: &Client, own: &str, is_fresh: bool) -> Result<String> {
-    let (volumes, nodes) = (Api::<PersistentVolume>::all(client.clone()), Api::<Node>::all(client.clone()));
-    let volumes = volumes.list(&ListParams::default()).await.map_err(Error::api("list the volumes"))?;
-    let nodes = nodes.list_metadata(&ListParams::default()).await.map_err(Error::api("list the nodes"))?;
-    let nodes: BTreeSet<String> = nodes.iter().map(ResourceExt::name_any).collect();
-    let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
-    let inspect = async |(object, volume): (&PersistentVolume, Volume)| {
-        let is_here = Path::new(LOCAL_VOLUMES).join(&volume.at.folder).is_dir();
-        let state = match (volume.at.host == own, is_here) {
-            (true, true) => State::Present,
-            (is_own, _) if is_own || nodes.contains(&volume.at.host) => {
-                let answer = tokio::time::timeout_at(deadline, query(client, &volume.at)).await;
-                answer.ok().flatten().unwrap_or(if is_own { State::Missing } else { State::Unknown })
-            }
-            (_, true) => State::Renamed,
-            (_, false) => State::WithoutNode,
+    let world = &survey(client).await?;
+    let claimed: Vec<&Volume> = world.volumes.values().filter(|volume| volume.claim.is_some()).collect();
+    let catalog = if is_fresh && !claimed.is_empty() { checks::catalog(client).await.ok() } else { None };
+    let mut lines = Vec::new();
+    let mut used = Vec::new();
+    for volume in claimed {
+        let at =
+            volume_model::newer_copy(world, volume).map_or_else(|| volume.record.at.clone(), |(_, at)| at);
+        let is_here = Path::new(LOCAL_VOLUMES).join(&at.folder).is_dir();
+        let mut state = state(world, volume, &at, own, is_here);
+        let mut text = line(volume.claim_name(), &at);
+        let backup = match &catalog {
+            Some(catalog) => catalog.newest(&volume.subject()).map(|backup| backup.time),
+            None => volume.record.last_backup.as_ref().map(|backup| backup.time),
         };
-        let may_be_lost =
-            is_fresh && !matches!(state, State::Present | State::Renamed) && LastBackup::of(object).is_some();
-        let mark = Patch::Merge(notes::annotations(&json!({RESTORE_IF_LOST: "true"})));
-        let api = Api::<PersistentVolume>::all(client.clone());
-        let is_marked =
-            may_be_lost && api.patch(&object.name_any(), &PatchParams::default(), &mark).await.is_ok();
-        (volume, if is_marked { State::BackedUp } else { state })
-    };
-    let found = stream::iter(volumes.iter().filter_map(|object| Some((object, local(object)?))))
-        .map(inspect)
-        .buffered(CONCURRENCY);
-    Ok(describe(&found.collect::<Vec<_>>().await))
+        let mark = |_: &_| Ok(notes::annotations(&json!({RESTORE_IF_LOST: "true"})));
+        if let Some(time) = backup
+            && is_fresh
+            && matches!(state, State::Missing | State::WithoutNode | State::Unknown)
+            && notes::edit(client, &volume.name, mark).await.is_ok()
+        {
+            state = State::BackedUp;
+            text += &format!("; the backup of {time:.0}");
+        }
+        lines.push((text, state));
+        used.push(at.folder);
+    }
+    for (at, folder) in world.folders().filter(|(at, _)| !used.contains(&at.folder)) {
+        if folder.presence == Presence::Present && Kind::of(&at.folder) != Kind::Snapshot {
+            let claim = folder.label.as_ref().and_then(|label| label.claim.as_deref());
+            lines.push((line(claim.unwrap_or("an unknown claim"), &at), State::Unclaimed));
+        }
+    }
+    Ok(describe(&lines))
 }
 
-/// Queries the kubelet of a volume's node, which takes back the data if it keeps them.
-async fn query(client: &Client, at: &Location) -> Option<State> {
-    match take_back(client, at).await.ok()? {
-        Directory::Present => Some(State::Present),
-        Directory::Kept | Directory::Missing | Directory::NotMounted => Some(State::Missing),
+async fn survey(client: &Client) -> Result<World> {
+    let deadline = Instant::now() + NODE_TIMEOUT;
+    loop {
+        let world = Survey::take(client, &BTreeMap::new()).await?.world;
+        let is_awaited =
+            |volume: &Volume| world.sites.get(&volume.record.at.host) == Some(&Site::Unconfirmed);
+        if Instant::now() > deadline || !world.volumes.values().any(is_awaited) {
+            return Ok(World { set_back: Some(world.now), ..world });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn local(volume: &PersistentVolume) -> Option<Volume> {
-    let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
-    let claim = volume.spec.as_ref().filter(|_| is_bound)?.claim_ref.as_ref()?;
-    let claim = format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?);
-    Some(Volume { at: Location::of(volume)?, claim: claim.escape_debug().to_string() })
+/// The state of a volume whose current copy is `at`. `is_here` means that this host has a folder of that name.
+fn state(world: &World, volume: &Volume, at: &Location, own: &str, is_here: bool) -> State {
+    let has_node = !matches!(world.sites.get(&at.host), None | Some(Site::Absent(_)));
+    match world.presence(at) {
+        Some(Presence::Missing) => State::Missing,
+        Some(_) if *at != volume.record.at => State::Switched,
+        Some(_) => State::Present,
+        None if at.host == own && is_here => State::Present,
+        None if has_node || at.host == own => State::Unknown,
+        None if is_here => State::Renamed,
+        None => State::WithoutNode,
+    }
+}
+
+fn line(claim: &str, at: &Location) -> String {
+    format!("{claim}: {LOCAL_VOLUMES}/{} on {}", at.folder, at.host).escape_debug().to_string()
 }
 
 /// The heading of the claims in each state.
-const HEADINGS: [(State, &str); 5] = [
+const HEADINGS: [(State, &str); 7] = [
+    (State::Switched, "These claims were restored or moved after that time, and keep their present data:"),
+    (
+        State::Unclaimed,
+        "No claim uses these folders. They stay as Released volumes, which trireme volume list shows:",
+    ),
     (
         State::BackedUp,
         "These claims are restored from their last backups if their data are lost; kubectl describe pvc shows the \
@@ -122,12 +148,13 @@ const HEADINGS: [(State, &str); 5] = [
     ),
 ];
 
-fn describe(volumes: &[(Volume, State)]) -> String {
+fn describe(lines: &[(String, State)]) -> String {
     let section = |(wanted, heading): (State, &str)| {
-        let line = |(Volume { at, claim }, _): &(Volume, State)| {
-            format!("  {claim}: {LOCAL_VOLUMES}/{} on {}\n", at.folder, at.host)
-        };
-        let lines: String = volumes.iter().filter(|(_, state)| *state == wanted).map(line).collect();
+        let lines: String = lines
+            .iter()
+            .filter(|(_, state)| *state == wanted)
+            .map(|(line, _)| format!("  {line}\n"))
+            .collect();
         (!lines.is_empty()).then(|| format!("\n{heading}\n{lines}"))
     };
     HEADINGS.into_iter().filter_map(section).collect()
@@ -135,34 +162,38 @@ fn describe(volumes: &[(Volume, State)]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use meta::rules::storage::{HOSTNAME, LOCAL_PROVISIONER, PROVISIONED_BY};
-
     use super::*;
 
-    fn volume(provisioner: &str, phase: &str) -> Option<Volume> {
-        let rule = json!({"key": HOSTNAME, "operator": "In", "values": ["m1"]});
-        let volume = json!({
-            "metadata": {"name": "pvc-1", "annotations": {PROVISIONED_BY: provisioner}},
-            "spec": {
-                "local": {"path": format!("{LOCAL_VOLUMES}/pvc-1")},
-                "claimRef": {"namespace": "shop", "name": "data"},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}},
-            },
-            "status": {"phase": phase},
-        });
-        local(&serde_json::from_value(volume).unwrap())
-    }
-
     #[test]
-    fn only_bound_local_volumes_without_their_data_are_listed() {
-        assert_eq!((volume("csi.example.com", "Bound"), volume(LOCAL_PROVISIONER, "Released")), (None, None));
-        let text = |state| describe(&[(volume(LOCAL_PROVISIONER, "Bound").unwrap(), state)]);
-        assert_eq!(text(State::Present), "");
-        assert!(
-            text(State::Missing).ends_with("\n  shop/data: /var/lib/kubelet/local-volumes/pvc-1 on m1\n")
+    fn only_volumes_without_their_data_are_listed() {
+        let volume = crate::volumes::survey::volume(&notes::tests::volume(json!({})), None).unwrap();
+        let at = &volume.record.at;
+        let text = |site: Site, own: &str, is_here: bool| {
+            let world = World { sites: [("w1".into(), site)].into(), ..World::default() };
+            describe(&[(line("shop/db", at), state(&world, &volume, at, own, is_here))])
+        };
+        let up = |presence: &str| {
+            let inventory =
+                serde_json::from_value(json!({"folders": {"v.image": {"presence": presence}}})).unwrap();
+            Site::Up { ready_since: None, is_cordoned: false, inventory }
+        };
+        let absent = || Site::Absent(jiff::Timestamp::UNIX_EPOCH);
+        assert_eq!(
+            [text(up("present"), "m1", false), text(up("trashed"), "m1", false), text(absent(), "w1", true)],
+            [""; 3]
         );
-        for state in [State::WithoutNode, State::Renamed, State::Unknown] {
-            assert!(text(state).contains("shop/data") && !text(state).contains("are missing"), "{state:?}");
+        for (site, is_here, expect) in [
+            (up("missing"), false, "are missing"),
+            (absent(), false, "on a former master"),
+            (absent(), true, "under its former name"),
+            (Site::Unconfirmed, false, "could not be checked"),
+        ] {
+            let text = text(site, "m1", is_here);
+            assert!(
+                text.contains(expect)
+                    && text.ends_with("\n  shop/db: /var/lib/kubelet/local-volumes/v.image on w1\n"),
+                "{text}"
+            );
         }
     }
 }

@@ -193,6 +193,7 @@ fn a_snapshot_fails_before_the_pod_does() {
         assert!(refusal.contains("enlarge the disk"), "{refusal}");
         assert!(volume.space.grow(NAME, u64::MAX / 2).unwrap_err().to_string().contains("too little space"));
         volume.overwrite(0).unwrap();
+        volume.space.snapshot_of_closed(&volume.folder).expect("the volume can leave its full node");
         assert_eq!(volume.image().len(), BYTES);
     });
 }

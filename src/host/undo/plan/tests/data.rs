@@ -143,6 +143,8 @@ fn a_snapshot_is_not_taken_again_under_its_old_name() {
     let expect = [format!("Protect {content}/c"), format!("Skip {id} its data were retained")];
     begins(&state(&[snapshot], &[&deleting]), Included, &[&expect[0], &expect[1]]);
     let expect = [format!("Restore {content}/snapcontent-undo-u"), format!("Restore {id} with its data")];
+    let kept = State { directories: [("c".into(), true)].into(), ..lost };
+    begins(&kept, Included, &[&expect[0], &expect[1]]);
     let steps = begins(&state(&[snapshot], &[&retained]), Named, &[&expect[0], &expect[1]]);
     let reference = json!({"namespace": "shop", "name": "s"});
     assert_eq!(

@@ -1,7 +1,7 @@
 //! Takes the space that `sizing` decides on from the node's disk: for claims, for snapshots, and as pods write.
 //!
 //! Invariants:
-//! - A snapshot exists only after its headroom was reserved.
+//! - A snapshot of an image that pods can use exists only after its headroom was reserved.
 //! - An idle image causes no writes and runs no programs.
 
 use std::{
@@ -95,6 +95,16 @@ impl Space {
         history.snapshots.retain(|flag| flag.strong_count() > 0);
         history.snapshots.push(snapshot.revocation());
         Ok(snapshot)
+    }
+
+    /// As [`Self::snapshot`], for an image that is closed to pods and about to move. It must be able to leave a full node.
+    /// If it stays after all, it gets its headroom with its next pod.
+    pub(in crate::volume) fn snapshot_of_closed(&self, folder: &Path) -> Result<Snapshot> {
+        self.snapshot(folder).or_else(|_| {
+            let image = Image(folder);
+            image.set_record(Record { shared: image.level()?.used(), ..image.record()? })?;
+            image.snapshot()
+        })
     }
 
     fn reserve_for_snapshot(&self, image: &Image) -> Result<()> {

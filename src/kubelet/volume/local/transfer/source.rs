@@ -109,7 +109,8 @@ impl<'a> Round<'a> {
         let base = &self.request.base;
         self.snapshots.retain(|one| Some(btrfs::name(one)) == *base && one.check().is_ok());
         btrfs::check_not_nested(&self.folder)?;
-        self.snapshots.push(self.space.snapshot(&self.folder)?);
+        let take = if self.is_last { Space::snapshot_of_closed } else { Space::snapshot };
+        self.snapshots.push(take(self.space, &self.folder)?);
         Ok(())
     }
 

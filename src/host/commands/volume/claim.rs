@@ -1,0 +1,62 @@
+//! The claim that a command is about: finding its volume, and following the volume manager's work on it.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use kube::Client;
+use tokio::time::Instant;
+use volume_model::Volume;
+
+use crate::{
+    Error, Result,
+    volumes::{notes, survey::Survey},
+};
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// For how long a command that follows the volume manager's work goes on while the API does not answer.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A claim on the command line.
+#[derive(clap::Args, Clone, Debug)]
+pub struct ClaimName {
+    /// Name of the claim.
+    pub claim: String,
+    /// Namespace of the claim.
+    #[arg(short, long, default_value = "default")]
+    pub namespace: String,
+}
+
+impl ClaimName {
+    /// The claim's volume, with the survey that has it.
+    pub(super) async fn find(&self, client: &Client) -> Result<(Survey, Volume)> {
+        let survey = Box::pin(Survey::take(client, &BTreeMap::new())).await?;
+        let name = self.to_string();
+        let is_own =
+            |volume: &&Volume| volume.claim_name() == name && notes::is_bound(&survey.objects[&volume.name]);
+        let volume = survey.world.volumes.values().find(is_own).cloned().ok_or_else(|| {
+            Error::Refused(format!(
+                "the claim {name} has no local volume: for one that was deleted, run trireme undo, or create it with its pod again"
+            ))
+        })?;
+        Ok((survey, volume))
+    }
+}
+
+impl fmt::Display for ClaimName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.claim)
+    }
+}
+
+/// Repeats a read until the API answers it.
+pub(super) async fn poll<T>(read: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + OUTAGE_TIMEOUT;
+    loop {
+        match read().await {
+            Ok(found) => return Ok(found),
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(error) => {
+                return Err(Error::Refused(format!("{}. A master goes on with the work", error.with_cause())));
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! `trireme volume list` and `trireme volume backups`.
+
+use std::collections::BTreeMap;
+
+use kube::Client;
+use meta::quantity::Quantity;
+use volume_model::{
+    Phase, Source, Volume, World,
+    backups::{Backup, Catalog, Health},
+    disk::Presence,
+};
+
+use super::claim::ClaimName;
+use crate::{
+    Error, Result,
+    config::options::Options,
+    steps::table,
+    volumes::{checks, survey::Survey},
+};
+
+pub(super) async fn volumes(client: &Client, namespace: Option<&str>) -> Result<String> {
+    let is_listed = |volume: &&Volume| namespace.is_none() || owner(volume).split('/').next() == namespace;
+    let mut survey = Survey::take(client, &BTreeMap::new()).await?;
+    let names = survey.world.volumes.values().filter(is_listed).map(|volume| volume.name.clone()).collect();
+    survey.add_usage(client, names).await;
+    let world = survey.world;
+    let has_backups = Options::current().backup.volume_interval().is_some();
+    let catalog = if has_backups { checks::catalog(client).await } else { Ok(Catalog::default()) };
+    let mut listed: Vec<&Volume> = world.volumes.values().filter(is_listed).collect();
+    listed.sort_by_key(|volume| (owner(volume), volume.claim.is_none()));
+    let row = |volume: &Volume| {
+        [
+            owner(volume).to_owned(),
+            volume.record.at.host.clone(),
+            status(&world, volume),
+            Quantity::from_bytes(volume.capacity.cast_signed()).to_string(),
+            size(world.used.get(&volume.name).copied()),
+            catalog.as_ref().map_or_else(|_| "unknown".into(), |catalog| last_verified(catalog, volume)),
+            volume.name.clone(),
+        ]
+    };
+    let rows = listed.into_iter().map(row);
+    let mut text = table(["CLAIM", "NODE", "STATUS", "SIZE", "USED", "VERIFIED BACKUP", "VOLUME"], rows);
+    text.extend(catalog.err().map(|error| format!("\nThe backups are unknown: {}.\n", error.with_cause())));
+    Ok(text)
+}
+
+/// The claim whose data a volume has.
+fn owner(volume: &Volume) -> &str {
+    volume.claim.as_ref().map(|claim| &claim.name).or(volume.kept_for.as_ref()).map_or("-", String::as_str)
+}
+
+fn status(world: &World, volume: &Volume) -> String {
+    let Some(claim) = &volume.claim else { return "Released".into() };
+    let mut parts =
+        world.transition_of(&volume.name).into_iter().flat_map(|(_, transition)| &transition.parts);
+    if let Some(part) = parts.find(|part| part.volume == volume.name) {
+        let verb = if part.source == Source::Present { "Moving to" } else { "Restoring on" };
+        return format!("{verb} {}", part.to.host);
+    }
+    let word = match (&volume.record.phase, world.presence(&volume.record.at)) {
+        (_, None) => "Unreachable",
+        (Phase::Filling(_), _) => "Copying",
+        (_, Some(Presence::Missing)) if !claim.is_unused => "Missing",
+        (Phase::Switching(_), _) => "Switching",
+        (Phase::Open, _) => "Bound",
+    };
+    word.into()
+}
+
+fn last_verified(catalog: &Catalog, volume: &Volume) -> String {
+    match catalog.usable().rfind(|backup| backup.health == Health::Verified && volume.subject().owns(backup))
+    {
+        Some(backup) if backup.is_live => format!("{:.0} (not of one moment)", backup.time),
+        Some(backup) => format!("{:.0}", backup.time),
+        None => "none".into(),
+    }
+}
+
+fn size(bytes: Option<u64>) -> String {
+    match bytes {
+        None => "-".into(),
+        Some(bytes @ ..0x10_0000) => format!("{}Ki", bytes.div_ceil(1 << 10)),
+        Some(bytes) => format!("{}Mi", bytes.div_ceil(1 << 20)),
+    }
+}
+
+pub(super) async fn backups(client: &Client, claim: &ClaimName) -> Result<String> {
+    let catalog = checks::catalog(client).await?;
+    let row = |backup: &Backup| {
+        let health = match backup.health {
+            Health::Unchecked => "unchecked",
+            Health::Verified => "verified",
+            Health::Damaged => "DAMAGED",
+        };
+        [
+            format!("{:.0}", backup.time),
+            format!("{:.8}", backup.id),
+            backup.history.clone() + if catalog.is_ours(backup) { "" } else { " (another)" },
+            size(backup.bytes),
+            backup.volume.clone().unwrap_or_else(|| "-".into()),
+            health.to_owned() + if backup.is_live { ", not of one moment" } else { "" },
+        ]
+    };
+    let name = claim.to_string();
+    let rows: Vec<_> = catalog.backups.iter().filter(|backup| backup.claim == name).map(row).collect();
+    if rows.is_empty() {
+        return Err(Error::Refused(format!("the claim {claim} has no backup: trireme doctor says why")));
+    }
+    Ok(table(["TIME", "ID", "HISTORY", "SIZE", "VOLUME", "STATE"], rows))
+}

@@ -1,0 +1,228 @@
+//! `trireme volume restore`, `move` and `cancel`: write a transition for the volume manager, and follow it.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, Client, ResourceExt};
+use meta::{quantity::Quantity, rules::local_volume::Kind};
+use volume_model::{Part, Phase, Record, Source, Stage, Transition, Volume, Wanted, World, backups::Health};
+
+use super::claim::{ClaimName, POLL_INTERVAL, poll};
+use crate::{
+    Error, Result, StepProgress, TargetTime,
+    backup::source::parse_target_time,
+    commands::reset::confirm,
+    machine::exec::shorten,
+    steps::print,
+    volumes::{checks, context::get, notes, survey::Survey},
+};
+
+/// The flags of `trireme volume restore`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct VolumeRestoreFlags {
+    /// The claim.
+    #[command(flatten)]
+    pub claim: ClaimName,
+    /// Restore the last backup before this time. Give a time (2026-11-25T17:40:00Z, "2026-11-25 18:40"), a duration
+    /// before now (15m), or "latest". The default is the latest.
+    #[arg(long, value_name = "TIME", value_parser = parse_target_time, group = "source")]
+    pub to_time: Option<TargetTime>,
+    /// Restore the backup with this ID, also one of another history.
+    #[arg(long, value_name = "ID", group = "source")]
+    pub id: Option<String>,
+    /// Use the data of this local PersistentVolume instead of a backup. The claim's own former data are not copied.
+    #[arg(long, value_name = "NAME", group = "source")]
+    pub from_volume: Option<String>,
+    /// Node to restore on. The default is the volume's node if it answers and has space, and otherwise the node with the
+    /// most space on which the claim's pods can run.
+    #[arg(long, value_name = "NAME")]
+    pub node: Option<String>,
+    /// Do not ask for confirmation.
+    #[arg(long, visible_alias = "yes")]
+    pub force: bool,
+}
+
+/// The flags of `trireme volume move`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct VolumeMoveFlags {
+    /// The claim.
+    #[command(flatten)]
+    pub claim: ClaimName,
+    /// Node to move to. The default is the node with the most space on which the claim's pods can run.
+    #[arg(long, value_name = "NAME")]
+    pub node: Option<String>,
+    /// Do not ask for confirmation.
+    #[arg(long, visible_alias = "yes")]
+    pub force: bool,
+}
+
+/// Checks everything, and hands a restore to the volume manager.
+pub(super) async fn begin_restore(client: &Client, flags: &VolumeRestoreFlags) -> Result<Transition> {
+    let catalog = if flags.from_volume.is_none() { Some(Ok(checks::catalog(client).await?)) } else { None };
+    let (mut survey, volume) = flags.claim.find(client).await?;
+    survey.world.catalog = catalog;
+    let wanted = match (&flags.id, flags.to_time) {
+        (Some(id), _) => Wanted::Id(id),
+        (None, Some(TargetTime::Time(time))) => Wanted::Before(time),
+        (None, Some(TargetTime::Latest)) => Wanted::Before(jiff::Timestamp::MAX),
+        (None, None) => Wanted::Default,
+    };
+    let source = match &flags.from_volume {
+        Some(name) => Source::Volume(name.clone()),
+        None => {
+            let chosen = volume_model::choose_backup(&survey.world, &volume, wanted);
+            Source::Backup(
+                chosen
+                    .map_err(|why| Error::Refused(format!("{why}. trireme volume backups lists them")))?
+                    .into(),
+            )
+        }
+    };
+    begin(client, survey, &volume, source, flags.node.as_deref(), flags.force).await
+}
+
+/// Checks everything, and hands a move to the volume manager.
+pub(super) async fn begin_move(client: &Client, flags: &VolumeMoveFlags) -> Result<Transition> {
+    let (survey, volume) = flags.claim.find(client).await?;
+    // The command may have been interrupted, and is run again.
+    let is_wanted = |part: &Part| {
+        part.source == Source::Present && flags.node.as_ref().is_none_or(|node| *node == part.to.host)
+    };
+    match survey.world.transition_of(&volume.name) {
+        Some((_, begun)) if begun.parts.iter().all(is_wanted) => Ok(begun.clone()),
+        _ => begin(client, survey, &volume, Source::Present, flags.node.as_deref(), flags.force).await,
+    }
+}
+
+async fn begin(
+    client: &Client,
+    mut survey: Survey,
+    volume: &Volume,
+    source: Source,
+    node: Option<&str>,
+    force: bool,
+) -> Result<Transition> {
+    survey.add_pods(client, std::slice::from_ref(&volume.name)).await?;
+    let group = survey.world.group(volume).iter().map(|member| member.name.clone()).collect();
+    survey.add_usage(client, group).await;
+    let transition = volume_model::request(&survey.world, volume, source, node).map_err(Error::Refused)?;
+    let mut lines: Vec<String> = transition.parts.iter().map(|part| describe(&survey.world, part)).collect();
+    lines.extend(describe_pods(&survey, &transition));
+    let question = lines.join("\n");
+    if force {
+        print(&format!("{question}\n"))?;
+    }
+    confirm(&question, force)?;
+    write(client, volume, &volume.record.beginning(transition.clone())).await?;
+    Ok(transition)
+}
+
+pub(super) async fn cancel(client: &Client, claim: &ClaimName) -> Result<String> {
+    let (survey, volume) = claim.find(client).await?;
+    let (lead, record) = volume_model::cancel(&survey.world, &volume).map_err(Error::Refused)?;
+    write(client, lead, &record).await?;
+    Ok(format!("The claim {claim} keeps the data and the node that it had.\n"))
+}
+
+/// Replaces a volume's record, unless more than its last backup has changed.
+async fn write(client: &Client, volume: &Volume, record: &Record) -> Result<()> {
+    notes::edit(client, &volume.name, |latest| {
+        let stored = notes::record(latest);
+        let last_backup = stored.as_ref().and_then(|stored| stored.last_backup.clone());
+        if stored != Some(Record { last_backup: last_backup.clone(), ..volume.record.clone() }) {
+            return Err(Error::Refused("the volume has changed meanwhile: run the command again".into()));
+        }
+        Ok(notes::patch(latest, &Record { last_backup, ..record.clone() }))
+    })
+    .await
+}
+
+/// What a claim gets, and what that costs.
+fn describe(world: &World, part: &Part) -> String {
+    let volume = &world.volumes[&part.volume];
+    let claim = volume.claim_name();
+    let Part { source, from, to, .. } = part;
+    if matches!(source, Source::Present | Source::Empty) {
+        return format!("The claim {claim} moves from node {} to node {}.", from.host, to.host);
+    }
+    let mut text =
+        format!("The claim {claim} gets {source}, on node {}. Its pods no longer see later writes.", to.host);
+    let (Source::Backup(named), Some(Ok(catalog))) = (source, &world.catalog) else { return text };
+    let Some(backup) = catalog.find(&named.id) else { return text };
+    let size = Quantity::from_bytes(volume.capacity.cast_signed());
+    let is_larger = Kind::of(&to.folder) == Kind::Image && backup.bytes > Some(volume.capacity);
+    let remarks = [
+        (!catalog.is_ours(backup), "was made by ANOTHER HISTORY of this cluster, such as a drill"),
+        (!volume.subject().owns(backup), "is of an earlier volume of the claim"),
+        (backup.is_live, "is of a directory in use, and not of one moment"),
+        (backup.health == Health::Damaged, "was found damaged"),
+        (is_larger, &format!("has more than the claim's {size}: enlarge the claim afterwards")),
+    ];
+    text.extend(
+        remarks.iter().filter(|(applies, _)| *applies).map(|(_, remark)| format!(" The backup {remark}.")),
+    );
+    text
+}
+
+fn describe_pods(survey: &Survey, transition: &Transition) -> Option<String> {
+    let users = || transition.parts.iter().flat_map(|part| survey.world.pods_of(&part.volume));
+    let name = |pod: &Pod| {
+        let is_replaced = pod.owner_references().iter().any(|owner| owner.controller == Some(true));
+        pod.name_any() + if is_replaced { "" } else { " (no controller replaces it)" }
+    };
+    let is_used =
+        |pod: &&Pod| users().any(|user| user.host.is_some() && pod.metadata.uid.as_ref() == Some(&user.uid));
+    let names: Vec<String> = survey.pods.iter().filter(is_used).map(name).collect();
+    (!names.is_empty())
+        .then(|| format!("These pods are deleted when the data are there: {}.", names.join(", ")))
+}
+
+/// Waits until all volumes are switched, or the transition is given up.
+pub(super) async fn follow(
+    client: &Client,
+    transition: &Transition,
+    progress: &mut StepProgress,
+) -> Result<String> {
+    let volumes = Api::all(client.clone());
+    let mut text = "\n".to_owned();
+    for part in &transition.parts {
+        let claim = loop {
+            let volume = poll(async || get(&volumes, &part.volume).await).await?;
+            let found = volume.and_then(|volume| notes::record(&volume).zip(notes::claim_name(&volume)));
+            let (record, claim) =
+                found.ok_or_else(|| Error::Refused(format!("the volume {} was deleted", part.volume)))?;
+            match activity(&record, part)? {
+                Some(activity) => {
+                    progress.waiting(&format!("{activity}; this goes on if you interrupt the command"))
+                }
+                None => break claim,
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        text += &match part.source {
+            Source::Present | Source::Empty => format!("The claim {claim} is on node {}.\n", part.to.host),
+            _ => format!(
+                "The claim {claim} is restored. Any former data stay as a Released volume, whose name starts with \
+                 {}-former. To go back to them, restore with --from-volume. To delete them, set that volume's \
+                 persistentVolumeReclaimPolicy to Delete.\n",
+                part.volume
+            ),
+        };
+    }
+    Ok(text)
+}
+
+/// The work that is left for a part; `None` if it is done.
+fn activity(record: &Record, part: &Part) -> Result<Option<&'static str>> {
+    let own = record.transition.as_ref().filter(|transition| transition.parts.contains(part));
+    match own.map(|transition| transition.stage) {
+        Some(Stage::Copying) => Ok(Some("copying")),
+        Some(Stage::Stopping) => Ok(Some("stopping the pods, and sending their last changes")),
+        Some(Stage::Committed | Stage::Returning) => Ok(Some("switching")),
+        None if record.at == part.to => {
+            Ok((record.phase != Phase::Open).then_some("waiting for the former pods to end"))
+        }
+        None => {
+            let why = record.failure.as_ref().map_or("another switch has followed", |failure| &failure.why);
+            Err(Error::Refused(format!("{}. The claim keeps its data in {}", shorten(why), record.at)))
+        }
+    }
+}
