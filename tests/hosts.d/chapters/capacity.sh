@@ -1,19 +1,16 @@
 # A claim holds files of its size: PostgreSQL, SQLite and random overwrites at 90 % of their claims, with frequent backups.
 # Needs SeaweedFS's weed in the PATH.
 
-. tests/hosts.d/s3.sh
+. tests/hosts.d/claims.sh
 
 declare -A mebibytes=([postgres]=300 [sqlite]=150 [pages]=150 [full]=100)
 applications=(postgres sqlite pages)
 
-start_bucket() { s3 && shell "s3.bucket.create -name backups"; }
-
-prepare_host() {
+install_programs() {
     local library
     install_packages "$work/packages.log" sqlite3 && library=$(ldd /usr/bin/sqlite3 | awk '/libsqlite3/ { print $3 }') &&
         put h1 /usr/bin/sqlite3 /usr/bin/sqlite3 && put h1 "$library" "$library" && put h1 tests/volumes/workload /usr/bin/workload &&
-        on h1 systemctl disable --now postgresql && credentials h1 "$secret" &&
-        on h1 install --mode 600 /dev/stdin /root/password <<<'correct horse'
+        prepare_host h1
 }
 
 start_pod() { # start_pod NAME: with the host's programs, and a claim of that name
@@ -28,18 +25,15 @@ start_pod() { # start_pod NAME: with the host's programs, and a claim of that na
 END
 }
 
-inside() { k exec "$1" -- chroot /host /usr/bin/env PATH=/usr/sbin:/usr/bin "${@:2}"; } # inside POD COMMAND…
-of_volume() { k get pv "$(k get pvc "$1" --output 'jsonpath={.spec.volumeName}')" --output "jsonpath={$2}"; } # of_volume CLAIM FIELD
-data_of() { of_volume "$1" .spec.local.path; }
-image_of() { echo "$(data_of "$1")/../../image"; }
-last_backup() { of_volume "$1" '.metadata.annotations.trireme\.io/last-backup'; }
+in_pod() { k exec "$1" -- chroot /host /usr/bin/env PATH=/usr/sbin:/usr/bin "${@:2}"; } # in_pod POD COMMAND…
+image_of() { echo "$(folder_of "$1")/../../image"; }
 has_other_backup() { local last && last=$(last_backup "$1") && [ -n "$last" ] && [ "$last" != "$2" ]; } # has_other_backup CLAIM KNOWN
 start_backups() { k annotate pvc "$1" trireme.io/backup-interval=5s && until_true 90 has_other_backup "$1" none; }
-fill() { inside "$1" workload "$1" /mnt fill $((mebibytes[$1] * 9 / 10)); }
+fill() { in_pod "$1" workload "$1" /mnt fill $((mebibytes[$1] * 9 / 10)); }
 
 overwrite() { # overwrite CLAIM: fails unless a backup ends meanwhile
     local known
-    known=$(last_backup "$1") && inside "$1" workload "$1" /mnt work 75 && has_other_backup "$1" "$known"
+    known=$(last_backup "$1") && in_pod "$1" workload "$1" /mnt work 75 && has_other_backup "$1" "$known"
 }
 
 metric() { # metric CLAIM NAME: in MiB
@@ -54,29 +48,26 @@ reports_its_files() {
 
 overwrite_without_kubelet() {
     local data
-    data=$(data_of pages) && on h1 systemctl stop kubelet && on h1 workload pages "$data" work 10 && on h1 systemctl start kubelet
+    data=$(folder_of pages) && on h1 systemctl stop kubelet && on h1 workload pages "$data" work 10 && on h1 systemctl start kubelet
 }
 
 is_reserved() { [ $(($(on h1 stat -c '%b * %B >= %s' "$(image_of "$1")"))) = 1 ]; }
-trim() { on h1 fstrim "$(data_of "$1")" && until_true 30 is_reserved "$1"; }
+trim() { on h1 fstrim "$(folder_of "$1")" && until_true 30 is_reserved "$1"; }
 
 fill_up() {
     local size
-    refused "No space left" inside full sh -c 'cat /dev/zero >/mnt/zeros' && size=$(($(inside full stat -c %s /mnt/zeros) >> 20)) &&
+    refused "No space left" in_pod full sh -c 'cat /dev/zero >/mnt/zeros' && size=$(($(in_pod full stat -c %s /mnt/zeros) >> 20)) &&
         note "$size MiB fit" && [ $size -ge 100 ] && [ $size -le 136 ]
 }
 
-export loop_devices=1
-observer=h1
-with_packages btrfs-progs postgresql-15 restic
 hosts h1
 step "an S3 server" start_bucket
-step "the applications' programs" prepare_host
-step "trireme init" join_node h1 trireme init "${bucket[@]}" --backup-volumes-password-file /root/password --backup-volumes-interval 0
+step "the applications' programs" install_programs
+step "trireme init" join_node h1 trireme init "${options[@]}"
 step "four pods with claims" each start_pod "${applications[@]}" full
 step "an image keeps its reservation after fstrim" trim full
 step "a pod that fills its claim is stopped near its size" fill_up
-step "it can shorten its file" until_true 30 inside full truncate --size -1 /mnt/zeros
+step "it can shorten its file" until_true 30 in_pod full truncate --size -1 /mnt/zeros
 step "its full volume gets a backup" start_backups full
 step "and no more" k annotate --overwrite pvc full trireme.io/backup-interval=0
 step "three applications fill 90 % of their claims" each fill "${applications[@]}"

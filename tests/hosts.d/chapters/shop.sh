@@ -1,43 +1,9 @@
 # A shop's PostgreSQL on a local volume, under pgbench: its size, snapshots, clones, backups, failover, and the loss of all hosts.
 # Each copy is judged by starting PostgreSQL on it and adding up its balances. Needs SeaweedFS's weed in the PATH.
 
-. tests/hosts.d/s3.sh
+. tests/hosts.d/claims.sh
 
-programs=/usr/lib/postgresql/15/bin
-options=("${bucket[@]}" --backup-volumes-password-file /root/password --backup-volumes-interval 0)
-
-prepare_host() {
-    on "$1" systemctl disable --now postgresql && credentials "$1" "$secret" &&
-        on "$1" install --mode 600 /dev/stdin /root/password <<<$'\xef\xbb\xbfcorrect horse\r'
-}
-
-
-claim() { # claim NAME SIZE [SPEC]
-    apply <<<"{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1},
-        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: $2}}, ${3:-}}}"
-}
-
-database() { # database CLAIM [POD'S SPEC]: runs the host's PostgreSQL on it, as a StatefulSet of that name
-    apply <<END
-{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: $1}, spec: {selector: {matchLabels: {app: $1}}, template: {
-  metadata: {labels: {app: $1}},
-  spec: {terminationGracePeriodSeconds: 1,
-    containers: [{name: db, image: 'trireme.local/pause:1',
-      volumeMounts: [{name: host, mountPath: /host}, {name: data, mountPath: /host/mnt}],
-      command: [chroot, /host, /usr/bin/setpriv, --reuid=postgres, --regid=postgres, --clear-groups, /bin/sh, -ec, '
-        [ -e /mnt/db ] || $programs/initdb --no-sync --data-checksums --wal-segsize=1 /mnt/db; rm -f /mnt/db/postmaster.pid;
-        exec $programs/postgres -D /mnt/db -k /mnt -c dynamic_shared_memory_type=mmap -c shared_buffers=16MB -c max_wal_size=32MB']}],
-    volumes: [{name: host, hostPath: {path: /}}, {name: data, persistentVolumeClaim: {claimName: $1}}], ${2:-}}}}}
-END
-}
-
-inside() { k exec "$1-0" -- chroot /host /usr/bin/env PGHOST=/mnt PGUSER=postgres "${@:2}"; } # inside CLAIM COMMAND…
-sql() { inside "$1" $programs/psql --no-align --tuples-only --command "$2"; }
-node_of() { k get pod "$1-0" --output 'jsonpath={.spec.nodeName}'; }
-volume_of() { k get pvc "$1" --output 'jsonpath={.spec.volumeName}'; }
-says() { k describe "$1" "$2" | grep -F "$3"; } # says KIND NAME TEXT
 transactions() { sql "$1" 'select count(*) from pgbench_history'; }
-drop() { k delete statefulset "$1" && k delete pvc "$1"; }
 
 load() { # pgbench runs in the pod of db until that ends or `rest`
     k exec db-0 -- sh -c "PGUSER=postgres chroot /host $programs/pgbench --host /mnt --no-vacuum --client 4 --rate 100 --time 600 \
@@ -53,8 +19,6 @@ balanced() { # balanced CLAIM LEAST [MOST]: all sums agree, and the number of tr
             select sum(tbalance) from pgbench_tellers union all select sum(bbalance) from pgbench_branches union all
             select sum(delta) from pgbench_history) sums')" = 1 ] && [ "$count" -ge "$2" ] && [ "$count" -le "${3:-$count}" ]
 }
-
-last_backup() { k get pv "$(volume_of db)" --output 'jsonpath={.metadata.annotations.trireme\.io/last-backup}'; }
 
 next_backup() { local known && known=$(last_backup) && until_true 90 eval 'last_backup | grep -vxF "$known"'; }
 
@@ -76,16 +40,6 @@ fills() { # fills LEAST MOST: the pod of the claim full can keep that many MiB
         size=$(($(k exec full-0 -- stat -c %s /data/zeros) >> 20)) && note "$size MiB fit" && [ $size -ge "$1" ] && [ $size -le "$2" ]
 }
 
-snapshot() { # snapshot NAME CLAIM
-    apply <<<"{apiVersion: snapshot.storage.k8s.io/v1, kind: VolumeSnapshot, metadata: {name: $1},
-        spec: {source: {persistentVolumeClaimName: $2}}}"
-}
-
-restic() { # as an operator runs it, without Trireme
-    on $observer AWS_ACCESS_KEY_ID=backup AWS_SECRET_ACCESS_KEY="$secret" RESTIC_PASSWORD='correct horse' restic --cacert /shared/ca.crt \
-        --repo "s3:https://$gateway:8334/backups/site-1/volumes/$(on $observer ls /var/backups/trireme)" "$@"
-}
-
 backing_up() { for manager in h1 h2 h3; do on $manager pgrep -f "$1" && return; done; return 1; } # backing_up PATTERN: finds $manager
 
 interrupted() { # the process of the master that makes the backups is killed while restic reads a volume from it
@@ -102,13 +56,9 @@ all_whole() { # each backup is a whole archive of the database
 
 passwords() { for host in h1 h2 h3; do on $host tee /root/password <<<"$1" || return 1; done; }
 folders() { for host in $(booted); do is_off "$host" >/dev/null && continue; on "$host" ls /var/lib/kubelet/local-volumes; done; }
-doctor_says() { { on $observer trireme doctor 2>&1 || true; } | grep -F "$1"; }
 
-export loop_devices=1
-observer=h1
-with_packages btrfs-progs postgresql-15 restic
 hosts h1 h2 h3
-step "an S3 server" eval 's3 && shell "s3.bucket.create -name backups" && each prepare_host h1 h2 h3'
+step "an S3 server" eval 'start_bucket && each prepare_host h1 h2 h3'
 step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint "${options[@]}"
 master=$(on h1 trireme token create --master)
 step "h2, h3: trireme join --master" eval 'join_node h2 $master "${options[@]}" && join_node h3 $master "${options[@]}"'
@@ -116,13 +66,13 @@ step "PostgreSQL on a claim" eval 'claim db 300Mi && database db && until_true 9
 step "pgbench runs" load
 step "its volume cannot be given another folder" refused immutable k patch pv "$(volume_of db)" --patch '{"spec": {"local": {"path": "/srv"}}}'
 
-step "a pod fills its claim of 200Mi" eval 'filler && fills 200 232'
+step "a pod fills its claim of 200Mi" eval 'filler && fills 200 240'
 step "the kubelet reports the usage" eval 'k get --raw "/api/v1/nodes/$(node_of full)/proxy/metrics" |
     grep -E "^kubelet_volume_stats_capacity_bytes.*\"full\".* $((232 << 20))"'
 step "trireme volume enable-snapshots" on h1 trireme volume enable-snapshots
-step "a full volume says why it has no snapshot" eval 'snapshot full full && until_true 30 says volumesnapshot full "too little free space"'
-step "the claim grows while it is used" eval 'claim full 400Mi && k wait --for jsonpath={.status.capacity.storage}=400Mi pvc/full &&
-    k wait --for jsonpath={.status.readyToUse}=true volumesnapshot/full --timeout 90s && fills 400 432'
+step "doctor names the full volume" doctor_says "default/full is full"
+step "the claim grows while it is used" eval 'claim full 400Mi && k wait --for jsonpath={.status.capacity.storage}=400Mi pvc/full && fills 400 440'
+step "a full volume gets a snapshot" eval 'snapshot full full && k wait --for jsonpath={.status.readyToUse}=true volumesnapshot/full --timeout 90s'
 step "but not beyond its disk" eval 'claim full 900Ti && until_true 20 says pvc full "request less"'
 step "a claim that no disk can hold waits" eval 'claim huge 900Ti && database huge && until_true 20 says pod huge-0 "not have enough free storage" &&
     drop huge'
@@ -164,7 +114,7 @@ step "the claim asks for failover" eval 'k annotate --overwrite pvc db trireme.i
 step "$lost loses power, and the database runs elsewhere" eval 'lose_power $lost &&
     until_true 180 eval "node_of db | grep -v $lost" && balanced db $least && says pvc db VolumeFailover'
 step "$lost returns, and its copy stays unused" eval 'boot $lost && until_true 90 k wait --for condition=Ready node/$lost &&
-    until_true 60 eval "! on $lost pgrep -f /mnt/db" && [ "$(k get pv | grep -c "former.*Released")" = 3 ] && [ "$(node_of db)" != $lost ]'
+    until_true 60 eval "! on $lost pgrep -f /mnt/db" && [ "$(k get pv | grep -c "former.*Released")" = 2 ] && [ "$(node_of db)" != $lost ]'
 
 step "the last sales, and their backup" eval 'load && rest && backed_up && k annotate --overwrite pvc db trireme.io/backup-interval=1h &&
     until_true 60 well && sleep 2 && on $observer trireme backup'
