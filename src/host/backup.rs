@@ -20,6 +20,7 @@ pub(crate) mod file;
 pub(crate) mod folder;
 pub(crate) mod health;
 mod history;
+pub(crate) mod lineage;
 mod local;
 mod member;
 mod mirror;
@@ -38,4 +39,4 @@ pub(crate) mod source;
 mod tests;
 pub(crate) mod time;
 
-pub(crate) use self::{history::REVISION_BUMP, member::lineage};
+pub(crate) use self::history::REVISION_BUMP;

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Only a backup of this history or of its ancestors is chosen, unless a person names its ID.
-//! - A volume's last backup never expires, nor does its last verified one.
+//! - A volume's last backup never expires, nor does its last verified one, unless the volume was ephemeral.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,8 @@ pub struct Backup {
     pub bytes: Option<u64>,
     /// Whether it is of a directory in use, and thus not of one moment.
     pub is_live: bool,
+    /// Whether its claim ends with its pod.
+    pub is_ephemeral: bool,
     /// The result of its last check.
     pub health: Health,
 }
@@ -141,7 +143,9 @@ impl Catalog {
         };
         own()
             .filter(|backup| backup.time < limit && !named.iter().any(|id| backup.id.starts_with(id)))
-            .filter(|backup| is_superseded(backup) || Mutant::ExpiresLastBackup.is_on())
+            .filter(|backup| {
+                backup.is_ephemeral || is_superseded(backup) || Mutant::ExpiresLastBackup.is_on()
+            })
             .collect()
     }
 }

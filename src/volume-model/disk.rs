@@ -125,15 +125,21 @@ pub struct Usage {
     pub free: u64,
 }
 
-/// Whether a folder in the trash may be deleted before its expiry, to give its space to another. `live` are the labels
-/// of the node's other folders, and that of the new one. A claim that was deleted by mistake is often created again at
-/// once, by a StatefulSet or a GitOps tool.
-pub fn may_displace<'a>(trashed: Option<&Label>, live: impl IntoIterator<Item = &'a Label>) -> bool {
-    let Some(trashed) = trashed.filter(|label| label.is_current() && label.claim.is_some()) else {
-        return true;
-    };
-    let is_successor = |label: &Label| label.claim == trashed.claim && label.volume != trashed.volume;
-    Mutant::DisplacesPredecessor.is_on() || !live.into_iter().any(is_successor)
+/// Whether a folder in the trash may be deleted before its expiry, to give its space to another. `trash` has the labels
+/// of all folders there, and `live` those of the node's other folders and of the new one.
+///
+/// Claims that were deleted by mistake are often created again at once, by a StatefulSet or a GitOps tool. They arrive one
+/// by one, so the first successor protects all deleted claims of its namespace.
+#[must_use]
+pub fn may_displace(label: Option<&Label>, trash: &[Label], live: &[Label]) -> bool {
+    fn namespace(label: &Label) -> Option<&str> {
+        label.claim.as_ref().filter(|_| label.is_current())?.split('/').next()
+    }
+    let Some(own) = label.and_then(namespace) else { return true };
+    let has_successor =
+        |old: &Label| live.iter().any(|new| new.claim == old.claim && new.volume != old.volume);
+    Mutant::DisplacesPredecessor.is_on()
+        || !trash.iter().any(|old| namespace(old) == Some(own) && has_successor(old))
 }
 
 #[cfg(test)]
@@ -141,6 +147,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_successor_protects_the_deleted_claims_of_its_namespace() {
+        let label = |volume: &str, claim: &str| Label {
+            volume: volume.into(),
+            claim: Some(claim.into()),
+            capacity: 1,
+            generation: 0,
+            role: Role::Current,
+        };
+        let trash = [label("1", "shop/db"), label("2", "shop/log"), label("3", "blog/db")];
+        let check = |new| trash.each_ref().map(|old| may_displace(Some(old), &trash, &[label("4", new)]));
+        assert_eq!([check("shop/db"), check("shop/other")], [[false, false, true], [true; 3]]);
+    }
 
     #[test]
     fn the_format_of_labels_is_frozen() {

@@ -35,6 +35,8 @@ pub enum Phase {
     Open,
     /// The copy has yet to be made, as for a clone.
     Filling(Source),
+    /// The volume is about to get another node, and no pod is scheduled meanwhile.
+    Leaving,
     /// The copy is complete. The labels and the pods have yet to follow.
     Switching(Option<Former>),
 }
@@ -54,6 +56,8 @@ pub struct Former {
 pub struct Failure {
     /// When it was given up.
     pub time: Timestamp,
+    /// The number of failures just before it.
+    pub repeats: u32,
     /// The reason.
     pub why: String,
 }
@@ -135,9 +139,9 @@ pub struct BackupRef {
     /// The generation of the volume that it was made of.
     #[serde(default)]
     pub generation: u64,
-    /// Whether a person has restored it, and thus given up the data of later backups.
-    #[serde(default, rename = "isChosen", skip_serializing_if = "std::ops::Not::not")]
-    pub is_chosen: bool,
+    /// The generation in which a person restored it, and thus gave up the data of the backups in between.
+    #[serde(default, rename = "chosenIn", skip_serializing_if = "Option::is_none")]
+    pub chosen_in: Option<u64>,
 }
 
 impl Record {
@@ -169,7 +173,8 @@ impl Record {
     /// The record with a new transition.
     #[must_use]
     pub fn beginning(&self, transition: Transition) -> Self {
-        Self { transition: Some(transition), failure: None, ..self.clone() }
+        let failure = self.failure.clone().filter(|_| transition.is_automatic);
+        Self { transition: Some(transition), failure, ..self.clone() }
     }
 
     /// The record with its transition at another stage.
@@ -184,7 +189,8 @@ impl Record {
         if !self.transition.as_ref().is_some_and(Transition::is_committed) {
             record.transition = None;
         }
-        Self { failure: Some(Failure { time, why }), ..record }
+        let repeats = self.failure.as_ref().map_or(0, |last| last.repeats.saturating_add(1));
+        Self { failure: Some(Failure { time, repeats, why }), ..record }
     }
 }
 
@@ -200,7 +206,7 @@ impl Transition {
 
 impl From<&Backup> for BackupRef {
     fn from(backup: &Backup) -> Self {
-        Self { time: backup.time, id: backup.id.clone(), generation: backup.generation, is_chosen: false }
+        Self { time: backup.time, id: backup.id.clone(), generation: backup.generation, chosen_in: None }
     }
 }
 

@@ -19,6 +19,8 @@ use crate::{
 /// For how long a restore of a claim that was created again needs a choice between its backups and its predecessor's.
 const SUCCESSION_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
+const WITHOUT_COMPANION: &str = "To do without that claim's data, delete it and its pod";
+
 /// A person's choice of a backup.
 #[derive(Clone, Copy, Debug)]
 pub enum Wanted<'a> {
@@ -171,7 +173,9 @@ fn is_unused(volume: &Volume) -> bool {
 fn lost_data(world: &World, volume: &Volume) -> Result<Source, String> {
     let claim = volume.claim_name();
     if !world.is_lost(volume) {
-        return Err(format!("its pod also uses the claim {claim}, which does not fail over, or not yet"));
+        return Err(format!(
+            "its pod also uses the claim {claim}, which has no backup, or does not fail over yet. {WITHOUT_COMPANION}"
+        ));
     }
     match catalog(world)?.newest(&volume.subject()) {
         Some(backup) => Ok(Source::Backup(backup.into())),
@@ -205,7 +209,9 @@ fn companion_data(world: &World, volume: &Volume, leading: &Source) -> Result<So
         }
         match catalog(world)?.newest(&volume.subject()) {
             Some(backup) => Ok(Source::Backup(backup.into())),
-            None => Err(format!("{why}. It has no backup either, and a pod uses both claims")),
+            None => Err(format!(
+                "{why}. It has no backup either, and a pod uses both claims. {WITHOUT_COMPANION}"
+            )),
         }
     })
 }
@@ -308,6 +314,11 @@ fn check_member(world: &World, volume: &Volume, host: &str) -> Result<(), String
     if is_switching(world, volume) {
         return Err(format!(
             "the claim {claim} is being restored or moved: wait, or run trireme volume cancel"
+        ));
+    }
+    if volume.is_terminating() {
+        return Err(format!(
+            "the claim {claim} is being deleted, and would end with its pods: to keep it, run trireme undo"
         ));
     }
     if volume.record.at.host == host {

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use meta::rules::local_volume::Location;
 
 use crate::{
-    Job, Phase, Record, Transition,
+    Failure, Job, Phase, Record, Transition,
     backups::{Catalog, Subject},
     disk::{Folder, Inventory, Label, Presence, Role},
 };
@@ -63,6 +63,8 @@ pub struct Claim {
     pub name: String,
     /// Whether it ends with its pod.
     pub is_ephemeral: bool,
+    /// Whether its deletion has begun, and waits only for its pods.
+    pub is_terminating: bool,
     /// Whether no pod has used it yet, so that it has no folder.
     pub is_unused: bool,
     /// Whether its StorageClass asks for plain directories.
@@ -117,15 +119,20 @@ impl Volume {
         self.claim.as_ref().map_or("", |claim| &claim.name)
     }
 
+    pub(crate) fn is_terminating(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.is_terminating)
+    }
+
     /// The facts by which its backups are found.
     #[must_use]
     pub fn subject(&self) -> Subject<'_> {
-        let continued = self.record.last_backup.as_ref().filter(|backup| !backup.is_chosen);
+        let continued =
+            self.record.last_backup.as_ref().map(|backup| backup.chosen_in.unwrap_or(backup.generation));
         Subject {
             volume: &self.name,
             claim: self.claim_name(),
             created: self.created,
-            generation: continued.map_or(self.record.generation, |backup| backup.generation),
+            generation: continued.unwrap_or(self.record.generation),
             named: self.record.last_backup.as_ref().map(|backup| &*backup.id),
         }
     }
@@ -277,9 +284,10 @@ impl World {
 
     /// Whether a volume's last failure is too recent for another automatic attempt.
     pub(crate) fn rests(&self, volume: &Volume) -> bool {
-        const RETRY_DELAY: Duration = Duration::from_secs(15);
-        let failure = volume.record.failure.as_ref();
-        failure.is_some_and(|failure| failure.time <= self.now && !self.has_lasted(failure.time, RETRY_DELAY))
+        const FIRST_DELAY: Duration = Duration::from_secs(4);
+        const MAX_DOUBLINGS: u32 = 6;
+        let Some(Failure { time, repeats, .. }) = volume.record.failure else { return false };
+        time <= self.now && !self.has_lasted(time, FIRST_DELAY * (1 << repeats.min(MAX_DOUBLINGS)))
     }
 
     /// The generation that follows `last`.

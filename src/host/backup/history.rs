@@ -48,9 +48,9 @@ pub(super) type Machine = BTreeMap<String, String>;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Ledger {
     pub(super) history: History,
-    /// The ancestors of the history's parent, each with the time at which its successor began.
+    /// The histories beside its parent that the volumes' data come from, each with the time at which they left it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    earlier: BTreeMap<String, Timestamp>,
+    pub(super) earlier: BTreeMap<String, Timestamp>,
     /// The masters, by the IDs of their store members.
     members: BTreeMap<String, Seat>,
 }

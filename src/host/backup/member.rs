@@ -12,7 +12,6 @@ use etcd::pb::{self, compare, kv_client::KvClient, request_op};
 use jiff::Timestamp;
 use tokio::{runtime::Handle, time::timeout};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use volume_model::backups::Lineage;
 
 use super::{
     folder::{ARCHIVE_DIR, Folder},
@@ -25,7 +24,6 @@ use crate::{
     config::{
         components::{Host, url},
         previous_cluster::sha256_hex,
-        setup::Setup,
     },
     machine::address,
 };
@@ -75,6 +73,16 @@ impl<'a> Member<'a> {
     pub(super) fn settle(&self, seen: Option<&Seen>) -> Result<Ledger> {
         let id = random(4)?;
         self.update(|reading| reading.settle(&self.reader, seen, &id, Timestamp::now()))
+    }
+
+    /// Adds histories to those that the present one comes from.
+    pub(super) fn inherit(&self, earlier: &BTreeMap<String, Timestamp>) -> Result<Ledger> {
+        let id = random(4)?;
+        self.update(|reading| {
+            let mut ledger = reading.settle(&self.reader, None, &id, Timestamp::now());
+            ledger.earlier.extend(earlier.clone());
+            ledger
+        })
     }
 
     /// Returns the token for this master's next record in the bucket. Fails if the history is no longer that of `seen`.
@@ -159,13 +167,6 @@ impl<'a> Member<'a> {
         let answer = self.handle.block_on(async { timeout(REQUEST_TIMEOUT, request).await });
         Ok(answer.map_err(Error::api(action))?.map_err(Error::api(action))?.into_inner())
     }
-}
-
-/// The lineage of the history that this master's store is in.
-pub(crate) async fn lineage() -> Result<Lineage> {
-    let handle = Handle::current();
-    let read = move || Ok(Member::connect(&Setup::read()?.host, &handle)?.settle(None)?.lineage());
-    tokio::task::spawn_blocking(read).await.map_err(Error::api("read the cluster's history"))?
 }
 
 /// The error for a round in whose course another history has begun.

@@ -78,6 +78,7 @@ impl Listed {
             generation: number("generation").unwrap_or_default(),
             bytes: number("bytes"),
             is_live: tag("live") == Some("true"),
+            is_ephemeral: tag("ephemeral") == Some("true"),
             health: Health::Unchecked,
         })
     }
@@ -89,6 +90,7 @@ fn tags(backup: &Backup) -> Vec<String> {
         Some(format!("generation={}", backup.generation)),
         backup.bytes.map(|bytes| format!("bytes={bytes}")),
         backup.is_live.then(|| "live=true".into()),
+        backup.is_ephemeral.then(|| "ephemeral=true".into()),
     ];
     tags.into_iter().flatten().collect()
 }

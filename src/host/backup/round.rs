@@ -170,6 +170,9 @@ impl Round {
             }
             Err(error) => return Err(error),
         };
+        if let Ok(ledger) = member.settle(None) {
+            attempts.ancestors = ledger.lineage().ancestors;
+        }
         attempts.history = Some(history.id.clone());
         let record = local.claim(&history, &member.claimant(&self.folder, &history.store), &self.policy);
         Work { round: self, member: &member, steps, attempts, local, record }.run(is_due, survey, handle)

@@ -118,7 +118,7 @@ impl Backups {
                 return Ok(Some(left));
             }
         }
-        let saved = self.save(&volume, &record).await.inspect_err(warn);
+        let saved = self.save(&volume, &claim, &record).await.inspect_err(warn);
         notes::edit(&client, name, |latest| Ok(notes::annotations(&outcome(&volume, latest, &saved))))
             .await?;
         saved?;
@@ -127,7 +127,12 @@ impl Backups {
         Ok(interval)
     }
 
-    async fn save(&self, volume: &PersistentVolume, record: &Record) -> Result<BackupRef> {
+    async fn save(
+        &self,
+        volume: &PersistentVolume,
+        claim: &PersistentVolumeClaim,
+        record: &Record,
+    ) -> Result<BackupRef> {
         let client = self.context.kube();
         let at = &record.at;
         let repository = Repository::open().await?;
@@ -139,7 +144,7 @@ impl Backups {
             return Err(Error::Refused(format!("the folder {at} is not the volume's current copy yet")));
         }
         let usage = tokio::time::timeout(KUBELET_TIMEOUT, volumes::usage(&client, at)).await;
-        let history = lineage().await?.own;
+        let history = lineage::read().await?.own;
         let (archive, is_live) = volumes::export_live(&self.context.client, at).await?;
         let mut backup = Backup {
             time: Timestamp::now(),
@@ -149,6 +154,7 @@ impl Backups {
             generation: record.generation,
             bytes: usage.ok().and_then(Result::ok).map(|usage| usage.used),
             is_live,
+            is_ephemeral: notes::is_ephemeral(claim),
             ..Backup::default()
         };
         backup.id = repository.save(&backup, archive).await?;
@@ -220,7 +226,7 @@ mod tests {
         let verdict =
             Verdict { damaged: [("shop/db".into(), vec!["bad".into()])].into(), ..Verdict::default() };
         let check = |id: &str, generation, now| {
-            let last = notes::text(&BackupRef { time: at(100), id: id.into(), generation, is_chosen: false });
+            let last = notes::text(&BackupRef { time: at(100), id: id.into(), generation, chosen_in: None });
             let record = notes::record(&volume(json!({LAST_BACKUP: last}))).unwrap();
             time_left(&record, Duration::from_secs(60), &verdict, at(now)).map(|left| left.as_secs())
         };

@@ -75,7 +75,7 @@ pub(crate) async fn catalog(client: &Client) -> Result<Catalog> {
     for backup in &mut backups {
         backup.health = verdict.health(&backup.id, backup.time);
     }
-    Ok(Catalog { backups, lineage: lineage().await? })
+    Ok(Catalog { backups, lineage: lineage::read().await? })
 }
 
 /// Checks the repository, and records the result. `named` are the last backups of volumes, as claim and ID.

@@ -11,7 +11,7 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::task::AbortOnDropHandle;
-use volume_model::{Job, Phase, Site, Source, Step, Volume, World, backups::Catalog, disk::Presence};
+use volume_model::{Job, Phase, Site, Source, Stage, Step, Volume, World, backups::Catalog, disk::Presence};
 
 use super::{
     backups, checks,
@@ -28,18 +28,27 @@ const MAX_COPIES: usize = 8;
 const MAX_REQUESTS: usize = 16;
 /// For how long a list of the backups is used.
 const CATALOG_LIFETIME: Duration = Duration::from_secs(15);
+/// The time after which a moving volume sends its changes again, while it waits for another volume of its pod.
+const ROUND_LIFETIME: Duration = Duration::from_secs(120);
+/// For how long after a step the surveys leave out nodes that do not answer, while pods are down for a switch.
+const HURRY_PERIOD: Duration = Duration::from_secs(30);
 /// The pause between two passes while nothing is awaited. Only such a pass finds a folder that was copied in by hand.
 const IDLE_PAUSE: Duration = Duration::from_secs(600);
 
 /// Work beside the loop, which ends when this is dropped.
 struct Task<T> {
     handle: AbortOnDropHandle<T>,
-    outcome: Option<T>,
+    /// Its result, and when it ended.
+    outcome: Option<(T, Instant)>,
 }
 
 impl<T: Send + 'static> Task<T> {
     fn start(work: impl Future<Output = T> + Send + 'static) -> Self {
         Self { handle: AbortOnDropHandle::new(tokio::spawn(work)), outcome: None }
+    }
+
+    fn is_older(&self, limit: Duration) -> bool {
+        self.outcome.as_ref().is_some_and(|(_, ended)| ended.elapsed() > limit)
     }
 
     /// Completes once, when the work ends.
@@ -48,7 +57,7 @@ impl<T: Send + 'static> Task<T> {
             return std::future::pending().await;
         }
         match (&mut self.handle).await.map_err(tokio::task::JoinError::try_into_panic) {
-            Ok(outcome) => self.outcome = Some(outcome),
+            Ok(outcome) => self.outcome = Some((outcome, Instant::now())),
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is shutting down.
             Err(Err(_)) => std::future::pending().await,
@@ -63,9 +72,11 @@ struct Driver {
     backups: WorkQueue<backups::Job>,
     keep: Duration,
     sites: BTreeMap<String, Site>,
+    /// The hosts that the next survey does not wait for.
+    skipped: Vec<String>,
     copies: BTreeMap<Job, Task<Outcome<()>>>,
     turns: Arc<Semaphore>,
-    catalog: Option<Task<(Instant, Outcome<Catalog>)>>,
+    catalog: Option<Task<Outcome<Catalog>>>,
     /// The reports and the failed steps of the last pass, which are not announced again.
     announced: Vec<Step>,
     /// When something last happened.
@@ -85,6 +96,7 @@ pub(super) async fn run(
         backups,
         keep,
         sites: BTreeMap::new(),
+        skipped: Vec::new(),
         copies: BTreeMap::new(),
         turns: Semaphore::new(MAX_COPIES).into(),
         catalog: None,
@@ -95,7 +107,7 @@ pub(super) async fn run(
     let mut last_error = String::new();
     loop {
         if set_back.is_none() {
-            set_back = lineage().await.ok().map(|lineage| lineage.ancestors.into_values().max());
+            set_back = lineage::read().await.ok().map(|lineage| lineage.ancestors.into_values().max());
         }
         let passed = Box::pin(driver.pass(set_back.unwrap_or_else(|| Some(Timestamp::now())))).await;
         let pause = *passed.as_ref().unwrap_or(&Duration::from_secs(2));
@@ -154,13 +166,20 @@ impl Driver {
 
     async fn survey(&mut self, set_back: Option<Timestamp>) -> Result<Survey> {
         let client = self.context.kube();
-        let mut survey = Survey::take(&client, &self.sites).await?;
+        if self.active.elapsed() > HURRY_PERIOD {
+            self.skipped.clear();
+        }
+        let mut survey = Survey::take_again(&client, &self.sites, &self.skipped).await?;
         let world = &mut survey.world;
         world.set_back = set_back;
         self.sites.clone_from(&world.sites);
-        self.copies.retain(|job, _| world.wants(job));
-        world.outcomes =
-            self.copies.iter().filter_map(|(job, task)| Some((job.clone(), task.outcome.clone()?))).collect();
+        self.copies.retain(|job, task| world.wants(job) && (job.is_final || !task.is_older(ROUND_LIFETIME)));
+        self.skipped = bystanders(world);
+        world.outcomes = self
+            .copies
+            .iter()
+            .filter_map(|(job, task)| Some((job.clone(), task.outcome.clone()?.0)))
+            .collect();
         if world
             .volumes
             .values()
@@ -169,7 +188,7 @@ impl Driver {
             world.catalog = self.catalog();
         }
         let needs_node = |volume: &&Volume| match world.transition_of(&volume.name) {
-            Some((_, transition)) => transition.is_automatic,
+            Some((_, transition)) => transition.is_automatic || transition.stage == Stage::Copying,
             None => world.is_lost(volume),
         };
         let to_place: Vec<String> =
@@ -182,17 +201,14 @@ impl Driver {
 
     /// A recent list of the backups; `None` while one is being made.
     fn catalog(&mut self) -> Option<Outcome<Catalog>> {
-        if let Some(task) = &self.catalog {
-            let (made, catalog) = task.outcome.as_ref()?;
-            if made.elapsed() < CATALOG_LIFETIME {
-                return Some(catalog.clone());
-            }
+        if let Some(task) = self.catalog.as_ref().filter(|task| !task.is_older(CATALOG_LIFETIME)) {
+            return Some(task.outcome.clone()?.0);
         }
         let client = self.context.kube();
-        self.catalog = Some(Task::start(async move {
-            let catalog = checks::catalog(&client).await;
-            (Instant::now(), catalog.map_err(|error| error.with_cause()))
-        }));
+        self.catalog =
+            Some(Task::start(
+                async move { checks::catalog(&client).await.map_err(|error| error.with_cause()) },
+            ));
         None
     }
 
@@ -222,6 +238,25 @@ impl Driver {
         let folders: Vec<_> = present.filter(|at| Kind::of(&at.folder) == Kind::Snapshot).collect();
         if folders.is_empty() { Ok(()) } else { snapshots::keep_found(&self.context, &folders).await }
     }
+}
+
+/// The hosts that do not list their folders and have no part in any transition; none unless pods are down for one.
+fn bystanders(world: &World) -> Vec<String> {
+    let mut involved = Vec::new();
+    let mut is_urgent = false;
+    for record in world.volumes.values().map(|volume| &volume.record) {
+        let parts = record.transition.iter().flat_map(|transition| &transition.parts);
+        involved.extend(parts.flat_map(|part| [&part.from.host, &part.to.host]));
+        if let Phase::Switching(Some(former)) = &record.phase {
+            involved.push(&former.at.host);
+        }
+        if matches!(record.phase, Phase::Leaving | Phase::Switching(_)) {
+            involved.push(&record.at.host);
+            is_urgent = true;
+        }
+    }
+    let unlisted = world.sites.iter().filter(|(_, site)| is_urgent && matches!(site, Site::Unlisted(_)));
+    unlisted.map(|(host, _)| host).filter(|host| !involved.contains(host)).cloned().collect()
 }
 
 /// The pause after a pass without progress. Pods and folders send no notice, so a wait for them is a poll, which slows

@@ -30,8 +30,11 @@ pub(crate) const RESTORE_IF_LOST: &str = "trireme.io/restore-if-lost";
 pub(crate) const BACKUP_REQUEST: &str = "trireme.io/backup-request";
 /// Annotation of a volume: its [`State`].
 pub(crate) const STATE: &str = "trireme.io/state";
-/// The value of [`FILL`] during a switch. A master of release 0.2 cannot parse it, and leaves the volume alone.
+/// The values of [`FILL`] during a transition. A master of release 0.2 cannot parse them, and leaves the volume alone.
+const LEAVING: &str = "leaving";
 const SWITCHING: &str = "switching";
+/// A label that no node has. A leaving volume requires it, so that its pods wait for its next node.
+const NO_NODE: &str = "trireme.io/volume-is-moving";
 
 /// The parts of a [`Record`] that release 0.2 did not have.
 #[derive(Default, Deserialize, Serialize)]
@@ -62,11 +65,15 @@ fn parsed<T: DeserializeOwned>(volume: &PersistentVolume, key: &str) -> Option<T
 /// The state of a volume; `None` for one of another provisioner. The labels on the disks correct a damaged annotation.
 pub(crate) fn record(volume: &PersistentVolume) -> Option<Record> {
     let State { generation, former, transition, failure } = parsed(volume, STATE).unwrap_or_default();
-    let is_closed = annotation(&volume.metadata, FILL).is_some();
+    let phase = match annotation(&volume.metadata, FILL) {
+        None => Phase::Open,
+        Some(LEAVING) => Phase::Leaving,
+        Some(_) => Phase::Switching(former),
+    };
     let mut record = Record {
         at: Location::of(volume)?,
         generation,
-        phase: if is_closed { Phase::Switching(former) } else { Phase::Open },
+        phase,
         transition,
         failure,
         last_backup: parsed(volume, LAST_BACKUP),
@@ -78,7 +85,7 @@ pub(crate) fn record(volume: &PersistentVolume) -> Option<Record> {
         Some(Fill { from: Source::Backup(backup), .. }) => {
             record.at.host = "unplaced.invalid".into();
             record.generation = generation.saturating_add(1);
-            record.last_backup = Some(BackupRef { is_chosen: true, ..backup });
+            record.last_backup = Some(BackupRef { chosen_in: Some(record.generation), ..backup });
             record.is_in_doubt = true;
         }
         _ => {}
@@ -91,6 +98,7 @@ pub(crate) fn patch(volume: &PersistentVolume, record: &Record) -> Value {
     let (fill, former) = match &record.phase {
         Phase::Open => (None, None),
         Phase::Filling(_) => (annotation(&volume.metadata, FILL), None),
+        Phase::Leaving => (Some(LEAVING), None),
         Phase::Switching(former) => (Some(SWITCHING), former.clone()),
     };
     let Record { at, generation, transition, failure, last_backup, is_in_doubt, .. } = record.clone();
@@ -103,7 +111,15 @@ pub(crate) fn patch(volume: &PersistentVolume, record: &Record) -> Value {
     if Location::of(volume).as_ref() != Some(&at) {
         patch["metadata"]["annotations"][PROVISIONED_FOR] = "".into();
         patch["metadata"]["annotations"][LAST_ERROR] = Value::Null;
-        patch["spec"] = json!({"local": {"path": path(&at.folder)}, "nodeAffinity": affinity(&[at.host])});
+    }
+    if matches!(record.phase, Phase::Leaving | Phase::Switching(_)) {
+        let mut affinity = affinity(&[at.host]);
+        if let (Phase::Leaving, Value::Array(rules)) =
+            (&record.phase, &mut affinity["required"]["nodeSelectorTerms"][0]["matchExpressions"])
+        {
+            rules.push(json!({"key": NO_NODE, "operator": "Exists"}));
+        }
+        patch["spec"] = json!({"local": {"path": path(&at.folder)}, "nodeAffinity": affinity});
     }
     patch
 }
@@ -112,6 +128,11 @@ pub(crate) fn patch(volume: &PersistentVolume, record: &Record) -> Value {
 pub(crate) fn claim_name(volume: &PersistentVolume) -> Option<String> {
     let claim = claim_of(volume)?;
     Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))
+}
+
+/// Whether a claim ends with its pod.
+pub(super) fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
+    claim.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Pod")
 }
 
 /// Whether the phase of a volume is Bound.
@@ -205,15 +226,14 @@ pub(crate) mod tests {
             "generation": 5,
             "former": {"at": "w2/a", "isMoved": true},
             "transition": {"generation": 5, "revision": 9, "isAutomatic": false, "stage": "committed", "parts": [part]},
-            "failure": {"time": "2026-01-01T00:00:00Z", "why": "x"},
+            "failure": {"time": "2026-01-01T00:00:00Z", "repeats": 0, "why": "x"},
         });
         let stored = volume(json!({FILL: "switching", STATE: text(&state)}));
         let read = record(&stored).unwrap();
-        let mut same = patch(&stored, &read);
-        assert_eq!(
-            (volume(same["metadata"]["annotations"].take()), &same["spec"]),
-            (stored.clone(), &Value::Null)
-        );
+        assert_eq!(volume(patch(&stored, &read)["metadata"]["annotations"].take()), stored);
+        let mut leaving = patch(&stored, &Record { phase: Phase::Leaving, ..read.clone() });
+        assert!(leaving["spec"].to_string().contains(NO_NODE));
+        assert_eq!(record(&volume(leaving["metadata"]["annotations"].take())).unwrap().phase, Phase::Leaving);
         let moved = patch(&stored, &Record { at: Location::parse("w3/b").unwrap(), ..read });
         assert_eq!(moved["spec"], json!({"local": {"path": path("b")}, "nodeAffinity": affinity(&["w3"])}));
     }

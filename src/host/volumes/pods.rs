@@ -54,10 +54,22 @@ pub(super) fn users(survey: &Survey) -> Vec<volume_model::Pod> {
 pub(super) fn obstacles(survey: &Survey, uids: &[&String]) -> BTreeMap<String, Obstacles> {
     let wanted =
         survey.pods.iter().filter_map(|pod| Some((pod.uid().filter(|uid| uids.contains(&uid))?, pod)));
-    wanted.map(|(uid, pod)| (uid, obstacles_of(survey, pod))).collect()
+    wanted.map(|(uid, pod)| (uid, obstacles_of(survey, pod, uids))).collect()
 }
 
-fn obstacles_of(survey: &Survey, pod: &Pod) -> Obstacles {
+/// Whether a pod's creator has named its node. A scheduler's binding owns no field.
+fn is_pinned(pod: &Pod) -> bool {
+    let mut owned = pod.managed_fields().iter().filter_map(|entry| entry.fields_v1.as_ref());
+    owned.any(|fields| fields.0.pointer("/f:spec/f:nodeName").is_some())
+}
+
+/// `leaving` are the UIDs of all pods that are replaced, which may have an affinity for each other.
+fn obstacles_of(survey: &Survey, pod: &Pod, leaving: &[&String]) -> Obstacles {
+    if is_pinned(pod) && !pod.owner_references().is_empty() {
+        let own = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
+        let others = survey.nodes.iter().map(ResourceExt::name_any).filter(|node| Some(node) != own);
+        return others.map(|node| (node, "its template has a nodeName".into())).collect();
+    }
     let mut successor = pod.clone();
     successor.status = None;
     let spec = successor.spec.get_or_insert_default();
@@ -68,7 +80,10 @@ fn obstacles_of(survey: &Survey, pod: &Pod) -> Obstacles {
 
     let mut snapshot = Snapshot::default();
     survey.nodes.iter().for_each(|node| snapshot.set_node(Arc::new(node.clone())));
-    let others = survey.pods.iter().filter(|other| other.metadata.uid != pod.metadata.uid);
+    let others = survey
+        .pods
+        .iter()
+        .filter(|other| other.metadata.uid.as_ref().is_none_or(|uid| !leaving.contains(&uid)));
     let others = others.map(|other| Arc::new(PodInfo::new(Arc::new(other.clone()))));
     let others: Vec<_> = others.filter(|other| other.node_name().is_some()).collect();
     others.iter().for_each(|other| snapshot.set_pod(other.clone()));
@@ -132,9 +147,16 @@ mod tests {
         let pods = vec![pod("w1", 5), pod("full", 5), pod("preemptible", 0)];
         let mut survey =
             Survey { world: volume_model::World::default(), objects: BTreeMap::new(), pods, nodes };
-        let check = |survey: &Survey| Vec::from_iter(obstacles_of(survey, &survey.pods[0]).into_keys());
+        let check = |survey: &Survey| {
+            Vec::from_iter(obstacles_of(survey, &survey.pods[0], &[&"w1".into()]).into_keys())
+        };
         assert_eq!(check(&survey), ["full", "tainted"]);
         survey.objects.insert("v".into(), notes::tests::volume(json!({})));
+        assert_eq!(check(&survey), ["free", "full", "preemptible", "tainted"]);
+        survey.objects.clear();
+        let owned = json!([{"fieldsV1": {"f:spec": {"f:nodeName": {}}}}]);
+        survey.pods[0].metadata =
+            from_value(json!({"managedFields": owned, "ownerReferences": [{}]})).unwrap();
         assert_eq!(check(&survey), ["free", "full", "preemptible", "tainted"]);
     }
 }

@@ -41,8 +41,17 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Reads all but pods and backups. `known` are the sites of the last survey.
-    pub(crate) async fn take(client: &Client, known: &BTreeMap<String, Site>) -> Result<Self> {
+    /// Reads all but pods and backups.
+    pub(crate) async fn take(client: &Client) -> Result<Self> {
+        Self::take_again(client, &BTreeMap::new(), &[]).await
+    }
+
+    /// As [`Self::take`]. `known` are the sites of the last survey, and the `skipped` ones among them stay as they are.
+    pub(super) async fn take_again(
+        client: &Client,
+        known: &BTreeMap<String, Site>,
+        skipped: &[String],
+    ) -> Result<Self> {
         let leases = Api::<Lease>::namespaced(client.clone(), "kube-node-lease");
         let (nodes, leases) = tokio::try_join!(list(Api::<Node>::all(client.clone())), list(leases))?;
         let revision = number(leases.metadata.resource_version.clone());
@@ -51,9 +60,11 @@ impl Survey {
             leases.iter().map(|lease| (lease.name_any(), number(lease.resource_version()))).collect();
         let is_confirmed =
             |node: &Node| renewed.get(&node.name_any()).is_some_and(|last| *last > stale_revision);
-        let queries: Vec<_> = nodes.iter().map(|node| site(client, node, is_confirmed(node))).collect();
+        let queried: Vec<&Node> = nodes.iter().filter(|node| !skipped.contains(&node.name_any())).collect();
+        let queries: Vec<_> = queried.iter().map(|node| site(client, node, is_confirmed(node))).collect();
         let sites: Vec<Site> = stream::iter(queries).buffered(CONCURRENCY).collect().await;
-        let mut sites: BTreeMap<_, _> = nodes.iter().map(ResourceExt::name_any).zip(sites).collect();
+        let mut sites: BTreeMap<_, _> = queried.into_iter().map(ResourceExt::name_any).zip(sites).collect();
+        sites.extend(skipped.iter().map(|host| (host.clone(), known[host].clone())));
 
         let (objects, claims, classes) = tokio::try_join!(
             list(Api::<PersistentVolume>::all(client.clone())),
@@ -172,7 +183,8 @@ fn claim(
     let disk_with_images = Disk { size: None, space: Some(0) };
     Some(Claim {
         name: full_name(claim),
-        is_ephemeral: claim.owner_references().iter().any(|owner| owner.kind == "Pod"),
+        is_ephemeral: notes::is_ephemeral(claim),
+        is_terminating: claim.metadata.deletion_timestamp.is_some(),
         is_unused: notes::is_unused(volume, claim),
         wants_directory: class.is_some_and(|class| Kind::for_new(class, disk_with_images) == Kind::Directory),
         // `trireme doctor` reports a wrong value.

@@ -31,6 +31,9 @@ fn settle(world: &World, volume: &Volume) -> Progress {
         return first([write(volume, Record { at, generation, phase, last_backup: None, ..record.clone() })]);
     }
     match (&record.phase, world.presence(&record.at)) {
+        (Phase::Leaving, _) => {
+            first([write(volume, Record { phase: Phase::Switching(None), ..record.clone() })])
+        }
         (_, Some(Presence::Trashed)) => first([Step::TakeBack(record.at.clone())]),
         (Phase::Filling(source), _) => fill(world, volume, source),
         (_, None | Some(Presence::Missing)) => Ok(()),

@@ -24,7 +24,10 @@ pub(super) fn plan(world: &World, lead: &Volume, transition: &Transition) -> Vec
     }
     match planner.advance() {
         Ok(Some(stage)) => vec![write(lead, lead.record.at_stage(stage))],
-        Ok(None) => vec![write(lead, Record { transition: None, ..lead.record.clone() })],
+        Ok(None) => {
+            let failure = lead.record.failure.clone().filter(|_| transition.stage == Stage::Returning);
+            vec![write(lead, Record { transition: None, failure, ..lead.record.clone() })]
+        }
         Err(steps) => steps,
     }
 }
@@ -83,7 +86,7 @@ impl Planner<'_> {
 
     fn obstacle_to_copy(&self, part: &Part) -> Option<String> {
         let world = self.world;
-        let Some(volume) = world.claimed(&part.volume) else {
+        let Some(volume) = world.claimed(&part.volume).filter(|volume| !volume.is_terminating()) else {
             return Some(format!("the claim of the volume {} was deleted", part.volume));
         };
         let has_priority =
@@ -92,6 +95,7 @@ impl Planner<'_> {
         {
             return Some(format!("the claim {} has got other data meanwhile", volume.claim_name()));
         }
+        let failure = |is_final| world.outcomes.get(&job(part, is_final))?.clone().err();
         let is_gone = |at| world.presence(at).is_some_and(|presence| presence != Presence::Present);
         match part.source {
             Source::Present if world.is_down(&part.from.host) => {
@@ -102,9 +106,12 @@ impl Planner<'_> {
             Source::Empty if world.is_present(&part.from) => {
                 Some(format!("a pod has begun to use the claim {}", volume.claim_name()))
             }
-            _ => [false, true]
-                .into_iter()
-                .find_map(|is_final| world.outcomes.get(&job(part, is_final))?.clone().err()),
+            // The last round needs no headroom on the old node, so a volume without pods can leave a full one.
+            Source::Present if self.transition.stage == Stage::Copying => {
+                let is_used = world.pods_of(&part.volume).any(|pod| pod.host.is_some());
+                failure(false).filter(|_| is_used)
+            }
+            _ => failure(true),
         }
     }
 
@@ -119,20 +126,22 @@ impl Planner<'_> {
         if is_made && world.folder(&part.to).is_some_and(is_gone) && !Mutant::SwitchesFirst.is_on() {
             return Some(format!("the folder {} is missing", part.to));
         }
-        if !self.transition.is_automatic {
-            return None;
-        }
         let is_back = match world.presence(&part.from) {
             Some(presence) => presence != Presence::Missing,
             None => *host != part.from.host && !world.is_down(&part.from.host),
         };
-        if is_back && !Mutant::IgnoresReturn.is_on() {
+        if self.transition.is_automatic && is_back && !Mutant::IgnoresReturn.is_on() {
             return Some(format!("node {} is back with newer data", part.from.host));
         }
-        self.obstacle_to_pods(part).filter(|_| *host != part.from.host)
+        let is_due = match self.transition.stage {
+            // The node may have changed during the copy.
+            Stage::Copying => self.copy().is_ok(),
+            _ => self.transition.is_automatic,
+        };
+        self.obstacle_to_pods(part).filter(|_| is_due && *host != part.from.host)
     }
 
-    /// The reason why a failover would wait for its pod in vain.
+    /// The reason why pods could not follow a volume to its new node.
     fn obstacle_to_pods(&self, part: &Part) -> Option<String> {
         let world = self.world;
         let host = &part.to.host;
@@ -142,7 +151,7 @@ impl Planner<'_> {
         {
             return Some(format!("a pod also needs the claim {}, on another node", apart.claim_name()));
         }
-        let mut waiting = world.pods_of(&part.volume).filter(|pod| pod.host.is_none());
+        let mut waiting = world.pods_of(&part.volume).filter(|pod| pod.host.as_ref() != Some(host));
         waiting.find_map(|pod| {
             Some(format!("pod {} cannot run on node {host}: {}", pod.name, pod.obstacles.get(host)?))
         })
@@ -164,17 +173,17 @@ impl Planner<'_> {
                 &part.to,
                 Label { generation: self.transition.generation, ..volume.label(Role::Staged) },
             )?;
-            match part.source {
-                // The last round alone needs no headroom on the old node, which may be full.
-                Source::Present if world.pods_of(&part.volume).next().is_none() => Ok(()),
-                Source::Present => self.run(job(part, false)),
-                _ => self.run(job(part, true)),
-            }
+            self.run(job(part, part.source != Source::Present))
         }))
     }
 
     fn send_rest(&self) -> Progress {
         let world = self.world;
+        until(self.parts().all(|(part, _)| world.folder(&part.to).is_some()))?;
+        let open = self.moves().filter(|(_, volume)| volume.record.phase == Phase::Open);
+        first(
+            open.map(|(_, volume)| write(volume, Record { phase: Phase::Leaving, ..volume.record.clone() })),
+        )?;
         all(self.moves().map(|(part, volume)| labelled(world, &part.from, volume.label(Role::Closed))))?;
         let folders = self.moves().filter_map(|(part, _)| world.folder(&part.from));
         let users: Vec<&String> = folders.flat_map(|folder| &folder.users).collect();
@@ -191,19 +200,13 @@ impl Planner<'_> {
         let generation = self.transition.generation;
         all(self.parts().filter(|(_, volume)| volume.record.generation < generation).map(|(part, volume)| {
             unkept(self.world, &part.to)?;
+            let named = volume.record.last_backup.clone();
             let last_backup = match &part.source {
-                Source::Backup(backup) => {
-                    let was_chosen = volume
-                        .record
-                        .last_backup
-                        .as_ref()
-                        .is_some_and(|last| last.is_chosen && last.id == backup.id);
-                    Some(BackupRef {
-                        is_chosen: was_chosen || !self.transition.is_automatic,
-                        ..backup.clone()
-                    })
+                Source::Backup(backup) if self.transition.is_automatic => {
+                    named.filter(|named| named.id == backup.id).or_else(|| Some(backup.clone()))
                 }
-                Source::Present => volume.record.last_backup.clone(),
+                Source::Backup(backup) => Some(BackupRef { chosen_in: Some(generation), ..backup.clone() }),
+                Source::Present => named,
                 _ => None,
             };
             let former = Former { at: part.from.clone(), is_moved: part.source == Source::Present };

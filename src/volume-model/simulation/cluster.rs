@@ -247,7 +247,8 @@ impl Cluster {
             let mut volumes = APPS[app].iter().filter_map(|claim| self.volume_of(claim));
             self.is_on(host)
                 && !self.nodes[*host].is_cordoned
-                && volumes.all(|volume| volume.record.at.host == *host)
+                && volumes
+                    .all(|volume| volume.record.at.host == *host && volume.record.phase != Phase::Leaving)
         };
         let Some(host) = self.pick(&Vec::from_iter(HOSTS.into_iter().filter(fits))) else { return };
         for claim in APPS[app] {
@@ -324,17 +325,17 @@ impl Cluster {
         while self.count(host, Presence::Present) + self.count(host, Presence::Trashed)
             >= self.nodes[host].slots
         {
-            let present = self.on(host).filter(|(_, stored)| stored.presence == Presence::Present);
-            let live = present.filter_map(|(_, stored)| stored.label.as_ref()).chain(&label);
-            let mut trash = self.on(host).filter(|(_, stored)| stored.presence == Presence::Trashed);
-            let (victim, stored) = trash
-                .find(|(_, stored)| may_displace(stored.label.as_ref(), live.clone()))
-                .ok_or("the disk is full")?;
+            let with = |presence| self.on(host).filter(move |(_, stored)| stored.presence == presence);
+            let labels = |presence| with(presence).filter_map(|(_, stored)| stored.label.clone());
+            let trash = Vec::from_iter(labels(Presence::Trashed));
+            let live = Vec::from_iter(labels(Presence::Present).chain(label.clone()));
+            let found = with(Presence::Trashed)
+                .find(|(_, stored)| may_displace(stored.label.as_ref(), &trash, &live));
+            let (victim, stored) = found.ok_or("the disk is full")?;
             let is_predecessor = stored.label.as_ref().zip(label.as_ref()).is_some_and(|(old, new)| {
                 old.is_current() && old.claim == new.claim && old.volume != new.volume
             });
             let victim = victim.clone();
-            drop((trash, live));
             self.purge(&victim);
             if !is_predecessor {
                 self.accept_loss();

@@ -32,6 +32,8 @@ pub(super) struct Judge {
     folders: BTreeMap<String, Location>,
     /// The folders with other data on which a pod may start, once.
     allowed: BTreeSet<(Location, Data)>,
+    /// When a person last chose other data for a volume, and thus gave up its backups until then.
+    chosen: BTreeMap<String, jiff::Timestamp>,
     /// The last states of all lines of writes. Each must stay on a disk.
     precious: BTreeSet<Data>,
     /// The folders that could not be told that their volume went on elsewhere, because their node was off.
@@ -134,6 +136,9 @@ impl Cluster {
             let copies = Vec::from_iter(copies.map(|(at, _)| at.clone()));
             self.judge.uninformed.extend(copies);
         }
+        if new.at != old.at && self.judge.allowed.iter().any(|(at, _)| *at == new.at) {
+            self.judge.chosen.insert(volume.name.clone(), self.now);
+        }
         let stage = |record: &Record| record.transition.as_ref().map(|transition| transition.stage);
         let Some(transition) = new.transition.as_ref().or(old.transition.as_ref()) else {
             self.reached.extend(
@@ -196,17 +201,18 @@ impl Cluster {
         let Source::Backup(named) = &part.source else { return Err("a recovery has no backup".into()) };
         let (chosen, data) = self.bucket.iter().find(|(backup, _)| backup.id == named.id).unwrap();
         let seen = self.judge.seen.get(&part.volume).copied().unwrap_or_default();
-        let is_chosen = self.judge.allowed.iter().any(|(_, allowed)| allowed == data);
+        let given_up = self.judge.chosen.get(&part.volume);
         let better = self.bucket.iter().find(|(other, later)| {
             let is_usable = other.history == chosen.history
                 && other.volume == chosen.volume
                 && other.health != Health::Damaged;
             is_usable
+                && Some(&other.time) > given_up
                 && later != data
                 && self.judge.follows(*later, *data)
                 && self.judge.follows(seen, *later)
         });
-        require(better.is_none() || is_chosen, || {
+        require(better.is_none(), || {
             format!("{} gets {}, and not the newer backup {better:?}", part.volume, chosen.id)
         })
     }
@@ -221,6 +227,7 @@ impl Cluster {
             node.slots = 100;
             node.is_cordoned = false;
         }
+        self.now += std::time::Duration::from_secs(300);
         let mut idle = 0;
         for _ in 0..100 {
             idle = if self.tick(false)? { 0 } else { idle + 1 };

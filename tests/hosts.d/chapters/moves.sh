@@ -73,7 +73,7 @@ together() { # together HOST
 
 rejoined() {
     local join
-    join=$(on h1 trireme token create) && join_node h3 $join && holds data one && holds data two log
+    k delete node h3 && join=$(on h1 trireme token create) && join_node h3 $join && holds data one && holds data two log
 }
 
 removed() {

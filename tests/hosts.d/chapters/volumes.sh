@@ -29,6 +29,10 @@ set_back() {
         join_node h1 trireme restore --to-time "$before_repair" --force && holds db present && [ "$(folder_of db)" = "$folder" ]
 }
 
+set_back_again() { # the history in between is no ancestor of the store, but has the volume's last backup
+    volume backup db && join_node h1 trireme restore --to-time "$before_repair" --force && holds db present
+}
+
 found() {
     local name
     until_true 60 prints '^default/late +h1 +Released' volume list && doctor_says "(default/late)" &&
@@ -40,7 +44,7 @@ drill() { # a copy of the cluster has made a later backup, as release 0.2 does
     local id
     mkdir "$work/drill" && echo drill >"$work/drill/file" &&
         tar --create --directory "$work/drill" . | restic backup --stdin --stdin-filename default_db.tar --host drill &&
-        volume restore db --force && holds db good && id=$(volume backups db | awk '/another/ { print $2 }') &&
+        volume restore db --force && holds db present && id=$(volume backups db | awk '/another/ { print $2 }') &&
         prints "ANOTHER HISTORY" volume restore db --id "$id" --force && holds db drill
 }
 
@@ -138,6 +142,7 @@ step "trireme volume backup" first_backup
 step "trireme volume restore" repair
 step "going back copies nothing" goes_back
 step "a cluster that is set back keeps the present data" set_back
+step "also a second time" set_back_again
 step "a later claim's folder is a Released volume" found
 step "a drill's backup is restored only by its ID" drill
 step "backups that are larger than their claims restore" overfull

@@ -1,7 +1,7 @@
 //! The claims of a restored cluster whose local volumes are not as the store says, and the folders that it does not know.
 //! On a fresh host, the claims that have a backup are handed to the volume manager.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use kube::Client;
 use meta::rules::{
@@ -86,7 +86,7 @@ pub(super) async fn report(client: &Client, own: &str, is_fresh: bool) -> Result
 async fn survey(client: &Client) -> Result<World> {
     let deadline = Instant::now() + NODE_TIMEOUT;
     loop {
-        let world = Survey::take(client, &BTreeMap::new()).await?.world;
+        let world = Survey::take(client).await?.world;
         let is_awaited =
             |volume: &Volume| world.sites.get(&volume.record.at.host) == Some(&Site::Unconfirmed);
         if Instant::now() > deadline || !world.volumes.values().any(is_awaited) {

@@ -1,6 +1,6 @@
 //! The claim that a command is about: finding its volume, and following the volume manager's work on it.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{fmt, time::Duration};
 
 use kube::Client;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ pub struct ClaimName {
 impl ClaimName {
     /// The claim's volume, with the survey that has it.
     pub(super) async fn find(&self, client: &Client) -> Result<(Survey, Volume)> {
-        let survey = Box::pin(Survey::take(client, &BTreeMap::new())).await?;
+        let survey = Box::pin(Survey::take(client)).await?;
         let name = self.to_string();
         let is_own =
             |volume: &&Volume| volume.claim_name() == name && notes::is_bound(&survey.objects[&volume.name]);
@@ -55,7 +55,10 @@ pub(super) async fn poll<T>(read: impl AsyncFn() -> Result<T>) -> Result<T> {
             Ok(found) => return Ok(found),
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => {
-                return Err(Error::Refused(format!("{}. A master goes on with the work", error.with_cause())));
+                return Err(Error::Refused(format!(
+                    "{}. A master goes on with the work",
+                    error.with_cause()
+                )));
             }
         }
     }

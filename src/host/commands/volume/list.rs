@@ -1,7 +1,5 @@
 //! `trireme volume list` and `trireme volume backups`.
 
-use std::collections::BTreeMap;
-
 use kube::Client;
 use meta::quantity::Quantity;
 use volume_model::{
@@ -20,7 +18,7 @@ use crate::{
 
 pub(super) async fn volumes(client: &Client, namespace: Option<&str>) -> Result<String> {
     let is_listed = |volume: &&Volume| namespace.is_none() || owner(volume).split('/').next() == namespace;
-    let mut survey = Survey::take(client, &BTreeMap::new()).await?;
+    let mut survey = Survey::take(client).await?;
     let names = survey.world.volumes.values().filter(is_listed).map(|volume| volume.name.clone()).collect();
     survey.add_usage(client, names).await;
     let world = survey.world;
@@ -62,7 +60,7 @@ fn status(world: &World, volume: &Volume) -> String {
         (_, None) => "Unreachable",
         (Phase::Filling(_), _) => "Copying",
         (_, Some(Presence::Missing)) if !claim.is_unused => "Missing",
-        (Phase::Switching(_), _) => "Switching",
+        (Phase::Leaving | Phase::Switching(_), _) => "Switching",
         (Phase::Open, _) => "Bound",
     };
     word.into()

@@ -3,7 +3,9 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, ResourceExt};
 use meta::{quantity::Quantity, rules::local_volume::Kind};
-use volume_model::{Part, Phase, Record, Source, Stage, Transition, Volume, Wanted, World, backups::Health};
+use volume_model::{
+    Part, Phase, Record, Site, Source, Stage, Transition, Volume, Wanted, World, backups::Health,
+};
 
 use super::claim::{ClaimName, POLL_INTERVAL, poll};
 use crate::{
@@ -106,6 +108,10 @@ async fn begin(
     let transition = volume_model::request(&survey.world, volume, source, node).map_err(Error::Refused)?;
     let mut lines: Vec<String> = transition.parts.iter().map(|part| describe(&survey.world, part)).collect();
     lines.extend(describe_pods(&survey, &transition));
+    let host = &transition.parts[0].to.host;
+    if matches!(survey.world.sites.get(host), Some(Site::Up { is_cordoned: true, .. })) {
+        lines.push(format!("Node {host} is cordoned: no pod starts there until you uncordon it."));
+    }
     let question = lines.join("\n");
     if force {
         print(&format!("{question}\n"))?;

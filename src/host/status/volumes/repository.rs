@@ -19,7 +19,7 @@ pub(super) fn examine(verdict: &Verdict, now: Timestamp) -> Outcome {
                 format!("backups of these claims are damaged, and cannot be restored: {claims}")
             }),
             "make sure that nothing deletes or changes the bucket's objects, such as an expiry rule. A master makes new \
-             backups. trireme volume backups shows the damaged ones, which expire as usual",
+             backups. trireme volume backups shows the damaged ones, which restic forget deletes",
         ),
         (
             verdict.error.as_ref().map(|why| format!("the volumes' backups cannot be verified: {why}")),

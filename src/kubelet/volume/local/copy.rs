@@ -63,18 +63,24 @@ impl<'a> Source<'a> {
     /// Opens a folder. A directory that pods use is refused, unless it `may_be_in_use`.
     pub(crate) fn open(space: &'a Space, name: &str, may_be_in_use: bool) -> Result<Self> {
         let hold = Hold::open(&space.root, name)?;
-        let snapshot = if Kind::of(name) == Kind::Image { Some(space.snapshot(&hold.0)?) } else { None };
-        let mut source = Self { snapshot, hold, pods: &space.pods, is_in_use: false };
-        source.is_in_use = may_be_in_use && source.has_writers()?;
+        let mut source = Self { snapshot: None, hold, pods: &space.pods, is_in_use: false };
+        if Kind::of(name) == Kind::Image {
+            match space.snapshot(&source.hold.0) {
+                Err(error) if source.has_writers()? => return Err(error),
+                // On a node without space for headroom, the files of an unused image are read as those of a directory.
+                taken => source.snapshot = taken.ok(),
+            }
+        } else {
+            source.is_in_use = may_be_in_use && source.has_writers()?;
+        }
         source.check()?;
         Ok(source)
     }
 
     fn has_writers(&self) -> Result<bool> {
-        if kind(&self.hold.0) != Kind::Directory {
-            return Ok(false);
-        }
-        Ok(!links::users(self.pods, &self.hold.0).map_err(Error::file("read", self.pods))?.is_empty())
+        Ok(!links::users(self.pods, &super::data(&self.hold.0))
+            .map_err(Error::file("read", self.pods))?
+            .is_empty())
     }
 
     /// Fails when the copy must end.
@@ -86,8 +92,8 @@ impl<'a> Source<'a> {
             return Ok(());
         }
         Err(Error::Volume(
-            "the volume is a plain directory, which can be copied as of one moment only while no pod uses it: stop \
-             its pods"
+            "a plain directory, or an image without headroom, can be copied as of one moment only while no pod uses \
+             it: stop its pods"
                 .into(),
         ))
     }
@@ -102,7 +108,7 @@ impl<'a> Source<'a> {
         }
         let mut command = match &self.snapshot {
             Some(snapshot) => tar(snapshot.path(), &CREATE_OPTIONS),
-            None => tar(folder, &CREATE_OPTIONS),
+            None => tar(&super::data(folder), &CREATE_OPTIONS),
         };
         command.stdout(output);
         if !self.is_in_use {

@@ -24,7 +24,7 @@ const MIB: u64 = 1 << 20;
 /// The image of a claim of 96Mi.
 const BYTES: u64 = 128 * MIB;
 const NAME: &str = "a.image";
-const PAGE: [u8; 32 << 10] = [1; 32 << 10];
+static PAGE: [u8; 32 << 10] = [1; 32 << 10];
 
 /// An image that a pod uses.
 struct Volume {
@@ -193,6 +193,10 @@ fn a_snapshot_fails_before_the_pod_does() {
         assert!(refusal.contains("enlarge the disk"), "{refusal}");
         assert!(volume.space.grow(NAME, u64::MAX / 2).unwrap_err().to_string().contains("too little space"));
         volume.overwrite(0).unwrap();
+        let export = || local::copy::Source::open(&volume.space, NAME, true).map(drop);
+        assert!(export().is_err());
+        local::release(&volume.space.pods.join("uid-1"));
+        export().expect("an unused volume needs no headroom");
         volume.space.snapshot_of_closed(&volume.folder).expect("the volume can leave its full node");
         assert_eq!(volume.image().len(), BYTES);
     });
@@ -285,7 +289,7 @@ fn a_claim_does_not_displace_its_predecessor() {
         let moved = Role::Moved("h2/c.image".to_owned().try_into().unwrap());
         let all = [
             ("a.image", "n/db", Role::Current),
-            ("b.image", "n/b", Role::Current),
+            ("b.image", "other/b", Role::Current),
             ("c.image", "n/c", moved),
         ];
         for (name, claim, role) in all.clone() {

@@ -114,7 +114,10 @@ impl Space {
         }
         let size = facts.size_for_snapshot().map_err(|why| Error::Volume(why.into()))?;
         self.enlarge(image, size).map_err(|error| {
-            Error::Volume(format!("a copy needs space for the data that pods overwrite: {}", error.chain()))
+            Error::Volume(format!(
+                "a copy needs space for the data that pods overwrite, unless you stop them: {}",
+                error.chain()
+            ))
         })?;
         image.set_record(Record { shared: facts.level.used().next_multiple_of(MIB), ..facts.record })
     }

@@ -25,11 +25,11 @@ pub(super) enum Worth {
     Predecessor,
 }
 
-fn worth(is_expired: bool, label: Option<&Label>, live: &[Label]) -> Worth {
+fn worth(is_expired: bool, label: Option<&Label>, trash: &[Label], live: &[Label]) -> Worth {
     match label.map(|label| &label.role) {
         _ if is_expired => Worth::Expired,
         Some(Role::Staged | Role::Moved(_)) => Worth::Duplicate,
-        _ if may_displace(label, live) => Worth::Ordinary,
+        _ if may_displace(label, trash, live) => Worth::Ordinary,
         _ => Worth::Predecessor,
     }
 }
@@ -42,7 +42,9 @@ pub(super) fn ranked(root: &Path, now: Timestamp, owner: Option<&Label>) -> Vec<
     }
     let live: Vec<Label> =
         folders(root).filter_map(|folder| label(root, name_of(&folder))).chain(owner.cloned()).collect();
-    let rank = |entry: Entry| (worth(entry.expires <= now, label(root, &entry.name).as_ref(), &live), entry);
+    let trash: Vec<Label> = entries.iter().filter_map(|entry| label(root, &entry.name)).collect();
+    let rank =
+        |entry: Entry| (worth(entry.expires <= now, label(root, &entry.name).as_ref(), &trash, &live), entry);
     entries.into_iter().map(rank).collect()
 }
 

@@ -1,0 +1,39 @@
+//! The histories that a cluster's volumes have lived in. Only their backups are restored without being named.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use tokio::{runtime::Handle, task::spawn_blocking};
+use volume_model::backups::Lineage;
+
+use super::{attempts::Attempts, folder::Folder, member::Member};
+use crate::{
+    Error, Result,
+    config::{components::Host, options::Options, setup::Setup},
+};
+
+/// The lineage of the history that this master's store is in.
+pub(crate) async fn read() -> Result<Lineage> {
+    let handle = Handle::current();
+    let read = move || Ok(Member::connect(&Setup::read()?.host, &handle)?.settle(None)?.lineage());
+    spawn_blocking(read).await.map_err(Error::api("read the cluster's history"))?
+}
+
+/// The histories that a restore on a master ends. Its volumes keep their data, also if the restored store does not
+/// descend from them, as after a second restore to an earlier time.
+pub(crate) struct Replaced(BTreeMap<String, Timestamp>);
+
+impl Replaced {
+    /// Reads what this master has last seen since its boot. Call it before the restored cluster starts.
+    pub(crate) fn of(host: &Host) -> Option<Self> {
+        let folder = Folder::of(Options::current().backup.dir(), &host.paths.config.join("pki")).ok()?;
+        let Attempts { history, mut ancestors, .. } = Attempts::read(&folder);
+        ancestors.insert(history?, Timestamp::now());
+        Some(Self(ancestors))
+    }
+
+    /// Adds them to the lineage of the restored store.
+    pub(crate) fn record(&self, host: &Host, handle: &Handle) -> Result<()> {
+        Member::connect(host, handle)?.inherit(&self.0).map(drop)
+    }
+}
