@@ -38,12 +38,12 @@ pub struct Backup {
 /// The result of reading a backup back.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Health {
-    /// It has not been checked yet.
+    /// No check has covered the backup yet.
     #[default]
     Unchecked,
-    /// It has passed.
+    /// The backup has passed its last check.
     Verified,
-    /// It cannot be restored.
+    /// The backup cannot be restored.
     Damaged,
 }
 

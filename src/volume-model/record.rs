@@ -31,7 +31,7 @@ pub struct Record {
 /// Whether pods may use a volume's current copy.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Phase {
-    /// They may.
+    /// Pods may mount the copy.
     Open,
     /// The copy has yet to be made, as for a clone.
     Filling(Source),
@@ -45,7 +45,7 @@ pub enum Phase {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Former {
-    /// Its folder.
+    /// The folder.
     pub at: Location,
     /// Whether the new copy has all of its data.
     pub is_moved: bool,
@@ -98,11 +98,11 @@ pub enum Stage {
 pub struct Part {
     /// The volume's name.
     pub volume: String,
-    /// Its generation before.
+    /// The volume's generation before the transition.
     pub generation: u64,
-    /// Its copy before.
+    /// The current copy before the transition.
     pub from: Location,
-    /// Its new copy.
+    /// The new copy.
     pub to: Location,
     /// The new copy's data.
     pub source: Source,

@@ -301,7 +301,7 @@ fn place(
     let available = available(world, host);
     if needed > available {
         return Err(format!(
-            "{} MiB are needed, and {} MiB are free",
+            "{} MiB are needed, and {} MiB are free. Free space there, or enlarge the disk",
             needed.div_ceil(1 << 20),
             available >> 20
         ));

@@ -42,17 +42,17 @@ pub struct World {
 /// A local PersistentVolume.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Volume {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its creation time.
+    /// The creation time.
     pub created: Timestamp,
-    /// Its capacity in bytes.
+    /// The capacity in bytes.
     pub capacity: u64,
-    /// Its claim, if that exists.
+    /// The claim, if that exists.
     pub claim: Option<Claim>,
     /// `NAMESPACE/NAME` of the claim whose former data it retains, if it was created for that.
     pub kept_for: Option<String>,
-    /// Its state.
+    /// The state.
     pub record: Record,
 }
 
@@ -76,31 +76,31 @@ pub struct Claim {
 /// The state of a host.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Site {
-    /// Its kubelet has listed its folders.
+    /// The kubelet has listed its folders.
     Up {
         /// Since when its Node is ready, if it is.
         ready_since: Option<Timestamp>,
         /// Whether it is cordoned.
         is_cordoned: bool,
-        /// Its folders.
+        /// The folders.
         inventory: Inventory,
     },
-    /// Its kubelet runs, but has not listed its folders, for this reason.
+    /// The kubelet runs, but has not listed its folders, for this reason.
     Unlisted(String),
     /// A restored store calls it alive, but it has not reported since. It may belong to the original of this cluster.
     Unconfirmed,
-    /// Its Node has been Unknown since then.
+    /// The Node has been Unknown since then.
     Silent(Timestamp),
-    /// It has had no Node since then.
+    /// The host has had no Node since then.
     Absent(Timestamp),
 }
 
 /// A pod that has not ended.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Pod {
-    /// Its UID.
+    /// The UID.
     pub uid: String,
-    /// Its name, in the namespace of its claims.
+    /// The name, in the namespace of its claims.
     pub name: String,
     /// The names of its local volumes.
     pub volumes: Vec<String>,

@@ -14,7 +14,7 @@ use crate::Result;
 pub(super) struct Attempts {
     /// The history that the store has last named.
     pub(super) history: Option<String>,
-    /// Its ancestors, each with the time at which its successor began.
+    /// That history's ancestors, each with the time at which its successor began.
     pub(super) ancestors: BTreeMap<String, Timestamp>,
     /// A failure to read or record the history.
     pub(super) store: Option<Failure>,

@@ -31,6 +31,9 @@ use crate::{
     cluster::volumes,
 };
 
+/// The bounds of a claim's interval, which a tenant can set.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(3650 * 24 * 3600);
 /// The longest time between two checks.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The pause after a check, as a multiple of its duration. One check then covers the backups of many volumes.
@@ -56,8 +59,8 @@ pub(super) struct Backups {
 /// The time between two backups of a claim; `None` if it has none.
 pub(crate) fn interval(options: &BackupOptions, claim: &PersistentVolumeClaim) -> Result<Option<Duration>> {
     let Some(default) = options.volume_interval() else { return Ok(None) };
-    Ok(Some(notes::duration(claim, BACKUP_INTERVAL)?.unwrap_or(default))
-        .filter(|interval| !interval.is_zero()))
+    let interval = notes::duration(claim, BACKUP_INTERVAL)?.unwrap_or(default);
+    Ok((!interval.is_zero()).then(|| interval.clamp(MIN_INTERVAL, MAX_INTERVAL)))
 }
 
 /// The time until a volume's next scheduled backup; `None` if that is due.
@@ -219,6 +222,18 @@ fn outcome(volume: &PersistentVolume, latest: &PersistentVolume, saved: &Result<
 mod tests {
     use super::*;
     use crate::volumes::notes::tests::volume;
+
+    #[test]
+    fn an_extreme_interval_is_bounded() {
+        let options = serde_saphyr::from_str("volumes-password-file: /p").unwrap();
+        for (text, expect) in
+            [("0", None), ("1ms", Some(MIN_INTERVAL)), ("9223372036854775807s", Some(MAX_INTERVAL))]
+        {
+            let claim = serde_json::from_value(json!({"metadata": {"annotations": {BACKUP_INTERVAL: text}}}))
+                .unwrap();
+            assert_eq!(interval(&options, &claim).unwrap(), expect);
+        }
+    }
 
     #[test]
     fn a_backup_is_due_early_after_a_switch_or_damage() {

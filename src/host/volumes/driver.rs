@@ -38,7 +38,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(600);
 /// Work beside the loop, which ends when this is dropped.
 struct Task<T> {
     handle: AbortOnDropHandle<T>,
-    /// Its result, and when it ended.
+    /// The result, and the time of the work's end.
     outcome: Option<(T, Instant)>,
 }
 

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// How long the nodes of volumes get to report to the restored cluster.
-const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+const NODE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The state of a volume's directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -47,7 +47,7 @@ enum State {
 /// The part of the final message about volumes. `own` is this host's name. Unless it `is_fresh`, the
 /// former masters are expected back, with newer data than any backup.
 pub(super) async fn report(client: &Client, own: &str, is_fresh: bool) -> Result<String> {
-    let world = &survey(client).await?;
+    let world = &survey(client, own).await?;
     let claimed: Vec<&Volume> = world.volumes.values().filter(|volume| volume.claim.is_some()).collect();
     let catalog = if is_fresh && !claimed.is_empty() { checks::catalog(client).await.ok() } else { None };
     let mut lines = Vec::new();
@@ -83,13 +83,15 @@ pub(super) async fn report(client: &Client, own: &str, is_fresh: bool) -> Result
     Ok(describe(&lines))
 }
 
-async fn survey(client: &Client) -> Result<World> {
+async fn survey(client: &Client, own: &str) -> Result<World> {
     let deadline = Instant::now() + NODE_TIMEOUT;
     loop {
         let world = Survey::take(client).await?.world;
+        let hosts = world.volumes.values().map(|volume| &*volume.record.at.host);
+        let mut hosts = hosts.chain(Path::new(LOCAL_VOLUMES).exists().then_some(own));
         let is_awaited =
-            |volume: &Volume| world.sites.get(&volume.record.at.host) == Some(&Site::Unconfirmed);
-        if Instant::now() > deadline || !world.volumes.values().any(is_awaited) {
+            |host: &str| matches!(world.sites.get(host), Some(Site::Unconfirmed | Site::Unlisted(_)));
+        if Instant::now() > deadline || !hosts.any(is_awaited) {
             return Ok(World { set_back: Some(world.now), ..world });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -119,7 +121,8 @@ const HEADINGS: [(State, &str); 7] = [
     (State::Switched, "These claims were restored or moved after that time, and keep their present data:"),
     (
         State::Unclaimed,
-        "No claim uses these folders. They stay as Released volumes, which trireme volume list shows:",
+        "No claim uses these folders. They stay as Released volumes. trireme volume list shows them, also those of \
+         nodes that answer later:",
     ),
     (
         State::BackedUp,

@@ -13,12 +13,20 @@ use crate::{
     Error, Result,
     config::options::Options,
     steps::table,
-    volumes::{checks, survey::Survey},
+    volumes::{checks, notes, survey::Survey},
 };
 
 pub(super) async fn volumes(client: &Client, namespace: Option<&str>) -> Result<String> {
-    let is_listed = |volume: &&Volume| namespace.is_none() || owner(volume).split('/').next() == namespace;
     let mut survey = Survey::take(client).await?;
+    let objects = std::mem::take(&mut survey.objects);
+    let owner = |volume: &Volume| {
+        volume
+            .kept_for
+            .clone()
+            .or_else(|| notes::claim_name(&objects[&volume.name]))
+            .unwrap_or_else(|| "-".into())
+    };
+    let is_listed = |volume: &&Volume| namespace.is_none() || owner(volume).split('/').next() == namespace;
     let names = survey.world.volumes.values().filter(is_listed).map(|volume| volume.name.clone()).collect();
     survey.add_usage(client, names).await;
     let world = survey.world;
@@ -28,7 +36,7 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>) -> Result<
     listed.sort_by_key(|volume| (owner(volume), volume.claim.is_none()));
     let row = |volume: &Volume| {
         [
-            owner(volume).to_owned(),
+            owner(volume),
             volume.record.at.host.clone(),
             status(&world, volume),
             Quantity::from_bytes(volume.capacity.cast_signed()).to_string(),
@@ -41,11 +49,6 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>) -> Result<
     let mut text = table(["CLAIM", "NODE", "STATUS", "SIZE", "USED", "VERIFIED BACKUP", "VOLUME"], rows);
     text.extend(catalog.err().map(|error| format!("\nThe backups are unknown: {}.\n", error.with_cause())));
     Ok(text)
-}
-
-/// The claim whose data a volume has.
-fn owner(volume: &Volume) -> &str {
-    volume.claim.as_ref().map(|claim| &claim.name).or(volume.kept_for.as_ref()).map_or("-", String::as_str)
 }
 
 fn status(world: &World, volume: &Volume) -> String {

@@ -141,7 +141,7 @@ async fn write(client: &Client, volume: &Volume, record: &Record) -> Result<()> 
     .await
 }
 
-/// What a claim gets, and what that costs.
+/// The sentences about a claim's new data, and about the writes that it gives up.
 fn describe(world: &World, part: &Part) -> String {
     let volume = &world.volumes[&part.volume];
     let claim = volume.claim_name();

@@ -106,10 +106,17 @@ impl<'a> Source<'a> {
                 File::open(folder.join(ARCHIVE)).and_then(|mut file| io::copy(&mut file, &mut output));
             return copied.map(drop).map_err(Error::file("copy the archive in", folder));
         }
-        let mut command = match &self.snapshot {
-            Some(snapshot) => tar(snapshot.path(), &CREATE_OPTIONS),
-            None => tar(&super::data(folder), &CREATE_OPTIONS),
+        let files = match &self.snapshot {
+            Some(snapshot) => snapshot.path().to_owned(),
+            None => super::data(folder),
         };
+        self.archive(&files, output)?;
+        // After the archive, the walk finds its metadata in the cache.
+        check_paths(&files)
+    }
+
+    fn archive(&self, files: &Path, output: PipeWriter) -> Result<()> {
+        let mut command = tar(files, &CREATE_OPTIONS);
         command.stdout(output);
         if !self.is_in_use {
             return program::run(command, || self.check())?.into_result();
@@ -121,6 +128,25 @@ impl<'a> Source<'a> {
         }
         exit.into_result()
     }
+}
+
+/// Fails if a path is too long for the kernel. tar(1) archives such a file, but cannot extract it.
+fn check_paths(files: &Path) -> Result<()> {
+    const PATH_MAX: usize = 4096;
+    let mut find = program::command("find");
+    find.args([".", "-xdev", "-path", &("?".repeat(PATH_MAX) + "*"), "-print", "-quit"]);
+    let found = find
+        .current_dir(files)
+        .stdout(std::process::Stdio::piped())
+        .output()
+        .map_err(Error::file("search", files))?;
+    if found.stdout.is_empty() {
+        return Ok(());
+    }
+    let beginning = format!("{:.60}", String::from_utf8_lossy(&found.stdout));
+    Err(Error::Volume(format!(
+        "a path of {PATH_MAX} bytes or more could not be restored: shorten the one that begins with {beginning:?}"
+    )))
 }
 
 /// Creates a folder from an archive, unless it exists. `archive` must fail if it is cut off.

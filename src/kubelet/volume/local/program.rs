@@ -15,7 +15,7 @@ const MAX_MESSAGE_CHARS: usize = 400;
 /// The end of a program.
 pub(super) struct Exit {
     pub(super) status: ExitStatus,
-    /// Its first message that matters.
+    /// The first message that is not ignored.
     pub(super) message: Option<String>,
     program: PathBuf,
 }

@@ -115,7 +115,7 @@ impl Space {
         let size = facts.size_for_snapshot().map_err(|why| Error::Volume(why.into()))?;
         self.enlarge(image, size).map_err(|error| {
             Error::Volume(format!(
-                "a copy needs space for the data that pods overwrite, unless you stop them: {}",
+                "the copy of a volume in use needs headroom, and {}. Or stop its pods",
                 error.chain()
             ))
         })?;

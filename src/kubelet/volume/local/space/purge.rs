@@ -18,7 +18,7 @@ use crate::volume::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Worth {
     Expired,
-    /// Its data are in another folder too.
+    /// The data are in another folder too.
     Duplicate,
     Ordinary,
     /// The data of a claim that was created again. No request for space deletes them.

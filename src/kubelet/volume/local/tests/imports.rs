@@ -1,4 +1,4 @@
-//! Copies that need more space than their targets have.
+//! Copies that their targets cannot hold.
 
 use super::*;
 use crate::config::thresholds::{Settings, Thresholds};
@@ -36,5 +36,17 @@ fn a_directory_stops_above_the_eviction_thresholds() {
             assert!(!target::path(root, "b").exists());
         }
         locally(&space(root), "a", "b", 0).unwrap();
+    });
+}
+
+#[test]
+fn a_path_that_cannot_be_restored_fails_its_archive() {
+    on_own_disk(200 * MIB, |root| {
+        create(root, "a").unwrap();
+        let path = format!("{}/", "x".repeat(200)).repeat(21);
+        let made =
+            std::process::Command::new("mkdir").args(["-p", &path]).current_dir(folder(root, "a")).status();
+        assert!(made.unwrap().success());
+        assert_fails(locally(&space(root), "a", "s.snapshot", 0), "could not be restored");
     });
 }
