@@ -46,7 +46,7 @@ pub(crate) struct Archive {
 /// The setup of this host, which must be a master.
 pub(crate) fn master() -> Result<Setup> {
     let setup = Setup::read().ok().filter(|setup| setup.host.role == Role::Master);
-    setup.ok_or_else(|| Error::Refused("only masters have the archive: run this on one, as root".into()))
+    setup.ok_or_else(|| Error::Refused("this host is no master: run this on one, as root".into()))
 }
 
 impl Archive {

@@ -24,6 +24,7 @@ use super::{
     checks::{self, Verdict},
     context::{Bound, Context, get, list},
     notes::{self, BACKUP_INTERVAL, BACKUP_REQUEST, LAST_BACKUP, LAST_ERROR},
+    survey::readiness,
 };
 use crate::{
     Error, Result,
@@ -138,6 +139,11 @@ impl Backups {
     ) -> Result<BackupRef> {
         let client = self.context.kube();
         let at = &record.at;
+        // The other volumes' backups would wait for a timeout.
+        let node = get(&Api::all(client.clone()), &at.host).await?;
+        if node.as_ref().and_then(readiness).is_none_or(|ready| ready.status == "Unknown") {
+            return Err(Error::Refused(format!("node {} does not answer", at.host)));
+        }
         let repository = Repository::open().await?;
         repository.prepare().await?;
         let listed = tokio::time::timeout(KUBELET_TIMEOUT, volumes::inventory(&client, &at.host)).await;

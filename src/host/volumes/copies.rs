@@ -13,7 +13,7 @@ use meta::{
     },
 };
 use tokio::time::Instant;
-use volume_model::{Job, Source, Volume};
+use volume_model::{Job, Source, Volume, disk::NEEDS_HEADROOM};
 
 use super::{context::Context, snapshots};
 use crate::{Error, Result, backup::restic::Repository, cluster::volumes};
@@ -37,7 +37,7 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
         format!("copying {source} to node {}", to.host),
     );
     match source {
-        Source::Present if job.is_final => retry(|| volumes::send_rest(client, from, to, bytes)).await?,
+        Source::Present if job.is_final => retry(|| complete_move(client, from, to, bytes)).await?,
         Source::Present => {
             return catch_up(|| retry(|| volumes::send_changes(client, from, to, bytes))).await;
         }
@@ -57,6 +57,16 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
     }
     context.event(&volume.name, EventType::Normal, "Copied", format!("node {} has {source}", to.host));
     Ok(())
+}
+
+/// Sends the last changes of a closed folder. On a node that is too full for a snapshot, all its files are copied instead.
+async fn complete_move(client: &client::Client, from: &Location, to: &Location, bytes: u64) -> Result<()> {
+    match volumes::send_rest(client, from, to, bytes).await {
+        Err(Error::Refused(why)) if why.contains(NEEDS_HEADROOM) => {
+            volumes::copy(client, from, to, bytes, true).await
+        }
+        sent => sent,
+    }
 }
 
 async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {

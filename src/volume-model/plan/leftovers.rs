@@ -48,17 +48,22 @@ pub(super) fn plan(world: &World) -> Vec<Step> {
     steps
 }
 
+/// Whether the current copy `at` is lost, or is being replaced while its node is down. The copy that it was moved from is then
+/// no longer a spare one.
+fn is_given_up(world: &World, volume: &Volume, at: &Location) -> bool {
+    let is_gone = match world.sites.get(&at.host) {
+        Some(Site::Absent(_)) => true,
+        Some(Site::Silent(_)) => world.is_busy(volume),
+        _ => world.presence(at) == Some(Presence::Missing),
+    };
+    is_gone && *at == volume.record.at && newer_copy(world, volume).is_none()
+}
+
 /// Labels or discards a folder. It is to be kept if nothing is left to do.
 fn tidy(world: &World, at: &Location, folder: &Folder, owner: Option<&Volume>, is_kept: bool) -> Progress {
     let role = folder.label.as_ref().map(|label| &label.role);
     if let (Some(Role::Moved(next)), Presence::Trashed, Some(volume)) = (role, folder.presence, owner) {
-        // The copy that a move has left is no longer a spare one if its successor is lost.
-        let is_lost = world.presence(next) == Some(Presence::Missing)
-            || matches!(world.sites.get(&next.host), Some(Site::Absent(_)));
-        first(
-            (is_lost && *next == volume.record.at && newer_copy(world, volume).is_none())
-                .then(|| Step::TakeBack(at.clone())),
-        )?;
+        first(is_given_up(world, volume, next).then(|| Step::TakeBack(at.clone())))?;
     }
     let is_staged = role == Some(&Role::Staged);
     until(folder.presence == Presence::Present || is_staged && folder.presence == Presence::Missing)?;
@@ -80,5 +85,35 @@ fn tidy(world: &World, at: &Location, folder: &Folder, owner: Option<&Volume>, i
         None | Some(Role::Current | Role::Closed) => {
             labelled(world, at, volume.label(Role::Replaced(record.at.clone())))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::{Claim, Record, disk::Inventory};
+
+    #[test]
+    fn a_moved_copy_comes_back_when_its_successor_fails_over() {
+        let [old, new] = ["w1/v", "w2/v-1"].map(|text| Location::parse(text).unwrap());
+        let start = Timestamp::UNIX_EPOCH;
+        let check = |failover_after| {
+            let claim = Some(Claim { failover_after, ..Claim::default() });
+            let record = Record::new(new.clone());
+            let volume =
+                Volume { name: "v".into(), created: start, capacity: 1, claim, kept_for: None, record };
+            let label = Some(volume.label(Role::Moved(new.clone())));
+            let folders =
+                [("v".into(), Folder { presence: Presence::Trashed, label, ..Folder::default() })].into();
+            let inventory = Inventory { folders, ..Inventory::default() };
+            let up = Site::Up { ready_since: Some(start), is_cordoned: false, inventory };
+            let sites = [("w1".into(), up), ("w2".into(), Site::Silent(start))].into();
+            plan(&World { volumes: [("v".into(), volume)].into(), sites, ..World::default() })
+        };
+        assert_eq!([check(None), check(Some(Duration::ZERO))], [vec![], vec![Step::TakeBack(old)]]);
     }
 }

@@ -62,8 +62,16 @@ one_copy() {
         [ "$(k get pv --output name | wc -l)" = 1 ] && inside db sh -c 'cd /mnt && md5sum --check sum' && note "$(commits) commits"
 }
 
+tight() { # h1 gets a disk that holds a claim, but not its headroom
+    drop db && on h1 sh -ec 'truncate --size 400M /var/disk; mkfs.ext4 -q -m 0 /var/disk; mkdir -p $0; mount /var/disk $0' \
+        /var/lib/kubelet/local-volumes && k uncordon h1 && claim tight 200Mi && workload h1 tight && store tight kept &&
+        run_in tight 'dd if=/dev/zero of=/tight/table bs=1M count=170 conv=fsync' && k cordon h1
+}
+
+drained() { k delete pod tight-0 && volume move tight --force && holds tight kept && drop tight; }
+
 pair() {
-    drop db && plain_class && claim data 100Mi && claim log 100Mi "storageClassName: plain" && workload h2 data log &&
+    plain_class && claim data 100Mi && claim log 100Mi "storageClassName: plain" && workload h2 data log &&
         store data one && store data two log
 }
 
@@ -101,6 +109,9 @@ for number in $(seq "${TRIREME_MOVES:-20}"); do
 done
 step "one whole copy is left" until_true 60 one_copy
 
+step "a claim on a full node" tight
+step "it cannot move while its pod runs" refused "needs headroom" volume move tight --force
+step "but after a drain" drained
 step "a pod with an image and a directory" pair
 step "both move" together h3
 step "h3: trireme leave offers their move" refused "trireme volume move log --namespace default" on h3 trireme leave </dev/null

@@ -197,7 +197,7 @@ fn a_snapshot_fails_before_the_pod_does() {
         assert!(export().is_err());
         local::release(&volume.space.pods.join("uid-1"));
         export().expect("an unused volume needs no headroom");
-        volume.space.snapshot_of_closed(&volume.folder).expect("the volume can leave its full node");
+        volume.overwrite(1).unwrap();
         assert_eq!(volume.image().len(), BYTES);
     });
 }

@@ -1,7 +1,7 @@
 //! Takes the space that `sizing` decides on from the node's disk: for claims, for snapshots, and as pods write.
 //!
 //! Invariants:
-//! - A snapshot of an image that pods can use exists only after its headroom was reserved.
+//! - A snapshot exists only after its headroom was reserved.
 //! - An idle image causes no writes and runs no programs.
 
 use std::{
@@ -16,6 +16,7 @@ use std::{
 
 use meta::rules::local_volume::Kind;
 use parking_lot::Mutex;
+use volume_model::disk::NEEDS_HEADROOM;
 
 use super::{Space, name_of};
 use crate::{
@@ -97,16 +98,6 @@ impl Space {
         Ok(snapshot)
     }
 
-    /// As [`Self::snapshot`], for an image that is closed to pods and about to move. It must be able to leave a full node.
-    /// If it stays after all, it gets its headroom with its next pod.
-    pub(in crate::volume) fn snapshot_of_closed(&self, folder: &Path) -> Result<Snapshot> {
-        self.snapshot(folder).or_else(|_| {
-            let image = Image(folder);
-            image.set_record(Record { shared: image.level()?.used(), ..image.record()? })?;
-            image.snapshot()
-        })
-    }
-
     fn reserve_for_snapshot(&self, image: &Image) -> Result<()> {
         let mut facts = image.estimate()?;
         if facts.exceeds_limit() {
@@ -114,10 +105,7 @@ impl Space {
         }
         let size = facts.size_for_snapshot().map_err(|why| Error::Volume(why.into()))?;
         self.enlarge(image, size).map_err(|error| {
-            Error::Volume(format!(
-                "the copy of a volume in use needs headroom, and {}. Or stop its pods",
-                error.chain()
-            ))
+            Error::Volume(format!("{NEEDS_HEADROOM}, and {}. Or stop its pods", error.chain()))
         })?;
         image.set_record(Record { shared: facts.level.used().next_multiple_of(MIB), ..facts.record })
     }

@@ -109,8 +109,7 @@ impl<'a> Round<'a> {
         let base = &self.request.base;
         self.snapshots.retain(|one| Some(btrfs::name(one)) == *base && one.check().is_ok());
         btrfs::check_not_nested(&self.folder)?;
-        let take = if self.is_last { Space::snapshot_of_closed } else { Space::snapshot };
-        self.snapshots.push(take(self.space, &self.folder)?);
+        self.snapshots.push(self.space.snapshot(&self.folder)?);
         Ok(())
     }
 
