@@ -59,10 +59,12 @@ pub fn newer_copy(world: &World, volume: &Volume) -> Option<(u64, Location)> {
     });
     let is_searching =
         record.is_in_doubt || world.set_back.is_some_and(|time| !world.has_lasted(time, SEARCH_PERIOD));
-    if !is_searching {
+    let former = if let Phase::Switching(Some(former)) = &record.phase { Some(&former.at) } else { None };
+    if !is_searching && former.is_none() {
         return own;
     }
-    let others = world.folders().filter_map(|(at, folder)| testimony(&at, folder.label.as_ref()?));
+    let others = world.folders().filter(|(at, _)| is_searching || Some(at) == former);
+    let others = others.filter_map(|(at, folder)| testimony(&at, folder.label.as_ref()?));
     others.filter(|(generation, _)| *generation > record.generation).max().or(own)
 }
 
@@ -87,8 +89,10 @@ fn fill(world: &World, volume: &Volume, source: &Source) -> Progress {
 /// Ends the use of other copies, and opens the current one.
 fn switch(world: &World, volume: &Volume, former: Option<&Former>) -> Progress {
     let at = &volume.record.at;
-    // A node's label has perhaps named the folder, which must not give a pod another volume's data.
-    if owner(world, at).is_none_or(|owner| owner.name != volume.name) {
+    // A node's label has perhaps named the folder, which must not give a pod another claim's data.
+    let is_of_claim =
+        world.label(at).is_some_and(|label| label.claim.as_deref() == Some(volume.claim_name()));
+    if !is_of_claim && owner(world, at).is_none_or(|owner| owner.name != volume.name) {
         let text =
             format!("the folder {at} is not labelled as a copy of this volume: run trireme volume restore");
         return first([Step::Report(volume.name.clone(), text)]);

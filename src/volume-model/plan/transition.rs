@@ -79,8 +79,12 @@ impl Planner<'_> {
 
     /// Whether pods may have used the new copies before the store was set back.
     fn may_have_ended(&self) -> bool {
-        let is_unused =
-            |part: &Part| self.world.label(&part.to).is_some_and(|label| label.role == Role::Staged);
+        let world = self.world;
+        let is_unused = |part: &Part| match world.label(&part.to) {
+            Some(label) => label.role == Role::Staged,
+            // The old copy would name its successor.
+            None => world.is_down(&part.to.host) && world.label(&part.from).is_some_and(Label::is_current),
+        };
         self.is_stale() && !self.transition.parts.iter().all(is_unused)
     }
 

@@ -297,6 +297,7 @@ impl Cluster {
         self.take_back(at);
         if self.read(at).is_none() && volume.claim.as_ref().unwrap().is_unused {
             self.judge.allow(at, Data::EMPTY);
+            self.judge.uninformed.extend((self.set_back > Some(volume.created)).then(|| at.clone()));
             let _ = self.create(at, Some(volume.label(Role::Current)), Data::EMPTY);
         }
         let Some(data) = self.read(at) else { return Ok(()) };

@@ -36,8 +36,8 @@ pub(super) struct Judge {
     chosen: BTreeMap<String, jiff::Timestamp>,
     /// The last states of all lines of writes. Each must stay on a disk.
     precious: BTreeSet<Data>,
-    /// The folders that could not be told that their volume went on elsewhere, because their node was off.
-    uninformed: BTreeSet<Location>,
+    /// The folders that could not be told that their volume went on elsewhere, because their node was off or its disk is new.
+    pub(super) uninformed: BTreeSet<Location>,
     /// The volumes that ran on such a folder after the store was set back. Neither line of their writes is the newest.
     forked: BTreeSet<String>,
     /// The ID of each volume's last backup.
@@ -112,8 +112,9 @@ impl Cluster {
     /// A pod gets the newest data, unless a person chose others or they were out of reach.
     pub(super) fn check_start(&mut self, volume: &str, at: &Location, data: Data) -> Checked {
         require(data != Data::DRILL, || format!("{volume} has a drill's data"))?;
+        let label = self.disks[at].label.as_ref().filter(|label| label.volume == volume);
         let is_uninformed =
-            self.judge.uninformed.contains(at) && self.role(at).is_none_or(|role| *role == Role::Current);
+            self.judge.uninformed.contains(at) && label.is_none_or(|label| label.role == Role::Current);
         let judge = &mut self.judge;
         let seen = judge.seen.insert(volume.into(), data).unwrap_or(data);
         judge.folders.insert(volume.into(), at.clone());
@@ -157,6 +158,9 @@ impl Cluster {
                         .read(&part.to)
                         .ok_or_else(|| format!("{} is switched before its data are there", part.volume))?;
                     let is_chosen = !transition.is_automatic && part.source != Source::Present;
+                    if part.source == Source::Present && self.judge.uninformed.contains(&part.from) {
+                        self.judge.uninformed.insert(part.to.clone());
+                    }
                     if is_chosen || self.judge.allowed.contains(&(part.from.clone(), data)) {
                         self.judge.allow(&part.to, data);
                     }

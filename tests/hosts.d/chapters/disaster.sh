@@ -87,7 +87,7 @@ step "the host's own files and the volume are as they were" on h1 sh -c 'grep "m
     grep mine /etc/kubernetes/pki/oidc.crt && [ "$(cat /var/lib/kubelet/local-volumes/*/file)" = kept ] && ! ls -A /var/lib/trireme | grep trireme-restore'
 step "the finished restore is taken back" eval 'on h1 trireme restore --roll-back --force && until_true 30 has configmap/early configmap/later'
 step "the claim is deleted with its data" eval 'k delete pod writer && k delete pvc data &&
-    until_true 30 on h1 sh -c "! ls /var/lib/kubelet/local-volumes/pvc-*"'
+    until_true 30 on h1 sh -c "! ls /var/lib/kubelet/local-volumes/pvc-*" && on h1 rm -r /var/lib/kubelet/local-volumes/.deleted'
 step "a master without its store and keys is restored" eval 'on h1 sh -c "systemctl stop trireme && rm -r /var/lib/trireme/store /etc/kubernetes/pki" &&
     restores h1 --force /shared/saved && works'
 step "the claim without a directory is listed" eval 'said "directories of these claims are missing" && said "  default/data: "'

@@ -23,14 +23,18 @@ goes_back() { # without a copy: the claim gets the very folder again
         [ "$(folder_of db)" = "$folder" ]
 }
 
-set_back() {
+is_bound_to() { [ "$(folder_of db)" = "$1" ] && prints '^default/db +h2 +Bound' volume list; }
+
+restore_cluster() { # the pod from before may still answer until the claim is switched
     local folder
-    claim late 100Mi && workload h1 late && store late kept && folder=$(folder_of db) &&
-        join_node h1 trireme restore --to-time "$before_repair" --force && holds db present && [ "$(folder_of db)" = "$folder" ]
+    folder=$(folder_of db) && join_node h1 trireme restore --to-time "$before_repair" --force && until_true 60 is_bound_to "$folder" &&
+        holds db present
 }
 
+set_back() { claim late 100Mi && workload h1 late && store late kept && restore_cluster; }
+
 set_back_again() { # the history in between is no ancestor of the store, but has the volume's last backup
-    volume backup db && join_node h1 trireme restore --to-time "$before_repair" --force && holds db present
+    volume backup db && restore_cluster
 }
 
 found() {
