@@ -21,19 +21,26 @@ pub(crate) async fn read() -> Result<Lineage> {
 
 /// The histories that a restore on a master ends. Its volumes keep their data, also if the restored store does not
 /// descend from them, as after a second restore to an earlier time.
+#[derive(Default)]
 pub(crate) struct Replaced(BTreeMap<String, Timestamp>);
 
 impl Replaced {
     /// Reads what this master has last seen since its boot. Call it before the restored cluster starts.
-    pub(crate) fn of(host: &Host) -> Option<Self> {
-        let folder = Folder::of(Options::current().backup.dir(), &host.paths.config.join("pki")).ok()?;
-        let Attempts { history, mut ancestors, .. } = Attempts::read(&folder);
-        ancestors.insert(history?, Timestamp::now());
-        Some(Self(ancestors))
+    pub(crate) fn of(host: &Host) -> Result<Self> {
+        let Attempts { history, mut ancestors, .. } = Attempts::read(&folder(host)?);
+        ancestors.extend(history.map(|id| (id, Timestamp::now())));
+        Ok(Self(ancestors))
     }
 
     /// Adds them to the lineage of the restored store.
     pub(crate) fn record(&self, host: &Host, handle: &Handle) -> Result<()> {
-        Member::connect(host, handle)?.inherit(&self.0).map(drop)
+        let Lineage { own, ancestors } = Member::connect(host, handle)?.inherit(&self.0)?.lineage();
+        // Another restore may come before the first round of backups, which also notes the lineage.
+        let folder = folder(host)?;
+        Attempts { history: Some(own), ancestors, ..Attempts::read(&folder) }.write(&folder)
     }
+}
+
+fn folder(host: &Host) -> Result<Folder> {
+    Folder::of(Options::current().backup.dir(), &host.paths.config.join("pki"))
 }

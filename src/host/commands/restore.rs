@@ -140,11 +140,11 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
     // Masters may have joined since an earlier run wrote `host.json`.
     let setup = &Setup::read().unwrap_or_else(|_| journal.setup.clone());
     let (admin, here) = (setup.host.paths.config.join("admin.conf"), url(setup.host.address, API_PORT));
-    let replaced = Replaced::of(&setup.host).filter(|_| journal.was_master);
+    let replaced = if journal.was_master { Replaced::of(&setup.host)? } else { Replaced::default() };
     steps.step("start", |_| setup.start())?;
     let client = steps.step("the restored API", |progress| {
         handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
-        replaced.iter().try_for_each(|replaced| replaced.record(&setup.host, handle))?;
+        replaced.record(&setup.host, handle)?;
         handle.block_on(connect_to(&admin, &here))
     })?;
     let (deleted, is_reachable) = steps.step("cluster-info and former masters", |progress| {
