@@ -4,6 +4,7 @@ pub mod cron;
 pub mod device_claims;
 pub mod device_taints;
 pub mod fencing;
+pub mod hosts;
 pub mod load_balancer;
 pub mod local_volume;
 pub mod placement;
