@@ -8,10 +8,10 @@ mod certificates;
 pub(crate) mod config;
 mod default_class;
 mod default_toleration_seconds;
-mod deny_service_external_ips;
 mod device_admin_access;
 mod effect;
 mod event_rate_limit;
+mod external_ips;
 mod limit_ranger;
 mod matching;
 mod mutated;
@@ -97,7 +97,7 @@ const fn disabled_by_default(
 /// All plugins, in execution order. Policies and webhooks run after them; ResourceQuota is part of the
 /// write's transaction. CertificateRequester, which runs after all mutations, and the plugins of [`MANDATORY`]
 /// are registry logic upstream; here they are plugins because only admission knows the user and other objects.
-/// Effect has no upstream counterpart.
+/// Effect and RestrictServiceExternalIPs have no upstream counterpart.
 const PLUGINS: &[Registration] = &[
     enabled_by_default("NamespaceLifecycle", ALL, &namespace_lifecycle::NamespaceLifecycle),
     enabled_by_default("LimitRanger", &["pods", "persistentvolumeclaims"], &limit_ranger::LimitRanger),
@@ -137,11 +137,8 @@ const PLUGINS: &[Registration] = &[
     enabled_by_default("RBACEscalation", ALL, &rbac_escalation::RbacEscalation),
     enabled_by_default("Effect", ALL, &effect::Effect),
     enabled_by_default("DefaultIngressClass", &["ingresses"], &default_class::INGRESS),
-    disabled_by_default(
-        "DenyServiceExternalIPs",
-        &["services"],
-        &deny_service_external_ips::DenyServiceExternalIps,
-    ),
+    disabled_by_default("DenyServiceExternalIPs", &["services"], &external_ips::Deny),
+    disabled_by_default("RestrictServiceExternalIPs", &["services"], &external_ips::Restrict),
     enabled_by_default("PodTopologyLabels", &["pods", "bindings"], &pod_topology_labels::PodTopologyLabels),
 ];
 

@@ -28,6 +28,7 @@ mod heartbeat;
 mod kubelet;
 mod metrics;
 mod planted;
+mod pod_addresses;
 mod protocol;
 mod registry;
 mod resource_metrics;

@@ -2,7 +2,7 @@
 
 use super::gate;
 use crate::{
-    aggregator, authn, health,
+    aggregator, authn, health, pod_addresses,
     protocol::request::RequestInfo,
     server::Server,
     subresource,
@@ -32,7 +32,7 @@ pub(super) async fn dispatch(
     }
     let find = || {
         let resource = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
-        (aggregator::backing_service(&server, &info), resource)
+        (aggregator::backing_service(&server, &info), pod_addresses::source(&server, &info).or(resource))
     };
     let (service, resource) = match find() {
         (None, None) => Box::pin(gate::wait_for_kinds(&server)).await.map(|()| find())?,

@@ -2,6 +2,8 @@
 //!
 //! Names, labels and permissions are upstream's, so that users' bindings to them grant the same access.
 
+use api::meta::rules::hosts::{NETWORK_GROUP, POD_ADDRESSES};
+
 use super::policy::{
     ALL_VERBS, APPS, AUTHENTICATION, AUTHORIZATION, AUTOSCALING, BATCH, CERTIFICATES, COORDINATION, CORE,
     DISCOVERY, EVENTS, METRICS, NETWORKING, POLICY, RBAC, READ, RECORD_EVENTS, RESOURCE, RoleRow, RuleRow,
@@ -411,8 +413,11 @@ pub(crate) const CLUSTER_ROLES: &[RoleRow] = &[
     cluster_role(
         "trireme:network-policy",
         &[
-            rule(&["list", "watch"], CORE, &["namespaces", "pods"]),
+            rule(&["list", "watch"], CORE, &["namespaces"]),
             rule(&["list", "watch"], NETWORKING, &["networkpolicies"]),
+            rule(&["list", "watch"], &[NETWORK_GROUP], &[POD_ADDRESSES]),
         ],
     ),
+    // The permission that RestrictServiceExternalIPs asks for. Administrators bind it.
+    cluster_role("trireme:external-ips", &[rule(&["use"], &[NETWORK_GROUP], &["externalips"])]),
 ];

@@ -8,6 +8,7 @@ use crate::{
         scope::{ClientOptions, Scope},
     },
     conversion::version::convert,
+    pod_addresses,
     protocol::{
         request::RequestInfo,
         respond::{self, Accept, Shape},
@@ -67,7 +68,11 @@ impl Context {
         headers: HeaderMap,
     ) -> api::Result<Self> {
         check_supported(&resource, &info)?;
-        let accept = respond::negotiate(&headers, resource.custom)?;
+        let accept = if pod_addresses::is_requested(&info) {
+            Accept::default()
+        } else {
+            respond::negotiate(&headers, resource.custom)?
+        };
         if matches!(accept.shape, Shape::Partial(_)) {
             check_metadata_shape(&headers, info.verb)?;
         }
@@ -141,6 +146,11 @@ impl Context {
     /// version is used.
     pub(crate) fn can_send_cached_json(&self) -> bool {
         self.accept == Accept::default() && self.is_cached_version()
+    }
+
+    /// Whether the client may see only the reduced form of the objects.
+    pub(crate) fn is_reduced(&self) -> bool {
+        pod_addresses::is_requested(&self.info)
     }
 
     /// Whether cached objects are in the requested version.

@@ -27,6 +27,7 @@ pub(super) const MAX_INLINE_OBJECTS: usize = 100;
 pub(super) fn entries(ctx: &Context, entries: Vec<Arc<Entry>>, metadata: Value) -> api::Result<Response> {
     let is_long = entries.len() > MAX_INLINE_OBJECTS;
     match (ctx.accept.format, ctx.accept.shape) {
+        _ if ctx.is_reduced() => Ok(json(ctx, entries, &metadata, Entry::write_reduced)),
         // Kubernetes omits `kind` and `apiVersion` from the items of built-in kinds.
         _ if ctx.can_send_cached_json() && !ctx.resource.custom => {
             Ok(json(ctx, entries, &metadata, Entry::write_item))

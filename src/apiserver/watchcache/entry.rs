@@ -8,7 +8,10 @@ use super::{
     pairs::Pairs,
     pool::Pool,
 };
-use crate::store::{Form, KeyValue};
+use crate::{
+    pod_addresses,
+    store::{Form, KeyValue},
+};
 use api::{
     Object,
     catalog::Resource,
@@ -50,6 +53,8 @@ pub(crate) struct Entry {
     /// The object in other versions, if the resource has a conversion webhook.
     versions: Option<Box<ConvertedVersions<Arc<Entry>>>>,
     message: Message,
+    /// The result of [`pod_addresses::reduce`], which all nodes share.
+    reduced: OnceLock<Box<str>>,
     parsed: RwLock<Parsed>,
     /// Whether the parsed form was used since the last sweep.
     used: AtomicBool,
@@ -124,6 +129,7 @@ impl Entry {
             damaged: false,
             versions: None,
             message: Message::default(),
+            reduced: OnceLock::new(),
             parsed: RwLock::default(),
             used: AtomicBool::new(false),
         }
@@ -283,6 +289,23 @@ impl Entry {
         frame(kind.name(), out, |out| self.write_partial(version, out));
     }
 
+    fn reduced(&self) -> &str {
+        self.reduced.get_or_init(|| pod_addresses::reduce(&self.to_bytes()))
+    }
+
+    /// Like [`Entry::write_item`], with only the fields of [`pod_addresses`].
+    pub(crate) fn write_reduced(&self, out: &mut BytesMut) {
+        let version = format!(r#""resourceVersion":"{}","#, self.revision);
+        [pod_addresses::OPENING, &version, self.reduced()]
+            .iter()
+            .for_each(|part| out.put_slice(part.as_bytes()));
+    }
+
+    /// Like [`Entry::write_line`], with only the fields of [`pod_addresses`].
+    pub(crate) fn write_reduced_line(&self, kind: EventType, out: &mut BytesMut) {
+        frame(kind.name(), out, |out| self.write_reduced(out));
+    }
+
     /// Returns a copy of the entry for a `DELETED` event. `revision` is the revision at which the object was
     /// deleted or stopped matching a watcher's selectors.
     fn end(&self, revision: u64) -> Self {
@@ -297,6 +320,7 @@ impl Entry {
             damaged: self.damaged,
             versions: None,
             message: Message::default(),
+            reduced: OnceLock::new(),
             parsed: RwLock::new(Parsed::Past),
             used: AtomicBool::new(false),
         }
@@ -341,6 +365,11 @@ pub(crate) struct Event {
 impl Event {
     pub(crate) fn new(revision: u64, old: Option<Arc<Entry>>, new: Option<Arc<Entry>>) -> Self {
         Event { revision, old, new, last: OnceLock::new() }
+    }
+
+    /// Whether the change is visible in [`pod_addresses`]. Most changes of a pod are not.
+    pub(crate) fn changes_reduced_form(&self) -> bool {
+        self.old.as_deref().map(Entry::reduced) != self.new.as_deref().map(Entry::reduced)
     }
 
     /// The object to send with an event type. For `Deleted`, the previous state with the revision of this

@@ -1,4 +1,4 @@
-//! The hosts' own ports, which no Service or pod may take, and the addresses at which the cluster publishes its masters.
+//! The hosts' own ports, which no Service or pod may take, and the facts that the cluster publishes for hosts.
 
 use std::net::IpAddr;
 
@@ -9,6 +9,10 @@ use crate::network::{VXLAN_PORT, WIREGUARD_PORT};
 
 /// The label of a master's Node. A kubelet cannot set it.
 pub const MASTER_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// The API group of Trireme's own permissions for the network.
+pub const NETWORK_GROUP: &str = "networking.trireme.io";
+/// The resource in [`NETWORK_GROUP`] that shows hosts the labels, addresses and ports of all pods.
+pub const POD_ADDRESSES: &str = "podaddresses";
 
 /// The hosts that use a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,10 +115,10 @@ impl Published {
         let members = text("masterAddresses").split(',').filter_map(|pair| Some(pair.split_once('=')?.1));
         let changing = settings["transition"]["endpoint"].as_array().into_iter().flatten();
         let addresses = members.chain([text("virtualAddress")]).chain(changing.filter_map(Value::as_str));
-        let server = text("kubeconfig").lines().find_map(|line| line.trim().strip_prefix("server:"));
+        let kubeconfig: Value = serde_json::from_str(text("kubeconfig")).unwrap_or_default();
         Self {
             masters: addresses.filter_map(|address| address.parse().ok()).collect(),
-            endpoint: server.map(|url| url.trim_matches([' ', '"', '\'']).to_owned()),
+            endpoint: kubeconfig["clusters"][0]["cluster"]["server"].as_str().map(str::to_owned),
             has_wireguard: settings["podTunnel"] == "wireguard"
                 || settings["transition"]["tunnel"] == "wireguard",
         }

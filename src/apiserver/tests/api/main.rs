@@ -21,6 +21,7 @@ mod identity;
 mod impersonation;
 mod in_process;
 mod memory;
+mod network;
 mod nodes;
 mod policies;
 mod refusals;

@@ -89,6 +89,7 @@ impl View {
         let kind = match (sees(&event.old), sees(&event.new)) {
             (false, false) => return None,
             (false, true) => EventType::Added,
+            (true, true) if self.ctx.is_reduced() && !event.changes_reduced_form() => return None,
             (true, true) => EventType::Modified,
             (true, false) => EventType::Deleted,
         };
@@ -109,6 +110,9 @@ impl View {
 
     pub(super) fn write(&self, kind: EventType, entry: &Arc<Entry>, out: &mut BytesMut) {
         let Context { resource, accept, .. } = &self.ctx;
+        if self.ctx.is_reduced() {
+            return entry.write_reduced_line(kind, out);
+        }
         if self.ctx.can_send_cached_json() {
             return entry.write_line(kind, out);
         }
