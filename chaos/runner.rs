@@ -163,7 +163,8 @@ impl Run {
         });
         let at = recorder.now();
         for (log, text) in save_logs(&testbed.sandbox, &logs)? {
-            panics(&text).for_each(|text| recorder.record(Panic { at, log: log.clone(), text }));
+            sandbox::panics::in_log(&text)
+                .for_each(|text| recorder.record(Panic { at, log: log.clone(), text }));
         }
         done.and(recorder.close())
     }
@@ -231,23 +232,4 @@ fn save_logs(sandbox: &Sandbox, folder: &Path) -> Result<Vec<(String, String)>> 
         Ok((name, String::from_utf8_lossy(&bytes).into_owned()))
     };
     sandbox.status().into_iter().map(save).collect()
-}
-
-/// The panics of Rust and Go programs in a log, each with the line after it.
-fn panics(log: &str) -> impl Iterator<Item = String> {
-    let is_panic = |line: &str| line.contains(" panicked at ") || line.starts_with("panic: ");
-    let lines = log.lines().zip(log.lines().skip(1).chain([""]));
-    lines
-        .filter(move |(line, _)| is_panic(line))
-        .map(|(line, next)| format!("{line} {next}").trim().to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn panics_are_found_with_their_message() {
-        let log = "INFO no panic here\nthread 'main' panicked at a.rs:1:1:\nboom\nINFO ok\npanic: nil map";
-        let found: Vec<String> = super::panics(log).collect();
-        assert_eq!(found, ["thread 'main' panicked at a.rs:1:1: boom", "panic: nil map"]);
-    }
 }

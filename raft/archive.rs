@@ -79,7 +79,7 @@ impl Archiver {
         let thread = std::thread::Builder::new().name("archive".into()).spawn(move || {
             let mut writer = None;
             while let Ok(job) = queue.recv() {
-                job(&mut writer);
+                platform::tasks::contain(|| job(&mut writer));
             }
         });
         if let Err(error) = thread {
@@ -133,7 +133,7 @@ impl Archiver {
             // The receiver is gone only during shutdown.
             let _ = done.send(result);
         });
-        let ended = || io::Error::other("the archive's thread has ended");
+        let ended = || io::Error::other("the archive's job ended in a panic");
         self.jobs.send(job).map_err(|_| ended())?;
         waiter.await.map_err(|_| ended())?
     }

@@ -32,6 +32,7 @@ use openraft::storage::RaftLogStorage;
 use platform::{
     disk::OpenGuard,
     net::Listener,
+    tasks::vital,
     threads::{self, Priority, RuntimeThread},
 };
 use shutdown::{Tasks, shut_down};
@@ -144,14 +145,18 @@ async fn run_member(
     let connections = Tasks::new(internal.stop.child_token());
     for listener in peer_listeners {
         let serve = network::server::serve(listener, transport.clone(), local.clone(), internal.stop.clone());
-        internal.tracker.spawn_on(serve, &runtime);
+        internal.tracker.spawn_on(vital(serve), &runtime);
     }
     let running = node.clone().run(reads, config.election());
     let group = internal.tracker.spawn_on(running, &runtime);
     let mut archive = Archiver::new(&config, &node, entries.clone(), &metrics, identity.instance);
     let member = Member::new(config.clone(), node.clone(), metrics, connections.stop.clone());
     for listener in metrics_listeners {
-        internal.tracker.spawn(serve::http(listener, http::router(member.clone()), internal.stop.clone()));
+        internal.tracker.spawn(vital(serve::http(
+            listener,
+            http::router(member.clone()),
+            internal.stop.clone(),
+        )));
     }
     let joining = join(config.clone(), node.clone(), transport.clone(), identity);
     let joining = async { raft_runtime.run(joining).await.map_err(stopped)? };

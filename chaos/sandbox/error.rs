@@ -6,6 +6,14 @@ use std::path::PathBuf;
 /// An error of a sandbox operation, a chaos run or a store test.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// A component has panicked.
+    #[error("{log} has a panic: {text}")]
+    Panic {
+        /// The component's log file.
+        log: String,
+        /// The first panic in it.
+        text: String,
+    },
     /// A tunnel reaches only Nodes, and the masters are Nodes only without workers.
     #[error("--wireguard needs masters that are Nodes: add --workers 0")]
     WireGuardWithWorkers,

@@ -19,6 +19,7 @@ mod leader;
 mod mounts;
 pub mod namespace;
 pub mod network;
+pub mod panics;
 pub mod power;
 pub mod process;
 mod up;

@@ -81,6 +81,8 @@ enum Action {
     },
     /// Remove the network partition.
     Heal,
+    /// Fail if a component's log has a panic.
+    Panics,
     /// Run a command inside a host.
     Exec {
         host: String,
@@ -148,6 +150,7 @@ fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
         Action::Poweron { host } => sandbox.poweron(&host),
         Action::Partition { hosts } => sandbox.partition(&hosts),
         Action::Heal => sandbox.heal(),
+        Action::Panics => sandbox.check_panics(),
         Action::Exec { host, command } => Err(sandbox.exec(&host, &command)),
         Action::Import { file } => sandbox.import(&file),
         Action::Leader => leader(&sandbox),

@@ -87,7 +87,7 @@ impl Auditor {
         }
         let mut backends = Vec::new();
         for (backend, writer) in pairs {
-            tasks.spawn(writer.run(stop.clone()));
+            tasks.spawn(platform::tasks::vital(writer.run(stop.clone())));
             backends.push(backend);
         }
         Ok(Some(Arc::new(Self { policy, backends, counts })))

@@ -30,6 +30,7 @@ use api::{
 };
 use futures::{TryStreamExt, stream};
 use names::{Names, Taken};
+use platform::tasks::contain;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -173,10 +174,11 @@ impl Controller {
         let mut before = std::mem::take(&mut self.known);
         for entry in entries {
             let known = match before.remove(&entry.uid) {
-                Some(known) if known.revision == entry.revision || known.revision > version => known,
-                known => CrdState::read(&entry.parse(), entry.revision, known.as_ref()),
+                Some(known) if known.revision == entry.revision || known.revision > version => Some(known),
+                // After a panic, the CRD is served as it was before.
+                known => contain(|| CrdState::read(&entry.parse(), entry.revision, known.as_ref())).or(known),
             };
-            self.known.insert(entry.uid.clone(), known);
+            self.known.extend(known.map(|known| (entry.uid.clone(), known)));
         }
     }
 

@@ -172,7 +172,9 @@ async fn serve_health_and_metrics(
         let listener =
             TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
         tasks.spawn(async move {
-            if let Err(error) = serve::http(listener, router, CancellationToken::new()).await {
+            if let Err(error) =
+                client::tasks::vital(serve::http(listener, router, CancellationToken::new())).await
+            {
                 tracing::error!(error = &error as &dyn std::error::Error, "stopped serving");
             }
         });

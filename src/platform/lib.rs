@@ -7,6 +7,7 @@
 pub mod disk;
 pub mod hash;
 pub mod net;
+pub mod tasks;
 pub mod threads;
 
 use std::{cell::Cell, io, net::SocketAddr, path::Path, sync::Arc};

@@ -10,12 +10,15 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::tasks::vital;
+
 /// The nice value of [`Priority::High`].
 const HIGH_PRIORITY: i32 = -10;
 
 /// Runs `work` on a new thread, where it may block. It may use channels, but neither timers nor sockets.
+/// The work is [`vital`].
 pub fn spawn(name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-    crate::current().spawn_thread(name, Box::pin(work))
+    crate::current().spawn_thread(name, Box::pin(vital(work)))
 }
 
 /// Runs slow or blocking work off the async threads. Fails if it panics.
@@ -73,12 +76,12 @@ impl RuntimeThread {
         make()
     }
 
-    /// Spawns `work` on the thread. Dropping the handle aborts it.
+    /// Spawns `work` on the thread, as a [`vital`] task. Dropping the handle aborts it.
     pub fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> AbortOnDropHandle<T> {
-        AbortOnDropHandle::new(self.handle.spawn(work))
+        AbortOnDropHandle::new(self.handle.spawn(vital(work)))
     }
 }
 

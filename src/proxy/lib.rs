@@ -10,6 +10,7 @@
 //! Invariants:
 //! - A connection to a Service reaches a ready endpoint or is refused.
 //! - An endpoint gets no new connections once it is removed from its EndpointSlice, or its node is silent.
+//! - No Service gets a port that a host needs at one of its addresses (`hosts`, `guard`).
 //! - An object whose rules are rejected does not affect the rules of other objects.
 //! - Rules change atomically, are restored when another program removes them, and stay when the proxy exits.
 //! - Session affinity outlasts a restart of the proxy, and any other replacement of the table by the proxy.
@@ -23,14 +24,17 @@ mod endpoints;
 mod exec;
 mod flags;
 mod frontends;
+mod guard;
 mod health;
 mod host_ports;
+mod hosts;
 mod latency;
 mod liveness;
 mod netlink;
 mod nft;
 mod policy;
 mod quarantine;
+mod refusals;
 mod routes;
 mod rules;
 mod ruleset;
@@ -53,6 +57,8 @@ pub use crate::conntrack::clean;
 pub use crate::endpoints::NodeView;
 pub use crate::flags::{Config, Flags};
 pub use crate::frontends::Frontends;
+pub use crate::guard::guard;
+pub use crate::hosts::{HostSources, Hosts};
 pub use crate::nft::{Applied, KernelTable, drops_forwarded, validate};
 pub use crate::policy::{LocalNode, Pod, plan as plan_policies};
 pub use crate::routes::{Routes, Tunnel, Tunnels};
@@ -128,7 +134,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
         pages = serve::authorized(pages, client::Scrapers::with_kubeconfig(path.clone(), "kube-proxy"));
     }
     listen(config.metrics, "--metrics-bind-address", pages, &mut servers).await?;
-    let follow = async {
+    let follow = || async {
         // Wait until the kubeconfig exists, and reconnect whenever its credentials change.
         client::wait_for_kubeconfig(&path).await;
         loop {
@@ -147,7 +153,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
             }
         }
     };
-    let followed = stop.run_until_cancelled(Box::pin(follow)).await;
+    let followed = stop.run_until_cancelled(client::tasks::restarting("kube-proxy", follow)).await;
     servers.shutdown().await;
     followed.unwrap_or(Ok(()))
 }
@@ -175,7 +181,9 @@ async fn listen(
     let listener =
         TcpListener::bind(address).await.map_err(|source| Error::Listen { address, flag, source })?;
     tasks.spawn(async move {
-        if let Err(error) = serve::http(listener, router, CancellationToken::new()).await {
+        if let Err(error) =
+            client::tasks::vital(serve::http(listener, router, CancellationToken::new())).await
+        {
             tracing::error!(error = &error as &dyn std::error::Error, "stopped serving");
         }
     });

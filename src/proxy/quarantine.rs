@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use client::tasks::contain;
 use client::{EventType, NamespacedName, Recorder};
 use kube::Resource;
 
@@ -19,6 +20,7 @@ use crate::table::Table;
 
 /// Interval for rechecking an unchanged object: the cause may be in another object, such as an EndpointSlice.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+const PANIC: &str = "kube-proxy has failed on it because of a bug: see its log";
 
 /// A kind of object from which rules are made.
 pub(crate) trait Source: Resource<DynamicType = ()> {
@@ -58,8 +60,12 @@ impl Quarantine {
         plan: impl Fn(&[Arc<K>]) -> (Table, T),
     ) -> Result<(Applied, T), Error> {
         let table_of = |objects: &[Arc<K>]| plan(objects).0;
-        let admitted = self.admit(objects, &table_of).await?;
-        let (table, value) = plan(&admitted);
+        let mut admitted = self.admit(objects, &table_of).await?;
+        let (table, value) = contain(|| plan(&admitted)).unwrap_or_else(|| {
+            let panics = |object: &mut Arc<K>| contain(|| plan(std::slice::from_ref(object))).is_none();
+            admitted.extract_if(.., panics).for_each(|object| self.exclude(&*object, PANIC));
+            plan(&admitted)
+        });
         match kernel.apply(table).await {
             Err(Error::Refused { message }) => tracing::warn!(message, "nft refused a transaction"),
             applied => return Ok((applied?, value)),
@@ -87,7 +93,10 @@ impl Quarantine {
                     self.entries.insert(name, entry);
                     continue;
                 }
-                (Some(_), None) => validation_error(plan(std::slice::from_ref(&object))).await?,
+                (Some(_), None) => match contain(|| plan(std::slice::from_ref(&object))) {
+                    Some(table) => validation_error(table).await?,
+                    None => Some(PANIC.to_owned()),
+                },
                 (_, size_error) => size_error,
             };
             match reason {
@@ -162,6 +171,7 @@ mod tests {
     fn plan(base: &str, services: &[Arc<Service>]) -> (Table, String) {
         let mut table = Table { name: "test", base: vec![base.to_owned()], ..Table::default() };
         for meta in services.iter().map(|service| service.metadata.clone()) {
+            assert_ne!(meta.resource_version.as_deref(), Some("panic"), "planted");
             table.chains.insert(meta.name.unwrap(), vec![meta.resource_version.unwrap()]);
         }
         let mut names: Vec<String> = table.chains.keys().cloned().collect();
@@ -191,6 +201,7 @@ mod tests {
             assert_eq!(apply(["drop", bad, good, good, bad]).await, (Applied::Difference, "acd".into()));
             assert_eq!(apply([good, good, good, good, "wrong"]).await, (Applied::Difference, "abcd".into()));
             assert_eq!(apply([good, good, good, "goto a", "goto z"]).await.1, "abcd");
+            assert_eq!(apply([good, "panic", good, good, "panic"]).await.1, "acd");
         });
     }
 

@@ -21,7 +21,9 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::frontends::{Frontend, Protocol};
 use crate::health::Health;
+use crate::hosts::Hosts;
 use crate::rules::is_proxied;
 
 /// A Service's health check port, and the number of its ready endpoints on this node.
@@ -69,6 +71,22 @@ pub(crate) fn plan(
         found.extend(ready.flat_map(|endpoint| endpoint.addresses.first()).map(String::as_str));
     }
     ports.into_iter().map(|(name, (port, _, found))| (name, Check { port, endpoints: found.len() })).collect()
+}
+
+/// Removes the checks on this host's own ports, which they would take while their listener restarts. Returns the messages.
+pub(crate) fn remove_refused(
+    checks: &mut BTreeMap<NamespacedName, Check>,
+    hosts: &Hosts,
+) -> BTreeMap<NamespacedName, String> {
+    let refusal = |(name, check): (&NamespacedName, &Check)| {
+        Some((
+            name.clone(),
+            hosts.refusal(Frontend { address: None, protocol: Protocol::Tcp, port: check.port })?,
+        ))
+    };
+    let refusals: BTreeMap<_, _> = checks.iter().filter_map(refusal).collect();
+    checks.retain(|name, _| !refusals.contains_key(name));
+    refusals
 }
 
 /// An open port; closed when dropped.
@@ -139,7 +157,7 @@ impl ServiceHealthServer {
             let router = router(name.clone(), endpoints.clone(), self.health.clone());
             let stop = stop.clone();
             servers.spawn(async move {
-                if let Err(error) = serve::http(listener, router, stop).await {
+                if let Err(error) = client::tasks::vital(serve::http(listener, router, stop)).await {
                     tracing::error!(
                         error = &error as &dyn std::error::Error,
                         "stopped answering health checks"

@@ -81,6 +81,7 @@ fn on_a_cluster((name, port): (&str, u16), customize: fn(Spec) -> Spec, chapters
     demo.chapter("memory", measure::memory);
     demo.chapter("the stores agree", stores::agree);
     demo.close();
+    Sandbox::open(root, name).and_then(|sandbox| sandbox.check_panics()).expect("no component has panicked");
     if !demo.is_partial() {
         Sandbox::down(root, name).expect("the sandbox can be removed");
     }

@@ -19,6 +19,7 @@
 #     refused TEXT COMMAND…             succeeds if the command fails and prints TEXT
 #     lose_power HOST, crash HOST       kill a host, with and without unplugging its cable first; boot HOST starts it again
 #
+# A panic in the output of a step, or in the journal or the DNS pods of any host, fails the script when it exits.
 # TRIREME_DEBIAN=trixie selects Debian 13 instead of 12. LINGER=SECONDS keeps the hosts that long after a failed step.
 # Debian's files (500 MB) are cached in ~/.cache/trireme, the package in target/hosts until the binary changes.
 set -uo pipefail
@@ -40,7 +41,7 @@ endpoint=10.92.0.100
 gateway=10.92.0.254
 declare -A address=([h1]=10.92.0.1 [h2]=10.92.0.2 [h3]=10.92.0.3 [h4]=10.92.0.4 [h5]=10.92.0.5)
 mkdir -p "$shared" "$output" "${debian%/*}"
-trap remove EXIT
+trap finish EXIT
 
 # Steps
 
@@ -55,6 +56,7 @@ step() { # [target=SECONDS] step TITLE COMMAND…
         [ -z "${LINGER:-}" ] || sleep "$LINGER"
         exit 1
     fi
+    panics_in "$title" <"$work/step.log"
     printf 'ok      %-64s %6.1f s%s\n' "$title" "$(echo "$EPOCHREALTIME - $start" | bc)" "${target:+ (target $target s)}"
     cat "$work/notes"
 }
@@ -69,6 +71,32 @@ save_journals() {
         journalctl --directory "$work/$host/var/log/journal" --output short-precise >"$output/$host.journal" 2>&1
         echo "        journal of $host: $output/$host.journal"
     done
+}
+
+panics_in() { # panics_in NAME: records the panics in standard input
+    name=$1 awk '/ panicked at / { print "        " ENVIRON["name"] ": " $0 }' >>"$work/panics"
+}
+
+record_panics() { # record_panics HOST
+    local logs="$work/$1/var/log"
+    {
+        on "$1" timeout 5 journalctl --sync </dev/null
+        journalctl --directory "$logs/journal" --output cat
+        cat "$logs"/pods/kube-system_kube-dns-*/*/*.log
+    } 2>/dev/null | panics_in "$1"
+}
+
+finish() {
+    local status=$? host
+    for host in $(booted); do record_panics "$host"; done
+    if [ -s "$work/panics" ]; then
+        echo "FAILED  no program has panicked"
+        sort -u "$work/panics" | head -40
+        save_journals
+        status=1
+    fi
+    remove
+    exit $status
 }
 
 until_true() { # until_true SECONDS COMMAND…
@@ -273,6 +301,7 @@ lose_power() { # lose_power HOST: its peers see nothing, because the link is dow
 destroy() { # destroy HOST: it loses power and its disk, and the next boot is that of a new machine
     local group
     is_off "$1" || lose_power "$1" || return 1
+    record_panics "$1"
     [ ! -e "$work/$1/groups" ] || while read -r group; do find "$group" -depth -type d -exec rmdir {} +; done <"$work/$1/groups" 2>/dev/null
     ip -n "$switch" link delete "$1" && ip netns delete "$switch-$1" && rm -rf "${work:?}/$1"
 }

@@ -16,6 +16,7 @@ use super::{
 };
 use etcd::pb;
 use futures::{StreamExt, stream};
+use platform::tasks::vital;
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -56,7 +57,7 @@ impl Etcd {
         self.members.fail_over(member);
         if member == 0 && self.members.has_several() {
             let members = self.members.clone();
-            let task = AbortOnDropHandle::new(tokio::spawn(async move { members.fail_back().await }));
+            let task = AbortOnDropHandle::new(tokio::spawn(vital(async move { members.fail_back().await })));
             *self.failback.lock() = Some(task);
         }
     }

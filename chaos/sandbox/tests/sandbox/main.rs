@@ -56,6 +56,7 @@ fn lifecycle() {
     partitions(&sandbox);
     processes(&sandbox);
     power(&sandbox);
+    panics(&sandbox);
     // A second `make` must not restart running components.
     let State::Running(before) = state(&sandbox, "m1", "store") else { panic!("the store runs") };
     let again = create(root.path());
@@ -110,6 +111,13 @@ fn power(sandbox: &Sandbox) {
     assert!(sandbox.is_link_up("w1").unwrap() && reaches(sandbox, "m1", "w1"));
     assert_ne!(boot(), first);
     assert!(matches!(state(sandbox, "w1", "containerd"), State::Running(_)));
+}
+
+fn panics(sandbox: &Sandbox) {
+    sandbox.check_panics().unwrap();
+    let log = sandbox.host("w1").unwrap().path("kubelet.log");
+    std::fs::write(log, "ERROR thread 'kubelet' panicked at a.rs:1:1: planted\n").unwrap();
+    assert!(sandbox.check_panics().unwrap_err().to_string().contains("planted"));
 }
 
 fn assert_removed(root: &Path) {

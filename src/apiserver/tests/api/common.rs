@@ -16,6 +16,7 @@ pub mod kinds;
 pub mod kubelet;
 pub mod limits;
 pub mod operator;
+pub mod panics;
 pub mod plugins;
 pub mod pods;
 pub(crate) use support::port;
@@ -42,6 +43,7 @@ pub struct Api {
     folder: tempfile::TempDir,
     stop: CancellationToken,
     task: tokio::task::JoinHandle<Result<(), apiserver::Error>>,
+    _panics: panics::NoPanics,
 }
 
 #[derive(clap::Parser)]
@@ -98,10 +100,11 @@ impl Api {
         args.extend(extra.iter().map(|s| s.replace("{folder}", &folder.path().display().to_string())));
         let flags = Line::parse_from(args).flags;
         let stop = CancellationToken::new();
+        let no_panics = panics::NoPanics::default();
         let task = tokio::spawn(run_on(flags, kv, stop.clone()));
         let url = format!("https://127.0.0.1:{port}");
         let admin = client(&url, folder.path(), "admin");
-        Api { url, admin, folder, stop, task }
+        Api { url, admin, folder, stop, task, _panics: no_panics }
     }
 
     /// The folder with certificates and `admin.conf`.
@@ -241,6 +244,7 @@ pub fn certificates(folder: &Path) {
     issue(folder, &ca, "admin", "kubernetes-admin", &["system:masters"], &[], GOOD);
     issue(folder, &ca, "jane", "jane", &["developers"], &[], GOOD);
     issue(folder, &ca, "late", "kubernetes-admin", &["system:masters"], &[], (2010, 2011));
+    issue(folder, &ca, "early", "kubernetes-admin", &["system:masters"], &[], (2099, 2100));
     let proxies = authority(folder, "front-proxy-ca", "front-proxy-ca");
     issue(folder, &proxies, "front-proxy", "front-proxy-client", &[], &[], GOOD);
     issue(folder, &proxies, "other-proxy", "somebody", &["system:masters"], &[], GOOD);
@@ -280,8 +284,10 @@ fn issue(
     for group in groups {
         params.distinguished_name.push(DnType::OrganizationName, *group);
     }
-    params.extended_key_usages =
-        vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth, rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    if params.subject_alt_names.is_empty() {
+        params.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ClientAuth);
+    }
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, ca).unwrap();
     std::fs::write(folder.join(format!("{file}.crt")), certificate.pem()).unwrap();
