@@ -127,7 +127,36 @@ subjects:
   kind: Group
   name: system:nodes
 ---
-# kube-proxy also enforces NetworkPolicies, for which it watches all pods.
+# kube-proxy protects the ports of the masters and of the endpoint, whose addresses are in cluster-info.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: trireme:cluster-info
+  namespace: kube-public
+rules:
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [cluster-info]
+  verbs: [list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: trireme:cluster-info
+  namespace: kube-public
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: trireme:cluster-info
+subjects:
+- apiGroup: rbac.authorization.k8s.io
+  kind: Group
+  name: system:nodes
+- apiGroup: rbac.authorization.k8s.io
+  kind: User
+  name: system:kube-proxy
+---
+# kube-proxy also enforces NetworkPolicies, for which it watches the labels, addresses and ports of all pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:

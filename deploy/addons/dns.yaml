@@ -11,7 +11,7 @@ metadata:
   name: trireme:dns
 rules:
 - apiGroups: [""]
-  resources: [services, namespaces, endpoints, pods]
+  resources: [services]
   verbs: [list, watch]
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]

@@ -1,4 +1,5 @@
-//! A master's periodic sync: the store's members, cluster-info, its Node's label, the DNS pods and its certificates.
+//! A master's periodic sync: the store's members, cluster-info, revocations, its Node's label, the DNS pods and its
+//! certificates.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +12,10 @@ use super::{
 use crate::{
     Error, Result,
     cluster::{
-        api::{connect, endpoint},
+        addons::grants,
+        api::{connect, connect_locally, endpoint},
         info::{self, ClusterInfo, publish_masters, publish_witness},
-        nodes,
+        nodes, revocations,
         store_members::StoreClient,
     },
     commands::certs,
@@ -23,6 +25,8 @@ use crate::{
 
 /// The timeout for all API requests of one sync.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for a request to this master's own API server.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval for checking whether certificates need renewal.
 const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -31,7 +35,12 @@ pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instan
     let confirmed = store_folder::confirm(&store_folder::of(&setup.host));
     let (mut done, names) =
         (confirmed.and(sync_members(setup).await), setup.cluster.settings.tls_san.clone());
-    done = done.and(reconcile_cluster(setup).await);
+    let reconciled = reconcile_cluster(setup).await;
+    if reconciled.is_err() && is_admin_revoked(setup).await {
+        tracing::info!("renewing this master's certificates, because the API refuses that of admin.conf");
+        done = done.and(block_in_place(|| certs::renew(setup, true)));
+    }
+    done = done.and(reconciled);
     if names != setup.cluster.settings.tls_san
         || certs_checked_at.is_none_or(|at| at.elapsed() > CERT_CHECK_INTERVAL)
     {
@@ -39,6 +48,12 @@ pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instan
         *certs_checked_at = Some(Instant::now());
     }
     done
+}
+
+async fn is_admin_revoked(setup: &Setup) -> bool {
+    let Ok(client) = connect_locally(&setup.host).await else { return false };
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, client.apiserver_version()).await;
+    matches!(answer, Ok(Err(kube::Error::Api(status))) if status.code == 401)
 }
 
 /// Updates the local list of masters, and the load balancer, from the store's member list.
@@ -70,8 +85,8 @@ async fn sync_members(setup: &mut Setup) -> Result<()> {
     Ok(())
 }
 
-/// Publishes the list of masters, saves the cluster's settings, labels this master's Node, spreads the
-/// DNS pods, and creates the RuntimeClass of NVIDIA's runtime.
+/// Publishes the list of masters, saves the cluster's settings, labels this master's Node, merges the
+/// revocations, spreads the DNS pods, creates the RuntimeClass of NVIDIA's runtime, and withdraws the grants of earlier releases.
 async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
     let config = setup.host.paths.config.clone();
     let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(&config)?);
@@ -83,7 +98,11 @@ async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
         if setup.host.node {
             nodes::label_master(&client, &setup.host.name).await?;
         }
-        dns::spread(&client).await.and(nodes::offer_nvidia_runtime(&client).await)
+        let done = revocations::sync(&client)
+            .await
+            .and(dns::spread(&client).await)
+            .and(nodes::offer_nvidia_runtime(&client).await);
+        done.and(grants::withdraw(&client, setup).await)
     };
     tokio::time::timeout(API_TIMEOUT, Box::pin(work)).await.map_err(Error::api("reach the API"))?
 }

@@ -21,6 +21,7 @@ use crate::{
     config::components::{Host, Master},
 };
 
+pub(crate) mod grants;
 pub(crate) mod ingress;
 pub(crate) mod manifest;
 
