@@ -152,11 +152,8 @@ async fn run_member(
     let mut archive = Archiver::new(&config, &node, entries.clone(), &metrics, identity.instance);
     let member = Member::new(config.clone(), node.clone(), metrics, connections.stop.clone());
     for listener in metrics_listeners {
-        internal.tracker.spawn(vital(serve::http(
-            listener,
-            http::router(member.clone()),
-            internal.stop.clone(),
-        )));
+        let serve = serve::http(listener, http::router(member.clone()), internal.stop.clone());
+        internal.tracker.spawn(vital(serve));
     }
     let joining = join(config.clone(), node.clone(), transport.clone(), identity);
     let joining = async { raft_runtime.run(joining).await.map_err(stopped)? };
