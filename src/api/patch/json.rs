@@ -3,14 +3,13 @@
 use meta::{Result, Status, status::Reason};
 use serde_json::Value;
 
+use crate::codec::depth::{MAX_DEPTH, nests_within};
+
 /// More operations than this are refused, as upstream does.
 pub const MAX_OPERATIONS: usize = 10_000;
 
 /// A patched object may not grow beyond what a request may carry, in bytes of JSON.
 const MAX_BYTES: usize = 3 * 1024 * 1024;
-
-/// The maximum nesting depth of a patched object. The JSON parser accepts no more from requests or the store.
-const MAX_DEPTH: usize = 127;
 
 /// Applies all operations of a patch atomically.
 ///
@@ -104,16 +103,6 @@ fn check_depth(patched: &Value, operation: &[json_patch::PatchOperation]) -> Res
         return Ok(());
     }
     Err(Status::bad_request(format!("the patched object nests deeper than {MAX_DEPTH} levels")))
-}
-
-/// Whether the value nests at most `levels` deep. Recurses no further than that.
-fn nests_within(value: &Value, levels: usize) -> bool {
-    let inside = |v: &Value| levels > 0 && nests_within(v, levels - 1);
-    match value {
-        Value::Array(items) => levels > 0 && items.iter().all(inside),
-        Value::Object(map) => levels > 0 && map.values().all(inside),
-        _ => true,
-    }
 }
 
 fn check_size(value: &Value) -> Result<()> {

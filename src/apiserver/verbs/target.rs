@@ -14,7 +14,7 @@ use crate::{
     registry::{current, decode, encode, fetch},
     store::{self, Compare, Done, Extra, Form, KeyValue, Kv, Op, OpResult, Txn, keys::key},
 };
-use api::{Object, meta::status::Status};
+use api::{Object, codec::depth::check_storable, meta::status::Status};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -238,10 +238,11 @@ impl Target<'_> {
     /// Encodes an object for the store. Custom resources are converted to the storage version.
     pub(crate) async fn encode(&self, object: &Object) -> api::Result<Bytes> {
         let r = self.scope.resource;
+        let checked = |object: &Object| check_storable(object).map(|()| encode(object));
         if !r.custom || r.version == r.storage.version || self.keeps_version() {
-            return Ok(encode(object));
+            return checked(object);
         }
-        conversion::object(self.scope.server, r, &r.storage.version, object.clone()).await.map(|o| encode(&o))
+        checked(&conversion::object(self.scope.server, r, &r.storage.version, object.clone()).await?)
     }
 
     /// Whether `revision` is still the object's latest once the cache has caught up with all acknowledged

@@ -21,6 +21,11 @@ pub async fn bad_bodies(api: Api) {
     // Each operation copies `data` into itself, which adds one level of nesting.
     let deeper =
         (0..200).map(|_| json!({"op": "copy", "from": "/data", "path": "/data/x"})).collect::<Value>();
+    // The parser reads this object, but no list that contains it.
+    let fields = (0..122).fold(json!({}), |inner, _| json!({"f:a": inner}));
+    let entry = json!({"manager": "m", "operation": "Update", "apiVersion": "v1", "fieldsV1": fields});
+    let unlistable = |name: &str| json!({"metadata": {"name": name, "managedFields": [entry]}}).to_string();
+    let too_deep = "the object, with its managedFields, nests deeper than 125 levels in \"metadata\"";
     let x = format!("{MAPS}/x");
     assert_eq!(api.call("POST", MAPS, JSON, &String::from_utf8(configmap("x")).unwrap()).await.0, 201);
     let rows: &[Row<'_>] = &[
@@ -32,6 +37,8 @@ pub async fn bad_bodies(api: Api) {
         ("POST", MAPS, JSON, b"\0", 400, "BadRequest", &format!("{json_error} (00)")),
         ("POST", MAPS, JSON, &nested("{\"a\":", "}", 100_000), 400, "BadRequest", json_error),
         ("POST", MAPS, JSON, &nested("[", "]", 1_000_000), 400, "BadRequest", json_error),
+        ("POST", MAPS, JSON, &unlistable("y").into_bytes(), 400, "BadRequest", too_deep),
+        ("PATCH", &x, MERGE, &unlistable("x").into_bytes(), 400, "BadRequest", too_deep),
         ("POST", MAPS, JSON, large.as_bytes(), 413, "RequestEntityTooLarge", too_large),
         ("PUT", &x, JSON, large.as_bytes(), 413, "RequestEntityTooLarge", too_large),
         ("PATCH", &x, MERGE, large.as_bytes(), 413, "RequestEntityTooLarge", too_large),
