@@ -391,6 +391,8 @@ pub(super) fn parse_first<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::R
 mod tests {
     use super::*;
 
+    const CONVERSATION: &str = include_str!("../tests/integration/backup/format-2/conversation.txt");
+
     /// Decodes and re-encodes frames recorded between store members built from git commit 3c951b7. `>` marks
     /// a request and `<` a reply.
     #[test]
@@ -399,13 +401,12 @@ mod tests {
             let (id, message) = parse::<T>(bytes).unwrap();
             frame(id, &codec::encode(&message))
         }
-        let conversation = include_str!("../tests/integration/backup/format-2/conversation.txt");
-        for (direction, hex) in conversation.lines().map(|line| line.split_once(' ').unwrap()) {
+        for (direction, hex) in CONVERSATION.lines().map(|line| line.split_once(' ').unwrap()) {
             let bytes = codec::from_hex(hex);
             let sent = if direction == ">" { again::<Request>(&bytes) } else { again::<Reply>(&bytes) };
             assert_eq!(sent, bytes, "{direction} {hex}");
         }
-        assert!(conversation.lines().count() > 50);
+        assert!(CONVERSATION.lines().count() > 50);
     }
 
     #[tokio::test]
@@ -429,5 +430,22 @@ mod tests {
         let done = connection.call_unless(&Request::ReadIndex, over).await;
         assert!(matches!(done, Err(CallError::NotSent(_))), "{done:?}");
         assert!(start.elapsed() < PING_TIMEOUT, "it did not wait for the peer");
+    }
+
+    #[test]
+    fn fuzz_peer_frames() {
+        fn read<T: serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+            let _ = parse_first::<T>(bytes);
+            let message = parse::<T>(bytes).ok()?.1;
+            let encoded = codec::encode(&message);
+            assert_eq!(codec::encode(&codec::decode::<T>(&encoded).unwrap()), encoded);
+            Some(message)
+        }
+        support::fuzz::bytes(CONVERSATION.lines().map(|line| codec::from_hex(&line[2..])), |input| {
+            read::<Reply>(input);
+            if let Some(Request::Propose(commands)) = read(input) {
+                let _ = commands.open();
+            }
+        });
     }
 }

@@ -9,6 +9,8 @@ pub mod cel;
 pub mod codec;
 mod columns;
 mod format;
+#[cfg(test)]
+mod fuzz;
 pub mod jsonpath;
 mod lazy_path;
 pub mod openapi;

@@ -116,4 +116,22 @@ mod tests {
         }
         assert!(is_reply(&packet(ECHO_REPLY_V6, 0xff)[20..], &super::request(ECHO_REQUEST_V6, [0xff; 12])));
     }
+
+    #[test]
+    fn fuzz_icmp() {
+        const RANDOM: [u8; 12] = *b"twelve bytes";
+        let seeds = [
+            [&[0x45; 20][..], &request(ECHO_REPLY, RANDOM)].concat(),
+            request(ECHO_REPLY_V6, RANDOM).to_vec(),
+        ];
+        support::fuzz::bytes(seeds, |packet| {
+            if [ECHO_REQUEST, ECHO_REQUEST_V6]
+                .into_iter()
+                .any(|kind| is_reply(packet, &request(kind, RANDOM)))
+            {
+                assert!(packet.windows(RANDOM.len()).any(|part| part == RANDOM));
+            }
+            assert_eq!(checksum(&[&checksum(packet).to_be_bytes(), packet].concat()), 0);
+        });
+    }
 }

@@ -80,7 +80,7 @@ impl Socket {
 /// Checks the code of an error message; 0 is an acknowledgement.
 fn check(body: &[u8]) -> io::Result<()> {
     let code = body.first_chunk::<4>().map_or(0, |c| i32::from_ne_bytes(*c));
-    if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(-code)) }
+    if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code.saturating_neg())) }
 }
 
 struct Message<'a> {
@@ -150,9 +150,36 @@ mod tests {
     }
 
     #[test]
+    fn every_code_but_zero_is_an_error() {
+        let error = |code: i32| check(&code.to_ne_bytes()).err()?.raw_os_error();
+        assert_eq!([0, -2, i32::MIN].map(error), [None, Some(2), Some(i32::MAX)]);
+    }
+
+    #[test]
     fn strings_are_terminated_and_padded() {
         let both = [string_attribute(1, "four").unwrap(), string_attribute(2, "one").unwrap()].concat();
         assert_eq!(attribute(&both, 1), Some(&b"four\0"[..]));
         assert_eq!(attribute(&both, 2), Some(&b"one\0"[..]));
+    }
+
+    #[test]
+    fn fuzz_netlink() {
+        let message = |kind: u16, body: &[u8]| {
+            [&(16 + body.len() as u32).to_ne_bytes()[..], &kind.to_ne_bytes(), &[0; 10], body].concat()
+        };
+        let object = message(
+            256,
+            &[vec![2, 0, 0, 0], string_attribute(1, "name").unwrap(), number_attribute(2, 7)].concat(),
+        );
+        let seeds = [[object, message(DONE, &[])].concat(), message(ERROR, &(-2i32).to_ne_bytes())];
+        support::fuzz::bytes(seeds, |input| {
+            for message in messages(input) {
+                let _ = check(message.body);
+                for (number, value, whole) in attributes(message.body.get(4..).unwrap_or_default()) {
+                    assert_eq!(attribute(whole, number), Some(value));
+                    assert_eq!(ip_address(value).is_some(), [4, 16].contains(&value.len()));
+                }
+            }
+        });
     }
 }

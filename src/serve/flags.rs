@@ -100,4 +100,12 @@ mod tests {
             check(bad, None);
         }
     }
+
+    #[test]
+    fn fuzz_durations() {
+        support::fuzz::text(["0", "1h30m", "1.5s", "5ms4µs3us2ns"], |text| {
+            let Ok(parsed) = duration(text) else { return };
+            assert_eq!(duration(&format!("{}s", parsed.as_secs_f64())), Ok(parsed));
+        });
+    }
 }

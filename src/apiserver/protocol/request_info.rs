@@ -145,4 +145,25 @@ mod tests {
         check(Method::GET, "/api/v1", "get /api/v1");
         check(Method::POST, "/version", "post /version");
     }
+
+    #[test]
+    fn fuzz_request_paths() {
+        let seeds = [
+            "GET /api/v1/namespaces/a/pods/b%2Fc/proxy/d/e?x=%C3%A9+f&x",
+            "GET /apis/apps/v1/deployments?watch=true&fieldSelector=metadata.name%3Da%5C,b,c!=d",
+            "HEAD /api/v1/watch/namespaces/a/pods",
+            "PUT /api/v1/namespaces/a/finalize",
+            "DELETE /api/v1/nodes",
+            "POST /healthz/",
+        ];
+        support::fuzz::text(seeds, |text| {
+            let Some((method, uri)) = text.split_once(' ') else { return };
+            let (Ok(method), Ok(uri)) = (method.parse(), uri.parse()) else { return };
+            let info = parse(&method, &uri);
+            // The query cannot change the resource for which a request is authorized.
+            let Ok(path) = uri.path().parse() else { return };
+            let scope = |info: RequestInfo| [info.group, info.namespace, info.resource, info.subresource];
+            assert_eq!(scope(info), scope(parse(&method, &path)));
+        });
+    }
 }

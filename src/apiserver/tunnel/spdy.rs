@@ -195,4 +195,25 @@ mod tests {
         let mut wire = BytesMut::from(&[0u8, 0, 0, 1, 0, 0xff, 0xff, 0xff][..]);
         assert_eq!(Frames.decode(&mut wire).unwrap_err().to_string(), "SPDY frame of 16777215 bytes");
     }
+
+    #[test]
+    fn fuzz_spdy() {
+        fn read(input: &[u8], chunk_size: usize) -> Option<Vec<Frame>> {
+            let mut buffer = BytesMut::new();
+            let mut frames = Vec::new();
+            for chunk in input.chunks(chunk_size) {
+                buffer.put_slice(chunk);
+                while let Some(frame) = Frames.decode(&mut buffer).ok()? {
+                    frames.push(frame);
+                }
+            }
+            Some(frames)
+        }
+        let opening = Opener::new().open(&[("streamtype", "error")]).unwrap().1;
+        let seeds = [
+            [opening, data(1, true, b"hello"), pong(2)].concat(),
+            [control(RST_STREAM, 0), control(GOAWAY, 0)].concat(),
+        ];
+        support::fuzz::bytes(seeds, |input| assert_eq!(read(input, 3), read(input, usize::MAX)));
+    }
 }

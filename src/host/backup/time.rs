@@ -114,4 +114,15 @@ mod tests {
             assert!(read(text).unwrap_err().starts_with("expected"), "{text}");
         }
     }
+
+    #[test]
+    fn fuzz_periods() {
+        support::fuzz::text(["1w1.5d1h30m", "2026-11-25T12:40:00-05:00", "2026-11-25 18:40"], |text| {
+            let now = Timestamp::constant(1_800_000_000, 0);
+            match parse(text, now, &TimeZone::UTC) {
+                Ok(time) => assert!(time <= now, "{}", age(time, now)),
+                Err(_) => assert!(duration(text).is_err()),
+            }
+        });
+    }
 }

@@ -132,4 +132,24 @@ mod tests {
         assert!(lines.take(b"1 stdout P \xc3\n").is_empty());
         assert_eq!(lines.take(b"1 stdout F \xa9\n"), "é\n".as_bytes());
     }
+
+    #[test]
+    fn fuzz_container_logs() {
+        let seeds = [
+            "2026-11-23T10:00:00.5Z stdout P a\n2026-11-23T10:00:01+01:00 stderr F b\n1969-01-01T00:00:00Z stdout F c\n",
+            r#"{"log":"\u003c é\n","stream":"stdout","time":"2026-11-23T10:00:00.000000001Z"}"#,
+        ];
+        support::fuzz::bytes(seeds, |input| {
+            let length = |options| {
+                let mut lines = Lines::new(options);
+                let records = input.split_inclusive(|byte| *byte == b'\n');
+                records.map(|record| lines.take(record).len()).sum::<usize>() + lines.unfinished().len()
+            };
+            let all = length(Options::default());
+            let since = Some(Timestamp::UNIX_EPOCH);
+            assert!(all <= input.len());
+            assert!(length(Options { timestamps: true, ..Options::default() }) >= all);
+            assert!(length(Options { since, stream: Some("stdout".into()), ..Options::default() }) <= all);
+        });
+    }
 }

@@ -303,4 +303,24 @@ mod tests {
         let autumn = "2026-10-24T12:00:00Z";
         check("30 2 * * *", "Europe/Rome", autumn, &["2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z"]);
     }
+
+    #[test]
+    fn fuzz_cron() {
+        let seeds = [
+            "*/5 1-3,7 ? jan-dec/2 mon",
+            "TZ=Europe/Rome 30 2 * * *",
+            "0 0 29 2 *",
+            "@daily",
+            "@every 1h1.5s",
+        ];
+        support::fuzz::text(seeds, |text| {
+            let Ok(schedule) = Schedule::parse(text) else { return };
+            let now = "2026-03-28T12:00:30Z".parse().unwrap();
+            for after in [now, Timestamp::MIN, Timestamp::MAX] {
+                if let Some(next) = schedule.next(after, &TimeZone::UTC) {
+                    assert_eq!(schedule.latest(after, next, &TimeZone::UTC), Some(next));
+                }
+            }
+        });
+    }
 }

@@ -60,4 +60,17 @@ mod tests {
         assert!((0..42).all(|length| parse(&bytes[..length]).is_none()));
         assert_eq!(frame.sender_mac.to_string(), "01:01:01:01:01:01");
     }
+
+    #[test]
+    fn fuzz_arp() {
+        let seeds =
+            [1, 2].map(|operation| [&[7; 12][..], &HEADER, &[0, operation], &[1; 10], &[2; 10]].concat());
+        support::fuzz::bytes(seeds, |input| {
+            if let Some(frame @ Frame { sender: IpAddr::V4(sender), target: IpAddr::V4(target), .. }) =
+                parse(input)
+            {
+                assert_eq!(parse(&encode(&frame, sender, target)), Some(frame));
+            }
+        });
+    }
 }

@@ -111,4 +111,22 @@ mod tests {
             assert!((0..78).all(|length| parse(&bytes[..length]).is_none()));
         }
     }
+
+    #[test]
+    fn fuzz_ndp() {
+        let seeds =
+            [(SOLICITATION, 0), (ADVERTISEMENT, 0), (ADVERTISEMENT, SOLICITED)].map(|(kind, flags)| {
+                [&[7; 12][..], &HEADER, &[1; 32], &[kind, 0, 0, 0, flags], &[2; 27]].concat()
+            });
+        support::fuzz::bytes(seeds, |input| {
+            if let Some(frame @ Frame { sender: IpAddr::V6(sender), target: IpAddr::V6(target), .. }) =
+                parse(input)
+            {
+                let bytes = encode(&frame, sender, target);
+                let again = parse(&bytes).unwrap();
+                assert_eq!((again.sender, again.sender_mac), (frame.sender, frame.sender_mac));
+                assert_eq!(checksum(&bytes[22..]), 0);
+            }
+        });
+    }
 }

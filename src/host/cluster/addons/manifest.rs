@@ -194,4 +194,16 @@ mod tests {
         assert_eq!([role.key(false), role.key(true)], ["Role.rbac.io b/a", "Role.rbac.io a"]);
         assert_eq!(plain.key(false), "ConfigMap a");
     }
+
+    #[test]
+    fn fuzz_manifests() {
+        let seeds = [format!("\u{feff}{}--- # two\r\n{}  uid: x\ndata: &a\n  b: |\n    c\nd: {{<<: *a, e: [0644, !!str 1.5, ~]}}\n...\n", map("a"), map("b")),
+r#"{"kind":"List","items":[{"apiVersion":"a/v1","kind":"B","metadata":{"name":"c","namespace":"d"}},1]}"#.into()];
+        support::fuzz::bytes(seeds, |input| {
+            for object in Manifest::parse(input).objects {
+                let again = Manifest::parse(object.json.get().as_bytes());
+                assert_eq!(again.objects[0].key(false), object.key(false));
+            }
+        });
+    }
 }

@@ -136,7 +136,8 @@ impl Table {
                     goes_on = inner.returns && is_jump;
                 }
             }
-            if applies == Some(true) && !goes_on {
+            // One way to be accepted settles the answer. Following all others can take exponential time.
+            if exits.is_accepted || applies == Some(true) && !goes_on {
                 return exits;
             }
         }

@@ -141,6 +141,11 @@ fn a_rule_that_is_not_understood_is_not_blamed() {
 }
 
 #[test]
+fn a_loop_with_many_branches_ends() {
+    assert!(for_iptables(&["-P INPUT DROP", &"-A INPUT -j INPUT\n".repeat(9)]).is_empty());
+}
+
+#[test]
 fn names_from_another_host_stay_words() {
     let manager = Manager::Nftables(["inet", "a; reboot", "$(b)\n"].map(str::to_owned));
     let commands = Blocked { manager, flows: vec![Flow::Tcp(1)], is_ipv6: false }.commands(PODS);
@@ -168,4 +173,25 @@ fn the_second_family_needs_only_its_pods_forwarded() {
         with(from("ip6", pods))
             .ends_with("boot:\n  nft insert rule inet filter own ip6 daddr fd00:244::/56 accept")
     );
+}
+
+#[test]
+fn fuzz_firewalls() {
+    let jumps = "-P INPUT DROP\n-A INPUT ! -i eth+ -p tcp -m multiport --dports 1:9,6443 -j a\n-A a -s 10.0.0.0/8 -g b\n-A b -m mark -j RETURN\n";
+    let port = json!({"payload": {"protocol": "tcp", "field": "dport"}});
+    let map =
+        json!({"vmap": {"key": port, "data": {"set": [[{"range": [1, 9]}, {"jump": {"target": "b"}}]]}}});
+    let chain = json!({"chain": {"name": "a", "hook": "input", "policy": "drop"}});
+    let listing =
+        json!({"nftables": [chain, {"rule": {"chain": "a", "expr": [test(&port, &json!(2)), map]}}]});
+    support::fuzz::text([UFW, FIREWALLD, jumps, &listing.to_string()], |text| {
+        let tables = match serde_json::from_str(text) {
+            Ok(listing) => ["filter", "firewalld"].map(|name| nftables_table("inet", name, &listing)).into(),
+            Err(_) => vec![iptables_table(text, PODS)],
+        };
+        // Operators paste the commands into a shell.
+        for command in tables.into_iter().flat_map(commands) {
+            assert!(!command.contains([';', '$', '`', '\n']), "{command}");
+        }
+    });
 }

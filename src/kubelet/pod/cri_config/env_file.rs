@@ -163,4 +163,14 @@ mod tests {
             assert!(got.contains(expect), "{path} {key}: {got}");
         }
     }
+
+    #[test]
+    fn fuzz_env_files() {
+        support::fuzz::text(["# A='0'\n \nB='x\nA=y'\n\tA='hunter2' # why\n", "B= '1'\nA=hunter2"], |text| {
+            match find(text, "A") {
+                Ok(value) => assert!(value.is_empty() || text.contains(&format!("A='{value}'"))),
+                Err(why) => assert!(why.starts_with("line ") && !why.contains("hunter2"), "{why}"),
+            }
+        });
+    }
 }
