@@ -24,13 +24,15 @@ use crate::addresses::{self, View};
 use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
 use crate::health::{Health, Metrics};
+use crate::hosts::{ClusterInfo, HostSources, Hosts};
 use crate::liveness::{self, Silent};
 use crate::nft::{Applied, drops_forwarded};
+use crate::refusals::Reported;
 use crate::routes::{self, Routes};
 use crate::ruleset::Ruleset;
 use crate::service_health::{self, ServiceHealthServer};
 use crate::tables::Tables;
-use crate::{Config, Options, base_chains, conntrack, host_ports, rules, sysctl};
+use crate::{Config, Error, Options, base_chains, conntrack, guard, host_ports, rules, sysctl};
 
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +43,10 @@ pub(crate) struct Driver {
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
+    info: ClusterInfo,
+    /// The hosts whose ports the rules for Services protect.
+    hosts: watch::Sender<Hosts>,
+    reported: Reported,
     changed: Arc<Notify>,
     nodes_changed: Arc<Notify>,
     tables: Tables,
@@ -85,6 +91,7 @@ impl Driver {
         } else {
             (Informer::fixed([]), Informer::fixed([]))
         };
+        let info = ClusterInfo::start(client, tasks, notifier());
         let (on_node, routes) = (notifier(), nodes_changed.clone());
         let nodes = Informer::start(Api::all(kube), all(), tasks, move |change: Change<Node>| {
             if affects_proxy(&change) {
@@ -99,6 +106,9 @@ impl Driver {
             services,
             slices,
             nodes,
+            info,
+            hosts: watch::Sender::default(),
+            reported: Reported::default(),
             changed,
             nodes_changed,
             checks: ServiceHealthServer::new(health.clone()),
@@ -127,8 +137,13 @@ impl Driver {
         let speakers = views.iter().map(|(family, view)| {
             addresses::run(*family, view.subscribe(), config.hook.as_deref(), &recorder)
         });
+        let info = self.info.clone();
+        let changed = self.changed.clone();
+        let hosts = self.hosts.subscribe();
         tokio::join!(
             self.sync_loop(&replaced),
+            info.resolve_loop(&changed, period),
+            host_ports::report_loop(hosts, &recorder, period),
             probe_nodes(&config, &nodes, &silent),
             join_all(speakers),
             routes.sync_loop(&nodes, &nodes_changed, silent.subscribe()),
@@ -140,7 +155,7 @@ impl Driver {
     /// Keeps the Service rules in sync. Notifies `replaced` whenever it has had to recreate the whole table,
     /// because the program that removed the table may have removed other rules too.
     async fn sync_loop(&mut self, replaced: &Notify) {
-        tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
+        tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced(), self.info.synced());
         let mut silent = self.silent.subscribe();
         loop {
             let started = Instant::now();
@@ -173,30 +188,48 @@ impl Driver {
         done
     }
 
-    async fn sync_rules(&mut self, own: Option<&Node>, replaced: &Notify) -> bool {
-        let labels = own.and_then(|n| n.metadata.labels.as_ref());
-        let (nodes, silent) = (self.nodes.list(), self.silent.borrow().clone());
+    fn node_view(&self, own: Option<&Node>, sources: HostSources<'_>) -> NodeView {
+        let silent = self.silent.borrow().clone();
         let is_silent =
             |node: &&Arc<Node>| probed_address(&self.config, node).is_some_and(|ip| silent.contains(&ip));
-        let node = NodeView {
-            silent: nodes.iter().filter(is_silent).filter_map(|node| node.metadata.name.clone()).collect(),
+        NodeView {
+            silent: sources
+                .nodes
+                .iter()
+                .filter(is_silent)
+                .filter_map(|node| node.metadata.name.clone())
+                .collect(),
             name: self.config.hostname.clone(),
-            zone: labels.and_then(|l| l.get("topology.kubernetes.io/zone")).cloned(),
-        };
-        let (services, slices) = (self.services.list(), self.slices.list());
+            zone: own
+                .and_then(|own| own.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"))
+                .cloned(),
+            hosts: Hosts::new(&self.config, sources),
+        }
+    }
+
+    async fn sync_rules(&mut self, own: Option<&Node>, replaced: &Notify) -> bool {
+        let nodes = self.nodes.list();
+        let services = self.services.list();
+        let slices = self.slices.list();
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.metrics.services.set(count(services.len()));
         self.metrics.endpoints.set(count(slices.len()));
         let options = options(&self.config, own);
-        let places = node_port_addresses(&options, &local_addresses());
-        let checks = service_health::plan(&services, &slices, &node.name);
+        let local = local_addresses();
+        let places = node_port_addresses(&options, &local);
+        let sources =
+            HostSources { nodes: &nodes, services: &services, slices: &slices, local, ..self.info.sources() };
+        let node = self.node_view(own, sources);
+        let mut checks = service_health::plan(&services, &slices, &node.name);
+        let mut refusals = service_health::remove_refused(&mut checks, &node.hosts);
         let plan = |family, services: &[_]| {
-            let options = &options[&family];
-            if !self.config.proxy_services {
-                return (base_chains::pod_table(options), Frontends::default());
-            }
-            let Ruleset { table, frontends } = rules::plan(services, &slices, &node, options);
-            (table, frontends)
+            let Ruleset { mut table, frontends, refusals } = if self.config.proxy_services {
+                rules::plan(services, &slices, &node, &options[&family])
+            } else {
+                Ruleset { table: base_chains::pod_table(&options[&family]), ..Ruleset::default() }
+            };
+            guard(&mut table, &self.config, &node.hosts);
+            (table, (frontends, refusals))
         };
         let applied = self.tables.apply(&services, plan).await;
         // A health check passes only after the rules are there.
@@ -204,6 +237,28 @@ impl Driver {
         for (family, view) in self.views.iter().filter(|_| applied.is_ok()) {
             view.send_replace(View::new(*family, &services, &slices, &nodes, own, &node.silent));
         }
+        let applied = applied.map(|(done, families)| {
+            let mut all = Vec::new();
+            for (family, (frontends, refused)) in families {
+                all.push((family, frontends));
+                refusals.extend(refused);
+            }
+            let about = |(name, message)| Some((client::reference(&*self.services.find(&name)?), message));
+            self.reported.update(&self.recorder, refusals.into_iter().filter_map(about));
+            (done, all)
+        });
+        if self.config.proxy_services {
+            self.hosts.send_replace(node.hosts);
+        }
+        self.finish(applied, replaced).await
+    }
+
+    /// Does the work that follows the rules; returns false if the sync must be retried.
+    async fn finish(
+        &mut self,
+        applied: Result<(Applied, Vec<(Family, Frontends)>), Error>,
+        replaced: &Notify,
+    ) -> bool {
         match applied {
             Ok((Applied::Everything, frontends)) => {
                 tracing::info!(services = self.services.len(), "applied all rules");

@@ -12,6 +12,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use meta::network::Family;
 
 use crate::frontends::Endpoints;
+use crate::hosts::Hosts;
 
 /// This node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct NodeView {
     pub zone: Option<String>,
     /// The names of the nodes that no longer answer this one.
     pub silent: BTreeSet<String>,
+    /// The cluster's hosts, whose own ports no Service gets.
+    pub hosts: Hosts,
 }
 
 /// The selected endpoints of a Service port.
@@ -173,6 +176,7 @@ mod tests {
             "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]});
         let slice = serde_json::from_value(slice).unwrap();
         let node = NodeView {
+            hosts: crate::Hosts::default(),
             name: "w1".to_owned(),
             zone: Some("zone-w2".to_owned()),
             silent: ["dead".to_owned()].into(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::ArgAction;
 use ipnet::IpNet;
 use meta::network::{Family, Ranges};
+use meta::rules::hosts::SSH;
 use serde::Deserialize;
 
 use serve::flags::{ConfigError, invalid};
@@ -100,6 +101,12 @@ pub struct Flags {
     /// the address and the node's name.
     #[arg(long, value_name = "FILE")]
     pub load_balancer_hook: Option<PathBuf>,
+    /// Trireme only: the hosts' TCP ports for SSH, which no Service or hostPort gets.
+    #[arg(long, value_delimiter = ',', default_values_t = [SSH.number])]
+    pub ssh_ports: Vec<u16>,
+    /// Trireme only: further interfaces through which pods and cluster IPs can be reached beside WireGuard. A name may end with `*`.
+    #[arg(long, value_delimiter = ',', value_parser = interface)]
+    pub trusted_interfaces: Vec<String>,
     /// Remove all rules and routes of this proxy, and exit.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub cleanup: bool,
@@ -132,6 +139,8 @@ pub struct Config {
     pub(crate) gate: Option<PathBuf>,
     pub(crate) probe_nodes: bool,
     pub(crate) hook: Option<PathBuf>,
+    pub(crate) ssh_ports: Vec<u16>,
+    pub(crate) trusted_interfaces: Vec<String>,
     pub(crate) cleanup: bool,
 }
 
@@ -160,10 +169,7 @@ impl Config {
     /// Reads the configuration file, if there is one, and validates all settings.
     pub fn new(flags: Flags) -> Result<Self, ConfigError> {
         let file: File = serve::flags::file(flags.config.as_deref())?;
-        let mode = non_empty(flags.proxy_mode.or(file.mode)).unwrap_or_else(|| "nftables".to_owned());
-        if mode != "nftables" {
-            return Err(invalid(&format!("--proxy-mode {mode} is not supported"), "use nftables"));
-        }
+        check_mode(flags.proxy_mode.or(file.mode))?;
         let cluster = non_empty(flags.cluster_cidr.or(file.cluster_cidr)).map(|text| text.parse::<Ranges>());
         let pods = cluster.transpose().map_err(|why| invalid("invalid --cluster-cidr", &why))?;
         let kubeconfig = flags.kubeconfig.or(file.client_connection.kubeconfig);
@@ -224,6 +230,8 @@ impl Config {
             gate: flags.network_policy_gate_file,
             probe_nodes: flags.probe_nodes && flags.proxy_services,
             hook: flags.load_balancer_hook,
+            ssh_ports: flags.ssh_ports,
+            trusted_interfaces: flags.trusted_interfaces,
             cleanup: flags.cleanup,
         })
     }
@@ -231,6 +239,24 @@ impl Config {
     /// The cluster's IP families, the primary first.
     pub(crate) fn families(&self) -> Vec<Family> {
         self.options.iter().map(|options| options.family).collect()
+    }
+}
+
+fn check_mode(mode: Option<String>) -> Result<(), ConfigError> {
+    match non_empty(mode).filter(|mode| mode != "nftables") {
+        Some(mode) => Err(invalid(&format!("--proxy-mode {mode} is not supported"), "use nftables")),
+        None => Ok(()),
+    }
+}
+
+/// Checks the name of an interface, which becomes part of a rule.
+fn interface(text: &str) -> Result<String, &'static str> {
+    let name = text.strip_suffix('*').unwrap_or(text);
+    let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));
+    if is_plain && !name.is_empty() && text.len() < nix::libc::IFNAMSIZ {
+        Ok(text.to_owned())
+    } else {
+        Err("expected the name of an interface, such as eth1 or br-*")
     }
 }
 
@@ -284,7 +310,7 @@ fn address(text: Option<String>, default: IpAddr, port: u16) -> Result<Option<So
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use clap::Parser;
 
     use super::{Config, Family, Flags};
@@ -295,7 +321,7 @@ mod tests {
         flags: Flags,
     }
 
-    fn config(args: &[&str]) -> Result<Config, String> {
+    pub(crate) fn config(args: &[&str]) -> Result<Config, String> {
         let line =
             Cli::try_parse_from(std::iter::once(&"kube-proxy").chain(args)).map_err(|e| e.to_string())?;
         Config::new(line.flags).map_err(|e| e.to_string())
@@ -323,6 +349,7 @@ mod tests {
         assert_eq!((idle.healthz, idle.metrics.map(|address| address.port())), (None, Some(9)));
         assert!(config(&["--proxy-mode=ipvs"]).unwrap_err().contains("nftables"));
         assert!(config(&["--cluster-cidr=wrong"]).is_err());
+        assert!(config(&["--trusted-interfaces=eth0 eth1"]).unwrap_err().contains("name of an interface"));
         assert!(config(&["--pod-tunnel=wireguard"]).unwrap_err().contains("--cluster-cidr is required"));
         let dual = config(&["--cluster-cidr=fd00::/56,10.244.0.0/16"]).unwrap();
         assert_eq!(dual.families(), [Family::V6, Family::V4]);

@@ -25,7 +25,11 @@ impl Protocol {
 
     /// The protocol of a Service port; `None` if it is unknown.
     pub(crate) fn of(port: &ServicePort) -> Option<Self> {
-        let name = port.protocol.as_deref().unwrap_or("TCP");
+        Self::named(port.protocol.as_deref().unwrap_or("TCP"))
+    }
+
+    /// The protocol with this name, in any case.
+    pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name))
     }
 

@@ -1,4 +1,4 @@
-//! Restores the rules for pods' `hostPort`s after the ruleset was flushed.
+//! Restores the rules for pods' `hostPort`s after the ruleset was flushed, and reports those that the host needs.
 //!
 //! The CNI plugin `portmap` creates these rules once, when the container runtime sets up a pod's network. The
 //! runtime's CNI library caches the arguments and the result of that call in a file, and this module repeats
@@ -9,12 +9,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::Engine;
+use client::Recorder;
+use k8s_openapi::api::core::v1::ObjectReference;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::process::Command;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
-use crate::{Error, exec};
+use crate::frontends::{Frontend, Protocol};
+use crate::refusals::Reported;
+use crate::{Error, Hosts, exec};
 
 /// The CNI cache directories: of containerd and CRI-O, and of cri-dockerd.
 const CNI_CACHE_DIRS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/cache/results"];
@@ -34,6 +38,7 @@ struct CniCacheEntry {
     /// The network's configuration list, in base64.
     config: String,
     capability_args: Value,
+    cni_args: Option<Vec<(String, String)>>,
     result: Value,
 }
 
@@ -46,6 +51,8 @@ struct PortmapCall {
     /// The pod's interfaces on the host's side.
     host_interfaces: Vec<String>,
     input: Value,
+    /// The runtime's arguments, which name the pod.
+    arguments: Vec<(String, String)>,
 }
 
 impl PortmapCall {
@@ -69,6 +76,7 @@ impl PortmapCall {
             namespace: interfaces.iter().find_map(|interface| interface["sandbox"].as_str())?.to_owned(),
             host_interfaces: on_host.filter_map(|one| Some(one["name"].as_str()?.to_owned())).collect(),
             input,
+            arguments: record.cni_args.unwrap_or_default(),
         })
     }
 
@@ -76,6 +84,29 @@ impl PortmapCall {
     fn is_current(&self) -> bool {
         let exists = |name: &String| nix::net::if_::if_nametoindex(name.as_str()).is_ok();
         !self.host_interfaces.is_empty() && self.host_interfaces.iter().all(exists)
+    }
+
+    /// The pod and the message, if one of its ports is the host's own.
+    fn refusal(&self, hosts: &Hosts) -> Option<(ObjectReference, String)> {
+        let message = self.input["runtimeConfig"]["portMappings"].as_array()?.iter().find_map(|mapping| {
+            // The runtimes differ in the case of these names.
+            let field =
+                |name: &str| mapping.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+            let protocol = Protocol::named(field("protocol")?.1.as_str()?)?;
+            let port = field("hostPort")?.1.as_u64()?.try_into().ok()?;
+            hosts.refusal(Frontend { address: None, protocol, port })
+        })?;
+        let argument =
+            |name: &str| self.arguments.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
+        let pod = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Pod".into()),
+            namespace: argument("K8S_POD_NAMESPACE"),
+            name: Some(argument("K8S_POD_NAME")?),
+            uid: argument("K8S_POD_UID"),
+            ..ObjectReference::default()
+        };
+        Some((pod, message))
     }
 
     async fn run(&self, verb: &str) -> Result<(), Error> {
@@ -101,6 +132,16 @@ pub(crate) async fn restore_loop(flushed: &Notify) {
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+}
+
+/// Records an Event for each pod whose hostPort gets no traffic, until dropped.
+pub(crate) async fn report_loop(hosts: watch::Receiver<Hosts>, recorder: &Recorder, period: Duration) {
+    let mut reported = Reported::default();
+    loop {
+        tokio::time::sleep(period).await;
+        let calls = tokio::task::spawn_blocking(current_calls).await.unwrap_or_default();
+        reported.update(recorder, calls.iter().filter_map(|call| call.refusal(&hosts.borrow())));
     }
 }
 

@@ -12,6 +12,7 @@ mod gate;
 mod plan;
 mod pod;
 mod ports;
+mod source;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -158,7 +159,7 @@ impl Enforcer {
     fn start_informers(&self) -> PeerInformers {
         let mut tasks = JoinSet::new();
         let (all, tell) = (watcher::Config::default, self.changed.clone());
-        let pods = Informer::start(Api::all(self.kube.clone()), all(), &mut tasks, move |change| {
+        let pods = Informer::start(source::pods(self.kube.clone()), all(), &mut tasks, move |change| {
             if Pod::affects_policies(&change) {
                 tell.notify_one();
             }
@@ -230,8 +231,8 @@ fn why_unlisted(what: &str, is_forbidden: bool) -> String {
         return format!("waiting for the API server to list {what}");
     }
     format!(
-        "this proxy may not list {what}. Bind its user to the ClusterRole trireme:network-policy, or disable \
-         enforcement with --enforce-network-policy=false"
+        "this proxy may not list {what}. Bind its user to the ClusterRole trireme:network-policy (on Kubernetes' own API \
+         server, to a role that lists and watches them), or disable enforcement with --enforce-network-policy=false"
     )
 }
 

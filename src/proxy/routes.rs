@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use crate::Error;
 use crate::liveness::Silent;
 use ip::{KernelRoute, MAIN, PROTOCOL, ip, is_on_link};
+pub(crate) use overlay::VNI;
 use peers::{Peer, peers};
 pub use tunnels::{Tunnel, Tunnels};
 use wireguard::WireGuard;

@@ -18,6 +18,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use client::NamespacedName;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -26,6 +27,7 @@ use meta::network::Family;
 use crate::base_chains::base;
 use crate::endpoints::{NodeView, Targets, choose};
 use crate::frontends::{Frontend, Protocol};
+use crate::hosts::Hosts;
 use crate::quarantine::Source;
 use crate::ruleset::{Map, Ruleset};
 use crate::table::{network_set, unique_name};
@@ -91,7 +93,7 @@ pub fn plan(
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             let wanted = (port.name.as_deref().unwrap_or_default(), protocol);
             let targets = choose(service, mine, options.family, wanted, node, options.prefer_same_node);
-            if let Some(port) = Port::new(service, options.family, port, targets, &assigned) {
+            if let Some(port) = Port::new(service, options.family, port, targets, &assigned, &node.hosts) {
                 port.emit(&mut rules, options);
             }
         }
@@ -156,7 +158,9 @@ impl AssignedAddresses {
 
 /// One port of one service, with its targets.
 struct Port<'a> {
+    service: &'a Service,
     spec: &'a ServiceSpec,
+    hosts: &'a Hosts,
     family: Family,
     targets: Targets,
     /// `HASH-NAMESPACE/NAME/PROTOCOL/PORT`, unique and within nft's length limit.
@@ -180,6 +184,7 @@ impl<'a> Port<'a> {
         port: &ServicePort,
         targets: Targets,
         assigned: &AssignedAddresses,
+        hosts: &'a Hosts,
     ) -> Option<Self> {
         let spec = service.spec.as_ref()?;
         let address = cluster_ip(spec, family)?;
@@ -203,7 +208,9 @@ impl<'a> Port<'a> {
         }
         let source_ranges = source_ranges(service);
         Some(Self {
+            service,
             spec,
+            hosts,
             family,
             targets,
             id,
@@ -218,7 +225,10 @@ impl<'a> Port<'a> {
     }
 
     fn emit(&self, rules: &mut Ruleset, options: &Options) {
-        rules.put(Map::ClusterIps, self.address.to_string(), "");
+        // The other ports of an address in this set are closed, and a ServiceCIDR may cover a host.
+        if !self.hosts.has(self.address) {
+            rules.put(Map::ClusterIps, self.address.to_string(), "");
+        }
         for endpoint in self.targets.serving.iter() {
             rules.put(Map::Hairpins, format!("{0} . {0}", endpoint.ip()), "");
         }
@@ -260,10 +270,16 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// Adds a frontend to a map, unless another Service has it.
+    /// Adds a frontend to a map, unless a host or another Service has it.
     fn element(&self, rules: &mut Ruleset, map: Map, (address, port): (Option<IpAddr>, u16), verdict: &str) {
         let frontend = Frontend { address, protocol: self.protocol, port };
-        if rules.frontends.claim(frontend, &self.targets.serving) {
+        if let Some(message) = self.hosts.refusal(frontend) {
+            rules.refusals.entry(NamespacedName::of(self.service)).or_insert(message);
+            // With the host as the only endpoint, flows that earlier rules have led to pods are deleted as stale.
+            if let Some(address) = address {
+                rules.frontends.claim(frontend, &Arc::new([SocketAddr::new(address, port)].into()));
+            }
+        } else if rules.frontends.claim(frontend, &self.targets.serving) {
             rules.put(map, frontend.key(), verdict);
         }
     }
@@ -388,7 +404,7 @@ fn source_ranges(service: &Service) -> Vec<&str> {
     annotation.into_iter().flat_map(|text| text.split(',')).filter(|range| !range.trim().is_empty()).collect()
 }
 
-fn ingress(service: &Service) -> &[LoadBalancerIngress] {
+pub(crate) fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default()
 }

@@ -1,5 +1,8 @@
 //! The rules for Services as data: a table, and the frontends, by which stale conntrack entries are found.
 
+use std::collections::BTreeMap;
+
+use client::NamespacedName;
 use meta::network::Family;
 
 use crate::frontends::Frontends;
@@ -67,6 +70,8 @@ pub struct Ruleset {
     pub table: Table,
     /// The frontends in the table.
     pub frontends: Frontends,
+    /// The Services that ask for a port of a host, each with the message for the first such port.
+    pub(crate) refusals: BTreeMap<NamespacedName, String>,
 }
 
 impl Ruleset {
@@ -77,7 +82,7 @@ impl Ruleset {
             let (form, declaration) = map.form();
             table.declare(map.name(), form, declaration);
         }
-        Self { table, frontends: Frontends::default() }
+        Self { table, ..Self::default() }
     }
 
     /// Inserts an element with its verdict into a map; elements of sets have none.

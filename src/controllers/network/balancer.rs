@@ -19,11 +19,12 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
 use meta::network::Family;
+use meta::rules::hosts::is_master;
 use meta::rules::load_balancer::{ASSIGNED, assigned};
 use parking_lot::Mutex;
 
 use self::{
-    nodes::{Placement, address, host_ports, is_local, is_master},
+    nodes::{Placement, address, host_ports, is_local},
     pool::{Assignment, Pool},
     ports::{Grant, Port, RESERVED, has_our_class, ingress, is_ours, requested},
 };
@@ -164,7 +165,8 @@ fn balance(
     warnings: &mut Vec<Action>,
 ) {
     let uses_nodes = |other: &Service| is_ours(other) && !pool.serves(other);
-    let grant = Grant::of(service, &context.stores.services.all(), uses_nodes, context.now);
+    let has_wireguard = pool::published(context.stores).has_wireguard;
+    let grant = Grant::of(service, &context.stores.services.all(), uses_nodes, has_wireguard, context.now);
     let Placement { addresses, conflict, shadowed } = match &grant.conflict {
         None => nodes::place(context.stores, service, &grant),
         conflict => Placement { conflict: conflict.clone(), ..Placement::default() },

@@ -16,7 +16,7 @@ use crate::Error;
 /// Name of the VXLAN interface.
 pub(super) const DEVICE: &str = "trireme-vxlan";
 /// The VXLAN network identifier (VNI), which separates this overlay from others on the same port.
-const VNI: &str = "213";
+pub(crate) const VNI: &str = "213";
 
 /// Connects a node to the overlay, and returns the words with which `ip route` leads to it.
 pub(super) async fn next_hop(family: Family, node: IpAddr) -> Result<Vec<String>, Error> {

@@ -20,7 +20,10 @@ use k8s_openapi::{
 };
 use meta::{
     network::{Family, internal_ip, service_families},
-    rules::load_balancer::EXCLUDED,
+    rules::{
+        hosts::{OWN_PORTS, UsedOn, is_master},
+        load_balancer::EXCLUDED,
+    },
 };
 
 use super::ports::{Grant, Port, in_use_message, ingress, requested, reserved};
@@ -35,10 +38,6 @@ use crate::{
 
 /// Taint of nodes that the cluster autoscaler is about to delete.
 const AUTOSCALER_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
-/// Label of masters.
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
-/// TCP ports of the store, the API server, the controller manager and the scheduler.
-const CONTROL_PLANE_PORTS: [i32; 6] = [2379, 2380, 2381, 6443, 10257, 10259];
 
 /// The nodes of a Service.
 #[derive(Default)]
@@ -61,14 +60,16 @@ pub(super) fn place(stores: &Stores, service: &Service, grant: &Grant) -> Placem
 fn place_in(family: Family, stores: &Stores, service: &Service, grant: &Grant) -> Placement {
     let (mut nodes, mut placement) = (HashMap::new(), Placement::default());
     let local = is_local(service).then(|| nodes_with_endpoints(stores, service));
-    let of_masters =
-        grant.ports.keys().find(|port| port.protocol == "TCP" && CONTROL_PLANE_PORTS.contains(&port.number));
+    let of_masters = OWN_PORTS
+        .iter()
+        .copied()
+        .find(|port| port.used_on == UsedOn::Masters && grant.ports.contains_key(&Port::from(*port)));
     for node in stores.nodes.all() {
         let name = node.metadata.name.clone().unwrap_or_default();
         let is_wanted = local.as_ref().is_none_or(|local| local.contains(&name));
         match (address(&node, family).filter(|_| is_wanted), of_masters.filter(|_| is_master(&node))) {
             (Some(address), None) => drop(nodes.insert(name, address)),
-            (Some(_), Some(port)) => placement.conflict = Some(in_use_message(port, "the control plane")),
+            (Some(_), Some(port)) => placement.conflict = Some(in_use_message(&port.into(), port.user)),
             (None, _) => {}
         }
     }
@@ -110,10 +111,6 @@ fn place_in(family: Family, stores: &Stores, service: &Service, grant: &Grant) -
 
 pub(super) fn is_local(service: &Service) -> bool {
     service.spec.as_ref().and_then(|s| s.external_traffic_policy.as_deref()) == Some("Local")
-}
-
-pub(super) fn is_master(node: &Node) -> bool {
-    node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE))
 }
 
 /// The address of a node, unless it is excluded or not ready.

@@ -13,6 +13,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Service;
 use meta::network::{Family, service_families};
+use meta::rules::hosts::Published;
 use meta::rules::load_balancer::{AddressRange, DEFAULT_POOL, assigned};
 use serde::Deserialize;
 
@@ -206,13 +207,18 @@ fn sharing_conflict(service: &Service, other: &Service) -> Option<String> {
         .then(|| "and with externalTrafficPolicy Local both must select the same pods".into())
 }
 
-/// The addresses of nodes, and those that other load balancers have assigned.
+pub(super) fn published(stores: &Stores) -> Published {
+    stores.cluster_info.all().pop().map(|info| Published::read(&info)).unwrap_or_default()
+}
+
+/// The addresses of hosts, and those that other load balancers have assigned.
 fn foreign_addresses(stores: &Stores, others: &[Arc<Service>]) -> HashMap<IpAddr, String> {
     let mut found = HashMap::new();
     for service in others.iter().filter(|service| assigned(service).is_empty()) {
         let addresses = ingress(service).iter().filter_map(|one| one.ip.as_ref()?.parse().ok());
         found.extend(addresses.map(|ip| (ip, format!("Service {}", Key::of_meta(&service.metadata)))));
     }
+    found.extend(published(stores).masters.into_iter().map(|ip| (ip, "the control plane".into())));
     for node in stores.nodes.all() {
         let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let addresses = addresses.filter_map(|one| one.address.parse().ok());

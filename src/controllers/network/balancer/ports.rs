@@ -16,7 +16,10 @@ use k8s_openapi::{
     api::core::v1::{LoadBalancerIngress, Service, ServicePort},
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
-use meta::{network::VXLAN_PORT, rules::load_balancer::assigned};
+use meta::rules::{
+    hosts::{OwnPort, own_ports},
+    load_balancer::assigned,
+};
 
 use crate::framework::controller::Key;
 
@@ -28,14 +31,6 @@ pub(super) const POOL_CLASS: &str = "trireme.io/pool";
 /// lastTransitionTime has its own time: `80/TCP, 443/TCP since 2026-01-01T12:00:00Z`.
 pub(super) const RESERVED: &str = "trireme.io/PortsReserved";
 const SINCE: &str = " since ";
-/// Ports that no Service may use, each with the name of the host component that uses it.
-const HOST_PORTS: &[(i32, &str, &str)] = &[
-    (22, "TCP", "SSH"),
-    (10249, "TCP", "kube-proxy"),
-    (10250, "TCP", "the kubelet"),
-    (10256, "TCP", "kube-proxy"),
-    (VXLAN_PORT as i32, "UDP", "the pods' network"),
-];
 
 /// A port of the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +48,12 @@ impl Port {
     fn parse(text: &str) -> Option<Self> {
         let (number, protocol) = text.split_once('/')?;
         Some(Self::new(number.parse().ok()?, Some(protocol)))
+    }
+}
+
+impl From<OwnPort> for Port {
+    fn from(port: OwnPort) -> Self {
+        Self::new(port.number.into(), Some(port.protocol))
     }
 }
 
@@ -133,9 +134,11 @@ impl Grant {
         service: &Service,
         all: &[Arc<Service>],
         uses_nodes: impl Fn(&Service) -> bool,
+        has_wireguard: bool,
         now: Timestamp,
     ) -> Self {
-        let (users, key) = (users(all, uses_nodes), Key::of_meta(&service.metadata));
+        let users = users(all, uses_nodes, has_wireguard);
+        let key = Key::of_meta(&service.metadata);
         // The API keeps whole seconds.
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
         let (reserved, mut ports, mut conflict) = (reserved(service), BTreeMap::new(), None);
@@ -188,12 +191,17 @@ impl PortOwner {
     }
 }
 
-fn users(all: &[Arc<Service>], uses_nodes: impl Fn(&Service) -> bool) -> BTreeMap<Port, PortOwner> {
-    let host = |(number, protocol, name): &(i32, &str, &str)| {
-        (Port::new(*number, Some(protocol)), PortOwner { service: None, name: (*name).to_owned() })
-    };
-    let mut users: BTreeMap<Port, PortOwner> =
-        all.iter().flat_map(|service| node_ports(service)).chain(HOST_PORTS.iter().map(host)).collect();
+fn users(
+    all: &[Arc<Service>],
+    uses_nodes: impl Fn(&Service) -> bool,
+    has_wireguard: bool,
+) -> BTreeMap<Port, PortOwner> {
+    let host = |port: OwnPort| (port.into(), PortOwner { service: None, name: port.user.to_owned() });
+    let mut users: BTreeMap<Port, PortOwner> = all
+        .iter()
+        .flat_map(|service| node_ports(service))
+        .chain(own_ports(false, has_wireguard).map(host))
+        .collect();
     let mut ours: Vec<&Service> = all.iter().map(Arc::as_ref).filter(|service| uses_nodes(service)).collect();
     // Two Services have a reservation for the same port only if one was written from an outdated cache.
     ours.sort_by_cached_key(|service| {

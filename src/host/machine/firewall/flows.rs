@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use meta::network::{Family, Ranges, VXLAN_PORT, WIREGUARD_PORT};
+use meta::rules::hosts::{KUBELET, STORE, STORE_PEERS};
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Addresses, Hook, Packet};
@@ -72,9 +73,9 @@ pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay:
     let has_virtual_ip = is_new || !cluster.virtual_addresses().is_empty();
     let all = [
         (Flow::Tcp(API_PORT), host.is_server()),
-        (Flow::Tcp(2379), has_peers),
-        (Flow::Tcp(2380), has_peers),
-        (Flow::Tcp(10250), is_node && (has_peers || !is_master)),
+        (Flow::Tcp(STORE.number), has_peers),
+        (Flow::Tcp(STORE_PEERS.number), has_peers),
+        (Flow::Tcp(KUBELET.number), is_node && (has_peers || !is_master)),
         (Flow::Udp(VXLAN_PORT), has_overlay || is_node && cluster.settings.has_tunnel(Tunnel::Vxlan)),
         (Flow::Udp(WIREGUARD_PORT), is_node && cluster.settings.has_tunnel(Tunnel::Wireguard)),
         (Flow::Vrrp, has_peers && has_virtual_ip && !host.witness),

@@ -11,11 +11,10 @@ use std::net::{IpAddr, SocketAddr};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use meta::network::is_behind_nat;
+use meta::rules::hosts::is_master;
 
 /// The annotation of a master's Node with the endpoints of the nodes behind NAT, as a JSON object.
 pub(super) const ENDPOINTS_ANNOTATION: &str = "trireme.io/wireguard-endpoints";
-/// The label of masters, which a node cannot give itself.
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// WireGuard gives up a session at this age, in seconds. It renews one that works after two minutes.
 const SESSION_SECONDS: i64 = 180;
 
@@ -66,7 +65,7 @@ impl Observed {
 }
 
 pub(super) fn can_relay(node: &Node) -> bool {
-    node.labels().contains_key(CONTROL_PLANE) && !is_behind_nat(node)
+    is_master(node) && !is_behind_nat(node)
 }
 
 /// The endpoints that a master has published, by node.

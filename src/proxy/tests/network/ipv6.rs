@@ -95,7 +95,7 @@ fn stale_udp_connections_end() {
     let client = world.inside("out", || UdpSocket::bind("[::]:5353").unwrap());
     client.set_read_timeout(Some(WAIT)).unwrap();
     for (endpoint, stale, expect) in [(A, 0, b"a"), (B, 1, b"b")] {
-        let (Ruleset { table, frontends }, mut name) = (rules("UDP", "None", &[endpoint]), [0]);
+        let (Ruleset { table, frontends, .. }, mut name) = (rules("UDP", "None", &[endpoint]), [0]);
         world.apply(&mut kernel, table);
         assert_eq!(world.inside("node", || clean(Family::V6, &frontends, &[].into())).unwrap(), stale);
         client.send_to(b"?", "[fd00:96::5]:80").unwrap();

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod any_objects;
+mod guard;
 mod handover;
 mod ipv6;
 mod policies;

@@ -154,3 +154,28 @@ fn an_address_is_shared_only_by_consent_and_without_a_common_port() {
     edit(&stores, "web", with_ports(&[53, 80]));
     assert_eq!([outcome(&stores, "web"), outcome(&stores, "other")], ["10.0.0.4", "10.0.0.3"]);
 }
+
+#[test]
+fn the_pool_leaves_out_the_addresses_of_the_control_plane() {
+    let stores = world(service("web", json!({})));
+    let settings =
+        json!({"loadBalancerAddresses": ["10.0.0.3-10.0.0.9"], "transition": {"endpoint": ["10.0.0.5"]}});
+    let data = json!({"settings": settings.to_string(), "masterAddresses": "m=10.0.0.3", "virtualAddress": "10.0.0.4"});
+    let info = json!({"metadata": cluster_meta("cluster-info"), "data": data});
+    stores.cluster_info.put(Arc::new(serde_json::from_value(info).unwrap()));
+    assert_eq!(outcome(&stores, "web"), "10.0.0.6");
+}
+
+#[test]
+fn a_vpn_server_has_its_port_unless_the_nodes_need_it() {
+    let stores = world(service("web", json!({"spec": {"ports": [{"port": 51820, "protocol": "UDP"}]}})));
+    for (settings, expect) in [
+        (json!({"podTunnel": "vxlan"}), "10.0.0.1 10.0.0.2"),
+        (json!({"transition": {"tunnel": "wireguard"}}), "taken by the pods' network"),
+        (json!({"podTunnel": "wireguard"}), "taken by the pods' network"),
+        (json!({"podTunnel": "wireguard", "loadBalancerAddresses": RANGES}), "10.0.0.3"),
+    ] {
+        set_settings(&stores, &settings.to_string());
+        assert!(outcome(&stores, "web").ends_with(expect), "{settings}");
+    }
+}

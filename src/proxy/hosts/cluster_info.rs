@@ -1,0 +1,77 @@
+//! The hosts that no Node names: masters, witnesses and the API's endpoint, from the ConfigMap `kube-public/cluster-info`.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Uri;
+use client::{Client, Store, SyncState};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::{Api, runtime::watcher};
+use meta::rules::hosts::Published;
+use parking_lot::Mutex;
+use tokio::{sync::Notify, task::JoinSet};
+
+use super::HostSources;
+
+/// The watched ConfigMap; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct ClusterInfo {
+    store: Store<ConfigMap>,
+    state: SyncState,
+    /// The URL that this proxy uses, which stands for the endpoint if the cluster publishes none.
+    own_url: String,
+    endpoints: Arc<Mutex<BTreeSet<SocketAddr>>>,
+}
+
+impl ClusterInfo {
+    pub(crate) fn start(
+        client: &Client,
+        tasks: &mut JoinSet<()>,
+        on_change: impl Fn() + Send + 'static,
+    ) -> Self {
+        let store: Store<ConfigMap> = Store::default();
+        let api = Api::namespaced(client.kube(), "kube-public");
+        let named = watcher::Config::default().fields("metadata.name=cluster-info");
+        // The roles of Kubernetes and of earlier releases do not allow this watch.
+        let state = client::inform(store.clone(), api, named, tasks, move |_| on_change()).optional();
+        Self { store, state, own_url: client.config().cluster_url.to_string(), endpoints: Arc::default() }
+    }
+
+    /// Waits until the ConfigMap has been listed or refused.
+    pub(crate) async fn synced(&self) {
+        self.state.wait().await;
+    }
+
+    fn published(&self) -> Published {
+        self.store.all().pop().map(|info| Published::read(&info)).unwrap_or_default()
+    }
+
+    /// The masters and the endpoint.
+    pub(crate) fn sources(&self) -> HostSources<'static> {
+        let endpoints = self.endpoints.lock().clone();
+        HostSources { masters: self.published().masters, endpoints, ..HostSources::default() }
+    }
+
+    /// Keeps the endpoint's addresses current, until dropped. The last ones stay while DNS fails.
+    pub(crate) async fn resolve_loop(&self, changed: &Notify, period: Duration) {
+        self.synced().await;
+        loop {
+            let url = self.published().endpoint.unwrap_or_else(|| self.own_url.clone());
+            if let Some(found) = resolve(&url).await.filter(|found| *found != *self.endpoints.lock()) {
+                *self.endpoints.lock() = found;
+                changed.notify_one();
+            }
+            tokio::time::sleep(period).await;
+        }
+    }
+}
+
+/// The addresses behind an HTTPS URL; `None` if its name cannot be resolved now.
+pub(super) async fn resolve(url: &str) -> Option<BTreeSet<SocketAddr>> {
+    let url: Uri = url.parse().ok()?;
+    let host = url.host()?.trim_matches(['[', ']']);
+    let found = tokio::net::lookup_host((host, url.port_u16().unwrap_or(443))).await;
+    found.ok().map(Iterator::collect)
+}

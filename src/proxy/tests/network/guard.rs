@@ -1,0 +1,178 @@
+//! The hosts' own ports, and the ways into the pod network.
+
+use std::net::UdpSocket;
+use std::process::Command;
+use std::sync::Arc;
+
+use clap::Parser;
+use meta::network::Family;
+use proxy::{Config, Flags, HostSources, Hosts, KernelTable, NodeView, Options, guard, plan, pod_table};
+use serde_json::{Value, json};
+
+use crate::world::{WAIT, World};
+
+#[derive(Parser)]
+struct Cli {
+    #[command(flatten)]
+    flags: Flags,
+}
+
+/// Applies the rules of a worker with these flags. The master has 10.90.0.99, and the Service leads to port 8080 of `a`.
+fn apply(world: &World, flags: &[&str], spec: &Value) {
+    let ranges =
+        ["", "--cluster-cidr=10.244.0.0/16,fd00:244::/56", "--service-cluster-ip-range=10.96.0.0/12"];
+    let config = Config::new(Cli::parse_from(ranges.iter().chain(flags)).flags).unwrap();
+    let sources = HostSources {
+        masters: vec![[10, 90, 0, 99].into()],
+        local: [[10, 90, 0, 21].into()].into(),
+        ..HostSources::default()
+    };
+    let node = NodeView { hosts: Hosts::new(&config, sources), ..NodeView::default() };
+    let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4",
+        "endpoints": [{"addresses": ["10.244.1.2"]}], "ports": [{"port": 8080, "protocol": spec["ports"][0]["protocol"]}]});
+    let slices = [Arc::new(serde_json::from_value(slice).unwrap())];
+    let services =
+        [Arc::new(serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": spec})).unwrap())];
+    for family in Family::ALL {
+        let masquerade_pods = flags.contains(&"--masquerade-pods");
+        let options = Options {
+            family,
+            cluster_cidr: family.network("10.244.0.0/16"),
+            masquerade_pods,
+            ..Options::default()
+        };
+        let is_proxy = !flags.contains(&"--proxy-services=false");
+        let mut table =
+            if is_proxy { plan(&services, &slices, &node, &options).table } else { pod_table(&options) };
+        guard(&mut table, &config, &node.hosts);
+        world.apply(&mut KernelTable::default(), table);
+    }
+}
+
+/// A host, a source address, a destination, and the datagram.
+type Datagram<'a> = (&'a str, &'a str, &'a str, &'a [u8]);
+
+/// Whether a datagram arrives. The `control` is sent after it and must arrive, so that no timeout decides.
+fn arrives(world: &World, receiver: &UdpSocket, datagram: Datagram<'_>, control: Datagram<'_>) -> bool {
+    let receive = || {
+        let mut buffer = [0; 16];
+        let length = receiver.recv(&mut buffer).expect("the control arrives");
+        buffer[..length] == *datagram.3
+    };
+    for (host, from, to, bytes) in [datagram, control] {
+        world.inside(host, || UdpSocket::bind((from, 0)).unwrap().send_to(bytes, to).unwrap());
+    }
+    receive() && !receive()
+}
+
+fn receiver(world: &World, host: &str, port: u16) -> UdpSocket {
+    let socket = world.inside(host, || UdpSocket::bind(("0.0.0.0", port)).unwrap());
+    socket.set_read_timeout(Some(WAIT)).unwrap();
+    socket
+}
+
+#[test]
+fn neither_a_service_nor_a_host_port_takes_a_port_of_a_host() {
+    let world = World::new();
+    for (host, port) in [("a", 8080), ("b", 8080), ("node", 22), ("node", 6443), ("out", 22)] {
+        world.serve_tcp(host, port);
+    }
+    world.ip(&format!("-n {} route add default via 10.90.0.21", world.name("out")));
+    // The CNI plugin portmap makes such rules.
+    for hook in ["prerouting", "output"] {
+        let rules = format!(
+            "add table ip nat; add chain ip nat {hook} {{ type nat hook {hook} priority -100; }}; \
+             add rule ip nat {hook} fib daddr type local tcp dport {{ 22, 6443 }} dnat to 10.244.1.3:8080"
+        );
+        assert!(world.inside("node", || Command::new("nft").arg(&rules).status().unwrap()).success());
+    }
+    let spec = json!({"clusterIP": "10.96.0.5", "externalIPs": ["10.90.0.21", "10.90.0.99", "192.0.2.1"],
+        "ports": [{"port": 22, "nodePort": 22, "protocol": "TCP"}]});
+    apply(&world, &[], &spec);
+    for (from, to, expect) in [
+        ("out", "10.90.0.21:22", "node"),
+        ("node", "10.90.0.21:22", "node"),
+        ("node", "127.0.0.1:6443", "node"),
+        ("node", "10.90.0.99:22", "out"),
+        ("b", "10.90.0.99:22", "out"),
+        ("out", "192.0.2.1:22", "a"),
+        ("node", "10.96.0.5:22", "a"),
+        ("out", "10.90.0.21:6443", "b"),
+    ] {
+        assert_eq!(world.answering(from, to, 1), [expect.to_owned()].into(), "{from} to {to}");
+    }
+}
+
+#[test]
+fn with_wireguard_a_neighbor_reaches_only_published_ports() {
+    let world = World::new();
+    world.serve_tcp("out", 80);
+    world.ip(&format!("-n {} route add default via 10.90.0.21", world.name("out")));
+    world.ip(&format!("-n {} address add 10.244.9.9/32 dev lo", world.name("out")));
+    world.ip(&format!("-n {} route add default via 10.90.0.99", world.name("node")));
+    let pod = receiver(&world, "a", 8080);
+    let spec = json!({"clusterIP": "10.96.0.5", "externalIPs": ["192.0.2.1"],
+        "ports": [{"port": 80, "nodePort": 30080, "protocol": "UDP"}]});
+    let ways = [
+        ("10.90.0.99", "10.244.1.2:8080"),
+        ("10.90.0.99", "10.96.0.5:80"),
+        ("10.244.9.9", "10.90.0.21:30080"),
+        ("10.90.0.99", "10.90.0.21:30080"),
+        ("10.90.0.99", "192.0.2.1:80"),
+    ];
+    let wireguard = "--pod-tunnel=wireguard";
+    for (flags, expect) in [
+        ([wireguard, "--masquerade-pods"], [false, false, false, true, true]),
+        ([wireguard, "--masquerade-pods=false"], [false, false, true, true, true]),
+        ([wireguard, "--standby-pod-tunnel=auto"], [true; 5]),
+        ([wireguard, "--trusted-interfaces=eth*"], [true; 5]),
+        (["--pod-tunnel=auto", "--masquerade-pods"], [true; 5]),
+        // The table of the previous row stays, as that of another proxy.
+        ([wireguard, "--proxy-services=false"], [false, false, true, true, true]),
+    ] {
+        apply(&world, &flags, &spec);
+        world.ask("a", "10.90.0.99:80").expect("a pod reaches the outside");
+        let control: Datagram<'_> = ("b", "10.244.1.3", "10.96.0.5:80", b"control");
+        let found = ways.map(|(from, to)| arrives(&world, &pod, ("out", from, to, b"test"), control));
+        assert_eq!(found, expect, "{flags:?}");
+    }
+}
+
+#[test]
+fn only_hosts_send_into_the_overlay() {
+    let world = World::new();
+    world.ip(&format!("-n {} address add 10.90.0.98/24 dev eth0", world.name("out")));
+    apply(&world, &["--masquerade-pods"], &json!({}));
+    let node = receiver(&world, "node", 4789);
+    let master = receiver(&world, "out", 4789);
+    let [ours, other] = [213, 1].map(|identifier| [8, 0, 0, 0, 0, 0, identifier, 0]);
+    for (host, from, to, socket, expect) in [
+        ("out", "10.90.0.99", "10.90.0.21:4789", &node, true),
+        ("node", "10.90.0.21", "10.90.0.99:4789", &master, true),
+        ("out", "10.90.0.98", "10.90.0.21:4789", &node, false),
+        ("a", "10.244.1.2", "10.90.0.21:4789", &node, false),
+        ("a", "10.244.1.2", "10.244.1.1:4789", &node, false),
+        ("a", "10.244.1.2", "10.90.0.99:4789", &master, false),
+    ] {
+        assert_eq!(
+            arrives(&world, socket, (host, from, to, &ours), (host, from, to, &other)),
+            expect,
+            "{from} to {to}"
+        );
+    }
+}
+
+#[test]
+fn a_pod_does_not_reach_the_loopback_addresses_of_its_node() {
+    let world = World::new();
+    for host in ["a", "node"] {
+        world.inside(host, || std::fs::write("/proc/sys/net/ipv4/conf/all/route_localnet", "1").unwrap());
+    }
+    world.ip(&format!("-n {} address flush dev lo", world.name("a")));
+    let node = receiver(&world, "node", 53);
+    let control: Datagram<'_> = ("a", "10.244.1.2", "10.244.1.1:53", b"control");
+    let is_open = || arrives(&world, &node, ("a", "10.244.1.2", "127.0.0.1:53", b"test"), control);
+    assert!(is_open());
+    apply(&world, &[], &json!({}));
+    assert!(!is_open());
+}
