@@ -22,5 +22,6 @@ pub(crate) mod manager;
 pub(crate) mod notes;
 mod pods;
 mod snapshot_api;
+mod snapshot_quota;
 mod snapshots;
 pub(crate) mod survey;

@@ -75,6 +75,9 @@ pub enum Error {
     /// A local volume cannot be used until a master has finished its work on it; the text says why.
     #[error("{0}")]
     VolumeBusy(String),
+    /// An image cannot grow for a snapshot; the text says why.
+    #[error("the copy of a volume in use needs headroom, and {0}. Or stop its pods")]
+    NoHeadroom(String),
     /// The setup of a pod's volume failed.
     #[error("{step}")]
     Mount {

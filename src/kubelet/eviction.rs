@@ -9,6 +9,7 @@ pub(crate) mod image_gc;
 mod limits;
 mod observation;
 mod rank;
+mod unlinked;
 mod usage;
 
 use std::{

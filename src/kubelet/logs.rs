@@ -6,7 +6,6 @@ mod lines;
 mod record;
 
 use std::{
-    fs,
     io::SeekFrom,
     path::{Path, PathBuf},
     time::Duration,
@@ -103,7 +102,7 @@ where
     F: Fn() -> Fut,
     Fut: Future<Output = bool>,
 {
-    let mut file = File::open(&path).await?;
+    let mut file = open(&path)?;
     let length = file.seek(SeekFrom::End(0)).await?;
     let start = match options.tail {
         Some(0) => length,
@@ -154,20 +153,24 @@ where
     }
 }
 
+fn open(path: &Path) -> std::io::Result<File> {
+    files::open(path).map(File::from_std)
+}
+
 /// The file to continue with if the log was rotated; `file` has been read to its end.
 async fn continuation(path: &Path, file: &mut File) -> Option<File> {
     use std::os::unix::fs::MetadataExt;
     let (here, there) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
     if here.ino() != there.ino() {
-        return File::open(path).await.ok();
+        return open(path).ok();
     }
     let position = file.stream_position().await.ok()?;
     if here.len() >= position {
         return None;
     }
     // The log was truncated. If the kubelet copied it first, the lines not yet read are in that copy.
-    let Some(copy) = files::newest_rotated(path) else { return File::open(path).await.ok() };
-    let mut copy = File::open(copy).await.ok()?;
+    let Some(copy) = files::newest_rotated(path) else { return open(path).ok() };
+    let mut copy = open(&copy).ok()?;
     copy.seek(SeekFrom::Start(position)).await.ok().map(|_| copy)
 }
 
@@ -176,7 +179,7 @@ async fn continuation(path: &Path, file: &mut File) -> Option<File> {
 pub fn last_lines(path: &Path, lines: usize, bytes: usize) -> String {
     use std::io::{Read, Seek};
     let mut raw = Vec::new();
-    let read = fs::File::open(path).and_then(|mut file| {
+    let read = files::open(path).and_then(|mut file| {
         let length = file.metadata()?.len();
         file.seek(SeekFrom::Start(length.saturating_sub(BLOCK_BYTES)))?;
         file.read_to_end(&mut raw)
@@ -195,6 +198,8 @@ pub fn last_lines(path: &Path, lines: usize, bytes: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     async fn shown(text: &str, options: Options) -> String {
@@ -207,6 +212,22 @@ mod tests {
             out.extend_from_slice(&bytes);
         }
         String::from_utf8(out).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_log_that_links_to_another_file_is_not_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        let line = "2026-11-23T10:00:00Z stdout F marker\n";
+        fs::write(at("private"), line).unwrap();
+        for (link, to) in [("0.log", "private"), ("id-json.log", "private"), ("1.log", "id-json.log")] {
+            std::os::unix::fs::symlink(at(to), at(link)).unwrap();
+            let (send, _receive) = tokio::sync::mpsc::channel(9);
+            assert!(read(at(link), Options::default(), send, async || false).await.is_err(), "{link}");
+            assert_eq!(last_lines(&at(link), 9, 99), "");
+        }
+        assert!(rotate(&at("1.log"), 1, 2, async { Ok::<(), String>(()) }).await.is_err());
+        assert_eq!(last_lines(&at("private"), 9, 99), "marker\n");
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 
 mod cri_client;
 pub(crate) mod docker;
+mod files;
 pub(crate) mod samples;
 
 use async_trait::async_trait;
@@ -11,6 +12,7 @@ use tokio::sync::mpsc;
 use crate::os::cgroup::names::Driver;
 pub use ::cri;
 pub use cri_client::Cri;
+pub use files::Files;
 
 /// Labels and annotations by which a restarted kubelet identifies its sandboxes and containers.
 pub mod label {
@@ -129,6 +131,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// Whether the runtime gives containers the devices that CDI names describe. `true` if it does not say.
     async fn has_cdi(&self) -> Result<bool> {
         Ok(true)
+    }
+
+    /// The files that the runtime has made for a container of a sandbox, as far as it says.
+    async fn container_files(&self, _id: &str, _sandbox: &str) -> Result<Files> {
+        Ok(Files::default())
     }
 
     /// Name and version of the runtime.

@@ -9,7 +9,6 @@ mod atomic;
 mod bind;
 mod certificates;
 mod claim;
-mod command;
 mod csi;
 mod device;
 mod disk;
@@ -19,11 +18,13 @@ mod host_path;
 mod links;
 pub(crate) mod local;
 mod memory;
+mod mount;
 mod mountpoints;
 mod nfs;
 mod ownership;
 mod payload;
 pub(crate) mod persistent;
+mod program;
 mod provisioned;
 mod setup;
 mod sharing;
@@ -36,6 +37,7 @@ mod waiting;
 use std::{
     collections::BTreeMap,
     fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -255,7 +257,22 @@ pub(crate) fn empty_dir_usage(context: &Context, pod: &Pod) -> BTreeMap<String, 
     let volumes = spec.volumes.iter().flatten().filter(on_disk);
     // A file system that a container has mounted on the directory is not on the node's disk, and may hang.
     let own = volumes.filter(|one| !is_mounted(&base.join(&one.name)));
-    own.filter_map(|one| Some((one.name.clone(), size(&base.join(&one.name))?))).collect()
+    let measure = |one: &Volume| {
+        let (bytes, inodes) = size(&base.join(&one.name))?;
+        let mounts = context.config.pod_dir(uid(pod)).join("volume-subpaths").join(&one.name);
+        Some((one.name.clone(), (bytes + deleted_subpath_bytes(&mounts), inodes)))
+    };
+    own.filter_map(measure).collect()
+}
+
+/// The bytes of the files that were deleted from a volume, and live on in its subPath `mounts`.
+fn deleted_subpath_bytes(mounts: &Path) -> u64 {
+    let entries = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten();
+    let points = entries(mounts.to_owned()).flat_map(|container| entries(container.path()));
+    // The type is that of the mount point, so a directory on which a network volume hangs is not entered.
+    let files = points.filter(|point| point.file_type().is_ok_and(|kind| kind.is_file()));
+    let deleted = files.filter_map(|file| file.metadata().ok()).filter(|file| file.nlink() == 0);
+    deleted.map(|file| (file.ino(), file.blocks() * 512)).collect::<BTreeMap<_, _>>().values().sum()
 }
 
 /// The name of the claim behind a pod's volume, if it has one.
@@ -271,7 +288,7 @@ pub(crate) fn claims(context: &Context, pod: &Pod) -> Vec<(String, PathBuf)> {
     volumes.filter_map(|volume| Some((claim_name(pod, volume)?, links.get(&volume.name)?.clone()))).collect()
 }
 
-/// Bytes and inodes of a directory tree.
+/// Bytes and inodes of a file or a directory tree.
 pub(crate) fn size(path: &Path) -> Option<(u64, u64)> {
     tree::size(path).ok()
 }

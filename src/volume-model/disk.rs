@@ -11,8 +11,6 @@ use crate::mutant::Mutant;
 
 /// The directory of the labels, beside the folders. A label is a JSON file with its folder's name.
 pub const LABELS: &str = ".labels";
-/// The beginning of a kubelet's refusal to take a snapshot on a full node.
-pub const NEEDS_HEADROOM: &str = "the copy of a volume in use needs headroom";
 
 /// The identity of a folder's data.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -101,7 +101,12 @@ fn failure(host: &str, error: kube::Error) -> Error {
 }
 
 fn refusal(host: &str, why: &str, code: u16) -> Error {
-    Error::Refused(format!("node {host}: {} ({code})", shorten(why)))
+    let message = format!("node {host}: {} ({code})", shorten(why));
+    if code == StatusCode::INSUFFICIENT_STORAGE {
+        Error::NoHeadroom(message)
+    } else {
+        Error::Refused(message)
+    }
 }
 
 fn url(Location { host, folder }: &Location, rest: &str) -> String {

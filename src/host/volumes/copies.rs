@@ -13,7 +13,7 @@ use meta::{
     },
 };
 use tokio::time::Instant;
-use volume_model::{Job, Source, Volume, disk::NEEDS_HEADROOM};
+use volume_model::{Job, Source, Volume};
 
 use super::{context::Context, snapshots};
 use crate::{Error, Result, backup::restic::Repository, cluster::volumes};
@@ -62,9 +62,7 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
 /// Sends the last changes of a closed folder. On a node that is too full for a snapshot, all its files are copied instead.
 async fn complete_move(client: &client::Client, from: &Location, to: &Location, bytes: u64) -> Result<()> {
     match volumes::send_rest(client, from, to, bytes).await {
-        Err(Error::Refused(why)) if why.contains(NEEDS_HEADROOM) => {
-            volumes::copy(client, from, to, bytes, true).await
-        }
+        Err(Error::NoHeadroom(_)) => volumes::copy(client, from, to, bytes, true).await,
         sent => sent,
     }
 }

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use client::{EventType, reference};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, ResourceQuota};
 use kube::{
     Api, Resource, ResourceExt,
     api::{DeleteParams, ListParams, Patch, PatchParams},
@@ -18,16 +18,18 @@ use kube::{
 use meta::{
     quantity::Quantity,
     rules::{
-        local_volume::{Kind, Location},
-        storage::{LOCAL_PROVISIONER, annotation, capacity, digest, volume_name},
+        local_volume::{Kind, Location, image_bytes},
+        storage::{LOCAL_PROVISIONER, annotation, capacity, class_of_volume, digest, volume_name},
     },
 };
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::{
     context::{Context, Object, get, update},
     notes,
     snapshot_api::{Class, Content, ContentSource, ContentSpec, Snapshot},
+    snapshot_quota::{self, Charge},
 };
 use crate::{
     Error, Result,
@@ -39,9 +41,17 @@ const FINALIZER: &str = "trireme.io/snapshot-data";
 const SOURCE_FINALIZER: &str = "trireme.io/snapshot-source";
 /// The annotation of a content with the size of its volume, in bytes.
 const RESTORE_SIZE: &str = "trireme.io/restore-size";
+/// The annotation of a content with the StorageClass of its volume.
+const STORAGE_CLASS: &str = "trireme.io/storage-class";
+/// The annotation of a content with the limit of its archive, in bytes. Files that share their blocks can be far larger
+/// than their volume, whose size a quota has counted.
+const MAX_SIZE: &str = "trireme.io/max-size";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 /// How often a snapshot is looked at whose claim is not bound, or does not exist.
 const CLAIM_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps two snapshots from getting the same part of a quota.
+static ADMISSION: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(super) enum Job {
@@ -211,10 +221,37 @@ async fn create_content(context: &Context, snapshot: &Snapshot) -> Result<Option
         volume_snapshot_class_name: class.metadata.name.clone(),
         volume_snapshot_ref: reference(snapshot),
     };
-    let annotations = json!({RESTORE_SIZE: capacity(&bound.volume).value().to_string()});
+    let _turn = ADMISSION.lock().await;
+    let annotations = admit(context, &snapshot.namespace().unwrap_or_default(), &bound.volume).await?;
     let metadata =
         json!({"name": content_name(snapshot), "finalizers": [FINALIZER], "annotations": annotations});
     create(context, &metadata, &json!(spec)).await.map(|()| None)
+}
+
+/// Checks that a namespace may have another snapshot of this volume, and returns the annotations of its content.
+async fn admit(context: &Context, namespace: &str, volume: &PersistentVolume) -> Result<Value> {
+    let quotas =
+        list(&Api::<ResourceQuota>::namespaced(context.kube(), namespace)).await?.unwrap_or_default();
+    let contents = list(&Api::<Content>::all(context.kube())).await?.unwrap_or_default();
+    let new = Charge { bytes: capacity(volume).value(), class: class_of_volume(volume) };
+    let is_own = |content: &&Content| {
+        content.spec.driver == LOCAL_PROVISIONER
+            && content.spec.volume_snapshot_ref.namespace.as_deref() == Some(namespace)
+    };
+    let existing = contents.iter().filter(is_own).map(|content| Charge {
+        bytes: size(content, RESTORE_SIZE).unwrap_or_default(),
+        // The contents of release 0.2 name no class.
+        class: annotation(&content.metadata, STORAGE_CLASS).unwrap_or(new.class),
+    });
+    let mut annotations = json!({RESTORE_SIZE: new.bytes.to_string(), STORAGE_CLASS: new.class});
+    if snapshot_quota::admit(&quotas, &Vec::from_iter(existing), new).map_err(Error::Refused)? {
+        annotations[MAX_SIZE] = image_bytes(capacity(volume)).saturating_mul(2).to_string().into();
+    }
+    Ok(annotations)
+}
+
+fn size(content: &Content, key: &str) -> Option<i64> {
+    annotation(&content.metadata, key)?.parse().ok()
 }
 
 async fn create(context: &Context, metadata: &Value, spec: &Value) -> Result<()> {
@@ -293,12 +330,13 @@ async fn take(context: &Context, content: &Content) -> Result<Value> {
     let at =
         location(content).ok_or_else(|| Error::Refused("the handle must be NODE/NAME.snapshot".into()))?;
     let time = Timestamp::now();
+    let limit = size(content, MAX_SIZE).unwrap_or_default().unsigned_abs();
     match content.spec.source.volume_handle.as_deref().and_then(Location::parse) {
-        Some(from) => volumes::copy(&context.client, &from, &at, 0, false).await?,
+        Some(from) => volumes::copy(&context.client, &from, &at, limit, false).await?,
         None if volumes::take_back(&context.kube(), &at).await? == Directory::Present => {}
         None => return Err(Error::Refused(format!("node {} has no snapshot {}", at.host, at.folder))),
     }
-    let size = annotation(&content.metadata, RESTORE_SIZE).and_then(|bytes| bytes.parse::<i64>().ok());
+    let size = size(content, RESTORE_SIZE);
     let time = i64::try_from(time.as_nanosecond()).ok();
     Ok(
         json!({"readyToUse": true, "snapshotHandle": at.to_string(), "creationTime": time, "restoreSize": size, "error": null}),

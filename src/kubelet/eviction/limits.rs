@@ -57,7 +57,9 @@ pub(super) fn exceeded(pod: &Pod, used: &PodUsage) -> Option<(&'static str, Stri
             format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{limit}\". "),
         ));
     }
-    if let Some(limit) = pod_limit(&spec).filter(|limit| exceeds(used.space().bytes, limit)) {
+    // The limit is for the containers that run at one time, so each ended one is compared with it alone.
+    let most = used.ended.iter().map(|one| one.space().bytes).fold(used.space().bytes, u64::max);
+    if let Some(limit) = pod_limit(&spec).filter(|limit| exceeds(most, limit)) {
         let text =
             format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
         return Some(("ephemeralpodfs.limit", text));

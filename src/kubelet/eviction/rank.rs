@@ -33,11 +33,17 @@ impl std::ops::Add for Space {
     }
 }
 
+impl std::iter::Sum for Space {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| sum + one)
+    }
+}
+
 /// Usage of a container.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ContainerUsage {
     pub(super) memory: u64,
-    /// Its writable layer.
+    /// Its writable layer, and the volumes that its image declares.
     pub(super) layer: Space,
     pub(crate) logs: Space,
 }
@@ -53,6 +59,12 @@ impl ContainerUsage {
 pub(crate) struct PodUsage {
     /// Running containers, by name.
     pub(crate) containers: BTreeMap<String, ContainerUsage>,
+    /// The remains of the container instances that have ended.
+    pub(super) ended: Vec<ContainerUsage>,
+    /// `/etc/hosts` and the termination messages.
+    pub(super) files: Space,
+    /// The runtime's files for all containers, such as `/etc/resolv.conf`.
+    pub(super) sandbox: Space,
     /// The working set, which includes the files in memory that exited containers have left.
     pub(super) memory: u64,
     /// emptyDir volumes on disk, by name.
@@ -77,26 +89,22 @@ pub(super) enum Disks {
 }
 
 impl PodUsage {
-    /// Disk usage of the pod: writable layers, logs and emptyDir volumes.
+    /// Disk usage of the pod, without its ended containers.
     pub(crate) fn space(&self) -> Space {
         let layers = self.containers.values().map(ContainerUsage::space);
-        layers.chain(self.volumes.values().copied()).fold(Space::default(), |sum, one| sum + one)
+        layers.chain(self.volumes.values().copied()).chain([self.files, self.sandbox]).sum()
     }
 
     /// The pod's usage of the resource that `signal` measures.
     fn of(&self, signal: Signal, disks: Disks) -> u64 {
-        let layers =
-            || self.containers.values().map(|one| one.layer).fold(Space::default(), |sum, one| sum + one);
+        let containers = || self.containers.values().chain(&self.ended);
+        let imagefs = self.sandbox + containers().map(|one| one.layer).sum();
+        let nodefs =
+            self.files + containers().map(|one| one.logs).chain(self.volumes.values().copied()).sum();
         let space = |image: bool| match (disks, image) {
-            (Disks::One, _) => self.space(),
-            (Disks::Two, true) => layers(),
-            (Disks::Two, false) => {
-                let (all, layers) = (self.space(), layers());
-                Space {
-                    bytes: all.bytes.saturating_sub(layers.bytes),
-                    inodes: all.inodes.saturating_sub(layers.inodes),
-                }
-            }
+            (Disks::One, _) => imagefs + nodefs,
+            (Disks::Two, true) => imagefs,
+            (Disks::Two, false) => nodefs,
         };
         match signal {
             Signal::Memory | Signal::PodsMemory => self.memory,
@@ -208,6 +216,7 @@ mod tests {
             volumes: [("v".to_owned(), space(volume))].into(),
             memory: container.memory,
             processes,
+            ..PodUsage::default()
         }
     }
 
@@ -244,6 +253,15 @@ mod tests {
             let names: Vec<_> = order.iter().map(|one| one.pod.metadata.name.as_deref().unwrap()).collect();
             assert_eq!(names, expect, "{signal:?} {disks:?}");
         }
+    }
+
+    #[test]
+    fn every_file_counts_for_the_rank_on_its_disk() {
+        let [files, sandbox, layer, logs] = [1, 2, 4, 8].map(|bytes| Space { bytes, inodes: 1 });
+        let ended = vec![ContainerUsage { memory: 0, layer, logs }];
+        let used = PodUsage { files, sandbox, ended, ..PodUsage::default() };
+        assert_eq!(used.of(Signal::Nodefs, Disks::One), 15);
+        assert_eq!([Signal::Nodefs, Signal::Imagefs].map(|signal| used.of(signal, Disks::Two)), [9, 6]);
     }
 
     #[test]

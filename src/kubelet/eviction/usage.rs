@@ -1,6 +1,12 @@
 //! Measures the available resources of the node and the usage of its pods.
 
-use std::{os::unix::fs::MetadataExt, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    os::unix::fs::MetadataExt,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use crate::{
     config::thresholds::Signal,
@@ -13,7 +19,7 @@ use crate::{
         spec, uid,
     },
     runtime::{
-        cri,
+        Files, cri,
         samples::{Sample, number},
     },
     volume,
@@ -22,7 +28,11 @@ use crate::{
 use super::{
     observation::{Observation, Observations},
     rank::{Candidate, ContainerUsage, Disks, PodUsage, Space},
+    unlinked::{self, Place},
 };
+
+/// The longest wait for the runtime's lists of files. An eviction must not wait for a runtime that hangs.
+const FILES_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl From<(u64, u64)> for Space {
     fn from((bytes, inodes): (u64, u64)) -> Self {
@@ -74,42 +84,108 @@ pub(super) async fn observe(context: &Context, pods: &[Snapshot]) -> (Observatio
 /// Usage of these pods. Slow: it walks their files.
 pub(crate) async fn measure_pods(context: &Arc<Context>, pods: Vec<Snapshot>) -> Vec<Candidate> {
     let sample = context.samples.last(context.runtime.as_ref()).await.ok();
+    let files = Arc::new(runtime_files(context, &pods).await);
     let mut candidates = Vec::new();
     // One blocking task per pod, so that a stopping kubelet waits for at most one pod's measurement.
     for pod in pods {
         let (context, sample) = (context.clone(), sample.clone());
+        let files = files.clone();
         let measure = move || Candidate {
             pod: pod.pod.clone(),
-            used: sample.map(|sample| measure_pod(&context, &pod, &sample)),
+            used: sample.map(|sample| measure_pod(&context, &pod, &sample, &files)),
         };
         candidates.extend(tokio::task::spawn_blocking(measure).await.ok());
     }
     candidates
 }
 
-fn measure_pod(context: &Context, snapshot: &Snapshot, sample: &Sample) -> PodUsage {
-    let pod = &snapshot.pod;
-    let mut used = PodUsage::default();
-    // The files of exited containers belong to the garbage collection. Only their logs stay with the next instance.
-    for instance in snapshot.view.alive() {
-        let stats = sample.containers.get(&instance.id);
-        let layer = stats.and_then(|one| one.writable_layer.as_ref());
-        let layer = layer.map(|layer| Space {
-            bytes: number(layer.used_bytes.as_ref()).unwrap_or(0),
-            inodes: number(layer.inodes_used.as_ref()).unwrap_or(0),
-        });
-        let container = used.containers.entry(instance.name.clone()).or_insert_with(|| ContainerUsage {
-            logs: volume::size(&log_dir(&context.config, pod).join(&instance.name))
-                .unwrap_or_default()
-                .into(),
-            ..ContainerUsage::default()
-        });
-        container.memory += stats.map_or(0, working_set);
-        container.layer = container.layer + layer.unwrap_or_default();
+/// The runtime's files by container ID.
+async fn runtime_files(context: &Context, pods: &[Snapshot]) -> HashMap<String, Files> {
+    let mut all = HashMap::new();
+    let query = async {
+        for pod in pods {
+            for one in &pod.view.containers {
+                let files = context.runtime.container_files(&one.id, &one.sandbox).await;
+                all.insert(one.id.clone(), files.unwrap_or_default());
+            }
+        }
+    };
+    if tokio::time::timeout(FILES_TIMEOUT, query).await.is_err() {
+        tracing::warn!("the container runtime is slow, so some files of pods are not measured this time");
     }
+    all
+}
+
+fn size(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Space {
+    paths.into_iter().filter_map(|path| volume::size(path.as_ref())).map(Space::from).sum()
+}
+
+fn layer(stats: Option<&cri::ContainerStats>) -> Option<Space> {
+    let layer = stats?.writable_layer.as_ref()?;
+    Some(Space {
+        bytes: number(layer.used_bytes.as_ref()).unwrap_or(0),
+        inodes: number(layer.inodes_used.as_ref()).unwrap_or(0),
+    })
+}
+
+/// The usage of a pod's running and ended containers.
+fn measure_containers(
+    logs: &Path,
+    snapshot: &Snapshot,
+    sample: &Sample,
+    files: &HashMap<String, Files>,
+) -> PodUsage {
+    let mut used = PodUsage::default();
+    let mut shared = BTreeSet::new();
+    // The logs of all instances of a container are in one directory, and count for the newest.
+    let mut names = BTreeSet::new();
+    for instance in &snapshot.view.containers {
+        let stats = sample.containers.get(&instance.id);
+        let files = files.get(&instance.id);
+        shared.extend(files.into_iter().flat_map(|files| &files.shared));
+        let layer = layer(stats).unwrap_or_default() + size(files.into_iter().flat_map(|files| &files.own));
+        let logs = size(names.insert(&instance.name).then(|| logs.join(&instance.name)));
+        if snapshot.view.alive().any(|one| one.id == instance.id) {
+            let container = used.containers.entry(instance.name.clone()).or_default();
+            container.memory += stats.map(working_set).unwrap_or_default();
+            container.layer = container.layer + layer;
+            container.logs = container.logs + logs;
+        } else {
+            used.ended.push(ContainerUsage { memory: 0, layer, logs });
+        }
+    }
+    PodUsage { sandbox: size(shared), ..used }
+}
+
+fn add_unlinked(context: &Context, snapshot: &Snapshot, group: &str, used: &mut PodUsage) {
+    let mut seen = BTreeSet::new();
+    for instance in snapshot.view.alive() {
+        let pids = context.cgroups.pids(&context.config.cgroups.container(group, &instance.id));
+        for (place, space) in unlinked::of(&instance.id, &pids, &mut seen) {
+            let sum = match place {
+                Place::Layer => used.containers.get_mut(&instance.name).map(|one| &mut one.layer),
+                Place::EmptyDir(name) => used.volumes.get_mut(&name),
+            };
+            if let Some(sum) = sum {
+                *sum = *sum + space;
+            }
+        }
+    }
+}
+
+fn measure_pod(
+    context: &Context,
+    snapshot: &Snapshot,
+    sample: &Sample,
+    files: &HashMap<String, Files>,
+) -> PodUsage {
+    let pod = &snapshot.pod;
+    let mut used = measure_containers(&log_dir(&context.config, pod), snapshot, sample, files);
+    used.files = size(["etc-hosts", "containers"].map(|name| context.config.pod_dir(uid(pod)).join(name)));
     used.volumes =
         volume::empty_dir_usage(context, pod).into_iter().map(|(name, space)| (name, space.into())).collect();
     let group = context.config.cgroups.pod(qos(&spec(pod)), uid(pod));
+    add_unlinked(context, snapshot, &group, &mut used);
     let of_containers = || used.containers.values().map(|one| one.memory).sum();
     used.memory = context.cgroups.working_set(&group).unwrap_or_else(of_containers);
     used.processes = context.cgroups.processes(&group).unwrap_or(0);

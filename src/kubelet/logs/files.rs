@@ -7,7 +7,7 @@
 use std::{
     fs::{self, File},
     io::{self, Error, ErrorKind, Result},
-    os::unix::fs::symlink,
+    os::unix::fs::{OpenOptionsExt, symlink},
     path::{Path, PathBuf},
 };
 
@@ -19,12 +19,22 @@ use serve::file::Durability;
 use crate::{
     config::Config,
     podspec::{name, namespace, uid},
+    runtime::docker,
 };
 
 /// The directory of a pod's logs.
 #[must_use]
 pub(crate) fn log_dir(config: &Config, pod: &Pod) -> PathBuf {
     config.logs.join(format!("{}_{}_{}", namespace(pod), name(pod), uid(pod)))
+}
+
+/// Opens a log. Only Docker's link is followed, because a pod that mounts `/var/log` could link to any file of the node.
+pub(super) fn open(path: &Path) -> Result<File> {
+    without_links().open(docker::log_path(path).as_deref().unwrap_or(path))
+}
+
+fn without_links() -> fs::OpenOptions {
+    File::options().read(true).custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK).clone()
 }
 
 /// Rotates a log that has reached `size`, keeping `files` files including the new one. A missing log is reopened.
@@ -46,7 +56,7 @@ pub async fn rotate<E: std::fmt::Display>(
         Err(error) => return Err(error),
     }
     let rotated_path = with_suffix(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string());
-    match docker_log_path(path) {
+    match docker::log_path(path) {
         Some(log) if is_rotated_by_docker(&log) => return Ok(()),
         Some(log) => blocking(move || copy_and_truncate(&log, &rotated_path)).await?,
         None => {
@@ -67,11 +77,6 @@ async fn blocking(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<
     tokio::task::spawn_blocking(work).await.map_err(Error::other)?
 }
 
-/// Docker's log file, if the log path is a symlink to one.
-fn docker_log_path(path: &Path) -> Option<PathBuf> {
-    fs::read_link(path).ok().filter(|target| target.to_string_lossy().ends_with("-json.log"))
-}
-
 /// Whether the container has the log option `max-size`. Docker keeps a container's options beside its log.
 fn is_rotated_by_docker(log: &Path) -> bool {
     let options = fs::read(log.with_file_name("hostconfig.json")).unwrap_or_default();
@@ -81,7 +86,7 @@ fn is_rotated_by_docker(log: &Path) -> bool {
 
 /// Docker appends, so it continues at the start of the truncated file. A record written between the two steps is lost.
 fn copy_and_truncate(log: &Path, rotated_path: &Path) -> Result<()> {
-    let mut from = File::options().read(true).write(true).open(log)?;
+    let mut from = without_links().write(true).open(log)?;
     let mut to = File::create_new(rotated_path)?;
     to.set_permissions(from.metadata()?.permissions())?;
     io::copy(&mut from, &mut to)
@@ -116,7 +121,7 @@ fn prune_rotated(path: &Path, keep: usize) -> Result<()> {
 }
 
 fn compress(file: &Path) -> Result<()> {
-    let mut from = File::open(file)?;
+    let mut from = open(file)?;
     serve::file::replace(
         &with_suffix(file, ".gz"),
         &with_suffix(file, ".tmp"),

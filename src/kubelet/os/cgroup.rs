@@ -172,10 +172,14 @@ impl Cgroups {
 
     /// The PID of any process in a cgroup.
     pub(crate) fn process(&self, path: &str) -> Option<i32> {
-        let mut groups = self.directories(path).into_iter();
-        groups.find_map(|group| {
-            fs::read_to_string(group.join("cgroup.procs")).ok()?.lines().next()?.parse().ok()
-        })
+        self.pids(path).first().copied()
+    }
+
+    /// The PIDs of the processes in a cgroup, without those of its children.
+    pub(crate) fn pids(&self, path: &str) -> Vec<i32> {
+        let groups = self.directories(path);
+        let mut lists = groups.iter().filter_map(|group| fs::read_to_string(group.join("cgroup.procs")).ok());
+        lists.find(|list| !list.is_empty()).unwrap_or_default().lines().flat_map(str::parse).collect()
     }
 
     fn create_v1(&self, path: &str, limits: Limits) -> io::Result<()> {

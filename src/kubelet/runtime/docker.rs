@@ -1,9 +1,16 @@
 //! Where Docker with cri-dockerd differs from other runtimes. Its log format is in `logs`.
 
+use std::path::{Path, PathBuf};
+
 use super::cri;
 
 /// The runtime name that cri-dockerd reports.
 pub(crate) const NAME: &str = "docker";
+
+/// Docker's log file, if the log path is a symlink to one.
+pub(crate) fn log_path(path: &Path) -> Option<PathBuf> {
+    std::fs::read_link(path).ok().filter(|target| target.to_string_lossy().ends_with("-json.log"))
+}
 
 /// Whether an error means that the container does not exist. cri-dockerd reports this with the gRPC code `Unknown`.
 pub(super) fn is_not_found(message: &str) -> bool {

@@ -8,11 +8,11 @@
 //! PATCH ?bytes=N                   enlarges it
 //! GET /usage                       measures it
 //! PUT /label                       changes its label; 409 if it has another one than expected
-//! POST /export[?live=true]         answers with a tar archive; with `live`, also of a directory in use
+//! POST /export[?live=true]         answers with a tar archive; `live` is for backups, also of a directory in use
 //! POST /export/failure             answers with the reason why the last archive broke off
 //! POST /import?bytes=N[&grow=true] creates it from the request's archive, or with `&from=NAME` from another folder
 //! POST /transfer/begin             answers with the request for a round of a move; 204 if it is complete
-//! POST /transfer/send[?last=true]  answers such a request with its changes
+//! POST /transfer/send[?last=true]  answers such a request with its changes; 507 without headroom
 //! POST /transfer/receive?bytes=N   applies such changes
 //! ```
 
@@ -124,6 +124,7 @@ fn answer(outcome: Result<StatusCode>) -> Response {
         Err(Error::Config(why)) => text(StatusCode::BAD_REQUEST, why),
         Err(Error::Volume(why)) if why.contains(" is missing: ") => text(StatusCode::NOT_FOUND, why),
         Err(Error::Volume(why)) => text(StatusCode::CONFLICT, why),
+        Err(error @ Error::NoHeadroom(_)) => text(StatusCode::INSUFFICIENT_STORAGE, error.chain()),
         Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.chain()),
     }
 }
@@ -215,7 +216,7 @@ async fn export(
 }
 
 /// A failure after the start of the archive breaks the connection.
-async fn start_export(volumes: Arc<Volumes>, name: String, may_be_in_use: bool) -> Result<Response> {
+async fn start_export(volumes: Arc<Volumes>, name: String, is_backup: bool) -> Result<Response> {
     let failed = || Error::file("open a pipe in", &volumes.space.root);
     let (output, archive) = pipe::pipe().map_err(failed())?;
     let output = output.into_blocking_fd().map_err(failed())?;
@@ -223,7 +224,7 @@ async fn start_export(volumes: Arc<Volumes>, name: String, may_be_in_use: bool) 
     let shared = volumes.clone();
     let export = move |space: &Space, name: &str| {
         shared.export_failures.lock().remove(name);
-        let source = Source::open(space, name, may_be_in_use)?;
+        let source = Source::open(space, name, is_backup)?;
         let _ = start.send(source.is_in_use);
         source.write(output.into()).inspect_err(|error| {
             log_failure(name, error);

@@ -2,9 +2,9 @@
 //!
 //! A device is formatted only if it can be read and blkid(8) finds no signature of any kind on it.
 
-use std::{fs, io::Read, os::unix::fs::FileTypeExt, path::Path, process::Command, time::Duration};
+use std::{fs, io::Read, os::unix::fs::FileTypeExt, path::Path, time::Duration};
 
-use super::{command, files::make_private_dir, mountpoints::is_mounted, setup::Setup};
+use super::{files::make_private_dir, mount, mountpoints::is_mounted, program, setup::Setup};
 use crate::{Error, error::Result, os::blocking};
 
 const DEFAULT_TYPE: &str = "ext4";
@@ -38,16 +38,14 @@ impl Filesystem<'_> {
             return Err(Error::Volume(format!("fsType {kind:?} is not the name of a file system")));
         }
         let device = self.device.display().to_string();
-        let arguments = command::mount_arguments(kind.unwrap_or("auto"), self.options, &device, target);
+        let arguments = mount::arguments(kind.unwrap_or("auto"), self.options, &device, target);
         let arguments = arguments.map_err(Error::Volume)?;
         if self.may_format && self.is_blank(setup).await? {
             let program = format!("mkfs.{}", kind.unwrap_or(DEFAULT_TYPE));
-            command::succeed(&program, &[device], self.device, FORMAT_TIMEOUT)
-                .await
-                .map_err(Error::Volume)?;
+            program::run_on(&program, &[device], self.device, FORMAT_TIMEOUT).await?.into_result()?;
         }
         make_private_dir(target)?;
-        command::mount(&arguments, target).await.map_err(Error::Volume)
+        mount::run(&arguments, target).await
     }
 
     async fn is_blank(&self, setup: &Setup<'_>) -> Result<bool> {
@@ -57,10 +55,8 @@ impl Filesystem<'_> {
             read.map_err(Error::file("read", device))
         });
         readable.await?;
-        let mut probe = Command::new("blkid");
-        probe.args(["--probe", "--"]).arg(self.device);
-        let output = command::run(probe, self.device, blocking::TIMEOUT).await;
-        let output = output.map_err(Error::file("run blkid on", self.device))?;
-        Ok(output.status.code() == Some(NOTHING_FOUND) && output.stderr.is_empty())
+        let arguments = ["--probe".to_owned(), "--".to_owned(), self.device.display().to_string()];
+        let exit = program::run_on("blkid", &arguments, self.device, blocking::TIMEOUT).await?;
+        Ok(exit.status.code() == Some(NOTHING_FOUND) && exit.message.is_none())
     }
 }

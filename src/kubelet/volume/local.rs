@@ -14,7 +14,6 @@ pub(crate) mod image;
 pub(crate) mod inventory;
 pub(crate) mod labels;
 pub(crate) mod lifecycle;
-mod program;
 mod records;
 pub(crate) mod space;
 mod target;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 
-use super::{command, files::make_private_dir, mountpoints::is_mounted};
+use super::{files::make_private_dir, mount, mountpoints::is_mounted};
 use crate::{Error, error::Result};
 
 /// The directory of NFS volumes, below a pod's `volumes`.
@@ -35,7 +35,7 @@ fn arguments(
 ) -> std::result::Result<Vec<String>, String> {
     let read_only = (export.read_only == Some(true)).then(|| "ro".to_owned());
     let options: Vec<String> = options.iter().cloned().chain(read_only).collect();
-    command::mount_arguments("nfs", &options, &source(export)?, target)
+    mount::arguments("nfs", &options, &source(export)?, target)
 }
 
 /// Mounts the export at `target`, unless that is a mount point.
@@ -49,7 +49,7 @@ pub(super) async fn mount(export: &NFSVolumeSource, options: &[String], target: 
     if !Path::new(HELPER_PATHS).exists() {
         return Err(Error::Volume(HELPER_MISSING.into()));
     }
-    command::mount(&arguments, target).await.map_err(Error::Volume)
+    mount::run(&arguments, target).await
 }
 
 #[cfg(test)]

@@ -85,6 +85,30 @@ fn sub_paths_follow_symlinks_only_inside_the_volume() {
 }
 
 #[test]
+fn a_sub_path_that_is_swapped_for_a_symlink_stays_inside() {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    in_own_namespace(|place| {
+        let [volume, part, link, out, target] =
+            ["volume", "volume/part", "volume/link", "out", "target"].map(|name| place.join(name));
+        fs::create_dir_all(part.join("inside")).unwrap();
+        fs::create_dir(&out).unwrap();
+        symlink(&out, &link).unwrap();
+        let mount_often = || {
+            let mounted =
+                std::iter::repeat_with(|| sub_path(&volume, "part", &target)).take(1_000_000).flatten();
+            mounted.take(100).filter(|()| target.join("inside").exists()).count()
+        };
+        std::thread::scope(|scope| {
+            let mounting = scope.spawn(mount_often);
+            while !mounting.is_finished() {
+                renameat_with(CWD, &part, CWD, &link, RenameFlags::EXCHANGE).unwrap();
+            }
+            assert_eq!(mounting.join().unwrap(), 100);
+        });
+    });
+}
+
+#[test]
 fn mount_options_add_to_those_of_the_source() {
     in_own_namespace(|place| {
         let (data, target) = (place.join("data"), place.join("target"));

@@ -13,6 +13,7 @@ use std::{
         unix::fs::{MetadataExt, PermissionsExt, chown},
     },
     path::{Path, PathBuf},
+    rc::Rc,
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -24,6 +25,9 @@ use nix::{
 
 /// New files in a directory with this bit inherit its group.
 const SETGID: u32 = 0o2000;
+/// The length up to which a path with one more name is within the kernel's limit.
+const MAX_PATH_BYTES: usize = 3800;
+const EMPTY_DIRECTORY_BYTES: u64 = 4096;
 
 /// Opens a path below `parent` without following a symlink or entering a mount.
 pub(super) fn open(parent: impl AsFd, name: &OsStr, flags: OFlag) -> nix::Result<OwnedFd> {
@@ -181,20 +185,28 @@ fn set_entry_ownership(file: &OwnedFd, group: u32, rights: GroupAccess) -> io::R
     fs::set_permissions(&path, fs::Permissions::from_mode(mode | rights.of(found.is_dir())))
 }
 
-/// Bytes and inodes of a directory tree on its filesystem. Entries beyond the length limit of paths are left out.
+/// Bytes and inodes of a file, or of a directory tree on its filesystem.
 ///
 /// # Errors
 /// When the root cannot be read.
 pub(super) fn size(path: &Path) -> io::Result<(u64, u64)> {
-    let top = root(path)?;
-    let device = fs::metadata(fd_path(&top))?.dev();
-    let (mut bytes, mut inodes) = (0, 1);
+    let top = fs::symlink_metadata(path)?;
+    if top.is_file() {
+        return Ok((top.blocks() * 512, 1));
+    }
+    let device = top.dev();
+    let mut bytes = (top.blocks() * 512).saturating_sub(EMPTY_DIRECTORY_BYTES);
+    let mut inodes = 1;
     let mut links = BTreeSet::new();
-    let mut folders = vec![PathBuf::from(".")];
-    while let Some(path) = folders.pop() {
+    let mut folders = vec![(Rc::new(root(path)?), PathBuf::from("."))];
+    while let Some((mut base, mut path)) = folders.pop() {
         // The directory was removed concurrently, or is a mount point.
-        let Ok(folder) = open(&top, path.as_os_str(), OFlag::O_DIRECTORY) else { continue };
-        for entry in fs::read_dir(fd_path(&folder))?.flatten() {
+        let Ok(folder) = open(&base, path.as_os_str(), OFlag::O_DIRECTORY).map(Rc::new) else { continue };
+        if path.as_os_str().len() > MAX_PATH_BYTES {
+            base = folder.clone();
+            path.clear();
+        }
+        for entry in fs::read_dir(fd_path(&folder)).into_iter().flatten().flatten() {
             // `open` stops at a mount point, whereas a `stat` by name would enter it and could hang.
             let Ok(file) = open(&folder, &entry.file_name(), OFlag::O_PATH) else { continue };
             let Ok(found) = fs::File::from(file).metadata() else { continue };
@@ -204,7 +216,7 @@ pub(super) fn size(path: &Path) -> io::Result<(u64, u64)> {
             bytes += found.blocks() * 512;
             inodes += 1;
             if found.is_dir() {
-                folders.push(path.join(entry.file_name()));
+                folders.push((base.clone(), path.join(entry.file_name())));
             }
         }
     }
@@ -253,6 +265,20 @@ mod tests {
         assert!((1 << 16..1 << 18).contains(&bytes), "{bytes}");
         assert_eq!(inodes, 5, "the tree, two folders, the file once, the link itself");
         assert!(size(&at("never")).is_err());
+    }
+
+    #[test]
+    fn size_reaches_beyond_the_longest_path() {
+        let place = tempfile::tempdir().unwrap();
+        let mut deepest = root(place.path()).unwrap();
+        for _ in 0..50 {
+            let next = fd_path(&deepest).join("d".repeat(255));
+            fs::create_dir(&next).unwrap();
+            deepest = root(&next).unwrap();
+        }
+        fs::write(fd_path(&deepest).join("file"), vec![1; 1 << 20]).unwrap();
+        let (bytes, inodes) = size(place.path()).unwrap();
+        assert!(bytes >= 1 << 20 && inodes == 52, "{bytes} {inodes}");
     }
 
     #[test]

@@ -314,17 +314,24 @@ impl Start {
         let of_node = || fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = hosts::file(pod, &self.ips, &config.cluster_domain, of_node);
         // Running containers have this file mounted. A rewrite truncates it first, and on a full disk it would stay
-        // empty.
-        if !fs::read_to_string(&hosts).is_ok_and(|known| known == text) {
+        // empty. They may also have made it larger than the node's memory.
+        let known = fs::File::open(&hosts).map(|file| std::io::Read::take(file, text.len() as u64 + 1));
+        if !known.and_then(std::io::read_to_string).is_ok_and(|known| known == text) {
             fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
         }
         Ok((hosts, message))
     }
 }
 
-/// Removes a dead container instance and its log, which the runtime does not remove.
+/// Removes a dead container instance with its log and termination message, which the runtime does not remove.
 pub(super) async fn remove_container(shared: Shared, pod: Arc<Pod>, instance: Instance) {
     crate::logs::remove(&shared.context.config, &pod, &instance.name, instance.restarts, &instance.id);
+    let messages = Path::new(uid(&pod)).join("containers").join(&instance.name);
+    for mount in shared.context.runtime.container_status(&instance.id).await.unwrap_or_default().mounts {
+        if Path::new(&mount.host_path).parent().is_some_and(|parent| parent.ends_with(&messages)) {
+            let _ = fs::remove_file(&mount.host_path);
+        }
+    }
     let _ = shared.context.runtime.remove_container(&instance.id).await;
 }
 

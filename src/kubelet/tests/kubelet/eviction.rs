@@ -71,26 +71,55 @@ async fn memory_and_disk_pressure_evict_pods() {
     kubelet.stop().await;
 }
 
+/// A container with a limit of 3Mi. In its script, `fill N` prints N MiB.
+fn limited(name: &str, script: &str) -> Value {
+    let script = format!("fill() {{ busybox dd if=/dev/zero bs=1M count=$1; }}; {script}");
+    json!({"name": name, "image": "test.local/with-volume:1", "command": ["sh", "-c", script],
+        "volumeMounts": [{"name": "work", "mountPath": "/work"}], "resources": {"limits": {"ephemeral-storage": "3Mi"}}})
+}
+
+/// A pod with the scripts of an optional init container and of its container, which has `/work/part` as `/part`.
+fn writing(init: &str, main: &str) -> Value {
+    let mut container = limited("c", &format!("{main}; sleep 1000"));
+    let part = json!({"name": "work", "mountPath": "/part", "subPath": "part"});
+    container["volumeMounts"].as_array_mut().unwrap().push(part);
+    json!({"nodeName": "t1", "initContainers": (!init.is_empty()).then(|| [limited("i", init)]),
+        "containers": [container], "volumes": [{"name": "work", "emptyDir": {}}]})
+}
+
+/// Each pod exceeds its limit only if all of its files count.
+const GREEDY: [(&str, &str, &str); 5] = [
+    ("made", "", "for file in /dev/termination-log /etc/hosts /etc/resolv.conf; do fill 1 >$file; done"),
+    ("runtime", "", "for file in /etc/hostname /declared/file /file; do fill 1 >$file; done"),
+    ("open", "", "exec 3>/a 4>/work/a; busybox rm /a /work/a; fill 1 >&3; fill 1 >&4; fill 1 >/part/a"),
+    ("subpath", "echo >/work/part", "busybox rm /work/part; fill 2 >/part; fill 1"),
+    ("ended", "fill 2 >/file; fill 2", "true"),
+];
+
 #[tokio::test(flavor = "multi_thread")]
-async fn only_running_containers_count_against_a_limit() {
+async fn every_file_that_a_pod_writes_counts_against_its_limit() {
     let machine = Machine::start();
+    machine.import("test.local/with-volume:1", &["/bin/sh"]);
     let api = Arc::new(Api::default());
     let context = context_with(&machine, &api, "evictionHard: {memory.available: 1Mi}\n");
     until_runtime_is_ready(&context).await;
-    let writing = |name: &str, mib: u32, seconds: u32| {
-        let script = format!("busybox dd if=/dev/zero of=/file bs=1M count={mib}; sleep {seconds}");
-        json!({"name": name, "image": "test.local/box:1", "command": ["sh", "-c", script],
-            "resources": {"limits": {"ephemeral-storage": "3Mi"}}})
-    };
-    let with_init = json!({"nodeName": "t1", "initContainers": [writing("i", 2, 0)], "containers": [writing("c", 2, 1000)]});
-    let kubelet = Kubelet::start(&context, vec![api.put(pod("within", with_init))]);
+    // Ended containers are not added to running ones, and memory is no storage.
+    let within = writing("fill 2 >/file", "fill 1 >/file; fill 1 >/etc/hostname; fill 4 >/dev/shm/file");
+    let kubelet = Kubelet::start(&context, vec![api.put(pod("within", within))]);
     until("it runs", TIMEOUT, || status_of(&api, "within").ready).await;
+    // The younger pods are measured no earlier than the other.
+    for (name, init, main) in GREEDY {
+        let new = Some(Arc::new(api.put(pod(name, writing(init, main)))));
+        kubelet.manager.on_change(&client::Change { old: None, new });
+    }
+    until("all run", TIMEOUT, || GREEDY.iter().all(|(name, ..)| status_of(&api, name).ready)).await;
     let mut tasks = JoinSet::new();
     kubelet::start_eviction(&context, &kubelet.manager, &mut tasks);
-    // The younger pod is measured no earlier than the other.
-    let greedy = api.put(pod("greedy", json!({"nodeName": "t1", "containers": [writing("c", 4, 1000)]})));
-    kubelet.manager.on_change(&client::Change { old: None, new: Some(Arc::new(greedy)) });
-    until("it is evicted", TIMEOUT, || phase(&api, "greedy") == "Failed").await;
+    for (name, ..) in GREEDY {
+        until(name, TIMEOUT, || phase(&api, name) == "Failed").await;
+        let message = api.pod(name).unwrap().status.unwrap().message.unwrap();
+        assert!(message.starts_with("Pod ephemeral local storage usage exceeds"), "{name}: {message}");
+    }
     assert!(status_of(&api, "within").ready);
     tasks.shutdown().await;
     kubelet.stop().await;

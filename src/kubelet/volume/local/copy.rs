@@ -17,11 +17,17 @@ use super::{
     Hold, data,
     image::{Image, Snapshot},
     kind, labels,
-    program::{self, Exit},
     space::Space,
     target::Target,
 };
-use crate::{Error, error::Result, volume::links};
+use crate::{
+    Error,
+    error::Result,
+    volume::{
+        links,
+        program::{self, Exit},
+    },
+};
 
 pub(crate) use super::target::Size;
 
@@ -60,18 +66,19 @@ pub(crate) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Opens a folder. A directory that pods use is refused, unless it `may_be_in_use`.
-    pub(crate) fn open(space: &'a Space, name: &str, may_be_in_use: bool) -> Result<Self> {
+    /// Opens a folder. A directory that pods use is refused, unless the copy `is_backup`.
+    pub(crate) fn open(space: &'a Space, name: &str, is_backup: bool) -> Result<Self> {
         let hold = Hold::open(&space.root, name)?;
         let mut source = Self { snapshot: None, hold, pods: &space.pods, is_in_use: false };
         if Kind::of(name) == Kind::Image {
+            let space = if is_backup { &space.for_upkeep() } else { space };
             match space.snapshot(&source.hold.0) {
                 Err(error) if source.has_writers()? => return Err(error),
                 // On a node without space for headroom, the files of an unused image are read as those of a directory.
                 taken => source.snapshot = taken.ok(),
             }
         } else {
-            source.is_in_use = may_be_in_use && source.has_writers()?;
+            source.is_in_use = is_backup && source.has_writers()?;
         }
         source.check()?;
         Ok(source)
@@ -134,16 +141,13 @@ impl<'a> Source<'a> {
 fn check_paths(files: &Path) -> Result<()> {
     const PATH_MAX: usize = 4096;
     let mut find = program::command("find");
-    find.args([".", "-xdev", "-path", &("?".repeat(PATH_MAX) + "*"), "-print", "-quit"]);
-    let found = find
-        .current_dir(files)
-        .stdout(std::process::Stdio::piped())
-        .output()
-        .map_err(Error::file("search", files))?;
-    if found.stdout.is_empty() {
+    find.args([".", "-xdev", "-path", &("?".repeat(PATH_MAX) + "*"), "-print", "-quit"]).current_dir(files);
+    // find(1) fails if a file vanishes from a directory in use.
+    let (_, found) = program::capture(find)?;
+    if found.is_empty() {
         return Ok(());
     }
-    let beginning = format!("{:.60}", String::from_utf8_lossy(&found.stdout));
+    let beginning = format!("{found:.60}");
     Err(Error::Volume(format!(
         "a path of {PATH_MAX} bytes or more could not be restored: shorten the one that begins with {beginning:?}"
     )))
@@ -160,12 +164,14 @@ pub(crate) fn import(space: &Space, name: &str, size: Size, archive: impl Read +
 
 /// Creates the folder `to` from another on this node, unless it exists.
 pub(crate) fn duplicate(space: &Space, from: &str, to: &str, size: Size) -> Result<()> {
-    let Some(mut target) = Target::begin(space, to, size, labels::read(&space.root, to)?)? else {
+    let is_snapshot = Kind::of(to) == Kind::Snapshot;
+    let owner = labels::read(&space.root, if is_snapshot { from } else { to })?;
+    let Some(mut target) = Target::begin(space, to, size, owner.clone())? else {
         return Ok(());
     };
     let source = Source::open(space, from, false)?;
-    if Kind::of(from) == Kind::Image && Kind::of(to) == Kind::Snapshot {
-        space.check(Image(&source.hold.0).usage()?.used)?;
+    if Kind::of(from) == Kind::Image && is_snapshot {
+        space.check(Image(&source.hold.0).usage()?.used, owner.as_ref())?;
     }
     let (input, output) = program::pipe()?;
     // Each side fails after the other one has.

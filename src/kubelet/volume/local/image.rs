@@ -18,7 +18,6 @@ use std::{
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -35,7 +34,10 @@ use crate::{
     Error,
     error::Result,
     node::machine,
-    volume::mountpoints::{is_mounted, resolve},
+    volume::{
+        mountpoints::{is_mounted, resolve},
+        program,
+    },
 };
 
 const FILE: &str = "image";
@@ -87,11 +89,11 @@ impl Image<'_> {
 
     /// Makes an empty file system in the allocated file, and mounts it.
     pub(super) fn format(&self) -> Result<()> {
-        run("mkfs.btrfs", &FORMAT_OPTIONS, &[&self.0.join(FILE)])?;
+        program::output("mkfs.btrfs", &FORMAT_OPTIONS, &[&self.0.join(FILE)])?;
         fs::create_dir(self.0.join(MOUNT)).map_err(Error::file("create a directory in", self.0))?;
         self.set_record(Record { limit: self.bytes(), is_new: true, ..Record::default() })?;
         self.mount()?;
-        run("btrfs", &["subvolume", "create"], &[&self.0.join(IMAGE_DATA)]).map(drop)
+        program::output("btrfs", &["subvolume", "create"], &[&self.0.join(IMAGE_DATA)]).map(drop)
     }
 
     /// Reserves the file's blocks on the node's disk. The file is created or enlarged as needed.
@@ -122,7 +124,7 @@ impl Image<'_> {
         }
         self.fill_holes();
         let options = format!("--options=loop,{MOUNT_OPTIONS}");
-        run("mount", &["--types=btrfs", &options], &[&self.0.join(FILE), &point])?;
+        program::output("mount", &["--types=btrfs", &options], &[&self.0.join(FILE), &point])?;
         // Direct I/O keeps the data from being cached twice. Not every disk supports it.
         let _ = self.on_device("--direct-io=on");
         Ok(())
@@ -131,7 +133,11 @@ impl Image<'_> {
     /// Turns copy-on-write off for new files, also if release 0.2 has mounted the image, or mounts it later.
     pub(super) fn write_in_place(&self) -> Result<()> {
         if !self.mount_column("--output=OPTIONS")?.contains("nodatacow") {
-            run("mount", &[&format!("--options=remount,{MOUNT_OPTIONS}")], &[&self.0.join(MOUNT)])?;
+            program::output(
+                "mount",
+                &[&format!("--options=remount,{MOUNT_OPTIONS}")],
+                &[&self.0.join(MOUNT)],
+            )?;
         }
         let data = self.0.join(IMAGE_DATA);
         let set = File::open(&data).and_then(|directory| disable_copy_on_write(&directory));
@@ -140,19 +146,19 @@ impl Image<'_> {
 
     /// Whether the pods' subvolume was made as a snapshot of another, as after a move.
     pub(super) fn began_as_snapshot(&self) -> Result<bool> {
-        let shown = run("btrfs", &["subvolume", "show"], &[&self.0.join(IMAGE_DATA)])?;
+        let shown = program::output("btrfs", &["subvolume", "show"], &[&self.0.join(IMAGE_DATA)])?;
         let parent = shown.lines().find_map(|line| line.trim().strip_prefix("Parent UUID:"));
         Ok(parent.is_some_and(|uuid| uuid.trim() != "-"))
     }
 
     fn mount_column(&self, column: &str) -> Result<String> {
         let point = resolve(&self.0.join(MOUNT));
-        run("findmnt", &["--noheadings", "--first-only", column, "--mountpoint"], &[&point])
+        program::output("findmnt", &["--noheadings", "--first-only", column, "--mountpoint"], &[&point])
     }
 
     fn on_device(&self, option: &str) -> Result<()> {
         let device = self.mount_column("--output=SOURCE")?;
-        run("losetup", &[option], &[Path::new(device.trim())]).map(drop)
+        program::output("losetup", &[option], &[Path::new(device.trim())]).map(drop)
     }
 
     /// Writes the mounted file system's changes to the disk.
@@ -164,7 +170,7 @@ impl Image<'_> {
     /// Takes a snapshot, for which `Space::snapshot` has reserved the space.
     pub(super) fn snapshot(&self) -> Result<Snapshot> {
         let path = self.new_entry(SNAPSHOT_PREFIX);
-        run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.0.join(IMAGE_DATA), &path])?;
+        program::output("btrfs", &["subvolume", "snapshot", "-r"], &[&self.0.join(IMAGE_DATA), &path])?;
         Ok(Snapshot { path, is_revoked: Arc::default() })
     }
 
@@ -223,8 +229,8 @@ impl Drop for Snapshot {
 
 /// Btrfs' own sync wakes the kernel's thread that frees the space.
 fn delete_snapshot(path: &Path) -> Result<()> {
-    run("btrfs", &["subvolume", "delete"], &[path])?;
-    run("btrfs", &["filesystem", "sync"], &[path.parent().unwrap_or(path)]).map(drop)
+    program::output("btrfs", &["subvolume", "delete"], &[path])?;
+    program::output("btrfs", &["filesystem", "sync"], &[path.parent().unwrap_or(path)]).map(drop)
 }
 
 fn disable_copy_on_write(file: &File) -> io::Result<()> {
@@ -267,18 +273,4 @@ pub(crate) fn obstacle(volumes: &Path) -> Option<&'static str> {
         ),
     ];
     needs.into_iter().find(|(is_met, _)| !is_met).map(|(_, why)| why)
-}
-
-/// Runs a program, and returns its output.
-pub(super) fn run(program: &str, options: &[&str], paths: &[&Path]) -> Result<String> {
-    let what = || format!("{program} {}", options.join(" "));
-    let output =
-        Command::new(program).args(options).args(paths).env("LC_ALL", "C").stdin(Stdio::null()).output();
-    match output {
-        Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        Ok(output) => {
-            Err(Error::Volume(format!("{}: {}", what(), String::from_utf8_lossy(&output.stderr).trim())))
-        }
-        Err(error) => Err(Error::Volume(format!("{}: {error}", what()))),
-    }
 }

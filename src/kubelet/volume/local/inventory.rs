@@ -23,8 +23,6 @@ use crate::{
     volume::{links, mountpoints, tree},
 };
 
-const TRASH_DIR: &str = ".deleted";
-
 /// Lists the folders and labels. This mounts nothing, runs no program, and enters no volume.
 pub(crate) fn read(space: &Space) -> Result<Inventory> {
     check_disk(&space.root)?;
@@ -60,7 +58,7 @@ pub(super) fn presences(root: &Path) -> Result<BTreeMap<String, Presence>> {
     let all = root.join(FOLDER);
     let mut presences = BTreeMap::new();
     // `Trash` takes a directory that it cannot read for an empty one.
-    links::list(&all.join(TRASH_DIR)).map_err(Error::file("read the trash in", &all))?;
+    links::list(&Trash::of(&all).directory()).map_err(Error::file("read the trash in", &all))?;
     for name in Trash::of(&all).names().filter(|name| is_name(name)) {
         presences.insert(name, Presence::Trashed);
     }

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Images and snapshots never take the space that keeps the node from evicting pods.
 //! - The trash counts as free, and is emptied only as far as a request that can succeed needs it.
+//! - A tenant's request deletes no unexpired data of another namespace.
 //! - The deleted data of a claim that was created again do not count as free, and no request deletes them.
 
 mod headroom;
@@ -53,11 +54,29 @@ pub(crate) struct Space {
     pub(crate) root: PathBuf,
     pub(crate) pods: PathBuf,
     pub(super) thresholds: Vec<Threshold>,
+    /// Whether requests may take the deleted data of any namespace.
+    pub(super) is_upkeep: bool,
 }
 
 impl Space {
     pub(crate) fn of(config: &Config) -> Self {
-        Self { root: config.root.clone(), pods: config.pods(), thresholds: config.thresholds.list(false) }
+        Self {
+            root: config.root.clone(),
+            pods: config.pods(),
+            thresholds: config.thresholds.list(false),
+            is_upkeep: false,
+        }
+    }
+
+    /// The disk for backups, and for keeping the size that a claim was promised. Live data are worth more than deleted
+    /// ones, and one namespace's trash must not stop another's pods.
+    pub(super) fn for_upkeep(&self) -> Self {
+        Self { is_upkeep: true, ..self.clone() }
+    }
+
+    /// The highest worth that a request may delete.
+    fn reach(&self) -> Worth {
+        if self.is_upkeep { Worth::Foreign } else { Worth::Ordinary }
     }
 
     fn all(&self) -> PathBuf {
@@ -91,9 +110,9 @@ impl Space {
         self.spare() - i128::from(promised)
     }
 
-    /// The bytes that a new image or snapshot can have.
+    /// The bytes that a new image or snapshot can have, if the trash is its namespace's.
     pub(crate) fn available(&self) -> u64 {
-        self.available_with(&ranked(&self.root, Timestamp::now(), None))
+        self.for_upkeep().available_with(&ranked(&self.root, Timestamp::now(), None))
     }
 
     /// Directories in the trash are not measured.
@@ -103,7 +122,7 @@ impl Space {
             Kind::Snapshot => image::allocated(&self.path_of(entry).join(ARCHIVE)),
             Kind::Directory => 0,
         };
-        let displaceable = trash.iter().filter(|(worth, _)| *worth < Worth::Predecessor);
+        let displaceable = trash.iter().filter(|(worth, _)| *worth <= self.reach());
         let deleted: u64 = displaceable.map(|(_, entry)| size(entry)).sum();
         u64::try_from(self.unpromised() + i128::from(deleted)).unwrap_or_default()
     }
@@ -124,9 +143,9 @@ impl Space {
     }
 
     /// Deletes the folders in the trash that have expired, and then others while the disk is short. Requests can take
-    /// all space up to the margin, so a predecessor's data stay until half of that is used too.
+    /// all space up to the margin, so a namespace's data stay until half of that is used too.
     pub(crate) fn purge(&self) -> Result<()> {
-        self.purge_while(None, |worth| self.is_short(if worth == Worth::Predecessor { 50 } else { 0 }))
+        self.purge_while(None, |worth| self.is_short(if worth >= Worth::Foreign { 50 } else { 0 }))
     }
 
     fn purge_while(&self, owner: Option<&Label>, is_needed: impl Fn(Worth) -> bool) -> Result<()> {
@@ -134,12 +153,8 @@ impl Space {
             .map_err(Error::file("empty the trash in", &self.all()))
     }
 
-    /// Checks that the disk can spare `bytes`.
-    pub(super) fn check(&self, bytes: u64) -> Result<()> {
-        self.check_for(bytes, None)
-    }
-
-    fn check_for(&self, bytes: u64, owner: Option<&Label>) -> Result<()> {
+    /// Checks that the disk can spare `bytes` for the volume with the label `owner`.
+    pub(super) fn check(&self, bytes: u64, owner: Option<&Label>) -> Result<()> {
         let trash = ranked(&self.root, Timestamp::now(), owner);
         let available = self.available_with(&trash);
         if bytes <= available {
@@ -149,7 +164,13 @@ impl Space {
             .map(|mebibytes| Quantity::from_bytes(mebibytes.cast_signed().saturating_mul(1 << 20)));
         let kept = trash.iter().filter(|(worth, _)| *worth == Worth::Predecessor);
         let kept: Vec<String> = kept.map(|(_, entry)| self.path_of(entry).display().to_string()).collect();
-        let advice = if kept.is_empty() {
+        let advice = if bytes <= self.for_upkeep().available_with(&trash) {
+            format!(
+                "Deleted data of other namespaces are kept for trireme undo. Wait until they expire, or delete them in {} \
+                 on the node",
+                Trash::of(&self.all()).directory().display()
+            )
+        } else if kept.is_empty() {
             "Delete volumes, snapshots or other files there, or enlarge the disk".to_owned()
         } else {
             format!(
@@ -164,7 +185,7 @@ impl Space {
         )))
     }
 
-    /// Frees `bytes` for `take`. `owner` is the label of the new folder that gets them.
+    /// Frees `bytes` for `take`. `owner` is the label of the volume that gets them.
     pub(crate) fn with<T>(
         &self,
         bytes: u64,
@@ -172,9 +193,9 @@ impl Space {
         take: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
         let _turn = ALLOCATION.lock();
-        self.check_for(bytes, owner)?;
+        self.check(bytes, owner)?;
         let is_short = || self.unpromised() < bytes.into() || self.is_short(0);
-        self.purge_while(owner, |worth| worth < Worth::Predecessor && is_short())?;
+        self.purge_while(owner, |worth| worth <= self.reach() && is_short())?;
         take()
     }
 }
@@ -254,8 +275,7 @@ mod tests {
     #[test]
     fn a_request_that_cannot_succeed_deletes_nothing() {
         let place = tempfile::tempdir().unwrap();
-        let space =
-            Space { root: place.path().into(), pods: place.path().join("pods"), thresholds: Vec::new() };
+        let space = super::super::tests::space(place.path());
         super::super::tests::create(&space.root, "a").unwrap();
         super::super::lifecycle::remove(&space.root, &space.pods, "a", std::time::Duration::from_secs(60))
             .unwrap();

@@ -25,6 +25,8 @@ use crate::{
     volume::{mountpoints, tree},
 };
 
+/// The file in the folder of a snapshot with `NAMESPACE/NAME` of its volume's claim.
+pub(super) const CLAIM_FILE: &str = "claim";
 const PROGRESS_DIR: &str = ".transfers";
 /// The amount of a stream that is written between two checks of the free space.
 const STEP_BYTES: usize = 4 << 20;
@@ -35,7 +37,7 @@ const STEP_INODES: u64 = STEP_BYTES as u64 / 512;
 /// The free space that an image has after a copy that may enlarge it, as a part of its files' size.
 const ROOM_DIVISOR: u64 = 10;
 
-/// The size of a new image. Other kinds of folders have none.
+/// The size of a new image, or the limit of a snapshot's archive if it is not zero.
 #[derive(Clone, Copy)]
 pub(crate) struct Size {
     pub(crate) bytes: u64,
@@ -53,13 +55,14 @@ pub(super) struct Target<'a> {
     owner: Option<Label>,
     /// The bytes that may be written before the next check of the free space.
     allowance: usize,
+    written: u64,
     /// The reason why the image could not be enlarged.
     growth_failure: Option<Error>,
     hold: Hold,
 }
 
 impl<'a> Target<'a> {
-    /// Begins an empty folder, which will have the label `owner`; `None` if the folder exists.
+    /// Begins an empty folder, for the volume with the label `owner`; `None` if the folder exists.
     pub(super) fn begin(
         space: &'a Space,
         name: &'a str,
@@ -81,7 +84,18 @@ impl<'a> Target<'a> {
         hold: Hold,
     ) -> Self {
         let partial = path(&space.root, name);
-        Self { partial, is_kept: false, space, name, size, owner, allowance: 0, growth_failure: None, hold }
+        Self {
+            partial,
+            is_kept: false,
+            space,
+            name,
+            size,
+            owner,
+            allowance: 0,
+            written: 0,
+            growth_failure: None,
+            hold,
+        }
     }
 
     /// Replaces the incomplete folder with an empty one.
@@ -97,12 +111,21 @@ impl<'a> Target<'a> {
         }
         if kind(partial) != Kind::Snapshot {
             set_mode(&data(partial), 0o777)?;
+        } else if let Some(claim) = self.owner.as_ref().and_then(|owner| owner.claim.as_ref()) {
+            fs::write(partial.join(CLAIM_FILE), claim).map_err(Error::file("write to", partial))?;
         }
         Ok(())
     }
 
     /// Finds space for the next `bytes` of a stream.
     pub(super) fn reserve(&mut self, bytes: usize) -> Result<()> {
+        self.written += bytes as u64;
+        if kind(&self.partial) == Kind::Snapshot && (1..self.written).contains(&self.size.bytes) {
+            return Err(Error::Volume(
+                "the volume's files are much larger than the size that its quota counts: enlarge the claim, and take \
+                 a new snapshot".into(),
+            ));
+        }
         if bytes > self.allowance {
             if kind(&self.partial) != Kind::Image {
                 self.space.with(STEP_SPACE, self.owner.as_ref(), || self.check_inodes())?;

@@ -2,6 +2,7 @@
 
 mod imports;
 mod labelling;
+mod tenants;
 
 use std::{
     os::unix::fs::{MetadataExt, PermissionsExt, symlink},
@@ -22,12 +23,12 @@ use super::{
     target::{Size, Target},
     *,
 };
-use crate::volume::{memory::tmpfs, tree};
+use crate::volume::{memory::tmpfs, program, tree};
 
 pub(super) const MIB: u64 = 1 << 20;
 
 pub(crate) fn space(root: &Path) -> Space {
-    Space { root: root.into(), pods: root.join("pods"), thresholds: Vec::new() }
+    Space { root: root.into(), pods: root.join("pods"), thresholds: Vec::new(), is_upkeep: false }
 }
 
 pub(crate) fn create(root: &Path, name: &str) -> Result<()> {

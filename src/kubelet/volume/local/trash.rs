@@ -28,8 +28,12 @@ impl<'a> Trash<'a> {
         Self { volumes }
     }
 
+    pub(super) fn directory(&self) -> PathBuf {
+        self.volumes.join(FOLDER)
+    }
+
     pub(super) fn put(&self, name: &str, expires: Timestamp) -> io::Result<()> {
-        fs::create_dir_all(self.volumes.join(FOLDER))?;
+        fs::create_dir_all(self.directory())?;
         fs::rename(self.volumes.join(name), self.path(name, expires))
     }
 
@@ -51,15 +55,15 @@ impl<'a> Trash<'a> {
     pub(super) fn condemn(&self, entry: &Entry) -> io::Result<PathBuf> {
         let doomed = self.path(&entry.name, Timestamp::UNIX_EPOCH);
         fs::rename(self.path(&entry.name, entry.expires), &doomed)?;
-        fs::File::open(self.volumes.join(FOLDER))?.sync_all().map(|()| doomed)
+        fs::File::open(self.directory())?.sync_all().map(|()| doomed)
     }
 
     pub(super) fn path(&self, name: &str, expires: Timestamp) -> PathBuf {
-        self.volumes.join(FOLDER).join(format!("{name}@{}", expires.as_second()))
+        self.directory().join(format!("{name}@{}", expires.as_second()))
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry> + use<> {
-        fs::read_dir(self.volumes.join(FOLDER)).into_iter().flatten().filter_map(|file| {
+        fs::read_dir(self.directory()).into_iter().flatten().filter_map(|file| {
             let file = file.ok()?.file_name();
             let (name, seconds) = file.to_str()?.split_once('@')?;
             let expires = Timestamp::from_second(seconds.parse().ok()?).ok()?;

@@ -189,7 +189,9 @@ fn a_snapshot_fails_before_the_pod_does() {
     on_disk(200, |space| {
         let volume = Volume::new(space);
         volume.append(87);
-        let refusal = volume.space.snapshot(&volume.folder).err().unwrap().to_string();
+        let Err(crate::Error::NoHeadroom(refusal)) = volume.space.snapshot(&volume.folder) else {
+            panic!("the node has no headroom")
+        };
         assert!(refusal.contains("enlarge the disk"), "{refusal}");
         assert!(volume.space.grow(NAME, u64::MAX / 2).unwrap_err().to_string().contains("too little space"));
         volume.overwrite(0).unwrap();
@@ -308,6 +310,9 @@ fn a_claim_does_not_displace_its_predecessor() {
         let refusal = space.with(3 * BYTES, Some(&successor), kept).unwrap_err().to_string();
         assert!(refusal.contains(".deleted/a.image@") && refusal.contains("trireme undo"), "{refusal}");
         assert_eq!(space.with(BYTES, Some(&successor), kept).unwrap(), [true, true, false]);
-        assert_eq!(space.with(2 * BYTES, Some(&successor), kept).unwrap(), [true, false, false]);
+        let refusal = space.with(2 * BYTES, Some(&successor), kept).unwrap_err().to_string();
+        assert!(refusal.contains("other namespaces"), "{refusal}");
+        let owner = label("new", "other/c", Role::Current);
+        assert_eq!(space.with(2 * BYTES, Some(&owner), kept).unwrap(), [true, false, false]);
     });
 }

@@ -90,7 +90,7 @@ impl Machine {
         }
     }
 
-    /// Adds an image of busybox with this command.
+    /// Adds an image of busybox with this command. The image `with-volume` declares the volume `/declared`.
     pub(crate) fn import(&self, image: &str, command: &[&str]) {
         let archive = archive(self.directory(), image, command);
         self.ctr(&format!("images import {}", archive.display()));
@@ -158,7 +158,8 @@ fn archive(directory: &Path, image: &str, command: &[&str]) -> PathBuf {
         json!({"mediaType": media, "digest": format!("sha256:{name}"), "size": size})
     };
     let layer = put(&work.join("layer.tar"), "application/vnd.oci.image.layer.v1.tar");
-    let config = json!({"architecture": "amd64", "os": "linux", "config": {"Cmd": command, "Env": ["PATH=/bin"]},
+    let volumes = image.contains("/with-volume:").then(|| json!({"/declared": {}}));
+    let config = json!({"architecture": "amd64", "os": "linux", "config": {"Cmd": command, "Env": ["PATH=/bin"], "Volumes": volumes},
         "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
     fs::write(work.join("config"), config.to_string()).unwrap();
     let config = put(&work.join("config"), "application/vnd.oci.image.config.v1+json");

@@ -15,10 +15,14 @@ use meta::rules::local_volume::IMAGE_DATA;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{
-    FILE, Image, MOUNT, run,
+    FILE, Image, MOUNT,
     sizing::{RELIEF_BYTES, Record},
 };
-use crate::{Error, error::Result, volume::local::records};
+use crate::{
+    Error,
+    error::Result,
+    volume::{local::records, program},
+};
 
 const RECORD: &str = "size.json";
 const BALLAST_PREFIX: &str = "ballast-";
@@ -68,7 +72,7 @@ impl Image<'_> {
     }
 
     fn resize(&self, size: &str) -> Result<()> {
-        run("btrfs", &["filesystem", "resize", size], &[&self.0.join(MOUNT)]).map(drop)
+        program::output("btrfs", &["filesystem", "resize", size], &[&self.0.join(MOUNT)]).map(drop)
     }
 
     /// Rewrites fragmented files, which frees their partly overwritten extents.
@@ -78,7 +82,7 @@ impl Image<'_> {
             // Only then are extents between holes rewritten. Files with `nodatacow` are not compressed.
             options.push("-czlib");
         }
-        run("btrfs", &options, &[&self.0.join(IMAGE_DATA)])?;
+        program::output("btrfs", &options, &[&self.0.join(IMAGE_DATA)])?;
         self.sync()
     }
 

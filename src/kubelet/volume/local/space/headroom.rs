@@ -16,9 +16,8 @@ use std::{
 
 use meta::rules::local_volume::Kind;
 use parking_lot::Mutex;
-use volume_model::disk::NEEDS_HEADROOM;
 
-use super::{Space, name_of};
+use super::{Space, label, name_of};
 use crate::{
     Error,
     error::Result,
@@ -104,9 +103,7 @@ impl Space {
             facts = image.facts()?;
         }
         let size = facts.size_for_snapshot().map_err(|why| Error::Volume(why.into()))?;
-        self.enlarge(image, size).map_err(|error| {
-            Error::Volume(format!("{NEEDS_HEADROOM}, and {}. Or stop its pods", error.chain()))
-        })?;
+        self.enlarge(image, size).map_err(|error| Error::NoHeadroom(error.chain()))?;
         image.set_record(Record { shared: facts.level.used().next_multiple_of(MIB), ..facts.record })
     }
 
@@ -200,7 +197,8 @@ impl Space {
             let bytes = size.max(MIN_RESIZED_BYTES).max(image.bytes());
             // Without a record, the file's new size would count as the claim's.
             image.set_record(image.record()?)?;
-            self.with(bytes - image.bytes(), None, || image.allocate(bytes))?;
+            let owner = label(&self.root, name_of(image.0));
+            self.with(bytes - image.bytes(), owner.as_ref(), || image.allocate(bytes))?;
             image.grow()?;
         }
         image.remove_ballast(size.saturating_sub(image.level()?.size))?;
@@ -211,9 +209,10 @@ impl Space {
 
     /// As [`Self::enlarge`], but takes the space that the disk has before it fails.
     fn enlarge_as_possible(&self, image: &Image, size: u64) -> Result<()> {
-        self.enlarge(image, size).inspect_err(|_| {
+        let space = self.for_upkeep();
+        space.enlarge(image, size).inspect_err(|_| {
             let possible = (image.bytes() + self.available()) / MIB * MIB;
-            let _ = self.enlarge(image, possible.min(size));
+            let _ = space.enlarge(image, possible.min(size));
         })
     }
 

@@ -1,14 +1,16 @@
 //! Empties the trash, and decides in which order.
 
-use std::{io, path::Path};
+use std::{collections::BTreeSet, fs, io, path::Path};
 
 use jiff::Timestamp;
+use meta::rules::local_volume::Kind;
 use volume_model::disk::{Label, Role, may_displace};
 
 use super::{folders, label, name_of};
 use crate::volume::{
     local::{
         FOLDER, HELD,
+        target::CLAIM_FILE,
         trash::{Entry, Trash},
     },
     tree,
@@ -20,7 +22,10 @@ pub(super) enum Worth {
     Expired,
     /// The data are in another folder too.
     Duplicate,
+    /// The data of the requesting namespace, or of none.
     Ordinary,
+    /// The data of another namespace.
+    Foreign,
     /// The data of a claim that was created again. No request for space deletes them.
     Predecessor,
 }
@@ -34,18 +39,38 @@ fn worth(is_expired: bool, label: Option<&Label>, trash: &[Label], live: &[Label
     }
 }
 
-/// The entries of the trash. `owner` is the label of a folder that is to be created.
+/// The entries of the trash. `owner` is the label of the volume that needs space.
 pub(super) fn ranked(root: &Path, now: Timestamp, owner: Option<&Label>) -> Vec<(Worth, Entry)> {
-    let entries: Vec<Entry> = Trash::of(&root.join(FOLDER)).entries().collect();
+    let all = root.join(FOLDER);
+    let mut entries: Vec<Entry> = Trash::of(&all).entries().collect();
     if entries.is_empty() {
         return Vec::new();
     }
     let live: Vec<Label> =
         folders(root).filter_map(|folder| label(root, name_of(&folder))).chain(owner.cloned()).collect();
     let trash: Vec<Label> = entries.iter().filter_map(|entry| label(root, &entry.name)).collect();
-    let rank =
-        |entry: Entry| (worth(entry.expires <= now, label(root, &entry.name).as_ref(), &trash, &live), entry);
-    entries.into_iter().map(rank).collect()
+    let requester = owner.and_then(|owner| namespace(owner.claim.as_ref()?));
+    let mut snapshotted = BTreeSet::new();
+    let rank = |entry: Entry| {
+        let label = label(root, &entry.name);
+        let worth = worth(entry.expires <= now, label.as_ref(), &trash, &live);
+        let claim = if Kind::of(&entry.name) == Kind::Snapshot {
+            // Only a claim's last deleted snapshot is protected, or a schedule of snapshots would occupy the whole disk.
+            let file = Trash::of(&all).path(&entry.name, entry.expires).join(CLAIM_FILE);
+            fs::read_to_string(file).ok().filter(|claim| snapshotted.insert(claim.clone()))
+        } else {
+            label.and_then(|label| label.claim)
+        };
+        let is_foreign =
+            worth == Worth::Ordinary && claim.is_some_and(|claim| namespace(&claim) != requester);
+        (if is_foreign { Worth::Foreign } else { worth }, entry)
+    };
+    entries.sort();
+    entries.into_iter().rev().map(rank).collect()
+}
+
+fn namespace(claim: &str) -> Option<&str> {
+    claim.split('/').next()
 }
 
 /// Deletes the folders that have expired, and then others for as long as their space `is_needed`.

@@ -18,12 +18,8 @@ use crate::{
     error::Result,
     volume::{
         links,
-        local::{
-            data,
-            image::{Snapshot, run},
-            program::{self, Exit},
-            target::Target,
-        },
+        local::{data, image::Snapshot, target::Target},
+        program::{self, Exit},
     },
 };
 
@@ -45,7 +41,7 @@ fn top(folder: &Path) -> PathBuf {
 
 /// Fails if a pod has made a subvolume in its image, because a snapshot leaves that out.
 pub(super) fn check_not_nested(folder: &Path) -> Result<()> {
-    let list = run("btrfs", &["subvolume", "list", "-o"], &[&data(folder)])?;
+    let list = program::output("btrfs", &["subvolume", "list", "-o"], &[&data(folder)])?;
     let Some(line) = list.lines().next() else { return Ok(()) };
     let (_, path) = line.split_once('/').unwrap_or_default();
     Err(Error::Volume(format!(
@@ -149,8 +145,8 @@ fn fingerprint(snapshot: &Path) -> io::Result<Vec<u8>> {
 
 /// Makes a received snapshot the data of its image.
 pub(super) fn promote(folder: &Path, name: &str) -> Result<()> {
-    run("btrfs", &["subvolume", "delete"], &[&data(folder)])?;
-    run("btrfs", &["subvolume", "snapshot"], &[&top(folder).join(name), &data(folder)])?;
+    program::output("btrfs", &["subvolume", "delete"], &[&data(folder)])?;
+    program::output("btrfs", &["subvolume", "snapshot"], &[&top(folder).join(name), &data(folder)])?;
     delete_snapshots(folder, None)
 }
 
@@ -159,7 +155,7 @@ pub(super) fn delete_snapshots(folder: &Path, keep: Option<&str>) -> Result<()> 
     for entry in links::list(&top(folder)).map_err(Error::file("read", folder))? {
         let is_kept = entry.path() == data(folder) || keep.is_some_and(|name| entry.file_name() == name);
         if !is_kept && entry.metadata().map_err(Error::file("read", folder))?.ino() == SUBVOLUME_INODE {
-            run("btrfs", &["subvolume", "delete"], &[&entry.path()])?;
+            program::output("btrfs", &["subvolume", "delete"], &[&entry.path()])?;
         }
     }
     Ok(())

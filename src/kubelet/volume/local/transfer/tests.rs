@@ -23,13 +23,13 @@ use crate::{
     volume::{
         local::{
             self, folder,
-            image::{Image, run},
+            image::Image,
             lifecycle::{remove, tidy},
-            program::together,
             space::Space,
             tests::{MIB, acquire, assert_fails, create, link, on_own_disk, set_role, space},
         },
         mountpoints,
+        program::{self, together},
     },
 };
 
@@ -134,8 +134,8 @@ fn with_move(name: &'static str, test: impl FnOnce(&Move) + Send) {
         if name == DIRECTORY {
             let file = place.join("ext4");
             File::create(&file).unwrap().set_len(256 * MIB).unwrap();
-            run("mkfs.ext4", &["-q", "-I256"], &[&file]).unwrap();
-            run("mount", &["-oloop"], &[&file, &disk]).unwrap();
+            program::output("mkfs.ext4", &["-q", "-I256"], &[&file]).unwrap();
+            program::output("mount", &["-oloop"], &[&file, &disk]).unwrap();
         }
         test(&Move::new(&disk.join("from"), &disk.join("to"), name));
     });
@@ -297,8 +297,12 @@ fn an_image_grows_as_it_arrives_and_can_move_on() {
         let onward = Move::new(&moving.to.root, &moving.to.root.with_file_name("third"), IMAGE);
         onward.from.prepare(IMAGE, 128 * MIB);
         onward.round(false);
-        run("cp", &["--reflink=always"], &[&onward.files.join("small"), &onward.files.join("clone")])
-            .unwrap();
+        program::output(
+            "cp",
+            &["--reflink=always"],
+            &[&onward.files.join("small"), &onward.files.join("clone")],
+        )
+        .unwrap();
         assert!(onward.finish() < MIB);
     });
 }
@@ -308,7 +312,7 @@ fn a_nested_subvolume_or_mount_stops_the_move() {
     with_move(IMAGE, |moving| {
         let nested = moving.files.join("deep/nested");
         fs::create_dir(moving.files.join("deep")).unwrap();
-        run("btrfs", &["subvolume", "create"], &[&nested]).unwrap();
+        program::output("btrfs", &["subvolume", "create"], &[&nested]).unwrap();
         assert_fails(moving.changes(false), "subvolume \"deep/nested\"");
         fs::remove_dir(nested).unwrap();
         moving.finish();
