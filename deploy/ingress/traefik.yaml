@@ -66,7 +66,7 @@ data:
   TRAEFIK_PROVIDERS_KUBERNETESINGRESS_NATIVELBBYDEFAULT: "true"
   TRAEFIK_PROVIDERS_KUBERNETESGATEWAY_NATIVELBBYDEFAULT: "true"
 ---
-# One pod on each node, so that any node can take the address, and applications see their clients' addresses.
+# One pod on each trusted node, so that any of them can take the address, and applications see their clients' addresses.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -82,6 +82,15 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: traefik}
     spec:
+      # A node can use the token of its pod, which reads all Secrets. A kubelet can set neither of these labels.
+      # With `hardening: none`, the affinity and the tolerations are left out.
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions: [{key: node-role.kubernetes.io/control-plane, operator: Exists}]
+            - matchExpressions: [{key: node-restriction.kubernetes.io/ingress, operator: In, values: ["true"]}]
+      tolerations: [{key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}]
       serviceAccountName: traefik
       priorityClassName: system-cluster-critical
       # Traefik would read the variables of its own Service as settings.

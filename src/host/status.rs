@@ -18,6 +18,7 @@ use crate::{
     config::{components::Role, setup::Setup},
 };
 
+mod addons;
 mod bundle;
 mod checks;
 mod collect;

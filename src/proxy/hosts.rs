@@ -80,7 +80,7 @@ impl Hosts {
     }
 
     pub(crate) fn has(&self, address: IpAddr) -> bool {
-        self.addresses.contains_key(&address)
+        self.addresses.contains_key(&address) || self.endpoints.iter().any(|one| one.ip() == address)
     }
 
     /// The ports of this host.

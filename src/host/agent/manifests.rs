@@ -65,11 +65,10 @@ impl Addons {
         let known = self.files.clone();
         let files = tokio::task::spawn_blocking(move || read(Path::new(FOLDER), &known, Timestamp::now()));
         let mut files = files.await.map_err(Error::api("read the manifests"))??;
-        if Setup::read()?.cluster.settings.ingress == Ingress::Traefik {
-            files.insert(
-                ingress::FILE.into(),
-                (FileVersion::built_in(ingress::MODIFIED), ingress::MANIFEST.clone()),
-            );
+        let settings = Setup::read()?.cluster.settings;
+        if settings.ingress == Ingress::Traefik {
+            let (modified, manifest) = ingress::version(settings.hardening);
+            files.insert(ingress::FILE.into(), (FileVersion::built_in(modified), manifest));
         }
         if !stamps(&files).eq(stamps(&self.files)) {
             (self.files, self.last_pass, self.pause) = (files, None, Duration::ZERO);

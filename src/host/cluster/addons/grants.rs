@@ -27,7 +27,7 @@ use crate::{
 const NODES_ROLE: &str = "trireme:network-policy";
 const DNS_ROLE: &str = "trireme:dns";
 /// The ClusterRole and its binding for the nodes that are not upgraded yet.
-const FORMER: &str = "trireme:network-policy-before-0.3";
+pub(crate) const FORMER: &str = "trireme:network-policy-before-0.3";
 /// The annotation with which an operator keeps a role as it is.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const ACTION: &str = "withdraw the permission of nodes to read all pods";

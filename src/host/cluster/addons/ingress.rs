@@ -5,11 +5,15 @@ use std::sync::{Arc, LazyLock};
 use jiff::Timestamp;
 
 use super::manifest::{Manifest, Object};
+use crate::config::settings::Hardening;
 
 /// The add-on's name among the manifest files. No real file can have this name.
 pub(crate) const FILE: &str = "ingress: traefik";
-/// The add-on's modification time. Raise it with each change of the manifests, so that an upgraded master's version wins.
-pub(crate) const MODIFIED: Timestamp = Timestamp::constant(1, 0);
+/// The add-on's modification time in seconds, with Traefik on all nodes. On trusted nodes it is one later, so that this
+/// placement wins while masters differ. Raise it by two with each change of the manifests, so that an upgraded master wins.
+const MODIFIED: i64 = 1;
+/// The selector of the workers that may run Traefik.
+pub(crate) const TRUSTED_WORKERS: &str = "node-restriction.kubernetes.io/ingress=true";
 /// The annotation of the Gateway API's own CustomResourceDefinitions, which ours never replace.
 pub(crate) const OFFICIAL_DEFINITION: &str = "gateway.networking.k8s.io/bundle-version";
 
@@ -21,6 +25,22 @@ const TEXT: &str = concat!(
 
 pub(crate) static MANIFEST: LazyLock<Arc<Manifest>> =
     LazyLock::new(|| Arc::new(Manifest::parse(TEXT.as_bytes())));
+
+/// The manifest without the DaemonSet's affinity and tolerations.
+static ON_ALL_NODES: LazyLock<Arc<Manifest>> = LazyLock::new(|| {
+    let (head, rest) = TEXT.split_once("      affinity:").unwrap_or_default();
+    let tail = &rest[rest.find("      serviceAccountName:").unwrap_or_default()..];
+    Arc::new(Manifest::parse([head, tail].concat().as_bytes()))
+});
+
+/// The add-on's modification time and objects in a cluster.
+pub(crate) fn version(hardening: Hardening) -> (Timestamp, Arc<Manifest>) {
+    if hardening == Hardening::None {
+        (Timestamp::constant(MODIFIED, 0), ON_ALL_NODES.clone())
+    } else {
+        (Timestamp::constant(MODIFIED + 1, 0), MANIFEST.clone())
+    }
+}
 
 /// Whether an object is a definition. Those stay when the add-on is removed, because their objects are the users'.
 pub(crate) fn is_definition(object: &Object) -> bool {
@@ -35,9 +55,12 @@ mod tests {
 
     #[test]
     fn each_version_of_the_manifests_has_its_own_time() {
-        assert_eq!(MANIFEST.errors, [""; 0]);
-        let digests: String = MANIFEST.objects.iter().map(|object| object.digest.as_str()).collect();
-        let version = (MODIFIED.as_second(), hex::encode(&Sha256::digest(digests)[..4]));
-        assert_eq!(version, (1, "85d9fcab".into()), "raise MODIFIED, and put both new values here");
+        let versions = [Hardening::None, Hardening::Default].map(|hardening| {
+            let (modified, manifest) = version(hardening);
+            assert_eq!(manifest.errors, [""; 0]);
+            let digests: String = manifest.objects.iter().map(|object| object.digest.as_str()).collect();
+            format!("{} {}", modified.as_second(), hex::encode(&Sha256::digest(digests)[..4]))
+        });
+        assert_eq!(versions, ["1 85d9fcab", "2 d6ff6ef7"], "raise MODIFIED, and put the new values here");
     }
 }
