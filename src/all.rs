@@ -3,9 +3,10 @@
 //!
 //! Invariant: each component has its own threads, so it never waits for another component's work.
 
-use std::future::pending;
+use std::{future::pending, time::Duration};
 
 use plane::{BoxError, Shared};
+use platform::tasks::vital_failure;
 use platform::threads::{Priority, raise_priority};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,9 +17,11 @@ use crate::Component;
 
 /// Stack size of a component's first thread, the same as that of a process's main thread.
 const STACK_BYTES: usize = 8 << 20;
+/// The longest orderly stop after a vital task has panicked. A component may wait for that task for ever.
+const FAILURE_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Runs the components until one exits or the process receives SIGTERM or SIGINT. Returns whether all exited
-/// without an error; errors have already been logged.
+/// Runs the components until one exits, a vital task panics, or the process receives SIGTERM or SIGINT. Returns whether
+/// all exited without an error; errors have already been logged.
 pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
     let shared = Shared::among(components.iter().filter_map(Component::of_plane))?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -40,7 +43,23 @@ pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
             component.of_plane().filter(|_| !is_alone).map_or(Priority::Normal, plane::Component::priority);
         start(component, priority, shared.clone(), stop)
     };
-    Ok(runtime.block_on(plane::run_together(components, start, signalled))?)
+    let failed = CancellationToken::new();
+    let stop = async {
+        failed.run_until_cancelled(signalled).await;
+    };
+    let give_up = async {
+        vital_failure().await;
+        tracing::error!("stopping, because a task that this process needs has panicked");
+        failed.cancel();
+        tokio::time::sleep(FAILURE_STOP_TIMEOUT).await;
+    };
+    runtime.block_on(async {
+        tokio::select! {
+            biased;
+            () = give_up => Ok(false),
+            success = plane::run_together(components, start, stop) => Ok(success? && !failed.is_cancelled()),
+        }
+    })
 }
 
 /// Starts a component on its own threads. The future returns whether it exited without an error.

@@ -1,7 +1,7 @@
 //! The `trireme` binary. The subcommand, or the name by which the binary is called, selects the component to
 //! run.
 //!
-//! This file sets up the process: logging, the cryptography provider and the exit code. `all.rs` runs the
+//! This file sets up the process: logging, panics, the cryptography provider and the exit code. `all.rs` runs the
 //! components.
 
 mod all;
@@ -171,6 +171,7 @@ impl Component {
 }
 
 fn main() -> ExitCode {
+    platform::tasks::report_panics();
     serve::version::set_build(env!("TRIREME_BUILD"));
     let (components, verbosity) = parse(std::env::args().collect());
     if components.is_empty() {

@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
-use platform::net::Socket;
+use platform::{net::Socket, tasks::vital};
 use std::{
     collections::{HashMap, VecDeque},
     io,
@@ -86,7 +86,8 @@ impl Connection {
         let (calls, queue) = mpsc::unbounded_channel();
         let traffic = transport.traffic.with(hello.to);
         let closing = Arc::new(Notify::new());
-        runtime.spawn(Runner { url, hello, levels, transport, removed, queue, traffic }.run(closing.clone()));
+        let runner = Runner { url, hello, levels, transport, removed, queue, traffic };
+        runtime.spawn(vital(runner.run(closing.clone())));
         Self { calls, closing }
     }
 

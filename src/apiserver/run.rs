@@ -14,6 +14,7 @@ use crate::{
     watchcache::WatchCache,
 };
 use etcd::InProcess;
+use platform::tasks::{spawn_restarting, vital};
 use serve::config_file::FileError;
 use serve::{ServerTls, ShutdownPhases, Tls};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -119,28 +120,26 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
         server.set_auditor(auditor);
     }
     let [authentication, authorization, encryption] = server.metrics().files.clone();
-    tasks.spawn(reload::follow(issuers, authentication, served.clone()));
-    tasks.spawn(reload::follow(authorizers, authorization, served.clone()));
+    tasks.spawn(vital(reload::follow(issuers, authentication, served.clone())));
+    tasks.spawn(vital(reload::follow(authorizers, authorization, served.clone())));
     if let Some(layer) = server.encryption() {
-        tasks.spawn(layer.clone().poll(served.clone()));
+        tasks.spawn(vital(layer.clone().poll(served.clone())));
         if server.config().flags.encryption_provider_config_automatic_reload {
-            tasks.spawn(reload::follow(layer.clone(), encryption, served.clone()));
+            tasks.spawn(vital(reload::follow(layer.clone(), encryption, served.clone())));
         }
     }
     for cache in server.caches() {
-        tasks.spawn(cache.clone().feed(served.clone()));
-        tasks.spawn(compaction(
-            cache.clone(),
-            server.config().flags.etcd_compaction_interval,
-            served.clone(),
-        ));
+        let interval = server.config().flags.etcd_compaction_interval;
+        spawn(&mut tasks, "watch cache", cache, &served, WatchCache::feed);
+        spawn(&mut tasks, "compaction", cache, &served, move |cache, stop| compaction(cache, interval, stop));
     }
-    tasks.spawn(health::watch_store(server.clone(), served.clone()));
-    tasks.spawn(crd::run(server.clone(), served.clone()));
-    tasks.spawn(policy_status::run(server.clone(), served.clone()));
-    tasks.spawn(crate::flow::dangling::run(server.clone(), served.clone()));
-    tasks.spawn(aggregator::run(server.clone(), served.clone()));
-    tasks.spawn(start(server.clone(), stop.clone()));
+    spawn(&mut tasks, "store health", &server, &served, health::watch_store);
+    spawn(&mut tasks, "custom resources", &server, &served, crd::run);
+    spawn(&mut tasks, "policy status", &server, &served, policy_status::run);
+    spawn(&mut tasks, "flow schema status", &server, &served, crate::flow::dangling::run);
+    spawn(&mut tasks, "aggregator", &server, &served, aggregator::run);
+    spawn(&mut tasks, "revocations", &server, &served, authn::revocation::run);
+    spawn(&mut tasks, "bootstrap", &server, &stop, start);
     let accept = CancellationToken::new();
     let ends = ShutdownPhases { closing: server.stopping().clone(), closed: accept.clone() };
     let serving = serve::https(listener, tls, chain::Chain::new(server.clone()), ends, DRAIN_TIMEOUT);
@@ -149,6 +148,17 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     served.cancel();
     while tasks.join_next().await.is_some() {}
     Ok(result?)
+}
+
+/// Spawns a loop that ends at `stop`, and is restarted after a panic.
+fn spawn<T: Send + Sync + 'static, F: Future<Output = ()> + Send + 'static>(
+    tasks: &mut JoinSet<()>,
+    name: &'static str,
+    state: &Arc<T>,
+    stop: &CancellationToken,
+    run: impl Fn(Arc<T>, CancellationToken) -> F + Send + 'static,
+) {
+    spawn_restarting(tasks, name, (state.clone(), stop.clone()), move |(state, stop)| run(state, stop));
 }
 
 /// The CAs that TLS accepts client certificates from: the cluster's and the front proxies'. The authenticator

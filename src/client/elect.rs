@@ -210,7 +210,9 @@ impl Candidate {
             lease_duration_seconds: Some(seconds(term)),
             acquire_time: now.clone(),
             renew_time: now,
-            lease_transitions: current.and_then(|l| l.spec.as_ref()?.lease_transitions).map(|n| n + 1),
+            lease_transitions: current
+                .and_then(|l| l.spec.as_ref()?.lease_transitions)
+                .map(|n| n.checked_add(1).unwrap_or(0)),
             ..Default::default()
         };
         let name = Some(self.config.name.clone());

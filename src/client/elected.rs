@@ -5,6 +5,7 @@
 //! - Health and metrics are served until the Lease has been released.
 
 use crate::{Client, ElectionConfig, ElectionFlags, Error, Leadership, Scrapers, SyncState};
+use platform::tasks::vital;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{family::Family, gauge::Gauge},
@@ -77,7 +78,7 @@ where
     let (heartbeats, serving_stop) = (watch::Sender::new(()), CancellationToken::new());
     let checks = checks(informers.clone()).with_heartbeats(heartbeats.subscribe());
     let server = config.status.clone().serve(checks, registry, tokens, serving_stop.clone()).await;
-    let server = tokio::spawn(server.map_err(|source| ElectedError::Serve { source })?);
+    let server = tokio::spawn(vital(server.map_err(|source| ElectedError::Serve { source })?));
     let term = move |client: Client| {
         let (leading, work) = (Leading::new(gauge.clone()), Box::pin(lead(client)));
         async move {

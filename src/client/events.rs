@@ -104,7 +104,7 @@ impl Recorder {
         let mut writer = Writer { kube: client.kube(), source, host: host.to_owned(), sent: HashMap::new() };
         tasks.spawn(async move {
             while let Some(pending) = receiver.recv().await {
-                writer.write(pending).await;
+                platform::tasks::contained(writer.write(pending)).await;
             }
         });
         Self { sender }

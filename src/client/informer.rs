@@ -4,6 +4,7 @@
 //! - After [`Informer::synced`], the cache has seen every decodable object that existed at the start.
 //! - Every [`Change`], including one found by a relist, is reported exactly once, after the cache is updated.
 //! - An object that becomes undecodable keeps its last decodable state.
+//! - A panic over one object does not keep the others from being reported.
 
 use crate::{
     Decode, Decoded, NamespacedName, RawObject, Store, Undecodable,
@@ -16,6 +17,7 @@ use kube::{
     Api, Resource,
     runtime::watcher::{self, Event},
 };
+use platform::tasks::{contain, vital};
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 use tokio::{sync::watch, task::JoinSet};
 
@@ -220,12 +222,12 @@ fn spawn_watch(
 ) -> SyncState {
     let (progress, synced) = watch::channel(Progress::default());
     let mut events = with_backoff(crate::watch::watch(api, config));
-    tasks.spawn(async move {
+    tasks.spawn(vital(async move {
         let mut warned = None;
         while let Some(event) = events.next().await {
             match event {
                 Ok(event) => {
-                    if handle(event) {
+                    if contain(|| handle(event)) == Some(true) {
                         progress.send_replace(SYNCED);
                         warned = None;
                     }
@@ -247,7 +249,7 @@ fn spawn_watch(
                 }
             }
         }
-    });
+    }));
     SyncState { progress: synced, is_optional: false }
 }
 
@@ -267,6 +269,10 @@ impl UndecodableLog {
     fn forget(&mut self, name: &NamespacedName) {
         self.0.remove(name);
     }
+}
+
+fn log_lost_change(kind: &str, name: &NamespacedName) {
+    tracing::error!(kind, %name, "a change was not handled because of a panic");
 }
 
 /// Applies watch events to a store and reports the changes.
@@ -301,7 +307,7 @@ where
                 let Some(new) = self.object_to_cache(item) else { return false };
                 let old = self.store.put(new.clone());
                 if !old.as_ref().is_some_and(|old| Arc::ptr_eq(old, &new)) {
-                    (self.on_change)(Change { old, new: Some(new) });
+                    self.report(Change { old, new: Some(new) });
                 }
             }
             Event::Delete(item) => {
@@ -312,11 +318,18 @@ where
                 let last =
                     |old| if let Decoded::Object(object) = item { self.store.compact(object) } else { old };
                 if let Some(old) = old.map(last) {
-                    (self.on_change)(Change { old: Some(old), new: None });
+                    self.report(Change { old: Some(old), new: None });
                 }
             }
         }
         false
+    }
+
+    fn report(&self, change: Change<K>) {
+        let object = change.latest().clone();
+        if contain(|| (self.on_change)(change)).is_none() {
+            log_lost_change(&K::kind(&K::DynamicType::default()), &NamespacedName::of(&*object));
+        }
     }
 
     /// The cached object, if it has the listed version. Reusing it keeps a relist from doubling memory use.
@@ -349,7 +362,7 @@ where
         for (name, old) in &before {
             // An object that was deleted and recreated under the same name yields two changes.
             if self.store.get(name).is_none_or(|new| new.meta().uid != old.meta().uid) {
-                (self.on_change)(Change { old: Some(old.clone()), new: None });
+                self.report(Change { old: Some(old.clone()), new: None });
             }
         }
         for new in listed {
@@ -357,7 +370,7 @@ where
             let old = before.get(&name).filter(|old| old.meta().uid == new.meta().uid).cloned();
             let same = |old: &Arc<K>| old.meta().resource_version == new.meta().resource_version;
             if !old.as_ref().is_some_and(same) {
-                (self.on_change)(Change { old, new: Some(new) });
+                self.report(Change { old, new: Some(new) });
             }
         }
     }
@@ -394,6 +407,7 @@ mod tests {
         let sink = seen.clone();
         let on_change = move |c: Change<ConfigMap>| {
             let name = c.latest().metadata.name.clone().unwrap();
+            assert_ne!(name, "bad", "planted");
             sink.lock().push(format!("{name} {}>{}", show(c.old.as_ref()), show(c.new.as_ref())));
         };
         let mut reflector = Reflector::new(Store::<ConfigMap>::default(), on_change);
@@ -420,5 +434,7 @@ mod tests {
         check(vec![Event::Apply(map("b", "9", "10"))], &["b 5>10"]);
         check(list(vec![undecodable("b", "other", "11"), map("c", "3", "8")]), &["b 10>-"]);
         check(vec![Event::Delete(undecodable("c", "3", "12"))], &["c 8>-"]);
+        // A handler's panic costs only its own change.
+        check(list(vec![map("bad", "5", "13"), map("e", "6", "14")]), &["e ->14"]);
     }
 }

@@ -21,6 +21,8 @@ use tokio::{sync::Notify, time::Instant};
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The time from a stalled item's success until the others are retried. It limits their rate if only some recover.
 const RESUME_DELAY: Duration = Duration::from_millis(500);
+/// The longest delay of an item. A period from an object can exceed what a clock represents.
+const MAX_DELAY: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The delays between tries of a failing item.
 #[derive(Clone, Copy, Debug)]
@@ -120,7 +122,7 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
         if delay.is_zero() {
             return self.add(item);
         }
-        self.with(|state| state.delay(item, Instant::now() + delay));
+        self.with(|state| state.delay(item, Instant::now() + delay.min(MAX_DELAY)));
         self.inner.wake.notify_one();
     }
 
@@ -290,6 +292,15 @@ impl<T: Clone + Eq + Hash> State<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_longest_delay_is_clamped() {
+        let queue = WorkQueue::default();
+        let begun = Instant::now();
+        queue.add_after("a", Duration::MAX);
+        assert_eq!(queue.get().await, "a");
+        assert!(begun.elapsed() >= MAX_DELAY);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_item_is_worked_on_once_at_a_time() {

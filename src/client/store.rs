@@ -184,7 +184,7 @@ impl<K: Resource, I: Eq + Hash> Store<K, I> {
         let before = std::mem::take(&mut inner.objects);
         inner.indexes.clear();
         for object in listed {
-            inner.put(object.clone());
+            platform::tasks::contain(|| inner.put(object.clone()));
         }
         before
     }

@@ -129,5 +129,5 @@ fn start_metadata_watches(
     let api = framework::executor::Api::new(client.kube(), client::Recorder::silent());
     let runner = runner.clone();
     let dispatch = move |change: &framework::store::Change| runner.dispatch(change);
-    tasks.spawn(gc::watch::watch_all(collector, client.kube(), api, dispatch));
+    tasks.spawn(client::tasks::vital(gc::watch::watch_all(collector, client.kube(), api, dispatch)));
 }

@@ -16,6 +16,7 @@ mod worker;
 
 use std::time::{Duration, Instant};
 
+use client::tasks::restarting;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -45,7 +46,7 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(3600);
 /// If this host is not set up.
 pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     let setup = Setup::read()?;
-    let images = stop.run_until_cancelled(image_import_loop(&setup.host));
+    let images = job("image import", &stop, || image_import_loop(&setup.host));
     if is_kubelet {
         tokio::join!(stop.run_until_cancelled(mark_config_good(Unit::MasterKubelet.name())), images);
         return Ok(());
@@ -54,18 +55,27 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     // The loops run concurrently, because tracking the masters hangs while the store has no quorum.
     tokio::join!(
         stop.run_until_cancelled(mark_config_good(setup.unit())),
-        stop.run_until_cancelled(firewall_loop(setup.cluster.settings.pod_network)),
-        stop.run_until_cancelled(address_loop()),
-        stop.run_until_cancelled(Box::pin(approval_loop(is_server))),
-        stop.run_until_cancelled(Box::pin(status::publish_faults())),
-        stop.run_until_cancelled(Box::pin(history_loop(is_master))),
-        stop.run_until_cancelled(Box::pin(crate::backup::schedule::run())),
-        stop.run_until_cancelled(Box::pin(volume_loop(is_server))),
-        stop.run_until_cancelled(Box::pin(manifest_loop(is_server))),
+        job("firewall", &stop, || firewall_loop(setup.cluster.settings.pod_network)),
+        job("address", &stop, address_loop),
+        job("certificate approval", &stop, || approval_loop(is_server)),
+        job("faults", &stop, status::publish_faults),
+        job("history", &stop, || history_loop(is_master)),
+        job("backups", &stop, crate::backup::schedule::run),
+        job("volumes", &stop, || volume_loop(is_server)),
+        job("manifests", &stop, || manifest_loop(is_server)),
         async { if is_master { None } else { images.await } },
-        sync_loop(setup.clone(), &stop),
+        job("host", &stop, || sync_loop(setup.clone(), &stop)),
     );
     Ok(())
+}
+
+/// Runs a loop until `stop`, and restarts it after a panic.
+async fn job<F: Future>(
+    name: &'static str,
+    stop: &CancellationToken,
+    start: impl FnMut() -> F,
+) -> Option<F::Output> {
+    stop.run_until_cancelled(restarting(name, start)).await
 }
 
 /// Records that the unit's configuration works, once the unit has run for long enough.

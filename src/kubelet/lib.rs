@@ -40,6 +40,7 @@ use client::{Client, EventType, Informer, Recorder};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::{Api, runtime::watcher};
 use parking_lot::RwLock;
+use platform::tasks::{spawn_restarting, vital};
 use tokio::{sync::Notify, task::JoinSet};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -80,7 +81,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     let fence = Fence::open(&config.root, config.self_fence_after);
     let mut supervisor = JoinSet::new();
     if let Some(fence) = &fence {
-        supervisor.spawn(fence.clone().supervise());
+        supervisor.spawn(vital(fence.clone().supervise()));
     }
     let found = stop.run_until_cancelled(node::address::wait_for_addresses(&config.ips, &config.node)).await;
     config.ips = found.unwrap_or_default();
@@ -137,7 +138,7 @@ async fn run_session(
     let inner = stop.child_token();
     // Static pods start before the API server is contacted, because it may be one of them.
     let mut manifests = Manifests::new(config.static_pods.clone(), config.node.clone(), config.root.clone());
-    manager.sync_static_pods(&manifests.pods(std::time::Instant::now())).await;
+    manager::manifests::sync(&mut manifests, &manager).await;
     tasks.spawn(manager::manifests::run(manifests, manager.clone()));
     let (registered, following) = tokio::sync::oneshot::channel();
     let following = async move {
@@ -146,12 +147,12 @@ async fn run_session(
             Err(_) => std::future::pending().await,
         }
     };
-    let managing = tokio::spawn(manager.clone().run(following, inner.clone()));
+    let managing = tokio::spawn(vital(manager.clone().run(following, inner.clone())));
     start_eviction(&context, &manager, &mut tasks);
-    tasks.spawn(context.csi.clone().unstage_unused());
-    tasks.spawn(context.csi.clone().measure());
-    tasks.spawn(context.devices.serve());
-    tasks.spawn(server::pod_resources::serve(context.clone(), manager.clone()));
+    spawn_restarting(&mut tasks, "CSI unstaging", context.csi.clone(), csi::Csi::unstage_unused);
+    spawn_restarting(&mut tasks, "CSI usage", context.csi.clone(), csi::Csi::measure);
+    tasks.spawn(vital(context.devices.serve()));
+    tasks.spawn(vital(server::pod_resources::serve(context.clone(), manager.clone())));
     let Some(node) = stop
         .run_until_cancelled(Box::pin(register_or_wait(&context, &client, handover.deleted.take())))
         .await
@@ -167,8 +168,7 @@ async fn run_session(
     let changed = Arc::new(Notify::new());
     let nodes = watch_node(&context, &client, &changed, &mut tasks);
     maintain_node(&context, &client, &changed, &mut tasks);
-    tasks.spawn(shutdown::run(context.clone(), manager.clone(), changed.clone()));
-    tasks.spawn(watch_plugins(context.clone(), client.kube()));
+    tasks.spawn(vital(shutdown::run(context.clone(), manager.clone(), changed.clone())));
     let _ = registered.send(watch_pods(&context, &client, &manager, services, &mut tasks));
     let kube = client.kube();
     let result = tokio::select! {
@@ -189,11 +189,15 @@ async fn run_session(
 
 /// Starts sampling, image garbage collection and node-pressure eviction.
 pub fn start_eviction(context: &Arc<Context>, manager: &Arc<Manager>, tasks: &mut JoinSet<()>) {
-    let of = context.clone();
-    tasks.spawn(async move { of.samples.run(of.runtime.as_ref()).await });
+    spawn_restarting(tasks, "samples", context.clone(), |context| async move {
+        context.samples.run(context.runtime.as_ref()).await;
+    });
     let images = ImageGc::new(context.clone());
-    tasks.spawn(images.clone().run());
-    tasks.spawn(eviction::run(context.clone(), manager.clone(), images));
+    spawn_restarting(tasks, "image garbage collection", images.clone(), ImageGc::run);
+    let state = (context.clone(), manager.clone(), images);
+    spawn_restarting(tasks, "eviction", state, |(context, manager, images)| {
+        eviction::run(context, manager, images)
+    });
 }
 
 async fn connect(config: &Config) -> Result<Client> {
@@ -294,7 +298,7 @@ fn watch_node(
     tasks: &mut JoinSet<()>,
 ) -> Informer<Node> {
     let renumbered = Arc::new(Notify::new());
-    tasks.spawn(renumber_pods(context.clone(), renumbered.clone()));
+    tasks.spawn(vital(renumber_pods(context.clone(), renumbered.clone())));
     let (of, changed) = (context.clone(), changed.clone());
     let take = move |node: Arc<Node>| {
         let spec = node.spec.clone().unwrap_or_default();
@@ -332,8 +336,9 @@ async fn renumber_pods(context: Arc<Context>, changed: Arc<Notify>) {
 }
 
 fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {
-    let (of, kube, notify) = (context.clone(), client.kube(), changed.clone());
-    tasks.spawn(async move {
+    let state = (context.clone(), client.kube(), changed.clone());
+    spawn_restarting(tasks, "plugins", state.clone(), |(of, kube, _)| watch_plugins(of, kube));
+    spawn_restarting(tasks, "node status", state, |(of, kube, notify)| async move {
         // The first volumes would otherwise be directories.
         node::volumes::publish(&of, &kube).await;
         tokio::join!(node::status::run(&of, &kube, &notify), node::volumes::run(&of, &kube));
@@ -364,7 +369,7 @@ fn watch_pods(
     let (api, name): (Api<Pod>, _) = (Api::all(client.kube()), context.config.node.clone());
     let manager = manager.clone();
     let (send, receive) = tokio::sync::oneshot::channel();
-    tasks.spawn(async move {
+    tasks.spawn(vital(async move {
         // A container that started before the Services are listed would lack their environment variables.
         services.synced().await;
         let mut own = JoinSet::new();
@@ -378,7 +383,7 @@ fn watch_pods(
         while let Some(change) = changes.recv().await {
             manager.on_change(&change);
         }
-    });
+    }));
     async move {
         if receive.await.is_err() {
             std::future::pending::<()>().await;

@@ -15,6 +15,7 @@ use std::{
 use client::Change;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use platform::tasks::{contain, contained, spawn_restarting, vital};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -29,7 +30,7 @@ use crate::{
     logs, metrics,
     pod::{
         driver::{Handle, Input, Snapshot},
-        machine::Event,
+        machine::{Event, FORCED_GRACE_SECONDS},
     },
     podspec::{name, namespace, uid},
     runtime::{self, Runtime, RuntimeError, cri, label},
@@ -74,7 +75,7 @@ impl Manager {
     pub fn new(context: Arc<Context>) -> Arc<Self> {
         let (burstable, changes) = watch::channel(0);
         let mut tasks = JoinSet::new();
-        tasks.spawn(set_qos_shares(context.clone(), changes));
+        tasks.spawn(vital(set_qos_shares(context.clone(), changes)));
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
             context,
@@ -141,6 +142,12 @@ impl Manager {
 
     /// Handles a watch event for a pod that is bound to this node.
     pub fn on_change(&self, change: &Change<Pod>) {
+        if contain(|| self.apply_change(change)).is_none() {
+            tracing::error!(pod = %change.key(), "a change was not handled because of a panic");
+        }
+    }
+
+    fn apply_change(&self, change: &Change<Pod>) {
         if mirrored_hash(change.latest()).is_some() {
             return self.on_mirror_change(change);
         }
@@ -164,8 +171,8 @@ impl Manager {
         let (send, mut events) = mpsc::channel(256);
         // These tasks are aborted when this function returns.
         let mut beside = JoinSet::new();
-        beside.spawn(forward_events(self.context.runtime.clone(), send));
-        beside.spawn(self.clone().log_rotation_loop());
+        beside.spawn(vital(forward_events(self.context.runtime.clone(), send)));
+        spawn_restarting(&mut beside, "log rotation", self.clone(), Self::log_rotation_loop);
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
         let mut known = BTreeMap::new();
         let mut orphans = HashSet::new();
@@ -259,8 +266,12 @@ impl Manager {
                 logs::remove_pod(&context.config, &uid).await;
                 volume::remove_all(&context, &uid).await
             };
-            if let Err(error) = done.await {
-                tracing::warn!(uid, error = error.chain(), "cannot remove the orphaned pod, trying again");
+            let failure = match contained(done).await {
+                Some(result) => result.err().map(|error| error.chain()),
+                None => Some("a panic".to_owned()),
+            };
+            if let Some(error) = failure {
+                tracing::warn!(uid, error, "cannot remove the orphaned pod, trying again");
                 tokio::time::sleep(ORPHAN_RETRY_INTERVAL).await;
             }
             killed.lock().remove(&uid);
@@ -321,7 +332,7 @@ async fn kill(context: &Context, sandboxes: &[String], containers: &[cri::Contai
     for container in containers {
         let grace =
             container.annotations.get(label::POD_GRACE).and_then(|text| text.parse().ok()).unwrap_or(2);
-        context.runtime.stop_container(&container.id, grace).await?;
+        context.runtime.stop_container(&container.id, FORCED_GRACE_SECONDS.min(grace)).await?;
         context.runtime.remove_container(&container.id).await?;
     }
     for id in sandboxes {

@@ -14,6 +14,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use platform::tasks::restarting;
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Response, Status};
 
@@ -90,7 +91,11 @@ pub async fn watch(root: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
         let mut before: BTreeMap<PathBuf, AbortHandle> = gone.map(|(path, (_, task))| (path, task)).collect();
         for (path, identity) in found {
             known.entry(path).or_insert_with_key(|path| {
-                (identity, tasks.spawn(registry.clone().add(path.clone(), before.remove(path))))
+                let registry = registry.clone();
+                let path = path.clone();
+                let mut earlier = before.remove(&path);
+                let add = move || registry.clone().add(path.clone(), earlier.take());
+                (identity, tasks.spawn(restarting("plugin registration", add)))
             });
         }
         for (path, task) in before {

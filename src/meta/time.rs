@@ -1,11 +1,28 @@
 //! Timestamps in the API's format: RFC 3339 in UTC, to the second (`metav1.Time`) or microsecond
 //! (`metav1.MicroTime`). Also durations, as Go writes them and as kubectl shows them.
 
+use std::time::Duration;
+
 use jiff::{
     Timestamp,
     fmt::temporal::DateTimePrinter,
     tz::{self, TimeZone, TimeZoneDatabase},
 };
+
+/// `0000-01-01T00:00:00Z` in Unix seconds.
+const YEAR_ZERO: i64 = -62_167_219_200;
+/// The longest period that is taken from an object, 68 years. Every clock can add it, also that of a Go program.
+pub const MAX_SECONDS: i64 = i32::MAX as i64;
+
+/// A number of seconds from an object or a request, clamped between 0 and [`MAX_SECONDS`].
+pub fn seconds(count: impl Into<i64>) -> Duration {
+    Duration::from_secs(count.into().clamp(0, MAX_SECONDS).unsigned_abs())
+}
+
+/// The time that is [`seconds`] after `at`, or the last one that can be written.
+pub fn after(at: Timestamp, count: i64) -> Timestamp {
+    at.checked_add(seconds(count)).unwrap_or(Timestamp::MAX)
+}
 
 /// Now. The only clock of this crate.
 pub fn now() -> Timestamp {
@@ -31,7 +48,9 @@ pub fn now_text() -> String {
 pub fn parse(text: &str) -> Option<Timestamp> {
     // jiff is laxer than RFC 3339: it takes a space for the T, and more.
     let b = text.as_bytes();
-    (b.len() >= 20 && b[4] == b'-' && b[10] == b'T').then(|| text.parse().ok())?
+    let at: Timestamp = (b.len() >= 20 && b[4] == b'-' && b[10] == b'T').then(|| text.parse().ok())??;
+    // An offset can lead to a year before 0, which RFC 3339 cannot write and no client could read.
+    (at.as_second() >= YEAR_ZERO).then_some(at)
 }
 
 /// Looks up a time zone by its exact IANA name. Falls back to the bundled database, because the host's may be
@@ -113,9 +132,19 @@ mod tests {
         let at = parse("2026-11-23T19:30:01.2345678+01:00").unwrap();
         assert_eq!(format(at), "2026-11-23T18:30:01Z");
         assert_eq!(format_micro(at), "2026-11-23T18:30:01.234567Z");
-        for bad in ["", "2026-11-23", "2026-11-23 18:30:01Z", "yesterday, around noon"] {
+        for bad in
+            ["", "2026-11-23", "2026-11-23 18:30:01Z", "yesterday, around noon", "0000-01-01T00:00:00+01:00"]
+        {
             assert_eq!(parse(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn periods_are_clamped() {
+        for (count, expect) in [(i64::MIN, 0), (-1, 0), (30, 30), (i64::MAX, MAX_SECONDS)] {
+            assert_eq!(after(Timestamp::UNIX_EPOCH, count).as_second(), expect);
+        }
+        assert_eq!(after(Timestamp::MAX, 1), Timestamp::MAX);
     }
 
     #[test]

@@ -26,6 +26,7 @@ use kube::Api;
 use kube::api::PostParams;
 use kube::runtime::watcher;
 use parking_lot::{Mutex, MutexGuard};
+use platform::tasks::{contained, spawn_restarting};
 use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -194,7 +195,9 @@ impl Driver {
     pub(crate) async fn lead(self, client: Client) {
         self.change(State::recover);
         let mut requests = JoinSet::new();
-        requests.spawn(self.clone().catch_up_on_claims(client.clone()));
+        spawn_restarting(&mut requests, "claims", (self.clone(), client.clone()), |(me, client)| {
+            me.catch_up_on_claims(client)
+        });
         loop {
             while requests.try_join_next().is_some() {}
             let started = Instant::now();
@@ -223,7 +226,13 @@ impl Driver {
 
     fn spawn(&self, act: Action, client: Client, started: Instant, requests: &mut JoinSet<()>) {
         let me = self.clone();
-        requests.spawn(async move { me.perform(act, &client, started).await });
+        requests.spawn(async move {
+            let pod = act.pod().clone();
+            let is_consulting = matches!(act, Action::Consult { .. } | Action::Preempt { .. });
+            if contained(me.perform(act, &client, started)).await.is_none() {
+                me.change(|state, now| state.on_panic(&pod, is_consulting, now));
+            }
+        });
     }
 
     async fn perform(&self, act: Action, client: &Client, started: Instant) {

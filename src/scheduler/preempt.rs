@@ -171,7 +171,7 @@ fn partition(snapshot: &Snapshot, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>
             let concerns = budget.namespace == pod.namespace() && budget.selector.matches(pod.labels());
             if concerns && !budget.disrupted.iter().any(|name| name == pod.name()) {
                 let allowed = left.entry(i).or_default();
-                *allowed -= 1;
+                *allowed = allowed.saturating_sub(1);
                 violates |= *allowed < 0;
             }
         }

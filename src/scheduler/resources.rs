@@ -17,12 +17,12 @@ use serde::Deserialize;
 pub(crate) type List = BTreeMap<String, Quantity>;
 
 fn milli(text: &str) -> i64 {
-    text.parse::<Amount>().map_or(0, |amount| amount.milli_value())
+    text.parse::<Amount>().map_or(0, |amount| amount.milli_value().max(0))
 }
 
-/// A quantity in whole units, rounded up. An invalid quantity counts as zero; the API server rejects those.
+/// A quantity in whole units, rounded up. An invalid or negative one, which a pod's status can have, counts as zero.
 pub(crate) fn units(text: &str) -> i64 {
-    text.parse::<Amount>().map_or(0, |amount| amount.value())
+    text.parse::<Amount>().map_or(0, |amount| amount.value().max(0))
 }
 
 /// A resource name. The common ones have variants, so that [`Resources::get`] needs no string comparison.
@@ -89,6 +89,12 @@ impl Resources {
 
     pub(crate) fn add(&mut self, more: &Self) {
         self.combine(more, i64::saturating_add);
+    }
+
+    /// Whether a sum has reached the largest amount. Subtracting from it would give too little.
+    pub(crate) fn is_saturated(&self) -> bool {
+        let common = [&self.milli_cpu, &self.memory, &self.ephemeral_storage];
+        common.into_iter().chain(self.other.values()).any(|amount| *amount == i64::MAX)
     }
 
     pub(crate) fn subtract(&mut self, less: &Self) {

@@ -127,8 +127,17 @@ impl NodeInfo {
 
     pub(crate) fn remove(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(uid)?;
-        self.requested.subtract(&pod.requests);
-        self.scored.subtract(&pod.scored);
+        if self.requested.is_saturated() || self.scored.is_saturated() {
+            self.requested = Resources::default();
+            self.scored = Resources::default();
+            for other in self.pods.values() {
+                self.requested.add(&other.requests);
+                self.scored.add(&other.scored);
+            }
+        } else {
+            self.requested.subtract(&pod.requests);
+            self.scored.subtract(&pod.scored);
+        }
         Some(pod)
     }
 }

@@ -51,6 +51,17 @@ pub(crate) enum Action {
     Wait { pod: Arc<PendingPod>, node: String },
 }
 
+impl Action {
+    pub(crate) fn pod(&self) -> &Arc<PendingPod> {
+        let (Self::Bind { pod, .. }
+        | Self::Refuse { pod, .. }
+        | Self::Consult { pod, .. }
+        | Self::Preempt { pod, .. }
+        | Self::Wait { pod, .. }) = self;
+        pod
+    }
+}
+
 /// The scheduling settings of a configuration.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settings {
@@ -276,6 +287,34 @@ impl State {
         } else {
             self.queue.pop(now)?
         };
+        let needs_extenders = concerned(&pod);
+        platform::tasks::contain(|| self.schedule(pod.clone(), needs_extenders, tie, now)).unwrap_or_else(
+            || {
+                self.on_panic(&pod, false, now);
+                let message = "the scheduler has failed on this pod because of a bug: see its log".to_owned();
+                Some(Action::Refuse { pod, message, plan: None })
+            },
+        )
+    }
+
+    /// Releases and requeues a pod whose attempt has panicked. `was_consulting` says that it was calling extenders.
+    pub(crate) fn on_panic(&mut self, pod: &PendingPod, was_consulting: bool, now: Duration) {
+        tracing::error!(
+            pod = pod.name(),
+            namespace = pod.namespace(),
+            "scheduling ended in a panic; retrying"
+        );
+        self.consulting &= !was_consulting;
+        self.on_binding_failed(pod.uid(), now);
+    }
+
+    fn schedule(
+        &mut self,
+        pod: Arc<PendingPod>,
+        needs_extenders: bool,
+        tie: u64,
+        now: Duration,
+    ) -> Option<Action> {
         let profile = self.profile(&pod)?.clone();
         if self.has_gangs(&profile)
             && let Err(message) = self.gangs.pre_filter(&pod)
@@ -283,7 +322,7 @@ impl State {
             self.queue.unschedulable(pod.uid(), [gang::NAME].into(), now);
             return Some(Action::Refuse { pod, message, plan: None });
         }
-        if concerned(&pod) {
+        if needs_extenders {
             return Some(self.request_extenders(pod, &profile, now));
         }
         let options = Options { start: self.start, tie };

@@ -53,12 +53,15 @@ pub(crate) fn start_time() -> Option<f64> {
     Some(procfs::boot_time_secs().ok()? as f64 + seconds(stat.starttime))
 }
 
-/// Collects the standard `process_*` metrics of Prometheus' client libraries.
+/// Collects the standard `process_*` metrics of Prometheus' client libraries, and the number of panics.
 #[derive(Debug)]
 struct ProcessCollector;
 
 impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let panics = ConstCounter::new(platform::tasks::panics());
+        let help = "Number of panics in this process. Each is a bug, and is logged.";
+        panics.encode(encoder.encode_descriptor("trireme_panics", help, None, panics.metric_type())?)?;
         let Ok(process) = Process::myself() else { return Ok(()) };
         let Ok(stat) = process.stat() else { return Ok(()) };
         let cpu = ConstCounter::new(seconds(stat.utime + stat.stime));
@@ -120,6 +123,12 @@ mod tests {
             let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             found.unwrap_or_else(|| panic!("no {name} in {text}")).parse::<f64>().unwrap()
         };
+        let before = value("trireme_panics_total");
+        platform::tasks::report_panics();
+        platform::tasks::contain(|| panic!("planted"));
+        drop(std::panic::take_hook());
+        let after = super::text(&super::process_registry()).unwrap();
+        assert!(after.contains(&format!("trireme_panics_total {}\n", before + 1.0)), "{after}");
         assert!(value("process_cpu_seconds_total") >= 0.0);
         assert!(value("process_resident_memory_bytes") > 1e6);
         assert!(value("process_start_time_seconds") > 1.7e9);

@@ -17,12 +17,12 @@ use api::{
     meta::{
         field::{FieldError, Path},
         status::Status,
+        time,
     },
 };
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
-use jiff::SignedDuration;
 use serde_json::{Map, Value};
 
 const GRACE: &str = "gracePeriodSeconds";
@@ -215,7 +215,7 @@ impl Change for Delete<'_> {
             }
             policy => policy,
         };
-        let step = decide(r, current, self.options.grace, policy, grace, api::meta::time::now());
+        let step = decide(r, current, self.options.grace, policy, grace, time::now());
         // A request that leaves a running grace period as it is deletes nothing.
         if !matches!(step, Step::Keep) || current.deletion_grace_period_seconds().unwrap_or(0) <= 0 {
             self.admit(current, grace.filter(|_| current.deletion_timestamp().is_none())).await?;
@@ -256,15 +256,17 @@ fn decide(
             return Step::Keep;
         }
         if shorter && grace > 0 {
-            let end =
-                api::meta::time::parse(begun).unwrap_or(now) - SignedDuration::from_secs(granted - grace);
+            let earlier_by = time::seconds(granted) - time::seconds(grace);
+            let end = time::parse(begun).and_then(|end| end.checked_sub(earlier_by).ok()).unwrap_or(now);
+            // Release 0.2 stored ends that were not clamped.
+            let end = end.min(time::after(now, grace));
             // A period that is already over leaves the kubelet one second.
             let (end, grace) = if end < now { (now, 1) } else { (end, grace) };
             mark_deleting(&mut object, end, grace);
             return Step::Put(Box::new(object));
         }
     } else if grace > 0 {
-        mark_deleting(&mut object, now + SignedDuration::from_secs(grace), grace);
+        mark_deleting(&mut object, time::after(now, grace), grace);
         set_finalizers(&mut object, policy);
         return Step::Put(Box::new(object));
     }
@@ -274,12 +276,12 @@ fn decide(
     if is_over && !is_graceful {
         return Step::Delete(Box::new(current.clone()));
     }
-    let begun = current.deletion_timestamp().and_then(api::meta::time::parse).filter(|at| *at < now);
+    let begun = current.deletion_timestamp().and_then(time::parse).filter(|at| *at < now);
     let begun = begun.unwrap_or(now);
     if strategy.records_grace_period() {
         mark_deleting(&mut object, begun, 0);
     } else {
-        object.set_meta("deletionTimestamp", api::meta::time::format(begun));
+        object.set_meta("deletionTimestamp", time::format(begun));
     }
     strategy.mark_terminating(&mut object, current);
     match is_over {
@@ -294,7 +296,7 @@ fn mark_deleting(object: &mut Object, end: jiff::Timestamp, grace: i64) {
         let next = object.generation().saturating_add(1);
         object.set_meta("generation", next);
     }
-    object.set_meta("deletionTimestamp", api::meta::time::format(end));
+    object.set_meta("deletionTimestamp", time::format(end));
     object.set_meta("deletionGracePeriodSeconds", grace);
 }
 

@@ -205,12 +205,17 @@ pub(crate) fn resolve_int_or_percent(value: &IntOrString, total: i32, round_up: 
         IntOrString::Int(n) => Some(*n),
         IntOrString::String(s) => {
             let percent: i64 = s.strip_suffix('%')?.parse().ok()?;
-            let product = percent.checked_mul(total.into())?;
+            let product = percent.saturating_mul(total.into());
             let rounded =
                 if round_up { product.saturating_add(99).div_euclid(100) } else { product.div_euclid(100) };
-            i32::try_from(rounded).ok()
+            i32::try_from(rounded.min(i32::MAX.into())).ok()
         }
     }
+}
+
+/// The sum of counts from objects, or the largest count.
+pub(crate) fn total(counts: impl IntoIterator<Item = i32>) -> i32 {
+    counts.into_iter().fold(0, i32::saturating_add)
 }
 
 #[cfg(test)]
@@ -307,6 +312,7 @@ mod tests {
         check("25%", 3, false, Some(0));
         check("100%", 7, true, Some(7));
         check("0%", 7, true, Some(0));
+        check("9223372036854775807%", 7, true, Some(i32::MAX));
         check("x", 7, true, None);
         assert_eq!(resolve_int_or_percent(&IntOrString::Int(4), 1, true), Some(4));
     }

@@ -6,6 +6,7 @@
 //! - All writes use the leader's fenced client.
 //! - A pass that waits for a metrics API, which a third party may serve, does not occupy a worker.
 //! - A key whose read or write met an outage is retried soon after the outage, however long its backoff has grown.
+//! - A key whose pass panics is retried with backoff, and no other key or controller is affected.
 
 mod key_states;
 #[cfg(test)]
@@ -13,7 +14,10 @@ mod tests;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use client::{Clock, WorkQueue};
+use client::{
+    Clock, WorkQueue,
+    tasks::{contain, contained, spawn_restarting},
+};
 use key_states::{EXPECTATION_TIMEOUT, KeyStates};
 use parking_lot::{Mutex, RwLock};
 use tokio::{
@@ -62,8 +66,8 @@ impl Runner {
         let uptime = self.clock.uptime();
         let term = self.term.read();
         for (at, member) in self.members.iter().enumerate() {
-            member.controller.observe(&self.stores, change, uptime);
-            let keys = member.controller.wake(&self.stores, change);
+            contain(|| member.controller.observe(&self.stores, change, uptime));
+            let keys = contain(|| member.controller.wake(&self.stores, change)).unwrap_or_default();
             let Some(queue) = term.as_ref().and_then(|t| t.get(at)) else { continue };
             for key in keys {
                 self.metrics.added(member.name);
@@ -80,10 +84,7 @@ impl Runner {
         // Install the queues before listing the keys, so that a change in between is seen twice rather than
         // missed.
         let term = Term::begin(&self, queues.clone());
-        let uptime = self.clock.uptime();
         for (member, queue) in self.members.iter().zip(&queues) {
-            member.controller.begin(&self.stores, uptime);
-            member.controller.keys(&self.stores).into_iter().for_each(|key| queue.add(key));
             let recorder = client::Recorder::new(&client, member.name, &host, &mut tasks);
             let pool = Arc::new(WorkerPool {
                 runner: self.clone(),
@@ -94,13 +95,9 @@ impl Runner {
                 key_states: Mutex::default(),
                 workers: Arc::new(Semaphore::new(member.workers)),
             });
-            tasks.spawn(pool.work());
+            spawn_restarting(&mut tasks, member.name, pool, WorkerPool::begin);
         }
-        while let Some(ended) = tasks.join_next().await {
-            if let Err(error) = ended {
-                tracing::error!(%error, "a controller task failed");
-            }
-        }
+        tasks.join_all().await;
         drop(term);
     }
 }
@@ -136,6 +133,14 @@ struct WorkerPool {
 type Worker = Option<OwnedSemaphorePermit>;
 
 impl WorkerPool {
+    /// Queues all keys, and works until dropped.
+    async fn begin(self: Arc<Self>) {
+        let stores = &self.runner.stores;
+        self.controller.begin(stores, self.runner.clock.uptime());
+        self.controller.keys(stores).into_iter().for_each(|key| self.queue.add(key));
+        self.work().await;
+    }
+
     async fn work(self: Arc<Self>) {
         let mut passes = JoinSet::new();
         loop {
@@ -143,17 +148,17 @@ impl WorkerPool {
             let key = self.queue.get().await;
             let Ok(worker) = self.workers.clone().acquire_owned().await else { return };
             passes.spawn(self.clone().pass(key, worker));
-            while let Some(ended) = passes.try_join_next() {
-                if let Err(error) = ended {
-                    tracing::error!(controller = self.name, %error, "reconcile panicked or was cancelled");
-                }
-            }
+            while passes.try_join_next().is_some() {}
         }
     }
 
     async fn pass(self: Arc<Self>, key: Key, worker: OwnedSemaphorePermit) {
         let timer = self.runner.metrics.work(self.name, self.queue.waited(&key));
-        self.process(&key, &mut Some(worker), timer).await;
+        if contained(self.process(&key, &mut Some(worker), timer)).await.is_none() {
+            tracing::error!(controller = self.name, %key, "reconcile ended in a panic; retrying");
+            self.runner.metrics.retried(self.name);
+            self.queue.add_rate_limited(key.clone());
+        }
         self.queue.done(&key);
         self.runner.metrics.depth(self.name, self.queue.len());
     }

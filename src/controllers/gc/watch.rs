@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use client::tasks::vital;
 use futures::StreamExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{api::ApiResource, runtime::watcher::Event};
@@ -80,8 +81,12 @@ pub(crate) async fn watch_all(
         for resource in wanted {
             watches.entry(resource).or_insert_with_key(|resource| {
                 let (sender, list) = watch::channel(InitialList::Pending);
-                let task =
-                    tokio::spawn(watch_resource(client.clone(), resource.clone(), sender, on_change.clone()));
+                let task = tokio::spawn(vital(watch_resource(
+                    client.clone(),
+                    resource.clone(),
+                    sender,
+                    on_change.clone(),
+                )));
                 Watch { list, _task: AbortOnDropHandle::new(task) }
             });
         }

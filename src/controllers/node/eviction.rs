@@ -160,5 +160,5 @@ fn stay(taints: &[&Taint], tolerations: &[Toleration]) -> Stay {
     let first = |taint: &&Taint| tolerations.iter().find(|toleration| tolerates(toleration, taint));
     let Some(used) = taints.iter().map(first).collect::<Option<Vec<_>>>() else { return Stay::Untolerated };
     let seconds = used.iter().filter_map(|toleration| toleration.toleration_seconds).min();
-    seconds.map_or(Stay::Forever, |seconds| Stay::For(Duration::from_secs(seconds.try_into().unwrap_or(0))))
+    seconds.map_or(Stay::Forever, |seconds| Stay::For(meta::time::seconds(seconds)))
 }

@@ -321,7 +321,7 @@ impl<'a> Pass<'a> {
         let text = &self.spec.schedule;
         let last = changed.map_or(self.last(), |changed| changed.max(self.last()));
         let deadline = self.spec.starting_deadline_seconds;
-        let deadline = deadline.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
+        let deadline = deadline.map(meta::time::seconds);
         let found = runs(&schedule, &zone, last, deadline, self.context.now);
         match found.next {
             Some(next) => self.plan.requeue_in(elapsed(self.context.now, next).min(MAX_REQUEUE_DELAY)),

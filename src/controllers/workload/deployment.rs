@@ -244,7 +244,7 @@ impl<'a> Pass<'a> {
     }
 
     fn total_wanted(&self) -> i32 {
-        self.all().map(wanted).sum()
+        pods::total(self.all().map(wanted))
     }
 
     fn now(&self) -> Timestamp {
@@ -253,7 +253,7 @@ impl<'a> Pass<'a> {
 
     /// The revision for the current template: one above all old revisions.
     fn next_revision(&self) -> i64 {
-        self.old.iter().map(|s| annotations::revision(&s.metadata)).max().unwrap_or(0) + 1
+        self.old.iter().map(|s| annotations::revision(&s.metadata)).max().unwrap_or(0).saturating_add(1)
     }
 
     /// Updates the new ReplicaSet's annotations and revision, or creates it if `create` is set. Returns
@@ -297,7 +297,7 @@ impl<'a> Pass<'a> {
             // The name is taken by a ReplicaSet with another template or owner: count a collision to change
             // the hash.
             let mut status = self.status();
-            status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
+            status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
             self.put_status(status);
             return true;
         }
@@ -357,7 +357,7 @@ impl<'a> Pass<'a> {
         if total >= most {
             return current;
         }
-        current + (most - total).min(self.desired - current)
+        current.saturating_add(most - total).min(self.desired)
     }
 
     /// Sets the Deployment's revision annotation. Returns whether it changed; that changes the
@@ -445,5 +445,6 @@ fn resolve_surge_and_unavailable(spec: &DeploymentSpec, desired: i32) -> (i32, i
     if surge == 0 && unavailable == 0 {
         unavailable = 1;
     }
-    (surge, unavailable.min(desired))
+    // The sum of the replicas and the surge must fit a count.
+    (surge.min(i32::MAX.saturating_sub(desired)), unavailable.min(desired))
 }

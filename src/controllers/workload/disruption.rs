@@ -245,7 +245,7 @@ fn set_condition(
         reason: reason.into(),
         message: message.into(),
         last_transition_time: since.map_or(Time(now), |c| c.last_transition_time.clone()),
-        observed_generation: status.observed_generation,
+        observed_generation: status.observed_generation.map(|generation| generation.max(0)),
     };
     match conditions.iter_mut().find(|c| c.type_ == ALLOWED) {
         Some(old) => *old = condition,

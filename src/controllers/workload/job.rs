@@ -207,7 +207,7 @@ impl Jobs {
         let deadline = view.spec.active_deadline_seconds.filter(|_| !rests);
         let Some((started, deadline)) = started.zip(deadline) else { return false };
         let age = self.started.of(context, &Key::of_meta(&view.job.metadata), started.0);
-        let left = Duration::from_secs(u64::try_from(deadline).unwrap_or(0)).saturating_sub(age);
+        let left = meta::time::seconds(deadline).saturating_sub(age);
         if !left.is_zero() {
             plan.requeue_in(left);
         }

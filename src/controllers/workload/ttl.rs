@@ -59,7 +59,7 @@ fn lifetime(job: &Job) -> Option<(Duration, Timestamp)> {
     let ttl = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let ended = finished(job).filter(|_| job.metadata.deletion_timestamp.is_none())?;
     let at = ended.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |t| t.0);
-    Some((Duration::from_secs(u64::try_from(ttl).unwrap_or(0)), at))
+    Some((meta::time::seconds(ttl), at))
 }
 
 #[cfg(test)]

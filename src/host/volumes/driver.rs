@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use client::tasks::contained;
 use client::{EventType, WorkQueue};
 use futures::{FutureExt, StreamExt, stream};
 use jiff::Timestamp;
@@ -34,16 +35,17 @@ const ROUND_LIFETIME: Duration = Duration::from_secs(120);
 const HURRY_PERIOD: Duration = Duration::from_secs(30);
 /// The pause between two passes while nothing is awaited. Only such a pass finds a folder that was copied in by hand.
 const IDLE_PAUSE: Duration = Duration::from_secs(600);
+const PANIC: &str = "the work ended in a panic: see the log of the master that leads the store";
 
 /// Work beside the loop, which ends when this is dropped.
 struct Task<T> {
-    handle: AbortOnDropHandle<T>,
+    handle: AbortOnDropHandle<Outcome<T>>,
     /// The result, and the time of the work's end.
-    outcome: Option<(T, Instant)>,
+    outcome: Option<(Outcome<T>, Instant)>,
 }
 
 impl<T: Send + 'static> Task<T> {
-    fn start(work: impl Future<Output = T> + Send + 'static) -> Self {
+    fn start(work: impl Future<Output = Outcome<T>> + Send + 'static) -> Self {
         Self { handle: AbortOnDropHandle::new(tokio::spawn(work)), outcome: None }
     }
 
@@ -56,13 +58,18 @@ impl<T: Send + 'static> Task<T> {
         if self.outcome.is_some() {
             return std::future::pending().await;
         }
-        match (&mut self.handle).await.map_err(tokio::task::JoinError::try_into_panic) {
+        match (&mut self.handle).await {
             Ok(outcome) => self.outcome = Some((outcome, Instant::now())),
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(error) if error.is_panic() => self.outcome = Some((Err(PANIC.into()), Instant::now())),
             // The runtime is shutting down.
-            Err(Err(_)) => std::future::pending().await,
+            Err(_) => std::future::pending().await,
         }
     }
+}
+
+/// Turns a panic into an error, so that only the work on one volume is retried.
+pub(super) async fn or_panic<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    contained(work).await.unwrap_or_else(|| Err(crate::Error::Refused(PANIC.into())))
 }
 
 type Outcome<T> = std::result::Result<T, String>;
@@ -74,9 +81,9 @@ struct Driver {
     sites: BTreeMap<String, Site>,
     /// The hosts that the next survey does not wait for.
     skipped: Vec<String>,
-    copies: BTreeMap<Job, Task<Outcome<()>>>,
+    copies: BTreeMap<Job, Task<()>>,
     turns: Arc<Semaphore>,
-    catalog: Option<Task<Outcome<Catalog>>>,
+    catalog: Option<Task<Catalog>>,
     /// The reports and the failed steps of the last pass, which are not announced again.
     announced: Vec<Step>,
     /// When something last happened.
@@ -143,7 +150,8 @@ impl Driver {
             }
         }
         let executor = Executor { context: &self.context, survey: &survey, keep: self.keep };
-        let calls: Vec<_> = requests.iter().map(|step| executor.perform(step).boxed()).collect();
+        let calls: Vec<_> =
+            requests.iter().map(|step| or_panic(executor.perform(step).boxed()).boxed()).collect();
         let results: Vec<Result<()>> = stream::iter(calls).buffered(MAX_REQUESTS).collect().await;
         for (step, result) in requests.iter().zip(&results) {
             let Some(error) = result.as_ref().err().filter(|error| !is_conflict(error)) else { continue };

@@ -3,7 +3,7 @@
 //! The work needs no election of its own. Two masters that overlap do no harm: a kubelet creates a folder only once, and
 //! each change of a volume or of a label names the state that it replaces.
 
-use std::{fmt::Debug, hash::Hash, sync::Arc, time::Duration};
+use std::{fmt::Debug, hash::Hash, path::Path, sync::Arc, time::Duration};
 
 use client::{Backoff, Change, Informer, Recorder, WorkQueue};
 use futures::StreamExt;
@@ -61,15 +61,24 @@ struct Queues {
 }
 
 /// Waits until this master's store member is the leader, and manages the volumes until another one is, or the
-/// backup options change.
+/// backup options or the credentials change.
 pub(crate) async fn run() -> Result<()> {
     let setup = Setup::read()?;
+    let kubeconfig = setup.host.paths.config.join("admin.conf");
+    tokio::select! {
+        biased;
+        () = client::wait_for_renewal(&kubeconfig) => Ok(()),
+        result = Box::pin(manage(&setup, &kubeconfig)) => result,
+    }
+}
+
+async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
     let mut store = StoreClient::connect(&setup.host.paths.config.join("pki"), setup.host.address).await?;
     while leads(&mut store).await? != Some(true) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // Copies go to this master's API server, because a load balancer ends connections that are silent for long.
-    let mut config = api::config(&setup.host.paths.config.join("admin.conf")).await?;
+    let mut config = api::config(kubeconfig).await?;
     config.cluster_url = url(setup.host.address, API_PORT).parse().map_err(Error::api("call the API"))?;
     let client = client::Client::new(config, "trireme-volumes").map_err(Error::api("set up a client"))?;
     let options = Options::current().backup;
@@ -212,7 +221,7 @@ where
     tokio::join!(context.volumes.synced(), context.claims.synced());
     loop {
         let job = queue.get().await;
-        match Box::pin(perform(job.clone())).await {
+        match driver::or_panic(Box::pin(perform(job.clone()))).await {
             Ok(again) => {
                 queue.forget(&job);
                 again.into_iter().for_each(|delay| queue.add_after(job.clone(), delay));

@@ -246,7 +246,13 @@ impl Csi {
                 let waits = retries.get(&found.folder).is_some_and(|(until, _)| *until > Instant::now());
                 if !waits && busy.insert(found.folder.clone()) {
                     let this = self.clone();
-                    tasks.spawn(async move { (this.unstage(&found).await, found) });
+                    tasks.spawn(async move {
+                        let result = platform::tasks::contained(this.unstage(&found)).await;
+                        (
+                            result.unwrap_or_else(|| Err(Error::Volume("the call ended in a panic".into()))),
+                            found,
+                        )
+                    });
                 }
             }
             // If a volume's retry is due but was not started, a pod uses the volume again, so drop the retry.

@@ -180,7 +180,11 @@ impl Plugins {
         let resource = resources.entry(name.into()).or_insert_with(|| Resource::remembered(0));
         resource.offer.iter_mut().for_each(|offer| offer.is_connected = false);
         resource.changed_at = Instant::now();
-        let task = tokio::spawn(follow(self.this.clone(), name.into(), socket.into()));
+        let this = self.this.clone();
+        let name = name.to_owned();
+        let socket = socket.to_owned();
+        let start = move || follow(this.clone(), name.clone(), socket.clone());
+        let task = tokio::spawn(platform::tasks::restarting("device plugin", start));
         resource.task = Some(AbortOnDropHandle::new(task));
         Ok(())
     }

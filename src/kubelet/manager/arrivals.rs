@@ -166,7 +166,7 @@ impl Manager {
             Ok(predecessors) => {
                 let Some(grace) = predecessors.iter().map(|one| grace_period(one)).max() else { return };
                 let uids: Vec<String> = predecessors.iter().map(|one| uid(one).to_owned()).collect();
-                let limit = Duration::from_secs(grace.unsigned_abs()).saturating_add(TERMINATION_MARGIN);
+                let limit = meta::time::seconds(grace) + TERMINATION_MARGIN;
                 self.wait_until(&uids, limit, |one| one.terminated).await;
             }
             Err(Failure { reason, message, .. }) => {

@@ -232,8 +232,14 @@ fn read(path: &Path) -> io::Result<String> {
 pub(crate) async fn run(mut manifests: Manifests, manager: Arc<Manager>) {
     loop {
         tokio::time::sleep(if manifests.is_settling { SETTLE_INTERVAL } else { POLL_INTERVAL }).await;
-        manager.sync_static_pods(&manifests.pods(Instant::now())).await;
+        sync(&mut manifests, &manager).await;
     }
+}
+
+/// Reads the manifests once. After a panic, the static pods stay as they are.
+pub(crate) async fn sync(manifests: &mut Manifests, manager: &Arc<Manager>) {
+    platform::tasks::contained(async { manager.sync_static_pods(&manifests.pods(Instant::now())).await })
+        .await;
 }
 
 #[cfg(test)]

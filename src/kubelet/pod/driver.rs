@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::RwLock;
+use platform::tasks::first_panic;
 use serde_json::Value;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -38,6 +39,7 @@ pub use shared::{Input, ResizeAdmission};
 mod devices;
 mod fencing;
 mod policy_gate;
+mod recovery;
 mod resizing;
 mod shared;
 mod stopping;
@@ -163,8 +165,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Runs until the pod is completely removed.
-    pub async fn run(mut self) {
+    /// Runs until the pod is completely removed, or an operation has panicked.
+    async fn work(&mut self) {
         if self.first_seen.is_some() {
             work::admit(&self.shared, &self.state.pod).await;
         }
@@ -176,10 +178,8 @@ impl Driver {
             self.sync_outputs();
             let wake = self.wake();
             tokio::select! {
-                input = self.receive.recv() => match input {
-                    Some(input) => self.input(input),
-                    None => return,
-                },
+                Some(input) = self.receive.recv() => self.input(input),
+                () = first_panic(&mut self.tasks) => return,
                 () = tokio::time::sleep_until(wake) => self.tick(),
                 () = tokio::time::sleep_until(self.refresh_at) => self.refresh(),
                 _ = devices.changed() => {}
@@ -187,7 +187,6 @@ impl Driver {
             while let Ok(input) = self.receive.try_recv() {
                 self.input(input);
             }
-            while self.tasks.try_join_next().is_some() {}
         }
     }
 

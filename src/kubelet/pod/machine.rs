@@ -5,15 +5,13 @@
 //! - A healthy container is never restarted.
 //! - The API object is deleted only after all processes have exited and the volumes are unmounted.
 
-use std::time::Duration;
-
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::{
     clock::Now,
     view::{InstanceState, View},
 };
-use crate::podspec::spec;
+use crate::{cluster::mirrors::is_static, podspec::spec};
 pub use types::{Cause, Change, Command, Event, Failure, Health, Operation, ProbeResult, Retry, Termination};
 
 mod backoff;
@@ -29,8 +27,8 @@ use backoff::next_retry;
 pub(crate) use containers::{restarts_after, restarts_by_rule};
 pub use state::State;
 use state::begin;
-pub(crate) use termination::MIN_GRACE_SECONDS;
 use termination::begin_termination;
+pub(crate) use termination::{FORCED_GRACE_SECONDS, MIN_GRACE_SECONDS};
 
 /// Applies an event to the state and returns the commands to execute.
 pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
@@ -63,6 +61,9 @@ fn apply(state: &mut State, event: Event, now: Now, out: &mut Vec<Command>) {
         Event::Gone => {
             state.gone = true;
             begin_termination(state, Cause::Gone, state.pod.metadata.deletion_grace_period_seconds, now);
+            if !is_static(&state.pod) {
+                begin_termination(state, Cause::Gone, Some(FORCED_GRACE_SECONDS), now);
+            }
         }
         Event::Reject(failure) => {
             state.rejected = true;
@@ -211,7 +212,7 @@ fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
 }
 
 fn deadline_exceeded(state: &mut State, spec: &PodSpec, now: Now) -> Option<Failure> {
-    let limit = Duration::from_secs(spec.active_deadline_seconds?.unsigned_abs());
+    let limit = meta::time::seconds(spec.active_deadline_seconds?);
     let active = state.age + now.monotonic.saturating_sub(state.since.monotonic);
     if active < limit {
         state.wake_at(now.monotonic + (limit - active));

@@ -111,7 +111,10 @@ impl Probes {
                 probe,
                 kind,
             };
-            self.running.insert(key, self.tasks.spawn(work.run(report.clone())));
+            let work = Arc::new(work);
+            let report = report.clone();
+            let task = platform::tasks::restarting("probe", move || work.clone().run(report.clone()));
+            self.running.insert(key, self.tasks.spawn(task));
         }
     }
 }
@@ -164,7 +167,7 @@ fn seconds(value: Option<i32>, default: u64) -> Duration {
 }
 
 impl ProbeWorker {
-    async fn run(self, report: impl Fn(Event)) {
+    async fn run(self: Arc<Self>, report: impl Fn(Event)) {
         self.initial_delay().await;
         let period = seconds(self.probe.period_seconds, 10).max(Duration::from_secs(1));
         let mut interval = tokio::time::interval_at(Instant::now(), period);

@@ -21,15 +21,17 @@ const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
 /// The kernel's smallest CFS quota in microseconds.
 const MIN_QUOTA: i64 = 1_000;
+/// The quota of a million CPUs. The kernel refuses one of 2⁴⁴ microseconds or more.
+const MAX_QUOTA: i64 = 1_000_000 * CPU_PERIOD;
 
 /// A `ResourceList` of the API.
 pub type List = BTreeMap<String, Quantity>;
 
-/// A named amount in thousandths (milli-CPU, thousandths of bytes); 0 when absent.
+/// A named amount in thousandths (milli-CPU, thousandths of bytes); 0 when absent or negative.
 #[must_use]
 pub fn amount(list: Option<&List>, name: &str) -> i64 {
     let quantity = list.and_then(|list| list.get(name)).and_then(|quantity| milli(&quantity.0));
-    i64::try_from(quantity.unwrap_or(0)).unwrap_or(i64::MAX)
+    i64::try_from(quantity.unwrap_or(0).max(0)).unwrap_or(i64::MAX)
 }
 
 /// A named amount in whole units, rounded up.
@@ -37,7 +39,7 @@ pub fn amount(list: Option<&List>, name: &str) -> i64 {
 pub fn units(list: Option<&List>, name: &str) -> i64 {
     let quantity = list.and_then(|list| list.get(name)).and_then(|quantity| milli(&quantity.0));
     let whole = quantity.map_or(0, |milli| milli.div_euclid(1000) + i128::from(milli.rem_euclid(1000) != 0));
-    i64::try_from(whole).unwrap_or(i64::MAX)
+    i64::try_from(whole.max(0)).unwrap_or(i64::MAX)
 }
 
 fn requested(resources: &ResourceRequirements) -> Option<&List> {
@@ -143,7 +145,7 @@ pub fn cpu_weight(shares: i64) -> i64 {
 /// CFS quota in microseconds per period for a limit of milli-CPU; 0 for no limit.
 #[must_use]
 pub fn cpu_quota(milli_cpu: i64) -> i64 {
-    if milli_cpu <= 0 { 0 } else { (milli_cpu.saturating_mul(CPU_PERIOD) / 1000).max(MIN_QUOTA) }
+    if milli_cpu <= 0 { 0 } else { (milli_cpu.saturating_mul(CPU_PERIOD) / 1000).clamp(MIN_QUOTA, MAX_QUOTA) }
 }
 
 /// A container's OOM score adjustment.
@@ -315,6 +317,7 @@ mod tests {
     #[test]
     fn cpu_numbers() {
         assert_eq!((cpu_shares(0), cpu_shares(1000), cpu_quota(500), cpu_quota(1)), (2, 1024, 50_000, 1000));
+        assert_eq!(cpu_quota(i64::MAX), MAX_QUOTA);
         assert_eq!((cpu_weight(2), cpu_weight(1024), cpu_weight(262_144)), (1, 39, 10_000));
     }
 }

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status, transport::Channel};
 
-use super::{Features, Result, Runtime, RuntimeError, cri, docker, label};
+use super::{Features, Files, Result, Runtime, RuntimeError, cri, docker, label};
 use crate::{metrics, os::cgroup::names::Driver};
 use ::cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 
@@ -192,7 +192,9 @@ impl Runtime for Cri {
     }
 
     async fn stop_container(&self, id: &str, timeout: i64) -> Result<()> {
-        let limit = REQUEST_TIMEOUT + Duration::from_secs(u64::try_from(timeout).unwrap_or(0));
+        // A runtime converts the timeout to nanoseconds, and would kill at once if they overflowed.
+        let timeout = timeout.min(meta::time::MAX_SECONDS);
+        let limit = REQUEST_TIMEOUT + meta::time::seconds(timeout);
         let message = cri::StopContainerRequest { container_id: id.to_owned(), timeout };
         ignore_not_found(call!(self.runtime, stop_container, limit, message).map(drop))
     }
@@ -214,6 +216,11 @@ impl Runtime for Cri {
         answer.status.ok_or_else(|| missing("container_status"))
     }
 
+    async fn container_files(&self, id: &str, sandbox: &str) -> Result<Files> {
+        let message = cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
+        Ok(Files::of(call!(self.runtime, container_status, REQUEST_TIMEOUT, message)?, sandbox))
+    }
+
     async fn update_resources(&self, id: &str, resources: cri::LinuxContainerResources) -> Result<()> {
         let message =
             cri::UpdateContainerResourcesRequest { container_id: id.to_owned(), linux: Some(resources) };
@@ -228,7 +235,7 @@ impl Runtime for Cri {
     async fn exec_sync(&self, id: &str, command: Vec<String>, timeout: i64) -> Result<cri::ExecSyncResponse> {
         let limit = match timeout {
             0 => PULL_TIMEOUT,
-            seconds => REQUEST_TIMEOUT + Duration::from_secs(u64::try_from(seconds).unwrap_or(0)),
+            seconds => REQUEST_TIMEOUT + meta::time::seconds(seconds),
         };
         let message = cri::ExecSyncRequest { container_id: id.to_owned(), cmd: command, timeout };
         call!(self.runtime, exec_sync, limit, message)

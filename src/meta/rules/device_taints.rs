@@ -61,7 +61,7 @@ pub fn grace(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Du
     }
     let matching = tolerations.iter().filter(|one| tolerates(one, taint));
     let limits: Vec<i64> = matching.map(|one| one.toleration_seconds).collect::<Option<_>>()?;
-    Some(Duration::from_secs(limits.into_iter().min().and_then(|least| least.try_into().ok()).unwrap_or(0)))
+    Some(crate::time::seconds(limits.into_iter().min().unwrap_or(0)))
 }
 
 #[cfg(test)]

@@ -42,9 +42,9 @@ impl Plugin for Images {
 
     fn score(&self, node: &NodeInfo) -> i64 {
         let size = |(name, share): (&String, &i64)| {
-            node.images.get(name.as_str()).map_or(0, |size| size / 1000 * share)
+            node.images.get(name.as_str()).map_or(0, |size| (size / 1000).saturating_mul(*share))
         };
-        let sum: i64 = self.spread.iter().map(size).sum();
+        let sum = self.spread.iter().map(size).fold(0, i64::saturating_add);
         let max = MAX_PER_CONTAINER * self.containers;
         MAX_SCORE * (sum.clamp(MIN_IMAGE_BYTES, max) - MIN_IMAGE_BYTES) / (max - MIN_IMAGE_BYTES)
     }

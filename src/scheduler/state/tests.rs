@@ -126,3 +126,17 @@ fn pods_are_bound_soon_after_an_outage_and_rejected_pods_back_off() {
     }
     assert_eq!(bind_after(1, Duration::from_secs(26), State::on_binding_failed), (6, Duration::from_secs(9)));
 }
+
+#[test]
+fn a_huge_request_fits_nowhere_and_frees_only_itself() {
+    let mut state = state();
+    state.node(None, Some(&node("w1").cpu("1").build()), NOW);
+    add(&mut state, &pod("pending").cpu("1e30"));
+    assert_eq!(bound(&mut state), None);
+    add(&mut state, &pod("full").cpu("1").on("w1"));
+    let huge = pod("huge").cpu("1e30").on("w1");
+    add(&mut state, &huge);
+    state.pod(Some(&huge.info()), None, NOW);
+    add(&mut state, &pod("next").cpu("1"));
+    assert!(matches!(state.step(0, NOW), Some(Action::Refuse { pod, .. }) if pod.name() == "next"));
+}

@@ -62,7 +62,7 @@ impl IndexSet {
     }
 }
 
-/// What can be wrong with an entry of a list. It is displayed as Kubernetes' message.
+/// A mistake in an entry of a list. It is displayed as Kubernetes' message.
 enum Mistake<'a> {
     NotDecimal(&'a str),
     TooLarge(&'a str),

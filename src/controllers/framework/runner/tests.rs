@@ -140,3 +140,44 @@ async fn keys_resume_soon_after_an_outage_and_bad_objects_back_off() {
     }
     assert_eq!(requests_around_an_outage(false, 422, "invalid").await, (20 * 23, 0));
 }
+
+/// Panics in the first two passes of the key `bad`.
+#[derive(Default)]
+struct Faulty(Mutex<Vec<String>>);
+
+impl Controller for Faulty {
+    fn wake(&self, _: &Stores, _: &Change) -> Vec<Key> {
+        Vec::new()
+    }
+
+    fn keys(&self, _: &Stores) -> Vec<Key> {
+        vec![Key::new("ns", "bad"), Key::new("ns", "good")]
+    }
+
+    fn reconcile(&self, _: &Context<'_>, key: &Key) -> Plan {
+        let mut passes = self.0.lock();
+        passes.push(key.name.clone());
+        assert!(key.name == "good" || passes.len() > 3, "planted");
+        Plan::none()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_whose_pass_panics_is_retried() {
+    let service = tower::service_fn(|_: http::Request<kube::client::Body>| {
+        std::future::ready(http::Response::builder().body(kube::client::Body::empty()))
+    });
+    let clock = Arc::new(client::SystemClock::default());
+    let controller = Arc::new(Faulty::default());
+    let pool = WorkerPool {
+        runner: Arc::new(Runner::new(Vec::new(), clock, Metrics::new(&mut serve::metrics::registry()))),
+        name: "test",
+        controller: controller.clone(),
+        queue: WorkQueue::default(),
+        api: Api::new(kube::Client::new(service, "default"), client::Recorder::silent()),
+        key_states: Mutex::default(),
+        workers: Arc::new(Semaphore::new(1)),
+    };
+    tokio::time::timeout(Duration::from_secs(60), Arc::new(pool).begin()).await.unwrap_err();
+    assert_eq!(*controller.0.lock(), ["bad", "good", "bad", "bad"]);
+}

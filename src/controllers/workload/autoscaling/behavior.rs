@@ -74,7 +74,7 @@ impl Rules<'_> {
     fn windows(&self) -> (Duration, Duration) {
         let of = |rules: Option<&HPAScalingRules>| {
             let seconds = rules.and_then(|r| r.stabilization_window_seconds)?;
-            Some(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
+            Some(meta::time::seconds(seconds))
         };
         (of(self.up).unwrap_or_default(), of(self.down).unwrap_or(self.window))
     }
@@ -191,7 +191,7 @@ impl History {
 
     /// By how much the replicas changed in a policy's period.
     fn changed(&self, policy: &HPAScalingPolicy, now: Duration) -> i64 {
-        let period = Duration::from_secs(u64::try_from(policy.period_seconds).unwrap_or_default());
+        let period = meta::time::seconds(policy.period_seconds);
         self.changes.iter().filter(|c| is_within(c, period, now)).map(|c| i64::from(c.1)).sum()
     }
 }

@@ -54,7 +54,8 @@ impl Ratio {
     fn of(self, count: usize) -> i32 {
         let (target, count) = (i128::from(self.target), i128::try_from(count).unwrap_or(i128::MAX));
         let product = i128::from(self.value).saturating_mul(count);
-        i32::try_from(product.saturating_add(target - 1).div_euclid(target)).unwrap_or(i32::MAX)
+        i32::try_from(product.saturating_add(target - 1).div_euclid(target).max(i32::MIN.into()))
+            .unwrap_or(i32::MAX)
     }
 }
 

@@ -80,12 +80,12 @@ impl Pass<'_> {
     /// Scales down old ReplicaSets: first their unavailable replicas, then as many available ones as
     /// `maxUnavailable` allows.
     fn shrink_old(&mut self) -> bool {
-        if self.old.iter().map(wanted).sum::<i32>() == 0 {
+        if self.old.iter().all(|set| wanted(set) == 0) {
             return false;
         }
         let least = self.desired - self.max_unavailable;
         let new_unavailable = self.new.as_ref().map_or(0, |n| wanted(n) - available(n));
-        let most = self.total_wanted() - least - new_unavailable;
+        let most = (self.total_wanted() - least).saturating_sub(new_unavailable);
         if most <= 0 {
             return false;
         }
@@ -94,7 +94,7 @@ impl Pass<'_> {
         drop_unhealthy(&self.old, &mut sizes, most);
         // A ReplicaSet that was just scaled down still reports the removed replicas as available until its
         // status is updated.
-        let available_now: i32 = self.all().map(|set| available(set).min(wanted(set))).sum();
+        let available_now = pods::total(self.all().map(|set| available(set).min(wanted(set))));
         drop_healthy(&mut sizes, available_now - least);
         let mut old = std::mem::take(&mut self.old);
         for ((set, size), was) in old.iter_mut().zip(&sizes).zip(&before) {

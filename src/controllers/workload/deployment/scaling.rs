@@ -47,38 +47,38 @@ impl Pass<'_> {
 
     fn spread(&mut self, sets: &mut [ReplicaSet]) {
         let mut order: Vec<usize> = (0..sets.len()).filter(|i| wanted(&sets[*i]) > 0).collect();
-        let total: i32 = order.iter().map(|i| wanted(&sets[*i])).sum();
+        let total: i64 = order.iter().map(|i| i64::from(wanted(&sets[*i]))).sum();
         let allowed = if self.desired > 0 { self.desired + self.max_surge } else { 0 };
-        let to_add = allowed - total;
+        let to_add = i64::from(allowed) - total;
         if to_add > 0 {
             order.sort_by_key(|i| (Reverse(wanted(&sets[*i])), newest(&sets[*i])));
         } else {
             order.sort_by_key(|i| (Reverse(wanted(&sets[*i])), creation(&sets[*i])));
         }
         let mut added = 0;
-        let mut sizes: Vec<i32> = Vec::new();
+        let mut sizes = Vec::new();
         for i in &order {
             let share = self.share(&sets[*i], to_add, added);
-            sizes.push(wanted(&sets[*i]) + share);
+            sizes.push(i64::from(wanted(&sets[*i])) + share);
             added += share;
         }
         // The rounding remainder goes to the largest ReplicaSet.
         if let Some(first) = sizes.first_mut() {
-            *first = (*first + to_add - added).max(0);
+            *first += to_add - added;
         }
         for (i, size) in order.into_iter().zip(sizes) {
             let mut set = sets[i].clone();
-            self.resize(&mut set, size);
+            self.resize(&mut set, i32::try_from(size.max(0)).unwrap_or(i32::MAX));
             sets[i] = set;
         }
     }
 
     /// A ReplicaSet's share of `to_add` replicas, of which `added` are already distributed.
-    fn share(&self, set: &ReplicaSet, to_add: i32, added: i32) -> i32 {
+    fn share(&self, set: &ReplicaSet, to_add: i64, added: i64) -> i64 {
         if wanted(set) == 0 || to_add == 0 || to_add == added {
             return 0;
         }
-        let (fraction, left) = (self.fraction(set), to_add - added);
+        let (fraction, left) = (i64::from(self.fraction(set)), to_add - added);
         if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
     }
 
@@ -88,7 +88,7 @@ impl Pass<'_> {
             return -wanted(set);
         }
         let before = annotations::max(&set.metadata).unwrap_or_else(|| self.status().replicas.unwrap_or(0));
-        if before == 0 {
+        if before <= 0 {
             return 0;
         }
         let size = f64::from(wanted(set)) * f64::from(self.desired + self.max_surge) / f64::from(before);

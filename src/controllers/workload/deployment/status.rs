@@ -8,6 +8,7 @@ use k8s_openapi::{
 };
 
 use super::{Pass, actual, available};
+use crate::common::pods;
 use crate::framework::controller::{Key, Severity, event, update};
 
 const AVAILABLE: &str = "Available";
@@ -61,11 +62,11 @@ impl Pass<'_> {
     /// `progressDeadlineSeconds`; `i32::MAX` means no deadline.
     fn deadline(&self) -> Option<Duration> {
         let seconds = self.spec().progress_deadline_seconds.filter(|s| *s != i32::MAX)?;
-        Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
+        Some(meta::time::seconds(seconds))
     }
 
     fn count(&self) -> DeploymentStatus {
-        let sum = |of: fn(&ReplicaSet) -> i32| self.all().map(of).sum::<i32>();
+        let sum = |of: fn(&ReplicaSet) -> i32| pods::total(self.all().map(of));
         let (total, ready_to_serve) = (sum(actual), sum(available));
         let some = |n: i32| (n != 0).then_some(n);
         let mut status = DeploymentStatus {
@@ -90,7 +91,7 @@ impl Pass<'_> {
     /// The number of terminating replicas; `None` unless every ReplicaSet reports it.
     fn terminating(&self) -> Option<i32> {
         let of = |s: &ReplicaSet| s.status.as_ref().and_then(|s| s.terminating_replicas);
-        self.all().map(of).sum()
+        self.all().map(of).collect::<Option<Vec<_>>>().map(pods::total)
     }
 
     pub(super) fn put_status(&mut self, status: DeploymentStatus) {

@@ -4,7 +4,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::view::{FAILURES, IGNORED, JobView, count, is_tracked};
@@ -55,7 +55,7 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
     let containers = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
     let finished = containers.filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
     let meta = &pod.metadata;
-    let grace = SignedDuration::from_secs(meta.deletion_grace_period_seconds.unwrap_or(0));
+    let grace = meta::time::seconds(meta.deletion_grace_period_seconds.unwrap_or(0));
     let deleted = || meta.deletion_timestamp.as_ref().and_then(|t| t.0.checked_sub(grace).ok());
     let created = || meta.creation_timestamp.as_ref().map(|t| t.0);
     finished.map(|t| t.0).max().or_else(deleted).or_else(created).unwrap_or_default()

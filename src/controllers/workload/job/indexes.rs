@@ -54,7 +54,7 @@ impl Indexes {
     /// The size of the intersection of both sets.
     pub(super) fn common(&self, other: &Self) -> i32 {
         // Inclusion-exclusion: the union counts each common index only once.
-        self.total() + other.total() - self.and(other).total()
+        self.total() - (self.and(other).total() - other.total())
     }
 
     /// The indexes that are not in the set, in ascending order.

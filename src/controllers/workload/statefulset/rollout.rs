@@ -29,7 +29,7 @@ pub(super) fn replace(replicas: &[Replica], missing: i32, limit: i32, broken_onl
     for replica in replicas.iter().rev().filter(|r| r.stale && !r.terminating) {
         let allowed = if replica.available { !broken_only && unavailable < limit } else { coming < limit };
         if allowed {
-            coming += 1;
+            coming = coming.saturating_add(1);
             unavailable += i32::from(replica.available);
             chosen.push(replica.ordinal);
         }

@@ -77,7 +77,7 @@ async fn run_hook(
             return done.map_err(|why| failed("HTTP", get.path.as_deref().unwrap_or("/"), why));
         }
         let sleep = hook.sleep.as_ref().ok_or("a hook cannot use tcpSocket: use exec, httpGet or sleep")?;
-        tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
+        tokio::time::sleep(meta::time::seconds(sleep.seconds)).await;
         Ok(())
     };
     tokio::time::timeout(limit, action).await.unwrap_or_else(|_| Err("the grace period is over".into()))
@@ -115,7 +115,7 @@ impl Stop {
         let (Some(container), Some(hook)) = (&container, hook.filter(|_| self.hook)) else {
             return Ok(());
         };
-        let limit = Duration::from_secs(u64::try_from(self.grace).unwrap_or(1));
+        let limit = meta::time::seconds(self.grace);
         let target = Target { pod: &pod, container, id: &self.id, ips: &self.ips };
         if let Err(message) = run_hook(shared.context.runtime.as_ref(), target, hook, limit).await {
             tracing::debug!(pod = %full_name(&pod), container = self.name, message, "preStop hook failed");

@@ -161,7 +161,7 @@ fn ensure_running(
         }
     }
     // The runtime reserves the name of an instance that was created but never started, so it counts as an attempt.
-    let restarts = newest.map_or(0, |one| one.restarts + 1);
+    let restarts = newest.map_or(0, |one| one.restarts.saturating_add(1));
     let (name, sandbox) = (container.name.clone(), sandbox.to_owned());
     let allocated = state.allocated.get(&name).cloned();
     state

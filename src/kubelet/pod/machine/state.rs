@@ -89,7 +89,8 @@ pub struct State {
     /// The changes of the resize in progress.
     pub(super) resizing: Vec<Change>,
     pub(super) busy: BTreeSet<Operation>,
-    pub(super) gone: bool,
+    /// Whether the API object is removed.
+    pub(crate) gone: bool,
     pub(super) deleted: bool,
     pub(super) removed: bool,
 }
@@ -140,6 +141,19 @@ impl State {
             deleted: false,
             removed: false,
             pod,
+        }
+    }
+
+    /// The state of a worker that starts again. It keeps only the facts that neither the pod nor the runtime has.
+    pub(crate) fn restarted(&self, now: Now) -> Self {
+        Self {
+            termination: self.termination.clone(),
+            disrupted: self.disrupted,
+            rejected: self.rejected,
+            gone: self.gone,
+            reclaim_on_exit: self.reclaim_on_exit,
+            max_crash_backoff: self.max_crash_backoff,
+            ..Self::new(self.pod.clone(), now)
         }
     }
 
@@ -231,7 +245,7 @@ pub(super) fn stop(
     now: Now,
     out: &mut Vec<Command>,
 ) {
-    let kill = now.monotonic + Duration::from_secs(grace.unsigned_abs());
+    let kill = now.monotonic + meta::time::seconds(grace);
     if state.kills.get(&instance.id).is_none_or(|known| kill + Duration::from_secs(1) <= *known) {
         state.kills.insert(instance.id.clone(), kill);
         state.busy.insert(Operation::Stop(instance.id.clone()));

@@ -1,8 +1,6 @@
 //! Pod termination. Containers stop first, then the sidecars one by one, all within one grace period. The API object
 //! is deleted last.
 
-use std::time::Duration;
-
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::{
@@ -16,12 +14,14 @@ use crate::{
 
 /// Minimum grace period in seconds, even if earlier containers have used up the pod's.
 pub(crate) const MIN_GRACE_SECONDS: i64 = 2;
+/// The longest grace period of a pod whose object is removed. Nobody could shorten it, and no quota counts the pod.
+pub(crate) const FORCED_GRACE_SECONDS: i64 = 60;
 
 /// Marks the pod as terminating. A later call can only shorten the grace period.
 pub(super) fn begin_termination(state: &mut State, cause: Cause, grace: Option<i64>, now: Now) {
     let of_pod = spec(&state.pod).termination_grace_period_seconds.unwrap_or(30);
     let grace = grace.unwrap_or(of_pod).max(1);
-    let until = now.monotonic + Duration::from_secs(grace.unsigned_abs());
+    let until = now.monotonic + meta::time::seconds(grace);
     match &mut state.termination {
         Some(termination) => {
             termination.grace = termination.grace.min(grace);

@@ -4,6 +4,7 @@ mod backoff;
 mod resize;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 
@@ -406,4 +407,13 @@ fn a_containers_rules_and_policy_come_before_the_pods() {
             "{code} {spec}"
         );
     }
+}
+
+#[test]
+fn a_huge_grace_period_is_clamped_and_a_forced_deletion_shortens_it() {
+    let spec = serde_json::json!({"terminationGracePeriodSeconds": i64::MAX, "activeDeadlineSeconds": 25,
+        "containers": [{"name": "c", "image": "i"}]});
+    let (mut state, _) = running(pod(spec), vec![instance("c", 0, InstanceState::Running, 0, at(0))]);
+    assert_eq!(stops(&step(&mut state, Event::Tick, at(30))), [("c", meta::time::MAX_SECONDS)]);
+    assert_eq!(stops(&step(&mut state, Event::Gone, at(40))), [("c", FORCED_GRACE_SECONDS)]);
 }

@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     Fails,
     /// The call hangs, and runs into its deadline when the runtime recovers.
     Hangs,
+    /// The call panics, as a bug in the kubelet would.
+    Panics,
 }
 
 #[derive(Default)]
@@ -122,6 +124,7 @@ impl Inner {
         async move {
             match fault {
                 None => Ok(()),
+                Some(Fault::Panics) => panic!("planted"),
                 Some(Fault::Fails) => {
                     Err(RuntimeError::Failed { call, code: "Unknown", message: "jammed".into() })
                 }

@@ -192,3 +192,14 @@ async fn a_force_deleted_pod_leaves_its_resources_to_the_next() {
     assert_eq!(outcome("next").await, "Running");
     node.kubelet.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_pod_stops_although_its_worker_keeps_panicking() {
+    let node = Node::start(plain()).await;
+    let id = node.container("c");
+    node.runtime.inject_fault(&id, Fault::Panics);
+    node.kubelet.delete(&node.context, &node.api, "stuck").await;
+    assert_eq!(node.stops(&id).len(), 3, "the worker, the restarted worker, and the last resort");
+    assert_eq!(phase(&node.api, "other"), "Running");
+    node.kubelet.stop().await;
+}
