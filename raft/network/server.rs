@@ -30,6 +30,7 @@ use platform::{
     net::{Listener, Socket},
     threads,
 };
+use serve::{Acceptor, Connection};
 use std::{collections::BTreeMap, io, pin::pin, sync::Arc, task::Poll, time::Duration};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -38,8 +39,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 const REPLY_QUEUE_LEN: usize = 1024;
 /// How long a majority may take to confirm that this member leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause after a failed accept, so that the loop does not spin.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Answers peers until stopped.
 pub(crate) async fn serve(
@@ -49,36 +48,26 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    loop {
-        let accepted = tokio::select! {
-            () = stop.cancelled() => break,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, _)) => {
-                let (transport, local, stop) = (transport.clone(), local.clone(), stop.clone());
-                let inner = tasks.clone();
-                tasks.spawn(async move {
-                    let ended = tokio::select! {
-                        () = stop.cancelled() => Ok(()),
-                        ended = serve_connection(stream, &transport, &local, &inner) => ended,
-                    };
-                    if let Err(error) = ended {
-                        tracing::debug!(%error, "a peer's connection ended");
-                    }
-                });
+    let acceptor = Acceptor::new(listener);
+    while let Some((stream, _, handle)) = stop.run_until_cancelled(acceptor.accept()).await {
+        let (transport, local, stop) = (transport.clone(), local.clone(), stop.clone());
+        let inner = tasks.clone();
+        tasks.spawn(async move {
+            let ended = tokio::select! {
+                () = stop.cancelled() => Ok(()),
+                ended = serve_connection(stream, &handle, &transport, &local, &inner) => ended,
+            };
+            if let Err(error) = ended {
+                tracing::debug!(%error, "a peer's connection ended");
             }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a peer's connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-            }
-        }
+        });
     }
     tasks.close();
 }
 
 async fn serve_connection(
     stream: Socket,
+    handle: &Connection,
     transport: &Arc<Transport>,
     local: &Arc<Local>,
     tasks: &TaskTracker,
@@ -86,6 +75,7 @@ async fn serve_connection(
     let (stream, shown) = transport.accept(stream).await?;
     let mut frames = framed(stream);
     let first = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
+    handle.mark_authenticated();
     let (supported, first) = parse_first(&first)?;
     let answer = |reply| first_frame(local.machine.levels.supported, &reply);
     let greeted = match first {

@@ -16,7 +16,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use platform::net::{Listener, Socket};
 use prometheus_client::metrics::counter::Counter;
-use serve::Tls;
+use serve::{Acceptor, Tls};
 use std::{
     convert::Infallible,
     io,
@@ -37,8 +37,6 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::fro
 /// Streams that a client may reset before the server accepts them. Above this, h2 closes the connection and
 /// its watches. It is high because many requests time out together after a stall.
 const MAX_PENDING_RESETS: usize = 10_000;
-/// How long a client may take for its TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long requests in flight may take when the member stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(400);
 /// Bytes that a gRPC message may have beyond `--max-request-bytes`, as in etcd.
@@ -48,8 +46,6 @@ const WRITE_BUFFER_BYTES: usize = 32 << 10;
 /// If fewer bytes than this are buffered, a flush first yields to other tasks, which may add more. A full
 /// frame is sent at once.
 const MIN_FLUSH_BYTES: usize = WRITE_BUFFER_BYTES / 2;
-/// Pause after a failed accept.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) struct Listeners {
     in_process: InProcess,
@@ -71,11 +67,12 @@ impl Listeners {
     /// Accepts clients until dropped. Each connection is a task that finishes its open requests after `stop`.
     pub(crate) async fn serve(self, member: &Arc<Member>, tasks: &TaskTracker, stop: &CancellationToken) {
         let _registration = self.in_process.register(member.clone());
-        let accepting = self.listeners.into_iter().map(|(listener, tls)| {
-            accept(listener, move |stream| {
-                let services = Services(member.clone());
-                tasks.spawn(connection(stream, tls.clone(), services, stop.clone()));
-            })
+        let accepting = self.listeners.into_iter().map(|(listener, tls)| async move {
+            let acceptor = Acceptor::new(listener);
+            loop {
+                let (stream, _, handle) = acceptor.accept().await;
+                tasks.spawn(connection(stream, handle, tls.clone(), Services(member.clone()), stop.clone()));
+            }
         });
         futures::future::join_all(accepting).await;
     }
@@ -160,29 +157,20 @@ fn too_large(text: &str) -> Option<String> {
     Some(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
-async fn accept(listener: Listener, take: impl Fn(Socket)) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => take(stream),
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a client's connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-            }
-        }
-    }
-}
-
-async fn connection(stream: Socket, tls: Option<Arc<Tls>>, services: Services, stop: CancellationToken) {
-    let stream = match stop
-        .run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, open(stream, tls, &services.0.metrics)))
-        .await
-    {
-        Some(Ok(Ok(stream))) => stream,
-        Some(Ok(Err(error))) => return tracing::debug!(%error, "a client's TLS handshake failed"),
-        Some(Err(_)) => return tracing::debug!("a client's TLS handshake timed out"),
+async fn connection(
+    stream: Socket,
+    handle: serve::Connection,
+    tls: Option<Arc<Tls>>,
+    services: Services,
+    stop: CancellationToken,
+) {
+    let (stream, grpc) = match stop.run_until_cancelled(open(stream, tls, &services.0.metrics)).await {
+        Some(Ok(opened)) => opened,
+        Some(Err(error)) => return tracing::debug!(%error, "a client's TLS handshake failed"),
         None => return,
     };
-    let (stream, grpc) = stream;
+    // The handshake is the store's only authentication.
+    handle.mark_authenticated();
     if !grpc {
         let mut http = http1::Builder::new();
         let answered = http.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), services);

@@ -13,12 +13,12 @@ mod forward;
 mod index;
 mod metrics;
 mod server;
+mod tcp;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -30,6 +30,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::RwLock;
+use platform::tasks::vital;
 use prometheus_client::registry::Registry;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
@@ -38,11 +39,6 @@ use tokio_util::sync::CancellationToken;
 pub use crate::answer::{Answer, Question, answer, authority};
 pub use crate::flags::{Config, Flags};
 pub use crate::index::Index;
-
-/// Idle timeout of a TCP connection.
-const TCP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of queued responses per TCP connection.
-const TCP_BUFFER: usize = 32;
 
 /// Why the DNS server failed.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +64,12 @@ pub enum Error {
         address: SocketAddr,
         /// The operating system's reason.
         source: std::io::Error,
+    },
+    /// The task that receives queries has ended.
+    #[error("stopped answering queries over UDP")]
+    Stopped {
+        /// The library's reason.
+        source: Option<std::io::Error>,
     },
     /// The API client cannot be created.
     #[error("cannot use the API server")]
@@ -99,22 +101,19 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let mut tasks = JoinSet::new();
     serve_health_and_metrics(&config, &handler.synced, &stop, registry, &mut tasks).await?;
     let mut server = Server::new(handler.clone());
-    listen(&mut server, config.listen).await?;
+    let failed = |source| Error::Listen { address: config.listen, source };
+    server.register_socket(UdpSocket::bind(config.listen).await.map_err(failed)?);
+    tasks.spawn(vital(tcp::serve(platform::listen(config.listen).await.map_err(failed)?, handler.clone())));
     tracing::info!(address = %config.listen, domain = config.domain, "serving DNS");
     start_informers(&client, &handler, &mut tasks);
-    stop.cancelled().await;
+    if let Some(ended) = stop.run_until_cancelled(server.block_until_done()).await {
+        return Err(Error::Stopped { source: ended.err().map(std::io::Error::other) });
+    }
     tokio::time::sleep(config.lameduck).await;
     if let Err(error) = server.shutdown_gracefully().await {
         tracing::debug!(%error, "a connection ended with an error");
     }
     tasks.shutdown().await;
-    Ok(())
-}
-
-async fn listen(server: &mut Server<server::Handler>, address: SocketAddr) -> Result<(), Error> {
-    let failed = |source| Error::Listen { address, source };
-    server.register_socket(UdpSocket::bind(address).await.map_err(failed)?);
-    server.register_listener(TcpListener::bind(address).await.map_err(failed)?, TCP_TIMEOUT, TCP_BUFFER);
     Ok(())
 }
 
@@ -172,9 +171,7 @@ async fn serve_health_and_metrics(
         let listener =
             TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
         tasks.spawn(async move {
-            if let Err(error) =
-                client::tasks::vital(serve::http(listener, router, CancellationToken::new())).await
-            {
+            if let Err(error) = vital(serve::http(listener, router, CancellationToken::new())).await {
                 tracing::error!(error = &error as &dyn std::error::Error, "stopped serving");
             }
         });

@@ -237,11 +237,11 @@ mod tests {
 
     /// A server on a loopback port, by UDP and TCP.
     async fn serve(handler: Handler) -> (Server<Handler>, SocketAddr) {
-        let mut server = Server::new(handler);
+        let mut server = Server::new(handler.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         server.register_socket(UdpSocket::bind(address).await.unwrap());
-        server.register_listener(listener, Duration::from_secs(5), 8);
+        tokio::spawn(crate::tcp::serve(listener.into(), handler));
         (server, address)
     }
 

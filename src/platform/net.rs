@@ -1,6 +1,7 @@
 //! TCP connections and listeners. All connections have `TCP_NODELAY`, because small messages must not wait for more.
 
 use std::{
+    any::Any,
     error::Error,
     future::poll_fn,
     io,
@@ -15,16 +16,17 @@ use hyper_util::{
     client::legacy::connect::{Connected, Connection, HttpConnector},
     rt::TokioIo,
 };
+use nix::sys::socket::{Backlog, listen};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
 };
 use tower::{Service, ServiceExt};
 
 /// A byte stream in both directions.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Stream: Any + AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: Any + AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// A connection.
 pub type Socket = Box<dyn Stream>;
@@ -32,6 +34,14 @@ pub type Socket = Box<dyn Stream>;
 impl Connection for Socket {
     fn connected(&self) -> Connected {
         Connected::new()
+    }
+}
+
+/// Makes a TCP connection end with a reset, which discards unsent data.
+pub fn reset_on_drop(socket: &Socket) {
+    if let Some(stream) = (&**socket as &dyn Any).downcast_ref::<TcpStream>() {
+        // This fails only for a connection that is closed already.
+        let _ = stream.set_zero_linger();
     }
 }
 
@@ -113,7 +123,10 @@ impl Service<Uri> for Connector {
 }
 
 pub(crate) async fn listen_tcp(host: &str, port: u16) -> io::Result<Listener> {
-    TcpListener::bind((host, port)).await.map(Listener::from)
+    let listener = TcpListener::bind((host, port)).await?;
+    // With tokio's backlog of 128, a burst of connections would make a load balancer take the server for dead.
+    listen(&listener, Backlog::MAXCONN)?;
+    Ok(listener.into())
 }
 
 /// Connects through hyper's connector, which tries the IPv6 and IPv4 addresses of a name in parallel.

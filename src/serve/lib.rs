@@ -8,6 +8,7 @@
 
 mod coalesce;
 pub mod config_file;
+mod connections;
 pub mod error;
 pub mod file;
 pub mod flags;
@@ -22,6 +23,7 @@ mod tls;
 mod unverified;
 pub mod version;
 
+pub use connections::{Acceptor, Connection};
 pub use listen::{Answer, Routes, ShutdownPhases, http, https};
 pub use peer::{Identity, Peer};
 pub use status::{Status, Tokens, authorized};

@@ -1,7 +1,7 @@
 //! The accept loops. Each loop owns one task per connection, and returns only when every connection has ended
 //! or the grace period is over.
 
-use crate::{Error, Peer, Tls, coalesce::coalescing};
+use crate::{Acceptor, Connection, Error, Peer, Tls, coalesce::coalescing};
 use axum::{Router, body::Body, extract::Request, response::Response};
 use hyper::body::Incoming;
 use hyper_util::{
@@ -17,15 +17,13 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Service;
 
-/// How long a client may take for its TLS handshake, and for its request's header.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed accept (usually: out of file descriptors), so that the loop does not spin.
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long an HTTP/1 client may take for the header of its next request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/2 keep-alive interval and timeout. A dead client's connection is closed after their sum.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(15));
 
 /// How long a connection that is accepted during shutdown may take to send its first request.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
+const LATE_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An HTTP service: a [`Router`], or one handler for all paths.
 pub trait Routes: Clone + Send + Sync + 'static {
@@ -73,23 +71,22 @@ pub async fn https(
     shutdown: impl Into<ShutdownPhases>,
     grace: Duration,
 ) -> Result<(), Error> {
-    accept(listener.into(), shutdown.into(), grace, move |stream, address, stop| {
+    accept(listener.into(), shutdown.into(), grace, move |stream, address, handle, stop| {
         let (tls, router) = (tls.clone(), router.clone());
         async move {
             let acceptor = tokio_rustls::TlsAcceptor::from(tls.current());
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-                Ok(Ok(stream)) => {
+            match acceptor.accept(stream).await {
+                Ok(stream) => {
                     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
                     let certificates = certificates.into_iter().map(|c| c.into_owned()).collect();
-                    let peer = Peer::new(address, certificates);
+                    let peer = Peer::new(address, certificates).on(handle);
                     if stream.get_ref().1.alpn_protocol() == Some(&b"h2"[..]) {
                         Box::pin(coalescing(stream, |stream| connection(stream, peer, router, stop))).await;
                     } else {
                         Box::pin(connection(stream, peer, router, stop)).await;
                     }
                 }
-                Ok(Err(error)) => tracing::debug!(%address, %error, "TLS handshake failed"),
-                Err(_) => tracing::debug!(%address, "TLS handshake timed out"),
+                Err(error) => tracing::debug!(%address, %error, "TLS handshake failed"),
             }
         }
     })
@@ -102,8 +99,8 @@ pub async fn http(
     router: Router,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    accept(listener.into(), stop.into(), Duration::from_secs(1), move |stream, address, stop| {
-        connection(stream, Peer::new(address, Vec::new()), router.clone(), stop)
+    accept(listener.into(), stop.into(), Duration::from_secs(1), move |stream, address, handle, stop| {
+        connection(stream, Peer::new(address, Vec::new()).on(handle), router.clone(), stop)
     })
     .await
 }
@@ -115,31 +112,17 @@ async fn accept<F, Fut>(
     serve: F,
 ) -> Result<(), Error>
 where
-    F: Fn(Socket, SocketAddr, CancellationToken) -> Fut,
+    F: Fn(Socket, SocketAddr, Connection, CancellationToken) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
     let connections = TaskTracker::new();
     let abort = CancellationToken::new();
-    loop {
-        let accepted = tokio::select! {
-            () = closed.cancelled() => break,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, address)) => {
-                let work = serve(stream, address, closing.clone());
-                let abort = abort.clone();
-                connections.spawn(async move {
-                    abort.run_until_cancelled(work).await;
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
-            }
-        }
+    let acceptor = Acceptor::new(listener);
+    while let Some((stream, address, handle)) = closed.run_until_cancelled(acceptor.accept()).await {
+        let work = serve(stream, address, handle, closing.clone());
+        connections.spawn(abort.clone().run_until_cancelled_owned(work));
     }
-    drop(listener);
+    drop(acceptor);
     connections.close();
     if tokio::time::timeout(grace, connections.wait()).await.is_err() {
         abort.cancel();
@@ -155,14 +138,15 @@ where
     let begun = Instant::now();
     let to_finish = async {
         closing.cancelled().await;
-        tokio::time::sleep_until(begun + FIRST_REQUEST_TIMEOUT).await;
+        tokio::time::sleep_until(begun + LATE_REQUEST_TIMEOUT).await;
     };
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
+        peer.connection.mark_used();
         let answer = router.answer(peer.clone(), request.map(Body::new));
         async { Ok::<_, Infallible>(answer.await) }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIMEOUT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -1,5 +1,6 @@
 //! The remote end of a connection and its TLS identity.
 
+use crate::Connection;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use std::{net::SocketAddr, sync::Arc};
@@ -12,6 +13,8 @@ pub struct Peer {
     pub address: SocketAddr,
     /// The verified client certificate chain, leaf first; empty when none was presented.
     pub certificates: Arc<[CertificateDer<'static>]>,
+    /// The connection. A handler marks it when a request has valid credentials.
+    pub connection: Connection,
     identity: Option<Arc<Identity>>,
 }
 
@@ -22,6 +25,8 @@ pub struct Identity {
     pub common_name: String,
     /// O, in order: the groups.
     pub organizations: Vec<String>,
+    /// The start of the certificate's validity, as a Unix timestamp.
+    pub not_before: i64,
     /// The certificate's expiry, as a Unix timestamp.
     pub expires: i64,
     /// SHA-256 of the certificate.
@@ -32,8 +37,12 @@ impl Peer {
     /// A peer at `address` that presented `certificates` (already verified, leaf first).
     #[must_use]
     pub fn new(address: SocketAddr, certificates: Vec<CertificateDer<'static>>) -> Self {
-        let identity = certificates.first().and_then(subject).map(Arc::new);
-        Self { address, certificates: certificates.into(), identity }
+        let identity = certificates.first().and_then(|leaf| Identity::of(leaf)).map(Arc::new);
+        Self { address, certificates: certificates.into(), connection: Connection::default(), identity }
+    }
+
+    pub(crate) fn on(self, connection: Connection) -> Self {
+        Self { connection, ..self }
     }
 
     /// The subject of the verified leaf certificate, if one was presented.
@@ -43,15 +52,20 @@ impl Peer {
     }
 }
 
-fn subject(leaf: &CertificateDer<'_>) -> Option<Identity> {
-    let (_, certificate) = X509Certificate::from_der(leaf).ok()?;
-    let subject = certificate.subject();
-    let common_name = subject.iter_common_name().next().and_then(|a| a.as_str().ok()).unwrap_or_default();
-    let organizations = subject.iter_organization().filter_map(|a| a.as_str().ok());
-    Some(Identity {
-        common_name: common_name.to_owned(),
-        organizations: organizations.map(str::to_owned).collect(),
-        expires: certificate.validity().not_after.timestamp(),
-        fingerprint: Sha256::digest(leaf).into(),
-    })
+impl Identity {
+    /// Reads a certificate in DER. It is not verified.
+    #[must_use]
+    pub fn of(leaf: &[u8]) -> Option<Self> {
+        let (_, certificate) = X509Certificate::from_der(leaf).ok()?;
+        let subject = certificate.subject();
+        let common_name = subject.iter_common_name().next().and_then(|a| a.as_str().ok()).unwrap_or_default();
+        let organizations = subject.iter_organization().filter_map(|a| a.as_str().ok());
+        Some(Self {
+            common_name: common_name.to_owned(),
+            organizations: organizations.map(str::to_owned).collect(),
+            not_before: certificate.validity().not_before.timestamp(),
+            expires: certificate.validity().not_after.timestamp(),
+            fingerprint: Sha256::digest(leaf).into(),
+        })
+    }
 }

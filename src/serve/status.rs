@@ -124,6 +124,7 @@ async fn allow(
         _ => known,
     };
     if allowed {
+        peer.connection.mark_authenticated();
         return next.run(request).await;
     }
     (StatusCode::UNAUTHORIZED, "Unauthorized\n").into_response()

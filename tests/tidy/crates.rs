@@ -31,8 +31,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["api", "client", "cri", "meta", "platform", "probe", "serve", "strategy", "volume-model"],
     ),
     ("src/proxy", &["client", "meta", "probe", "serve"]),
-    ("src/dns", &["client", "serve"]),
-    ("src/admin", &["serve"]),
+    ("src/dns", &["client", "platform", "serve"]),
+    ("src/admin", &["meta", "serve"]),
     // The scheduler is only a library here, which says on which nodes a pod could run.
     (
         "src/host",
