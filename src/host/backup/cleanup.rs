@@ -32,7 +32,7 @@ pub(crate) fn list(round: &Round) -> Result<String> {
 /// Deletes a history from this host and from the bucket.
 pub(crate) fn delete(round: &Round, id: &str, force: bool, handle: &Handle) -> Result<String> {
     let (_lock, member) = (round.lock()?, Member::connect(&round.setup.host, handle)?);
-    let (own, _) = round.identify(&member)?;
+    let own = round.identify(&member)?.0.history;
     let (local, (bucket, remote)) = (Local::read(&round.folder)?, round.survey(None)?.unzip());
     let catalog = Catalog::new(&local, &remote.unwrap_or_default());
     let refused = |why: &str| {

@@ -17,7 +17,7 @@ use super::{
     check::{self, Fault},
     file::{self, Contents},
     folder::{Entry, Folder, backup_key, newest_first},
-    history::History,
+    history::Ledger,
     local::{Checked, Local, Record},
     member::{Member, changed_error},
     mirror::{Declined, Mirror},
@@ -113,11 +113,11 @@ impl Round {
     }
 
     /// Finds the history. The bucket is consulted first, because it may show that this master is a copy.
-    pub(super) fn identify(&self, member: &Member<'_>) -> Result<(History, Result<Survey>)> {
-        let history = member.settle(None)?.history;
-        let survey = self.survey(Some(&history.id));
-        let Ok(Some((_, remote))) = &survey else { return Ok((history, survey)) };
-        Ok((member.settle(Some(&remote.seen(&history.id, member.id())))?.history, survey))
+    pub(super) fn identify(&self, member: &Member<'_>) -> Result<(Ledger, Result<Survey>)> {
+        let ledger = member.settle(None)?;
+        let survey = self.survey(Some(&ledger.history.id));
+        let Ok(Some((_, remote))) = &survey else { return Ok((ledger, survey)) };
+        Ok((member.settle(Some(&remote.seen(&ledger.history.id, member.id())))?, survey))
     }
 
     /// Makes a backup (with `if_due`, only if one is due), checks it, applies the retention, and uploads. Returns the
@@ -155,9 +155,10 @@ impl Round {
         if local.is_err() {
             note(&mut attempts.backup, &local);
         }
-        let (local, known) = (local?, identified.as_ref().ok().map(|(history, _)| history.id.as_str()));
+        let local = local?;
+        let known = identified.as_ref().ok().map(|(ledger, _)| ledger.history.id.as_str());
         let is_due = !if_due || self.is_due(&local, known);
-        let (history, survey) = match identified {
+        let (ledger, survey) = match identified {
             Ok(identified) => identified,
             // A store that refuses writes needs a backup all the more. A later round claims it.
             Err(error) if is_due => {
@@ -170,9 +171,8 @@ impl Round {
             }
             Err(error) => return Err(error),
         };
-        if let Ok(ledger) = member.settle(None) {
-            attempts.ancestors = ledger.lineage().ancestors;
-        }
+        attempts.ancestors = ledger.lineage().ancestors;
+        let history = ledger.history;
         attempts.history = Some(history.id.clone());
         let record = local.claim(&history, &member.claimant(&self.folder, &history.store), &self.policy);
         Work { round: self, member: &member, steps, attempts, local, record }.run(is_due, survey, handle)
@@ -363,8 +363,8 @@ impl Work<'_> {
     }
 
     fn survey_again(&self) -> Result<Survey> {
-        let (history, survey) = self.round.identify(self.member)?;
-        if history.id == self.record.history.id { survey } else { Err(changed_error()) }
+        let (ledger, survey) = self.round.identify(self.member)?;
+        if ledger.history.id == self.record.history.id { survey } else { Err(changed_error()) }
     }
 
     /// Returns the history's folder in the bucket and the ending of the objects' keys, if there is a bucket.
