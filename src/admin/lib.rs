@@ -26,7 +26,7 @@ pub use files::{Mode, print, write};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use pki::{
     CROSS_SIGNED_CA_FILE, ENCRYPTION_CONFIG_FILE, Files, Host, alternative_names, ca_certificates, ca_hash,
-    ensure_host, matches_key, new_authorities, not_after, user, without_old_authorities,
+    ensure_host, matches_key, new_authorities, not_after, user, user_for, without_old_authorities,
 };
 pub use token::Token;
 

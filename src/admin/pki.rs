@@ -8,6 +8,7 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, Pem, X509Certificate};
@@ -23,7 +24,7 @@ mod pem;
 mod rotation;
 
 pub(crate) use authority::{Authority, Shared};
-use leaf::{Subject, Usage};
+use leaf::{CERT_VALIDITY, Subject, Usage};
 pub use leaf::{alternative_names, matches_key};
 pub use rotation::{Files, new_authorities, without_old_authorities};
 
@@ -186,7 +187,7 @@ pub fn ensure_host(host: &Host) -> Result<(), Error> {
         }
         let (path, groups) = (host.dir.join(file), [group.to_owned()]);
         if host.renew {
-            issue_user(&shared, &host.endpoint, user, &groups)?.write(&path)?;
+            issue_user(&shared, &host.endpoint, user, &groups, CERT_VALIDITY)?.write(&path)?;
         } else {
             ensure_user(&shared, &path, &host.endpoint, user, &groups)?;
         }
@@ -280,7 +281,21 @@ fn names(host: &Host, kind: SanSet) -> Vec<String> {
 /// # Errors
 /// If a CA key is missing.
 pub fn user(authorities: &Path, endpoint: &str, user: &str, groups: &[String]) -> Result<Kubeconfig, Error> {
-    issue_user(&Shared::ensure(authorities)?, endpoint, user, groups)
+    user_for(authorities, endpoint, user, groups, CERT_VALIDITY)
+}
+
+/// Like [`user`], with the given validity period.
+///
+/// # Errors
+/// If a CA key is missing.
+pub fn user_for(
+    authorities: &Path,
+    endpoint: &str,
+    user: &str,
+    groups: &[String],
+    life: Duration,
+) -> Result<Kubeconfig, Error> {
+    issue_user(&Shared::ensure(authorities)?, endpoint, user, groups, life)
 }
 
 fn user_subject(user: &str, groups: &[String]) -> Subject {
@@ -288,9 +303,15 @@ fn user_subject(user: &str, groups: &[String]) -> Subject {
     Subject { common_name: user.into(), organizations, names: Vec::new(), usage: Usage::Client }
 }
 
-fn issue_user(shared: &Shared, endpoint: &str, user: &str, groups: &[String]) -> Result<Kubeconfig, Error> {
+fn issue_user(
+    shared: &Shared,
+    endpoint: &str,
+    user: &str,
+    groups: &[String],
+    life: Duration,
+) -> Result<Kubeconfig, Error> {
     let authority = shared.authority(Signer::Cluster);
-    let (certificate, key) = leaf::issue(authority, &user_subject(user, groups))?;
+    let (certificate, key) = leaf::issue_for(authority, &user_subject(user, groups), life)?;
     let key =
         pem::to_sec1(&key).map_err(|source| Error::Issue { what: format!("the key of {user}"), source })?;
     Ok(Kubeconfig {
@@ -314,7 +335,7 @@ pub(crate) fn ensure_user(
     if there.is_some_and(|kubeconfig| is_current(&kubeconfig, endpoint, authority, &subject)) {
         return Ok(());
     }
-    issue_user(shared, endpoint, user, groups)?.write(path)
+    issue_user(shared, endpoint, user, groups, CERT_VALIDITY)?.write(path)
 }
 
 fn is_current(kubeconfig: &Kubeconfig, endpoint: &str, authority: &Authority, subject: &Subject) -> bool {

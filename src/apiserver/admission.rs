@@ -4,6 +4,7 @@
 //! between defaulting and validation, and [`validate`] afterwards, for creates, updates, patches, deletes and
 //! connects. The server's own writes skip admission.
 
+mod always_pull_images;
 mod certificates;
 pub(crate) mod config;
 mod default_class;
@@ -104,6 +105,7 @@ const PLUGINS: &[Registration] = &[
     enabled_by_default("ServiceAccount", PODS, &service_account::ServiceAccount),
     enabled_by_default("NodeRestriction", ALL, &node_restriction::NodeRestriction),
     enabled_by_default("TaintNodesByCondition", &["nodes"], &taint_nodes_by_condition::TaintNodesByCondition),
+    disabled_by_default("AlwaysPullImages", PODS, &always_pull_images::AlwaysPullImages),
     enabled_by_default("PodSecurity", ALL, &pod_security::PodSecurity),
     enabled_by_default("Priority", &["pods", "priorityclasses"], &priority::Priority),
     enabled_by_default(

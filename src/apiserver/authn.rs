@@ -14,13 +14,14 @@ mod front_proxy;
 mod jwt;
 pub(crate) mod keys;
 pub(crate) mod openid;
+pub(crate) mod revocation;
 mod token_file;
 mod token_webhook;
 
 use std::sync::OnceLock;
 use std::sync::{Arc, Weak};
 
-use api::meta::status::Status;
+use api::meta::{revocation::Credential, status::Status};
 use http::{HeaderMap, request::Parts};
 use serve::Peer;
 
@@ -210,20 +211,17 @@ impl Authenticator {
     }
 
     fn by_certificate(&self, peer: &Peer) -> Option<UserInfo> {
-        let identity = peer.identity()?;
-        let trusted = self.clients.as_ref()?.trusts(peer);
-        (trusted && !identity.common_name.is_empty()).then(|| {
-            if let Some(server) = self.server.upgrade() {
-                server.metrics().certificate(identity.expires);
-            }
-            let mut user =
-                UserInfo::authenticated(identity.common_name.clone(), identity.organizations.clone());
-            let id = hex::encode(identity.fingerprint);
-            user.extra.insert(
-                "authentication.kubernetes.io/credential-id".into(),
-                vec![format!("X509SHA256={id}")],
-            );
-            user
-        })
+        let identity = peer.identity().filter(|identity| !identity.common_name.is_empty())?;
+        if !self.clients.as_ref()?.trusts(peer) {
+            return None;
+        }
+        let server = self.server.upgrade()?;
+        server.metrics().certificate(identity.expires);
+        let mut user = UserInfo::authenticated(identity.common_name.clone(), identity.organizations.clone());
+        let credential = Credential::certificate(&user.name, identity.not_before, &identity.fingerprint);
+        let id = format!("X509SHA256={}", credential.fingerprint);
+        user.extra.insert("authentication.kubernetes.io/credential-id".into(), vec![id]);
+        user.credential = Some(credential);
+        (!revocation::is_revoked(&server, &user)).then_some(user)
     }
 }

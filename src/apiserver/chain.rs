@@ -21,14 +21,14 @@ mod impersonate;
 mod unread;
 
 use crate::{
-    authn::Authenticator,
+    authn::{Authenticator, revocation},
     authz,
     flow::{self, FlowControl, Ids, Seats},
     heartbeat,
     metrics::requests,
     protocol::{encoding::Encoding, request::RequestInfo, request_info, respond},
     server::Server,
-    user::{MASTERS, UserInfo},
+    user::{ANONYMOUS, MASTERS, UserInfo},
     verbs,
 };
 use api::meta::status::Status;
@@ -173,6 +173,12 @@ async fn handle(
     let authenticator = Authenticator::of(server).ok_or_else(authz::not_ready)?;
     let user = authenticator.authenticate(peer, &parts).await;
     let user = user.inspect_err(|_| info.audit.unauthenticated(&info.attributes(), peer, &parts))?;
+    if user.name != ANONYMOUS {
+        peer.connection.mark_authenticated();
+    }
+    if is_long_running(info) {
+        revocation::track(server, &user, &peer.connection);
+    }
     authenticator.strip_credentials(&mut parts.headers);
     info.audit.received(&user, &info.attributes(), peer, &parts).await?;
     let user = if impersonate::is_requested(&parts.headers) {

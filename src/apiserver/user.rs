@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use api::meta::revocation::Credential;
+
 /// An authenticated (or anonymous) user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UserInfo {
@@ -15,6 +17,8 @@ pub(crate) struct UserInfo {
     pub(crate) extra: BTreeMap<String, Vec<String>>,
     /// Under constrained impersonation, the impersonator and the mode that has allowed it.
     pub(crate) constraint: Option<Box<(UserInfo, &'static str)>>,
+    /// The credential of the request, if it is of a kind that can be revoked.
+    pub(crate) credential: Option<Credential>,
 }
 
 /// The group of all authenticated users.
@@ -25,6 +29,10 @@ pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
 pub(crate) const MASTERS: &str = "system:masters";
 /// Group of nodes.
 pub(crate) const NODES: &str = "system:nodes";
+/// The group of all bootstrap tokens.
+pub(crate) const BOOTSTRAPPERS: &str = "system:bootstrappers";
+/// The key of `extra` with the only node that a bootstrap token is for.
+pub(crate) const TOKEN_NODE_EXTRA: &str = "authentication.trireme.io/node-name";
 /// The user name of a request without credentials.
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
 

@@ -96,7 +96,8 @@ impl ServingFlags {
     #[must_use]
     pub fn status(self, port: u16) -> serve::Status {
         let on = |address: IpAddr| (port != 0).then_some(SocketAddr::new(address, port));
-        let advertised = Some(self.advertise_address.unwrap_or(self.bind_address));
+        let advertised =
+            (!self.bind_address.is_loopback()).then(|| self.advertise_address.unwrap_or(self.bind_address));
         serve::Status {
             listen: on(self.bind_address),
             advertised: advertised.filter(|ip| !ip.is_unspecified() && !ip.is_loopback()).and_then(on),

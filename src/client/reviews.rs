@@ -14,6 +14,7 @@ use k8s_openapi::api::{
     },
 };
 use kube::{Api, api::PostParams};
+use meta::revocation::{CERTIFICATE_EXTRA, Credential};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
@@ -32,6 +33,8 @@ pub struct User {
     pub name: String,
     /// The user's groups.
     pub groups: Vec<String>,
+    /// The client certificate, so that the API server can refuse a revoked one.
+    pub certificate: Option<Credential>,
 }
 
 /// The request attributes of a SubjectAccessReview.
@@ -82,6 +85,7 @@ fn spec(user: &User, attributes: &Attributes) -> SubjectAccessReviewSpec {
     let mut spec = SubjectAccessReviewSpec {
         user: Some(user.name.clone()),
         groups: Some(user.groups.clone()),
+        extra: user.certificate.as_ref().map(|one| [(CERTIFICATE_EXTRA.into(), one.to_extra())].into()),
         ..SubjectAccessReviewSpec::default()
     };
     match attributes {
@@ -130,6 +134,7 @@ impl Reviews {
         let user = status.user.filter(|_| status.authenticated == Some(true)).map(|user| User {
             name: user.username.unwrap_or_default(),
             groups: user.groups.unwrap_or_default(),
+            certificate: None,
         });
         cache(&self.tokens, key, user.clone(), user.is_some());
         Ok(user)

@@ -13,6 +13,8 @@ pub(crate) mod membership;
 pub(crate) mod nodes;
 pub(crate) mod probe;
 pub(crate) mod reachability;
+pub(crate) mod records;
+pub(crate) mod revocations;
 pub(crate) mod rolling;
 pub(crate) mod skew;
 pub(crate) mod store_members;

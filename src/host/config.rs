@@ -4,6 +4,7 @@ pub(crate) mod balancer;
 pub(crate) mod check;
 pub(crate) mod command_line;
 pub(crate) mod components;
+pub(crate) mod hardening;
 pub(crate) mod keys;
 pub(crate) mod kubelet;
 pub(crate) mod last_known_good;

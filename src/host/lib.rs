@@ -68,7 +68,7 @@ pub use config::components::{
 pub use config::kubelet::kubelet_config;
 pub use config::options::Options;
 pub use config::registries::Registry;
-pub use config::settings::{Ingress, NetworkPlugin, Settings, Transition, Tunnel};
+pub use config::settings::{Hardening, Ingress, NetworkPlugin, Settings, Transition, Tunnel};
 pub use error::{Error, Result};
 pub use history::names::Selector;
 pub use machine::consent::Consent;
@@ -93,10 +93,13 @@ pub enum Command {
     Move(MoveFlags),
     /// Remove this host from the cluster without draining it, and delete its cluster data.
     Reset(ResetFlags),
-    /// Remove a permanently lost host from the cluster. Run this on a master.
+    /// Remove a lost or stolen host from the cluster, and revoke its credentials. Run this on a master.
     Remove {
         /// Name of the host, as shown by `trireme status`.
         host: String,
+        /// Remove the host even if it still answers, or if its Node is deleted already. Its pods are not drained.
+        #[arg(long)]
+        force: bool,
     },
     /// Validate or apply this host's configuration.
     #[command(subcommand)]
@@ -145,7 +148,7 @@ pub enum Command {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Create a kubeconfig for a user.
+    /// Create a kubeconfig for a user, or list and revoke kubeconfigs.
     Kubeconfig(KubeconfigFlags),
     /// Manage the bootstrap tokens with which hosts join.
     Token {
@@ -225,7 +228,7 @@ fn perform(
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
         Command::Move(flags) => commands::relocate::relocate(&flags, &steps, handle),
-        Command::Remove { host } => remove::remove(&host, handle),
+        Command::Remove { host, force } => remove::remove(&host, force, handle),
         Command::Status(flags) => status::status(&flags),
         Command::Doctor { bundle: Some(file), .. } => status::bundle(&file, &steps, handle),
         Command::Doctor { flags, bundle: None } => status::doctor(&flags),
@@ -245,7 +248,7 @@ fn perform(
             rotate_ca::install_from_stdin(&steps, handle)
         }
         Command::Certs { what: None, output } => certs::list(output),
-        Command::Kubeconfig(flags) => kubeconfig::kubeconfig(&flags),
+        Command::Kubeconfig(flags) => handle.block_on(kubeconfig::kubeconfig(&flags)),
         Command::Config(command) => commands::config::config(&command, &steps, handle),
         Command::Change(flags) => commands::change::change(&flags, &steps, handle),
         Command::Node(command) => commands::node::enable(&command, &steps, handle),

@@ -16,11 +16,11 @@ use super::{Authority, groups::with_groups};
 use crate::Error;
 
 /// The validity period of a certificate.
-const CERT_VALIDITY: Duration = Duration::from_secs(365 * DAY);
+pub(super) const CERT_VALIDITY: Duration = Duration::from_secs(365 * DAY);
 /// A certificate is renewed this long before it expires.
 const RENEW_BEFORE: Duration = Duration::from_secs(90 * DAY);
 /// The tolerated clock skew between hosts.
-const CLOCK_SKEW: Duration = Duration::from_secs(600);
+const CLOCK_SKEW: Duration = Duration::from_secs(meta::revocation::BACKDATE_SECONDS);
 /// One day, in seconds.
 pub(super) const DAY: u64 = 24 * 3600;
 
@@ -100,8 +100,8 @@ fn san(text: &str) -> Result<SanType, Error> {
 
 /// rcgen's `not_before` and `not_after` for a validity period of `life`, backdated for clock skew.
 pub(crate) fn validity<T: From<SystemTime>>(life: Duration) -> (T, T) {
-    let start = SystemTime::now() - CLOCK_SKEW;
-    (start.into(), (start + life).into())
+    let now = SystemTime::now();
+    ((now - CLOCK_SKEW).into(), (now + life).into())
 }
 
 /// Whether an existing certificate matches its key, the CA and the subject, and does not expire soon.

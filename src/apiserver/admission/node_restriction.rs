@@ -1,7 +1,9 @@
 //! NodeRestriction: limits the content of the writes that the Node authorizer allows. A node may write its
 //! own Node (except taints and restricted labels), Lease and CSINode, the status of its own pods, mirror pods
-//! without references to other objects, and requests for the tokens and certificates of its own pods.
+//! without references to other objects, and requests for the tokens and certificates of its own pods. A bootstrap
+//! token may not request the certificate of a running node.
 
+mod join;
 mod pod_certificates;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ use crate::{
     attributes::Attributes,
     authz::refs::{self, ReferenceKind},
     registry::Reads,
+    user::BOOTSTRAPPERS,
 };
 
 pub(crate) struct NodeRestriction;
@@ -64,6 +67,9 @@ const REQUEST_AUDIENCE: &str = "request-serviceaccounts-token-audience";
 
 impl Plugin for NodeRestriction {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
+        if review.user.in_group(BOOTSTRAPPERS) {
+            Box::pin(join::check(review)).await?;
+        }
         let Some(node) = review.user.node() else { return Ok(()) };
         if node.is_empty() {
             return Err(

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::Object;
+use api::{Object, meta::revocation::Credential};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -17,11 +17,12 @@ use sha2::{Digest, Sha256};
 use super::{
     Accepted,
     keys::{Claims, Keys, LegacyClaims, Ref, Token, check_claims},
+    revocation,
 };
 use crate::{
     registry::Reads,
     server::Server,
-    user::{UserInfo, account_groups, split_account},
+    user::{NODE_PREFIX, UserInfo, account_groups, split_account},
 };
 
 /// How long a verified signature is cached.
@@ -66,6 +67,9 @@ impl Accounts {
     ) -> Result<Accepted, String> {
         let now = Timestamp::now();
         let verified = self.verified(token).ok_or("invalid bearer token")?;
+        if revocation::is_revoked(server, &verified.user) {
+            return Err("the token's node has been removed from the cluster".into());
+        }
         let audiences = match &verified.token {
             Token::Bound(claims) => self.validate_bound(server, claims, audiences, now).await?,
             Token::Legacy(claims) => {
@@ -211,6 +215,11 @@ fn bound_user(claims: &Claims) -> UserInfo {
     let account = &private.serviceaccount;
     let mut user = UserInfo::authenticated(claims.sub.clone(), account_groups(&private.namespace));
     user.uid.clone_from(&account.uid);
+    user.credential = private.node.as_ref().map(|node| Credential {
+        holder: format!("{NODE_PREFIX}{}", node.name),
+        issued: claims.iat,
+        fingerprint: String::new(),
+    });
     let mut extra = |key: &str, value: &str| {
         if !value.is_empty() {
             user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);

@@ -2,13 +2,17 @@
 //! `bootstrap-token-ID` in kube-system. The Secret is read linearizably, so every server rejects a revoked
 //! token at once.
 
-use api::Object;
+use api::{Object, meta::revocation::TOKEN_NODE_KEY};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
-use crate::{registry::Reads, server::Server, user::UserInfo};
+use crate::{
+    registry::Reads,
+    server::Server,
+    user::{BOOTSTRAPPERS, TOKEN_NODE_EXTRA, UserInfo},
+};
 
 /// Whether the text has the form `ID.SECRET` of a bootstrap token.
 pub(crate) fn is_bootstrap_token(token: &str) -> bool {
@@ -50,7 +54,7 @@ fn check(object: &Object, id: &str, secret: &str, now: Timestamp) -> Option<User
     if !same || !usable {
         return None;
     }
-    let mut groups = vec!["system:bootstrappers".to_owned()];
+    let mut groups = vec![BOOTSTRAPPERS.to_owned()];
     for group in data("auth-extra-groups").unwrap_or_default().split(',').map(str::trim) {
         match group {
             "" => {}
@@ -58,7 +62,9 @@ fn check(object: &Object, id: &str, secret: &str, now: Timestamp) -> Option<User
             _ => return None,
         }
     }
-    Some(UserInfo::authenticated(format!("system:bootstrap:{id}"), groups))
+    let mut user = UserInfo::authenticated(format!("system:bootstrap:{id}"), groups);
+    user.extra.extend(data(TOKEN_NODE_KEY).map(|node| (TOKEN_NODE_EXTRA.into(), vec![node])));
+    Some(user)
 }
 
 fn is_expired(expiration: Option<String>, now: Timestamp) -> bool {

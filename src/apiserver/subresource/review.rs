@@ -8,13 +8,14 @@ mod check;
 use super::call::{Row, admit_posted, answers, decode_posted, row};
 use crate::{
     attributes::Attributes,
-    authn::Authenticator,
+    authn::{Authenticator, revocation},
     authz::{Authorizer, Rule, verdict::Decision},
     protocol::respond,
     server::Server,
     user::UserInfo,
     verbs::Context,
 };
+use api::meta::revocation::{CERTIFICATE_EXTRA, Credential};
 use api::{
     Object,
     meta::{
@@ -128,6 +129,9 @@ async fn access(server: &Server, user: &UserInfo, kind: &str, object: &Object) -
         "selfsubjectaccessreviews" => user.clone(),
         _ => subject(object),
     };
+    if revocation::is_revoked(server, &subject) {
+        return Ok(json!({"allowed": false, "denied": true, "reason": "the client certificate is revoked"}));
+    }
     Ok(decide(authorizer, &subject, object).await)
 }
 
@@ -138,8 +142,10 @@ fn subject(object: &Object) -> UserInfo {
         .flatten()
         .map(|(key, values)| (key.to_lowercase(), texts(Some(values))))
         .collect();
+    let name = object.str_at("spec.user");
     UserInfo {
-        name: object.str_at("spec.user").to_owned(),
+        name: name.to_owned(),
+        credential: extra.get(CERTIFICATE_EXTRA).and_then(|values| Credential::from_extra(name, values)),
         uid: object.str_at("spec.uid").to_owned(),
         groups: texts(object.get("spec.groups")),
         extra,

@@ -2,10 +2,12 @@
 
 use std::{fs, path::Path, time::Duration};
 
+use jiff::{Timestamp, fmt::rfc2822};
 use kube::{
     Api, Client, Config,
     api::{DynamicObject, Patch, PatchParams, PostParams},
-    config::AuthInfo,
+    client::Body,
+    config::{AuthInfo, KubeConfigOptions, Kubeconfig},
     core::GroupVersionKind,
     discovery::{Scope, pinned_kind},
 };
@@ -19,6 +21,8 @@ use crate::{
 
 /// The hint that points to the logs of a master's components.
 pub(crate) const JOURNAL_HINT: &str = "journalctl -u trireme has details";
+/// The tolerated clock skew, in seconds.
+pub(crate) const MAX_CLOCK_SKEW_SECONDS: i64 = 60;
 /// The timeout of [`wait`].
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,6 +37,13 @@ pub(crate) async fn connect(kubeconfig: &Path) -> Result<Client> {
 pub(crate) async fn config(kubeconfig: &Path) -> Result<Config> {
     let known = client::connect(kubeconfig, "trireme").await;
     known.map(|client| client.config().clone()).map_err(Error::api(format!("use {}", kubeconfig.display())))
+}
+
+/// The server and credentials of a kubeconfig that is in no file.
+pub(crate) async fn config_of(kubeconfig: &admin::Kubeconfig) -> Result<Config> {
+    let failed = || Error::api(format!("use the credentials of {}", kubeconfig.user));
+    let file = Kubeconfig::from_yaml(&kubeconfig.to_yaml()).map_err(failed())?;
+    Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await.map_err(failed())
 }
 
 /// The API endpoint in this master's `admin.conf`.
@@ -76,6 +87,19 @@ pub(crate) async fn connect_to(kubeconfig: &Path, url: &str) -> Result<Client> {
 pub(crate) async fn connect_locally(host: &Host) -> Result<Client> {
     let admin = host.paths.config.join("admin.conf");
     if host.witness { connect(&admin).await } else { connect_to(&admin, &url(host.address, API_PORT)).await }
+}
+
+/// The seconds by which this host's clock is ahead of an API server's, according to the `Date` header.
+pub(crate) async fn clock_skew(client: &Client) -> Option<i64> {
+    let request = http::Request::get("/version").body(Body::empty()).ok()?;
+    let answer = client.send(request).await.ok()?;
+    let date = answer.headers().get(http::header::DATE)?.to_str().ok()?;
+    seconds_ahead(date, Timestamp::now())
+}
+
+pub(super) fn seconds_ahead(date: &str, now: Timestamp) -> Option<i64> {
+    let theirs = rfc2822::parse(date).ok()?;
+    Some(now.as_second() - theirs.timestamp().as_second())
 }
 
 /// Polls `check` until it succeeds or times out. Its errors are shown as progress notes.

@@ -132,7 +132,7 @@ fn node_conflict(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: &Node) -
 }
 
 /// This machine's IDs, as its kubelet reports them.
-fn machine_ids() -> NodeSystemInfo {
+pub(super) fn machine_ids() -> NodeSystemInfo {
     let read = |file| fs::read_to_string(file).unwrap_or_default().trim().to_owned();
     NodeSystemInfo {
         machine_id: read("/etc/machine-id"),

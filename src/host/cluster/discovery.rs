@@ -8,27 +8,20 @@
 use std::{net::IpAddr, time::Duration};
 
 use admin::{Credential, Kubeconfig, Token};
-use jiff::{Timestamp, fmt::rfc2822};
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
-use kube::{
-    Api, Client, Config,
-    api::PostParams,
-    client::Body,
-    config::{self, KubeConfigOptions},
-};
+use kube::{Api, Client, Config, api::PostParams};
 
 use crate::{
     Error, Result,
     cluster::{
-        api::{anonymous, client_from_config, insecure_client},
+        api::{
+            MAX_CLOCK_SKEW_SECONDS, anonymous, client_from_config, clock_skew, config_of, insecure_client,
+        },
         info::{self, ClusterInfo},
     },
     commands::init,
     steps::StepProgress,
 };
-
-/// The tolerated clock skew, in seconds.
-const MAX_CLOCK_SKEW_SECONDS: i64 = 60;
 
 /// Timeout for discovery at one address.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,7 +110,7 @@ async fn discover(url: &str, token: &Token, hash: &str) -> Result<Discovered> {
     let info = verified_info(url, &anonymous, token).await?;
     let (url, config) = if info.masters.is_empty() {
         // This host will use the endpoint, so the client uses it too, which verifies that it is reachable.
-        (&*info.endpoint, bootstrap_config(&bootstrap(&info.endpoint, &info.authority, token)).await?)
+        (&*info.endpoint, config_of(&bootstrap(&info.endpoint, &info.authority, token)).await?)
     } else {
         (url, any_api_server(url, &info.authority, token).await?)
     };
@@ -169,7 +162,7 @@ async fn verified_info(url: &str, anonymous: &Client, token: &Token) -> Result<C
 /// A client configuration for an address from the command line. The server's certificate may lack that
 /// address, but always has the name `kubernetes`.
 async fn any_api_server(url: &str, authority: &str, token: &Token) -> Result<Config> {
-    let mut config = bootstrap_config(&bootstrap(url, authority, token)).await?;
+    let mut config = config_of(&bootstrap(url, authority, token)).await?;
     config.tls_server_name = Some("kubernetes".into());
     Ok(config)
 }
@@ -196,19 +189,6 @@ pub(crate) fn bootstrap(endpoint: &str, authority: &str, token: &Token) -> Kubec
     }
 }
 
-/// The seconds by which this host's clock is ahead of an API server's, according to the `Date` header.
-async fn clock_skew(client: &Client) -> Option<i64> {
-    let request = http::Request::get("/version").body(Body::empty()).ok()?;
-    let answer = client.send(request).await.ok()?;
-    let date = answer.headers().get(http::header::DATE)?.to_str().ok()?;
-    seconds_ahead(date, Timestamp::now())
-}
-
-fn seconds_ahead(date: &str, now: Timestamp) -> Option<i64> {
-    let theirs = rfc2822::parse(date).ok()?;
-    Some(now.as_second() - theirs.timestamp().as_second())
-}
-
 /// Checks that the cluster accepts the token.
 pub(crate) async fn try_token(found: &Discovered) -> Result<()> {
     let who: Api<SelfSubjectReview> = Api::all(found.client.clone());
@@ -220,13 +200,6 @@ pub(crate) async fn try_token(found: &Discovered) -> Result<()> {
         )),
         asked => asked.map(drop).map_err(Error::api(format!("ask the cluster at {}", found.url))),
     }
-}
-
-async fn bootstrap_config(bootstrap: &Kubeconfig) -> Result<Config> {
-    let failed = "use the bootstrap token";
-    let file = config::Kubeconfig::from_yaml(&bootstrap.to_yaml()).map_err(Error::api(failed))?;
-    let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await;
-    config.map_err(Error::api(failed))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::{
     Error, Result,
     cluster::{
         api::connect,
-        conflicts::{conditions, is_ready},
+        conflicts::{conditions, is_ready, machine_ids},
     },
     config::{options::CONTROL_PLANE_LABEL, settings::NetworkPlugin, setup::Setup},
     machine::runtime::devices::{NVIDIA, NVIDIA_LABEL},
@@ -119,6 +119,30 @@ fn deletion(pod: &Pod, containers: Containers) -> DeleteParams {
         grace_period_seconds: (containers == Containers::Stopped || !is_stateful).then_some(0),
         preconditions: Some(Preconditions { uid: pod.uid(), resource_version: None }),
         ..DeleteParams::default()
+    }
+}
+
+/// Marks this machine's Node as not Ready, so that a token can take its name at once.
+pub(crate) async fn report_stopped(client: &Client, name: &str) -> Result<()> {
+    let nodes = Api::<Node>::all(client.clone());
+    let failed = || Error::api(format!("update the status of {name}"));
+    let info = nodes.get(name).await.map_err(failed())?.status.and_then(|status| status.node_info);
+    // A copy of a worker's disk has the same credentials.
+    if info.is_none_or(|info| info.boot_id != machine_ids().boot_id) {
+        return Ok(());
+    }
+    let message = "the host has left the cluster";
+    let stopped = json!({"type": "Ready", "status": "False", "reason": "KubeletStopped", "message": message});
+    let patch = Patch::Strategic(json!({"status": {"conditions": [stopped]}}));
+    nodes.patch_status(name, &PatchParams::default(), &patch).await.map(drop).map_err(failed())
+}
+
+/// Removes the finalizers of a Node, if it exists. A node can set them itself, and would then keep its tunnel.
+pub(crate) async fn remove_finalizers(client: &Client, name: &str) -> Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"finalizers": null}}));
+    match Api::<Node>::all(client.clone()).patch(name, &PatchParams::default(), &patch).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+        done => done.map(drop).map_err(Error::api(format!("remove the finalizers of the Node {name}"))),
     }
 }
 

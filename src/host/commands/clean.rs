@@ -12,9 +12,13 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    cluster::{api::connect_to, nodes},
+    cluster::{
+        api::{connect, connect_to},
+        nodes, revocations,
+    },
     config::{
         components::{API_PORT, Host, Role, url},
+        kubelet,
         leaving::{Departure, Leaving},
         obstacles, previous_cluster, request,
         setup::Setup,
@@ -41,6 +45,8 @@ const MANAGED_FILES: [&str; 3] =
     ["/etc/trireme/haproxy.cfg", "/etc/trireme/keepalived.conf", "/etc/trireme/rotation.json"];
 /// Timeout for deleting this master's Node through another master.
 const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for reporting that this worker has stopped.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails if the host's files could not be deleted after its pods have stopped. Changes nothing.
 pub(crate) fn check(setup: &Setup) -> Result<()> {
@@ -123,7 +129,15 @@ fn remove_pods(setup: &Setup) -> Result<String> {
 /// a worker, which is not permitted to.
 async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
     match departure {
-        Departure::Worker => return false,
+        Departure::Worker => {
+            let report = async {
+                let client = connect(&setup.host.paths.config.join("kubelet.conf")).await?;
+                nodes::report_stopped(&client, &setup.host.name).await
+            };
+            // Otherwise the cluster notices within a minute.
+            let _ = tokio::time::timeout(REPORT_TIMEOUT, report).await;
+            return false;
+        }
         // The last master's Node is deleted with the cluster, and a copy has none of its own.
         Departure::Last | Departure::Copy | Departure::CopyOfRunning => return true,
         Departure::Removed | Departure::RemovedEarlier | Departure::StillMember => {}
@@ -153,7 +167,10 @@ fn plan(host: &Host, mounts: Mounts) -> Result<(Cleanup, bool)> {
     }
     let network =
         [paths.cni_data.join("trireme"), paths.cni.join("10-trireme.conflist"), paths.policy_gate()];
-    let fixed = [status::HISTORY, FLAGS_FILE].into_iter().chain(MANAGED_FILES).chain(kernel::FILES);
+    let fixed = [status::HISTORY, revocations::FILE, FLAGS_FILE]
+        .into_iter()
+        .chain(MANAGED_FILES)
+        .chain(kernel::FILES);
     network
         .into_iter()
         .chain(files::root_kubeconfig_copy(&paths.config))
@@ -173,9 +190,7 @@ fn plan(host: &Host, mounts: Mounts) -> Result<(Cleanup, bool)> {
 
 /// The folder of the pods' logs, according to the kubelet's configuration.
 fn pod_logs(host: &Host) -> PathBuf {
-    let text = fs::read_to_string(host.paths.kubelet.join("config.yaml")).unwrap_or_default();
-    let config: serde_json::Value = serde_saphyr::from_str(&text).unwrap_or_default();
-    config["podLogsDir"].as_str().unwrap_or("/var/log/pods").into()
+    kubelet::read(host).get("podLogsDir").and_then(|folder| folder.as_str()).unwrap_or("/var/log/pods").into()
 }
 
 /// Sets aside or deletes the host's files. Returns notes on what stays.

@@ -18,7 +18,7 @@ use crate::{
         info::ClusterInfo,
         reachability, skew,
     },
-    commands::{init, join_master, node},
+    commands::{init, join_master, node, token},
     config::{
         balancer,
         components::{Cluster, Role, unnamed_masters},
@@ -91,6 +91,7 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
         }
     };
     let notes = node::await_node(&setup, steps, handle)?;
+    token::erase(&setup.host)?;
     unfinished::finish()?;
     Ok(text + &notes)
 }

@@ -1,54 +1,184 @@
-//! `trireme kubeconfig`: issues a kubeconfig for a user or a program.
+//! `trireme kubeconfig`: issues, lists and revokes the kubeconfigs of users and programs.
 
-use std::path::PathBuf;
+mod issued;
 
-use admin::Mode;
+use std::{path::PathBuf, time::Duration};
 
-use crate::{Error, Result, cluster::api::endpoint, commands::init, config::components::HostPaths};
+use admin::{Kubeconfig, Mode};
+use jiff::Timestamp;
+use kube::Client;
+use meta::revocation::Revocations;
+use tokio::time::timeout;
+
+use self::issued::{Issued, Target};
+use crate::{
+    Error, Output, Period, Result,
+    cluster::{
+        api::{client_from_config, config_of, connect, endpoint},
+        revocations,
+    },
+    commands::{certs, init},
+    config::{components::HostPaths, keys, setup::Setup},
+};
+
+/// The user of the masters' `admin.conf`.
+const ADMIN: &str = "kubernetes-admin";
+const MIN_TTL: Duration = Duration::from_secs(1);
+const MAX_TTL: Duration = Duration::from_secs(3650 * 24 * 3600);
+/// The time after which a kubeconfig is issued without a record. It may be needed to repair the cluster.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags of `trireme kubeconfig`.
 #[derive(clap::Args, Clone, Debug)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    disable_help_subcommand = true
+)]
 pub struct KubeconfigFlags {
+    #[command(subcommand)]
+    what: Option<KubeconfigCommand>,
     /// User name, as used in RBAC bindings.
-    pub user: String,
+    #[arg(required = true)]
+    user: Option<String>,
     /// Group of the user, as used in RBAC bindings (repeatable). The group system:masters has full access.
     #[arg(long)]
-    pub group: Vec<String>,
+    group: Vec<String>,
+    /// Time until the kubeconfig expires, such as 8h or 30d.
+    #[arg(long, value_name = "DURATION", default_value = "365d")]
+    ttl: Period,
     /// File to write, with mode 0600 [default: standard output].
     #[arg(long)]
-    pub out: Option<PathBuf>,
+    out: Option<PathBuf>,
     /// Name or address of the API in the kubeconfig [default: the endpoint that the hosts use].
     #[arg(long, value_name = "HOST[:PORT]")]
-    pub endpoint: Option<String>,
+    endpoint: Option<String>,
 }
 
-/// Creates a kubeconfig with a client certificate that is valid for a year.
-pub(crate) fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
-    let config = HostPaths::standard().config;
-    let pki = config.join("pki");
+#[derive(clap::Subcommand, Clone, Debug)]
+enum KubeconfigCommand {
+    /// List the kubeconfigs that have been issued and have not expired.
+    List {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
+    /// Revoke one kubeconfig, or all client certificates of a user. Their open watches and streams end.
+    Revoke {
+        /// An ID or a user name from the list. kubernetes-admin revokes all copies of the masters' admin.conf.
+        #[arg(value_name = "ID|USER")]
+        target: String,
+        /// Accept a user who is not in the list, such as one whose kubeconfig an earlier release has issued.
+        #[arg(long)]
+        unlisted: bool,
+    },
+}
+
+pub(crate) async fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
+    let pki = pki();
     if !pki.join("ca.key").try_exists().map_err(Error::file("read", &pki))? {
         return Err(Error::Refused("only masters have the CA key: run this on a master".into()));
     }
-    if flags.user.trim().is_empty() {
+    keys::check_usable(&pki, false)?;
+    match &flags.what {
+        None => issue(flags.user.as_deref().unwrap_or_default(), flags).await,
+        Some(KubeconfigCommand::Revoke { target, unlisted }) => revoke(target, *unlisted).await,
+        Some(KubeconfigCommand::List { output }) => {
+            let client = admin_client().await?;
+            Ok(issued::format(&issued::read(&client).await?, &revocations::read(&client).await?, *output))
+        }
+    }
+}
+
+fn pki() -> PathBuf {
+    HostPaths::standard().config.join("pki")
+}
+
+async fn admin_client() -> Result<Client> {
+    connect(&HostPaths::standard().config.join("admin.conf")).await
+}
+
+fn check_name(user: &str) -> Result<()> {
+    if user.trim().is_empty() {
         return Err(Error::Refused("the user name is empty".into()));
+    }
+    if user.contains(char::is_control) {
+        return Err(Error::Refused(format!("the user name {user:?} has a control character: remove it")));
+    }
+    Ok(())
+}
+
+async fn issue(user: &str, flags: &KubeconfigFlags) -> Result<String> {
+    check_name(user)?;
+    if !(MIN_TTL..=MAX_TTL).contains(&flags.ttl.duration) {
+        return Err(Error::Refused("--ttl must be from 1s to 3650d".into()));
     }
     let url = match &flags.endpoint {
         Some(given) => init::endpoint(Some(given), [0, 0, 0, 0].into())?,
-        None => endpoint(&config)?,
+        None => endpoint(&HostPaths::standard().config)?,
     };
-    crate::config::keys::check_usable(&pki, false)?;
-    let made = admin::user(&pki, &url, &flags.user, &flags.group)?;
-    let mut text = made.to_yaml();
-    if flags.endpoint.is_some() {
-        // The API server's certificate may lack the given name, but always has the name `kubernetes`.
-        let line = "    certificate-authority-data:";
-        text = text.replacen(line, &format!("    tls-server-name: kubernetes\n{line}"), 1);
+    let made = admin::user_for(&pki(), &url, user, &flags.group, flags.ttl.duration)?;
+    let record = Issued::of(&made)
+        .ok_or_else(|| Error::Refused(format!("cannot read the new certificate of {user}")))?;
+    let mut text = to_yaml(&made, flags.endpoint.is_some());
+    if let Some(file) = &flags.out {
+        admin::write(file, &text, Mode::Secret)?;
+        text = format!(
+            "Wrote {} for the user {user}. Its ID is {}, and it expires at {}.\n",
+            file.display(),
+            record.id(),
+            record.expires
+        );
     }
-    match &flags.out {
-        None => Ok(text),
-        Some(file) => {
-            admin::write(file, &text, Mode::Secret)?;
-            Ok(format!("Wrote {} for the user {}. It is valid for a year.\n", file.display(), flags.user))
+    let recorded =
+        timeout(RECORD_TIMEOUT, async { issued::add(&admin_client().await?, &record).await }).await;
+    if let Err(error) = recorded.map_err(Error::api("reach the API")).flatten() {
+        eprintln!("warning: trireme kubeconfig list will not show this kubeconfig: {}", error.with_cause());
+    }
+    Ok(text)
+}
+
+fn to_yaml(kubeconfig: &Kubeconfig, has_other_endpoint: bool) -> String {
+    let text = kubeconfig.to_yaml();
+    if !has_other_endpoint {
+        return text;
+    }
+    // The API server's certificate may lack the given name, but always has the name `kubernetes`.
+    let line = "    certificate-authority-data:";
+    text.replacen(line, &format!("    tls-server-name: kubernetes\n{line}"), 1)
+}
+
+async fn revoke(target: &str, is_unlisted: bool) -> Result<String> {
+    check_name(target)?;
+    let setup = Setup::read()?;
+    // The command has a certificate of its own, because it may revoke that of `admin.conf`.
+    let url = endpoint(&setup.host.paths.config)?;
+    let own = admin::user_for(
+        &pki(),
+        &url,
+        "system:revoker",
+        &["system:masters".into()],
+        Duration::from_secs(600),
+    )?;
+    let config = config_of(&own).await?;
+    let client = client_from_config(config.clone())?;
+    match issued::resolve(&issued::read(&client).await?, target, is_unlisted || target == ADMIN)
+        .map_err(Error::Refused)?
+    {
+        Target::One(one) => {
+            let certificates = [(one.fingerprint.clone(), Timestamp::now())].into();
+            revocations::add(&client, Revocations { certificates, ..Revocations::default() }).await?;
+            Ok(format!("The kubeconfig {target} of {} is revoked.\n", one.user))
+        }
+        Target::User => {
+            revocations::revoke_user(&config, &setup.cluster.servers(), target).await?;
+            if target != ADMIN {
+                return Ok(format!(
+                    "All client certificates of {target} are revoked. New ones will be valid.\n"
+                ));
+            }
+            certs::renew(&setup, true)?;
+            Ok("All copies of admin.conf are revoked. This master has a new one, and the others get theirs within a minute.\n".into())
         }
     }
 }

@@ -1,17 +1,20 @@
-//! `trireme remove`: removes a permanently lost host from the cluster. Runs on a master.
+//! `trireme remove`: removes a lost or stolen host from the cluster. Runs on a master.
 
 use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
-    cluster::{api::connect, membership, nodes},
+    cluster::{api, membership, nodes, revocations},
     config::{components::Role, own_address, setup::Setup},
     status,
     volumes::departure,
 };
 
-/// Removes a host's Node, and a master's member from the store. A host that still works is refused.
-pub(crate) fn remove(name: &str, handle: &Handle) -> Result<String> {
+const MASTER_KEYS: &str = "Its disk has the cluster's keys. If someone else can read it, replace them, starting with \
+    trireme certs rotate-ca: the manual's page on stolen credentials has all steps.\n";
+
+/// Revokes a host's credentials, and removes its Node and a master's member. A host that still works needs `force`.
+pub(crate) fn remove(name: &str, force: bool, handle: &Handle) -> Result<String> {
     if !Setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster: run this on a master".into()));
     }
@@ -23,33 +26,40 @@ pub(crate) fn remove(name: &str, handle: &Handle) -> Result<String> {
     if name == setup.host.name {
         return Err(Error::Refused(format!("{name} is this host, which still answers: run trireme leave")));
     }
-    handle.block_on(remove_host(&setup, name))
+    handle.block_on(remove_host(&setup, name, force))
 }
 
-async fn remove_host(setup: &Setup, name: &str) -> Result<String> {
+async fn remove_host(setup: &Setup, name: &str, force: bool) -> Result<String> {
     let report = status::full_report(setup).await;
-    let host = report.hosts.iter().find(|host| host.name == name).ok_or_else(|| {
-        Error::Refused(match &report.api_failure {
-            Some(why) => {
-                format!("cannot query the API for the node {name}: {why}. trireme doctor has details")
-            }
-            None => format!("the cluster has no host {name}: trireme status shows its hosts"),
-        })
-    })?;
-    let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
-    let claims = departure::claims_on(&client, name).await;
-    if host.ready || host.store.is_some() {
-        let moves = departure::moves(name, &claims.unwrap_or_default());
-        return Err(Error::Refused(
-            format!("{name} still answers: run trireme leave there\n{moves}").trim_end().into(),
+    let config = api::config(&setup.host.paths.config.join("admin.conf")).await?;
+    let client = api::client_from_config(config.clone())?;
+    let mut masters = setup.cluster.servers();
+    masters.retain(|master| master.name != name);
+    let revoke = async || revocations::revoke_user(&config, &masters, &format!("system:node:{name}")).await;
+    let Some(host) = report.hosts.iter().find(|host| host.name == name) else {
+        check_unknown(name, force, report.api_failure.as_deref())?;
+        revoke().await?;
+        return Ok(format!(
+            "The cluster has no host {name}. All credentials of a node with this name are revoked.\n"
         ));
+    };
+    let claims = departure::claims_on(&client, name).await;
+    if (host.ready || host.store.is_some()) && !force {
+        let moves = departure::moves(name, &claims.unwrap_or_default());
+        let text =
+            format!("{name} still answers: run trireme leave there, or add --force if it is stolen\n{moves}");
+        return Err(Error::Refused(text.trim_end().into()));
     }
-    if host.role == Role::Master {
+    let is_master = host.role == Role::Master;
+    if is_master {
         let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
         membership::majority(setup).await?.0.remove(address).await?;
     }
-    if host.node.is_some() {
-        nodes::delete(&client, name, nodes::Containers::MayRun).await?;
+    // This comes before the Node's deletion, so that the host cannot register again.
+    revoke().await?;
+    nodes::delete(&client, name, nodes::Containers::MayRun).await?;
+    if force {
+        nodes::remove_finalizers(&client, name).await?;
     }
     let claims = match claims {
         Ok(claims) => departure::restores(name, &claims),
@@ -58,7 +68,21 @@ async fn remove_host(setup: &Setup, name: &str) -> Result<String> {
             error.with_cause()
         ),
     };
+    let keys = if is_master { MASTER_KEYS } else { "" };
     Ok(format!(
-        "{name} is removed. If it comes back, run trireme reset --force there before it joins again.\n{claims}"
+        "{name} is removed. If it comes back, run trireme reset --force there before it joins again.\n{keys}{claims}"
     ))
+}
+
+/// Fails unless the credentials of a host that the cluster does not list may be revoked.
+fn check_unknown(name: &str, force: bool, api_failure: Option<&str>) -> Result<()> {
+    Err(Error::Refused(match api_failure {
+        Some(why) => format!("cannot query the API for the node {name}: {why}. trireme doctor has details"),
+        None if name.contains(char::is_control) => format!("{name:?} is not the name of a host"),
+        None if force => return Ok(()),
+        None => format!(
+            "the cluster has no host {name}: trireme status shows its hosts. If its Node was deleted, add --force to \
+             revoke its credentials"
+        ),
+    }))
 }

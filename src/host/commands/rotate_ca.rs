@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use admin::{Credential, Files, Kubeconfig, Mode};
+use admin::{Credential, Files, Kubeconfig, Mode, Token};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -21,7 +21,7 @@ use crate::{
         api::{apply, connect, endpoint},
         ca_transfer,
         info::ClusterInfo,
-        rolling::{self, Rollout, Ssh, Target},
+        rolling::{self, Rollout, Ssh},
     },
     commands::{certs, restart, token},
     config::{components::Role, keys, setup::Setup, units::Unit},
@@ -30,7 +30,7 @@ use crate::{
 
 /// The file that holds the remaining stages of a rotation, including the keys of the new CAs.
 const PLAN_FILE: &str = "/etc/trireme/rotation.json";
-/// Validity of the bootstrap token with which workers request new certificates.
+/// Validity of the bootstrap token with which a worker requests new certificates.
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
 /// The only CA file of a worker.
 const WORKER_CA_FILE: &str = "ca.crt";
@@ -166,31 +166,34 @@ fn run_stage(
     let config = &setup.host.paths.config;
     // A new client each time: this host's kubeconfig changes with the stage.
     let client = async || connect(&config.join("admin.conf")).await;
-    let token = handle.block_on(async {
-        let client = client().await?;
-        ca_transfer::delete_secret(&client).await?;
-        Ok::<_, Error>(token::create(&client, TOKEN_TTL).await?.token.text())
-    })?;
+    handle.block_on(async { ca_transfer::delete_secret(&client().await?).await })?;
     hosts.for_each_host(&stage.name, steps, handle, |target| {
-        let text = serde_json::to_vec(&host_payload(stage, target, &token))
-            .map_err(Error::api("write the files"))?;
-        rolling::execute(ssh, target, "trireme certs take", &text[..]).map(drop)
+        let install = |token: Option<&Token>| {
+            let text =
+                serde_json::to_vec(&host_payload(stage, token)).map_err(Error::api("write the files"))?;
+            rolling::execute(ssh, target, "trireme certs take", &text[..]).map(drop)
+        };
+        if target.role == Role::Master {
+            return install(None);
+        }
+        let client = handle.block_on(client())?;
+        let token = handle.block_on(token::create_for_node(&client, TOKEN_TTL, &target.name))?;
+        install(Some(&token))?;
+        handle.block_on(token::revoke(&client, token.id()))
     })?;
     handle.block_on(async {
         let client = client().await?;
         let authority = stage.files.get(WORKER_CA_FILE).map(String::as_str).unwrap_or_default();
         let info = ClusterInfo::new(&endpoint(config)?, authority, &setup.cluster);
-        apply(&client, &info.manifest()).await?;
-        token::revoke(&client, &token).await
+        apply(&client, &info.manifest()).await
     })
 }
 
-/// The files for a host: a worker gets the CA certificate only, and no keys.
-fn host_payload(stage: &Stage, target: &Target, token: &str) -> HostPayload {
+/// The files for a host. A worker has a token, and gets the CA certificate only.
+fn host_payload(stage: &Stage, token: Option<&Token>) -> HostPayload {
     let mut files = stage.files.clone();
-    let is_worker = target.role == Role::Worker;
-    files.retain(|file, _| !is_worker || file == WORKER_CA_FILE);
-    HostPayload { files, token: is_worker.then(|| token.to_owned()) }
+    files.retain(|file, _| token.is_none() || file == WORKER_CA_FILE);
+    HostPayload { files, token: token.map(Token::text) }
 }
 
 /// Installs the CA files from standard input, and restarts this host's components with them.

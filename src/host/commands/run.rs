@@ -21,8 +21,8 @@ use crate::{
     cluster::store_members::{self, StoreClient},
     commands::certs,
     config::{
-        check, command_line, components::COMPONENTS, last_known_good::LastKnownGood, obstacles, own_address,
-        setup::Setup, sources::Sources, store_folder, units::Unit,
+        check, command_line, components::COMPONENTS, hardening, last_known_good::LastKnownGood, obstacles,
+        own_address, setup::Setup, sources::Sources, store_folder, units::Unit,
     },
     machine::{disks, node},
 };
@@ -74,6 +74,8 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         std::iter::once("agent").chain(flags.kubelet.then_some("--kubelet")).map(str::to_owned).collect();
     let mut words = lines.chain([agent]).collect::<Vec<_>>().join(&"--".to_owned());
     warn(defer_archive(&mut words));
+    warn(hardening::write_files(&words));
+    warn(hardening::open_audit_log(&mut words));
     let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
     let mut command = Command::new(&program);
     match unit {

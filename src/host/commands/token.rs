@@ -1,13 +1,17 @@
 //! `trireme token`: bootstrap tokens, which let a host join the cluster until they expire.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
-use admin::Token;
+use admin::{Credential, Kubeconfig, Token};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
     Api, Client, Resource,
     api::{DeleteParams, ListParams, ObjectMeta, PostParams},
 };
+use meta::revocation::TOKEN_NODE_KEY;
 
 use crate::{
     Error, Result,
@@ -15,6 +19,7 @@ use crate::{
         ca_transfer::Key,
         info::{self, ClusterInfo},
     },
+    config::components::Host,
 };
 
 /// How long to wait for a new token's signature to appear in cluster-info. It may never appear, because the
@@ -48,18 +53,39 @@ impl JoinCommand {
 /// Creates a token that expires after `ttl`, or never if `ttl` is zero.
 pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<JoinCommand> {
     let token = Token::random();
-    let data = token.data(ttl)?.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
+    let secret = store(client, &token, ttl, None).await?.owner_ref(&());
+    let info = signed_info(client, &token).await?;
+    Ok(JoinCommand { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
+}
+
+/// Creates a token that gets the certificate of one node, also while that node runs.
+pub(crate) async fn create_for_node(client: &Client, ttl: Duration, node: &str) -> Result<Token> {
+    let token = Token::random();
+    store(client, &token, ttl, Some(node)).await.map(|_| token)
+}
+
+async fn store(client: &Client, token: &Token, ttl: Duration, node: Option<&str>) -> Result<Secret> {
+    let data = token.data(ttl)?.into_iter().chain(node.map(|node| (TOKEN_NODE_KEY, node.to_owned())));
+    let data = data.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
     let secret = Secret {
         metadata: ObjectMeta { name: Some(Token::secret_name(token.id())), ..ObjectMeta::default() },
         type_: Some(Token::SECRET_TYPE.into()),
-        data: Some(data.into()),
+        data: Some(data.collect()),
         ..Secret::default()
     };
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    let made = api.create(&PostParams::default(), &secret).await;
-    let secret = made.map_err(Error::api("create a bootstrap token"))?.owner_ref(&());
-    let info = signed_info(client, &token).await?;
-    Ok(JoinCommand { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
+    api.create(&PostParams::default(), &secret).await.map_err(Error::api("create a bootstrap token"))
+}
+
+/// Removes the token from the disk of a worker that has joined. A thief could add nodes with it.
+pub(crate) fn erase(host: &Host) -> Result<()> {
+    let file = host.paths.config.join("bootstrap-kubelet.conf");
+    match fs::read_to_string(&file).ok().and_then(|text| Kubeconfig::parse(&text)) {
+        Some(old @ Kubeconfig { credential: Credential::Token(_), .. }) => {
+            Ok(Kubeconfig { credential: Credential::Token("erased".into()), ..old }.write(&file)?)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Waits for cluster-info to be signed with `token`, so that kubeadm can use the token immediately, and

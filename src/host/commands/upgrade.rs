@@ -27,7 +27,7 @@ use crate::{
         rolling::{self, Rollout, Ssh, Target},
         skew,
     },
-    commands::{init, restart},
+    commands::{init, restart, token},
     config::{components::Role, settings::Settings, setup::Setup},
     machine::{
         files,
@@ -220,6 +220,7 @@ async fn restart_dns(kubeconfig: &Path) -> Result<()> {
 /// Restarts this host's components with the installed binary, and installs its images and RBAC rules.
 fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     restart::all(setup, steps, handle)?;
+    token::erase(&setup.host)?;
     if setup.host.is_server() {
         let client = handle.block_on(connect_locally(&setup.host))?;
         steps.step("RBAC rules for hosts", |_| handle.block_on(apply(&client, init::RBAC_MANIFEST)))?;

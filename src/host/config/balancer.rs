@@ -21,6 +21,7 @@ use crate::{
     Error, Result,
     config::{
         components::{API_PORT, Host, Master, Role, host_of},
+        hardening::{Service, unit_limits},
         setup::Setup,
         units::SLICE,
     },
@@ -250,11 +251,12 @@ pub(crate) fn unit_names(setup: &Setup) -> &'static [&'static str] {
 /// The names and contents of this host's load balancer units. Debian's own HAProxy and keepalived units are
 /// not touched.
 pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
-    let unit = |what: &str, service: &str| {
+    let unit = |what: &str, service: &str, kind: Service| {
+        let limits = unit_limits(setup.cluster.settings.hardening, kind);
         format!(
             "[Unit]\nDescription=Trireme: {what}\nWants=network-online.target\nAfter=network-online.target\n\
-             StartLimitIntervalSec=0\n\n[Service]\n{service}Restart=always\nRestartSec=1\nSlice={}\n\n[Install]\n\
-             WantedBy=multi-user.target\n",
+             StartLimitIntervalSec=0\n\n[Service]\n{service}Restart=always\nRestartSec=1\nSlice={}\n{limits}\n\
+             [Install]\nWantedBy=multi-user.target\n",
             SLICE.0
         )
     };
@@ -268,8 +270,8 @@ pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
          --vrrp_pid {run}-vrrp.pid\nExecReload=/bin/kill -HUP $MAINPID\n"
     );
     let all = [
-        (HAPROXY_UNIT, unit("the balancer in front of the masters", &haproxy)),
-        (KEEPALIVED_UNIT, unit("which master has the endpoint's address", &keepalived)),
+        (HAPROXY_UNIT, unit("the balancer in front of the masters", &haproxy, Service::Haproxy)),
+        (KEEPALIVED_UNIT, unit("which master has the endpoint's address", &keepalived, Service::Keepalived)),
     ];
     all.into_iter().filter(|(name, _)| unit_names(setup).contains(name)).collect()
 }

@@ -1,9 +1,10 @@
-//! The command line of a component. In increasing precedence: the flags from the component table, those of a
-//! cluster that was taken over, those that the options imply, the lines of `/etc/trireme/flags`,
-//! and the `…-arg` options.
+//! The command line of a component. In increasing precedence: the flags from the component table, those of the
+//! hardening, those of a cluster that was taken over, those that the options imply, the lines of
+//! `/etc/trireme/flags`, and the `…-arg` options.
 
 use crate::config::{
     components::{Cluster, Component, Host},
+    hardening, kubelet,
     options::Options,
     sources::Sources,
 };
@@ -51,13 +52,16 @@ pub(crate) fn build(
     // An inherited flag replaces ours even if it is additive: the first issuer is that of new tokens.
     let mut ours = (component.flags)(cluster, host);
     ours.retain(|our| inherited.iter().all(|flag| name(flag) != name(our)));
-    let layers = [
+    let mut layers = vec![
         ours,
         inherited,
         options.component_flags(program, &cluster.settings),
         lines.flat_map(|words| words.into_iter().skip(1)).collect(),
         options.arguments(program),
     ];
+    let in_file = kubelet::read(host).into_iter().map(|(key, _)| key);
+    let others: Vec<String> = layers.concat().into_iter().chain(in_file).collect();
+    layers.insert(1, hardening::flags(cluster.settings.hardening, program, &others));
     std::iter::once(program.to_owned()).chain(layers.into_iter().fold(Vec::new(), merge_flags)).collect()
 }
 

@@ -3,12 +3,18 @@
 
 use std::path::Path;
 
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use crate::config::components::{Cluster, Host, Role, SharedMachine};
 
 /// The CPU and memory reserved for a master's control plane.
 const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
+
+/// The settings in a host's file; none if it cannot be read.
+pub(crate) fn read(host: &Host) -> Map<String, Value> {
+    let text = std::fs::read_to_string(host.paths.kubelet.join("config.yaml")).unwrap_or_default();
+    serde_saphyr::from_str(&text).unwrap_or_default()
+}
 
 /// The file's text, with the settings for which the kubelet has no flags. Pods inherit the name servers in `resolvers`.
 #[must_use]

@@ -13,7 +13,7 @@ use crate::{
         components::{Host, HostPaths, Role},
         list::{comma_separated, one_or_many},
         registries::Registry,
-        settings::{Ingress, NetworkPlugin, Settings, Tunnel},
+        settings::{Hardening, Ingress, NetworkPlugin, Settings, Tunnel},
     },
     machine::runtime::Runtime,
 };
@@ -123,6 +123,9 @@ pub struct Options {
     /// Ingress controller that the cluster runs and upgrades [default: none].
     #[arg(long, help_heading = CLUSTER_HEADING, value_enum)]
     pub ingress: Option<Ingress>,
+    /// Level of the security measures that could stop a legitimate workload [default: default].
+    #[arg(long, help_heading = CLUSTER_HEADING, value_enum)]
+    pub hardening: Option<Hardening>,
 
     /// Extra flag for the store.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
@@ -217,6 +220,7 @@ impl Options {
         Settings {
             load_balancer_addresses: pool.unwrap_or(&settings.load_balancer_addresses).clone(),
             ingress: self.ingress.unwrap_or(settings.ingress),
+            hardening: self.hardening.unwrap_or(settings.hardening),
             pod_failover_seconds: failover.unwrap_or(settings.pod_failover_seconds),
             network_plugin: self.network_plugin.unwrap_or(settings.network_plugin),
             service_proxy: self.service_proxy.unwrap_or(settings.service_proxy),

@@ -59,11 +59,23 @@ pub enum Transition {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Ingress {
-    /// Traefik on every node, for Ingresses and the Gateway API.
+    /// Traefik, for Ingresses and the Gateway API.
     Traefik,
     /// None, or one that you install.
     #[default]
     None,
+}
+
+/// The level of the measures that could stop a legitimate workload.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Hardening {
+    /// None, as in clusters that were created before 0.3.0.
+    None,
+    /// An audit log, limits for pods and units, no externalIPs for tenants, and Traefik only on trusted nodes.
+    Default,
+    /// Those, and the checks of the CIS Kubernetes Benchmark. Pods must meet the restricted Pod Security Standard.
+    Cis,
 }
 
 /// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
@@ -91,6 +103,8 @@ pub struct Settings {
     pub load_balancer_addresses: Vec<String>,
     /// The built-in Ingress controller.
     pub ingress: Ingress,
+    /// The level of hardening.
+    pub hardening: Hardening,
     /// Whether masters make backups unless their configuration says otherwise.
     pub scheduled_backups: bool,
     /// The flags that all masters keep from the control plane that was taken over, by component.
@@ -117,6 +131,7 @@ impl Default for Settings {
             service_proxy: true,
             load_balancer_addresses: Vec::new(),
             ingress: Ingress::None,
+            hardening: Hardening::None,
             scheduled_backups: false,
             inherited_flags: BTreeMap::new(),
             witnesses: BTreeSet::new(),
@@ -138,7 +153,12 @@ impl Settings {
     /// The defaults for a new cluster.
     #[must_use]
     pub fn of_new_cluster() -> Self {
-        Self { pod_failover_seconds: Some(40), scheduled_backups: true, ..Self::default() }
+        Self {
+            pod_failover_seconds: Some(40),
+            scheduled_backups: true,
+            hardening: Hardening::Default,
+            ..Self::default()
+        }
     }
 
     /// The tunnel through which nodes only receive.

@@ -15,6 +15,7 @@ use crate::{
     config::{
         balancer,
         components::{API_PORT, Cluster, Host, Role, url},
+        hardening,
         options::Options,
         units::{SLICE, Unit},
     },
@@ -104,12 +105,15 @@ impl Setup {
         let program = installed_path(std::env::current_exe().map_err(Error::file("find", "this program"))?);
         let balancer = balancer::units(self);
         let balances = !balancer.is_empty();
-        let own = Unit::of(&self.host).iter().map(|unit| (unit.name(), unit.text(&program)));
+        let own = Unit::of(&self.host)
+            .iter()
+            .map(|unit| (unit.name(), unit.text(&program, self.cluster.settings.hardening)));
         let units: Vec<_> = own.chain(balancer).collect();
         admin::write(&Path::new(UNIT_DIR).join(SLICE.0), SLICE.1, Mode::Public)?;
         for (name, text) in &units {
             admin::write(&Path::new(UNIT_DIR).join(name), text, Mode::Public)?;
         }
+        hardening::restrict_files(self.cluster.settings.hardening, &self.host)?;
         exec::run("systemctl", &["daemon-reload"])?;
         if balances {
             // A running HAProxy still has the old configuration.

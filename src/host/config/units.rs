@@ -7,7 +7,11 @@
 
 use std::path::Path;
 
-use crate::config::components::{Component, Host, Role};
+use crate::config::{
+    components::{Component, Host, Role},
+    hardening::{Service, unit_limits},
+    settings::Hardening,
+};
 
 /// The systemd slice that holds all of Trireme's units. It is a sibling of the pods' cgroup, so its resource
 /// weights compete with all pods taken together.
@@ -55,7 +59,11 @@ impl Unit {
 
     /// The unit file. The OOM killer picks these processes last, because the host cannot recover without
     /// them.
-    pub(crate) fn text(self, program: &Path) -> String {
+    pub(crate) fn text(self, program: &Path, level: Hardening) -> String {
+        let limits = unit_limits(
+            level,
+            if self == Self::ControlPlane { Service::ControlPlane } else { Service::Kubelet },
+        );
         let runtimes = "containerd.service cri-docker.service";
         let (what, after, flag, alias) = match self {
             Self::ControlPlane => ("the control plane of this master", String::new(), "", ""),
@@ -73,7 +81,7 @@ impl Unit {
         format!(
             "[Unit]\nDescription=Trireme: {what}\nWants=network-online.target\nAfter=network-online.target{after}\n\
              StartLimitIntervalSec=0\n\n[Service]\nExecStart={program} run{flag}\nRestart=always\nRestartSec=1\n\
-             Slice={slice}\nLimitNOFILE=1048576\nOOMScoreAdjust=-999\nTasksMax=infinity\n\n[Install]\n\
+             Slice={slice}\nLimitNOFILE=1048576\nOOMScoreAdjust=-999\nTasksMax=infinity\n{limits}\n[Install]\n\
              WantedBy=multi-user.target\n{alias}",
             program = program.display(),
             slice = SLICE.0,
@@ -99,7 +107,7 @@ mod tests {
 
     #[test]
     fn only_a_workers_kubelet_is_also_called_trireme() {
-        let text = |unit: Unit| unit.text(Path::new("/usr/bin/trireme"));
+        let text = |unit: Unit| unit.text(Path::new("/usr/bin/trireme"), Hardening::Default);
         assert!(text(Unit::Worker).contains("\nExecStart=/usr/bin/trireme run\n"));
         assert!(text(Unit::Worker).contains("\nAlias=trireme.service\n"));
         assert!(text(Unit::MasterKubelet).contains("\nExecStart=/usr/bin/trireme run --kubelet\n"));

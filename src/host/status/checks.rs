@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, ResourceExt};
 
 use super::{
+    addons,
     context::{Cluster, Context},
     deadline::{LIMIT, Task, reason},
     doctor, faults,
@@ -23,9 +24,16 @@ use super::{
 use crate::{
     Error, Result,
     backup::health,
-    cluster::{addons::Records, copies, info, membership::is_known_removed},
+    cluster::{copies, info, membership::is_known_removed},
     config::{
-        check, components::Role, last_known_good::LastKnownGood, obstacles, setup::Setup, sources::Sources,
+        check,
+        components::Role,
+        last_known_good::LastKnownGood,
+        obstacles,
+        options::Options,
+        settings::{Hardening, Ingress},
+        setup::Setup,
+        sources::Sources,
         units::Unit,
     },
     interrupt,
@@ -45,7 +53,7 @@ pub(super) enum Check {
 const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid)";
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 18] = [
+const CHECKS: [(&str, Check); 19] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
@@ -64,8 +72,9 @@ const CHECKS: [(&str, Check); 18] = [
     ("dependencies on a single master", Check::Api(dependents)),
     ("this host's configuration", Check::AnyHost(configuration)),
     ("this master's backups", Check::Master(backups)),
-    ("add-ons", Check::Api(addons)),
+    ("add-ons", Check::Api(addons::examine)),
     (STORED_OBJECTS, Check::Api(stored_objects)),
+    ("hardening", Check::Master(hardening_note)),
     ("kubectl", Check::Master(kubectl_note)),
 ];
 
@@ -203,13 +212,28 @@ fn backups(context: &Context) -> Result<Outcome> {
     Ok(Outcome { problems, summary: backups.summary, ..Outcome::default() })
 }
 
-fn addons(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
-    let records = context.block_on(Records::read(&cluster.client, &context.setup.host))?;
-    Ok(doctor::addon_problems(&records).into_iter().collect())
-}
-
 fn stored_objects(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     Ok(context.block_on(InvalidObjects::read(&cluster.client))?.problems().into_iter().collect())
+}
+
+/// Lists what a cluster of an earlier release leaves open. This is only a note, and `hardening: none` silences it.
+fn hardening_note(context: &Context) -> Result<Outcome> {
+    let settings = &context.setup.cluster.settings;
+    if settings.hardening != Hardening::None || Options::current().hardening == Some(Hardening::None) {
+        return Ok(Outcome::default());
+    }
+    let traefik = "- Traefik runs on every node, and its token there reads all Secrets.\n";
+    let traefik = if settings.ingress == Ingress::Traefik { traefik } else { "" };
+    let summary = format!(
+        "\nThis cluster lacks the hardening of new clusters. Unless you have configured it yourself:\n{traefik}\
+         - Anyone who may edit a Service can divert traffic for outside addresses with externalIPs.\n\
+         - One pod can use up the processes of its node.\n\
+         - No audit log records who has made a change.\n\
+         - The systemd units are not confined.\n\
+         To close all of these, add \"hardening: default\" to /etc/trireme/config.yaml on a master, and run trireme \
+         config apply there and then on each other host.\n"
+    );
+    Ok(Outcome { summary, ..Outcome::default() })
 }
 
 /// The cluster works without kubectl, so this is only a note.

@@ -92,7 +92,9 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<bool> {
     if known == text {
         return Ok(false);
     }
-    crate::os::atomic_file::write(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
+    if !fs::read_to_string(&file).is_ok_and(|known| known == text) {
+        crate::os::atomic_file::write_private(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
+    }
     tracing::info!(file = %file.display(), ?cidrs, "CNI configured");
     let ranges = |list: &Value| list["plugins"][0]["ipam"]["ranges"].as_array().cloned().unwrap_or_default();
     Ok(serde_json::from_str::<Value>(&known).is_ok_and(|known| !ranges(&list).starts_with(&ranges(&known))))

@@ -12,6 +12,7 @@ use axum::{
 };
 use client::{Attributes, Reviews, User};
 use futures::future::OptionFuture;
+use meta::revocation::Credential;
 
 use super::app::text;
 use crate::config::{Config, Server};
@@ -61,7 +62,9 @@ impl Access {
         let peer = request.extensions().get::<serve::Peer>();
         let identity = peer.and_then(serve::Peer::identity).filter(|_| self.config.client_ca.is_some())?;
         let groups = identity.organizations.iter().cloned().chain(["system:authenticated".to_owned()]);
-        Some(User { name: identity.common_name.clone(), groups: groups.collect() })
+        let name = identity.common_name.clone();
+        let certificate = Some(Credential::certificate(&name, identity.not_before, &identity.fingerprint));
+        Some(User { name, groups: groups.collect(), certificate })
     }
 
     async fn allows(&self, user: &User, verb: &'static str, subresource: &'static str) -> Option<bool> {
@@ -85,16 +88,23 @@ pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Bo
     };
     let user = match user {
         Some(user) => user,
-        None if access.config.anonymous && !request.headers().contains_key(header::AUTHORIZATION) => {
-            User { name: "system:anonymous".into(), groups: vec!["system:unauthenticated".into()] }
-        }
+        None if access.config.anonymous && !request.headers().contains_key(header::AUTHORIZATION) => User {
+            name: "system:anonymous".into(),
+            groups: vec!["system:unauthenticated".into()],
+            certificate: None,
+        },
         None => return text(StatusCode::UNAUTHORIZED, "Unauthorized"),
     };
     let (verb, subresources) = attributes(request.method(), request.uri().path());
     let name = &user.name;
     for subresource in subresources {
         match access.allows(&user, verb, subresource).await {
-            Some(true) => return next.run(request).await,
+            Some(true) => {
+                if let Some(peer) = request.extensions().get::<serve::Peer>() {
+                    peer.connection.mark_authenticated();
+                }
+                return next.run(request).await;
+            }
             Some(false) => {}
             None => {
                 let message = format!(

@@ -243,6 +243,7 @@ pub fn certificates(folder: &Path) {
     issue(folder, &ca, "apiserver", "kube-apiserver", &[], server, GOOD);
     issue(folder, &ca, "admin", "kubernetes-admin", &["system:masters"], &[], GOOD);
     issue(folder, &ca, "jane", "jane", &["developers"], &[], GOOD);
+    issue(folder, &ca, "node", "system:node:w1", &["system:nodes"], &[], GOOD);
     issue(folder, &ca, "late", "kubernetes-admin", &["system:masters"], &[], (2010, 2011));
     issue(folder, &ca, "early", "kubernetes-admin", &["system:masters"], &[], (2099, 2100));
     let proxies = authority(folder, "front-proxy-ca", "front-proxy-ca");

@@ -12,6 +12,7 @@ use k8s_openapi::{
     api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition},
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use meta::revocation::BACKDATE_SECONDS;
 use rcgen::{
     CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -28,8 +29,6 @@ use crate::{
     },
 };
 
-/// Certificates are backdated by this much, to tolerate clock skew.
-const BACKDATE: Duration = Duration::from_secs(5 * 60);
 /// Minimum validity period in seconds.
 const MIN_VALIDITY_SECONDS: i32 = 600;
 
@@ -131,7 +130,7 @@ impl CsrSigner {
             let asked = u64::try_from(s.max(MIN_VALIDITY_SECONDS)).unwrap_or(u64::MAX);
             Duration::from_secs(asked).min(self.duration)
         });
-        let from = now.as_second().saturating_sub_unsigned(BACKDATE.as_secs());
+        let from = now.as_second().saturating_sub_unsigned(BACKDATE_SECONDS);
         let until = now.as_second().saturating_add_unsigned(life.as_secs()).min(authority.not_after);
         let (key_usages, extended) = usages(&parsed.usages)?;
         let mut params = CertificateParams::default();

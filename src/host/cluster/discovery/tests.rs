@@ -8,13 +8,14 @@ use std::{
 };
 
 use axum::{Json, Router, extract::Request};
+use jiff::{Timestamp, fmt::rfc2822};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::Steps;
+use crate::{Steps, cluster::api::seconds_ahead};
 
 #[test]
 fn addresses_as_people_type_them() {

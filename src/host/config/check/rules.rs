@@ -240,6 +240,7 @@ pub(crate) fn validate_against_settings(options: &Options, settings: &Settings) 
     let wanted = options.apply_to(settings);
     let differs = |is_different: bool| is_different.then(|| "the cluster has another value".to_owned());
     let ingress = options.ingress.map(|ingress| format!("{ingress:?}").to_lowercase());
+    let hardening = options.hardening.map(|level| format!("{level:?}").to_lowercase());
     let plugin = options.network_plugin.map(|plugin| format!("{plugin:?}").to_lowercase());
     [
         validate_each("pod-failover", &options.pod_failover, |_| {
@@ -252,6 +253,7 @@ pub(crate) fn validate_against_settings(options: &Options, settings: &Settings) 
             differs(wanted.load_balancer_addresses != settings.load_balancer_addresses)
         }),
         validate_each("ingress", &ingress, |_| differs(wanted.ingress != settings.ingress)),
+        validate_each("hardening", &hardening, |_| differs(wanted.hardening != settings.hardening)),
         validate_each("service-proxy", &options.service_proxy, |_| {
             differs(wanted.service_proxy != settings.service_proxy)
         }),
