@@ -219,7 +219,7 @@ machine='
     mkdir -p "$modules" && : >"$modules/modules.order"
     printf "kernel/%s.ko\n" overlay br_netfilter nf_conntrack >"$modules/modules.builtin"
     chroot "$folder/root" depmod "$(uname -r)"
-    start="ln -s null /dev/kmsg;"
+    start="mknod /dev/kmsg c 1 3;"
     [ -z "${loop_devices:-}" ] || start="$start mknod /dev/loop-control c 10 237; for n in {0..127}; do mknod /dev/loop\$n b 7 \$n; done;"
     if [ -d /sys/fs/cgroup/memory ]; then
         mapfile -t groups </proc/self/cgroup
