@@ -4,16 +4,11 @@
 //! The view has `list` and `watch`, always in JSON, with the resourceVersions of pods. It is not in discovery, so that backup
 //! tools and the garbage collector leave it alone.
 
-use std::sync::Arc;
-
-use api::{
-    Resource,
-    meta::rules::hosts::{NETWORK_GROUP, POD_ADDRESSES},
-};
+use api::meta::rules::hosts::{NETWORK_GROUP, POD_ADDRESSES};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::{protocol::request::RequestInfo, server::Server};
+use crate::protocol::request::RequestInfo;
 
 /// The start of a reduced pod, up to its first field of metadata.
 pub(crate) const OPENING: &str = r#"{"metadata":{"#;
@@ -24,11 +19,6 @@ pub(crate) fn is_requested(info: &RequestInfo) -> bool {
         && info.group == NETWORK_GROUP
         && info.version == "v1"
         && matches!(info.verb, "list" | "watch")
-}
-
-/// The resource behind the view, if the request is for it.
-pub(crate) fn source(server: &Server, info: &RequestInfo) -> Option<Arc<Resource>> {
-    is_requested(info).then(|| server.resource("", "pods"))
 }
 
 /// The fields of the view from a pod's JSON, without the resourceVersion and without [`OPENING`].

@@ -21,10 +21,11 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::addresses::{self, View};
+use crate::cluster_info::ClusterInfo;
 use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
 use crate::health::{Health, Metrics};
-use crate::hosts::{ClusterInfo, HostSources, Hosts};
+use crate::hosts::{HostSources, Hosts};
 use crate::liveness::{self, Silent};
 use crate::nft::{Applied, drops_forwarded};
 use crate::refusals::Reported;

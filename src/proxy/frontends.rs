@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::ServicePort;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort};
 
 /// The endpoints of a Service port, shared by its frontends.
 pub(crate) type Endpoints = Arc<BTreeSet<SocketAddr>>;
@@ -85,6 +85,12 @@ impl Frontends {
         let removed = before.0.keys().filter(|frontend| !self.0.contains_key(*frontend));
         Self(changed.chain(removed.map(|frontend| (*frontend, Endpoints::default()))).collect())
     }
+}
+
+/// The entries of a Service's `status.loadBalancer`.
+pub(crate) fn ingress(service: &Service) -> &[LoadBalancerIngress] {
+    let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default()
 }
 
 #[cfg(test)]

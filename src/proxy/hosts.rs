@@ -1,7 +1,5 @@
 //! The cluster's hosts, and the ports at their addresses that no Service gets. Pure.
 
-mod cluster_info;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,9 +10,7 @@ use meta::network::{Family, node_addresses, nth, pod_cidr};
 use meta::rules::hosts::{OwnPort, SSH, UsedOn, is_master, own_ports};
 
 use crate::Config;
-use crate::frontends::{Frontend, Protocol};
-use crate::rules::ingress;
-pub(crate) use cluster_info::ClusterInfo;
+use crate::frontends::{Frontend, Protocol, ingress};
 
 /// The places in which hosts' addresses are found.
 #[derive(Default)]

@@ -18,6 +18,7 @@
 mod addresses;
 mod affinity;
 mod base_chains;
+mod cluster_info;
 mod conntrack;
 mod driver;
 mod endpoints;

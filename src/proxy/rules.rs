@@ -26,7 +26,7 @@ use meta::network::Family;
 
 use crate::base_chains::base;
 use crate::endpoints::{NodeView, Targets, choose};
-use crate::frontends::{Frontend, Protocol};
+use crate::frontends::{Frontend, Protocol, ingress};
 use crate::hosts::Hosts;
 use crate::quarantine::Source;
 use crate::ruleset::{Map, Ruleset};
@@ -402,11 +402,6 @@ fn source_ranges(service: &Service) -> Vec<&str> {
     }
     let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
     annotation.into_iter().flat_map(|text| text.split(',')).filter(|range| !range.trim().is_empty()).collect()
-}
-
-pub(crate) fn ingress(service: &Service) -> &[LoadBalancerIngress] {
-    let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-    balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default()
 }
 
 /// The load balancer IPs of a port. Traffic to an IP with `ipMode: Proxy` must go to the load balancer. An IP

@@ -32,7 +32,8 @@ pub(super) async fn dispatch(
     }
     let find = || {
         let resource = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
-        (aggregator::backing_service(&server, &info), pod_addresses::source(&server, &info).or(resource))
+        let viewed = pod_addresses::is_requested(&info).then(|| server.resource("", "pods"));
+        (aggregator::backing_service(&server, &info), viewed.or(resource))
     };
     let (service, resource) = match find() {
         (None, None) => Box::pin(gate::wait_for_kinds(&server)).await.map(|()| find())?,

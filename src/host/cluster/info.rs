@@ -230,6 +230,24 @@ mod tests {
     }
 
     #[test]
+    fn components_find_the_hosts_in_cluster_info() {
+        use crate::config::settings::{Transition, Tunnel};
+        let [master, old, new] = [1, 100, 101].map(|last| IpAddr::from([10, 0, 0, last]));
+        let masters = vec![Master { name: "m".into(), address: master }];
+        let mut cluster = Cluster { masters, virtual_address: Some(old), ..Cluster::default() };
+        for (transition, masters, has_wireguard) in [
+            (Transition::Endpoint(vec![new]), vec![master, old, new], false),
+            (Transition::Tunnel(Tunnel::Wireguard), vec![master, old], true),
+        ] {
+            cluster.settings.transition = Some(transition);
+            let info = ClusterInfo::new("https://api.test", "authority", &cluster);
+            let found = meta::rules::hosts::Published::read(&serde_json::from_str(&info.manifest()).unwrap());
+            assert_eq!((found.masters, found.has_wireguard), (masters, has_wireguard));
+            assert_eq!(found.endpoint, Some(info.endpoint));
+        }
+    }
+
+    #[test]
     fn an_earlier_version_names_no_masters() {
         let kubeconfig = Kubeconfig::cluster("https://10.0.0.1:6443", "authority");
         let info = serde_json::from_value(json!({"metadata": {}, "data": {"kubeconfig": kubeconfig}}));

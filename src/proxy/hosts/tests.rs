@@ -116,11 +116,3 @@ fn no_health_check_listens_on_a_port_of_the_host() {
         assert_eq!((checks.len(), refusals.len()), expect, "{port}");
     }
 }
-
-#[tokio::test]
-async fn an_endpoint_has_the_port_of_its_url() {
-    for (url, expect) in [("https://[fd00::1]:6443", "[fd00::1]:6443"), ("https://10.0.0.1", "10.0.0.1:443")]
-    {
-        assert_eq!(cluster_info::resolve(url).await, Some([expect.parse().unwrap()].into()));
-    }
-}

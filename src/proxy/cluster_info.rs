@@ -13,7 +13,7 @@ use meta::rules::hosts::Published;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinSet};
 
-use super::HostSources;
+use crate::hosts::HostSources;
 
 /// The watched ConfigMap; cheap to clone.
 #[derive(Clone)]
@@ -69,9 +69,21 @@ impl ClusterInfo {
 }
 
 /// The addresses behind an HTTPS URL; `None` if its name cannot be resolved now.
-pub(super) async fn resolve(url: &str) -> Option<BTreeSet<SocketAddr>> {
+async fn resolve(url: &str) -> Option<BTreeSet<SocketAddr>> {
     let url: Uri = url.parse().ok()?;
     let host = url.host()?.trim_matches(['[', ']']);
     let found = tokio::net::lookup_host((host, url.port_u16().unwrap_or(443))).await;
     found.ok().map(Iterator::collect)
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn an_endpoint_has_the_port_of_its_url() {
+        for (url, expect) in
+            [("https://[fd00::1]:6443", "[fd00::1]:6443"), ("https://10.0.0.1", "10.0.0.1:443")]
+        {
+            assert_eq!(super::resolve(url).await, Some([expect.parse().unwrap()].into()));
+        }
+    }
 }
