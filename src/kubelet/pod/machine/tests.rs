@@ -415,5 +415,7 @@ fn a_huge_grace_period_is_clamped_and_a_forced_deletion_shortens_it() {
         "containers": [{"name": "c", "image": "i"}]});
     let (mut state, _) = running(pod(spec), vec![instance("c", 0, InstanceState::Running, 0, at(0))]);
     assert_eq!(stops(&step(&mut state, Event::Tick, at(30))), [("c", meta::time::MAX_SECONDS)]);
+    assert_eq!(stops(&step(&mut state.clone(), Event::Gone, at(40))), [], "a static pod keeps its period");
+    Arc::make_mut(&mut state.pod).metadata.resource_version = Some("1".into());
     assert_eq!(stops(&step(&mut state, Event::Gone, at(40))), [("c", FORCED_GRACE_SECONDS)]);
 }
