@@ -4,6 +4,7 @@
 //! - Requests are authorized before they are proxied.
 //! - The extension API server gets the user in `X-Remote-*` headers, with the proxy client certificate, and
 //!   never the user's credentials.
+//! - Its redirects are not passed on, because clients would follow them with their credentials.
 //! - Built-in groups are never proxied, except `metrics.k8s.io` while an installed metrics-server is
 //!   Available.
 
@@ -17,7 +18,10 @@ use api::{
     Object, Resource,
     meta::{condition::holds, status::Status},
 };
-use axum::{extract::Request, response::Response};
+use axum::{
+    extract::Request,
+    response::{IntoResponse, Response},
+};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rustls::{ClientConfig, RootCertStore};
 
@@ -95,7 +99,15 @@ pub(crate) async fn forward(
         return Err(Status::service_unavailable("service unavailable"));
     }
     let path = request.uri().path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
-    Ok(send(server, service, user, &path, request).await?)
+    let answer = send(server, service, user, &path, request).await?;
+    if answer.status().is_redirection() && answer.headers().contains_key(http::header::LOCATION) {
+        let why = format!(
+            "the server of the APIService {} answered with a redirect, which is not allowed",
+            service.name()
+        );
+        return Ok((http::StatusCode::BAD_GATEWAY, why).into_response());
+    }
+    Ok(answer)
 }
 
 async fn send(

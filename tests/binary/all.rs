@@ -119,6 +119,41 @@ fn failure(components: &[Vec<String>]) -> String {
 }
 
 #[test]
+fn the_most_verbose_log_has_no_token() {
+    let master = Master::new();
+    let at = |name: &str| master.folder.path().join(name).display().to_string();
+    let apiserver = [master.apiserver(), vec!["--enable-bootstrap-token-auth".into()]].concat();
+    let log = std::fs::File::create(at("log")).unwrap();
+    let mut running =
+        Running(all(&[master.store(), apiserver]).env("RUST_LOG", "trace").stderr(log).spawn().unwrap());
+    master.wait_ready(&mut running);
+    assert!(master.kubectl(&["create", "serviceaccount", "a"]).status.success());
+    let issued = String::from_utf8(master.kubectl(&["create", "token", "a"]).stdout).unwrap();
+    let tokens = [(issued.trim(), true), ("abcdef.marker0123456789", false), ("another-marker", false)];
+    for (token, is_valid) in tokens {
+        let mut kubectl = Command::new("kubectl");
+        kubectl.args(["--kubeconfig=/dev/null", &format!("--server=https://127.0.0.1:{}", master.api)]);
+        kubectl.args([
+            "--certificate-authority",
+            &at("pki/ca.crt"),
+            "--token",
+            token,
+            "get",
+            "--raw",
+            "/api",
+        ]);
+        assert_eq!(kubectl.output().unwrap().status.success(), is_valid, "{token}");
+    }
+    drop(running);
+    let log = std::fs::read(at("log")).unwrap();
+    let log = String::from_utf8_lossy(&log);
+    assert!(log.contains("/serviceaccounts/a/token"), "requests are logged");
+    for secret in tokens.iter().filter_map(|(token, _)| token.rsplit('.').next()) {
+        assert_eq!(log.lines().find(|line| line.contains(secret)), None);
+    }
+}
+
+#[test]
 fn a_single_process_master_keeps_its_data_across_a_restart() {
     let master = Master::new();
     let mut running = master.start();

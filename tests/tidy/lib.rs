@@ -6,6 +6,7 @@ mod crates;
 mod files;
 mod modules;
 mod releases;
+mod security;
 mod unused;
 
 use std::fs;

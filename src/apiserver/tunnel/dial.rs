@@ -145,3 +145,24 @@ fn reason(error: &std::io::Error) -> String {
         _ => error.to_string(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `dial` connects only to the result of `resolve`, which sends nothing to these addresses.
+    #[tokio::test]
+    async fn names_and_numbers_are_checked_after_they_are_resolved() {
+        let resolve = async |host: &str, loopback| {
+            Target { host: host.into(), loopback, ..Target::default() }.resolve().await
+        };
+        let refusal = Err("address not allowed".into());
+        for host in ["127.0.0.1", "::1", "localhost", "::ffff:127.0.0.1", "2130706433", "127.1"] {
+            assert_eq!(resolve(host, false).await, refusal, "{host}");
+            assert!(resolve(host, true).await.is_ok(), "{host}");
+        }
+        for host in ["169.254.169.254", "0.0.0.0"] {
+            assert_eq!(resolve(host, true).await, refusal, "{host}");
+        }
+    }
+}

@@ -3,6 +3,9 @@
 //!
 //! The target is `[https:]NAME[:PORT]`. The default scheme is HTTP, and a node's default target is its
 //! kubelet.
+//!
+//! Invariant: only a kubelet gets this server's client certificate. It cannot see the user behind that, so its rule that
+//! streams need the verb `create` is applied here.
 
 use std::sync::Arc;
 
@@ -13,9 +16,11 @@ use http::{HeaderValue, Method, StatusCode, header};
 
 use super::{admit::admit, options::escape};
 use crate::{
+    authz::authorize_create,
     kubelet,
     protocol::{
         request::{RequestInfo, decode},
+        upgrade::is_upgrade,
         warnings::Warnings,
     },
     registry::Reads,
@@ -28,6 +33,26 @@ use crate::{
     },
     user::UserInfo,
 };
+
+/// The first segments of the kubelet's paths whose effect follows from the method. Unknown paths are not trusted,
+/// because a node may run another kubelet.
+const PLAIN_PATHS: [&str; 15] = [
+    "",
+    "configz",
+    "containerLogs",
+    "debug",
+    "flagz",
+    "healthz",
+    "livez",
+    "local-volumes",
+    "logs",
+    "metrics",
+    "pods",
+    "readyz",
+    "runningpods",
+    "stats",
+    "statusz",
+];
 
 pub(super) async fn proxy(
     server: Arc<Server>,
@@ -55,11 +80,21 @@ pub(super) async fn proxy(
     };
     let query = if info.query.raw.is_empty() { String::new() } else { format!("?{}", info.query.raw) };
     let path = if rest.starts_with('/') { rest } else { format!("/{rest}") };
+    if target.node.is_some() && (is_upgrade(request.headers()) || !is_plain(&path)) {
+        authorize_create(&server, &user, &info).await?;
+    }
     set_forwarded_headers(&mut request, &info.path);
     links::prepare_request(&mut request);
     let answer = forward::forward(&target, &format!("{path}{query}"), request, server.stopping()).await?;
     let origin = format!("{}://{}", target.scheme(), target.authority());
     Ok(links::Backend { origin, base }.rewrite_links(answer))
+}
+
+/// Whether a path stays below one of [`PLAIN_PATHS`], however a kubelet decodes and cleans it.
+fn is_plain(path: &str) -> bool {
+    let path = decode(path, false);
+    let mut segments = path.split(['/', '\\']).filter(|segment| !segment.is_empty());
+    PLAIN_PATHS.contains(&segments.next().unwrap_or_default()) && segments.all(|segment| segment != "..")
 }
 
 /// Splits a path after `/proxy`. The rest is unchanged.

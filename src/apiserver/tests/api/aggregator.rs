@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 const JSON: &str = "application/json";
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const CUPS: &str = "/apis/tea.example.com/v1/namespaces/default/cups";
+const MOVED: &str = "/apis/tea.example.com/v1/moved";
 const WATCH: &str = "/apis/tea.example.com/v1/watch/cups";
 
 #[test]
@@ -102,9 +103,9 @@ async fn inside() {
     let flags = pki.flags();
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let api = Api::start(Arc::new(Memory::new()), &flags).await;
-    let port = pki
-        .kubelet("behind", Router::new().route(WATCH, routing::get(watch_behind)).fallback(behind), &stop)
-        .await;
+    let moved = routing::get(async || axum::response::Redirect::temporary(CUPS));
+    let routes = Router::new().route(WATCH, routing::get(watch_behind)).route(MOVED, moved);
+    let port = pki.kubelet("behind", routes.fallback(behind), &stop).await;
     let bundle = pki.bundle();
 
     assert_eq!(available(&api, "v1.apps", "Local").await["status"], "True");
@@ -127,6 +128,11 @@ async fn inside() {
     assert_eq!((code, &answer["path"]), (200, &json!(format!("{CUPS}?limit=5"))), "{answer}");
     assert_eq!(answer["user"], json!(["kubernetes-admin"]), "{answer}");
     assert!(answer["groups"].as_array().unwrap().contains(&json!("system:masters")), "{answer}");
+
+    let forged = [("X-Remote-User", "root"), ("x-remote-user", "root"), ("X-REMOTE-GROUP", "root")];
+    let (code, text) = call(&api.admin, "GET", CUPS, &forged, "").await;
+    assert!(code == 200 && !text.contains("root"), "{text}");
+    assert_eq!(get(&api, MOVED).await.0, 502);
 
     let (_, groups) = get(&api, "/apis").await;
     assert!(groups["groups"].as_array().unwrap().iter().any(|group| group["name"] == "tea.example.com"));

@@ -9,7 +9,10 @@ use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
-use tokio::task::JoinHandle;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    task::JoinHandle,
+};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -84,4 +87,58 @@ async fn every_stream_of_a_connection_gets_its_bytes_and_its_end() {
         let _ = connection.task.await.unwrap();
     };
     tokio::time::timeout(TIMEOUT, Box::pin(work)).await.unwrap();
+}
+
+/// The types of frames.
+const HEADERS: u8 = 1;
+const RESET: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const CONTINUATION: u8 = 9;
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
+}
+
+/// Sends frames and a ping in one TLS record. Returns the frames before the ping's answer, or `None` if the
+/// server ends the connection instead.
+async fn answers(api: &Api, frames: impl Iterator<Item = Vec<u8>>) -> Option<Vec<(u8, Vec<u8>)>> {
+    let mut bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
+    bytes.extend(frames.chain([frame(PING, 0, 0, &[0; 8])]).flatten());
+    let mut stream = tls(api, None, &[b"h2"]).await;
+    stream.write_all(&bytes).await.unwrap();
+    stream.flush().await.unwrap();
+    let mut all = Vec::new();
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await.ok()?;
+        let mut payload = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+        stream.read_exact(&mut payload).await.ok()?;
+        if head[3] == PING {
+            return Some(all);
+        }
+        all.push((head[3], payload));
+    }
+}
+
+#[tokio::test]
+async fn streams_resets_and_continuations_are_limited() {
+    // `GET /` over HTTPS, and the setting for at most 1,000 streams.
+    const REQUEST: [u8; 3] = [0x82, 0x87, 0x84];
+    const STREAM_LIMIT: [u8; 6] = [0, 3, 0, 0, 0x03, 0xe8];
+    let api = Api::start(Arc::new(Memory::new()), &[]).await;
+    let resets = |count: u32| {
+        let streams = (0..count).map(|number| 2 * number + 1);
+        streams.flat_map(|id| [frame(HEADERS, 5, id, &REQUEST), frame(RESET, 0, id, &[0, 0, 0, 8])])
+    };
+    let continued = |count| {
+        let empty = std::iter::repeat_n(frame(CONTINUATION, 0, 1, &[]), count);
+        [frame(HEADERS, 1, 1, &REQUEST)].into_iter().chain(empty).chain([frame(CONTINUATION, 4, 1, &[])])
+    };
+    let (kind, settings) = answers(&api, resets(2)).await.unwrap().remove(0);
+    assert!(kind == SETTINGS && settings.chunks(6).any(|one| one == STREAM_LIMIT), "{settings:?}");
+    assert!(answers(&api, continued(1)).await.is_some());
+    assert_eq!(answers(&api, resets(200)).await, None);
+    assert_eq!(answers(&api, continued(500)).await, None);
+    api.stop().await;
 }

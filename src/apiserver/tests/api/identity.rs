@@ -147,6 +147,9 @@ async fn untrusted_and_expired_certificates_are_rejected() {
     // This certificate's CA has the name of the cluster CA, but another key.
     handshake_fails(&api, "stranger", "DecryptError").await;
     handshake_fails(&api, "late", "CertificateExpired").await;
+    handshake_fails(&api, "early", "CertificateExpired").await;
+    // This certificate is only for servers.
+    handshake_fails(&api, "apiserver", "UnsupportedCertificate").await;
     assert_eq!(call(&api.admin, "GET", "/readyz", &[], "").await.0, 200);
     api.stop().await;
 }

@@ -460,7 +460,8 @@ async fn invalid_tunnel_requests_are_rejected() {
     let (code, text) =
         api.call("PATCH", &format!("{base}/free/status"), "application/merge-patch+json", &status).await;
     assert_eq!(code, 200, "{text}");
-    check("free:6443/proxy/", &[], 400, "address not allowed").await;
+    let own_port = api.url.rsplit(':').next().unwrap();
+    check(&format!("free:{own_port}/proxy/"), &[], 400, "address not allowed").await;
     let (code, text) = get(&api.admin, "/api/v1/namespaces/default/services/none/proxy/", None).await;
     assert_eq!(code, 404, "{text}");
     api.stop().await;

@@ -9,6 +9,7 @@ use apiserver::store::memory::Memory;
 use axum::{
     Json, Router,
     extract::{Path, State},
+    response::Redirect,
     routing::post,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -89,6 +90,7 @@ async fn callback(State(client): State<kube::Client>, Json(review): Json<Value>)
 fn unusual(client: kube::Client) -> Router {
     Router::new()
         .route("/html", post(|_: String| async { "<html>" }))
+        .route("/redirect", post(|_: String| async { Redirect::temporary("/allow") }))
         .route("/huge", post(huge))
         .route("/callback", post(callback))
         .with_state(client)
@@ -162,6 +164,8 @@ async fn inside() {
     failures(&hooks).await;
     changes(&hooks).await;
     unreadable_answers(&hooks).await;
+    redirects(&hooks).await;
+    no_lockout(&hooks).await;
     dry_runs(&hooks).await;
     callbacks(&hooks).await;
     scales(&hooks).await;
@@ -289,6 +293,20 @@ async fn unreadable_answers(hooks: &Hooks) {
         assert_eq!(hooks.create(does, json!({})).await.0, 201, "{does}");
         hooks.forget("mutating").await;
     }
+}
+
+async fn redirects(hooks: &Hooks) {
+    hooks.register("validating", &[("redirect", json!({}))]).await;
+    assert_eq!((hooks.create("redirected", json!({})).await.0, hooks.calls()), (500, Vec::new()));
+    hooks.forget("validating").await;
+}
+
+/// A webhook that denies everything can be deleted.
+async fn no_lockout(hooks: &Hooks) {
+    let all = json!({"rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]});
+    hooks.register("validating", &[("deny", all)]).await;
+    assert_eq!(hooks.create("denied", json!({})).await.0, 403);
+    hooks.forget("validating").await;
 }
 
 async fn dry_runs(hooks: &Hooks) {
