@@ -118,6 +118,7 @@ impl Authenticator {
         {
             return Err(Error::SameCa);
         }
+        revocation::load(server);
         Ok(Self {
             server: Arc::downgrade(server),
             clients,
@@ -218,8 +219,8 @@ impl Authenticator {
         let server = self.server.upgrade()?;
         server.metrics().certificate(identity.expires);
         let mut user = UserInfo::authenticated(identity.common_name.clone(), identity.organizations.clone());
-        let credential = Credential::certificate(&user.name, identity.not_before, &identity.fingerprint);
-        let id = format!("X509SHA256={}", credential.fingerprint);
+        let credential = Credential::certificate(&user.name, identity.not_before, &identity.content_hash);
+        let id = format!("X509SHA256={}", hex::encode(identity.fingerprint));
         user.extra.insert("authentication.kubernetes.io/credential-id".into(), vec![id]);
         user.credential = Some(credential);
         (!revocation::is_revoked(&server, &user)).then_some(user)

@@ -15,6 +15,7 @@
 //!
 //! A rejected request skips the later steps except the last; `unread` discards its body.
 
+mod connections;
 mod dispatch;
 mod gate;
 mod impersonate;
@@ -28,7 +29,7 @@ use crate::{
     metrics::requests,
     protocol::{encoding::Encoding, request::RequestInfo, request_info, respond},
     server::Server,
-    user::{ANONYMOUS, MASTERS, UserInfo},
+    user::{MASTERS, UserInfo},
     verbs,
 };
 use api::meta::status::Status;
@@ -173,9 +174,7 @@ async fn handle(
     let authenticator = Authenticator::of(server).ok_or_else(authz::not_ready)?;
     let user = authenticator.authenticate(peer, &parts).await;
     let user = user.inspect_err(|_| info.audit.unauthenticated(&info.attributes(), peer, &parts))?;
-    if user.name != ANONYMOUS {
-        peer.connection.mark_authenticated();
-    }
+    connections::protect(server, &user, &peer.connection);
     if is_long_running(info) {
         revocation::track(server, &user, &peer.connection);
     }

@@ -80,6 +80,9 @@ pub struct Flags {
     /// CA bundle used to verify client certificates.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
+    /// Trireme only: a master's copy of the revoked credentials, which a restored store may lack. It need not exist.
+    #[arg(long)]
+    pub revocations_file: Option<PathBuf>,
     /// File containing the x509 certificate for HTTPS.
     #[arg(long, requires = "tls_private_key_file")]
     pub tls_cert_file: Option<PathBuf>,

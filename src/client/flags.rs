@@ -78,9 +78,8 @@ pub struct ServingFlags {
     /// Private key for --tls-cert-file.
     #[arg(long, requires = "tls_cert_file")]
     pub tls_private_key_file: Option<PathBuf>,
-    /// CA file for client authentication: clients with a certificate signed by this CA may read /metrics. If
-    /// unset, clients that connect from a loopback address may read /metrics. In both cases, bearer tokens
-    /// that the API server authorizes are also accepted.
+    /// CA file for client authentication. The API server decides which certificates and bearer tokens may read
+    /// /metrics. If unset, clients that connect from a loopback address may read it too.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
     /// Ignored; accepted for compatibility. Bearer tokens are authenticated through --kubeconfig.

@@ -37,6 +37,15 @@ pub struct User {
     pub certificate: Option<Credential>,
 }
 
+impl From<&serve::Identity> for User {
+    fn from(identity: &serve::Identity) -> Self {
+        let name = identity.common_name.clone();
+        let groups = identity.organizations.iter().cloned().chain(["system:authenticated".to_owned()]);
+        let certificate = Some(Credential::certificate(&name, identity.not_before, &identity.content_hash));
+        Self { name, groups: groups.collect(), certificate }
+    }
+}
+
 /// The request attributes of a SubjectAccessReview.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Attributes {

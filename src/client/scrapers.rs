@@ -1,4 +1,4 @@
-//! Decides whether a bearer token may read a component's metrics, by asking the API server.
+//! Decides whether a client may read a component's metrics, by asking the API server.
 //!
 //! While the API server does not answer, a token that it allowed within the last hour stays allowed: metrics
 //! are needed most during an outage.
@@ -11,9 +11,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use serve::Scraper;
 use sha2::{Digest, Sha256};
 
-use crate::{Attributes, Reviews};
+use crate::{Attributes, Reviews, User};
 
 /// The timeout for the reviews. It is well below Prometheus' default scrape timeout of 10 s.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(4);
@@ -26,7 +27,7 @@ pub struct Scrapers {
     /// The kubeconfig and User-Agent with which to create `reviews`.
     source: Option<(PathBuf, &'static str)>,
     reviews: Mutex<Option<Arc<Reviews>>>,
-    /// When a token's hash was last allowed for a path.
+    /// When a credential's hash was last allowed for a path.
     allowed: Mutex<HashMap<([u8; 32], &'static str), Instant>>,
 }
 
@@ -45,16 +46,21 @@ impl Scrapers {
 
     fn into_tokens(self) -> serve::Tokens {
         let scrapers = Arc::new(self);
-        Arc::new(move |token, path| {
+        Arc::new(move |scraper, path| {
             let scrapers = scrapers.clone();
-            Box::pin(async move { scrapers.allows(token, path).await })
+            Box::pin(async move { scrapers.allows(scraper, path).await })
         })
     }
 
-    async fn allows(&self, token: String, path: &'static str) -> bool {
-        let key = (Sha256::digest(&token).into(), path);
+    async fn allows(&self, scraper: Scraper, path: &'static str) -> bool {
+        let key = match &scraper {
+            Scraper::Token(token) => {
+                (Sha256::new_with_prefix("token ").chain_update(token).finalize().into(), path)
+            }
+            Scraper::Certificate(identity) => (identity.fingerprint, path),
+        };
         let verdict =
-            tokio::time::timeout(REVIEW_TIMEOUT, Box::pin(self.review(token, path))).await.ok().flatten();
+            tokio::time::timeout(REVIEW_TIMEOUT, Box::pin(self.review(scraper, path))).await.ok().flatten();
         let mut allowed = self.allowed.lock();
         allowed.retain(|_, since| since.elapsed() < GRACE_PERIOD);
         match verdict {
@@ -67,9 +73,13 @@ impl Scrapers {
     }
 
     /// The API server's verdict; `None` if it gave none.
-    async fn review(&self, token: String, path: &'static str) -> Option<bool> {
+    async fn review(&self, scraper: Scraper, path: &'static str) -> Option<bool> {
         let reviews = self.reviews().await?;
-        match reviews.authenticate(token).await.ok()? {
+        let user = match scraper {
+            Scraper::Token(token) => reviews.authenticate(token).await.ok()?,
+            Scraper::Certificate(identity) => Some(User::from(&identity)),
+        };
+        match user {
             Some(user) => reviews.allows(&user, Attributes::Path { verb: "get", path }).await,
             None => Some(false),
         }
@@ -121,7 +131,11 @@ mod tests {
             (503, "{}".to_owned(), "prometheus", "/metrics", false),
         ] {
             *scrapers.reviews.lock() = Some(answering(code, &status));
-            assert_eq!(scrapers.allows(token.into(), path).await, expect, "{code} {status} {token} {path}");
+            assert_eq!(
+                scrapers.allows(Scraper::Token(token.into()), path).await,
+                expect,
+                "{code} {status} {token} {path}"
+            );
         }
     }
 }

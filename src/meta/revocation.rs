@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
 /// The name of the list's ConfigMap in kube-system.
 pub const CONFIG_MAP: &str = "trireme-revocations";
@@ -26,30 +27,39 @@ pub struct Credential {
     pub holder: String,
     /// The time of issue, in Unix seconds.
     pub issued: i64,
-    /// The SHA-256 of a certificate in hexadecimal digits; empty for a token.
-    pub fingerprint: String,
+    /// The SHA-256 of a certificate's signed part, in hexadecimal digits; empty for a token.
+    pub hash: String,
 }
 
 impl Credential {
     /// A client certificate.
     #[must_use]
-    pub fn certificate(user: &str, not_before: i64, fingerprint: &[u8; 32]) -> Self {
+    pub fn certificate(user: &str, not_before: i64, hash: &[u8; 32]) -> Self {
         let issued = not_before.saturating_add_unsigned(BACKDATE_SECONDS);
-        Self { holder: user.into(), issued, fingerprint: hex::encode(fingerprint) }
+        Self { holder: user.into(), issued, hash: hex::encode(hash) }
     }
 
     /// The values of [`CERTIFICATE_EXTRA`].
     #[must_use]
     pub fn to_extra(&self) -> Vec<String> {
-        vec![self.fingerprint.clone(), self.issued.to_string()]
+        vec![self.hash.clone(), self.issued.to_string()]
     }
 
     /// Reads the values of [`CERTIFICATE_EXTRA`].
     #[must_use]
     pub fn from_extra(user: &str, values: &[String]) -> Option<Self> {
-        let [fingerprint, issued] = values else { return None };
-        Some(Self { holder: user.into(), issued: issued.parse().ok()?, fingerprint: fingerprint.clone() })
+        let [hash, issued] = values else { return None };
+        Some(Self { holder: user.into(), issued: issued.parse().ok()?, hash: hash.clone() })
     }
+}
+
+/// The copy of the list in a master's file, which outlasts a restore.
+#[derive(Default, Deserialize, Serialize)]
+pub struct LocalCopy {
+    /// The UID of the namespace kube-system, because a host may be restored from another cluster's backup.
+    pub cluster: String,
+    /// The ConfigMap's data.
+    pub data: BTreeMap<String, String>,
 }
 
 /// The list of revoked credentials.
@@ -57,18 +67,20 @@ impl Credential {
 pub struct Revocations {
     /// For each user, the time up to which all of their credentials are revoked.
     pub users: BTreeMap<String, Timestamp>,
-    /// The fingerprints of single certificates, each with the time of its revocation.
+    /// The hashes of single certificates, each with the time of its revocation.
     pub certificates: BTreeMap<String, Timestamp>,
 }
 
 impl Revocations {
     /// Reads the ConfigMap's data. A damaged line does not affect the others.
-    pub fn from_data<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Self {
+    #[must_use]
+    pub fn from_data(data: &BTreeMap<String, String>) -> Self {
         let entry = |line: &str| {
             let (time, name) = line.split_once(' ')?;
             Some((name.to_owned(), time.parse().ok()?))
         };
-        let entries = |key| value_of(key).unwrap_or_default().lines().filter_map(entry).collect();
+        let entries =
+            |key| data.get(key).into_iter().flat_map(|text| text.lines()).filter_map(entry).collect();
         Self { users: entries(USERS), certificates: entries(CERTIFICATES) }
     }
 
@@ -96,7 +108,7 @@ impl Revocations {
     #[must_use]
     pub fn contains(&self, credential: &Credential) -> bool {
         self.users.get(&credential.holder).is_some_and(|until| credential.issued <= until.as_second())
-            || !credential.fingerprint.is_empty() && self.certificates.contains_key(&credential.fingerprint)
+            || !credential.hash.is_empty() && self.certificates.contains_key(&credential.hash)
     }
 }
 
@@ -105,7 +117,9 @@ mod tests {
     use super::*;
 
     fn list(users: &str, certificates: &str) -> Revocations {
-        Revocations::from_data(|key| Some(if key == "users" { users } else { certificates }))
+        Revocations::from_data(
+            &[("users".into(), users.into()), ("certificates".into(), certificates.into())].into(),
+        )
     }
 
     #[test]

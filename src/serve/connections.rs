@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A connection is reset unless its first request arrives within [`FIRST_REQUEST_TIMEOUT`].
+//! - A connection ends when its client certificate expires.
 //! - A new connection is never refused, because its client may have credentials. An older one is reset instead.
 
 use std::{
@@ -10,7 +11,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll},
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use platform::net::{Listener, Socket};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Sleep, sleep},
+    time::{Instant, Sleep, sleep, sleep_until},
 };
 
 /// The time for the TLS handshake and the header of the first request.
@@ -71,15 +72,21 @@ struct Queue {
     last_id: u64,
     by_age: BTreeMap<u64, (IpAddr, Connection)>,
     by_source: BTreeMap<IpAddr, usize>,
+    /// The connections that have left the queue on each owner's quota.
+    by_owner: BTreeMap<String, usize>,
+}
+
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count @ 2..) => *count -= 1,
+        _ => _ = counts.remove(key),
+    }
 }
 
 impl Queue {
     fn remove(&mut self, id: u64) -> Option<Connection> {
         let (source, connection) = self.by_age.remove(&id)?;
-        match self.by_source.get_mut(&source)? {
-            1 => _ = self.by_source.remove(&source),
-            count => *count -= 1,
-        }
+        decrement(&mut self.by_source, &source);
         Some(connection)
     }
 
@@ -108,7 +115,10 @@ impl Unauthenticated {
         queue.by_age.insert(id, (source, connection.clone()));
         *queue.by_source.entry(source).or_default() += 1;
         let deadline = Some(Box::pin(sleep(FIRST_REQUEST_TIMEOUT)));
-        (Box::new(Limited { socket, connection: connection.clone(), deadline }), connection)
+        (
+            Box::new(Limited { socket, connection: connection.clone(), deadline, has_request: false }),
+            connection,
+        )
     }
 }
 
@@ -123,6 +133,8 @@ struct State {
     has_request: AtomicBool,
     is_authenticated: AtomicBool,
     is_closed: AtomicBool,
+    owner: OnceLock<String>,
+    expiry: OnceLock<Instant>,
     /// The tasks that wait for the socket, by [`Direction`].
     wakers: [AtomicWaker; 2],
 }
@@ -139,11 +151,36 @@ impl Connection {
         self.0.has_request.store(true, Ordering::Relaxed);
     }
 
-    /// Lifts all limits.
+    /// Whether new connections can no longer displace this one.
+    #[must_use]
+    pub fn is_authenticated(&self) -> bool {
+        self.0.is_authenticated.load(Ordering::Relaxed)
+    }
+
+    /// Lifts the limits.
     pub fn mark_authenticated(&self) {
         if !self.0.is_authenticated.swap(true, Ordering::Relaxed) {
             self.mark_used();
-            self.leave_queue();
+            self.with_queue(|queue| _ = queue.remove(self.0.id));
+        }
+    }
+
+    /// Lifts the limits, unless `owner` has `quota` such connections already.
+    pub fn mark_authenticated_within(&self, owner: &str, quota: usize) {
+        self.with_queue(|queue| {
+            if queue.by_owner.get(owner).is_none_or(|count| *count < quota)
+                && queue.remove(self.0.id).is_some()
+            {
+                *queue.by_owner.entry(self.0.owner.get_or_init(|| owner.into()).clone()).or_default() += 1;
+                self.0.is_authenticated.store(true, Ordering::Relaxed);
+            }
+        });
+    }
+
+    /// Ends the connection after this time. It must be called before the first request.
+    pub(crate) fn expire_in(&self, time: Duration) {
+        if let Some(expiry) = Instant::now().checked_add(time) {
+            let _ = self.0.expiry.set(expiry);
         }
     }
 
@@ -159,9 +196,9 @@ impl Connection {
         self.0.is_closed.load(Ordering::Acquire)
     }
 
-    fn leave_queue(&self) {
+    fn with_queue(&self, change: impl FnOnce(&mut Queue)) {
         if let Some(queue) = self.0.queue.upgrade() {
-            queue.lock().remove(self.0.id);
+            change(&mut queue.lock());
         }
     }
 }
@@ -176,7 +213,9 @@ enum Direction {
 struct Limited {
     socket: Socket,
     connection: Connection,
+    /// The deadline of the first request, and afterwards the expiry.
     deadline: Option<Pin<Box<Sleep>>>,
+    has_request: bool,
 }
 
 impl Limited {
@@ -193,7 +232,10 @@ impl Limited {
         }
         let state = &self.connection.0;
         state.wakers[direction as usize].register(context.waker());
-        self.deadline.take_if(|_| state.has_request.load(Ordering::Relaxed));
+        if !self.has_request && state.has_request.load(Ordering::Relaxed) {
+            self.has_request = true;
+            self.deadline = state.expiry.get().map(|expiry| Box::pin(sleep_until(*expiry)));
+        }
         if self.deadline.as_mut().is_some_and(|deadline| deadline.poll_unpin(context).is_ready()) {
             self.connection.close();
         }
@@ -212,7 +254,11 @@ impl Drop for Limited {
             platform::net::reset_on_drop(&self.socket);
         }
         self.connection.close();
-        self.connection.leave_queue();
+        let state = &self.connection.0;
+        self.connection.with_queue(|queue| match state.owner.get() {
+            Some(owner) => decrement(&mut queue.by_owner, owner),
+            None => _ = queue.remove(state.id),
+        });
     }
 }
 
@@ -257,7 +303,7 @@ impl AsyncWrite for Limited {
 mod tests {
     use tokio::{
         io::{AsyncReadExt, DuplexStream, duplex},
-        time::{Instant, timeout},
+        time::timeout,
     };
 
     use super::*;
@@ -293,6 +339,32 @@ mod tests {
         drop((neighbor, flood));
         let queue = limits.0.lock();
         assert!(queue.by_age.is_empty() && queue.by_source.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_authenticated_connection_ends_at_its_expiry() {
+        let start = Instant::now();
+        let mut user = connect(&Unauthenticated::default(), 1);
+        user.1.expire_in(Duration::from_secs(60));
+        user.1.mark_authenticated();
+        user.0.read_u8().await.unwrap_err();
+        assert_eq!(start.elapsed(), Duration::from_secs(60));
+    }
+
+    #[tokio::test]
+    async fn connections_beyond_a_quota_can_be_displaced() {
+        let limits = Unauthenticated::default();
+        let of = |owner| {
+            let one = connect(&limits, 1);
+            (0..2).for_each(|_| one.1.mark_authenticated_within(owner, 10));
+            one
+        };
+        let other = of("other");
+        let flood: Vec<_> = (0..10_000).map(|_| of("tenant")).collect();
+        assert_eq!(flood.iter().filter(|one| !one.1.is_closed()).count(), 10 + MAX_UNAUTHENTICATED);
+        assert!(!other.1.is_closed());
+        drop(flood);
+        assert!(of("tenant").1.is_authenticated());
     }
 
     #[tokio::test]

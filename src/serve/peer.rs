@@ -3,7 +3,11 @@
 use crate::Connection;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The other end of a connection.
@@ -31,6 +35,8 @@ pub struct Identity {
     pub expires: i64,
     /// SHA-256 of the certificate.
     pub fingerprint: [u8; 32],
+    /// SHA-256 of its signed part. The holder can change the fingerprint, because an ECDSA signature has two valid forms.
+    pub content_hash: [u8; 32],
 }
 
 impl Peer {
@@ -42,6 +48,10 @@ impl Peer {
     }
 
     pub(crate) fn on(self, connection: Connection) -> Self {
+        if let Some(identity) = self.identity() {
+            let expires = Duration::from_secs(identity.expires.unsigned_abs());
+            connection.expire_in(expires.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default()));
+        }
         Self { connection, ..self }
     }
 
@@ -66,6 +76,7 @@ impl Identity {
             not_before: certificate.validity().not_before.timestamp(),
             expires: certificate.validity().not_after.timestamp(),
             fingerprint: Sha256::digest(leaf).into(),
+            content_hash: Sha256::digest(&certificate.tbs_certificate).into(),
         })
     }
 }

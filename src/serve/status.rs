@@ -1,8 +1,8 @@
 //! An HTTPS server for components that serve only health checks and metrics.
 //!
-//! Health endpoints need no authentication. Metrics accept bearer tokens that the API server authorizes,
-//! and client certificates of the configured CA. Without a CA, they accept loopback clients instead. A
-//! self-signed certificate is kept in memory only.
+//! Health endpoints need no authentication. Metrics accept the bearer tokens, and the client certificates of the
+//! configured CA, that the API server authorizes. Without a CA, they also accept loopback clients. A self-signed
+//! certificate is kept in memory only.
 
 use std::{
     ffi::CStr, fs::File, io::Write, net::SocketAddr, os::fd::AsRawFd, path::PathBuf, pin::Pin, sync::Arc,
@@ -21,13 +21,22 @@ use platform::net::Listener;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Peer, ServerTls, Tls, health, https, metrics, slis};
+use crate::{Error, Identity, Peer, ServerTls, Tls, health, https, metrics, slis};
 
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Checks whether a bearer token may read the metrics at a path.
+/// The credential of a client that asks for metrics.
+#[derive(PartialEq)]
+pub enum Scraper {
+    /// A bearer token.
+    Token(String),
+    /// A verified client certificate.
+    Certificate(Identity),
+}
+
+/// Checks whether a client may read the metrics at a path.
 pub type Tokens =
-    Arc<dyn Fn(String, &'static str) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
+    Arc<dyn Fn(Scraper, &'static str) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
 
 /// The settings of a component's health and metrics server.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +47,7 @@ pub struct Status {
     pub advertised: Option<SocketAddr>,
     /// Serving certificate and key. If unset, a self-signed certificate is generated for `host`.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// CA of the client certificates that may read metrics.
+    /// CA of the client certificates for metrics.
     pub client_ca: Option<PathBuf>,
     /// Name of this machine.
     pub host: String,
@@ -116,12 +125,14 @@ async fn allow(
     request: Request,
     next: Next,
 ) -> Response {
-    let known = if with_ca { peer.identity().is_some() } else { peer.address.ip().is_loopback() };
     let token = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let path = if request.uri().path() == slis::PATH { slis::PATH } else { "/metrics" };
-    let allowed = match token.and_then(|value| value.strip_prefix("Bearer ")) {
-        Some(token) if !known => tokens(token.to_owned(), path).await,
-        _ => known,
+    let token =
+        token.and_then(|value| value.strip_prefix("Bearer ")).map(|token| Scraper::Token(token.into()));
+    let allowed = match token.or_else(|| peer.identity().cloned().map(Scraper::Certificate)) {
+        _ if !with_ca && peer.address.ip().is_loopback() => true,
+        Some(scraper) => tokens(scraper, path).await,
+        None => false,
     };
     if allowed {
         peer.connection.mark_authenticated();
@@ -166,8 +177,9 @@ mod tests {
 
     #[tokio::test]
     async fn metrics_are_for_this_host_and_for_allowed_tokens() {
-        let tokens: Tokens =
-            Arc::new(|token, path| Box::pin(async move { token == "prometheus" && path == "/metrics" }));
+        let tokens: Tokens = Arc::new(|token, path| {
+            Box::pin(async move { token == Scraper::Token("prometheus".into()) && path == "/metrics" })
+        });
         let check = async |with_ca: bool, address: &str, token: Option<&str>, expect: u16| {
             let (tokens, peer) = (tokens.clone(), Peer::new(address.parse().unwrap(), Vec::new()));
             let router = Router::new().route("/metrics", get(|| std::future::ready("up 1")));

@@ -163,6 +163,10 @@ impl Plugin for SubjectRestriction {
 pub(super) fn subject(request: &Object) -> Option<(String, Vec<String>)> {
     let pem = BASE64_STANDARD.decode(request.str_at("spec.request")).ok()?;
     let der = CertificateSigningRequestDer::from_pem_slice(&pem).ok()?;
+    // Signers read the first block, whatever its label.
+    if x509_parser::pem::parse_x509_pem(&pem).ok()?.1.contents != *der {
+        return None;
+    }
     let (_, parsed) = X509CertificationRequest::from_der(&der).ok()?;
     let subject = &parsed.certification_request_info.subject;
     let name = subject.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();

@@ -8,7 +8,7 @@ use flate2::{Compression, write::GzEncoder};
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -64,9 +64,6 @@ impl Log {
         let output = if path.as_os_str() == "-" {
             Output::Standard
         } else {
-            if let Some(folder) = path.parent() {
-                fs::create_dir_all(folder)?;
-            }
             let file = append(path)?;
             let size = file.metadata()?.len();
             let files = Arc::new(Files { path: path.to_owned(), limits, compressing: Mutex::default() });
@@ -92,6 +89,9 @@ impl Sink for Log {
 
 impl Output {
     fn write(&mut self, events: &[Bytes]) -> io::Result<()> {
+        if let Output::Rotated(log) = self {
+            log.follow_path()?;
+        }
         let mut lines = Vec::with_capacity(events.iter().map(|event| event.len() + 1).sum());
         for event in events {
             if let Output::Rotated(log) = self
@@ -112,10 +112,23 @@ impl Output {
 }
 
 fn append(path: &Path) -> io::Result<File> {
+    if let Some(folder) = path.parent() {
+        fs::create_dir_all(folder)?;
+    }
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
 impl Rotated {
+    /// Opens the file again if it was moved or deleted.
+    fn follow_path(&mut self) -> io::Result<()> {
+        let open = self.file.metadata()?;
+        if !fs::metadata(&self.files.path).is_ok_and(|named| named.ino() == open.ino()) {
+            self.file = append(&self.files.path)?;
+            self.size = self.file.metadata()?.len();
+        }
+        Ok(())
+    }
+
     fn is_full(&self, more: usize) -> bool {
         let size = self.size + more as u64;
         size > self.files.limits.size && (self.size > 0 || more as u64 > self.files.limits.size)
@@ -253,6 +266,9 @@ mod tests {
         fs::remove_file(&path).unwrap();
         write(&[event("1234567")]);
         assert_eq!(texts(), ["a\n", "a line that is longer than a file\n", "1234567\n"]);
+        fs::remove_dir_all(path.parent().unwrap()).unwrap();
+        write(&[event("d")]);
+        assert_eq!(texts(), ["d\n"]);
     }
 
     #[test]

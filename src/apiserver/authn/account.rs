@@ -218,7 +218,7 @@ fn bound_user(claims: &Claims) -> UserInfo {
     user.credential = private.node.as_ref().map(|node| Credential {
         holder: format!("{NODE_PREFIX}{}", node.name),
         issued: claims.iat,
-        fingerprint: String::new(),
+        hash: String::new(),
     });
     let mut extra = |key: &str, value: &str| {
         if !value.is_empty() {

@@ -1,17 +1,25 @@
 //! Enforces the list of revoked credentials, for new requests and for the watches and streams that are open.
+//!
+//! Invariant: a running server forgets no entry, also if the store is set back.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::meta::revocation::{CONFIG_MAP, Credential, Revocations};
+use api::meta::revocation::{CONFIG_MAP, Credential, LocalCopy, Revocations};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serve::Connection;
 use tokio_util::sync::CancellationToken;
 
 use crate::{server::Server, user::UserInfo, watchcache::Event};
 
-/// The parsed list, and the revision of its ConfigMap.
 #[derive(Default)]
-struct Parsed(Mutex<(u64, Arc<Revocations>)>);
+struct Known {
+    list: Arc<Revocations>,
+    /// The revision of the ConfigMap that was merged last.
+    revision: u64,
+    /// The file's content, until the cache shows whether it is of this cluster.
+    local: Option<LocalCopy>,
+}
 
 /// The connections that have carried a watch or a stream, by their ID and the request's credential.
 #[derive(Default)]
@@ -21,22 +29,33 @@ struct Sessions {
     sweep_at: usize,
 }
 
-fn current(server: &Server) -> Option<Arc<Revocations>> {
-    let entry = server.cache().get(&server.resource("", "configmaps"), "kube-system", CONFIG_MAP)?;
-    let mut parsed = server.extension::<Parsed>().0.lock();
-    if parsed.0 != entry.revision {
-        let object = entry.object();
-        let list = Revocations::from_data(|key| object.map_at("data")?.get(key)?.as_str());
-        *parsed = (entry.revision, Arc::new(list));
+/// Reads `--revocations-file`.
+pub(super) fn load(server: &Server) {
+    let text = server.config().flags.revocations_file.as_ref().and_then(|path| std::fs::read(path).ok());
+    server.extension::<Mutex<Known>>().lock().local =
+        text.and_then(|text| serde_json::from_slice(&text).ok());
+}
+
+fn current(server: &Server) -> Arc<Revocations> {
+    let entry = server.cache().get(&server.resource("", "configmaps"), "kube-system", CONFIG_MAP);
+    let mut known = server.extension::<Mutex<Known>>().lock();
+    if let Some(entry) = entry.filter(|entry| entry.revision != known.revision) {
+        let data = entry.object().get("data").and_then(|data| BTreeMap::deserialize(data).ok());
+        Arc::make_mut(&mut known.list).merge(&Revocations::from_data(&data.unwrap_or_default()));
+        known.revision = entry.revision;
     }
-    Some(parsed.1.clone())
+    if known.local.is_some()
+        && let Some(namespace) = server.cached_get(&server.resource("", "namespaces"), "", "kube-system")
+        && let Some(local) = known.local.take().filter(|local| local.cluster == namespace.uid())
+    {
+        Arc::make_mut(&mut known.list).merge(&Revocations::from_data(&local.data));
+    }
+    known.list.clone()
 }
 
 /// Whether the credential with which the user has authenticated is revoked.
 pub(crate) fn is_revoked(server: &Server, user: &UserInfo) -> bool {
-    user.credential
-        .as_ref()
-        .is_some_and(|credential| current(server).is_some_and(|list| list.contains(credential)))
+    user.credential.as_ref().is_some_and(|credential| current(server).contains(credential))
 }
 
 /// Arranges for the connection to be closed when the user's credential is revoked.
@@ -77,7 +96,7 @@ fn is_of_list(event: &Event) -> bool {
 }
 
 fn close_revoked(server: &Server) {
-    let Some(list) = current(server) else { return };
+    let list = current(server);
     let mut sessions = server.extension::<Mutex<Sessions>>().lock();
     for ((_, credential), connection) in
         sessions.open.extract_if(.., |(_, credential), _| list.contains(credential))

@@ -2,15 +2,21 @@
 //!
 //! Each master keeps a copy and merges it back, so that a restore or an undo does not make a credential valid again.
 
-use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use admin::Mode;
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Namespace;
-use kube::{Api, Client, Config, ResourceExt};
-use meta::revocation::{CONFIG_MAP, Revocations};
-use serde::{Deserialize, Serialize};
+use k8s_openapi::api::core::v1::{Namespace, Node};
+use kube::{
+    Api, Client, Config, ResourceExt,
+    api::{Patch, PatchParams},
+};
+use meta::{
+    revocation::{CONFIG_MAP, LocalCopy, Revocations},
+    rules::hosts::WIREGUARD_KEY_ANNOTATION,
+};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -19,27 +25,18 @@ use crate::{
         api::{MAX_CLOCK_SKEW_SECONDS, client_from_config, clock_skew},
         records,
     },
-    config::components::{API_PORT, Master, url},
+    config::{
+        components::{API_PORT, Master, url},
+        options::REVOCATIONS_FILE,
+    },
 };
 
-/// This master's copy of the list.
-pub(crate) const FILE: &str = "/var/lib/trireme/revocations.json";
+const NODE_PREFIX: &str = "system:node:";
 /// The time after which a master counts as down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Default, Deserialize, Serialize)]
-struct LocalCopy {
-    /// The UID of the namespace kube-system, because a host may be restored from another cluster's backup.
-    cluster: String,
-    data: BTreeMap<String, String>,
-}
-
-fn parse(data: &BTreeMap<String, String>) -> Revocations {
-    Revocations::from_data(|key| data.get(key).map(String::as_str))
-}
-
 pub(crate) async fn read(client: &Client) -> Result<Revocations> {
-    records::read(client, CONFIG_MAP).await.map(|data| parse(&data))
+    records::read(client, CONFIG_MAP).await.map(|data| Revocations::from_data(&data))
 }
 
 /// Merges `new`, the cluster's list and this master's copy, and writes the result to both.
@@ -48,31 +45,52 @@ pub(crate) async fn add(client: &Client, mut new: Revocations) -> Result<()> {
     let cluster = namespace.map_err(Error::api("read the namespace kube-system"))?.uid().unwrap_or_default();
     let copy = local_copy();
     if copy.cluster == cluster {
-        new.merge(&parse(&copy.data));
+        new.merge(&Revocations::from_data(&copy.data));
     }
     records::update(client, CONFIG_MAP, |data| {
-        new.merge(&parse(data));
+        new.merge(&Revocations::from_data(data));
         data.extend(new.to_data());
     })
     .await?;
-    let text = serde_json::json!(LocalCopy { cluster, data: new.to_data() }).to_string();
+    let text = json!(LocalCopy { cluster, data: new.to_data() }).to_string();
     // A full disk must not stop a revocation. The agent tries again.
-    if let Err(error) = admin::write(Path::new(FILE), &text, Mode::Secret) {
+    if let Err(error) = admin::write(Path::new(REVOCATIONS_FILE), &text, Mode::Secret) {
         tracing::warn!("{}", Error::from(error).with_cause());
     }
     Ok(())
 }
 
 fn local_copy() -> LocalCopy {
-    serde_json::from_slice(&fs::read(FILE).unwrap_or_default()).unwrap_or_default()
+    serde_json::from_slice(&fs::read(REVOCATIONS_FILE).unwrap_or_default()).unwrap_or_default()
 }
 
 /// Makes the cluster's list and this master's copy equal.
 pub(crate) async fn sync(client: &Client) -> Result<()> {
-    if read(client).await? == parse(&local_copy().data) {
+    let stored = read(client).await?;
+    let copy = Revocations::from_data(&local_copy().data);
+    if stored == copy {
         return Ok(());
     }
+    let lost = copy.users.iter().filter(|(user, time)| stored.users.get(*user) < Some(time));
+    for node in lost.filter_map(|(user, _)| user.strip_prefix(NODE_PREFIX)) {
+        drop_tunnel_key(client, node).await?;
+    }
     add(client, Revocations::default()).await
+}
+
+/// Takes a Node that a restore has brought back out of the tunnel. A node with valid credentials publishes its key again.
+async fn drop_tunnel_key(client: &Client, node: &str) -> Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {WIREGUARD_KEY_ANNOTATION: null}}}));
+    match Api::<Node>::all(client.clone()).patch(node, &PatchParams::default(), &patch).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+        done => done.map(drop).map_err(Error::api(format!("remove the WireGuard key of {node}"))),
+    }
+}
+
+/// Revokes the certificates of a node, and the tokens of its pods.
+pub(crate) async fn revoke_node(config: &Config, masters: &[Master], name: &str) -> Result<()> {
+    let others: Vec<Master> = masters.iter().filter(|master| master.name != name).cloned().collect();
+    revoke_user(config, &others, &format!("{NODE_PREFIX}{name}")).await
 }
 
 /// Revokes all that has been issued to a user. Credentials that are issued after the call are valid.

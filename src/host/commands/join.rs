@@ -147,7 +147,7 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
     let authorities = steps.step("the cluster's CAs", |_| {
         handle.block_on(ca_transfer::fetch(&found.client, &Key::parse(key)?))
     })?;
-    join_master::prepare(setup, &request, found.info, &authorities, job, steps, handle)
+    join_master::prepare(setup, &request, found, &authorities, job, steps, handle)
 }
 
 /// Rejects master-only options on a worker.

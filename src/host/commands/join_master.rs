@@ -16,12 +16,14 @@ use crate::{
     cluster::{
         api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
         ca_transfer,
+        discovery::Discovered,
         info::{ClusterInfo, publish_witness},
+        revocations,
         store_members::{self, StoreClient},
     },
     commands::{certs, init, node},
     config::{
-        components::{API_PORT, Host, Master, Role, url},
+        components::{API_PORT, Host, Master, Role, is_master_address, url},
         leftovers,
         request::Request,
         setup::Setup,
@@ -35,7 +37,7 @@ use crate::{
 pub(crate) fn prepare(
     mut setup: Setup,
     request: &Request,
-    info: ClusterInfo,
+    Discovered { info, url: server, .. }: Discovered,
     authorities: &[(&str, String)],
     job: &Job,
     steps: &Steps,
@@ -70,11 +72,23 @@ pub(crate) fn prepare(
     setup.cluster.masters = others?.into_iter().chain([Master { name, address }]).collect();
     setup.cluster.token = admin::Token::random().id().to_owned();
     setup.cluster.virtual_address = virtual_address;
+    steps
+        .step("revoke earlier certificates of this name", |_| handle.block_on(claim_name(&setup, &server)))?;
     // This slow step runs before the member is added, so that the store does not wait for it.
     node::prepare(&setup, &request.options, steps)?;
     request.save()?;
     store_folder::create(&store_folder::of(&setup.host))?;
     setup.write().map(|()| setup)
+}
+
+/// Revokes the node certificates that a join token may have obtained while this master's name was free.
+async fn claim_name(Setup { cluster, host }: &Setup, server: &str) -> Result<()> {
+    let mut config = api::config(&host.paths.config.join("admin.conf")).await?;
+    config.cluster_url = server.parse().map_err(Error::api(format!("call {server}")))?;
+    // Without an endpoint, the server is an address from the command line, which its certificate may lack.
+    config.tls_server_name =
+        is_master_address(&api::endpoint(&host.paths.config)?, &cluster.masters).then(|| "kubernetes".into());
+    revocations::revoke_node(&config, &cluster.servers(), &host.name).await
 }
 
 /// The masters that the store lists, without this one. `known` are their addresses, if cluster-info has them.

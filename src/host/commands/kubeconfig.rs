@@ -166,7 +166,7 @@ async fn revoke(target: &str, is_unlisted: bool) -> Result<String> {
         .map_err(Error::Refused)?
     {
         Target::One(one) => {
-            let certificates = [(one.fingerprint.clone(), Timestamp::now())].into();
+            let certificates = [(one.hash.clone(), Timestamp::now())].into();
             revocations::add(&client, Revocations { certificates, ..Revocations::default() }).await?;
             Ok(format!("The kubeconfig {target} of {} is revoked.\n", one.user))
         }

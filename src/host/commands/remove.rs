@@ -33,9 +33,7 @@ async fn remove_host(setup: &Setup, name: &str, force: bool) -> Result<String> {
     let report = status::full_report(setup).await;
     let config = api::config(&setup.host.paths.config.join("admin.conf")).await?;
     let client = api::client_from_config(config.clone())?;
-    let mut masters = setup.cluster.servers();
-    masters.retain(|master| master.name != name);
-    let revoke = async || revocations::revoke_user(&config, &masters, &format!("system:node:{name}")).await;
+    let revoke = async || revocations::revoke_node(&config, &setup.cluster.servers(), name).await;
     let Some(host) = report.hosts.iter().find(|host| host.name == name) else {
         check_unknown(name, force, report.api_failure.as_deref())?;
         revoke().await?;
@@ -78,7 +76,9 @@ async fn remove_host(setup: &Setup, name: &str, force: bool) -> Result<String> {
 fn check_unknown(name: &str, force: bool, api_failure: Option<&str>) -> Result<()> {
     Err(Error::Refused(match api_failure {
         Some(why) => format!("cannot query the API for the node {name}: {why}. trireme doctor has details"),
-        None if name.contains(char::is_control) => format!("{name:?} is not the name of a host"),
+        None if !name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-.".contains(letter)) => {
+            format!("{name:?} is not the name of a host")
+        }
         None if force => return Ok(()),
         None => format!(
             "the cluster has no host {name}: trireme status shows its hosts. If its Node was deleted, add --force to \

@@ -171,7 +171,7 @@ pub(super) enum Service {
 pub(super) fn unit_limits(level: Hardening, service: Service) -> String {
     const ALL: &str = "NoNewPrivileges=yes\nLockPersonality=yes\nRestrictRealtime=yes\nSystemCallArchitectures=native\n\
         SystemCallErrorNumber=EPERM\nSystemCallFilter=~@clock @cpu-emulation @debug @obsolete @raw-io @reboot @swap\n";
-    const BUT_KUBELET: &str = "SystemCallFilter=~@module @mount\nProtectKernelModules=yes\nProtectKernelLogs=yes\n\
+    const BUT_KUBELET: &str = "SystemCallFilter=~@module @mount\nProtectKernelModules=yes\n\
         ProtectControlGroups=yes\nRestrictSUIDSGID=yes\n\
         RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK AF_PACKET\n";
     const BALANCER: &str = "ProtectHome=yes\nProtectHostname=yes\nPrivateDevices=yes\nPrivateTmp=yes\nRestrictNamespaces=yes\n\

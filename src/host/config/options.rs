@@ -160,6 +160,9 @@ pub struct Options {
 /// The label of masters' Nodes, and the key of their taint.
 pub(crate) const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
+/// A master's copy of the list of revoked credentials.
+pub(crate) const REVOCATIONS_FILE: &str = "/var/lib/trireme/revocations.json";
+
 /// The shortest failover time of pods, in seconds. With less, an ordinary restart of a kubelet would evict its pods.
 const MIN_FAILOVER_SECONDS: u64 = 30;
 
@@ -238,6 +241,7 @@ impl Options {
                     retention.map(|time| format!("--deleted-local-volume-retention={}s", time.as_secs())),
                 )
             }
+            "kube-apiserver" => vec![format!("--revocations-file={REVOCATIONS_FILE}")],
             "kubelet" => self.kubelet_flags(),
             "kube-proxy" => {
                 let hook = self.load_balancer_hook.as_ref();

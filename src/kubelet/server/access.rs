@@ -12,7 +12,6 @@ use axum::{
 };
 use client::{Attributes, Reviews, User};
 use futures::future::OptionFuture;
-use meta::revocation::Credential;
 
 use super::app::text;
 use crate::config::{Config, Server};
@@ -60,11 +59,7 @@ impl Access {
     /// The identity of a verified client certificate.
     fn certificate_user(&self, request: &Request) -> Option<User> {
         let peer = request.extensions().get::<serve::Peer>();
-        let identity = peer.and_then(serve::Peer::identity).filter(|_| self.config.client_ca.is_some())?;
-        let groups = identity.organizations.iter().cloned().chain(["system:authenticated".to_owned()]);
-        let name = identity.common_name.clone();
-        let certificate = Some(Credential::certificate(&name, identity.not_before, &identity.fingerprint));
-        Some(User { name, groups: groups.collect(), certificate })
+        peer.and_then(serve::Peer::identity).filter(|_| self.config.client_ca.is_some()).map(User::from)
     }
 
     async fn allows(&self, user: &User, verb: &'static str, subresource: &'static str) -> Option<bool> {

@@ -9,6 +9,8 @@ use crate::network::{VXLAN_PORT, WIREGUARD_PORT};
 
 /// The label of a master's Node. A kubelet cannot set it.
 pub const MASTER_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// The annotation in which a node publishes its public key for WireGuard.
+pub const WIREGUARD_KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
 /// The API group of Trireme's own permissions for the network.
 pub const NETWORK_GROUP: &str = "networking.trireme.io";
 /// The resource in [`NETWORK_GROUP`] that shows hosts the labels, addresses and ports of all pods.

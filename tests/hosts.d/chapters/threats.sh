@@ -1,4 +1,4 @@
-# Each role's permissions, and the hosts' listeners and readable files, are those of the threat model, with all add-ons on.
+# Each role's permissions, and the hosts' listeners, are those of the threat model, with all add-ons on.
 
 . tests/hosts.d/credentials.sh
 
@@ -8,7 +8,7 @@ has_pod() { k --namespace kube-system get pods --field-selector "spec.nodeName=$
 
 add_ons() { # Traefik has no image here. A node gets a pod's token without it.
     on h1 trireme volume enable-snapshots && until_true 60 k get volumesnapshots && until_true 60 has_pod traefik h1 &&
-        until_true 60 has_pod kube-dns h2
+        until_true 60 has_pod kube-dns h2 && until_true 60 on h1 wg show trireme-wg && until_true 60 on h2 wg show trireme-wg
 }
 
 tenants() {
@@ -27,23 +27,29 @@ credentials() {
         keep_admin && keep_node h2 worker && keep_join_token "$join"
 }
 
-listeners() { # listeners HOST: the runtime picks its port for streams at random
+listeners() { # listeners HOST: ports that are picked at random get a name, and UDP clients are left out
+    local health
+    health=$(k --namespace kube-system get service traefik --output 'jsonpath={.spec.healthCheckNodePort}') || return 1
     printf '\n## Listeners on %s\n' "$1"
-    on "$1" ss --no-header --listening --numeric --tcp --udp --processes |
-        awk '/"containerd"/ { sub(/:[0-9]+$/, ":containerd", $5) } $1 == "tcp" || !/"(trireme|kubelet)"/ { print $1, $5 }' |
-        LC_ALL=C sort --unique
+    on "$1" ss --no-header --listening --numeric --tcp --udp --processes | awk -v health="$health" '
+        { port = $5; sub(/.*:/, "", port); port += 0 }
+        /"containerd"/ { sub(/[0-9]+$/, "(streams of containerd)", $5) }
+        port == health { sub(/[0-9]+$/, "(health of the Service traefik)", $5) }
+        $1 == "tcp" || port < 32768 || port == 51820 { print $1, $5 }' | LC_ALL=C sort --unique
 }
 
-open_files() { # open_files HOST
-    printf '\n## Files that a local user on %s can read or write\n' "$1"
-    on "$1" setpriv --reuid nobody --regid nogroup --clear-groups sh -c 'find /etc/kubernetes /etc/trireme /run/trireme* \
-        /var/lib/trireme /var/lib/kubelet /var/log/pods /var/log/trireme ! -type l \
-        \( -writable -printf "write %p\n" -o -type f -readable -printf "read %p\n" \) 2>/dev/null; true' | LC_ALL=C sort
+local_user() { # local_user HOST
+    local nobody=(on "$1" setpriv --reuid nobody --regid nogroup --clear-groups) folders
+    mapfile -t folders < <(on "$1" bash -c 'ls -d /etc/kubernetes /etc/trireme /run/trireme* /var/lib/trireme /var/lib/kubelet /var/log/{pods,trireme}')
+    "${nobody[@]}" find "${folders[@]}" ! -type l -writable -printf 'writable %p\n' -o -type f -readable -print >"$work/$1.files"
+    "${nobody[@]}" grep -rIlE "PRIVATE KEY|key-data|marker|$(<"$work/join.token")" "${folders[@]}" | sed 's/^/secret /' >>"$work/$1.files"
+    grep -x /etc/trireme/host.json "$work/$1.files" &&
+        ! grep -E '^(writable|secret|/var/log)|/(pki|pods|store|backups|local-volumes)/' "$work/$1.files"
 }
 
 is_as_in_table() {
     outside python3 tests/hosts.d/threats/reach.py "$work" "${address[h1]}" "${address[h2]}" >"$output/reach.txt" &&
-        { listeners h1 && listeners h2 && open_files h1 && open_files h2; } >>"$output/reach.txt" || return 1
+        { listeners h1 && listeners h2; } >>"$output/reach.txt" || return 1
     diff --unified=1 --show-function-line '^##' $table "$output/reach.txt" && return 0
     echo "If this is intended, update docs/threat-model.md, and copy $output/reach.txt to $table."
     return 1
@@ -56,6 +62,7 @@ step "h1: trireme init with all add-ons" join_node h1 trireme init --endpoint $e
 join=$(on h1 trireme token create)
 step "h2: trireme join" join_node h2 $join
 step "two tenants, with a pod and a Secret each" tenants
-step "snapshots, Traefik and cluster DNS" add_ons
+step "snapshots, Traefik, cluster DNS and WireGuard" add_ons
 step "credentials for each role" credentials
 step "the roles reach what the table says, and no more" is_as_in_table
+step "a local user reads no key, log or pod data, and writes nothing" each local_user h1 h2

@@ -56,6 +56,10 @@ fn objection(node: Option<&Object>, is_listed_as_master: bool) -> Option<&'stati
         Some("it is a master's. Join under another name, or run trireme remove for that master")
     } else if conditions.any(|one| one["type"] == "Ready" && one["status"] == "True") {
         Some("that node is Ready. Join under another name, or wait a minute if that node has stopped")
+    } else if labels.is_some_and(|labels| labels.keys().any(|key| key.contains(super::RESTRICTED))) {
+        Some(
+            "that Node is trusted by a label of node-restriction.kubernetes.io. Remove the label, or delete the Node",
+        )
     } else {
         None
     }

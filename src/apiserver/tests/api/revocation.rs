@@ -71,17 +71,23 @@ async fn a_removed_node_loses_its_requests_and_watches() {
 async fn a_revoked_certificate_is_refused_also_when_a_kubelet_asks() {
     let api = open().await;
     let jane = api.client("jane");
-    let (_, who) =
-        call(&jane, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", &[JSON], "{}").await;
-    let fingerprint = &who.split_once("X509SHA256=").unwrap().1[..64];
+    let certificate = serve::pem::certs(&api.folder().join("jane.crt")).unwrap();
+    let identity = serve::Identity::of(&certificate[0]).unwrap();
+    let mut resigned = certificate[0].to_vec();
+    *resigned.last_mut().unwrap() ^= 1;
+    assert_eq!(serve::Identity::of(&resigned).unwrap().content_hash, identity.content_hash);
+    let hash = &*hex::encode(identity.content_hash);
     let open = watch(&jane, "").await;
-    revoke(&api, json!({"certificates": format!("2026-01-01T00:00:00Z {fingerprint}\n")})).await;
+    revoke(&api, json!({"certificates": format!("2026-01-01T00:00:00Z {hash}\n")})).await;
 
     assert_reset(open).await;
+    let list = "/api/v1/namespaces/kube-system/configmaps/trireme-revocations";
+    assert_eq!(api.call("DELETE", list, "", "").await.0, 200);
+    api.cached().await;
     assert_eq!(call(&api.client("jane"), "GET", "/api", &[], "").await.0, 401);
-    for (fingerprint, expect) in [(fingerprint, false), ("another", true)] {
+    for (hash, expect) in [(hash, false), ("another", true)] {
         let review = json!({"spec": {"user": "jane", "groups": ["system:masters"],
-            "extra": {"authentication.trireme.io/certificate": [fingerprint, "0"]},
+            "extra": {"authentication.trireme.io/certificate": [hash, "0"]},
             "resourceAttributes": {"verb": "create", "resource": "nodes", "subresource": "proxy"}}});
         let answer = done(&api, "POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", &review).await;
         assert_eq!(answer["status"]["allowed"], expect);
@@ -89,12 +95,31 @@ async fn a_revoked_certificate_is_refused_also_when_a_kubelet_asks() {
 }
 
 #[tokio::test]
+async fn a_masters_copy_counts_from_the_start_in_its_own_cluster() {
+    let store = Arc::new(Memory::new());
+    let first = Api::start(store.clone(), &[]).await;
+    let (_, namespace) = first.call("GET", "/api/v1/namespaces/kube-system", "", "").await;
+    let own = serde_json::from_str::<Value>(&namespace).unwrap()["metadata"]["uid"].take();
+    for (cluster, expect) in [(own, 401), (json!("another"), 200)] {
+        let file = first.folder().join("revocations.json");
+        let copy = json!({"cluster": cluster, "data": {"users": "2026-01-01T00:00:00Z jane\n"}});
+        std::fs::write(&file, copy.to_string()).unwrap();
+        let api = Api::start(store.clone(), &[&format!("--revocations-file={}", file.display())]).await;
+        assert_eq!(call(&api.client("jane"), "GET", "/api", &[], "").await.0, expect);
+    }
+}
+
+#[tokio::test]
 async fn a_token_takes_only_a_free_node_name() {
     let api = open().await;
+    let trusted = json!({"node-restriction.kubernetes.io/ingress": "true"});
     let master = json!({"node-role.kubernetes.io/control-plane": ""});
-    for (name, labels, ready) in
-        [("ready", json!({}), "True"), ("down", json!({}), "Unknown"), ("master", master, "Unknown")]
-    {
+    for (name, labels, ready) in [
+        ("ready", json!({}), "True"),
+        ("down", json!({}), "Unknown"),
+        ("master", master, "Unknown"),
+        ("trusted", trusted, "Unknown"),
+    ] {
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
         let node = json!({"metadata": {"name": name, "labels": labels}, "status": status});
         done(&api, "POST", "/api/v1/nodes", &node).await;
@@ -112,7 +137,7 @@ async fn a_token_takes_only_a_free_node_name() {
             "type": "bootstrap.kubernetes.io/token", "stringData": data});
         done(&api, "POST", "/api/v1/namespaces/kube-system/secrets", &secret).await;
         let token = format!("Bearer {id}.0123456789abcdef");
-        for name in ["ready", "down", "master", "witness", "new"] {
+        for name in ["ready", "down", "master", "trusted", "witness", "master new", "new"] {
             let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
             let (code, text) =
                 call(&nobody(&api), "POST", path, &[JSON, ("authorization", &token)], &request_for(name))
@@ -122,11 +147,15 @@ async fn a_token_takes_only_a_free_node_name() {
     }
 }
 
-fn request_for(node: &str) -> String {
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, format!("system:node:{node}"));
-    params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
-    let pem = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+/// A request with a PEM block for each name. All but the last are labelled as certificates.
+fn request_for(names: &str) -> String {
+    let pem = names.split(' ').fold(String::new(), |before, node| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, format!("system:node:{node}"));
+        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        before.replace(" REQUEST", "") + &request.pem().unwrap()
+    });
     let spec = json!({"signerName": "kubernetes.io/kube-apiserver-client-kubelet",
         "usages": ["digital signature", "client auth"], "request": BASE64_STANDARD.encode(pem)});
     json!({"metadata": {"generateName": "csr-"}, "spec": spec}).to_string()

@@ -19,7 +19,7 @@ pub(super) struct Issued {
     groups: Vec<String>,
     issued: Timestamp,
     pub(super) expires: Timestamp,
-    pub(super) fingerprint: String,
+    pub(super) hash: String,
 }
 
 impl Issued {
@@ -27,13 +27,13 @@ impl Issued {
         let admin::Credential::Certificate { certificate, .. } = &kubeconfig.credential else { return None };
         let identity = serve::Identity::of(&admin::ca_certificates(certificate).next()?.1)?;
         let credential =
-            Credential::certificate(&identity.common_name, identity.not_before, &identity.fingerprint);
+            Credential::certificate(&identity.common_name, identity.not_before, &identity.content_hash);
         Some(Self {
             user: credential.holder,
             groups: identity.organizations,
             issued: Timestamp::from_second(credential.issued).ok()?,
             expires: Timestamp::from_second(identity.expires).ok()?,
-            fingerprint: credential.fingerprint,
+            hash: credential.hash,
         })
     }
 
@@ -43,16 +43,12 @@ impl Issued {
     }
 
     pub(super) fn id(&self) -> &str {
-        self.fingerprint.get(..ID_LENGTH).unwrap_or_default()
+        self.hash.get(..ID_LENGTH).unwrap_or_default()
     }
 
     fn is_in(&self, revoked: &Revocations) -> bool {
-        let fingerprint = self.fingerprint.clone();
-        revoked.contains(&Credential {
-            holder: self.user.clone(),
-            issued: self.issued.as_second(),
-            fingerprint,
-        })
+        let hash = self.hash.clone();
+        revoked.contains(&Credential { holder: self.user.clone(), issued: self.issued.as_second(), hash })
     }
 }
 

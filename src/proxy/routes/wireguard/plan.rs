@@ -19,7 +19,7 @@ use crate::routes::ip::{KernelRoute, is_on_link};
 use crate::routes::peers::Peer;
 
 /// The annotation of a Node with its public key.
-const KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
+const KEY_ANNOTATION: &str = meta::rules::hosts::WIREGUARD_KEY_ANNOTATION;
 /// All annotations that a node publishes.
 pub(super) const ANNOTATIONS: [&str; 3] = [KEY_ANNOTATION, BEHIND_NAT, ENDPOINTS_ANNOTATION];
 /// The interval of packets that keep a mapping of NAT or of a firewall open, in seconds.
