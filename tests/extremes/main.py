@@ -126,9 +126,12 @@ def delete_all(cluster: Cluster, fields: Fields) -> None:
     def remaining() -> Any:
         while left and not cluster.call("GET", left[-1]):
             left.pop()
-        return left and (left[-1], cluster.answer[-500:])
+        return left[-1:]
 
     cluster.wait("all objects are deleted", remaining)
+    for path in left:
+        if item := cluster.call("GET", path):
+            print(path, item["metadata"].get("finalizers"), item.get("status"))
 
 
 def check_coverage(cluster: Cluster, fields: Fields) -> None:

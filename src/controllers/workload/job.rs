@@ -54,6 +54,12 @@ pub(crate) struct Jobs {
     failed: Failures,
 }
 
+/// A terminating namespace accepts no replacement for a held pod, and deletes its Jobs only after their pods.
+fn is_namespace_terminating(context: &Context<'_>, view: &JobView<'_>) -> bool {
+    let name = view.job.metadata.namespace.as_deref().unwrap_or_default();
+    context.stores.namespaces.named("", name).is_some_and(|one| one.metadata.deletion_timestamp.is_some())
+}
+
 impl Controller for Jobs {
     fn observe(&self, _: &Stores, change: &Change, _: Duration) {
         if let Change::Pod(d) = change
@@ -73,6 +79,11 @@ impl Controller for Jobs {
             Change::Job(d) => {
                 let left = d.old.iter().flat_map(|job| orphans::orphans_of(stores, job));
                 std::iter::once(d.key()).chain(left).collect()
+            }
+            Change::Namespace(d)
+                if d.differs(|namespace| namespace.metadata.deletion_timestamp.is_some()) =>
+            {
+                stores.jobs.within(&d.key().name).iter().map(|job| Key::of_meta(&job.metadata)).collect()
             }
             Change::Pod(d) => {
                 let namespace = d.key().namespace;
@@ -160,11 +171,11 @@ impl Jobs {
             is_late: self.is_late(context, view, &mut plan),
         };
         let ending = termination(view, &counts, &facts);
-        if ending.is_some() {
+        if ending.is_some() || is_namespace_terminating(context, view) {
             counts.record_held_pods();
         }
         let changes = match &ending {
-            _ if view.is_deleting() => PodChanges::default(),
+            _ if view.is_deleting() || is_namespace_terminating(context, view) => PodChanges::default(),
             Some((Outcome::FailureTarget, ..)) => PodChanges::default(),
             None if !view.is_suspended() => manage(context, &self.failed, view, &counts, &all),
             _ => {

@@ -437,3 +437,15 @@ fn the_stopped_pods_of_a_failing_job_count_at_once_and_fail_no_index() {
         check(spec, status, &[stopping], &[counted, "release b"]);
     }
 }
+
+#[test]
+fn a_terminating_namespace_does_not_wait_for_the_replacement_of_a_failed_pod() {
+    let stores = Stores::default();
+    let namespace = json!({"metadata": {"name": "ns", "deletionTimestamp": NOON}});
+    load::<k8s_openapi::api::core::v1::Namespace>(&stores, namespace);
+    let spec = json!({"completionMode": "Indexed", "backoffLimitPerIndex": 1});
+    load::<Job>(&stores, job(spec, begun(json!({}))));
+    load::<Pod>(&stores, pod("a:0", "Failed", json!({})));
+    let plan = Jobs::default().reconcile(&context(&stores, &HashMap::new(), at(NOON)), &Key::new("ns", "j"));
+    assert_eq!(words(&plan.actions), ["status failed:uid-a", "release a"]);
+}
