@@ -123,6 +123,26 @@ routed_to() { # the host to which the mock cloud routes the site's address
     return 1
 }
 
+traefik_on() { # traefik_on HOST…
+    [ "$(k --namespace kube-system get pods --selector app.kubernetes.io/name=traefik --sort-by .spec.nodeName \
+        --output 'jsonpath={.items[*].spec.nodeName}')" = "$*" ]
+}
+
+worker_gets_page() { ip netns exec "$switch-h4" curl --silent --fail --max-time 3 --connect-to "::$site:" http://shop.example.com/; }
+
+plain_worker() {
+    local join
+    read -ra join <<<"$(on h1 trireme token create)"
+    join_node h4 "${join[@]}" && until_true 30 worker_gets_page && traefik_on h1 h2 h3
+}
+
+trusted_worker() {
+    on h4 ctr --namespace k8s.io images import /shared/traefik.tar && k label node h4 node-restriction.kubernetes.io/ingress=true &&
+        until_true 30 traefik_on h1 h2 h3 h4 && traefik_ready
+}
+
+without_worker() { destroy h4 && k delete node h4 && until_true 90 traefik_on h1 h2 h3 && until_true 30 page http://shop.example.com/; }
+
 observer=h1
 hosts h1 h2 h3
 step "Traefik's image" traefik_image
@@ -132,9 +152,13 @@ configure 10.92.0.99-10.92.0.101 traefik
 step "so is one with the API's" refused "the API's endpoint" on h1 trireme init --endpoint $endpoint
 configure "$site, shop=$plain-$taken" traefik
 three_masters --endpoint $endpoint
-step "Traefik runs on each node" eval 'traefik_ready && has_address $site --namespace kube-system service traefik'
+step "Traefik runs on each master" eval 'traefik_ready && has_address $site --namespace kube-system service traefik'
 step "an Ingress, a Gateway and an HTTPRoute" routes
 for url in {http,https}://{shop,gateway}.example.com/; do step "$url answers" until_true 30 page "$url"; done
+hosts h4
+step "a worker runs no Traefik, and reaches the site" plain_worker
+step "with the label, it runs one" trusted_worker
+step "the worker is deleted" without_worker
 step "their status has the address" until_true 20 eval 'has_address $site ingress shop && has_address $site gateway shop'
 step "requests reach all pods" until_true 20 eval '[ "$(for _ in {1..20}; do page http://shop.example.com/; done | sort -u | wc -l)" = 3 ]'
 step "a route that Traefik could not read is refused" refused "must be of type integer" k patch httproute shop --type json \
