@@ -38,6 +38,7 @@ only_for_admins() {
 
 confined() {
     local unit
+    on h1 systemctl restart trireme-haproxy trireme-keepalived && until_true 30 k get nodes || return 1
     for unit in trireme kubelet trireme-haproxy trireme-keepalived; do
         on h1 grep -E '^NoNewPrivs:\s+1' "/proc/$(on h1 systemctl show --value --property MainPID $unit)/status" &&
             note "$(on h1 systemd-analyze security $unit | grep -o 'exposure level for .*: [0-9.]*')" || return 1

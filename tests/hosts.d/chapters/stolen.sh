@@ -71,7 +71,11 @@ worker() { # The finalizers keep the pod and the Node, and with them the token a
 
 joins_again() { on h4 trireme reset --force && join_node h4 $join && is_locked_out worker; }
 
-list_comes_back() { k --namespace kube-system delete configmap trireme-revocations && until_true 30 is_locked_out worker laptop; }
+list_comes_back() {
+    local list=(--namespace kube-system configmap trireme-revocations)
+    k delete "${list[@]}" && is_locked_out worker laptop && until_true 30 k get "${list[@]}" &&
+        k get "${list[@]}" --output yaml | grep system:node:h4
+}
 
 master() {
     local host
@@ -87,7 +91,7 @@ master() {
 
 restored() {
     on h1 trireme backup /root/backup && issued late && on h1 trireme kubeconfig revoke alice && destroy h2 &&
-        on h1 trireme restore /root/backup --force && masters=(h1) && until_true 30 is_locked_out late
+        on h1 trireme restore /root/backup --force && masters=(h1) && is_locked_out late
 }
 
 masters=(h1 h2 h3)
