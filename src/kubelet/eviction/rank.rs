@@ -43,7 +43,7 @@ impl std::iter::Sum for Space {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ContainerUsage {
     pub(super) memory: u64,
-    /// Its writable layer, and the volumes that its image declares.
+    /// The writable layer, and the volumes that the image declares.
     pub(super) layer: Space,
     pub(crate) logs: Space,
 }

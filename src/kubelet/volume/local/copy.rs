@@ -71,7 +71,6 @@ impl<'a> Source<'a> {
         let hold = Hold::open(&space.root, name)?;
         let mut source = Self { snapshot: None, hold, pods: &space.pods, is_in_use: false };
         if Kind::of(name) == Kind::Image {
-            let space = if is_backup { &space.for_upkeep() } else { space };
             match space.snapshot(&source.hold.0) {
                 Err(error) if source.has_writers()? => return Err(error),
                 // On a node without space for headroom, the files of an unused image are read as those of a directory.
@@ -165,6 +164,7 @@ pub(crate) fn import(space: &Space, name: &str, size: Size, archive: impl Read +
 /// Creates the folder `to` from another on this node, unless it exists.
 pub(crate) fn duplicate(space: &Space, from: &str, to: &str, size: Size) -> Result<()> {
     let is_snapshot = Kind::of(to) == Kind::Snapshot;
+    let space = if is_snapshot { &space.for_snapshot() } else { space };
     let owner = labels::read(&space.root, if is_snapshot { from } else { to })?;
     let Some(mut target) = Target::begin(space, to, size, owner.clone())? else {
         return Ok(());

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Images and snapshots never take the space that keeps the node from evicting pods.
 //! - The trash counts as free, and is emptied only as far as a request that can succeed needs it.
-//! - A tenant's request deletes no unexpired data of another namespace.
+//! - A VolumeSnapshot deletes no unexpired data of another namespace.
 //! - The deleted data of a claim that was created again do not count as free, and no request deletes them.
 
 mod headroom;
@@ -54,8 +54,8 @@ pub(crate) struct Space {
     pub(crate) root: PathBuf,
     pub(crate) pods: PathBuf,
     pub(super) thresholds: Vec<Threshold>,
-    /// Whether requests may take the deleted data of any namespace.
-    pub(super) is_upkeep: bool,
+    /// Whether the space is for a VolumeSnapshot.
+    pub(super) is_for_snapshot: bool,
 }
 
 impl Space {
@@ -64,19 +64,19 @@ impl Space {
             root: config.root.clone(),
             pods: config.pods(),
             thresholds: config.thresholds.list(false),
-            is_upkeep: false,
+            is_for_snapshot: false,
         }
     }
 
-    /// The disk for backups, and for keeping the size that a claim was promised. Live data are worth more than deleted
-    /// ones, and one namespace's trash must not stop another's pods.
-    pub(super) fn for_upkeep(&self) -> Self {
-        Self { is_upkeep: true, ..self.clone() }
+    /// The disk for a VolumeSnapshot. Claims may take any namespace's trash, because no quota counts that: one tenant
+    /// could otherwise keep the others' pods from starting.
+    pub(crate) fn for_snapshot(&self) -> Self {
+        Self { is_for_snapshot: true, ..self.clone() }
     }
 
     /// The highest worth that a request may delete.
     fn reach(&self) -> Worth {
-        if self.is_upkeep { Worth::Foreign } else { Worth::Ordinary }
+        if self.is_for_snapshot { Worth::Ordinary } else { Worth::Foreign }
     }
 
     fn all(&self) -> PathBuf {
@@ -110,9 +110,9 @@ impl Space {
         self.spare() - i128::from(promised)
     }
 
-    /// The bytes that a new image or snapshot can have, if the trash is its namespace's.
+    /// The bytes that a new image can have.
     pub(crate) fn available(&self) -> u64 {
-        self.for_upkeep().available_with(&ranked(&self.root, Timestamp::now(), None))
+        self.available_with(&ranked(&self.root, Timestamp::now(), None))
     }
 
     /// Directories in the trash are not measured.
@@ -164,7 +164,7 @@ impl Space {
             .map(|mebibytes| Quantity::from_bytes(mebibytes.cast_signed().saturating_mul(1 << 20)));
         let kept = trash.iter().filter(|(worth, _)| *worth == Worth::Predecessor);
         let kept: Vec<String> = kept.map(|(_, entry)| self.path_of(entry).display().to_string()).collect();
-        let advice = if bytes <= self.for_upkeep().available_with(&trash) {
+        let advice = if trash.iter().any(|(worth, _)| *worth == Worth::Foreign) && self.is_for_snapshot {
             format!(
                 "Deleted data of other namespaces are kept for trireme undo. Wait until they expire, or delete them in {} \
                  on the node",

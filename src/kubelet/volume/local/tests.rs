@@ -28,7 +28,7 @@ use crate::volume::{memory::tmpfs, program, tree};
 pub(super) const MIB: u64 = 1 << 20;
 
 pub(crate) fn space(root: &Path) -> Space {
-    Space { root: root.into(), pods: root.join("pods"), thresholds: Vec::new(), is_upkeep: false }
+    Space { root: root.into(), pods: root.join("pods"), thresholds: Vec::new(), is_for_snapshot: false }
 }
 
 pub(crate) fn create(root: &Path, name: &str) -> Result<()> {

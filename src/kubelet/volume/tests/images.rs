@@ -310,9 +310,8 @@ fn a_claim_does_not_displace_its_predecessor() {
         let refusal = space.with(3 * BYTES, Some(&successor), kept).unwrap_err().to_string();
         assert!(refusal.contains(".deleted/a.image@") && refusal.contains("trireme undo"), "{refusal}");
         assert_eq!(space.with(BYTES, Some(&successor), kept).unwrap(), [true, true, false]);
-        let refusal = space.with(2 * BYTES, Some(&successor), kept).unwrap_err().to_string();
+        let refusal = space.for_snapshot().with(2 * BYTES, Some(&successor), kept).unwrap_err().to_string();
         assert!(refusal.contains("other namespaces"), "{refusal}");
-        let owner = label("new", "other/c", Role::Current);
-        assert_eq!(space.with(2 * BYTES, Some(&owner), kept).unwrap(), [true, false, false]);
+        assert_eq!(space.with(2 * BYTES, Some(&successor), kept).unwrap(), [true, false, false]);
     });
 }

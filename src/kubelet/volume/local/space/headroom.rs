@@ -209,10 +209,9 @@ impl Space {
 
     /// As [`Self::enlarge`], but takes the space that the disk has before it fails.
     fn enlarge_as_possible(&self, image: &Image, size: u64) -> Result<()> {
-        let space = self.for_upkeep();
-        space.enlarge(image, size).inspect_err(|_| {
+        self.enlarge(image, size).inspect_err(|_| {
             let possible = (image.bytes() + self.available()) / MIB * MIB;
-            let _ = space.enlarge(image, possible.min(size));
+            let _ = self.enlarge(image, possible.min(size));
         })
     }
 

@@ -17,7 +17,7 @@ fn write(directory: &Path, mebibytes: usize) {
 }
 
 #[test]
-fn no_request_takes_the_undo_data_of_another_namespace() {
+fn no_snapshot_takes_the_undo_data_of_another_namespace() {
     on_own_disk(340 * MIB, |root| {
         let space = space(root);
         create_for(root, "gone.image", "shop/db").unwrap();
@@ -26,13 +26,7 @@ fn no_request_takes_the_undo_data_of_another_namespace() {
         write(&acquire(root, "a.image", &link(root, "p")).unwrap(), 40);
         create_for(root, "b", "blog/b").unwrap();
         write(&folder(root, "b"), 30);
-        for request in [
-            locally(&space, "a.image", "a.snapshot", 0),
-            locally(&space, "b", "b.snapshot", 0),
-            locally(&space, "b", "clone", 0),
-            create_for(root, "c.image", "blog/c"),
-            space.grow("a.image", 256 * MIB),
-        ] {
+        for request in [locally(&space, "a.image", "a.snapshot", 0), locally(&space, "b", "b.snapshot", 0)] {
             assert_fails(request, "other namespaces");
         }
         // The disk is now just within its margin, as after requests that have taken all that they may.
@@ -40,8 +34,8 @@ fn no_request_takes_the_undo_data_of_another_namespace() {
         space.purge().unwrap();
         assert!(is_in_trash(root, "gone.image"));
         write(&folder(root, "b"), 0);
-        drop(copy::Source::open(&space, "a.image", true).unwrap());
-        assert!(!is_in_trash(root, "gone.image"), "a backup gets the space");
+        create_for(root, "c.image", "blog/c").unwrap();
+        assert!(!is_in_trash(root, "gone.image"), "a claim gets the space");
     });
 }
 
@@ -57,6 +51,7 @@ fn the_last_deleted_snapshot_of_a_claim_is_protected() {
             locally(&space, "a", name, 11 * MIB).unwrap();
             delete(root, name, hours);
         }
+        let space = space.for_snapshot();
         let kept = || Ok(names.map(|name| is_in_trash(root, name)));
         assert_fails(space.with(80 * MIB, None, kept), "other namespaces");
         assert_eq!(space.with(70 * MIB, None, kept).unwrap(), [false, true]);
