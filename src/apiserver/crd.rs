@@ -173,12 +173,12 @@ impl Controller {
     fn read(&mut self, entries: &[Arc<Entry>], version: u64) {
         let mut before = std::mem::take(&mut self.known);
         for entry in entries {
-            let known = match before.remove(&entry.uid) {
+            let known = match before.remove(&*entry.uid) {
                 Some(known) if known.revision == entry.revision || known.revision > version => Some(known),
                 // After a panic, the CRD is served as it was before.
                 known => contain(|| CrdState::read(&entry.parse(), entry.revision, known.as_ref())).or(known),
             };
-            self.known.extend(known.map(|known| (entry.uid.clone(), known)));
+            self.known.extend(known.map(|known| (entry.uid.to_string(), known)));
         }
     }
 
@@ -314,12 +314,12 @@ impl Controller {
             self.server.cache().wait_until_fresh().await?;
             let objects = stream::iter(self.server.cache().list(r, "").0.into_iter().map(Ok));
             // If the CRD still exists after that list, the objects are its own.
-            if self.shard.get(&known.name).is_none_or(|entry| entry.uid != known.uid) {
+            if self.shard.get(&known.name).is_none_or(|entry| *entry.uid != known.uid) {
                 return Ok(());
             }
             let delete = |entry: Arc<Entry>| async move {
                 let (namespace, name) = entry.key.split_once('/').unwrap_or(("", &entry.key));
-                let same = Preconditions { uid: Some(entry.uid.clone()), resource_version: None };
+                let same = Preconditions { uid: Some(entry.uid.to_string()), resource_version: None };
                 match self.server.delete(r, namespace, name, same).await {
                     Err(status) if status.code() != 404 => Err(status),
                     _ => Ok(()),

@@ -179,7 +179,10 @@ impl Connection {
 
     /// Ends the connection after this time. It must be called before the first request.
     pub(crate) fn expire_in(&self, time: Duration) {
-        if let Some(expiry) = Instant::now().checked_add(time) {
+        // A resumed TLS session is not verified again, so its certificate may have expired already.
+        if time.is_zero() {
+            self.close();
+        } else if let Some(expiry) = Instant::now().checked_add(time) {
             let _ = self.0.expiry.set(expiry);
         }
     }
@@ -349,6 +352,9 @@ mod tests {
         user.1.mark_authenticated();
         user.0.read_u8().await.unwrap_err();
         assert_eq!(start.elapsed(), Duration::from_secs(60));
+        let resumed = connect(&Unauthenticated::default(), 1);
+        resumed.1.expire_in(Duration::ZERO);
+        assert!(resumed.1.is_closed());
     }
 
     #[tokio::test]

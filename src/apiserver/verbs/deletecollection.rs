@@ -33,7 +33,7 @@ async fn delete_one(
 ) -> api::Result<()> {
     let object = entry.object();
     let free = options.preconditions == Preconditions::default();
-    options.preconditions.uid.get_or_insert_with(|| entry.uid.clone());
+    options.preconditions.uid.get_or_insert_with(|| entry.uid.to_string());
     let namespace = if ctx.stored.namespaced { object.namespace() } else { "" };
     let scope = Scope { namespace, ..scope };
     match delete::remove(&scope, object.name(), &options).await {

@@ -42,7 +42,7 @@ pub(crate) struct Entry {
     /// The fields that field selectors support.
     fields: Pairs,
     /// `metadata.uid`.
-    pub(crate) uid: String,
+    pub(crate) uid: Box<str>,
     /// The JSON in the storage version. With a conversion webhook, in the version in which the object was
     /// stored.
     document: Document,
@@ -53,8 +53,8 @@ pub(crate) struct Entry {
     /// The object in other versions, if the resource has a conversion webhook.
     versions: Option<Box<ConvertedVersions<Arc<Entry>>>>,
     message: Message,
-    /// The result of [`pod_addresses::reduce`], which all nodes share.
-    reduced: OnceLock<Box<str>>,
+    /// The result of [`pod_addresses::reduce`], which all nodes share. A thin pointer keeps other entries small.
+    reduced: OnceLock<Box<Box<str>>>,
     parsed: RwLock<Parsed>,
     /// Whether the parsed form was used since the last sweep.
     used: AtomicBool,
@@ -124,7 +124,7 @@ impl Entry {
             document,
             labels: Pairs::new(labels.iter().copied()),
             fields: Pairs::new(fields.iter().map(|(name, value)| (*name, &**value))),
-            uid: uid.to_string(),
+            uid: uid.to_string().into(),
             stored: None,
             damaged: false,
             versions: None,
@@ -290,7 +290,7 @@ impl Entry {
     }
 
     fn reduced(&self) -> &str {
-        self.reduced.get_or_init(|| pod_addresses::reduce(&self.to_bytes()))
+        self.reduced.get_or_init(|| Box::new(pod_addresses::reduce(&self.to_bytes())))
     }
 
     /// Like [`Entry::write_item`], with only the fields of [`pod_addresses`].

@@ -20,9 +20,7 @@ use crate::{
         components::{API_PORT, Host, Role, url},
         kubelet,
         leaving::{Departure, Leaving},
-        obstacles,
-        options::REVOCATIONS_FILE,
-        previous_cluster, request,
+        obstacles, previous_cluster, request,
         setup::Setup,
         sources::CONFIG,
         units::Unit,
@@ -169,8 +167,7 @@ fn plan(host: &Host, mounts: Mounts) -> Result<(Cleanup, bool)> {
     }
     let network =
         [paths.cni_data.join("trireme"), paths.cni.join("10-trireme.conflist"), paths.policy_gate()];
-    let fixed =
-        [status::HISTORY, REVOCATIONS_FILE, FLAGS_FILE].into_iter().chain(MANAGED_FILES).chain(kernel::FILES);
+    let fixed = [status::HISTORY, FLAGS_FILE].into_iter().chain(MANAGED_FILES).chain(kernel::FILES);
     network
         .into_iter()
         .chain(files::root_kubeconfig_copy(&paths.config))

@@ -158,7 +158,7 @@ pub struct Options {
 }
 
 /// The label of masters' Nodes, and the key of their taint.
-pub(crate) const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+pub(crate) const CONTROL_PLANE_LABEL: &str = meta::rules::hosts::MASTER_LABEL;
 
 /// A master's copy of the list of revoked credentials.
 pub(crate) const REVOCATIONS_FILE: &str = "/var/lib/trireme/revocations.json";

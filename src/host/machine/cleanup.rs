@@ -52,6 +52,7 @@ const STATE_NAMES: &[&str] = &[
     "machine.json",
     "recovering",
     "removed",
+    "revocations.json",
     "store",
     "takeover.json",
     "unfinished",

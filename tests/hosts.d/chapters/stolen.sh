@@ -34,7 +34,11 @@ is_locked_out() { # is_locked_out NAME…: at every master, and their watches ha
 
 issued() { on h1 trireme kubeconfig alice --group system:masters "${@:2}" | keep_certificate "$1" && has_access "$1"; }
 
-expires() { issued brief --ttl 10s && until_true 20 refused 000 has_access brief; }
+expires() { # curl keeps its connection, and then resumes its TLS session.
+    issued brief --ttl 10s || return 1
+    as brief "https://${address[h4]}:10250/healthz?[1-18]" --rate 1/s --output /dev/null --write-out '%{http_code} ' >"$work/codes"
+    grep -Ex '(200 )+(000 ){6,}' "$work/codes" && refused 000 has_access brief
+}
 
 laptop() {
     local id
