@@ -137,7 +137,9 @@ fn local(minute: i64, zone: &TimeZone) -> Option<jiff::civil::DateTime> {
 
 /// The start and end of a day in a time zone, in minutes since 1970.
 fn day_bounds(date: Date, zone: &TimeZone) -> Option<(i64, i64)> {
-    let start = |date: Date| date.to_zoned(zone.clone()).ok().map(|z| minute(z.timestamp()));
+    // Early offsets have seconds, so a day can begin within a minute. That minute belongs to the day before.
+    let start =
+        |date: Date| Some((date.to_zoned(zone.clone()).ok()?.timestamp().as_second() + 59).div_euclid(60));
     Some((start(date)?, start(date.tomorrow().ok()?)?))
 }
 
@@ -299,6 +301,8 @@ mod tests {
         let spring = "2026-03-28T12:00:00Z";
         check("30 2 * * *", "Europe/Rome", spring, &["2026-03-30T00:30:00Z"]);
         check("0 3 * * *", "Europe/Rome", spring, &["2026-03-29T01:00:00Z"]);
+        // Rome was 49 minutes and 56 seconds ahead of UTC.
+        check("59 * 19 1 *", "Europe/Rome", "1800-01-01T00:00:00Z", &["1800-01-19T00:10:00Z"]);
         // Clocks go from 3:00 back to 2:00 on 25 October: 2:30 occurs twice.
         let autumn = "2026-10-24T12:00:00Z";
         check("30 2 * * *", "Europe/Rome", autumn, &["2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z"]);
