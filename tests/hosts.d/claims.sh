@@ -47,11 +47,6 @@ start_bucket() { s3 && shell "s3.bucket.create -name backups"; }
 uid_of() { k get pod "$1-0" --output 'jsonpath={.metadata.uid}'; }
 is_ready() { until_true 120 k wait --for condition=Ready "node/$1" --timeout 1s; }
 
-prints() { # prints PATTERN COMMAND…: the command succeeds, and its output matches
-    local output
-    output=$("${@:2}" 2>&1) && grep -E -e "$1" <<<"$output" || { echo "$output"; return 1; }
-}
-
 plain_class() {
     apply <<<'{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: plain}, provisioner: trireme.io/local,
         volumeBindingMode: WaitForFirstConsumer, parameters: {type: directory}}'

@@ -1,6 +1,7 @@
 # Sourced, not run. Clusters and checks that several chapters share.
 
 . tests/hosts.d/library.sh
+. tests/hosts.d/checks.sh
 
 control_plane=node-role.kubernetes.io/control-plane
 observer=h4 # the master on which checks of the whole cluster run
@@ -53,7 +54,7 @@ pod_says() { k describe pod "$1" | grep -F "$2"; } # pod_says POD TEXT
 
 manual() { # manual PAGE NUMBER [LANGUAGE]: that code block of a page in docs, counting only YAML by default
     awk -v n="$2" -v fence="\`\`\`${3:-yaml}" '$1 == fence { on = ++count == n; indent = index($0, "`"); next }
-        /^ *```/ { on = 0 } on { print substr($0, indent) }' "$repository/docs/$1.md"
+        /^ *```/ { on = 0 } on { print substr($0, indent) } END { exit count < n }' "$repository/docs/$1.md"
 }
 
 master_nodes() { # master_nodes HOST…: these are the Nodes with the control plane's label, and they are Ready
@@ -136,7 +137,7 @@ answered() { # answered FILE RATE URL [OPTION…] -- COMMAND…: no request fail
     kill $client || failed=1
     wait $client 2>/dev/null
     echo "${request[0]}: $(grep -c '^20[01] ' "$work/${request[0]}") requests succeeded; failed ones:"
-    ! grep -v '^20[01] ' "$work/${request[0]}" | sort | uniq -c | grep . && [ $failed = 0 ] &&
+    prints_only '^20[01] ' cat "$work/${request[0]}" | sort | uniq -c && [ $failed = 0 ] &&
         [ "$(wc -l <"$work/${request[0]}")" -gt "${request[1]}" ]
 }
 
@@ -226,8 +227,7 @@ upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
     local version host
     version=$(on h1 dpkg-deb --field "/shared/$1.deb" Version) && on h1 trireme upgrade --ssh "$ssh" "/shared/$1.deb" || return 1
     for host in $(booted); do
-        [ "$(on "$host" dpkg-query -W -f '${Version}' trireme)" = "$version" ] &&
-            ! on "$host" sh -c 'ls -l /proc/[0-9]*/exe' | grep 'trireme (deleted)' || return 1
+        [ "$(on "$host" dpkg-query -W -f '${Version}' trireme)" = "$version" ] && runs_no_replaced_program "$host" || return 1
     done
     on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=60s
 }

@@ -50,8 +50,9 @@ reaches() { # reaches HOST OTHER FAMILIES: the host and its pod get the large pa
 }
 
 balanced() { # balanced HOST: a pod there reaches all three pods at each address of the Service, which DNS knows
-    local ip
-    for ip in $(k get service web --output 'jsonpath={.spec.clusterIPs[*]}'); do
+    local ip all
+    all=$(k get service web --output 'jsonpath={.spec.clusterIPs[*]}' | grep .) || return 1
+    for ip in $all; do
         in_pod "$1" nslookup web.default.svc.cluster.local | grep -F "$ip" &&
             [ "$(in_pod "$1" sh -c "for i in \$(seq 40); do timeout 3 wget -qO- $(url "$ip" 80); done" | sort -u | wc -l)" = 3 ] || return 1
     done
@@ -73,14 +74,16 @@ drops() { # drops HOST MATCH: the switch drops these packets to a host, until `p
 }
 passes() { ip netns exec "$switch" nft delete table bridge faults; }
 
+has_problem() { exits_with 1 on h1 trireme doctor >"$work/answer" && grep "$1" "$work/answer"; }
+
 diagnoses() { # diagnoses PATTERN
-    until_true 30 eval "! on h1 trireme doctor >$work/answer && grep '$1' $work/answer" || { cat "$work/answer" && false; }
+    until_true 30 has_problem "$1" || { cat "$work/answer" && false; }
 }
 
 only_one_master() { json "[problem['at'] for problem in it] == ['store']" on h1 trireme doctor --output json; }
 
 leaves_nothing() { # leaves_nothing HOST: trireme reset removes the tunnels, routes and rules
     on "$1" trireme reset --force &&
-        ! on "$1" sh -c 'ip link; ip route show table all; ip -4 rule; ip -6 rule; nft list tables' | grep -E 'trireme|kube-proxy|(proto|lookup) 21[34]' &&
-        until_true 10 eval "! on $1 pgrep wireguard"
+        prints_no 'trireme|kube-proxy|(proto|lookup) 21[34]' on "$1" sh -ec 'ip link; ip route show table all; ip -4 rule; ip -6 rule; nft list tables' &&
+        until_true 10 runs_no "$1" wireguard
 }

@@ -31,6 +31,11 @@ servers() { # a registry with TLS and a password on port 5000, its images withou
         serve tinyproxy -d -c "$work/proxy.conf" && until_true 10 ip netns exec "$switch" curl --fail http://$gateway:5001/v2/
 }
 
+is_unconfigured() { # is_unconfigured HOST RUNTIME: it has no file for a registry, and no proxy
+    prints_no . on "$1" find /etc -path "/etc/$2/certs.d/*" -type f &&
+        greps_none "$1" PROXY "/proc/$(on "$1" systemctl show --value --property MainPID "$2")/environ"
+}
+
 push() { # push PATH…: from h1, so that h2 has to download the layers
     local path
     for path in "$@"; do

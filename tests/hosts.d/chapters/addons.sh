@@ -24,6 +24,8 @@ mistakes_are_named() {
         grep "Secret shop/pin" "$work/refused" && ! grep 987654 "$work/refused"
 }
 
+forgotten() { prints_no mixed.yaml diagnosis h1 && shop configmap/right .kind; }
+
 hosts h1 h4
 settings EUR | manifest h1 a-settings.yaml
 settings backup | manifest h1 a-settings.yaml~
@@ -65,8 +67,7 @@ END
 step "a right object among wrong ones is applied" until_true 20 shop configmap/right .kind
 step "trireme doctor names each wrong one" until_true 10 mistakes_are_named
 step "their file is removed" on h1 rm /etc/trireme/manifests/mixed.yaml
-step "trireme doctor forgets it, and its object stays" until_true 20 eval '! on h1 trireme doctor | grep mixed.yaml &&
-    shop configmap/right .kind'
+step "trireme doctor forgets it, and its object stays" until_true 20 forgotten
 step "h4: trireme join --master" on h4 $(on h1 trireme token create --master)
 settings USD | manifest h4 settings.yaml
 step "h4's newer file wins" until_true 20 has_currency USD
@@ -75,6 +76,6 @@ version=$(shop configmap/settings .metadata.resourceVersion)
 step "an object is edited, and another deleted" eval 'on h1 kubectl --namespace shop delete serviceaccount robot &&
     on h1 kubectl --namespace shop patch widget first --type merge --patch "{\"size\": 2}"'
 step "both are repaired" until_true 40 eval '[ "$(shop widget/first .size)" = 1 ] && shop serviceaccount/robot .kind'
-step "meanwhile h1 has left h4's object alone" test "$(shop configmap/settings .metadata.resourceVersion)" = "$version"
+step "meanwhile h1 has left h4's object alone" gives "$version" shop configmap/settings .metadata.resourceVersion
 step "h4's file is removed" on h4 rm /etc/trireme/manifests/settings.yaml
 step "h1's version is applied again" until_true 40 has_currency EUR

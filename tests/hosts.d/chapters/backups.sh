@@ -2,9 +2,11 @@
 
 . tests/hosts.d/cluster.sh
 
+observer=h1
+
 now() { date -u +%FT%T.%3NZ; }
 backups() { on h1 sh -c "ls /var/backups/trireme/${1:-*}/backups"; }
-doctor() { on h1 trireme doctor 2>&1 || true; } # a single master is always reported
+doctor() { diagnosis h1; }
 has() { [ "$(on h1 kubectl get secrets --output name | xargs)" = "$*" ]; }
 back_to() { on h1 trireme reset --force && on h1 trireme restore --to-time "$1"; }
 
@@ -22,6 +24,15 @@ replace_key() { # replaces the encryption key: the Secrets written so far can no
 }
 key=$(head -c 32 /dev/urandom | base64)
 
+three_are_kept() {
+    for _ in 1 2 3 4; do on h1 trireme backup && sleep 1 || return 1; done
+    [ "$(backups | wc -l)" = 3 ]
+}
+
+with_space() { on h1 rm /var/backups/other && on h1 trireme backup && prints_no "backups fail" doctor; }
+
+delete_original() { on h1 trireme backup --delete-history "$original" && prints_no "$original" histories && prints_no "$original" doctor; }
+
 hosts h1 h2
 step "h1: the backups get a disk of 200 MB" on h1 sh -c \
     'mkdir -p /var/backups && mount -t tmpfs -o size=200m tmpfs /var/backups'
@@ -31,7 +42,7 @@ step "the first backup comes by itself" until_true 30 eval 'doctor | grep "the n
 step "it is checked, and doctor says when" until_true 30 eval 'doctor | grep "a restore was last known to be possible .* s ago"'
 step "only root can read it" eval '[ "$(on h1 stat -c %a /var/backups/trireme)" = 700 ]'
 cluster=$(on h1 ls /var/backups/trireme)
-step "three backups are kept" eval 'for _ in 1 2 3 4; do on h1 trireme backup && sleep 1; done; [ "$(backups | wc -l)" = 3 ]'
+step "three backups are kept" three_are_kept
 
 step "a damaged backup is set aside, and expires nothing" eval 'before=$(backups | head -2) && damage &&
     refused "cannot be restored" on h1 trireme backup --scheduled && [ "$(backups | head -2)" = "$before" ] &&
@@ -40,7 +51,7 @@ step "a damaged backup is set aside, and expires nothing" eval 'before=$(backups
 step "the disk is nearly full" on h1 fallocate --length 185M /var/backups/other
 step "backups leave the rest of it, and doctor says so" eval 'refused "has less than 20 MB free" on h1 trireme backup &&
     doctor | grep "scheduled backups fail" && writes h1'
-step "with space they go on" eval 'on h1 rm /var/backups/other && on h1 trireme backup && ! doctor | grep "backups fail"'
+step "with space they go on" with_space
 
 on h1 kubectl create secret generic one --from-literal=key=value >/dev/null && first=$(now)
 on h1 kubectl create secret generic two >/dev/null && second=$(now)
@@ -53,8 +64,7 @@ step "and one after its end" refused "the last moment before it is" on h1 trirem
 step "h1: trireme restore --to-time" on h1 trireme restore --to-time "$first"
 step "the cluster is as it was then, with its settings" eval 'has secret/one && on h1 kubectl get secret one --output yaml &&
     on h1 kubectl create service clusterip new --tcp=80 --output yaml | grep "clusterIP: 10.43."'
-step "its worker is back" until_true 60 eval 'before=$(on h1 kubectl --namespace kube-node-lease get lease h2 --output yaml) &&
-    sleep 2 && [ "$(on h1 kubectl --namespace kube-node-lease get lease h2 --output yaml)" != "$before" ]'
+step "its worker is back" until_true 60 renews h2
 original=$(histories | head -1)
 step "the new history expires nothing of the first, and doctor names that" eval 'before=$(backups | head -3) &&
     on h1 trireme backup && on h1 trireme backup && [ "$(backups | head -3)" = "$before" ] &&
@@ -66,5 +76,4 @@ step "the first one can still be restored" eval 'on h1 trireme reset --force &&
     on h1 trireme restore --to-time latest --cluster $cluster && has secret/one secret/two'
 step "the present history is not deleted" eval 'on h1 trireme backup &&
     refused "present history" on h1 trireme backup --delete-history "$(histories | tail -1)"'
-step "an earlier one is" eval 'on h1 trireme backup --delete-history $original && ! histories | grep -x $original &&
-    ! doctor | grep $original'
+step "an earlier one is" delete_original

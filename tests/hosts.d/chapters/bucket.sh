@@ -3,7 +3,7 @@
 
 . tests/hosts.d/s3.sh
 
-doctor() { on h1 trireme doctor 2>&1 || true; } # a single master is always reported
+doctor() { diagnosis h1; }
 
 request() { # request PATH [OPTION…]
     ip netns exec $switch curl --silent --fail-with-body --noproxy '*' --cacert "$shared/ca.crt" --user "backup:$secret" \
@@ -21,6 +21,14 @@ large() { # makes the store larger than one part of an upload
     done
 }
 
+all_encrypted() { on h1 trireme backup | grep 's3://.*age$' && until_true 20 prints_only '\.age$|/masters/' objects /; }
+
+original_is_kept() {
+    local before
+    before=$(objects "/$original/") && on h2 trireme backup && on h2 trireme backup && gives "$before" objects "/$original/" &&
+        differs_from "$original" own h2 && refused "add --force" on h2 trireme backup --delete-history "$original"
+}
+
 with_packages age
 hosts h1 h2
 step "an S3 server" s3
@@ -33,7 +41,7 @@ step "wrong credentials are named" eval 'credentials h1 wrong && refused "check 
 step "so is a full bucket" eval 'shell "fs.configure -locationPrefix /buckets/backups/ -readOnly -apply" &&
     until_true 30 refused "cannot upload" on h1 trireme backup && doctor | grep "uploads to the bucket fail" &&
     shell "fs.configure -locationPrefix /buckets/backups/ -delete -apply"'
-step "the credentials are in no log" eval '! on h1 journalctl | grep -F -e "$secret" -e X-Amz'
+step "the credentials are in no log" prints_no "${secret//+/[+]}|X-Amz" on h1 journalctl
 
 head -c 400000 /dev/urandom | on h1 kubectl create secret generic one --from-file=key=/dev/stdin >/dev/null
 first=$(date -u +%FT%T.%3NZ)
@@ -50,8 +58,7 @@ step "a wrong recipient stops the uploads" eval 'option h1 "s3-age-recipients: $
     refused "age rejects" on h1 trireme backup'
 step "so does a missing program" eval 'option h1 "s3-age-recipients: $recipient" && on h1 mv /usr/bin/age /root &&
     refused "apt-get install age" on h1 trireme backup && on h1 mv /root/age /usr/bin'
-step "encrypted objects replace the plain ones" eval 'on h1 trireme backup | grep "s3://.*age$" &&
-    until_true 20 eval "! objects / | grep -v -e .age$ -e /masters/"'
+step "encrypted objects replace the plain ones" all_encrypted
 
 drill=("${bucket[@]}" --identity /shared/identity)
 step "h2: a restore needs the right identity" eval 'credentials h2 $secret && isolated on &&
@@ -62,9 +69,7 @@ step "it uploads nothing plain" refused "would upload plain ones" on h2 trireme 
 step "the original takes a last write" eval 'option h2 "s3-age-recipients: $recipient" && on h2 trireme backup &&
     on h1 kubectl create secret generic last && on h1 trireme backup && until_true 20 eval "[ \$(objects $original/backups | wc -l) = 2 ]"'
 step "h1 is lost with its disk" lose_power h1
-step "the copy leaves the original's objects alone" eval 'objects /$original/ >$work/before && on h2 trireme backup &&
-    on h2 trireme backup && objects /$original/ | diff $work/before - && [ "$(own h2)" != $original ] &&
-    refused "add --force" on h2 trireme backup --delete-history $original'
+step "the copy leaves the original's objects alone" original_is_kept
 step "h2: trireme reset" eval 'on h2 trireme reset --force && isolated off'
 step "the copy does not pass for the original" eval 'refused "choose one with --history" on h2 trireme restore --to-time latest "${drill[@]}" &&
     grep "restored from $original" $work/refused'
@@ -98,12 +103,16 @@ replaced() { # the bucket has two backups of each master, and none of the last r
     objects 'site-2/.*tar$' | tee "$work/present" && ! grep -Ff "$work/earlier" "$work/present" &&
         [ "$(grep -o 'h[23].tar' "$work/present" | sort | xargs)" = "h2.tar h2.tar h3.tar h3.tar" ]
 }
+earlier_expire() {
+    local host
+    for host in h3 h2 h3 h2; do on $host trireme backup || return 1; done
+    until_true 20 replaced
+}
+one_history() { gives "$(own h2)" own h3 && [ "$(on h3 trireme backup --list | tee /dev/stderr | wc -l)" = 2 ]; }
 step "h3: the last release uploads" eval 'credentials h3 $secret && join_node h3 trireme init "${earlier[@]}" &&
     on h3 trireme backup && sleep 1 && on h3 trireme backup && objects "site-2/.*tar$" >$work/earlier'
 step "h3: trireme upgrade" eval 'on h3 dpkg --install /shared/trireme.deb && on h3 trireme upgrade --here'
 step "h2 joins it as a master" eval 'on h2 trireme reset --force && on h2 rm -f /etc/trireme/config.yaml &&
     join_node h2 $(on h3 trireme token create --master) "${earlier[@]}"'
-step "the earlier backups expire, and each master keeps its own" eval 'for host in h3 h2 h3 h2; do on $host trireme backup; done &&
-    until_true 20 replaced'
-step "both have the same history, and there is no other" eval '[ "$(own h2)" = "$(own h3)" ] &&
-    [ "$(on h3 trireme backup --list | tee /dev/stderr | wc -l)" = 2 ]'
+step "the earlier backups expire, and each master keeps its own" earlier_expire
+step "both have the same history, and there is no other" one_history

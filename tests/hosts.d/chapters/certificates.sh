@@ -12,7 +12,7 @@ restarted() { # restarts one master after the other
 renewed() { # all certificates of a master are renewed, and its servers use them
     local old
     old=$(on h4 sha256sum /etc/kubernetes/pki/apiserver.crt) && on h4 trireme certs renew && sleep 8 &&
-        [ "$(on h4 sha256sum /etc/kubernetes/pki/apiserver.crt)" != "$old" ] && on h4 trireme certs && well
+        differs_from "$old" on h4 sha256sum /etc/kubernetes/pki/apiserver.crt && on h4 trireme certs && well
 }
 
 # A certificate of h4 that expires in 80 days. The agent checks soon after it starts, and then hourly.

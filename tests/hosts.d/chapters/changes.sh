@@ -14,13 +14,13 @@ link_local() { # a NetworkPolicy also closes the way between two pods of a node 
         k run near --image trireme.local/pause:1 --overrides "{\"spec\": {\"nodeName\": \"$(k get "$pod" --output 'jsonpath={.spec.nodeName}')\"}}" &&
         until_true 30 k exec near -- timeout 2 wget -qO- "$target" &&
         apply <<<'{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {}}}' &&
-        until_true 20 eval '! k exec near -- timeout 2 wget -qO- "$target"' && k delete networkpolicy/closed pod/near
+        until_true 20 is_dropped near "$target" && k delete networkpolicy/closed pod/near
 }
 
 closed_port() {
     drops h4 "udp dport 51820" && refused "no answer from h4: open UDP port 51820" change --pod-tunnel wireguard && passes &&
         diagnoses "a trireme change is unfinished" && refused "unfinished" change --endpoint none && change --roll-back &&
-        ! on h4 ip link show trireme-wg
+        prints_no trireme-wg on h4 ip link
 }
 
 interrupted() {
@@ -33,6 +33,8 @@ both_families() { # new pods and a Service get IPv6
             $(url "$(k get service web --output "jsonpath={.spec.clusterIPs[1]}")" 80); done" | sort -u | wc -l | grep -x 3' &&
         until_true 60 eval 'containers | tee "$work/containers" | wc -w | grep -x 3'
 }
+
+routed_again() { has_tunnel h4 eth0 && prints_no trireme-wg on h4 ip link && undisturbed; }
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
 with_packages wireguard-go wireguard-tools
@@ -53,4 +55,4 @@ step "IPv6; no request fails" polled app_polled h4 change "${dual_stack[@]}"
 step "pods have kept running" undisturbed
 step "new pods and a Service have both families" both_families
 step "WireGuard is turned off; no request fails" polled app_polled h4 change --pod-tunnel auto
-step "pods are routed again, and have kept running" eval 'has_tunnel h4 eth0 && ! on h4 ip link show trireme-wg && undisturbed'
+step "pods are routed again, and have kept running" routed_again

@@ -20,11 +20,11 @@ at() { # at NODE HOST: the Node is Ready, and has the address of that host
 }
 
 idle() { # idle HOST: it runs no pod
-    ! on "$1" pgrep -x sleep
+    runs_no "$1" '^sleep '
 }
 
 stopped() { # stopped HOST
-    ! on "$1" systemctl is-active trireme kubelet trireme-keepalived | grep -vx inactive
+    inactive "$1" trireme kubelet trireme-keepalived
 }
 
 whole() { # both masters are members, and all Nodes are where they were
@@ -34,6 +34,8 @@ whole() { # both masters are members, and all Nodes are where they were
 new_id() { # new_id HOST: the machine gets another ID, and reboots
     crash "$1" && echo 33333333333333333333333333333333 >"$work/$1/upper/etc/machine-id" && boot "$1"
 }
+
+goes_on() { new_id h3 && until_true 40 on h3 pgrep -f '^sleep ' && renews h3; }
 
 hosts h1 h2 h3
 step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint --dedicated
@@ -54,7 +56,7 @@ for command in "leave --force" move; do
 done
 step "the cluster is whole" whole
 
-step "the worker gets another machine ID, and goes on" eval 'new_id h3 && until_true 40 eval "! idle h3" && renews h3'
+step "the worker gets another machine ID, and goes on" goes_on
 step "the copy has not used the gap" eval 'idle h4 && at h3 h3'
 step "the worker is lost, and trireme move lets the copy replace it" eval 'lose_power h3 && on h4 trireme move && until_true 30 at h3 h4'
 step "the former worker comes back, and gives way" eval 'boot h3 && says h3 && idle h3 && at h3 h4'

@@ -45,6 +45,24 @@ EOT
 endless=true
 for name in a b c d e f g; do endless="[0, 1, 2, 3, 4, 5, 6, 7, 8, 9].all($name, $endless)"; done
 
+unprepared_last() {
+    on h1 systemctl restart trireme && on h2 systemctl restart kubelet && until_true 60 opens one && k delete pod one &&
+        until_true 30 prints_no ^one on h2 /shared/devices resources && opens two && prints_no "unprepare shared" journal driver &&
+        k delete pod two && until_true 30 prints "unprepare shared" journal driver
+}
+
+kill_driver() { on h2 systemctl kill --signal KILL driver && until_true 60 prints_no h2 k get resourceslices; }
+
+lose_node() {
+    lose_power h2 && k delete node h2 && until_true 120 prints_no 'fuse|allocated' k get resourceclaims,resourceslices --no-headers
+}
+
+allocator_agrees() {
+    local summary
+    summary=$(prints allocated: on h1 KUBECONFIG=/shared/admin.conf /shared/devices oracle 300) && note "$summary" ||
+        { echo "$summary"; return 1; }
+}
+
 observer=h1
 step "the judge's program" env -C "$repository/tests/devices" CGO_ENABLED=0 sh -c 'go vet . && go build -o "$0" .' "$shared/devices"
 hosts h1 h2
@@ -85,20 +103,16 @@ step "a selector that never ends holds up only its pod" eval 'claim endless "exa
     until_true 30 pod_says endless "exceeded the cost limit" && pod plain "" && running plain && k delete pod endless plain'
 step "a quota counts the devices" eval 'k create quota devices --hard fuse.deviceclass.resource.k8s.io/devices=5 &&
     until_true 30 refused "exceeded quota" claim more "exactly: {deviceClassName: fuse, count: 9}" && k delete quota devices'
-step "everything restarts; the claim is unprepared after its last pod" eval 'on h1 systemctl restart trireme && on h2 systemctl restart kubelet &&
-    until_true 60 opens one && k delete pod one && until_true 30 eval "! on h2 /shared/devices resources | grep ^one" && opens two &&
-    ! journal driver | grep "unprepare shared" && k delete pod two && until_true 30 eval "journal driver | grep \"unprepare shared\""'
+step "everything restarts; the claim is unprepared after its last pod" unprepared_last
 step "the waiting pod gets a freed device" eval 'running late && [ "$(variables late)" = FUSE_2=fuse ]'
 step "the manual's taint evicts a device's pod, and keeps the next away" eval 'manual dynamic-resources 3 | apply &&
     k wait --for=condition=EvictionInProgress=False devicetaintrule/repair && k wait --for=delete --timeout 30s pod/user && opens late &&
     k patch devicetaintrule repair --type merge --patch "{\"spec\": {\"deviceSelector\": {\"device\": null}, \"taint\": {\"effect\": \"NoSchedule\"}}}" &&
     manual dynamic-resources 2 | sed "s|image: .*|image: trireme.local/pause:1|" | apply && until_true 20 pod_says user "cannot allocate all claims" &&
     k delete devicetaintrule repair && running user'
-step "the driver is killed, and its slices go" eval 'on h2 systemctl kill --signal KILL driver && until_true 60 eval "! k get resourceslices | grep h2"'
+step "the driver is killed, and its slices go" kill_driver
 ours step "after a reboot, the pods wait for the driver" eval 'lose_power h2 && boot h2 && until_true 90 pod_says late "waiting for the DRA driver"'
 ours step "it returns with the service v1beta1" eval 'run driver driver h2 v1beta1 && until_true 60 opens late && until_true 60 opens user'
-step "the node is lost, and its claims and slices go" eval 'lose_power h2 && k delete node h2 &&
-    until_true 120 eval "! k get resourceclaims,resourceslices --no-headers | grep -e fuse -e allocated"'
+step "the node is lost, and its claims and slices go" lose_node
 
-ours step "Kubernetes' allocator agrees on random claims" eval 'note "$(on h1 KUBECONFIG=/shared/admin.conf /shared/devices oracle 300)" &&
-    grep allocated: $work/notes'
+ours step "Kubernetes' allocator agrees on random claims" allocator_agrees

@@ -5,7 +5,7 @@ observer=h1
 address[h5]=10.93.0.5
 
 has() { [ "$(k get configmaps --output name | grep -v kube-root-ca | xargs)" = "$*" ]; }
-files() { on h1 sh -c 'find /etc/kubernetes /etc/trireme -type f | sort | xargs sha256sum; ls -A /var/lib | grep -v trireme-set-aside' | sha256sum; }
+files() { on h1 sh -c 'find /etc/kubernetes /etc/trireme -type f | sort | xargs sha256sum; ls -A /var/lib | grep -v trireme-set-aside'; }
 said() { grep -F -- "$1" "$work/said"; }
 restores() { join_node "$1" trireme restore "${@:2}" 2>&1 | tee "$work/said"; } # restores HOST ARGUMENT…
 
@@ -49,7 +49,7 @@ names_only() { # names_only URL: the kubeconfigs and cluster-info have this serv
         grep -o 'https://[a-z0-9.]*:[0-9]*' | sort -u | diff - <(echo "$1")
 }
 
-no_virtual_ip() { ! on $observer systemctl is-active trireme-keepalived && [ "$(on $observer ip -4 -o address show eth0 | wc -l)" = 1 ]; }
+no_virtual_ip() { inactive $observer trireme-keepalived && [ "$(on $observer ip -4 -o address show eth0 | wc -l)" = 1 ]; }
 name_leads_to() { for host in h2 "$2"; do on "$host" sh -c "sed -i /api.test/d /etc/hosts && echo $1 api.test >>/etc/hosts" || return 1; done; }
 
 other_subnet() { # the switch routes between the subnets of h2 and h5
@@ -63,6 +63,25 @@ balancer() { # a load balancer at port 7443 of the gateway, for h1 and h5
     serve haproxy -f "$work/haproxy.cfg"
 }
 
+only_checked() {
+    prints "can be restored" on h1 trireme restore --check /shared/saved &&
+        prints 'systemctl disable --now trireme$' on h3 trireme restore --check /shared/saved &&
+        prints_no trireme on h3 ls -A /var/lib && gives "$before" files
+}
+
+wrong_restores() {
+    cp "$shared/saved" "$shared/damaged" &&
+        printf damaged | dd of="$shared/damaged" bs=1 seek=$(($(stat -c %s "$shared/saved") - 9000)) conv=notrunc &&
+        refused "another copy" on h1 trireme restore --force /shared/damaged &&
+        refused "is a worker" on h2 trireme restore --force /shared/saved && refused "use --force" on h1 trireme restore /shared/saved &&
+        gives "$before" files && has configmap/early configmap/later
+}
+
+own_files_are_kept() {
+    on h1 grep "maxPods: 77" /var/lib/kubelet/config.yaml && on h1 grep mine /etc/kubernetes/pki/oidc.crt &&
+        gives kept on h1 sh -c 'cat /var/lib/kubelet/local-volumes/*/file' && prints_no trireme-restore on h1 ls -A /var/lib/trireme
+}
+
 hosts h1 h2 h3 h4 h5
 step "h1: trireme init" join_node h1 trireme init
 step "h2: trireme join" eval 'join_node h2 $(on h1 trireme token create)'
@@ -71,20 +90,14 @@ step "a volume, an edit of the kubelet's file, and a backup" eval 'claim && k cr
 moment=$SECONDS
 step "a later change" eval 'sleep 4 && k create configmap later'
 before=$(files)
-step "--check changes nothing" eval 'on h1 trireme restore --check /shared/saved | grep "can be restored" &&
-    on h3 trireme restore --check /shared/saved | grep "systemctl disable --now trireme$" &&
-    on h3 sh -c "! ls -A /var/lib | grep trireme" && [ "$(files)" = "$before" ]'
-step "a damaged snapshot, a worker and missing consent are refused" eval 'cp "$shared/saved" "$shared/damaged" &&
-    printf damaged | dd of="$shared/damaged" bs=1 seek=$(($(stat -c %s "$shared/saved") - 9000)) conv=notrunc &&
-    ! on h1 trireme restore --force /shared/damaged && refused "is a worker" on h2 trireme restore --force /shared/saved &&
-    refused "use --force" on h1 trireme restore /shared/saved && [ "$(files)" = "$before" ] && has configmap/early configmap/later'
+step "--check changes nothing" only_checked
+step "a damaged snapshot, a worker and missing consent are refused" wrong_restores
 step "a killed restore blocks other commands, and is taken back" eval 'killed_after "the store, certificates" h1 trireme restore --force /shared/saved &&
     refused "is unfinished" on h1 trireme restore --force --to-time latest && refused "is unfinished" on h1 trireme init &&
     killed_at_each_step h1 trireme restore --roll-back --force && [ "$(files)" = "$before" ] && until_true 30 has configmap/early configmap/later'
 step "a restore to a relative time is killed at each step" eval 'killed_after "stop" h1 trireme restore --force --to-time $((ago = SECONDS - moment))s &&
     sleep 5 && killed_at_each_step h1 trireme restore --force --to-time ${ago}s && works'
-step "the host's own files and the volume are as they were" on h1 sh -c 'grep "maxPods: 77" /var/lib/kubelet/config.yaml &&
-    grep mine /etc/kubernetes/pki/oidc.crt && [ "$(cat /var/lib/kubelet/local-volumes/*/file)" = kept ] && ! ls -A /var/lib/trireme | grep trireme-restore'
+step "the host's own files and the volume are as they were" own_files_are_kept
 step "the finished restore is taken back" eval 'on h1 trireme restore --roll-back --force && until_true 30 has configmap/early configmap/later'
 step "the claim is deleted with its data" eval 'k delete pod writer && k delete pvc data &&
     until_true 30 on h1 sh -c "! ls /var/lib/kubelet/local-volumes/pvc-*" && on h1 rm -r /var/lib/kubelet/local-volumes/.deleted'

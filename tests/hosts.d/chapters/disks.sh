@@ -64,7 +64,7 @@ logged() { # logged HOST TEXT: the control plane's unit has said this since $sin
 }
 
 empty() { # empty HOST FOLDER…
-    ! on "$1" find "${@:2}" -mindepth 1 2>&1 | grep .
+    prints_no . on "$1" find "${@:2}" -mindepth 1
 }
 
 stopped_without() { # stopped_without PATH TEXT: h1's control plane does not start while the path is missing, and says so
@@ -81,7 +81,7 @@ store_moved() { # h2's store goes to another disk while the cluster runs
     on h2 sh -c 'systemctl stop trireme && mv /var/lib/trireme/store /var/lib/trireme/store.old' &&
         add_disk h2 store /var/lib/trireme/store &&
         on h2 sh -c 'cd /var/lib/trireme && mount store && cp -a store.old/. store && trireme upgrade --here && rm -r store.old' &&
-        ! on h2 journalctl --unit trireme | grep -E "gets a copy from the others|timed out. Killing"
+        prints_no "gets a copy from the others|timed out. Killing" on h2 journalctl --unit trireme
 }
 
 lose_store() { # lose_store HOST

@@ -6,9 +6,11 @@
 observer=h1
 
 across() { # each pod of the app reaches both pods, and the Service by its name
-    local pod ip
-    for pod in $(k get pods --selector app=web --output name); do
-        for ip in $(k get pods --selector app=web --output 'jsonpath={..podIP}'); do
+    local pod pods ip ips
+    pods=$(k get pods --selector app=web --output name | grep .) &&
+        ips=$(k get pods --selector app=web --output 'jsonpath={..podIP}' | grep .) || return 1
+    for pod in $pods; do
+        for ip in $ips; do
             k exec "$pod" -- timeout 2 wget -qO- "http://$ip:8080/" | grep '^web-' || return 1
         done
         k exec "$pod" -- timeout 5 wget -qO- http://web.default.svc.cluster.local/ | grep '^web-' || return 1
@@ -30,6 +32,10 @@ json.dump(setup, sys.stdout)' >"$work/host.json" && put h2 "$work/host.json" /et
 
 pulls() { # pulls IMAGE
     on h2 docker --config /var/lib/kubelet pull "$1"
+}
+
+docker_is_kept() {
+    on h2 trireme reset --force && on h2 docker image inspect web:1 && is_unconfigured h2 docker && prints_no trireme on h2 iptables -S
 }
 
 with_packages docker.io
@@ -62,5 +68,4 @@ step "h2: trireme image import" eval 'archive web:1 "$shared/web.tar.gz" && on h
     on h2 docker image inspect "$(on h2 cat /var/lib/kubelet/pinned-images)"'
 step "an archive of docker save, in the folder" eval 'on h2 sh -c "docker tag web:1 saved:1 && docker save --output /root/saved.tar saved:1 &&
     docker rmi saved:1 && mv /root/saved.tar /var/lib/trireme-images" && until_true 20 on h2 docker image inspect saved:1'
-step "h2: trireme reset leaves Docker as it was" eval 'on h2 trireme reset --force && on h2 docker image inspect web:1 &&
-    ! on h2 sh -c "find /etc/docker/certs.d -type f | grep . || grep -a PROXY /proc/\$(pidof dockerd)/environ || iptables -S | grep trireme"'
+step "h2: trireme reset leaves Docker as it was" docker_is_kept

@@ -53,6 +53,17 @@ full_disk() { # h1 starts with its store on a disk that has no free space
         cp -a away/. store; ! cat /dev/zero >store/filler; systemctl restart --no-block trireme'
 }
 
+all_tested() { content && until_true 10 prints_no "Not tested" well; }
+
+programs_hang() {
+    local program
+    for program in nft systemctl kubectl; do
+        on h1 install -D --mode 755 /dev/stdin /root/hanging/$program <<<$'#!/bin/sh\nexec sleep 100' || return 1
+    done
+    exits_with 1 on h1 PATH=/root/hanging:/usr/sbin:/usr/bin timeout 10 trireme doctor >"$work/answer" &&
+        grep "cannot check this host's firewall: no answer" "$work/answer" && grep "cannot check this host's units" "$work/answer"
+}
+
 hosts h1 h2 h3 h4
 step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
 master=$(on h1 trireme token create --master)
@@ -60,7 +71,7 @@ step "h2: trireme join --master" join_node h2 $master
 step "h3: trireme join --master --no-kubelet" on h3 $master --no-kubelet
 step "h4: trireme join" join_node h4 $(on h1 trireme token create)
 step "the demo app, with a pod on each Node" eval 'demo && [ "$(placed)" = "h1 h2 h4" ]'
-step "nothing is wrong, and all was tested" eval 'content && until_true 10 eval "in_time h1 && ! grep \"Not tested\" $work/answer"'
+step "nothing is wrong, and all was tested" all_tested
 target=1 step "that takes little time" well
 step "a master without a kubelet says what it cannot test" eval 'until_true 10 on h3 trireme doctor && in_time h3 &&
     grep -x "Nothing is wrong." "$work/answer" && grep "Not tested: the network from a pod" "$work/answer"'
@@ -98,10 +109,7 @@ step "a master, and a worker with a volume, have no Node" eval 'k cordon h2 h4 &
     until_true 20 finds h1 "^h2: this master has a kubelet, but no Node" "^h4: the local volume .* on a host that has no Node"'
 step "a restart of their kubelets corrects it" eval 'on h2 systemctl restart kubelet && on h4 systemctl restart kubelet && content'
 
-step "programs hang" eval 'for program in nft systemctl kubectl; do
-        printf "#!/bin/sh\nexec sleep 100\n" | on h1 install -D --mode 755 /dev/stdin /root/hanging/$program
-    done && ! on h1 PATH=/root/hanging:/usr/sbin:/usr/bin timeout 10 trireme doctor >"$work/answer" &&
-    grep "cannot check this host.s firewall: no answer" "$work/answer" && grep "cannot check this host.s units" "$work/answer"'
+step "programs hang" programs_hang
 step "a master is alone, and the others are silent" eval 'lose_power h2 && lose_power h3 &&
     finds h1 "^store: 1 of 3 members answer" "may still be running" "^h2: not ready" && in_time h1 status'
 step "its store is missing" eval 'on h1 systemctl kill --signal=KILL trireme && on h1 systemctl stop trireme &&

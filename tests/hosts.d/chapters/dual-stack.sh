@@ -20,16 +20,18 @@ without_ipv6() {
 }
 
 isolated() { # the pod on h2 answers the pod on h1 at none of its addresses
-    local ip
-    for ip in $(pod_addresses h2); do ! pod_gets h1 "$(url "$ip" 8080)" || return 1; done
+    local ip all
+    all=$(pod_addresses h2 | grep .) || return 1
+    for ip in $all; do is_dropped "$(pod_on h1)" "$(url "$ip" 8080)" || return 1; done
 }
 
 start_cloud() { on h1 systemd-run --collect --unit cloud --setenv KUBECONFIG=/etc/kubernetes/admin.conf /shared/devices cloud; }
-has_cloud_taint() { k get node h3 --output 'jsonpath={.spec.taints}' | grep -F "node.cloudprovider.kubernetes.io/$1"; } # has_cloud_taint NAME
+taints() { k get node h3 --output 'jsonpath={.spec.taints}'; }
+has_cloud_taint() { taints | grep -F "node.cloudprovider.kubernetes.io/$1"; } # has_cloud_taint NAME
 
 cloud_initializes() { # Kubernetes' cloud node controller does
     has_cloud_taint uninitialized && start_cloud &&
-        k wait --for 'jsonpath={.spec.providerID}=mock://h3' node/h3 && until_true 20 eval '! has_cloud_taint ""' &&
+        k wait --for 'jsonpath={.spec.providerID}=mock://h3' node/h3 && until_true 20 prints_no cloudprovider taints &&
         k get node h3 --show-labels | grep -F topology.kubernetes.io/zone=east && on h1 systemctl stop cloud
 }
 
@@ -43,7 +45,7 @@ cloud_balances() { # its service controller replaces the built-in one
 
 cloud_taints() { # its node lifecycle controller marks a machine that is shut down
     on h3 systemctl stop kubelet && until_true 90 has_cloud_taint shutdown &&
-        on h3 systemctl start kubelet && until_true 30 eval '! has_cloud_taint shutdown'
+        on h3 systemctl start kubelet && until_true 30 prints_no /shutdown taints
 }
 
 pool=fd00:92::100
@@ -55,7 +57,7 @@ moving_address() { # a client finds it by neighbor discovery, also after its nod
         until_true 30 eval "k get service web | grep -F 10.92.0.200,$pool" && until_true 20 host_gets "" "$(url $pool 80)" &&
         until_true 20 host_gets "" "$(url 10.92.0.200 80)" && first=$(holder) && k cordon "$first" &&
         until_true 20 eval "ip -n $switch neighbour show $pool | grep -v $(on "$first" cat /sys/class/net/eth0/address)" &&
-        host_gets "" "$(url $pool 80)" && k uncordon "$first" && ! on h1 journalctl | grep "cannot pass connections\|cannot join"
+        host_gets "" "$(url $pool 80)" && k uncordon "$first" && prints_no "cannot pass connections|cannot join" on h1 journalctl
 }
 
 firewall() { # doctor's commands open it

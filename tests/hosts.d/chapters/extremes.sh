@@ -2,16 +2,14 @@
 
 . tests/hosts.d/extremes.sh
 
-no_containers_of() { # no_containers_of NAMESPACE
-    local left
-    left=$(on h1 ctr --namespace k8s.io containers list --quiet "labels.\"io.kubernetes.pod.namespace\"==$1") && [ -z "$left" ]
-}
+containers_of() { on h1 ctr --namespace k8s.io containers list --quiet "labels.\"io.kubernetes.pod.namespace\"==$1"; } # containers_of NAMESPACE
+no_containers_of() { prints_no . containers_of "$1"; }
 
 # Its program ignores SIGTERM, as any process 1 without a handler does.
 forced_deletion() {
     until_true 30 k run patient --image trireme.local/pause:1 --overrides '{"spec": {"terminationGracePeriodSeconds": 9223372036854775807}}' \
         --command -- sleep 9999 && running patient && k delete pod patient --wait=false && k delete pod patient --force &&
-        ! no_containers_of default
+        containers_of default | grep .
 }
 
 hosts h1

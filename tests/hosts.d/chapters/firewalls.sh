@@ -19,8 +19,10 @@ unblocked() { # unblocked HOST: doctor finds no problem, except that two masters
 }
 
 one_holder() { # exactly one master has the virtual IP
-    [ "$(for host in h1 h2; do on $host ip -brief address; done | grep -cF " $endpoint/")" = 1 ]
+    { on h1 ip -brief address && on h2 ip -brief address; } | gives 1 grep -cF " $endpoint/"
 }
+
+joins_unblocked() { join_node h2 $master 2>&1 | tee /dev/stderr | prints_no blocks cat && master_nodes h1 h2; }
 
 with_packages ufw
 hosts h1
@@ -37,7 +39,7 @@ master=$(on h1 trireme token create --master)
 step "h2: trireme join names firewalld, and changes nothing" eval 'printed on h2 $master &&
     grep "warning: firewalld blocks" "$work/printed" && grep "nothing was changed" "$work/printed"'
 step "h2: its commands" follow h2
-step "h2: trireme join --master" eval 'printed join_node h2 $master && ! grep "blocks" "$work/printed" && master_nodes h1 h2'
+step "h2: trireme join --master" joins_unblocked
 step "an app on both" eval 'demo && placed | grep "h1.*h2"'
 for host in h1 h2; do step "$host: DNS, Services, pods and kubelets answer" until_true 30 unblocked $host; done
 step "each host reaches the other's pods through a node port" eval 'for host in h1 h2; do

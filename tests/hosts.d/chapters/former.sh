@@ -4,7 +4,7 @@
 
 versions() { # the installed package of each host
     local host
-    for host in $(booted); do on $host dpkg-query -W trireme; done
+    for host in $(booted); do on $host dpkg-query -W trireme || return 1; done
 }
 
 stays() { # stays TEXT: a downgrade is refused with that message, and no host is changed

@@ -80,7 +80,7 @@ keys_are_private() {
     local keys
     mapfile -t keys < <(on h1 grep --recursive --files-with-matches -e 'PRIVATE KEY' -e client-key-data -e 'secret:' \
         /etc/kubernetes /var/lib/kubelet/pki)
-    [ ${#keys[@]} -gt 10 ] && private h1 && [ -z "$(on h1 find "${keys[@]}" /var/lib/trireme/store -maxdepth 0 -perm /077 | tee /dev/stderr)" ]
+    [ ${#keys[@]} -gt 10 ] && private h1 && prints_no . on h1 find "${keys[@]}" /var/lib/trireme/store -maxdepth 0 -perm /077
 }
 
 start_writer() { # its file belongs to another user than the kubelet, whose unit is confined

@@ -23,7 +23,7 @@ is_quiet() { until_true 60 well && ! grep hardening "$work/refused"; }
 audited() {
     restricted_pod default near h2 && k exec near -- true && gets 403 nobody "$api/api/v1/namespaces" --json '{}' &&
         on h1 grep -E '"verb":"create".*"username":"kubernetes-admin".*"resource":"secrets"' $audit &&
-        on h1 grep -F '"subresource":"exec"' $audit && ! on h1 grep -E 'marker|"username":"system:|"verb":"list"' $audit
+        on h1 grep -F '"subresource":"exec"' $audit && greps_none h1 -E 'marker|"username":"system:|"verb":"list"' $audit
 }
 
 limited() { on h2 sh -c 'find /sys/fs/cgroup -path "*pod*" -name pids.max | xargs cat' | grep -x 4096; }

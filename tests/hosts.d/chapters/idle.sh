@@ -25,8 +25,9 @@ revision() {
 
 # Each node renews its Lease every 5 s, and each leader every 10 s. Node statuses and compactions come every five minutes.
 idle() {
-    local first writes
-    first=$(revision) && usage >"$work/before" && sleep $seconds && usage >"$work/after" && writes=$(($(revision) - first)) || return 1
+    local first last writes
+    first=$(revision) && usage >"$work/before" && sleep $seconds && usage >"$work/after" && last=$(revision) || return 1
+    writes=$((last - first))
     while read -r line; do note "$line"; done < <(awk -v seconds=$seconds -v ticks="$(getconf CLK_TCK)" '
         { sign = FILENAME ~ /after$/ ? 1 : -1; cpu[$1] += sign * $2; bytes[$1] += sign * $3 }
         END { for (unit in cpu) printf "%-18s %5.2f %% of a core, %5.2f GB written per day\n", unit,

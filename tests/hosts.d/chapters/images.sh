@@ -26,6 +26,15 @@ clean_bundle() { # clean_bundle HOST FILE…: it has these files, and no planted
         ! grep -r -e planted -e 'PRIVATE KEY' -e "$token" -e "$(printf %s "puller:$password" | base64)" "$folder"
 }
 
+passwords_are_private() {
+    prints_no planted on h2 systemctl show containerd &&
+        prints_no . on h2 find /etc/containerd/certs.d /etc/trireme/runtime-proxy.env /var/lib/kubelet/config.json -type f -not -perm 600
+}
+
+containerd_is_kept() {
+    gives "$before" on h2 cat /etc/containerd/config.toml && is_unconfigured h2 containerd && on h2 ls /var/lib/trireme-images/web.tar
+}
+
 hosts h1 h2
 step "registries and a proxy" servers
 step "h1: an archive waits in the folder" eval 'archive example.com/early:1 "$shared/early.tar.gz" &&
@@ -48,8 +57,7 @@ step "h2 pulls with a CA and a password" runs h2 $gateway:5000/private:1
 step "h2 pulls from docker.io's mirror" runs h2 mirrored:1
 step "h2 pulls over plain HTTP" runs h2 $gateway:5001/plain:1
 step "h2 pulls through the proxy" runs h2 $outside:5000/proxied:1
-step "only root reads the passwords" on h2 sh -c '! systemctl show containerd | grep planted &&
-    ! find /etc/containerd/certs.d /etc/trireme/*.env /var/lib/kubelet/config.json -type f ! -perm 600 | grep .'
+step "only root reads the passwords" passwords_are_private
 pid=$(containerd_pid)
 step "the same options do not restart containerd" eval 'on h2 trireme config apply && [ "$(containerd_pid)" = "$pid" ]'
 
@@ -67,6 +75,4 @@ step "h1: a bundle without secrets" clean_bundle h1 cluster/{pods,nodes,events}.
 step "h2: a bundle without secrets" clean_bundle h2 cluster/pods.json config/config.json network/nftables.txt
 step "h1: a bundle while the API is down" eval 'on h1 systemctl stop trireme && clean_bundle h1 cluster/pods.error doctor.txt'
 step "h2: trireme reset" on h2 trireme reset --force
-step "containerd is as before, and the archive stays" eval '[ "$(on h2 cat /etc/containerd/config.toml)" = "$before" ] &&
-    ! on h2 sh -c "find /etc/containerd/certs.d -type f | grep . || grep -a PROXY /proc/\$(pidof containerd)/environ" &&
-    on h2 ls /var/lib/trireme-images/web.tar'
+step "containerd is as before, and the archive stays" containerd_is_kept

@@ -50,6 +50,7 @@ traefik_ready() { k --namespace kube-system rollout status daemonset traefik --t
 holders() { # holders ADDRESS: the hosts that answer ARP requests for it
     local host
     ip netns exec "$switch" busybox arping -b -w 1 -I br0 "$1" >"$work/arping"
+    grep -q '^Sent [1-9]' "$work/arping" || return 1
     for host in $(booted); do
         ! grep -qF "[$(ip -n "$switch-$host" -brief link show eth0 | awk '{ print $3 }')]" "$work/arping" || echo "$host"
     done | xargs
@@ -143,6 +144,15 @@ trusted_worker() {
 
 without_worker() { destroy h4 && k delete node h4 && until_true 90 traefik_on h1 h2 h3 && until_true 30 page http://shop.example.com/; }
 
+without_traefik() {
+    on h1 trireme config apply && until_true 60 prints_no traefik k get daemonsets,services,ingressclasses --all-namespaces &&
+        k get httproute shop && until_true 60 well
+}
+
+only_routed() {
+    cloud && until_true 30 routed_to && until_true 30 page http://shop.example.com/ && until_true 10 prints_no . holders $site && routed_to
+}
+
 observer=h1
 hosts h1 h2 h3
 step "Traefik's image" traefik_image
@@ -166,7 +176,7 @@ step "a route that Traefik could not read is refused" refused "must be of type i
 step "the pool is used up" eval 'k expose deployment web --name plain --type LoadBalancer --port 80 --target-port http &&
     until_true 20 eval "k describe service plain | grep \"has no free address\""'
 step "a Service names another pool" eval 'k annotate service plain metallb.io/address-pool=shop && until_true 20 plain_page $plain'
-step "no port of a host is open at the address" eval '! ip netns exec $switch curl --insecure --max-time 2 https://$plain:10250/'
+step "no port of a host is open at the address" exits_with '7|28' ip netns exec $switch curl --noproxy '*' --insecure --max-time 2 https://$plain:10250/
 step "another machine's address is left to it" eval 'ip -n $switch address add $taken/32 dev br0 &&
     k expose deployment web --name taken --type LoadBalancer --port 80 --load-balancer-ip $taken &&
     until_true 30 eval "k describe service taken | grep AddressInUse" && k delete service taken'
@@ -188,8 +198,7 @@ step "$first has the address and loses power" outage 5 "$first"
 step "it returns, and one node answers" eval 'boot $first && until_true 120 eval "traefik_ready && well" && spread && one_holder $site'
 
 configure "$site, shop=$plain-$taken" none
-step "ingress: none removes Traefik, and keeps the routes" eval 'on h1 trireme config apply && until_true 60 eval \
-    "! k get daemonsets,services,ingressclasses --all-namespaces | grep traefik && k get httproute shop && well"'
+step "ingress: none removes Traefik, and keeps the routes" without_traefik
 configure "$site, shop=$plain-$taken" traefik
 step "ingress: traefik brings it back" eval 'on h1 trireme config apply && until_true 120 traefik_ready &&
     until_true 30 page https://gateway.example.com/ && one_holder $site'
@@ -198,6 +207,5 @@ step "$second loses power" outage 5 "$second"
 step "the next holder too: the address moves without a quorum" eval 'one_holder $site && outage 5 $holder'
 
 step "both return" eval 'boot $second && boot $holder && until_true 120 eval "traefik_ready && well" && spread'
-step "a hook routes the addresses, and no node answers ARP" eval 'cloud && until_true 30 routed_to &&
-    until_true 30 page http://shop.example.com/ && until_true 10 eval "[ -z \"\$(holders $site)\" ]" && routed_to'
+step "a hook routes the addresses, and no node answers ARP" only_routed
 step "$holder has the route and loses power" outage 5 "$holder"

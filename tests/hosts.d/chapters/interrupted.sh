@@ -9,7 +9,7 @@ init="trireme init --endpoint $endpoint $roomy"
 
 taken_back() { # taken_back HOST: a reset leaves no keys, no store and no member
     on "$1" trireme reset --force | tee "$work/reset" && ! grep -F "still a member" "$work/reset" &&
-        on "$1" sh -c 'for path in /etc/kubernetes/pki /var/lib/trireme/store /etc/trireme/host.json; do ! ls -d $path || exit 1; done'
+        absent "$1" /etc/kubernetes/pki /var/lib/trireme/store /etc/trireme/host.json
 }
 
 alone() { # h1 is the store's only member, and accepts writes
@@ -42,14 +42,14 @@ bad_packages() { # an interrupted download, and a package that needs one that no
 dpkg_killed() { # the upgrade of h3 is killed while dpkg unpacks the program
     on h3 bash -c 'set -m; trireme upgrade --here /shared/lower.deb &
         until [ -e /usr/bin/trireme.dpkg-new ]; do kill -0 $! || exit 1; done; kill -KILL -- -$!; wait $!; [ $? = 137 ]' &&
-        ! on h3 dpkg-query --show --showformat '${db:Status-Status}\n' trireme | grep -x installed
+        differs_from installed on h3 dpkg-query --show --showformat '${db:Status-Status}' trireme
 }
 
 all_run() { # all_run NAME: all hosts run the program of /shared/NAME.deb
     local host
     for host in $(booted); do
         [ "$(on "$host" dpkg-query -W -f '${db:Status-Status} ${Version}' trireme)" = "installed $(dpkg-deb -f "$shared/$1.deb" Version)" ] &&
-            ! on "$host" sh -c 'ls -l /proc/[0-9]*/exe' | grep 'trireme (deleted)' || return 1
+            runs_no_replaced_program "$host" || return 1
     done
 }
 

@@ -73,7 +73,7 @@ unplugged() {
     requests outage 10 "http://${address[$observer]}:30080/?[1-100000]" --max-time 0.5 &
     client=$!
     lose_power "$1" && until_true 60 moved_from "$1" || failed=1
-    kill $client
+    kill $client && grep -q '^200 ' "$work/outage" || failed=1
     note "the app answered $(grep -c '^200 ' "$work/outage") of $(wc -l <"$work/outage") requests"
     [ $failed = 0 ] && cut -c1-3 "$work/outage" | uniq -c | awk '$2 != 200 && $1 > 15 { print "failed in a row:", $1; exit 1 }'
 }

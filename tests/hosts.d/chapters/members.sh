@@ -35,11 +35,13 @@ archived() { # archived HOST: Trireme is installed from the archive for other di
         cat "$work"/package/*.tar.gz | on "$1" sh -c 'tar -xz -C /root && /root/trireme-*/install /usr'
 }
 
+purged() { on h3 dpkg --purge trireme && absent h3 /usr/bin/trireme /etc/trireme /var/lib/trireme; }
+
 five_hosts
 step "a host of a cluster keeps its program" refused "trireme leave" on h3 dpkg --purge trireme
 step "h3: trireme leave" on h3 trireme leave --force
-step "its pods have moved" until_true 60 eval '[ "$(on h1 kubectl get pods -l app=web --no-headers | grep -c "Running.*")" = 2 ]'
-step "h3: the package is purged" on h3 sh -c 'dpkg --purge trireme && ! ls -d /usr/bin/trireme /etc/trireme /var/lib/trireme | grep .'
+step "its pods have moved" until_true 60 gives "h2 h2" placed
+step "h3: the package is purged" purged
 step "h3: apt-get install finds all that it depends on" on h3 apt-get install --yes /shared/trireme.deb
 step "manual page and completion know trireme join" on h3 bash -c 'zgrep -q join /usr/share/man/man1/trireme.1.gz &&
     . /usr/share/bash-completion/completions/trireme && COMP_WORDS=(trireme jo) COMP_CWORD=1 && _trireme trireme jo trireme &&

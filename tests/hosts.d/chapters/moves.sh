@@ -58,7 +58,7 @@ interrupted() { # interrupted STAGE FAULT: the move may succeed or be given up
 }
 
 one_copy() {
-    [ "$({ on h2 ls /var/lib/kubelet/local-volumes && on h3 ls /var/lib/kubelet/local-volumes; } | wc -l)" = 1 ] &&
+    { on h2 ls /var/lib/kubelet/local-volumes && on h3 ls /var/lib/kubelet/local-volumes; } | gives 1 wc -l &&
         [ "$(k get pv --output name | wc -l)" = 1 ] && inside db sh -c 'cd /mnt && md5sum --check sum' && note "$(commits) commits"
 }
 

@@ -64,6 +64,31 @@ shuts_down() { # shuts_down HOST
     on "$1" systemctl poweroff --no-block && until_true 30 is_off "$1"
 }
 
+deletion_waits() { k delete pvc old && says PersistentVolume $old "is not mounted" && prints_no . on h2 ls -A $volumes/; }
+
+stays_deleted() { # stays_deleted COUNT: the kubelet of h2 has said so that many times
+    on h2 journalctl --unit kubelet | gives "$1" grep -c "restart the kubelet to register" && refused NotFound k get node h2
+}
+
+registers() { on h2 systemctl restart kubelet && until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s; }
+
+delete_cordoned() { k cordon h2 && k delete node h2 && until_true 10 stays_deleted 1; }
+
+other_cidr() {
+    apply <<<"{apiVersion: v1, kind: Node, metadata: {name: other}, spec: {podCIDR: $cidr}}" && registers && k delete node other &&
+        until_true 30 reaches_h2 && prints_no "^${cidr%.*}\." field pod/h2 .status.podIP
+}
+
+delete_paused() {
+    on h2 systemctl kill --signal STOP kubelet && k delete node h2 && sleep 15 && on h2 systemctl kill --signal CONT kubelet &&
+        until_true 10 stays_deleted 2 && registers && until_true 30 reaches_h2
+}
+
+waits_for_disk() {
+    says Pod new "\"$(volume_of new)\" : the disk of the local volumes is not mounted" && prints_no . on h2 ls -A $volumes/ &&
+        mount_disk && runs 30 new && lines new 3
+}
+
 hosts h1 h2
 step "h1: containerd searches /opt/cni/bin, as on Ubuntu" on h1 sh -c \
     'sed -i /bin_dir/d /etc/containerd/config.toml && systemctl restart containerd'
@@ -84,8 +109,7 @@ step "a token is mounted once, also after a refresh" eval 'k label pod db a=b &&
 step "the pods can be deleted" k delete pod db old --timeout=20s
 step "without the disk, old and new volumes wait" eval 'on h2 umount $volumes && writer db && claim new && writer new &&
     says Pod db "is not mounted" && says Pod new "is not mounted"'
-step "and a deleted one is not forgotten" eval 'k delete pvc old && says PersistentVolume $old "is not mounted" &&
-    [ -z "$(on h2 ls -A $volumes/)" ]'
+step "and a deleted one is not forgotten" deletion_waits
 target=5 step "with the disk, the pods start" eval 'mount_disk && runs 15 db new'
 step "the data are there, and the deleted volume goes" eval 'lines db 2 && k wait --for=delete pv/$old --timeout=60s &&
     on h2 test ! -e /var/disk/$old'
@@ -102,16 +126,9 @@ step "a deleted Node returns with its taint" eval 'k taint node h2 gpu:PreferNoS
     until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s && field node/h2 .spec.taints | grep gpu && k get csinode h2'
 step "its pod is reachable" until_true 30 reaches_h2
 cidr=$(field node/h2 .spec.podCIDR)
-step "a cordoned Node stays deleted" eval 'k cordon h2 && k delete node h2 &&
-    until_true 10 on h2 journalctl --unit kubelet --grep "restart the kubelet to register" && ! k get node h2'
-step "until the kubelet restarts, here with another pod CIDR" eval 'apply <<<"{apiVersion: v1, kind: Node,
-    metadata: {name: other}, spec: {podCIDR: $cidr}}" && on h2 systemctl restart kubelet &&
-    until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s && k delete node other && until_true 30 reaches_h2 &&
-    ! field pod/h2 .status.podIP | grep -F "${cidr%0/*}"'
-step "a Node that is deleted while its kubelet is paused stays deleted" eval 'on h2 systemctl kill --signal STOP kubelet &&
-    k delete node h2 && sleep 15 && on h2 systemctl kill --signal CONT kubelet &&
-    until_true 10 eval "on h2 journalctl --unit kubelet | grep -c \"restart the kubelet to register\" | grep -x 2" && ! k get node h2 &&
-    on h2 systemctl restart kubelet && until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s && until_true 30 reaches_h2'
+step "a cordoned Node stays deleted" delete_cordoned
+step "until the kubelet restarts, here with another pod CIDR" other_cidr
+step "a Node that is deleted while its kubelet is paused stays deleted" delete_paused
 
 step "containerd wants another pause image, and has lost its own" eval 'on h2 ctr --namespace k8s.io images rm trireme.local/dns:1 &&
     on h2 sed -i "/grpc.v1.cri\"\]/a sandbox_image = \"registry.k8s.io/pause:3.99\"" /etc/containerd/config.toml &&
@@ -122,5 +139,4 @@ step "graceful shutdown is off, as on hosts of release 0.1.0" each not_graceful 
 target=10 step "h2 shuts down, with the cgroupfs driver" shuts_down h2
 target=10 step "h1 shuts down, with the systemd driver" shuts_down h1
 step "after a boot, the pods run again" eval 'each boot h1 h2 && until_true 60 reaches_h2'
-step "but not the one whose disk is not mounted" eval 'says Pod new "\"$(volume_of new)\" : the disk of the local volumes is not mounted" &&
-    [ -z "$(on h2 ls -A $volumes/)" ] && mount_disk && runs 30 new && lines new 3'
+step "but not the one whose disk is not mounted" waits_for_disk

@@ -67,6 +67,7 @@ majority_returns() {
     booting=$!
     until_true 60 late_objects && each timed leases_renewed rules_changed pods_started && wait $booting || return 1
     elected=$(on h1 journalctl --since "@$cut" --output short-unix | awk '/leadership changed.*Some/ && !found++ { print $1 }')
+    [ -n "$elected" ] || { echo "the journal of h1 has no election"; return 1; }
     for check in leases_renewed rules_changed pods_started; do
         seconds=$(printf %.1f "$(echo "$(<"$work/$check") - $elected" | bc)")
         note "${check/_/ } after $seconds s"
@@ -81,15 +82,17 @@ app_pods() {
 
 rebooted() {
     local host
-    for host in $(booted); do on $host touch /run/before && on $host systemctl reboot --no-block; done
+    for host in $(booted); do on $host touch /run/before && on $host systemctl reboot --no-block || return 1; done
     for host in $(booted); do until_true 150 on $host test -S /run/systemd/private -a ! -e /run/before || return 1; done
 }
+
+same_pods() { well && gives "$before" app_pods; }
 
 five_hosts
 before=$(app_pods)
 step "all masters lose power, h1 returns alone and says that it waits" alone
 step "h4 and h5 return, and everything is at work at once" majority_returns
-step "no pod was evicted" until_true 60 eval 'well && [ "$(app_pods)" = "$before" ]'
+step "no pod was evicted" until_true 60 same_pods
 step "h1 crashes" crash h1
 step "the others go on" until_true 20 writes h4
 step "trireme doctor misses h1" refused "h1: not ready" on h4 trireme doctor

@@ -67,12 +67,13 @@ gang() { # gang NAME REPLICAS: a Deployment whose pods start only if there are t
 
 gang_runs() { # gang_runs NAME: one pod waits, and runs together with the second
     gang "$1" 1 && until_true 30 eval "k describe pods --selector gang=$1 | grep FailedScheduling" &&
-        [ -z "$(k get pods --selector "gang=$1" --output 'jsonpath={..nodeName}')" ] &&
+        prints_no . k get pods --selector "gang=$1" --output 'jsonpath={..nodeName}' &&
         gang "$1" 2 && k rollout status deployment "$1" --timeout=60s
 }
 
 reports_its_version() { # the API reports the version of Kubernetes that h1's program has
-    k get --raw /version | grep -F "$(on h1 trireme --version | grep -o 'v1\.[0-9.]*')"
+    local version
+    version=$(on h1 trireme --version | grep -o 'v1\.[0-9.]*') && k get --raw /version | grep -F "$version"
 }
 
 fill() {

@@ -111,7 +111,7 @@ huge_pages() { # with four pages, which all hosts of this machine share
             volumes: [{name: pages, emptyDir: {medium: HugePages}}], containers: [{name: c, image: 'trireme.local/pause:1', command: [sleep, '9999'],
             volumeMounts: [{name: pages, mountPath: /pages}], resources: {limits: {memory: 64Mi, hugepages-2Mi: 4Mi}}}]}}" &&
         running huge && k exec huge -- fallocate -l 4M /pages/fits && refused "No space left" k exec huge -- fallocate -l 2M /pages/more &&
-        k delete pod huge && until_true 30 eval '! on h1 grep kubernetes.io~empty-dir/pages /proc/mounts'
+        k delete pod huge && until_true 30 greps_none h1 kubernetes.io~empty-dir/pages /proc/mounts
 }
 
 with_huge_pages() {

@@ -10,12 +10,16 @@ cable() { # cable HOST nomaster | cable HOST master br0
 
 stopped() { # stopped HOST: it says why, and neither restarts nor holds the virtual IP
     on "$1" journalctl -b -u trireme -u kubelet | grep "recovered or restored without it" &&
-        ! on "$1" systemctl is-active trireme kubelet trireme-keepalived | grep -vx inactive &&
-        ! on "$1" ip address | grep -w $endpoint
+        inactive "$1" trireme kubelet trireme-keepalived && prints_no "inet $endpoint/" on "$1" ip address
 }
 
 bound() { # bound NODE: creates a pod there that no taint evicts
     k run bound --image=trireme.local/pause:1 --overrides "{\"spec\": {\"nodeName\": \"$1\", \"tolerations\": [{\"operator\": \"Exists\"}]}}"
+}
+
+needed_master_stays() {
+    on h2 systemctl stop trireme && refused "h2 does not answer" on h3 trireme leave --force &&
+        prints_no SchedulingDisabled k get node h3 && on h2 systemctl start trireme
 }
 
 hosts h1 h2 h3
@@ -23,8 +27,7 @@ step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoin
 master=$(on h1 trireme token create --master)
 step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master'
 
-step "a master that the majority needs cannot leave" eval 'on h2 systemctl stop trireme &&
-    refused "h2 does not answer" on h3 trireme leave --force && ! k get node h3 | grep SchedulingDisabled && on h2 systemctl start trireme'
+step "a master that the majority needs cannot leave" needed_master_stays
 step "h3: trireme leave, killed at each step" eval 'until_true 30 well && killed_at_each_step h3 trireme leave --force'
 step "it has left" eval 'refused "not found" k get node h3 && on h3 test ! -e /etc/kubernetes/pki -a ! -e /var/lib/trireme/store'
 step "h3 joins again" eval 'join_node h3 $master && k create configmap before && until_true 30 on h1 grep -w h3 /etc/trireme/host.json'

@@ -16,8 +16,9 @@ rotated() { # the kubelets of masters have certificates of the new CA, and the o
 }
 
 logs() { # the API server reaches every kubelet
-    local pod
-    for pod in $(k get pods --selector app=web --output name); do k logs "$pod" || return 1; done
+    local pod pods
+    pods=$(k get pods --selector app=web --output name | grep .) || return 1
+    for pod in $pods; do k logs "$pod" || return 1; done
 }
 
 clean() { # clean HOST: no unit, container or Node of it is left

@@ -54,9 +54,8 @@ theirs() {
 }
 
 cleaned() { # cleaned HOST
-    ! on "$1" sh -c 'grep kubelet/pods /proc/mounts; find /var/log/pods /var/log/containers -mindepth 1
-        ls -d /etc/kubernetes/*.conf /var/lib/kubelet/config.yaml /var/lib/kubelet/pods /var/lib/kubelet/pki /etc/kubernetes/pki /etc/trireme/*.json /var/lib/trireme/store/member' 2>/dev/null |
-        grep .
+    greps_none "$1" kubelet/pods /proc/mounts && absent "$1" /var/log/{pods,containers}/'*' /etc/kubernetes/{'*.conf',pki} \
+        /var/lib/kubelet/{config.yaml,pods,pki} '/etc/trireme/*.json' /var/lib/trireme/store/member
 }
 
 set_aside() { # the message names the places, which only root can read, and the store has stayed on its disk

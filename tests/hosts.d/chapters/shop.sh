@@ -55,7 +55,18 @@ all_whole() { # each backup is a whole archive of the database
 }
 
 passwords() { for host in h1 h2 h3; do on $host tee /root/password <<<"$1" || return 1; done; }
-folders() { for host in $(booted); do is_off "$host" >/dev/null && continue; on "$host" ls /var/lib/kubelet/local-volumes; done; }
+
+delete_full() {
+    local gone host
+    gone=$(volume_of full) && k delete pod/full-0 pvc/full volumesnapshot/full || return 1
+    for host in h1 h2 h3; do until_true 30 absent $host /var/lib/kubelet/local-volumes/{"*$gone*",'*snapshot*'} || return 1; done
+    until_true 30 prints_no . k get volumesnapshotcontents --output name
+}
+
+returns_unused() {
+    boot $lost && until_true 90 k wait --for condition=Ready node/$lost && until_true 60 runs_no $lost /mnt/db &&
+        k get pv | gives 2 grep -c "former.*Released" && differs_from $lost node_of db
+}
 
 hosts h1 h2 h3
 step "an S3 server" eval 'start_bucket && each prepare_host h1 h2 h3'
@@ -76,8 +87,7 @@ step "a full volume gets a snapshot" eval 'snapshot full full && k wait --for js
 step "but not beyond its disk" eval 'claim full 900Ti && until_true 20 says pvc full "request less"'
 step "a claim that no disk can hold waits" eval 'claim huge 900Ti && database huge && until_true 20 says pod huge-0 "not have enough free storage" &&
     drop huge'
-step "a deleted snapshot and volume leave their nodes" eval 'gone=$(volume_of full) && k delete pod/full-0 pvc/full volumesnapshot/full &&
-    until_true 30 eval "! folders | grep -e $gone -e snapshot && ! k get volumesnapshotcontents --output name | grep ."'
+step "a deleted snapshot and volume leave their nodes" delete_full
 
 least=$(transactions db)
 step "a snapshot under load" eval 'snapshot noon db && k wait --for jsonpath={.status.readyToUse}=true volumesnapshot/noon --timeout 60s'
@@ -113,8 +123,7 @@ observer=$(printf '%s\n' h1 h2 h3 | grep -v "$lost" | head -1)
 step "the claim asks for failover" eval 'k annotate --overwrite pvc db trireme.io/failover-after=1s trireme.io/backup-interval=5s && load && backed_up'
 step "$lost loses power, and the database runs elsewhere" eval 'lose_power $lost &&
     until_true 180 eval "node_of db | grep -v $lost" && balanced db $least && says pvc db VolumeFailover'
-step "$lost returns, and its copy stays unused" eval 'boot $lost && until_true 90 k wait --for condition=Ready node/$lost &&
-    until_true 60 eval "! on $lost pgrep -f /mnt/db" && [ "$(k get pv | grep -c "former.*Released")" = 2 ] && [ "$(node_of db)" != $lost ]'
+step "$lost returns, and its copy stays unused" returns_unused
 
 step "the last sales, and their backup" eval 'load && rest && backed_up && k annotate --overwrite pvc db trireme.io/backup-interval=1h &&
     until_true 60 well && sleep 2 && on $observer trireme backup'

@@ -15,7 +15,7 @@ requests_name() { # requests_name STATUS NODE: the join token asks for that node
 
 only_new_names() { requests_name 403 h1 && requests_name 403 h4 && requests_name 201 new; }
 
-has_no_token() { ! on h4 grep -rF "$(<"$work/join.token")" /etc/kubernetes /etc/trireme /var/lib/trireme; }
+has_no_token() { greps_none h4 -rF "$(<"$work/join.token")" /etc/kubernetes /etc/trireme /var/lib/trireme; }
 
 watches() { # watches NAME MASTER: opens a watch in the background
     { as "$1" "https://${address[$2]}:6443/api/v1/services?watch=1"; echo ended; } >"$work/$1.watch" 2>&1 &
@@ -62,7 +62,7 @@ admin() {
         until_true 60 on h2 kubectl get nodes && until_true 60 on h3 kubectl get nodes
 }
 
-has_peers() { [ "$(on h1 wg show trireme-wg peers | wc -l)" = "$1" ]; }
+has_peers() { on h1 wg show trireme-wg peers | gives "$1" wc -l; }
 
 worker() { # The finalizers keep the pod and the Node, and with them the token and the tunnel.
     local hold='{"metadata": {"finalizers": ["example.com/hold"]}}'

@@ -67,7 +67,7 @@ until_done() { # until_done HOST FLAG…: kills the takeover at each step. A run
 }
 
 old_serves() { # Kubernetes' own API server is ready, and hears from the kubelet
-    until_true 180 k get widget shop && until_true 90 renews h1 && ! k version | grep -i trireme
+    until_true 180 k get widget shop && until_true 90 renews h1 && prints_no trireme k version
 }
 
 hosts h1 h2 h3

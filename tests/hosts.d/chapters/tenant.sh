@@ -71,7 +71,7 @@ no_pods() {
         lists_pods no system:serviceaccount:kube-system:kube-dns && until_true 30 in_pod h2 nslookup web.default.svc.cluster.local
 }
 
-is_isolated() { ! pod_gets h1 "http://$(pod_addresses h2):8080/"; }
+is_isolated() { is_dropped "$(pod_on h1)" "http://$(pod_addresses h2):8080/"; }
 
 policy() {
     apply <<<'{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: web}, spec: {podSelector: {},
@@ -112,7 +112,7 @@ labels() {
         k taint node h1 $control_plane:NoSchedule && k label node h2 $trusted=true && until_true 20 traefik_on 2
 }
 
-has_peers() { [ "$(on h1 wg show trireme-wg peers | wc -l)" = "$1" ]; }
+has_peers() { on h1 wg show trireme-wg peers | gives "$1" wc -l; }
 deleted() { has_peers 1 && on h2 systemctl stop kubelet && k delete node h2 && until_true 5 has_peers 0; }
 
 with_packages wireguard-go wireguard-tools

@@ -3,7 +3,7 @@
 . tests/hosts.d/cluster.sh
 
 accepts() { # accepts HOST NUMBER: iptables' FORWARD chain has that number of rules for pods
-    [ "$(on "$1" iptables --wait 5 -S FORWARD | grep -c 'comment "\?trireme"\? ')" = "$2" ]
+    on "$1" iptables --wait 5 -S FORWARD | gives "$2" awk '/comment "?trireme"? / { rules++ } END { print rules + 0 }'
 }
 
 # HAProxy's health checks keep one connection of their own to each master, which carries no client's request.

@@ -9,7 +9,7 @@ k_yaml() { { echo ---; cat; } | k "$@" --filename -; } # kubectl reads text that
 undo() { on h1 trireme undo --namespace $namespace "$@"; }
 past() { on h1 trireme history --namespace $namespace "$@"; }
 field() { k get "$1" --output "jsonpath={$2}"; }
-is() { [ "$(field "$1" "$2")" = "$3" ] || { echo "$1 has $2 = $(field "$1" "$2"), not $3"; return 1; }; }
+is() { gives "$3" field "$1" "$2"; }
 
 shop() {
     local pause='{name: main, image: "trireme.local/pause:1", command: [/bin/sh, -c, "trap exit TERM; sleep 9999 & wait"]'
@@ -82,7 +82,23 @@ EOF
 now() { date -u +%FT%T.%3NZ; }
 policy() { is "pv/$volume" .spec.persistentVolumeReclaimPolicy "$1"; }
 has_data() { until_true 40 k exec db-0 -- grep kept /data/file && is pvc/data-db-0 .spec.volumeName "$volume"; }
-follow() { on h1 sh -c "$(grep -o "$1" "$work/said") ${2:-}"; } # follow PATTERN [FLAG]: runs a command that undo has printed
+
+follow() { # follow PATTERN [FLAG]: runs a command that undo has printed
+    local line
+    line=$(grep -o "$1" "$work/said") && on h1 sh -c "$line ${2:-}"
+}
+
+bound_again() {
+    says "keeps the reclaim policy Retain" undo --since "$before" --yes && policy Retain &&
+        prints_no . field pvc/data-db-0 .metadata.deletionTimestamp && has_data && is pod/db-0 ..containerID "$container"
+}
+
+skipped() {
+    says "skip +statefulset.apps/db .*DELETES DATA.*data-db-1" undo --since "$before" --yes && gives 4 grep -c "^  skip" "$work/said" &&
+        is statefulset/db .spec.replicas 2 && is endpoints/db .metadata.annotations.leader db-1 && prints_no . k get jobs,runs --output name
+}
+
+delete_set() { k exec db-0 -- touch /data/slow && k delete statefulset db && until_true 20 prints_no data-db-1 k get pv --output yaml; }
 
 hosts h1
 step "h1: trireme init" join_node h1 trireme init
@@ -105,7 +121,7 @@ step "an immutable object does not stop the others" eval 'refused "Delete the ob
 
 step "the namespace is deleted, and another Service takes an address" eval 'k delete namespace shop &&
     on h1 kubectl create service clusterip taker --tcp=80 --clusterip "$taken"'
-step "its volume is deleted" until_true 20 eval '! k get pv | grep shop/data'
+step "its volume is deleted" until_true 20 prints_no shop/data k get pv
 step "trireme history shows a deleted object's changes" eval 'says "changed by kubectl-patch$" past cm/settings &&
     grep -F "+ data.colour: \"blue\"" "$work/said" && tail -1 "$work/said" | grep "Z  deleted$"'
 step "and the objects of an earlier time" eval 'says "colour: red" past --at "$before" && grep "kind: Database" "$work/said" &&
@@ -131,8 +147,7 @@ before=$(now) volume=$(field pvc/data-db-0 .spec.volumeName) container=$(field p
 folder=/var/lib/kubelet/local-volumes/$volume
 step "a claim in use is deleted: a dry run says that it is urgent" eval 'k delete pvc data-db-0 --wait=false &&
     says "URGENT" undo --since "$before" --dry-run && ! grep "WITHOUT" "$work/said" && policy Delete'
-step "undo binds it to its volume, and the pod goes on" eval 'says "keeps the reclaim policy Retain" undo --since "$before" --yes &&
-    policy Retain && is pvc/data-db-0 .metadata.deletionTimestamp "" && has_data && is pod/db-0 ..containerID "$container"'
+step "undo binds it to its volume, and the pod goes on" bound_again
 step "the printed command restores the policy; a new pod has the data" eval 'follow "kubectl patch.*" && policy Delete &&
     k delete pod db-0 && has_data'
 step "the urgent command keeps the data, and undo does the rest" eval 'k delete pvc data-db-0 --wait=false &&
@@ -145,9 +160,7 @@ step "a revert of the set alone retains the volume first" eval 'k delete pvc dat
 step "the set grows, the leader changes, work ends and is pruned" eval 'k scale statefulset/db --replicas=2 &&
     k annotate --overwrite endpoints/db leader=db-1 && k exec job/late -- touch /dev/shm/end && k wait --for=condition=Complete job/late &&
     k delete job/late run/payout && k rollout status statefulset/db --timeout=60s'
-step "undo leaves all that, and says why" eval 'says "skip +statefulset.apps/db .*DELETES DATA.*data-db-1" undo --since "$before" --yes &&
-    [ "$(grep -c "^  skip" "$work/said")" = 4 ] && is statefulset/db .spec.replicas 2 &&
-    is endpoints/db .metadata.annotations.leader db-1 && [ -z "$(k get jobs,runs --output name)" ]'
+step "undo leaves all that, and says why" skipped
 step "named objects are written" eval 'undo --since "$before" --yes run/payout endpoints/db && k get run/payout &&
     is endpoints/db .metadata.annotations.leader db-0'
 step "a Secret that was created and deleted since is listed" eval 'k create secret generic brief --from-literal a=b &&
@@ -157,8 +170,7 @@ step "a time before the namespace lists later ones" eval 'k delete secret brief 
     grep "with: .*secret/brief" "$work/refused"'
 
 before=$(now)
-step "the set is deleted with its claims while a pod is slow to stop" eval 'k exec db-0 -- touch /data/slow && k delete statefulset db &&
-    until_true 20 eval "! k get pv --output yaml | grep data-db-1"'
+step "the set is deleted with its claims while a pod is slow to stop" delete_set
 step "the node's disk has run short" on h1 rm -r /var/lib/kubelet/local-volumes/.deleted
 step "undo saves the one volume, and says that the other is deleted" eval 'says "data-db-1 +WITHOUT ITS DATA" undo --since "$before" --yes &&
     on h1 rm "$folder/slow" && until_true 40 is statefulset/db .status.readyReplicas 2 && has_data'

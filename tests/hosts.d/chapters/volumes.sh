@@ -59,7 +59,7 @@ overfull() { # a directory in use with more than its claim, and an image whose f
         on h1 sh -ec 'for n in 2 3 4; do cp --reflink $0/1 $0/$n; done' "$(folder_of twins)" && run_in big 'md5sum /big/? /twins/? >/big/sum' &&
         volume backup big && volume backup twins && prints "not of one moment" volume backups big || return 1
     for name in big twins; do volume restore $name --force && until_true 60 run_in big 'md5sum -c /big/sum' || return 1; done
-    [[ $(folder_of big) != *.image/* ]] && drop big && k delete pvc twins
+    prints_no '\.image/' folder_of big && drop big && k delete pvc twins
 }
 
 new_object() { # backs up new data, and sets $object to the bucket's largest new object

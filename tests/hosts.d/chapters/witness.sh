@@ -5,15 +5,21 @@
 observer=h1
 leads() { on "$1" trireme status | grep "^$1 .* leader "; } # leads HOST
 
+only_the_store() {
+    prints_no ':(6443|102[0-9][0-9]) ' on h3 ss -Hltn && refused NotFound k get node h3 && refused "runs no pods" on h3 trireme node enable
+}
+
+not_balanced() { on h1 grep -F ${address[h2]} /etc/trireme/haproxy.cfg && greps_none h1 -F ${address[h3]} /etc/trireme/haproxy.cfg; }
+
 hosts h1 h2 h3
 step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
 master=$(on h1 trireme token create --master)
 step "one master needs no witness" refused "join another master first" on h3 $master --witness
 step "h2: trireme join --master" eval 'join_node h2 $master && until_true 30 eval "k get --namespace kube-public configmap cluster-info --output yaml | grep h2="'
 step "h3: trireme join --master --witness" on h3 $master --witness
-step "it runs only the store" eval '! on h3 ss -Hltn | grep -E ":(6443|102[0-9][0-9]) " && ! k get node h3 && refused "runs no pods" on h3 trireme node enable'
+step "it runs only the store" only_the_store
 step "status shows it, and doctor finds nothing" until_true 40 eval 'on h1 trireme status | grep "^h3 *witness .* Ready *follower" && well && on h3 trireme doctor'
-step "no request is balanced to it" eval 'on h1 grep -F ${address[h2]} /etc/trireme/haproxy.cfg && ! on h1 grep -F ${address[h3]} /etc/trireme/haproxy.cfg'
+step "no request is balanced to it" not_balanced
 for pair in h1:h2 h2:h1; do
     lost=${pair%:*} observer=${pair#*:}
     step "$lost loses power, and $observer leads" eval 'lose_power $lost && until_true 30 writes $observer --request-timeout 3s && until_true 20 leads $observer'
