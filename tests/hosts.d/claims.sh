@@ -10,7 +10,7 @@ options=("${bucket[@]}" --backup-volumes-password-file /root/password --backup-v
 
 prepare_host() {
     on "$1" systemctl disable --now postgresql && credentials "$1" "$secret" &&
-        on "$1" install --mode 600 /dev/stdin /root/password <<<$'\xef\xbb\xbfcorrect horse\r'
+        on "$1" install --mode 600 /dev/stdin /root/password <<<$'\xef\xbb\xbfcorrect horse\r' && synced "$1"
 }
 
 claim() { # claim NAME SIZE [SPEC]

@@ -48,7 +48,7 @@ done
 SCRIPT
 }
 
-running() { k wait --for condition=Ready --timeout 90s "${@/#/pod/}"; } # running POD…
+running() { k wait --for condition=Ready --timeout=$((90 * slowness))s "${@/#/pod/}"; } # running POD…
 
 pod_says() { k describe pod "$1" | grep -F "$2"; } # pod_says POD TEXT
 
@@ -72,7 +72,7 @@ demo() {
 }
 
 rolled_out() {
-    k rollout status deployment web --timeout=90s || { k describe pods --selector app=web; false; }
+    k rollout status deployment web --timeout=$((90 * slowness))s || { k describe pods --selector app=web; false; }
 }
 
 placed() { # the nodes of the demo app's pods that are ready and not being deleted, sorted, on one line
@@ -97,7 +97,7 @@ app() {
     on h1 kubectl create deployment web --image=trireme.local/pause:1 --replicas=2 -- /bin/sh -c \
         'mkdir -p /www; hostname >/www/index.html; httpd -f -p 8080 -h /www & trap "kill $!; exit" TERM; wait' &&
         on h1 kubectl expose deployment web --port=80 --target-port=8080 &&
-        on h1 kubectl rollout status deployment web --timeout=60s && return 0
+        on h1 kubectl rollout status deployment web --timeout=$((60 * slowness))s && return 0
     on h1 kubectl describe pods -l app=web
     return 1
 }
@@ -229,7 +229,7 @@ upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
     for host in $(booted); do
         [ "$(on "$host" dpkg-query -W -f '${Version}' trireme)" = "$version" ] && runs_no_replaced_program "$host" || return 1
     done
-    on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=60s
+    on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=$((60 * slowness))s
 }
 
 # What an upgrade must not change: the Nodes, their taints and networks, the app's containers, and new pods' tolerations.

@@ -49,5 +49,5 @@ spec:
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
     volumeMounts: [{name: secret, mountPath: /secret}]
 END
-        k --namespace "$1" wait --for condition=Ready --timeout 90s "pod/$2"
+        k --namespace "$1" wait --for condition=Ready --timeout=$((90 * slowness))s "pod/$2"
 }

@@ -7,7 +7,7 @@ dual_stack=(--pod-network "10.244.0.0/16,fd00:244::/56" --service-network "10.96
 
 # The DaemonSet web. Each pod serves its node's name at /, and 2 MB at /large, also at the hostPort 8081. The Service has all families.
 web_everywhere() {
-    until_true 30 k get serviceaccount default && apply <<'EOT' && k rollout status daemonset web --timeout=90s
+    until_true 30 k get serviceaccount default && apply <<'EOT' && k rollout status daemonset web --timeout=$((90 * slowness))s
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: web}
@@ -36,8 +36,15 @@ pod_on() { k get pods --selector app=web --field-selector "spec.nodeName=$1" --o
 pod_addresses() { pod_on "$1" 'status.podIPs[*].ip'; }
 url() { if [[ $1 = *:* ]]; then echo "http://[$1]:$2"; else echo "http://$1:$2"; fi; } # url ADDRESS PORT
 in_pod() { k exec "$(pod_on "$1")" -- "${@:2}"; }                                       # in_pod HOST COMMAND…
-pod_gets() { in_pod "$1" timeout 3 wget -qO- "$2"; }                                    # pod_gets HOST URL
-host_gets() { ip netns exec "$switch${1:+-$1}" curl --silent --noproxy '*' --globoff --max-time 3 "$2"; } # host_gets HOST URL, or '' for a client
+pod_gets() { in_pod "$1" timeout $((3 * slowness)) wget -qO- "$2"; }                    # pod_gets HOST URL
+
+host_gets() { # host_gets HOST URL, or '' for a client
+    if [ -n "$1" ]; then
+        on "$1" timeout $((3 * slowness)) busybox wget -qO- "$2"
+    else
+        ip netns exec "$switch" curl --silent --noproxy '*' --globoff --max-time $((3 * slowness)) "$2"
+    fi
+}
 
 reaches() { # reaches HOST OTHER FAMILIES: the host and its pod get the large page of the other's pod, at each of that many addresses
     local ip all
@@ -79,8 +86,6 @@ has_problem() { exits_with 1 on h1 trireme doctor >"$work/answer" && grep "$1" "
 diagnoses() { # diagnoses PATTERN
     until_true 30 has_problem "$1" || { cat "$work/answer" && false; }
 }
-
-only_one_master() { json "[problem['at'] for problem in it] == ['store']" on h1 trireme doctor --output json; }
 
 leaves_nothing() { # leaves_nothing HOST: trireme reset removes the tunnels, routes and rules
     on "$1" trireme reset --force &&

@@ -3,8 +3,7 @@
 . tests/hosts.d/cluster.sh
 
 readdress() { # readdress HOST ADDRESS: the host loses power, and boots with that address
-    lose_power "$1" && ip -n "$switch-$1" -4 address flush dev eth0 && address[$1]=$2 &&
-        ip -n "$switch-$1" address add "$2/24" dev eth0 && boot "$1"
+    lose_power "$1" && address[$1]=$2 && boot "$1"
 }
 
 works() { # works HOST: its Node has the new address, and the API server verifies its kubelet there

@@ -53,7 +53,7 @@ ended() { # ended HOST: the slow pod got its grace period, and its status was re
     pod+=' {.status.conditions[?(@.type=="DisruptionTarget")].reason}: {.status.message}'
     on h1 kubectl get pod slow --output "jsonpath=$pod" | tee /dev/stderr |
         grep -xF 'Failed Terminated 3 TerminationByKubelet: Pod was terminated in response to imminent node shutdown.' &&
-        ls "$work/$1/var/tmp/ended"
+        in_files_of "$1" ls var/tmp/ended
 }
 
 hosts h1 h2 h3 h4

@@ -6,9 +6,7 @@ observer=h1
 
 copy() { # copy ORIGINAL HOST [MACHINE-ID]: boots a copy with its own name and address
     local id=${3:-$(on "$1" cat /etc/machine-id)}
-    # Files of a running host may disappear during the copy.
-    mkdir "$work/$2" && { cp -a "$work/$1"/{upper,var,layers} "$work/$2" || true; } &&
-        echo "$2" >"$work/$2/upper/etc/hostname" && echo "$id" >"$work/$2/upper/etc/machine-id" && boot "$2"
+    copy_disk "$1" "$2" && in_files_of "$2" sh -c "echo $2 >etc/hostname && echo $id >etc/machine-id" && boot "$2"
 }
 
 says() { # says HOST: the journal and doctor of a copy say what it is
@@ -32,7 +30,7 @@ whole() { # both masters are members, and all Nodes are where they were
 }
 
 new_id() { # new_id HOST: the machine gets another ID, and reboots
-    crash "$1" && echo 33333333333333333333333333333333 >"$work/$1/upper/etc/machine-id" && boot "$1"
+    crash "$1" && in_files_of "$1" sh -c 'echo 33333333333333333333333333333333 >etc/machine-id' && boot "$1"
 }
 
 goes_on() { new_id h3 && until_true 40 on h3 pgrep -f '^sleep ' && renews h3; }

@@ -17,7 +17,7 @@ unplug() { # unplug NAME…: h1 boots without these disks
     local name
     for name in "$@"; do on h1 mv "/var/disks/$name" "/var/disks/$name.away" || return 1; done
     # A boot with a failed mount is "degraded".
-    crash h1 && { boot h1 || on h1 systemctl --failed; }
+    on h1 sync /var/disks && crash h1 && { boot h1 || on h1 systemctl --failed; }
 }
 
 plug() { # plug NAME
@@ -32,7 +32,7 @@ other_disks() {
 
 kubelet_disks() {
     on h1 sh -c 'mount /srv/data && mkdir /srv/data/kubelet && ln -s /srv/data/kubelet /var/lib/kubelet' &&
-        add_disk h1 volumes /srv/data/kubelet/local-volumes && on h1 mount /srv/data/kubelet/local-volumes
+        add_disk h1 volumes /srv/data/kubelet/local-volumes && on h1 mount /srv/data/kubelet/local-volumes && synced h1
 }
 
 database() { # a pod that writes to its volume only at its first start
@@ -109,12 +109,14 @@ of_last_release() { # h4 loses its store before this release has ever run there
         on h4 mv /var/lost /var/lib/trireme/store/member && until_true 30 on h4 kubectl get service kube-dns --namespace kube-system
 }
 
+first_data() { k create secret generic proof && database && k exec deployment/db -- sh -c 'echo kept >/data/file && sync /data/file'; }
+
 hosts h1 h2 h3
 step "h1 gets disks for the store, backups and images" other_disks
 step "init refuses a disk that is not mounted" refused "run mount /srv/data" on h1 trireme init --data-dir /srv/data/trireme
 step "and disks for the kubelet's folder and volumes" kubelet_disks
 step "h1: trireme init --data-dir" join_node h1 trireme init --data-dir /srv/data/trireme
-step "a Secret, and a pod with a volume" eval 'k create secret generic proof && database && k exec deployment/db -- sh -c "echo kept >/data/file"'
+step "a Secret, and a pod with a volume" first_data
 step "each disk has its data" until_true 30 on h1 sh -c \
     'cd /var/disks && ls -d data/trireme/store/member data/kubelet/pods volumes/*/file backups/*/* images/*content*'
 

@@ -96,7 +96,7 @@ step "another ServiceCIDR serves, and stays while it is needed" more_range
 step "an address of the pool in each family" moving_address
 step "a firewall that blocks IPv6" firewall
 step "the cloud's addresses have stayed" [ "$(addresses h3 ExternalIP)" = 192.0.2.3 ]
-step "trireme doctor misses only more masters" until_true 30 only_one_master
+step "trireme doctor finds nothing" until_true 30 well
 step "the cloud gives a Service its load balancer" cloud_balances
 step "the cloud taints a Node while it is down" cloud_taints
 step "trireme reset leaves nothing" leaves_nothing h3

@@ -51,12 +51,12 @@ declined() { # the confirmation prompt is declined at a terminal
 
 # shifted SECONDS HOST COMMAND…: runs it with a shifted clock: hosts share the machine's. libfaketime crashes with mimalloc.
 shifted() {
-    cc -shared -fPIC -include sys/syscall.h -include time.h -include unistd.h -o "$work/$2/var/tmp/clock.so" -x c - <<<"
+    cc -shared -fPIC -include sys/syscall.h -include time.h -include unistd.h -o "$work/clock.so" -x c - <<<"
         int clock_gettime(clockid_t clock, struct timespec *time) {
             int failed = syscall(SYS_clock_gettime, clock, time);
             if (!failed && clock == CLOCK_REALTIME) time->tv_sec += $1;
             return failed;
-        }" && on "$2" LD_PRELOAD=/var/tmp/clock.so "${@:3}"
+        }" && put "$2" "$work/clock.so" /var/tmp/clock.so && on "$2" LD_PRELOAD=/var/tmp/clock.so "${@:3}"
 }
 
 slices() { # slices HOST: a pod's limits are those of a slice, which its containers run in

@@ -9,16 +9,11 @@ hardened() { # hardened LEVEL
     echo "hardening: $1" | on h1 tee /etc/trireme/config.yaml && on h1 trireme config apply && on h2 trireme config apply
 }
 
-well() { # A single master is the only problem.
-    refused "has 1 problem" on h1 trireme doctor && grep "1 of 1 members" "$work/refused"
-}
-
 advised() { # A cluster of an earlier release has no such line in its file.
-    on h1 sed -i /hardening/d /etc/trireme/config.yaml && until_true 60 well && grep -F '"hardening: default"' "$work/refused" &&
-        on h1 test ! -e $audit
+    on h1 sed -i /hardening/d /etc/trireme/config.yaml && until_true 60 prints '"hardening: default"' well && on h1 test ! -e $audit
 }
 
-is_quiet() { until_true 60 well && ! grep hardening "$work/refused"; }
+is_quiet() { until_true 60 prints_no hardening well; }
 
 audited() {
     restricted_pod default near h2 && k exec near -- true && gets 403 nobody "$api/api/v1/namespaces" --json '{}' &&

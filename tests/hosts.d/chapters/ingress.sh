@@ -6,7 +6,8 @@
 site=10.92.0.200 plain=10.92.0.210 taken=10.92.0.211
 
 configure() { # configure POOL INGRESS: h1's file
-    printf 'load-balancer-addresses: [%s]\ningress: %s\n' "$1" "$2" | on h1 install -D --mode 600 /dev/stdin /etc/trireme/config.yaml
+    printf 'load-balancer-addresses: [%s]\ningress: %s\n' "$1" "$2" | on h1 install -D --mode 600 /dev/stdin /etc/trireme/config.yaml &&
+        on h1 sync /etc/trireme/config.yaml
 }
 
 # An image with the name of Traefik's own, which has only the program, its loader and its libraries.
@@ -22,7 +23,7 @@ traefik_image() {
             >"$work/image/config.json" &&
         echo "[{\"Config\": \"config.json\", \"Layers\": [\"layer.tar\"], \"RepoTags\": [\"$name\"]}]" >"$work/image/manifest.json" &&
         tar -C "$work/image" -cf "$shared/traefik.tar" manifest.json config.json layer.tar || return 1
-    for host in $(booted); do on "$host" ctr --namespace k8s.io images import /shared/traefik.tar || return 1; done
+    for host in $(booted); do on "$host" ctr --namespace k8s.io images import /shared/traefik.tar && synced "$host" || return 1; done
 }
 
 routes() {
@@ -48,11 +49,13 @@ has_address() { k get "${@:2}" --output yaml | grep -E "(ip|value): $1$"; }
 traefik_ready() { k --namespace kube-system rollout status daemonset traefik --timeout=120s; }
 
 holders() { # holders ADDRESS: the hosts that answer ARP requests for it
-    local host
+    local host card
     ip netns exec "$switch" busybox arping -b -w 1 -I br0 "$1" >"$work/arping"
     grep -q '^Sent [1-9]' "$work/arping" || return 1
     for host in $(booted); do
-        ! grep -qF "[$(ip -n "$switch-$host" -brief link show eth0 | awk '{ print $3 }')]" "$work/arping" || echo "$host"
+        if is_off "$host"; then continue; fi
+        card=$(on "$host" cat /sys/class/net/eth0/address) || return 1
+        if grep -qF "[$card]" "$work/arping"; then echo "$host"; fi
     done | xargs
 }
 
@@ -129,7 +132,7 @@ traefik_on() { # traefik_on HOST…
         --output 'jsonpath={.items[*].spec.nodeName}')" = "$*" ]
 }
 
-worker_gets_page() { ip netns exec "$switch-h4" curl --silent --fail --max-time 3 --connect-to "::$site:" http://shop.example.com/; }
+worker_gets_page() { on h4 timeout 3 busybox wget -qO- --header 'Host: shop.example.com' http://$site/; }
 
 plain_worker() {
     local join

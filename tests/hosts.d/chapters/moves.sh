@@ -7,7 +7,7 @@ ballast=${TRIREME_BALLAST:-100}
 
 postgres() {
     k cordon h1 && claim db $((ballast + 300))Mi && database db && until_true 90 sql db "create table commits (n int primary key)" &&
-        inside db sh -c "cd /mnt && head -c ${ballast}M /dev/urandom >ballast && md5sum ballast >sum" &&
+        inside db sh -c "cd /mnt && head -c ${ballast}M /dev/urandom >ballast && md5sum ballast >sum && sync ballast sum" &&
         k create service clusterip db --tcp 5432
 }
 

@@ -80,12 +80,6 @@ app_pods() {
     on h1 kubectl get pods --selector app=web --output name
 }
 
-rebooted() {
-    local host
-    for host in $(booted); do on $host touch /run/before && on $host systemctl reboot --no-block || return 1; done
-    for host in $(booted); do until_true 150 on $host test -S /run/systemd/private -a ! -e /run/before || return 1; done
-}
-
 same_pods() { well && gives "$before" app_pods; }
 
 five_hosts
@@ -103,7 +97,7 @@ step "the cluster goes on" until_true 60 eval 'ready 2 && answers h3 && well'
 for host in h1 h4 h5; do step "$host: power off and on, no write lost, the app answers" outage $host; done
 step "h2: kubelet is in the journal" on h2 sh -c 'journalctl -u kubelet | grep -q kubelet::'
 step "and among the processes" on h2 sh -c 'ps -eo args | grep "^kubelet --"'
-step "all hosts reboot" rebooted
+step "all hosts reboot" each reboot_host h1 h2 h3 h4 h5
 step "the app answers again" until_true 90 eval 'well && ready 2 && by_name'
 # The shutdown has ended the app's pods, and the worker that was ready first may have both of the new ones.
 step "also on each worker" eval 'k rollout restart deployment web && rolled_out && until_true 30 eval "answers h2 && answers h3"'

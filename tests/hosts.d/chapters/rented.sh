@@ -28,6 +28,8 @@ unreadable() { # and the capture would have shown the text
         on h2 bash -c "echo $text >/dev/udp/${address[h3]}/9" && until_true 10 grep -a $text "$work/capture"
 }
 
+lower_mtu() { ip -n $switch route add ${address[h3]} dev br0 mtu 1400 && until_true 30 well; }
+
 with_packages wireguard-go wireguard-tools
 hosts h1 h2 h3
 step "a router between the hosts, and a capture" eval 'rent && on h3 ip link set eth0 mtu 1400 && capture'
@@ -46,6 +48,6 @@ step "the tunnel works while kube-proxy is stopped" eval 'on h2 systemctl stop k
 step "a new key" rotate
 step "the links have carried no text of a pod" unreadable
 step "trireme doctor finds that the router exceeds h3's MTU" diagnoses "^h3: packets of .* the MTU is wrong"
-step "then it misses only more masters" eval 'ip -n $switch route add ${address[h3]} dev br0 mtu 1400 && until_true 30 only_one_master'
+step "with the right MTU, it finds nothing" lower_mtu
 step "it finds a closed port" eval 'drops h2 "udp dport 51820" && diagnoses "^h2: its WireGuard tunnel with h1, h3 .* 51820" && passes && connected'
 step "trireme reset leaves nothing" leaves_nothing h3

@@ -44,7 +44,7 @@ early_join() { # h2 has the files of a join that has not written host.json
 
 in_the_way() { # a mount inside a folder of Trireme stops the reset before it begins
     on h1 sh -c 'mkdir /var/lib/kubelet/pki/disk && mount -t tmpfs disk /var/lib/kubelet/pki/disk' &&
-        refused "pki/disk is a mount point" on h1 trireme reset --force && writes h1 && on h1 umount /var/lib/kubelet/pki/disk
+        refused "pki/disk is a mount point" on h1 trireme reset && writes h1 && on h1 umount /var/lib/kubelet/pki/disk
 }
 
 theirs() {

@@ -54,7 +54,7 @@ all_whole() { # each backup is a whole archive of the database
     for id in $ids; do restic dump --no-lock "$id" /default_db.tar | tar --list | grep -x ./db/postmaster.pid || return 1; done
 }
 
-passwords() { for host in h1 h2 h3; do on $host tee /root/password <<<"$1" || return 1; done; }
+passwords() { for host in h1 h2 h3; do on $host tee /root/password <<<"$1" && on $host sync /root/password || return 1; done; }
 
 delete_full() {
     local gone host

@@ -11,7 +11,7 @@ connected() { reaches h1 h2 1 && reaches h2 h1 1; }
 says() { k describe "$1" | grep -F "$2"; }                                           # says OBJECT TEXT
 serves() { host_gets '' "http://$1/" | grep 'served by'; }                           # serves ADDRESS:PORT, to the neighbor
 is_silent() { host_gets '' "http://$1/"; [ $? = 28 ]; }                              # curl's code for a timeout
-greets() { ip netns exec "$1" timeout 3 bash -c "head -1 </dev/tcp/$2/22" | grep SSH; } # greets NAMESPACE ADDRESS
+greets() { "${@:2}" timeout 3 bash -c "head -1 </dev/tcp/$1/22" | grep SSH; }        # greets ADDRESS WRAPPER…
 lists_pods() { [[ $(k auth can-i list pods --all-namespaces --as "$2" "${@:3}") = "$1"* ]]; } # lists_pods yes|no USER
 node_lists_pods() { lists_pods "$1" "system:node:$2" --as-group system:nodes; }
 
@@ -49,9 +49,9 @@ host_port() {
 }
 
 hosts_answer() {
-    local from to
-    for from in "$switch" "$switch-h1" "$switch-h2"; do
-        for to in "${address[h1]}" "${address[h2]}" $endpoint; do greets "$from" "$to" || return 1; done
+    local to
+    for to in "${address[h1]}" "${address[h2]}" $endpoint; do
+        greets "$to" ip netns exec "$switch" && greets "$to" on h1 && greets "$to" on h2 || return 1
     done
     on h1 conntrack --delete --proto udp && on h2 conntrack --delete --proto udp && worker get --raw /readyz && until_true 30 connected
 }

@@ -9,13 +9,13 @@ accepts() { # accepts HOST NUMBER: iptables' FORWARD chain has that number of ru
 # HAProxy's health checks keep one connection of their own to each master, which carries no client's request.
 declare -A checks
 find_checks() { # find_checks HOST: of its connections to h1, that one has sent the most segments
-    checks[$1]=$(ip netns exec "$switch-$1" ss -HtniO state established dst "${address[h1]}:6443" |
+    checks[$1]=$(on "$1" ss -HtniO state established dst "${address[h1]}:6443" |
         sed -E 's/^[0-9 ]+ ([0-9.:]+) .* data_segs_out:([0-9]+) .*/\2 \1/' | sort -n | tail -1 | cut -d' ' -f2 | grep :)
 }
 
 moved() { # moved HOST: the host's API connections go to masters other than h1
     local open
-    open=$(ip netns exec "$switch-$1" ss -Htn state established dport = :6443 | grep -vF "${checks[$1]} ")
+    open=$(on "$1" ss -Htn state established dport = :6443 | grep -vF "${checks[$1]} ")
     ! grep -F "${address[h1]}:" <<<"$open" && grep -E "(${address[h4]}|${address[h5]}):" <<<"$open"
 }
 
