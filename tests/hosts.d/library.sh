@@ -1,5 +1,5 @@
-# Sourced, not run. Whole Debian hosts on this machine: each is a container of systemd-nspawn with its own systemd, files and
-# address, on an isolated network. They are removed when the script exits. A complete script, to run as root:
+# Sourced, not run. Whole Debian hosts on this machine: each has its own systemd, disk and address, on an isolated network.
+# They are removed when the script exits. A complete script, to run as root:
 #
 #     . tests/hosts.d/library.sh                  # TRIREME_BIN names the binary; the default is target/release/trireme
 #     with_packages docker.io                     # optional: more Debian packages for the hosts that follow
@@ -8,8 +8,8 @@
 #     step "init" on h1 trireme init
 #     step "join" join_node h2 $(on h1 trireme token create)
 #
-# Hosts are h1 to h5, at ${address[h1]} = 10.92.0.1 and so on; $endpoint is an unused address. h2 keeps the cgroupfs
-# driver, the others get systemd. Each has kubectl, and after init or join the image trireme.local/pause:1, which is BusyBox.
+# Hosts are h1 to h5, at ${address[h1]} = 10.92.0.1 and so on; $endpoint is an unused address. As a container, h2 keeps the
+# cgroupfs driver. Each has kubectl, and after init or join the image trireme.local/pause:1, which is BusyBox.
 #
 #     on HOST [NAME=VALUE…] COMMAND…    runs a command as root; standard input and output are passed through
 #     put HOST FILE PATH                copies a file to a host. All hosts also see the folder $shared as /shared, read-only
@@ -17,9 +17,14 @@
 #     step TITLE COMMAND…               prints the command's time; if it fails, saves the journals in target/hosts and exits
 #     until_true SECONDS COMMAND…       repeats a command until it succeeds
 #     refused TEXT COMMAND…             succeeds if the command fails and prints TEXT
-#     lose_power HOST, crash HOST       kill a host, with and without unplugging its cable first; boot HOST starts it again
+#     lose_power HOST, crash HOST       kill a host, with and without unplugging its cable first. It loses all that it has not synced
+#     synced HOST                       writes the host's cache to its disk
+#     boot HOST                         starts it again, with no route, rule or link of the last boot
+#     in_files_of HOST COMMAND…         runs a command of this machine in the files of a host that is off
 #
 # A panic in the output of a step, or in the journal or the DNS pods of any host, fails the script when it exits.
+# Hosts are containers (containers.sh). With TRIREME_KERNEL=uml or stock they are guests (guests.sh), and `is_guest` succeeds.
+# TRIREME_SLOWNESS multiplies the times of until_true: 10 for guests.
 # TRIREME_DEBIAN=trixie selects Debian 13 instead of 12. LINGER=SECONDS keeps the hosts that long after a failed step.
 # Debian's files (500 MB) are cached in ~/.cache/trireme, the package in target/hosts until the binary changes.
 set -uo pipefail
@@ -27,20 +32,29 @@ set -uo pipefail
 repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
 # shellcheck source=deploy/packages
 . "$repository/deploy/packages"
+# shellcheck source=tests/hosts.d/programs.sh
+. "$repository/tests/hosts.d/programs.sh"
 
 bin=$(realpath -m "${TRIREME_BIN:-${CARGO_TARGET_DIR:-$repository/target}/release/trireme}")
 output="$repository/target/hosts"
 package="$output/trireme.deb"
 suite="${TRIREME_DEBIAN:-bookworm}"
-debian="${TRIREME_CACHE:-$HOME/.cache/trireme}/debian-$suite"
-layers="$debian"
+kernel="${TRIREME_KERNEL:-}"
+cache="${TRIREME_CACHE:-$HOME/.cache/trireme}"
+debian="$cache/debian-$suite"
+layers=""
+case $kernel in
+    "") . "$repository/tests/hosts.d/containers.sh" ;;
+    uml | stock) . "$repository/tests/hosts.d/guests.sh" ;;
+    *) echo "TRIREME_KERNEL is $kernel, but must be uml, stock or empty" >&2; exit 1 ;;
+esac
 work=$(mktemp -d /var/tmp/trireme-hosts.XXXXXX)
 shared="$work/shared"
 switch=${work##*/} # unique, because a killed run leaves its network namespaces behind
 endpoint=10.92.0.100
 gateway=10.92.0.254
 declare -A address=([h1]=10.92.0.1 [h2]=10.92.0.2 [h3]=10.92.0.3 [h4]=10.92.0.4 [h5]=10.92.0.5)
-mkdir -p "$shared" "$output" "${debian%/*}"
+mkdir -p "$shared" "$output" "$cache"
 trap finish EXIT
 
 # Steps
@@ -52,7 +66,6 @@ step() { # [target=SECONDS] step TITLE COMMAND…
     if ! "$@" >"$work/step.log" 2>&1; then
         printf 'FAILED  %s\n' "$title"
         tail -40 "$work/step.log"
-        save_journals
         [ -z "${LINGER:-}" ] || sleep "$LINGER"
         exit 1
     fi
@@ -65,10 +78,14 @@ note() { # note TEXT: a measurement, which is printed below its step
     echo "        $*" | tee -a "$work/notes"
 }
 
+read_journal() { # read_journal HOST FORMAT, of a host that is off
+    in_files_of "$1" journalctl --directory "$(journal_folder "$1")" --merge --output "$2"
+}
+
 save_journals() {
     local host
     for host in $(booted); do
-        journalctl --directory "$work/$host/var/log/journal" --output short-precise >"$output/$host.journal" 2>&1
+        { read_journal "$host" short-precise; ! is_guest || cat "$work/$host/console"; } >"$output/$host.journal" 2>&1
         echo "        journal of $host: $output/$host.journal"
     done
 }
@@ -77,30 +94,26 @@ panics_in() { # panics_in NAME: records the panics in standard input
     name=$1 awk '/ panicked at / { print "        " ENVIRON["name"] ": " $0 }' >>"$work/panics"
 }
 
-record_panics() { # record_panics HOST
-    local logs="$work/$1/var/log"
-    {
-        on "$1" timeout 5 journalctl --sync </dev/null
-        journalctl --directory "$logs/journal" --output cat
-        cat "$logs"/pods/kube-system_kube-dns-*/*/*.log
-    } 2>/dev/null | panics_in "$1"
+record_panics() { # record_panics HOST, which is off
+    { read_journal "$1" cat; in_files_of "$1" sh -c 'cat var/log/pods/kube-system_kube-dns-*/*/*.log'; } 2>/dev/null | panics_in "$1"
 }
 
 finish() {
-    local status=$? host
-    for host in $(booted); do record_panics "$host"; done
+    local status=$? hosts
+    mapfile -t hosts < <(booted)
+    each retire "${hosts[@]}" || status=1
     if [ -s "$work/panics" ]; then
         echo "FAILED  no program has panicked"
         sort -u "$work/panics" | head -40
-        save_journals
         status=1
     fi
+    [ $status = 0 ] || save_journals
     remove
     exit $status
 }
 
 until_true() { # until_true SECONDS COMMAND…
-    local end=$((SECONDS + $1))
+    local end=$((SECONDS + $1 * slowness))
     shift
     until "$@" >/dev/null 2>&1; do
         [ $SECONDS -lt $end ] || { echo "not within the time: $*"; "$@"; return 1; }
@@ -127,15 +140,16 @@ each() { # each FUNCTION HOST…: calls it for all hosts at once
 # Files
 
 prepare() { # installs the tools for running hosts, and fetches Debian's files
-    install_packages "$work/packages.log" systemd-container debootstrap binutils bc curl procps iproute2 util-linux &&
-        (flock 9 && debian_files) 9>"$debian.lock"
+    local kubectl
+    install_packages "$work/packages.log" debootstrap binutils bc curl procps iproute2 util-linux e2fsprogs openssh-client &&
+        (flock 9 && debian_files) 9>"$debian.lock" && kubectl=$(supported_kubectl) && ln -sf "$kubectl" "$work/kubectl" && prepare_machines
 }
 
 debian_files() { # builds the root file system of a minimal Debian server
     local packages=("${HOST_PACKAGES[@]}" openssh-client openssh-server) scratch="$debian.new" mirror
     [ "$(cat "$debian/packages" 2>/dev/null)" = "${packages[*]}" ] && return 0
     rm -rf "$debian" "$debian"+* "$scratch"
-    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Origin: Debian' 'Label: Debian' | sort -u | head -1)
+    mirror=$(debian_mirror) || return 1
     # debootstrap may leave /proc mounted in the root, which could then be neither copied nor removed.
     unshare --mount --propagation private debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,kmod,procps,ca-certificates \
         "$suite" "$scratch" "$mirror" && install_below "$scratch" "${packages[@]}" &&
@@ -153,6 +167,7 @@ install_below() { # install_below ROOT PACKAGE…, without starting their servic
 
 with_packages() { # with_packages [PACKAGE…]: hosts that are created from now on also have these, from a cached overlay
     local layer
+    set -- "${machine_packages[@]}" "$@"
     layer="$debian$(printf '+%s' "$@")" layers="$debian"
     [ $# -gt 0 ] || return 0
     step "Debian's files, with $*" make_layer "$layer" "$@"
@@ -162,12 +177,19 @@ with_packages() { # with_packages [PACKAGE…]: hosts that are created from now 
 make_layer() { # make_layer FOLDER PACKAGE…
     prepare && (
         flock 9 && [ ! -d "$1" ] || exit 0
-        rm -rf "$1.new" && mkdir -p "$1.new"/{upper,work,root} && export -f install_below &&
-            unshare --mount --propagation private bash -c \
-                'mount -t overlay overlay -o "lowerdir=$0,upperdir=$1/upper,workdir=$1/work" "$1/root" &&
-                    install_below "$1/root" "${@:2}"' "$debian" "$1.new" "${@:2}" &&
-            mv "$1.new/upper" "$1" && rm -rf "$1.new"
+        rm -rf "$1.new" && privately fill_layer "$1.new" "${@:2}" && mv "$1.new/upper" "$1" && rm -rf "$1.new"
     ) 9>"$1.lock"
+}
+
+fill_layer() { # fill_layer FOLDER PACKAGE…
+    mkdir -p "$1"/{upper,work,root} && mount -t overlay overlay -o "lowerdir=$debian,upperdir=$1/upper,workdir=$1/work" "$1/root" &&
+        mount -t proc -o ro proc "$1/root/proc" && install_below "$1/root" "${@:2}"
+}
+
+# privately FUNCTION ARGUMENT…: calls it in a session and a mount namespace of its own, so that its mounts end with it.
+privately() {
+    setsid unshare --mount --propagation private bash -c '. /dev/fd/8 && exec 8<&- && "$@"' "$1" "$@" \
+        8<<<"$(declare -f; declare -p work shared switch debian slowness kernel uml loop_devices kernel_options guest_memory 2>/dev/null; echo :)"
 }
 
 make_package() { # packages the binary under test, uncompressed, unless the last package is current
@@ -180,9 +202,40 @@ make_package() { # packages the binary under test, uncompressed, unless the last
     [ -e "$shared/trireme.deb" ] || cp "$package" "$shared/trireme.deb"
 }
 
+# Disks
+
+format() { mkfs.ext4 -q -m 0 -J size=64 "$1" 32G; } # format FILE, which is sparse
+
+# The disk needs no barriers, because this machine's cache of its file outlasts the host's power.
+mount_host_disk() { # mount_host_disk FOLDER
+    until_true 30 is_detached "$1/disk" && mount --mkdir -o loop,nobarrier,discard "$1/disk" "$1/mounted"
+}
+
+# The kernel ends the mounts of a namespace in the background.
+is_detached() { [ -z "$(losetup --associated "$1")" ]; } # is_detached FILE
+
+in_files_of() { # in_files_of HOST COMMAND…
+    is_off "$1" && privately in_folder_of_disk "$work/$1" $root_on_disk "${@:2}"
+}
+
+in_folder_of_disk() { mount_host_disk "$1" && cd "$1/mounted/$2" && "${@:3}"; }
+
+synced() { on "$1" sync --file-system /var </dev/null; } # synced HOST
+
+copy_disk() { # copy_disk ORIGINAL HOST: a snapshot of a running host's disk
+    mkdir "$work/$2" && on "$1" fsfreeze --freeze /var && cp "$work/$1"/{disk,layers} "$work/$2" && on "$1" fsfreeze --unfreeze /var
+}
+
+name_host() { # name_host HOST, with in_files_of. systemd would use the ID of D-Bus, which is the same on all hosts.
+    echo "$1" >etc/hostname && echo "127.0.1.1 $1" >>etc/hosts && rm -f var/lib/dbus/machine-id
+}
+
 # Hosts
 
+is_guest() { [ -n "$kernel" ]; }
+
 hosts() { # [deb=/shared/FILE.deb] hosts HOST…
+    [ -n "$layers" ] || with_packages
     step "Debian's files and the package" eval 'prepare && make_package'
     step "boot $*" eval "network && each boot $*"
     step "install $*" each install_trireme "$@"
@@ -194,7 +247,7 @@ network() { # creates the switch that connects the hosts
         ip -n "$switch" link set br0 up && ip -n "$switch" address add $gateway/24 dev br0
 }
 
-plug_in() { # plug_in HOST
+plug_in() { # plug_in NAME: connects the card eth0 in the network namespace $switch-NAME to the switch
     local own="$switch-$1"
     [ -e "/run/netns/$own" ] || {
         ip netns add "$own" && ip -n "$own" link set lo up && ip -n "$own" link add eth0 type veth peer name "$1" netns "$switch" &&
@@ -202,87 +255,60 @@ plug_in() { # plug_in HOST
     } && ip -n "$switch" link set "$1" master br0 up
 }
 
-# Runs in its own mount namespace, which ends with the host. If this machine has its controllers in cgroup v1, they are
-# mounted as v1 in the host too, before its systemd starts: the kernel binds each controller to one hierarchy only.
-machine='
-    set -e
-    host=$1 folder=$2 shared=$3 kubectl=$4
-    mount -t overlay overlay -o "lowerdir=$(cat "$folder/layers"),upperdir=$folder/upper,workdir=$folder/work" "$folder/root"
-    mkdir -p /run/systemd/nspawn && mount -t tmpfs tmpfs /run/systemd/nspawn
-    if [ ! -e "$folder/var" ]; then
-        echo "$host" >"$folder/root/etc/hostname"
-        echo "127.0.1.1 $host" >>"$folder/root/etc/hosts"
-        cp -a "$folder/root/var" "$folder/var"
-        rm -f "$folder/var/lib/dbus/machine-id" # systemd would use it, and it is the same on all hosts
-    fi
-    modules="$folder/root/lib/modules/$(uname -r)"
-    mkdir -p "$modules" && : >"$modules/modules.order"
-    printf "kernel/%s.ko\n" overlay br_netfilter nf_conntrack >"$modules/modules.builtin"
-    chroot "$folder/root" depmod "$(uname -r)"
-    start="mknod /dev/kmsg c 1 3;"
-    [ -z "${loop_devices:-}" ] || start="$start mknod /dev/loop-control c 10 237; for n in {0..127}; do mknod /dev/loop\$n b 7 \$n; done;"
-    if [ -d /sys/fs/cgroup/memory ]; then
-        mapfile -t groups </proc/self/cgroup
-        for group in "${groups[@]}"; do
-            name=${group#*:}; name=${name%%:*}; name=${name#name=}
-            above="/sys/fs/cgroup/${name:-unified}${group#*:*:}"
-            mkdir -p "$above/$switch-$host"
-            [ "$name" != cpuset ] || for file in cpus mems; do cat "$above/cpuset.$file" >"$above/$switch-$host/cpuset.$file"; done
-            echo $$ >"$above/$switch-$host/cgroup.procs"
-            echo "$above/$switch-$host" >>"$folder/groups"
-        done
-        start="$start umount /sys/fs/cgroup; mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup; cd /sys/fs/cgroup
-            mkdir unified systemd; mount -t cgroup2 cgroup2 unified; mount -t cgroup -o none,name=systemd cgroup systemd
-            for name in cpu cpuacct cpuset memory pids devices freezer blkio; do mkdir \$name; mount -t cgroup -o \$name cgroup \$name; done; cd /;"
-    fi
-    export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network SYSTEMD_SECCOMP=0
-    ended=133 # the host asks for a reboot
-    while [ $ended = 133 ]; do
-        ended=0
-        systemd-nspawn --quiet --machine="$host" --directory="$folder/root" --bind="$folder/var:/var" --register=no --keep-unit \
-            --bind-ro="$shared:/shared" --bind-ro="$kubectl:/usr/bin/kubectl" \
-            --network-namespace-path="/run/netns/$switch-$host" --capability=all \
-            --drop-capability=CAP_SYS_TIME,CAP_SYS_MODULE,CAP_SYS_RAWIO --resolv-conf=off --timezone=off --link-journal=no \
-            --console=read-only --kill-signal=SIGRTMIN+3 /bin/bash -c "$start exec /lib/systemd/systemd" || ended=$?
-    done'
+renew_namespace() { # renew_namespace HOST: only its card moves to the new one
+    local own="$switch-$1"
+    ip -n "$own" link set eth0 down && ip -n "$own" link set eth0 netns "$switch" name "$1-card" && ip netns delete "$own" &&
+        ip netns add "$own" && ip -n "$switch" link set "$1-card" netns "$own" name eth0 && ip -n "$own" link set lo up
+}
+
+# Runs for as long as the host has power. systemd-nspawn ends with 133 if the host reboots; guests reboot in their process.
+power() { # power HOST
+    local status=133
+    while [ $status = 133 ] && renew_namespace "$1" && ip -n "$switch-$1" link set eth0 up; do
+        privately run_machine "$1" "${address[$1]}"
+        status=$?
+        after_machine "$1"
+    done
+    rm "$work/$1/on"
+}
 
 boot() { # boot HOST, and wait until systemd has started all units
     local folder="$work/$1"
-    mkdir -p "$folder"/{upper,work,root} && plug_in "$1" || return 1
-    [ -e "$folder/layers" ] || echo "$layers" >"$folder/layers"
-    switch=$switch setsid unshare --mount --propagation private bash -c "$machine" machine "$1" "$folder" "$shared" \
-        "$(command -v kubectl)" </dev/null >"$folder/console" 2>&1 &
+    is_off "$1" && mkdir -p "$folder" && plug_in "$1" || return 1
+    [ -e "$folder/disk" ] || { echo "$layers" >"$folder/layers" && make_disk "$1" && in_files_of "$1" name_host "$1"; } || return 1
+    touch "$folder/on"
+    power "$1" </dev/null >>"$folder/console" 2>&1 &
     echo $! >"$folder/pid"
     disown
-    until_true 60 on "$1" test -S /run/systemd/private && on "$1" systemctl is-system-running --wait && return 0
+    until_true 60 has_systemd "$1" && on "$1" systemctl is-system-running --wait </dev/null && return 0
     tail -20 "$folder/console"
+    on "$1" systemctl --failed </dev/null
     return 1
 }
+
+reboot_host() { # reboot_host HOST, and wait until systemd has started all units again
+    on "$1" touch /run/last-boot && on "$1" systemctl reboot --no-block && until_true 150 has_rebooted "$1" &&
+        on "$1" systemctl is-system-running --wait
+}
+
+has_rebooted() { on "$1" test ! -e /run/last-boot -a -S /run/systemd/private; } # has_rebooted HOST
+
+has_systemd() { is_off "$1" || on "$1" test -S /run/systemd/private </dev/null; } # has_systemd HOST, or will never have it
 
 booted() { # the names of the hosts that have been booted
     local host
     for host in h1 h2 h3 h4 h5; do [ ! -e "$work/$host/pid" ] || echo $host; done
 }
 
-init_of() { # init_of HOST: the pid of its process 1
-    local nspawn
-    nspawn=$(pgrep -P "$(<"$work/$1/pid")" -x systemd-nspawn) && pgrep -P "$nspawn" | head -1
-}
-
-is_off() { # is_off HOST
-    ! pgrep -P "$(<"$work/$1/pid")"
-}
+is_off() { [ ! -e "$work/$1/on" ]; } # is_off HOST
 
 on() { # on HOST [NAME=VALUE…] COMMAND…
-    local pid
-    pid=$(init_of "$1") || return 1
-    shift
-    nsenter -t "$pid" -m -u -i -n -p -C -r -w -- env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$@"
+    enter "$1" env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "${@:2}"
 }
 
 put() { # put HOST FILE PATH: the file's mode is kept
     local mode
-    mode=$(stat --dereference --format %a "$2") && on "$1" install -D --mode "$mode" /dev/stdin "$3" <"$2"
+    mode=$(stat --dereference --format %a "$2") && on "$1" install -D --mode "$mode" /dev/stdin "$3" <"$2" && on "$1" sync "$3" </dev/null
 }
 
 serve() { # serve COMMAND…: its output is in $work/served.log
@@ -290,54 +316,32 @@ serve() { # serve COMMAND…: its output is in $work/served.log
     disown
 }
 
-crash() { # crash HOST: its peers see their connections reset
-    kill -KILL "$(init_of "$1")" && until_true 20 is_off "$1"
+crash() { # crash HOST: the peers of a container see their connections reset
+    cut_power "$1" && until_true 20 is_off "$1"
 }
 
 lose_power() { # lose_power HOST: its peers see nothing, because the link is down before the processes die
     ip -n "$switch" link set "$1" down && crash "$1"
 }
 
-destroy() { # destroy HOST: it loses power and its disk, and the next boot is that of a new machine
-    local group
-    is_off "$1" || lose_power "$1" || return 1
+retire() { # retire HOST: it is switched off for good, with its logs on its disk
+    on "$1" timeout $((5 * slowness)) sh -c 'journalctl --sync; sync /var/log/pods/kube-system_kube-dns-*/*/*.log' </dev/null >/dev/null 2>&1
+    is_off "$1" || until_true 20 crash "$1" || return 1
     record_panics "$1"
-    [ ! -e "$work/$1/groups" ] || while read -r group; do find "$group" -depth -type d -exec rmdir {} +; done <"$work/$1/groups" 2>/dev/null
-    ip -n "$switch" link delete "$1" && ip netns delete "$switch-$1" && rm -rf "${work:?}/$1"
+    return 0
 }
 
-install_trireme() { # install_trireme HOST. On some machines even root cannot lower an OOM score.
-    on "$1" dpkg --force-unsafe-io --install "${deb:-/shared/trireme.deb}" &&
-        on "$1" sed -i '/grpc.v1.cri"\]/a restrict_oom_score_adj = true' /etc/containerd/config.toml &&
-        { [ "$1" != h2 ] || on h2 tee -a /etc/containerd/config.toml <<<"$cgroupfs_driver"; } &&
-        on "$1" systemctl restart containerd
-}
-runc='plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc'
-cgroupfs_driver="
-[$runc]
-runtime_type = \"io.containerd.runc.v2\"
-[$runc.options]
-SystemdCgroup = false"
-
-# join_node HOST COMMAND…: runs a command that makes the host a node. Hosts share this machine's disk: if it is nearly full, the
-# kubelet gets a lower eviction threshold.
-join_node() {
-    on "$@" || return 1
-    [ $(($(stat -f -c '100 * %a / %b' "$work"))) -lt 20 ] || return 0
-    on "$1" sh -c 'echo "evictionHard: {memory.available: 100Mi, nodefs.available: 1Gi}" >>/var/lib/kubelet/config.yaml &&
-        systemctl restart kubelet' &&
-        on "$1" kubectl --kubeconfig /etc/kubernetes/kubelet.conf wait --for=condition=DiskPressure=False "node/$1" --timeout=20s
+destroy() { # destroy HOST: it loses power and its disk, and the next boot is that of a new machine
+    ip -n "$switch" link set "$1" down && retire "$1" && ip -n "$switch" link delete "$1" && ip netns delete "$switch-$1" &&
+        rm -rf "${work:?}/$1"
 }
 
-remove() { # removes everything that the script has started
-    local host pid group
-    for host in $(booted); do
-        is_off "$host" >/dev/null || { pid=$(init_of "$host"); kill -KILL "$(<"$work/$host/pid")" "$pid"; echo "$pid"; }
-    done >"$work/killed" 2>/dev/null
-    for pid in $(<"$work/killed"); do until_true 20 test ! -e "/proc/$pid"; done
-    for host in $(booted); do
-        while read -r group; do find "$group" -depth -type d -exec rmdir {} +; done <"$work/$host/groups"
-    done 2>/dev/null
+install_trireme() { install_package "$1" "${deb:-/shared/trireme.deb}"; } # install_trireme HOST
+
+join_node() { on "$@"; } # join_node HOST COMMAND…: runs a command that makes the host a node
+
+remove() { # removes the networks, the servers and the files
+    local host
     for host in "${!address[@]}"; do ip netns delete "$switch-$host"; done 2>/dev/null
     { ip netns pids "$switch" | xargs -r kill -KILL; ip netns delete "$switch"; } 2>/dev/null
     rm -rf "$work"
