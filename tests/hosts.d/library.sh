@@ -189,7 +189,7 @@ fill_layer() { # fill_layer FOLDER PACKAGE…
 # privately FUNCTION ARGUMENT…: calls it in a session and a mount namespace of its own, so that its mounts end with it.
 privately() {
     setsid unshare --mount --propagation private bash -c '. /dev/fd/8 && exec 8<&- && "$@"' "$1" "$@" \
-        8<<<"$(declare -f; declare -p work shared switch debian slowness kernel uml loop_devices kernel_options guest_memory 2>/dev/null; echo :)"
+        8<<<"$(echo "$functions"; declare -p work shared switch debian slowness kernel uml loop_devices kernel_options guest_memory 2>/dev/null; echo :)"
 }
 
 make_package() { # packages the binary under test, uncompressed, unless the last package is current
@@ -346,3 +346,6 @@ remove() { # removes the networks, the servers and the files
     { ip netns pids "$switch" | xargs -r kill -KILL; ip netns delete "$switch"; } 2>/dev/null
     rm -rf "$work"
 }
+
+# For `privately`. The functions of chapters are left out, because Bash 5.2 prints some here-documents with a syntax error.
+functions=$(declare -f)
