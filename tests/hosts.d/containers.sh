@@ -87,9 +87,14 @@ after_machine() { # after_machine HOST
 
 nspawn_of() { pgrep -P "$(<"$work/$1/pid")" -x systemd-nspawn; } # nspawn_of HOST
 
-init_of() { # init_of HOST: the pid of its process 1
-    local nspawn
-    nspawn=$(nspawn_of "$1") && pgrep -P "$nspawn" | head -1
+init_of() { # init_of HOST: the pid of its process 1. At first, the child of systemd-nspawn is a helper in this machine's namespaces.
+    local nspawn pid
+    nspawn=$(nspawn_of "$1") && pid=$(pgrep --oldest -P "$nspawn") && grep -qP '^NSpid:.*\t1$' "/proc/$pid/status" && echo "$pid"
+}
+
+descendants() { # descendants PID
+    local pids=$1
+    while pids=$(pgrep --delimiter , -P "$pids"); do echo "${pids//,/ }"; done
 }
 
 enter() { # enter HOST COMMAND…
@@ -101,7 +106,7 @@ enter() { # enter HOST COMMAND…
 cut_power() { # cut_power HOST
     local init status
     init=$(init_of "$1") && kill -STOP "$init" || return 1
-    pgrep --ns "$init" --nslist pid | grep -vx "$init" | xargs -r kill -KILL 2>/dev/null
+    descendants "$init" | xargs -r kill -KILL 2>/dev/null
     "$work/cut" 0 "/proc/$(nspawn_of "$1")/root$work/$1/mounted"
     status=$?
     kill -KILL "$init" && return $status

@@ -264,6 +264,7 @@ renew_namespace() { # renew_namespace HOST: only its card moves to the new one
 # Runs for as long as the host has power. systemd-nspawn ends with 133 if the host reboots; guests reboot in their process.
 power() { # power HOST
     local status=133
+    trap : TERM HUP # The script needs this process to find the host and switch it off.
     while [ $status = 133 ] && renew_namespace "$1" && ip -n "$switch-$1" link set eth0 up; do
         privately run_machine "$1" "${address[$1]}"
         status=$?
@@ -324,9 +325,11 @@ lose_power() { # lose_power HOST: its peers see nothing, because the link is dow
     ip -n "$switch" link set "$1" down && crash "$1"
 }
 
+switch_off() { is_off "$1" || crash "$1"; } # switch_off HOST
+
 retire() { # retire HOST: it is switched off for good, with its logs on its disk
     on "$1" timeout $((5 * slowness)) sh -c 'journalctl --sync; sync /var/log/pods/kube-system_kube-dns-*/*/*.log' </dev/null >/dev/null 2>&1
-    is_off "$1" || until_true 20 crash "$1" || return 1
+    until_true 20 switch_off "$1" || return 1
     record_panics "$1"
     return 0
 }
