@@ -36,7 +36,6 @@ use frame::Frame;
 use handover::Handover;
 pub(crate) use handover::TABLE;
 pub use handover::table as handover_table;
-pub(crate) use link::ip_of;
 use link::{Link, Socket};
 
 /// The longest time until a change of the host's interfaces is noticed.
@@ -88,6 +87,8 @@ impl Speaker<'_> {
                     self.view = views.borrow_and_update().clone();
                     next_poll = Instant::now() + LINK_POLL_INTERVAL;
                     self.follow_view();
+                    // A new view follows each restoration of the rules for Services.
+                    handover.forget_if_lost();
                     Vec::new()
                 }
             };

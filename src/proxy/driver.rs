@@ -26,6 +26,7 @@ use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
 use crate::health::{Health, Metrics};
 use crate::hosts::{HostSources, Hosts};
+use crate::interfaces::local_addresses;
 use crate::liveness::{self, Silent};
 use crate::nft::{Applied, drops_forwarded};
 use crate::refusals::Reported;
@@ -398,11 +399,6 @@ fn affects_proxy(change: &Change<Node>) -> bool {
             routes::published(node),
         )
     })
-}
-
-fn local_addresses() -> BTreeSet<IpAddr> {
-    let all = nix::ifaddrs::getifaddrs().map(|all| all.collect::<Vec<_>>()).unwrap_or_default();
-    all.iter().filter_map(|interface| addresses::ip_of(interface.address?)).collect()
 }
 
 #[cfg(test)]

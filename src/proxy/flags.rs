@@ -94,6 +94,10 @@ pub struct Flags {
     /// flag of the same name. It must be in a directory that a reboot clears, such as /run.
     #[arg(long)]
     pub network_policy_gate_file: Option<PathBuf>,
+    /// Trireme only: after a failure, start again instead of exiting, and keep the reason in this file meanwhile. The
+    /// other components of the process then keep running.
+    #[arg(long)]
+    pub failure_file: Option<PathBuf>,
     /// Trireme only: ping the other nodes, and send no new connections to the pods of a node that has stopped answering.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub probe_nodes: bool,

@@ -6,6 +6,7 @@
 //! - No pod's hostPort gets a port of this host, and only this host reaches its loopback addresses.
 //! - Only hosts send into the VXLAN overlay.
 //! - With WireGuard as the only tunnel, other machines reach pods only through it, or through a published port.
+//!   Packets that belong into it leave by no uplink, even while a route or a routing rule is missing.
 
 use ipnet::IpNet;
 use meta::network::{Family, VXLAN_PORT};
@@ -33,6 +34,7 @@ pub fn guard(table: &mut Table, config: &Config, hosts: &Hosts) {
     // During a change of the tunnel, other nodes still send beside WireGuard.
     if config.tunnels.active == Tunnel::Wireguard && config.tunnels.standby.is_none() {
         close_uplinks(table, pods, config, options);
+        forbid_clear_text(table, pods, config, hosts);
     }
 }
 
@@ -93,10 +95,7 @@ fn limit_overlay(table: &mut Table, pods: IpNet, hosts: &Hosts) {
 /// The chain runs before NAT, where a packet for a published port does not have a pod's address yet.
 fn close_uplinks(table: &mut Table, pods: IpNet, config: &Config, options: &Options) {
     let ip = table.family.keyword();
-    let trusted = LOCAL_INTERFACES.into_iter().chain(config.trusted_interfaces.iter().map(String::as_str));
-    let mut rules: Vec<String> = trusted.map(|name| format!("iifname {name:?} accept")).collect();
-    // These kinds are our tunnel and the operator's own VPNs, which authenticate their peers too.
-    rules.push(r#"meta iifkind { "tun", "wireguard" } accept"#.into());
+    let mut rules = accept_trusted("iif", config);
     if options.masquerade_pods {
         rules.push(format!("{ip} saddr {pods} drop"));
     } else {
@@ -110,6 +109,29 @@ fn close_uplinks(table: &mut Table, pods: IpNet, config: &Config, options: &Opti
     }
     add_chain(table, "uplinks", "prerouting priority mangle");
     rules.iter().for_each(|rule| add_rule(table, "uplinks", rule));
+}
+
+/// The chain runs before masquerading, so it sees the addresses by which the packet was routed.
+fn forbid_clear_text(table: &mut Table, pods: IpNet, config: &Config, hosts: &Hosts) {
+    let family = table.family;
+    let ip = family.keyword();
+    table.declare("tunneled", "set", "{ type ADDRESS ; }");
+    for address in hosts.tunneled.iter().filter(|address| Family::of(**address) == family) {
+        table.put("tunneled", address.to_string(), "");
+    }
+    let mut rules = accept_trusted("oif", config);
+    rules.push(format!("{ip} daddr {pods} drop"));
+    rules.push(format!("{ip} saddr {pods} {ip} daddr @tunneled drop"));
+    add_chain(table, "clear-text", "postrouting priority mangle");
+    rules.iter().for_each(|rule| add_rule(table, "clear-text", rule));
+}
+
+/// The rules that accept the packets of all interfaces but the uplinks. `side` is `iif` or `oif`.
+fn accept_trusted(side: &str, config: &Config) -> Vec<String> {
+    let trusted = LOCAL_INTERFACES.into_iter().chain(config.trusted_interfaces.iter().map(String::as_str));
+    // These kinds are our tunnel and the operator's own VPNs, which authenticate their peers too.
+    let tunnels = format!(r#"meta {side}kind {{ "tun", "wireguard" }} accept"#);
+    trusted.map(|name| format!("{side}name {name:?} accept")).chain([tunnels]).collect()
 }
 
 fn add_chain(table: &mut Table, name: &str, hook: &str) {

@@ -11,6 +11,7 @@ use meta::rules::hosts::{OwnPort, SSH, UsedOn, is_master, own_ports};
 
 use crate::Config;
 use crate::frontends::{Frontend, Protocol, ingress};
+use crate::routes::own_addresses;
 
 /// The places in which hosts' addresses are found.
 #[derive(Default)]
@@ -38,6 +39,8 @@ pub struct Hosts {
     /// The ports of a master, which include those of a worker.
     ports: Vec<OwnPort>,
     is_master: bool,
+    /// The addresses of the other Nodes, to which WireGuard carries the packets of pods.
+    pub(crate) tunneled: Vec<IpAddr>,
 }
 
 impl Hosts {
@@ -68,7 +71,11 @@ impl Hosts {
         }
         let ssh = config.ssh_ports.iter().map(|&number| OwnPort { number, ..SSH });
         let ports = own_ports(true, config.tunnels.has_wireguard()).filter(|port| *port != SSH).chain(ssh);
-        Self { addresses, endpoints, ports: ports.collect(), is_master }
+        let pods: Vec<_> = config.options.iter().filter_map(|options| options.cluster_cidr).collect();
+        let others =
+            sources.nodes.iter().filter(|node| node.metadata.name.as_ref() != Some(&config.hostname));
+        let tunneled = others.flat_map(|node| own_addresses(node, &pods)).map(|own| own.addr()).collect();
+        Self { addresses, endpoints, ports: ports.collect(), is_master, tunneled }
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {

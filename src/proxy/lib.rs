@@ -29,10 +29,12 @@ mod guard;
 mod health;
 mod host_ports;
 mod hosts;
+mod interfaces;
 mod latency;
 mod liveness;
 mod netlink;
 mod nft;
+mod notices;
 mod policy;
 mod quarantine;
 mod refusals;
@@ -45,9 +47,11 @@ mod table;
 mod tables;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::Router;
 use meta::network::Family;
+use serve::file::Durability;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -67,6 +71,9 @@ pub use crate::rules::{Options, plan};
 pub use crate::ruleset::{Ruleset, TABLE};
 pub use crate::sysctl::Conntrack;
 pub use crate::table::Table;
+
+/// The pause before a new start with `--failure-file`.
+const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why the proxy failed.
 #[derive(Debug, thiserror::Error)]
@@ -113,13 +120,38 @@ pub enum Error {
 /// Runs the proxy until `stop` is cancelled, and leaves the rules in place. With `--cleanup`, removes them
 /// and returns.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
+    let Some(file) = &flags.failure_file else { return run_once(flags, &stop).await };
+    let mut last_reason = String::new();
+    while let Err(error) = run_once(flags.clone(), &stop).await {
+        let reason = serve::error::chain(&error);
+        if reason != last_reason {
+            tracing::error!("kube-proxy cannot start, trying again: {reason}");
+        }
+        // The log has the reason too.
+        let _ = serve::file::write(file, reason.as_bytes(), 0o600, Durability::Unsynced);
+        last_reason = reason;
+        if stop.run_until_cancelled(tokio::time::sleep(RESTART_INTERVAL)).await.is_none() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the tables, routes and tunnels, and continues after a failure.
+async fn cleanup() -> Result<(), Error> {
+    let families = &policy::table_families(&[Family::V4]);
+    let mut outcome = Ok(());
+    for table in [TABLE, base_chains::POD_TABLE, policy::TABLE, addresses::TABLE] {
+        outcome = outcome.and(nft::remove(families.to_vec(), table).await);
+    }
+    outcome.and(routes::cleanup(families).await)
+}
+
+async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
+    let failure_file = flags.failure_file.clone();
     let config = Config::new(flags)?;
     if config.cleanup {
-        let families = &policy::table_families(&[Family::V4]);
-        for table in [TABLE, base_chains::POD_TABLE, policy::TABLE, addresses::TABLE] {
-            nft::remove(families.to_vec(), table).await?;
-        }
-        return routes::cleanup(families).await;
+        return cleanup().await;
     }
     let why = "the proxy needs it to connect to the API server";
     let missing = || serve::flags::invalid("--kubeconfig is required", why);
@@ -141,6 +173,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
         loop {
             let client =
                 client::connect(&path, "kube-proxy").await.map_err(|source| Error::Client { source })?;
+            let _ = failure_file.as_ref().map(std::fs::remove_file);
             let (mut tasks, health, metrics) = (JoinSet::new(), health.clone(), metrics.clone());
             let recorder = client::Recorder::new(&client, "kube-proxy", &config.hostname, &mut tasks);
             let enforcer =

@@ -4,6 +4,7 @@
 //! replaces the whole table. Acts in the network namespace of the calling thread.
 
 use meta::network::Family;
+use nix::libc::{EINVAL, EOPNOTSUPP, EPROTONOSUPPORT};
 use tokio::process::Command;
 
 use crate::netlink::{Socket, attribute, string_attribute};
@@ -86,12 +87,16 @@ pub(crate) fn handle(family: Family, table: &str, chain: &str) -> Option<u64> {
     let socket = Socket::open(family).ok()?;
     let filter = [string_attribute(RULE_TABLE, table)?, string_attribute(RULE_CHAIN, chain)?].concat();
     socket.dump(GET_RULE, &filter, |_| Some(())).ok()?.first()?;
+    table_handle(&socket, table).ok()?
+}
+
+fn table_handle(socket: &Socket, table: &str) -> std::io::Result<Option<u64>> {
     let read = |attributes: &[u8]| {
         let name = attribute(attributes, TABLE_NAME)?.strip_suffix(b"\0")?;
         let handle = attribute(attributes, TABLE_HANDLE).filter(|_| name == table.as_bytes())?;
         Some(u64::from_be_bytes(*handle.first_chunk()?))
     };
-    socket.dump(GET_TABLE, &[], read).ok()?.pop()
+    Ok(socket.dump(GET_TABLE, &[], read)?.pop())
 }
 
 /// Validates a table with `nft --check`, without applying it.
@@ -108,7 +113,17 @@ pub async fn drops_forwarded() -> bool {
 
 /// Removes the tables of these families that have this name, if there are any.
 pub(crate) async fn remove(families: impl IntoIterator<Item = Family>, table: &str) -> Result<(), Error> {
-    let script: String = families.into_iter().map(|family| delete_script(family, table)).collect();
+    // A kernel that lacks nftables, or a family, has no such table, and would refuse the script.
+    let may_exist =
+        |family: &Family| match Socket::open(*family).and_then(|socket| table_handle(&socket, table)) {
+            Ok(handle) => handle.is_some(),
+            Err(error) => !matches!(error.raw_os_error(), Some(EINVAL | EOPNOTSUPP | EPROTONOSUPPORT)),
+        };
+    let script: String =
+        families.into_iter().filter(may_exist).map(|family| delete_script(family, table)).collect();
+    if script.is_empty() {
+        return Ok(());
+    }
     run(&["-f", "-"], &script).await.map(drop)
 }
 

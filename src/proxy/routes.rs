@@ -23,14 +23,15 @@ use tokio::sync::{Notify, watch};
 
 use crate::Error;
 use crate::liveness::Silent;
+use crate::notices::Notices;
 use ip::{KernelRoute, MAIN, PROTOCOL, ip, is_on_link};
 pub(crate) use overlay::VNI;
 use peers::{Peer, peers};
 pub use tunnels::{Tunnel, Tunnels};
 use wireguard::WireGuard;
-pub(crate) use wireguard::published;
+pub(crate) use wireguard::{own_addresses, published};
 
-/// Longest time between two syncs: the kernel drops the routes of an interface that goes down.
+/// Longest time between two syncs.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Retry interval after a failure, and minimum interval between two syncs.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,7 +112,7 @@ impl Routes {
         Self { wireguard: has_wireguard.then(|| WireGuard::new(tunnels.clone())), tunnels, ..self }
     }
 
-    /// Syncs whenever `changed` is notified or the `silent` nodes change, until dropped.
+    /// Syncs whenever `changed` is notified, the `silent` nodes change or the kernel reports a loss, until dropped.
     pub(crate) async fn sync_loop(
         mut self,
         nodes: &Informer<Node>,
@@ -128,6 +129,7 @@ impl Routes {
             ip::remove_rules(STANDBY).await;
         }
         nodes.synced().await;
+        let notices = Notices::of_routing();
         let mut last_failure = None;
         loop {
             if let Some(wireguard) = &mut self.wireguard {
@@ -150,6 +152,7 @@ impl Routes {
             let pause = if last_failure.is_some() { RETRY_INTERVAL } else { RESYNC_INTERVAL };
             tokio::select! {
                 _ = tokio::time::timeout(pause, changed.notified()) => {}
+                () = notices.next() => {}
                 Some(()) = OptionFuture::from(self.wireguard.as_ref().map(WireGuard::changed)) => {}
                 Ok(()) = silent.changed(), if self.wireguard.is_some() => {}
             }
@@ -168,10 +171,12 @@ impl Routes {
         if self.wireguard.is_some() {
             wireguard::create(&self.pods).await?;
         }
+        let own = nodes.iter().map(Arc::as_ref).find(|node| node.metadata.name.as_ref() == Some(&self.own));
+        let repaired = overlay::repair(own).await;
         let (present, mut warnings) = (self.present().await?, BTreeSet::new());
         let peers = peers(nodes, &self.own, &self.pods, &mut warnings);
         let changes = self.plan(nodes, &peers, &present, &mut warnings);
-        let mut outcome = apply(changes.iter()).await;
+        let mut outcome = repaired.and(apply(changes.iter()).await);
         if !self.pod_routes(&peers, &present).values().any(|hop| matches!(hop, NextHop::Overlay(_))) {
             outcome = outcome.and(ip::remove(overlay::DEVICE).await);
         }
@@ -179,7 +184,6 @@ impl Routes {
             outcome = outcome.and(wireguard::cleanup().await);
         }
         // A new node may see other nodes' pod CIDRs before its own, so a tunnel gets its addresses separately.
-        let own = nodes.iter().map(Arc::as_ref).find(|node| node.metadata.name.as_ref() == Some(&self.own));
         let ranges: Vec<IpNet> =
             self.pods.iter().filter_map(|all| pod_cidr(own?, Family::of(*all))).collect();
         for device in [overlay::DEVICE, wireguard::DEVICE].into_iter().filter(|device| ip::exists(device)) {
@@ -304,15 +308,17 @@ fn main_interface(nodes: &[Arc<Node>], present: &[KernelRoute]) -> Option<String
     outer().find(has_nodes).or_else(|| outer().next()).and_then(|r| r.dev.clone())
 }
 
-/// Removes all routes and tunnels of ours.
+/// Removes all routes and tunnels of ours, and continues after a failure.
 pub(crate) async fn cleanup(families: &[Family]) -> Result<(), Error> {
-    ip::remove(overlay::DEVICE).await?;
-    wireguard::cleanup().await?;
-    ip::remove_rules(STANDBY).await;
-    for family in families {
-        ip(&[family.option(), "route", "flush", "table", "all", "proto", PROTOCOL]).await?;
+    let mut outcome = ip::remove(overlay::DEVICE).await.and(ip::remove(wireguard::DEVICE).await);
+    for table in [wireguard::TABLE, STANDBY] {
+        ip::remove_rules(table).await;
     }
-    Ok(())
+    for family in families {
+        let flushed = ip(&[family.option(), "route", "flush", "table", "all", "proto", PROTOCOL]).await;
+        outcome = outcome.and(flushed.map(drop));
+    }
+    outcome
 }
 
 /// Applies changes, and continues after a failure: one unreachable node must not block the routes to the others.

@@ -8,10 +8,12 @@ use meta::network::Family;
 
 use crate::Error;
 use crate::nft::{Applied, KernelTable};
+use crate::notices::Notices;
 use crate::quarantine::{Quarantine, Source};
 use crate::table::Table;
 
-/// Time between two checks that the tables are still in the kernel.
+/// The shortest and the longest time between two checks that the tables are still in the kernel.
+const MIN_CHECK_PERIOD: Duration = Duration::from_millis(20);
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct Tables(Vec<(Family, KernelTable, Quarantine)>);
@@ -42,10 +44,13 @@ impl Tables {
 
     /// Waits until [`KernelTable::check`] fails for a table.
     pub(crate) async fn wait_until_lost(&mut self) {
+        // The subscription ends with the wait, so the kernel need not report our own large transactions.
+        let notices = Notices::of_nftables();
         while self.0.iter_mut().map(|(_, kernel, _)| kernel.check()).filter(|is_intact| !is_intact).count()
             == 0
         {
-            tokio::time::sleep(CHECK_PERIOD).await;
+            tokio::time::sleep(MIN_CHECK_PERIOD).await;
+            let _ = tokio::time::timeout(CHECK_PERIOD, notices.next()).await;
         }
     }
 }

@@ -30,6 +30,11 @@ pub(super) struct Handover {
 }
 
 impl Handover {
+    /// Makes the next [`Self::set`] apply the table again, if it is in use and another program has removed it.
+    pub(super) fn forget_if_lost(&mut self) {
+        self.applied.take_if(|predecessors| !predecessors.is_empty() && !self.kernel.check());
+    }
+
     /// Sets the former node of each address. A failure only breaks connections, so it does not delay the move.
     pub(super) async fn set(&mut self, family: Family, predecessors: BTreeMap<IpAddr, IpAddr>) {
         if self.applied.as_ref() == Some(&predecessors) {

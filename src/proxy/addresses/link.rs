@@ -8,13 +8,14 @@ use ipnet::IpNet;
 use meta::network::Family;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrStorage, recvfrom, sendto};
+use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, eth, socket_with};
 use socket2::SockRef;
 use tokio::{io::Interest, net::UdpSocket};
 
 use super::frame::{Frame, Mac};
 use super::{arp, ndp};
+use crate::interfaces::ip_of;
 
 /// The part of a frame that is read.
 const READ_LENGTH: usize = 128;
@@ -50,10 +51,6 @@ pub(super) fn links() -> Vec<Link> {
     };
     let without_arp = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_NOARP;
     all.iter().filter(|one| !one.flags.intersects(without_arp)).filter_map(link).collect()
-}
-
-pub(crate) fn ip_of(any: SockaddrStorage) -> Option<IpAddr> {
-    any.as_sockaddr_in().map(|one| one.ip().into()).or_else(|| Some(any.as_sockaddr_in6()?.ip().into()))
 }
 
 /// A packet socket for one family on all interfaces.

@@ -6,12 +6,13 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use meta::network::{Family, VXLAN_PORT};
+use k8s_openapi::api::core::v1::Node;
+use meta::network::{Family, VXLAN_PORT, internal_ip};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::ip::{bring_up, exists, ip, run};
-use crate::Error;
+use super::ip::{bring_up, exists, ip, remove, run};
+use crate::{Error, interfaces::local_addresses};
 
 /// Name of the VXLAN interface.
 pub(super) const DEVICE: &str = "trireme-vxlan";
@@ -28,6 +29,26 @@ pub(super) async fn next_hop(family: Family, node: IpAddr) -> Result<Vec<String>
     run("bridge", &["fdb", "replace", &link, "dev", DEVICE, "dst", &node.to_string()]).await?;
     ip(&["neighbour", "replace", &gateway, "lladdr", &link, "dev", DEVICE, "nud", "permanent"]).await?;
     Ok(["via", kind, &gateway, "dev", DEVICE, "onlink"].map(str::to_owned).into())
+}
+
+/// Sets the interface up, if it exists. If this node has a new address, as from DHCP, the interface is removed instead,
+/// because its source and its MAC address derive from the former one. The next route creates it again.
+pub(super) async fn repair(own: Option<&Node>) -> Result<(), Error> {
+    if !exists(DEVICE) {
+        return Ok(());
+    }
+    let shown: Value =
+        serde_json::from_str(&ip(&["-j", "-d", "link", "show", DEVICE]).await?).unwrap_or_default();
+    let vxlan = &shown[0]["linkinfo"]["info_data"];
+    let source: Option<IpAddr> = ["local", "local6"].iter().find_map(|key| vxlan[key].as_str()?.parse().ok());
+    let local = local_addresses();
+    let lost = source.filter(|source| !local.contains(source));
+    let successor = lost.and_then(|lost| internal_ip(own?, Family::of(lost)));
+    if successor.is_some_and(|address| local.contains(&address)) {
+        remove(DEVICE).await
+    } else {
+        bring_up(DEVICE).await
+    }
 }
 
 /// The gateway that stands for a node in a route of this family. A link-local one serves for both families.

@@ -27,9 +27,9 @@ use super::peers::Peer;
 use super::tunnels::Tunnels;
 use crate::{Error, exec, liveness::Silent};
 use nat::{Observed, Silence};
-pub(crate) use plan::published;
+pub(super) use plan::Local;
 use plan::{ANNOTATIONS, End, Link};
-pub(super) use plan::{Local, own_addresses};
+pub(crate) use plan::{own_addresses, published};
 
 /// Name of the interface.
 pub(super) const DEVICE: &str = "trireme-wg";

@@ -13,15 +13,14 @@ use kube::ResourceExt;
 use meta::network::{
     BEHIND_NAT, Family, WIREGUARD_PORT, internal_ip, is_behind_nat, node_addresses, tunnel_address,
 };
+use meta::rules::hosts::WIREGUARD_KEY_ANNOTATION;
 
 use super::nat::{ENDPOINTS_ANNOTATION, Observed, can_relay, endpoints_seen_by};
 use crate::routes::ip::{KernelRoute, is_on_link};
 use crate::routes::peers::Peer;
 
-/// The annotation of a Node with its public key.
-const KEY_ANNOTATION: &str = meta::rules::hosts::WIREGUARD_KEY_ANNOTATION;
 /// All annotations that a node publishes.
-pub(super) const ANNOTATIONS: [&str; 3] = [KEY_ANNOTATION, BEHIND_NAT, ENDPOINTS_ANNOTATION];
+pub(super) const ANNOTATIONS: [&str; 3] = [WIREGUARD_KEY_ANNOTATION, BEHIND_NAT, ENDPOINTS_ANNOTATION];
 /// The interval of packets that keep a mapping of NAT or of a firewall open, in seconds.
 const KEEPALIVE: u8 = 25;
 
@@ -52,7 +51,7 @@ pub(super) fn to_publish(own: &Node, this: &End<'_>, peers: &[Peer<'_>]) -> [Opt
 }
 
 fn published_key(node: &Node) -> Option<&String> {
-    node.annotations().get(KEY_ANNOTATION)
+    node.annotations().get(WIREGUARD_KEY_ANNOTATION)
 }
 
 /// A node's own addresses in the families of the pod networks, unless they are in those networks.
@@ -98,7 +97,7 @@ pub(super) fn links(
         // The decoder accepts only the one spelling of each key.
         if !BASE64_STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 32) {
             warnings.insert(format!(
-                "the pods of node {name} are unreachable: its annotation {KEY_ANNOTATION} is no key"
+                "the pods of node {name} are unreachable: its annotation {WIREGUARD_KEY_ANNOTATION} is no key"
             ));
         } else if !keys.insert(key.clone()) {
             warnings.insert(format!(
@@ -186,7 +185,7 @@ mod tests {
             .iter()
             .zip(addresses)
             .map(|(kind, ip)| json!({"type": kind, "address": ip}));
-        let node = json!({"metadata": {"name": format!("w{number}"), "annotations": {KEY_ANNOTATION: key}},
+        let node = json!({"metadata": {"name": format!("w{number}"), "annotations": {WIREGUARD_KEY_ANNOTATION: key}},
             "spec": {"podCIDR": format!("10.244.{number}.0/24")}, "status": {"addresses": addresses.collect::<Vec<_>>()}});
         Arc::new(serde_json::from_value(node).unwrap())
     }

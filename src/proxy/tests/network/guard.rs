@@ -22,7 +22,10 @@ fn apply(world: &World, flags: &[&str], spec: &Value) {
     let ranges =
         ["", "--cluster-cidr=10.244.0.0/16,fd00:244::/56", "--service-cluster-ip-range=10.96.0.0/12"];
     let config = Config::new(Cli::parse_from(ranges.iter().chain(flags)).flags).unwrap();
+    let other = json!({"metadata": {"name": "other"}, "status": {"addresses": [{"type": "InternalIP", "address": "10.90.0.22"}]}});
+    let nodes = [Arc::new(serde_json::from_value(other).unwrap())];
     let sources = HostSources {
+        nodes: &nodes,
         masters: vec![[10, 90, 0, 99].into()],
         local: [[10, 90, 0, 21].into()].into(),
         ..HostSources::default()
@@ -135,6 +138,35 @@ fn with_wireguard_a_neighbor_reaches_only_published_ports() {
         let control: Datagram<'_> = ("b", "10.244.1.3", "10.96.0.5:80", b"control");
         let found = ways.map(|(from, to)| arrives(&world, &pod, ("out", from, to, b"test"), control));
         assert_eq!(found, expect, "{flags:?}");
+    }
+}
+
+#[test]
+fn without_its_routes_nothing_passes_beside_wireguard() {
+    let world = World::new();
+    for address in ["10.90.0.22", "10.244.2.2"] {
+        world.ip(&format!("-n {} address add {address}/32 dev eth0", world.name("out")));
+    }
+    // With this, all packets wait for the same neighbor, and keep their order.
+    for network in ["default", "10.90.0.22"] {
+        world.ip(&format!("-n {} route add {network} via 10.90.0.99", world.name("node")));
+    }
+    world.ip(&format!("-n {} route add default via 10.90.0.21", world.name("out")));
+    let out = receiver(&world, "out", 53);
+    let ways = [("a", "10.90.0.22:53"), ("a", "10.244.2.2:53"), ("node", "10.90.0.22:53")];
+    for (tunnel, expect) in
+        [("--pod-tunnel=auto", [true; 3]), ("--pod-tunnel=wireguard", [false, false, true])]
+    {
+        apply(&world, &[tunnel, "--masquerade-pods"], &json!({}));
+        let found = ways.map(|(host, to)| {
+            arrives(
+                &world,
+                &out,
+                (host, "0.0.0.0", to, b"test"),
+                (host, "0.0.0.0", "10.90.0.99:53", b"control"),
+            )
+        });
+        assert_eq!(found, expect, "{tunnel}");
     }
 }
 

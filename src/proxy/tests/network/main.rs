@@ -9,6 +9,7 @@ mod guard;
 mod handover;
 mod ipv6;
 mod policies;
+mod repairs;
 mod services;
 mod wireguard;
 mod world;

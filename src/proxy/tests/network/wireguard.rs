@@ -1,6 +1,5 @@
 //! The kernel's WireGuard. The build machines' kernel has none, so `tests/run cgroup-v2` runs this in its guest.
 
-use std::process::Command;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
@@ -8,11 +7,6 @@ use proxy::{Routes, Tunnel, Tunnels};
 use serde_json::json;
 
 use crate::world::{World, wait};
-
-fn output(world: &World, host: &str, command: &str) -> String {
-    let output = world.inside(host, || Command::new("sh").args(["-c", command]).output().unwrap());
-    String::from_utf8(output.stdout).unwrap().trim().into()
-}
 
 #[test]
 #[ignore = "needs a kernel with WireGuard"]
@@ -27,7 +21,7 @@ fn the_kernel_carries_both_families_also_after_a_new_key() {
         (host, Routes::new(host).to_pods(pods).through(tunnels))
     });
     let node = |n: u8| -> Arc<Node> {
-        let key = output(&world, &format!("w{n}"), "wg show trireme-wg public-key");
+        let key = world.output(&format!("w{n}"), "wg show trireme-wg public-key");
         let node = json!({"metadata": {"name": format!("w{n}"), "annotations": {"trireme.io/wireguard-public-key": key}},
             "spec": {"podCIDRs": [format!("10.244.{n}.0/24"), format!("fd00:244:0:{n}::/64")]},
             "status": {"addresses": [{"type": "InternalIP", "address": format!("10.90.0.{n}")}]}});
@@ -41,7 +35,7 @@ fn the_kernel_carries_both_families_also_after_a_new_key() {
                 .iter_mut()
                 .for_each(|(host, routes)| _ = world.inside(host, || wait(routes.sync(&nodes))).unwrap());
         }
-        assert!(output(&world, "w1", "ip -details link show trireme-wg").contains(" wireguard "));
+        assert!(world.output("w1", "ip -details link show trireme-wg").contains(" wireguard "));
         for (to, expect) in [("10.244.2.0:80", "w2 10.244.1.0"), ("[fd00:244:0:2::]:80", "w2 fd00:244:0:1::")]
         {
             // WireGuard repeats a handshake that came too early after five seconds.

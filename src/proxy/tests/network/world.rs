@@ -112,6 +112,12 @@ impl World {
         })
     }
 
+    /// The output of a shell command on a host.
+    pub(crate) fn output(&self, host: &str, command: &str) -> String {
+        let output = self.inside(host, || Command::new("sh").args(["-c", command]).output().unwrap());
+        String::from_utf8(output.stdout).unwrap().trim().into()
+    }
+
     /// Applies rules on the node.
     pub(crate) fn apply(&self, kernel: &mut KernelTable, rules: Table) -> Applied {
         self.inside("node", || wait(kernel.apply(rules)).expect("nft takes the rules"))
