@@ -1,12 +1,16 @@
 //! The container runtime interface (`runtime.v1`): messages and gRPC clients, generated from `cri.proto`. The
 //! kubelet runs pods with them, and the commands that set up and reset a host query the runtime.
+//! Both record their writes of images in the [`Journal`].
 
 #[expect(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
 mod generated {
     tonic::include_proto!("runtime.v1");
 }
 
+mod journal;
+
 pub use generated::*;
+pub use journal::{Entry, Journal};
 
 impl StatusResponse {
     /// The runtime's configuration, which containerd and cri-dockerd include in a verbose status response.

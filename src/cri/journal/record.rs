@@ -1,0 +1,108 @@
+//! The journal's files. The record's lines are the boot ID, the keys of the safe parts, and `end`.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use tonic::{Result, Status};
+
+const RECORD: &str = "safe";
+/// Each pull or import has a shared lock on this file.
+const WRITERS: &str = "writers";
+const END: &str = "\nend\n";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+pub(super) fn folder(root: &Path) -> PathBuf {
+    root.join("image-writes")
+}
+
+pub(super) fn exists(folder: &Path) -> bool {
+    folder.join(RECORD).exists()
+}
+
+pub(super) struct Record {
+    pub(super) is_of_this_boot: bool,
+    pub(super) safe: BTreeSet<String>,
+}
+
+/// The journal's folder, which is locked until this is dropped.
+pub(super) struct Folder<'a> {
+    path: &'a Path,
+    handle: File,
+}
+
+impl<'a> Folder<'a> {
+    pub(super) fn lock(path: &'a Path) -> Result<Self> {
+        attempt("lock", path, || {
+            if !path.exists() {
+                fs::create_dir_all(path)?;
+                File::open(path.join(".."))?.sync_all()?;
+            }
+            let handle = File::open(path)?;
+            handle.lock()?;
+            Ok(Self { path, handle })
+        })
+    }
+
+    /// Reads the record. One that a disk has damaged despite its sync is dropped, because it would doom all images.
+    pub(super) fn read(&self) -> Result<Option<Record>> {
+        if !exists(self.path) {
+            return Ok(None);
+        }
+        attempt("read", self.path, || {
+            let bytes = fs::read(self.path.join(RECORD))?;
+            let text = str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
+            let Some(text) = text.and_then(|text| text.strip_suffix(END)) else {
+                return fs::remove_file(self.path.join(RECORD)).map(|()| None);
+            };
+            let mut lines = text.lines().map(str::to_owned);
+            let is_of_this_boot = lines.next() == Some(boot_id()?);
+            Ok(Some(Record { is_of_this_boot, safe: lines.collect() }))
+        })
+    }
+
+    pub(super) fn write(&self, safe: &BTreeSet<String>) -> Result<()> {
+        attempt("write", self.path, || {
+            let text = safe.iter().fold(boot_id()?, |text, key| text + "\n" + key) + END;
+            let temporary = self.path.join(RECORD).with_extension("new");
+            let mut file = File::create(&temporary)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            fs::rename(temporary, self.path.join(RECORD))?;
+            self.handle.sync_all()
+        })
+    }
+
+    pub(super) fn clear(&self) -> Result<()> {
+        attempt("close", self.path, || {
+            fs::remove_file(self.path.join(RECORD))?;
+            self.handle.sync_all()
+        })
+    }
+
+    /// Counts the caller as a writer until the file is closed.
+    pub(super) fn add_writer(&self) -> Result<File> {
+        attempt("lock", self.path, || {
+            let file = File::create(self.path.join(WRITERS))?;
+            file.lock_shared()?;
+            Ok(file)
+        })
+    }
+
+    pub(super) fn has_writers(&self) -> Result<bool> {
+        attempt("lock", self.path, || Ok(File::create(self.path.join(WRITERS))?.try_lock().is_err()))
+    }
+}
+
+fn boot_id() -> io::Result<String> {
+    Ok(fs::read_to_string(BOOT_ID)?.trim().to_owned())
+}
+
+fn attempt<T>(action: &str, folder: &Path, work: impl FnOnce() -> io::Result<T>) -> Result<T> {
+    work().map_err(|error| {
+        Status::internal(format!("cannot {action} the journal of images in {}: {error}", folder.display()))
+    })
+}
