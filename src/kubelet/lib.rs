@@ -101,8 +101,10 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
         Box::pin(run_session(&config, fence.clone(), &mut handover, &stop)).await?;
     }
     drop(handover);
+    let runtime = runtime::Cri::new(&config.runtime_endpoint, &config.root)?;
+    runtime.journal.close().await;
     if shutdown::containers::is_machine_stopping().await {
-        shutdown::containers::stop_all(&runtime::Cri::new(&config.runtime_endpoint)?).await?;
+        shutdown::containers::stop_all(&runtime).await?;
     }
     Ok(())
 }
@@ -124,12 +126,12 @@ async fn run_session(
     stop: &CancellationToken,
 ) -> Result<()> {
     let client = connect(config).await?;
-    let runtime: Arc<dyn Runtime> = Arc::new(runtime::Cri::new(&config.runtime_endpoint)?);
-    let Some(version) = stop.run_until_cancelled(wait_for_runtime(runtime.as_ref())).await else {
+    let runtime = Arc::new(runtime::Cri::new(&config.runtime_endpoint, &config.root)?);
+    let mut tasks = JoinSet::new();
+    let Some(version) = stop.run_until_cancelled(prepare_runtime(config, &runtime, &mut tasks)).await else {
         return Ok(());
     };
     let config = &adopt_cgroup_driver(config.clone(), runtime.as_ref(), &version).await;
-    let mut tasks = JoinSet::new();
     let services: Api<Service> = Api::all(client.kube());
     let services = Informer::start(services, watcher::Config::default(), &mut tasks, |_| {});
     let context = Arc::new(context(config, &client, runtime, &version, services.clone(), fence, &mut tasks));
@@ -204,6 +206,16 @@ async fn connect(config: &Config) -> Result<Client> {
     let path = &config.kubeconfig;
     let client = client::connect(path, "kubelet").await;
     client.map_err(|error| Error::Client { path: path.clone(), source: error.into() })
+}
+
+/// Waits for the runtime, repairs what a power loss has left in it, and returns its `NAME://VERSION`.
+async fn prepare_runtime(config: &Config, runtime: &Arc<runtime::Cri>, tasks: &mut JoinSet<()>) -> String {
+    let version = wait_for_runtime(runtime.as_ref()).await;
+    runtime.journal.repair().await;
+    spawn_restarting(tasks, "image sync", runtime.journal.clone(), runtime::Journal::sync_abandoned);
+    let doubtful = node::reservations::repair(config, runtime.as_ref()).await;
+    tasks.spawn(node::reservations::release_later(doubtful, runtime.clone()));
+    version
 }
 
 /// Waits until the runtime responds, and returns `NAME://VERSION`.

@@ -29,11 +29,11 @@ use crate::{
     context::Context,
     logs, metrics,
     pod::{
-        driver::{Handle, Input, Snapshot},
-        machine::{Event, FORCED_GRACE_SECONDS},
+        driver::{Handle, Input, Snapshot, orphan},
+        machine::Event,
     },
     podspec::{name, namespace, uid},
-    runtime::{self, Runtime, RuntimeError, cri, label},
+    runtime::{Runtime, RuntimeError, cri, label},
     volume,
 };
 
@@ -259,7 +259,7 @@ impl Manager {
         let mut tasks = self.tasks.lock();
         tasks.spawn(async move {
             let done = async {
-                kill(&context, &sandboxes, &containers).await?;
+                orphan::remove(&context, &sandboxes, &containers).await?;
                 let removed = context.cgroups.remove(&uid).await;
                 removed.map_err(Error::file("remove the cgroup of pod", Path::new(&uid)))?;
                 context.devices.release(&uid).await?;
@@ -326,20 +326,6 @@ async fn forward_events(runtime: Arc<dyn Runtime>, pods: mpsc::Sender<String>) {
         }
         tokio::time::sleep(RELIST_INTERVAL).await;
     }
-}
-
-async fn kill(context: &Context, sandboxes: &[String], containers: &[cri::Container]) -> runtime::Result<()> {
-    for container in containers {
-        let grace =
-            container.annotations.get(label::POD_GRACE).and_then(|text| text.parse().ok()).unwrap_or(2);
-        context.runtime.stop_container(&container.id, FORCED_GRACE_SECONDS.min(grace)).await?;
-        context.runtime.remove_container(&container.id).await?;
-    }
-    for id in sandboxes {
-        context.runtime.stop_sandbox(id).await?;
-        context.runtime.remove_sandbox(id).await?;
-    }
-    Ok(())
 }
 
 /// A hash per pod UID that changes whenever one of its sandboxes or containers changes state.

@@ -1,8 +1,10 @@
 //! The container runtime behind a trait, and its CRI client.
 
+mod cni_results;
 mod cri_client;
 pub(crate) mod docker;
 mod files;
+mod journal;
 pub(crate) mod samples;
 
 use async_trait::async_trait;
@@ -13,6 +15,7 @@ use crate::os::cgroup::names::Driver;
 pub use ::cri;
 pub use cri_client::Cri;
 pub use files::Files;
+pub(crate) use journal::Journal;
 
 /// Labels and annotations by which a restarted kubelet identifies its sandboxes and containers.
 pub mod label {
@@ -38,6 +41,8 @@ pub mod label {
     pub const PORTS: &str = "io.kubernetes.container.ports";
     /// Annotation: the preStop hook as JSON.
     pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
+    /// Annotation: a sidecar's index among the init containers, used when the pod's API object no longer exists.
+    pub const SIDECAR_INDEX: &str = "io.trireme.container.sidecarIndex";
     /// Annotation: comma-separated IDs of the images that a container mounts. Lists of containers show no mounts.
     pub const VOLUME_IMAGES: &str = "io.trireme.container.volumeImages";
 }

@@ -312,6 +312,11 @@ pub(crate) fn pods(context: &Context) -> Vec<String> {
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
+/// Whether the pod with this directory was set up and not torn down.
+pub(crate) fn awaits_teardown(pod: &Path) -> bool {
+    pod.join("volumes").exists()
+}
+
 /// Unmounts and removes the pod's volumes. A mount that remains is never entered, because its data may outlive the
 /// pod.
 ///

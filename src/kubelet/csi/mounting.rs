@@ -47,6 +47,13 @@ pub(crate) struct MountRequest {
     pub(crate) publish_secrets: StringMap,
 }
 
+/// Writes a record on a blocking thread, because its sync can be slow.
+async fn save(record: &Record, folder: &Path) -> Result<()> {
+    let stored = StoredRecord { folder: folder.to_owned(), record: record.clone() };
+    let written = tokio::task::spawn_blocking(move || stored.record.write(&stored.folder)).await;
+    written.map_err(std::io::Error::other).flatten().map_err(Error::file("write a record to", folder))
+}
+
 impl Csi {
     fn pod(&self, uid: &str) -> PathBuf {
         self.root.join("pods").join(uid)
@@ -93,16 +100,15 @@ impl Csi {
         let target = record::target(&folder);
         let found = StoredRecord { folder: folder.clone(), record: wanted.record.clone() };
         let is_new = !record::has_record(&folder);
-        let note = || wanted.record.write(&folder).map_err(Error::file("write a record to", &folder));
         let published = Published { record: wanted.record.clone(), claim: wanted.claim.clone() };
         let mut staging = None;
         if wanted.record.is_ephemeral() {
-            note()?;
+            save(&wanted.record, &folder).await?;
         } else {
             let staging_lock = self.staging_lock(&wanted.record);
             let mut is_staged = staging_lock.lock().await;
             self.check_exclusive(&wanted)?;
-            note()?;
+            save(&wanted.record, &folder).await?;
             staging = match self.stage(driver, &wanted, &mut is_staged).await {
                 Ok(staging) => staging,
                 Err(error) => {
@@ -162,7 +168,7 @@ impl Csi {
         let stages = driver.has_capability(Capability::StageUnstageVolume);
         if !*is_staged {
             let is_new = !record::has_record(&folder);
-            wanted.record.write(&folder).map_err(Error::file("write a record to", &folder))?;
+            save(&wanted.record, &folder).await?;
             self.in_use.staged(&wanted.record);
             if stages {
                 record::make_staging(&folder).map_err(Error::file("create directory", &staging))?;

@@ -1,7 +1,7 @@
 //! On-disk records of CSI volumes, at the same paths as those of upstream's kubelet.
 //!
 //! Invariants:
-//! - A record is written before the driver is called and removed after the driver has undone its work, so a kubelet
+//! - A record is synced before the driver is called and removed after the driver has undone its work, so a kubelet
 //!   that was killed at any point finds everything that is left to undo.
 //! - A directory in which a driver may have mounted something is never emptied.
 
@@ -56,7 +56,7 @@ impl Record {
     /// Writes the record atomically into the directory.
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(folder)?;
-        crate::os::atomic_file::write(&folder.join(FILE), &serde_json::to_vec(self)?)
+        crate::os::atomic_file::write_synced(&folder.join(FILE), &serde_json::to_vec(self)?)
     }
 }
 

@@ -126,7 +126,7 @@ fn compress(file: &Path) -> Result<()> {
         &with_suffix(file, ".gz"),
         &with_suffix(file, ".tmp"),
         0o666,
-        Durability::Unsynced,
+        Durability::Synced,
         |to| {
             to.set_permissions(from.metadata()?.permissions())?;
             let mut encoder = GzEncoder::new(to, Compression::default());

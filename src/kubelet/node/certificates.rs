@@ -200,7 +200,9 @@ fn link(file: &Path, current: &Path) -> Result<()> {
     let fresh = current.with_extension("tmp");
     let _ = fs::remove_file(&fresh);
     symlink(file.file_name().unwrap_or_default(), &fresh).map_err(Error::file("link", &fresh))?;
-    fs::rename(&fresh, current).map_err(Error::file("rename", &fresh))
+    fs::rename(&fresh, current).map_err(Error::file("rename", &fresh))?;
+    let folder = serve::file::folder(current);
+    fs::File::open(folder).and_then(|open| open.sync_all()).map_err(Error::file("sync", folder))
 }
 
 fn signing_request(

@@ -16,6 +16,8 @@ use crate::{
 
 /// The runtime uses the first file in lexical order.
 const FILE: &str = "10-trireme.conflist";
+/// The name of the built-in network.
+pub(super) const NETWORK: &str = "trireme";
 /// The bridge of the node's pods.
 const BRIDGE: &str = "cni0";
 /// Ethernet's MTU, and the maximum for pods, because other nodes may not have jumbo frames.
@@ -37,7 +39,7 @@ fn conflist(cidrs: &[String], data: &Path, mtu: u64) -> Value {
         .collect();
     json!({
         "cniVersion": "0.4.0",
-        "name": "trireme",
+        "name": NETWORK,
         "plugins": [
             {
                 "type": "bridge",
@@ -72,6 +74,11 @@ fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
 fn interfaces() -> Option<Vec<Value>> {
     let shown = std::process::Command::new("ip").args(["-j", "address", "show"]).output();
     serde_json::from_slice(&shown.ok()?.stdout).ok()
+}
+
+/// Whether no pod is connected to the bridge, as after a boot.
+pub(super) fn is_bridge_unused() -> bool {
+    interfaces().is_some_and(|all| all.iter().all(|one| one["master"] != BRIDGE))
 }
 
 /// Writes the configuration unless it is up to date. Returns whether it had a CIDR that it no longer has.

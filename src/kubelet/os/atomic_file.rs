@@ -10,10 +10,19 @@ use std::{fs, io, path::Path};
 /// # Errors
 /// When the new file cannot be written.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    update(path, bytes, Durability::Unsynced)
+}
+
+/// As [`write()`], but the new content survives a loss of power.
+pub(crate) fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    update(path, bytes, Durability::Synced)
+}
+
+fn update(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
     if fs::read(path).is_ok_and(|known| known == bytes) {
         return Ok(());
     }
-    file::write(path, bytes, 0o666, Durability::Unsynced)
+    file::write(path, bytes, 0o666, durability)
 }
 
 /// Replaces a file with one that only its owner can read, and that survives a loss of power.

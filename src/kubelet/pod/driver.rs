@@ -38,7 +38,9 @@ pub use shared::{Input, ResizeAdmission};
 
 mod devices;
 mod fencing;
+pub(crate) mod orphan;
 mod policy_gate;
+mod post_start;
 mod recovery;
 mod resizing;
 mod shared;
@@ -170,6 +172,9 @@ impl Driver {
         if self.first_seen.is_some() {
             work::admit(&self.shared, &self.state.pod).await;
         }
+        let directory = self.shared.context.config.pod_dir(uid(&self.state.pod));
+        self.state.post_start_due = post_start::due(&directory);
+        self.state.awaits_teardown = crate::volume::awaits_teardown(&directory);
         self.inspect();
         let now = self.state.pod.clone();
         self.event(Event::Pod(now));
@@ -391,6 +396,10 @@ impl Driver {
                     self.tasks.spawn(work::remove_container(shared, pod, instance.clone()));
                 }
             }
+            Command::RemoveSandbox(id) => {
+                // After a failure, the sandbox is removed with its pod.
+                self.tasks.spawn(async move { drop(shared.context.runtime.remove_sandbox(&id).await) });
+            }
             Command::Delete => {
                 let new = status::generate(&self.state, &shared.context.host, Now::read().wall);
                 let old = pod.status.clone().unwrap_or_default();
@@ -408,6 +417,12 @@ impl Driver {
                 let target = target.transpose();
                 let start = work::Start { name: name.clone(), restarts, sandbox, ips, target };
                 self.spawn(Operation::Start(name), start.run(shared, pod.clone()));
+            }
+            Command::PostStart { name, id } => {
+                self.spawn(
+                    Operation::Start(name.clone()),
+                    post_start::run(shared, pod, name, id, self.ips()),
+                );
             }
             Command::PreStop { name, id, grace } => {
                 let stop = stopping::Stop { name, id: id.clone(), hook: true, grace, ips: self.ips() };

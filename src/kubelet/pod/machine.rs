@@ -17,6 +17,7 @@ pub use types::{Cause, Change, Command, Event, Failure, Health, Operation, Probe
 mod backoff;
 mod containers;
 mod kills;
+mod reported;
 mod resize;
 mod sandbox;
 mod state;
@@ -28,7 +29,7 @@ pub(crate) use containers::{restarts_after, restarts_by_rule};
 pub use state::State;
 use state::begin;
 use termination::begin_termination;
-pub(crate) use termination::{FORCED_GRACE_SECONDS, MIN_GRACE_SECONDS};
+pub(crate) use termination::{FORCED_GRACE_SECONDS, MIN_GRACE_SECONDS, sidecar_index};
 
 /// Applies an event to the state and returns the commands to execute.
 pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
@@ -85,6 +86,7 @@ fn apply(state: &mut State, event: Event, now: Now, out: &mut Vec<Command>) {
 
 fn observe(state: &mut State, view: View, now: Now) {
     state.view = view;
+    reported::restore_exits(&mut state.view, &state.pod);
     if !state.seen {
         state.seen = true;
         restore_from_status(state);
@@ -95,8 +97,10 @@ fn observe(state: &mut State, view: View, now: Now) {
     state.exited_at.retain(|id, _| known(id));
     state.kills.retain(|id, _| known(id));
     state.restarting.retain(known);
+    state.post_start_due.retain(known);
     state.pre_stop_started.retain(known);
     for dead in state.view.containers.iter().filter(|instance| instance.state == InstanceState::Exited) {
+        state.post_start_due.remove(&dead.id);
         state.exited_at.entry(dead.id.clone()).or_insert(now.monotonic);
     }
 }
@@ -111,6 +115,7 @@ fn restore_from_status(state: &mut State) {
         let id = id.split_once("://").map_or("", |(_, id)| id).to_owned();
         let health = Health { started: known.started == Some(true), ready: known.ready };
         state.health.insert(id.clone(), health);
+        state.post_start_due.remove(&id);
         state.actuated.insert(id, known.resources.unwrap_or_default());
     }
     // The status lacks a container whose start had not finished. It was started with its allocated resources.
@@ -118,8 +123,8 @@ fn restore_from_status(state: &mut State) {
         let allocated = state.allocated.get(&instance.name).cloned().unwrap_or_default();
         state.actuated.entry(instance.id.clone()).or_insert(allocated);
     }
-    // The sandboxes of pods that terminated earlier are not stopped again, because a node may have thousands.
-    if state.is_reported() && state.pod.metadata.deletion_timestamp.is_none() {
+    // The sandboxes of pods that were torn down earlier are not stopped again, because a node may have thousands.
+    if state.is_reported() && !state.awaits_teardown && state.pod.metadata.deletion_timestamp.is_none() {
         state.stopped.extend(state.view.sandboxes.iter().filter(|one| !one.ready).map(|one| one.id.clone()));
     }
 }
@@ -196,6 +201,7 @@ fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
     if containers::are_complete(state, &spec) {
         return begin_termination(state, Cause::Completed, None, now);
     }
+    sandbox::retire_former(state, out);
     let retry = state.volume_retry.clone();
     if !state.volumes && state.due(&retry, now) {
         begin(state, Operation::Volumes, Command::Volumes, out);

@@ -1,5 +1,5 @@
-//! The CRI v1 client, over a Unix socket. Every call has a deadline and none is retried here. The client reconnects
-//! after a restart of the runtime.
+//! The CRI v1 client, over a Unix socket. Every call has a deadline and is repeated here only after a repair. The client
+//! reconnects after a restart of the runtime.
 
 use std::{
     collections::HashMap,
@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status, transport::Channel};
 
-use super::{Features, Files, Result, Runtime, RuntimeError, cri, docker, label};
+use super::{Features, Files, Journal, Result, Runtime, RuntimeError, cni_results, cri, docker, label};
 use crate::{metrics, os::cgroup::names::Driver};
 use ::cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 
@@ -29,19 +29,21 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 pub struct Cri {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
+    pub(crate) journal: Journal,
 }
 
 impl Cri {
     /// A client of `endpoint` (`unix:///run/containerd/containerd.sock` or a plain path). Connects lazily.
+    /// Pulls are recorded below the kubelet's directory `root`.
     ///
     /// # Errors
     /// When the endpoint is not a unix socket's address.
-    pub fn new(endpoint: &str) -> std::result::Result<Self, crate::Error> {
+    pub fn new(endpoint: &str, root: &Path) -> std::result::Result<Self, crate::Error> {
         let path = socket_path(endpoint)?;
         let channel = crate::os::socket::channel(&path);
         let runtime = RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let images = ImageServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        Ok(Self { runtime, images })
+        Ok(Self { runtime, images, journal: Journal { socket: path, root: root.to_owned() } })
     }
 }
 
@@ -152,7 +154,11 @@ impl Runtime for Cri {
 
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let message = cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
-        ignore_not_found(call!(self.runtime, stop_pod_sandbox, REQUEST_TIMEOUT, message).map(drop))
+        let mut stopped = call!(self.runtime, stop_pod_sandbox, REQUEST_TIMEOUT, message.clone());
+        if matches!(stopped, Err(RuntimeError::Failed { .. })) && cni_results::remove_damaged(id) {
+            stopped = call!(self.runtime, stop_pod_sandbox, REQUEST_TIMEOUT, message);
+        }
+        ignore_not_found(stopped.map(drop))
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
@@ -278,6 +284,7 @@ impl Runtime for Cri {
     ) -> Result<String> {
         let image = Some(cri::ImageSpec { image: image.to_owned(), ..Default::default() });
         let message = cri::PullImageRequest { image, auth, sandbox_config: sandbox };
+        let _pull = self.journal.begin().await;
         Ok(call!(self.images, pull_image, PULL_TIMEOUT, message)?.image_ref)
     }
 

@@ -1,15 +1,19 @@
 //! systemd-logind over D-Bus: the PrepareForShutdown signal, and inhibitor locks, which delay a shutdown up to
 //! InhibitDelayMaxSec.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use futures::StreamExt;
 use zbus::{Connection, zvariant::OwnedFd};
 
-use crate::os::systemd::SystemdProxy;
+use crate::os::{atomic_file, systemd::SystemdProxy};
 
-/// Drop-in file that raises InhibitDelayMaxSec.
-const DROP_IN: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
+const DROP_IN_DIR: &str = "/etc/systemd/logind.conf.d";
+/// The file that raises InhibitDelayMaxSec. The last name wins, and `unattended-upgrades-logind-maxdelay.conf` sets 30 s.
+const DROP_IN: &str = "zz-kubelet.conf";
+/// Its name in release 0.2. Kubernetes' kubelet uses that name too, but not the header.
+const FORMER_DROP_IN: &str = "99-kubelet.conf";
+const HEADER: &str = "# The kubelet's shutdownGracePeriod.\n";
 /// Time for logind to reload its configuration.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,10 +47,7 @@ impl Logind {
     pub(super) async fn connect(wanted: Duration) -> zbus::Result<Self> {
         let bus = Connection::system().await?;
         let logind = Self::on(&bus).await?;
-        let limit = logind.limit().await?;
-        if limit < wanted {
-            logind.raise(&bus, wanted, Path::new(DROP_IN)).await?;
-        }
+        logind.raise(&bus, wanted, Path::new(DROP_IN_DIR)).await?;
         Ok(logind)
     }
 
@@ -60,9 +61,22 @@ impl Logind {
         self.login.longest_delay().await.map(Duration::from_micros)
     }
 
-    /// Raises InhibitDelayMaxSec.
-    async fn raise(&self, bus: &Connection, wanted: Duration, file: &Path) -> zbus::Result<()> {
-        let written = write(file, wanted);
+    /// Raises InhibitDelayMaxSec with a file in `folder`. A higher limit stays.
+    async fn raise(&self, bus: &Connection, wanted: Duration, folder: &Path) -> zbus::Result<()> {
+        let limit = self.limit().await?;
+        let file = folder.join(DROP_IN);
+        let former = folder.join(FORMER_DROP_IN);
+        // A former file that does not set the limit in force would override the operator's with its new name.
+        let text = fs::read_to_string(&former).unwrap_or_default();
+        if text == content(limit) || (limit < wanted && text.starts_with(HEADER)) {
+            // A file that stays is overridden by the new one, as soon as that is needed.
+            let _ = fs::rename(&former, &file);
+        }
+        if limit >= wanted {
+            return Ok(());
+        }
+        let written = fs::create_dir_all(folder)
+            .and_then(|()| atomic_file::write_synced(&file, content(wanted).as_bytes()));
         written.map_err(|error| zbus::Error::Failure(format!("cannot write {}: {error}", file.display())))?;
         let hangup = nix::libc::SIGHUP;
         SystemdProxy::new(bus).await?.kill_unit("systemd-logind.service", "all", hangup).await?;
@@ -96,14 +110,8 @@ impl Logind {
     }
 }
 
-fn write(file: &Path, limit: Duration) -> io::Result<()> {
-    if let Some(directory) = file.parent() {
-        fs::create_dir_all(directory)?;
-    }
-    fs::write(
-        file,
-        format!("# The kubelet's shutdownGracePeriod.\n[Login]\nInhibitDelayMaxSec={}\n", limit.as_secs()),
-    )
+fn content(limit: Duration) -> String {
+    format!("{HEADER}[Login]\nInhibitDelayMaxSec={}\n", limit.as_secs())
 }
 
 #[cfg(test)]

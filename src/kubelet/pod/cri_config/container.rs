@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    pod::machine::Failure,
+    pod::machine::{Failure, sidecar_index},
     podspec::{
         container_hash, full_name,
         resources::{self, CPU_PERIOD},
@@ -116,6 +116,7 @@ fn annotations(spec: &PodSpec, container: &Container, parts: &ConfigInputs<'_>) 
     .into_iter()
     .chain(ports.map(|ports| (label::PORTS, serde_json::json!(ports).to_string())))
     .chain(hook.map(|hook| (label::PRE_STOP, serde_json::json!(hook).to_string())))
+    .chain(sidecar_index(spec, &container.name).map(|index| (label::SIDECAR_INDEX, index.to_string())))
     .chain((!images.is_empty()).then(|| (label::VOLUME_IMAGES, images.join(","))))
     .map(|(key, value)| (key.to_owned(), value))
     .collect()
@@ -145,16 +146,18 @@ pub(crate) fn linux_resources(
         // The limit of memory plus swap, so a container with a limit does not swap.
         memory_swap_limit_in_bytes: if limits_swap { memory } else { 0 },
         oom_score_adj: resources::oom_score(pod, container, context.memory()),
-        unified: unified(context.cgroups.is_unified(), context.config.single_process_oom_kill),
+        unified: unified(context.cgroups.is_unified(), context.config.single_process_oom_kill, limits_swap),
         ..Default::default()
     }
 }
 
 /// Cgroup v2 settings that have no CRI field. Without `memory.oom.group`, the OOM killer kills one process and leaves
-/// the rest of the container running.
-fn unified(is_unified: bool, single_process_oom_kill: bool) -> HashMap<String, String> {
-    let whole = is_unified && !single_process_oom_kill;
-    whole.then(|| ("memory.oom.group".to_owned(), "1".to_owned())).into_iter().collect()
+/// the rest of the container running. Without `memory.swap.max`, a container that has no memory limit swaps.
+fn unified(is_unified: bool, single_process_oom_kill: bool, limits_swap: bool) -> HashMap<String, String> {
+    let settings =
+        [("memory.oom.group", "1", !single_process_oom_kill), ("memory.swap.max", "0", limits_swap)];
+    let wanted = settings.into_iter().filter(|(_, _, applies)| is_unified && *applies);
+    wanted.map(|(file, value, _)| (file.to_owned(), value.to_owned())).collect()
 }
 
 fn security(
@@ -305,8 +308,15 @@ mod tests {
     }
 
     #[test]
+    fn a_container_gets_no_swap_where_the_kernel_can_limit_it() {
+        let swap = |is_unified, limits| unified(is_unified, true, limits).get("memory.swap.max").cloned();
+        assert_eq!(swap(true, true).as_deref(), Some("0"));
+        assert_eq!((swap(true, false), swap(false, true)), (None, None));
+    }
+
+    #[test]
     fn a_container_is_killed_as_a_whole_where_the_kernel_can() {
-        let group = |is_unified, single| unified(is_unified, single).get("memory.oom.group").cloned();
+        let group = |is_unified, single| unified(is_unified, single, true).get("memory.oom.group").cloned();
         assert_eq!(group(true, false).as_deref(), Some("1"));
         assert_eq!((group(true, true), group(false, false)), (None, None));
     }

@@ -15,47 +15,22 @@ use crate::{
         probe::handlers,
     },
     podspec::{find_any, full_name, spec, uid},
-    runtime::{Runtime, RuntimeError},
+    runtime::{Runtime, RuntimeError, cri},
 };
 
-/// A postStart hook has no timeout upstream; this limit only ends one that hangs.
-const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
-
-/// Runs the postStart hook of a container that has just started, and stops the container if the hook fails.
-pub(super) async fn post_start(
-    shared: &Shared,
-    pod: &Arc<Pod>,
-    container: &Container,
-    id: &str,
-    ips: &[String],
-) -> Outcome {
-    let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
-    let Some(hook) = hook else { return Ok(()) };
-    let running = run_hook(
-        shared.context.runtime.as_ref(),
-        Target { pod, container, id, ips },
-        hook,
-        POST_START_TIMEOUT,
-    );
-    let Some(Err(message)) = shared.termination.run_until_cancelled(running).await else { return Ok(()) };
-    let name = container.name.clone();
-    tracing::debug!(pod = %full_name(pod), container = name, message, "postStart hook failed");
-    record_event(&shared.context, pod, Some(&name), true, "FailedPostStartHook", "PostStartHook failed");
-    let grace = spec(pod).termination_grace_period_seconds.unwrap_or(30);
-    let stop = Stop { name, id: id.to_owned(), hook: true, grace, ips: ips.to_vec() };
-    stop.run(shared.clone(), pod.clone(), "FailedPostStartHook".into()).await?;
-    Err(Failure::new("PostStartHookError", message))
-}
+/// The interval at which a hook checks whether its container has exited.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A container's running instance, with the address of its pod.
-struct Target<'a> {
-    pod: &'a Pod,
-    container: &'a Container,
-    id: &'a str,
-    ips: &'a [String],
+pub(super) struct Target<'a> {
+    pub(super) pod: &'a Pod,
+    pub(super) container: &'a Container,
+    pub(super) id: &'a str,
+    pub(super) ips: &'a [String],
 }
 
-async fn run_hook(
+/// Runs a hook until it ends, its container exits, or `limit` has passed.
+pub(super) async fn run_hook(
     runtime: &dyn Runtime,
     target: Target<'_>,
     hook: &LifecycleHandler,
@@ -80,7 +55,28 @@ async fn run_hook(
         tokio::time::sleep(meta::time::seconds(sleep.seconds)).await;
         Ok(())
     };
-    tokio::time::timeout(limit, action).await.unwrap_or_else(|_| Err("the grace period is over".into()))
+    tokio::select! {
+        done = tokio::time::timeout(limit, action) => done.unwrap_or_else(|_| Err("the grace period is over".into())),
+        // A command ends with its container, and has an exit code to report.
+        () = exited(runtime, target.id), if hook.exec.is_none() => Ok(()),
+    }
+}
+
+async fn exited(runtime: &dyn Runtime, id: &str) {
+    loop {
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+        match runtime.container_status(id).await {
+            Ok(status) if status.state() == cri::ContainerState::ContainerExited => return,
+            Err(error) if error.is_not_found() => return,
+            _ => {}
+        }
+    }
+}
+
+/// The seconds that remain for SIGTERM, of a grace period that has `begun` earlier.
+pub(super) fn grace_left(grace: i64, begun: Instant) -> i64 {
+    let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(0);
+    if grace <= 1 { grace } else { (grace - used).max(MIN_GRACE_SECONDS) }
 }
 
 /// The operation that stops a container.
@@ -100,9 +96,7 @@ impl Stop {
         }
         let (name, id, grace) = (self.name.clone(), self.id.clone(), self.grace);
         self.prepare(shared.clone(), pod.clone()).await?;
-        let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(0);
-        let left = if grace <= 1 { grace } else { (grace - used).max(MIN_GRACE_SECONDS) };
-        let stopped = shared.context.runtime.stop_container(&id, left).await;
+        let stopped = shared.context.runtime.stop_container(&id, grace_left(grace, begun)).await;
         stopped.map_err(|error| report_kill_failure(&shared, &pod, "KillContainer", &name, &error))
     }
 
@@ -181,7 +175,7 @@ mod tests {
             let target = Target { pod: &pod, container: &container, id: "c", ips: &["127.0.0.1".into()] };
             let hook = serde_json::from_value(hook).unwrap();
             let expect = format!("{what} for Container \"a\" in Pod \"p_n(u)\" failed - error: {why}");
-            assert_eq!(run_hook(&runtime, target, &hook, POST_START_TIMEOUT).await, Err(expect));
+            assert_eq!(run_hook(&runtime, target, &hook, Duration::from_secs(60)).await, Err(expect));
         }
     }
 }

@@ -16,9 +16,8 @@ use serde_json::Value;
 use super::{
     devices,
     fencing::wait_until_allowed,
-    policy_gate,
+    policy_gate, post_start,
     shared::{Input, Outcome, Shared},
-    stopping,
 };
 use crate::{
     error::Error,
@@ -217,6 +216,7 @@ impl Start {
         wait_until_allowed(shared, pod)
             .await
             .map_err(|message| Failure::new("RunContainerError", message))?;
+        post_start::mark_due(shared, pod, container, &id);
         let started = context.runtime.start_container(&id).await;
         started.map_err(|error| Failure::new("RunContainerError", error.description()))?;
         crate::logs::link(&context.config, pod, &self.name, self.restarts, &id);
@@ -228,7 +228,7 @@ impl Start {
             "Started",
             format!("Started container {}", self.name),
         );
-        stopping::post_start(shared, pod, container, &id, &self.ips).await
+        post_start::run(shared.clone(), pod.clone(), self.name.clone(), id, self.ips.clone()).await
     }
 
     /// Pulls the images that the container mounts; returns them by volume name.

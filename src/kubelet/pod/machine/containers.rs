@@ -72,6 +72,7 @@ pub(super) fn are_complete(state: &State, spec: &PodSpec) -> bool {
 
 /// Starts the containers that should be running, and removes old instances.
 pub(super) fn run(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &mut Vec<Command>) {
+    stop_superseded(state, now, out);
     start_ephemerals(state, spec, sandbox, now, out);
     if run_init_containers(state, spec, sandbox, now, out) {
         let mut is_waiting = false;
@@ -90,7 +91,7 @@ pub(super) fn run(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, ou
 /// Starts each ephemeral container once, even while init containers run, because those may be the debugging target.
 fn start_ephemerals(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &mut Vec<Command>) {
     for one in ephemeral::all(spec) {
-        if state.view.newest(&one.name).is_none() {
+        if state.view.newest(&one.name).is_none_or(|instance| instance.state == InstanceState::Created) {
             ensure_running(state, spec, &ephemeral::to_container(one), sandbox, now, out);
         }
     }
@@ -151,6 +152,11 @@ fn ensure_running(
         // An init container must run in each sandbox, so its exit in an earlier sandbox does not count.
         let counts = here || !init_containers(spec).iter().any(|init| init.name == container.name);
         match instance.state {
+            InstanceState::Running if here && state.post_start_due.contains(&instance.id) => {
+                state.post_start_due.remove(&instance.id);
+                let hook = Command::PostStart { name: container.name.clone(), id: instance.id.clone() };
+                return begin_start(state, container, instance.restarts, hook, out);
+            }
             InstanceState::Running if here => return changed(state, container, instance, now, out),
             InstanceState::Running | InstanceState::Unknown => {
                 return stop(state, instance, 1, String::new(), now, out);
@@ -162,17 +168,39 @@ fn ensure_running(
     }
     // The runtime reserves the name of an instance that was created but never started, so it counts as an attempt.
     let restarts = newest.map_or(0, |one| one.restarts.saturating_add(1));
-    let (name, sandbox) = (container.name.clone(), sandbox.to_owned());
-    let allocated = state.allocated.get(&name).cloned();
-    state
-        .starting
-        .insert(name.clone(), (restarts, allocated.or(container.resources.clone()).unwrap_or_default()));
-    begin(state, operation, Command::Start { name, restarts, sandbox }, out);
+    let start = Command::Start { name: container.name.clone(), restarts, sandbox: sandbox.to_owned() };
+    begin_start(state, container, restarts, start, out);
+}
+
+fn begin_start(
+    state: &mut State,
+    container: &Container,
+    restarts: u32,
+    command: Command,
+    out: &mut Vec<Command>,
+) {
+    let name = &container.name;
+    let resources = state.allocated.get(name).or(container.resources.as_ref()).cloned().unwrap_or_default();
+    state.starting.insert(name.clone(), (restarts, resources));
+    begin(state, Operation::Start(name.clone()), command, out);
+}
+
+/// Stops instances that run beside a newer one. The runtime may complete a start after its kubelet was killed.
+fn stop_superseded(state: &mut State, now: Now, out: &mut Vec<Command>) {
+    let is_superseded = |one: &&Instance| state.view.newest(&one.name).is_some_and(|new| new.id != one.id);
+    for instance in state.view.alive().filter(is_superseded).cloned().collect::<Vec<_>>() {
+        stop(state, &instance, 1, String::new(), now, out);
+    }
 }
 
 /// Records the result of a start.
 pub(super) fn on_started(state: &mut State, name: String, failure: Option<Failure>, now: Now) {
     let id = state.view.newest(&name).map(|instance| instance.id.clone());
+    // The runtime may start an instance although the call has failed.
+    if failure.as_ref().is_some_and(|failure| failure.reason == "RunContainerError") {
+        let instance = state.view.newest(&name).filter(|one| one.state != InstanceState::Exited);
+        state.post_start_due.extend(instance.map(|one| one.id.clone()));
+    }
     state.crashing.remove(&name);
     if let (Some(id), Some((_, resources))) = (id, state.starting.remove(&name)) {
         state.actuated.entry(id).or_insert(resources);

@@ -46,3 +46,23 @@ pub(super) fn ensure(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<
     let attempt = attempt.map_or(0, |(attempt, _)| attempt);
     begin(state, Operation::Sandbox, Command::Sandbox { attempt }, out);
 }
+
+/// Stops the sandboxes that were replaced, because an earlier kubelet may not have released their addresses. Removes
+/// each after its last container.
+pub(super) fn retire_former(state: &mut State, out: &mut Vec<Command>) {
+    let former: Vec<String> = state.view.sandboxes.iter().skip(1).map(|one| one.id.clone()).collect();
+    state.discarded.retain(|id| former.contains(id));
+    for id in former {
+        let operation = Operation::StopSandbox(id.clone());
+        if state.stopped.contains(&id) {
+            if state.view.containers.iter().all(|one| one.sandbox != id) && state.discarded.insert(id.clone())
+            {
+                out.push(Command::RemoveSandbox(id));
+            }
+        } else if !state.kill_retries.contains_key(&operation)
+            && state.view.alive().all(|one| one.sandbox != id)
+        {
+            begin(state, operation, Command::StopSandbox(id), out);
+        }
+    }
+}

@@ -76,6 +76,12 @@ pub struct State {
     pub(super) exited_at: BTreeMap<String, Duration>,
     /// Instances that are being stopped for a restart, which happens regardless of their exit code.
     pub restarting: BTreeSet<String>,
+    /// Instances whose start was interrupted before the end of their postStart hook.
+    pub(crate) post_start_due: BTreeSet<String>,
+    /// Whether an earlier worker has set the pod up and not torn it down.
+    pub(crate) awaits_teardown: bool,
+    /// Replaced sandboxes whose removal was requested.
+    pub(super) discarded: BTreeSet<String>,
     /// Instances whose preStop hook was started.
     pub(super) pre_stop_started: BTreeSet<String>,
     /// The deadline for SIGKILL of each stopping instance, by container ID.
@@ -130,6 +136,9 @@ impl State {
             crashes: BTreeMap::new(),
             exited_at: BTreeMap::new(),
             restarting: BTreeSet::new(),
+            post_start_due: BTreeSet::new(),
+            awaits_teardown: false,
+            discarded: BTreeSet::new(),
             pre_stop_started: BTreeSet::new(),
             kills: BTreeMap::new(),
             kill_retries: BTreeMap::new(),
@@ -202,7 +211,11 @@ impl State {
     /// The instances of a container whose start has finished, newest first.
     pub fn started_instances<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
         let starting = self.starting.get(name).map_or(u32::MAX, |(restarts, _)| *restarts);
-        self.view.of(name).filter(move |one| one.restarts < starting && one.state != InstanceState::Created)
+        self.view.of(name).filter(move |one| {
+            one.restarts < starting
+                && one.state != InstanceState::Created
+                && !self.post_start_due.contains(&one.id)
+        })
     }
 
     /// Whether an instance is being stopped.
@@ -216,6 +229,7 @@ impl State {
     pub fn health_of(&self, container: &Container, instance: &Instance) -> Health {
         let known = self.health.get(&instance.id).copied().unwrap_or_default();
         let running = instance.state == InstanceState::Running
+            && !self.post_start_due.contains(&instance.id)
             && !self.is_busy(&Operation::Start(instance.name.clone()));
         let started = running && (container.startup_probe.is_none() || known.started);
         Health { started, ready: started && (container.readiness_probe.is_none() || known.ready) }

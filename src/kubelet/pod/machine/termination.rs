@@ -78,7 +78,7 @@ pub(super) fn terminate(state: &mut State, now: Now, out: &mut Vec<Command>) {
 }
 
 /// A sidecar's index among the init containers; `None` for any other container.
-fn sidecar_index(spec: &PodSpec, name: &str) -> Option<usize> {
+pub(crate) fn sidecar_index(spec: &PodSpec, name: &str) -> Option<usize> {
     init_containers(spec).iter().position(|init| init.name == name && is_sidecar(init))
 }
 

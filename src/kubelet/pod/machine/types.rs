@@ -51,6 +51,13 @@ pub enum Command {
         /// The sandbox ID.
         sandbox: String,
     },
+    /// Run the postStart hook of a container whose start was interrupted.
+    PostStart {
+        /// The container name.
+        name: String,
+        /// The container ID.
+        id: String,
+    },
     /// Run a sidecar's preStop hook before the sidecar is stopped.
     PreStop {
         /// The container name.
@@ -79,6 +86,8 @@ pub enum Command {
     },
     /// Stop a sandbox.
     StopSandbox(String),
+    /// Remove a stopped sandbox that was replaced and has no containers.
+    RemoveSandbox(String),
     /// Remove a dead container instance that is no longer needed for logs or status.
     RemoveContainer(String),
     /// Unmount volumes, remove cgroups.

@@ -66,10 +66,24 @@ async fn shutdowns_wait_for_the_lock() {
     let mut logind = Logind::on(&client).await.unwrap();
     assert_eq!(logind.limit().await.unwrap(), Duration::from_secs(5));
     let place = tempfile::tempdir().unwrap();
-    let file = place.path().join("logind.conf.d/99-kubelet.conf");
-    logind.raise(&client, Duration::from_secs(40), &file).await.unwrap();
-    assert_eq!(logind.limit().await.unwrap(), Duration::from_secs(40));
-    assert!(fs::read_to_string(file).unwrap().ends_with("[Login]\nInhibitDelayMaxSec=40\n"));
+    let folder = place.path().join("logind.conf.d");
+    let wanted = Duration::from_secs(40);
+    logind.raise(&client, wanted, &folder).await.unwrap();
+    assert_eq!(logind.limit().await.unwrap(), wanted);
+    let file = folder.join(DROP_IN);
+    assert!(fs::read_to_string(&file).unwrap().ends_with("[Login]\nInhibitDelayMaxSec=40\n"));
+    assert!(file > folder.join("unattended-upgrades-logind-maxdelay.conf"));
+    let former = folder.join("99-kubelet.conf");
+    for (text, is_renamed) in [
+        ("# The kubelet's shutdownGracePeriod.\n[Login]\nInhibitDelayMaxSec=40\n", true),
+        ("# The kubelet's shutdownGracePeriod.\n[Login]\nInhibitDelayMaxSec=20\n", false),
+        ("[Login]\nInhibitDelayMaxSec=40\n", false),
+    ] {
+        let _ = fs::remove_file(&file);
+        fs::write(&former, text).unwrap();
+        logind.raise(&client, wanted, &folder).await.unwrap();
+        assert_eq!((file.exists(), former.exists()), (is_renamed, !is_renamed), "{text}");
+    }
 
     let lock = logind.lock().await.unwrap();
     assert_eq!(*asked.lock(), ["systemd-logind.service all 1", "shutdown kubelet delay"]);

@@ -81,10 +81,11 @@ impl Fake {
         self.inner.lock().faults.insert(id.to_owned(), fault);
     }
 
-    /// Clears all failures that [`Self::inject_fault`] has set.
+    /// Clears all failures that [`Self::inject_fault`] and [`Self::hang`] have set.
     pub(crate) fn recover(&self) {
         let mut inner = self.inner.lock();
         inner.faults.clear();
+        inner.hangs = false;
         std::mem::take(&mut inner.recovered).cancel();
     }
 

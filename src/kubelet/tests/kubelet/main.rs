@@ -16,6 +16,7 @@ mod hooks;
 mod host;
 mod lifecycle;
 mod limits;
+mod power;
 mod pulls;
 mod recovery;
 mod sidecars;

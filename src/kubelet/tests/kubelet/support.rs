@@ -28,7 +28,7 @@ pub(crate) fn context(machine: &Machine, api: &Arc<Api>) -> Arc<Context> {
 /// A context with additional KubeletConfiguration fields.
 pub(crate) fn context_with(machine: &Machine, api: &Arc<Api>, more: &str) -> Arc<Context> {
     let socket = format!("unix://{}", machine.socket().display());
-    let runtime = Arc::new(Cri::new(&socket).unwrap());
+    let runtime = Arc::new(Cri::new(&socket, &machine.directory().join("kubelet")).unwrap());
     let arguments =
         [format!("--cgroup-root={}", machine.name()), format!("--container-runtime-endpoint={socket}")];
     context_at(machine.directory(), more, &arguments, runtime, api)

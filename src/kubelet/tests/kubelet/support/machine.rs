@@ -77,7 +77,7 @@ impl Machine {
         self.directory().join("containerd.sock")
     }
 
-    fn ctr(&self, rest: &str) -> String {
+    pub(crate) fn ctr(&self, rest: &str) -> String {
         sh(&format!("ctr -a {} -n k8s.io {rest}", self.socket().display()))
     }
 
@@ -90,7 +90,8 @@ impl Machine {
         }
     }
 
-    /// Adds an image of busybox with this command. The image `with-volume` declares the volume `/declared`.
+    /// Adds an image of busybox with this command. The image `with-volume` declares the volume `/declared`,
+    /// and `own-layer` shares its layer with no other.
     pub(crate) fn import(&self, image: &str, command: &[&str]) {
         let archive = archive(self.directory(), image, command);
         self.ctr(&format!("images import {}", archive.display()));
@@ -145,6 +146,9 @@ fn digest(path: &Path) -> String {
 fn archive(directory: &Path, image: &str, command: &[&str]) -> PathBuf {
     let work = directory.join(image.replace(['/', ':'], "-"));
     let (root, blobs) = (work.join("rootfs"), work.join("oci/blobs/sha256"));
+    if image.contains("/own-layer:") {
+        fs::create_dir_all(root.join(image)).unwrap();
+    }
     sh(&format!(
         "mkdir -p {0}/bin {0}/tmp {0}/etc {1}; cp /bin/busybox {0}/bin/; for c in sh cat echo sleep true grep hostname; do ln -s busybox {0}/bin/$c; done; tar -C {0} -cf {2}/layer.tar .",
         root.display(),
