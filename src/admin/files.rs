@@ -20,9 +20,16 @@ pub enum Mode {
 /// Writes a file atomically, and creates its folder if needed.
 pub fn write(path: &Path, contents: &str, mode: Mode) -> Result<(), Error> {
     let failed = |source| Error::Write { path: path.to_path_buf(), source };
-    fs::create_dir_all(file::folder(path)).map_err(failed)?;
+    create_folder(file::folder(path)).map_err(failed)?;
     let fill = |file: &mut fs::File| file.write_all(contents.as_bytes());
     file::replace(path, &temporary(path), mode as u32, Durability::Synced, fill).map_err(failed)
+}
+
+/// Creates a folder and its parents, so that they survive a power cut.
+fn create_folder(folder: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = folder.ancestors().take_while(|one| !one.exists()).collect();
+    fs::create_dir_all(folder)?;
+    missing.iter().try_for_each(|one| fs::File::open(file::folder(one))?.sync_all())
 }
 
 /// The path of the temporary file that will replace `path`.

@@ -105,6 +105,11 @@ impl Error {
     }
 }
 
+/// Logs a failure that must not keep the components from starting, such as a full disk.
+pub(crate) fn warn(done: Result<()>) {
+    warn_once(done, &mut String::new());
+}
+
 /// Logs an error unless it repeats `last_error`. The agent's loops retry often, and would flood the log.
 pub(crate) fn warn_once(done: Result<()>, last_error: &mut String) {
     let failure = done.err().map(|error| error.with_cause()).unwrap_or_default();

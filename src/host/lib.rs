@@ -164,6 +164,38 @@ pub enum Command {
     Run(RunFlags),
 }
 
+impl Command {
+    /// Whether this host's disks must be synced before the command reports its result.
+    fn changes_host(&self) -> bool {
+        match self {
+            Self::Init(_)
+            | Self::Join(_)
+            | Self::Takeover(_)
+            | Self::Move(_)
+            | Self::Change(_)
+            | Self::Node(_)
+            | Self::Image(_)
+            | Self::Upgrade(_)
+            | Self::Restore(_)
+            | Self::Recover(_) => true,
+            Self::Config(command) => matches!(command, ConfigCommand::Apply),
+            Self::Certs { what, .. } => what.is_some(),
+            // These two sync by themselves, because a forced reset must finish on a broken disk.
+            Self::Leave(_) | Self::Reset(_) => false,
+            Self::Remove { .. }
+            | Self::Status(_)
+            | Self::Doctor { .. }
+            | Self::Backup(_)
+            | Self::Undo(_)
+            | Self::History(_)
+            | Self::Volume(_)
+            | Self::Kubeconfig(_)
+            | Self::Token { .. }
+            | Self::Run(_) => false,
+        }
+    }
+}
+
 /// `trireme certs …`
 #[derive(Subcommand, Clone, Debug)]
 pub enum CertsCommand {
@@ -211,7 +243,13 @@ pub async fn run(
     admission_plugins: Vec<&'static str>,
     stop: CancellationToken,
 ) -> Result<()> {
-    let work = move |steps, handle: &Handle| perform(command, &admission_plugins, steps, handle);
+    let work = move |steps, handle: &Handle| {
+        let changes_host = command.changes_host();
+        let done = perform(command, &admission_plugins, steps, handle);
+        // The steps before a failure were reported as done too.
+        let synced = if changes_host { machine::durable::sync() } else { Ok(()) };
+        done.and_then(|text| synced.map(|()| text))
+    };
     steps::print(&interrupt::run(Steps::printed(), &stop, work, interrupt::stop_children).await?)
 }
 

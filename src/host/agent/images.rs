@@ -34,7 +34,7 @@ fn repair_built_in(host: &Host) -> Result<()> {
         fs::metadata(&host.paths.runtime).ok().map(|found| (found.ino(), found.ctime(), found.ctime_nsec()));
     let mut checked = CHECKED_SOCKET.lock().unwrap_or_else(PoisonError::into_inner);
     if socket.is_some() && socket != *checked {
-        host.runtime.repair_images(&host.paths.runtime)?;
+        host.runtime.repair_images(&host.paths.runtime, &host.paths.kubelet)?;
         *checked = socket;
     }
     Ok(())

@@ -9,6 +9,7 @@ use std::{fs, net::IpAddr, path::Path, time::Duration};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use meta::network::is_behind_nat;
+use meta::rules::hosts::MASTER_LABEL;
 use tokio::time::Instant;
 
 use crate::{
@@ -16,7 +17,6 @@ use crate::{
     cluster::info::ClusterInfo,
     config::{
         components::{Role, unnamed_masters},
-        options::CONTROL_PLANE_LABEL,
         previous_cluster,
     },
     steps::StepProgress,
@@ -109,7 +109,7 @@ fn node_conflict(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: &Node) -
     if !is_ready(node) || alike.is_some_and(|info| info.boot_id == machine.boot_id) {
         return None;
     }
-    let (kind, removal) = if node.labels().contains_key(CONTROL_PLANE_LABEL) {
+    let (kind, removal) = if node.labels().contains_key(MASTER_LABEL) {
         ("master", format!("trireme remove {name} on a master"))
     } else {
         ("node", format!("kubectl delete node {name}"))
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_masters_node_is_not_to_be_deleted_by_hand() {
-        let node = json!({"metadata": {"name": "m1", "labels": {CONTROL_PLANE_LABEL: ""}},
+        let node = json!({"metadata": {"name": "m1", "labels": {MASTER_LABEL: ""}},
             "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
         let new = JoiningHost { role: Role::Master, name: "m1", address: Some([10, 0, 0, 2].into()) };
         let taken = node_conflict(&new, &NodeSystemInfo::default(), &serde_json::from_value(node).unwrap());

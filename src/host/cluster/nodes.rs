@@ -10,7 +10,8 @@ use kube::{
     Api, Client, ResourceExt,
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions},
 };
-use serde_json::json;
+use meta::rules::hosts::MASTER_LABEL;
+use serde_json::{Value, json};
 
 use crate::{
     Error, Result,
@@ -18,7 +19,7 @@ use crate::{
         api::connect,
         conflicts::{conditions, is_ready, machine_ids},
     },
-    config::{options::CONTROL_PLANE_LABEL, settings::NetworkPlugin, setup::Setup},
+    config::{settings::NetworkPlugin, setup::Setup},
     machine::runtime::devices::{NVIDIA, NVIDIA_LABEL},
 };
 
@@ -57,10 +58,10 @@ pub(crate) fn is_schedulable(node: &Node) -> bool {
 pub(crate) async fn label_master(client: &Client, name: &str) -> Result<()> {
     let (nodes, action) = (Api::<Node>::all(client.clone()), format!("label the Node {name}"));
     let node = nodes.get_opt(name).await.map_err(Error::api(action.clone()))?;
-    if node.is_none_or(|node| node.labels().contains_key(CONTROL_PLANE_LABEL)) {
+    if node.is_none_or(|node| node.labels().contains_key(MASTER_LABEL)) {
         return Ok(());
     }
-    let label = Patch::Merge(json!({"metadata": {"labels": {CONTROL_PLANE_LABEL: ""}}}));
+    let label = Patch::Merge(json!({"metadata": {"labels": {MASTER_LABEL: ""}}}));
     nodes.patch(name, &PatchParams::default(), &label).await.map(drop).map_err(Error::api(action))
 }
 
@@ -139,19 +140,21 @@ pub(crate) async fn report_stopped(client: &Client, name: &str) -> Result<()> {
 
 /// Removes the finalizers of a Node, if it exists. A node can set them itself, and would then keep its tunnel.
 pub(crate) async fn remove_finalizers(client: &Client, name: &str) -> Result<()> {
-    let patch = Patch::Merge(json!({"metadata": {"finalizers": null}}));
-    match Api::<Node>::all(client.clone()).patch(name, &PatchParams::default(), &patch).await {
-        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop).map_err(Error::api(format!("remove the finalizers of the Node {name}"))),
-    }
+    patch(client, name, json!({"metadata": {"finalizers": null}}), "remove the finalizers of the Node")
+        .await
+        .map(drop)
 }
 
 /// Marks a Node as unschedulable. Returns whether it exists.
 pub(crate) async fn cordon(client: &Client, name: &str) -> Result<bool> {
-    let cordon = Patch::Merge(json!({"spec": {"unschedulable": true}}));
-    match Api::<Node>::all(client.clone()).patch(name, &PatchParams::default(), &cordon).await {
+    patch(client, name, json!({"spec": {"unschedulable": true}}), "cordon").await
+}
+
+/// Merges `change` into a Node. Returns whether it exists. In an error, `action` comes before the Node's name.
+pub(crate) async fn patch(client: &Client, name: &str, change: Value, action: &str) -> Result<bool> {
+    match Api::<Node>::all(client.clone()).patch(name, &PatchParams::default(), &Patch::Merge(change)).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(false),
-        cordoned => cordoned.map(|_| true).map_err(Error::api(format!("cordon {name}"))),
+        patched => patched.map(|_| true).map_err(Error::api(format!("{action} {name}"))),
     }
 }
 
@@ -222,7 +225,7 @@ mod tests {
         let takes = |spec: Value, ready: &str| {
             is_schedulable(&node(&spec, &json!([{"type": "Ready", "status": ready}])))
         };
-        let tainted = |effect: &str| json!({"taints": [{"key": CONTROL_PLANE_LABEL, "effect": effect}]});
+        let tainted = |effect: &str| json!({"taints": [{"key": MASTER_LABEL, "effect": effect}]});
         assert!(takes(json!({}), "True") && takes(tainted("PreferNoSchedule"), "True"));
         assert!(!takes(json!({}), "Unknown") && !takes(tainted("NoSchedule"), "True"));
         assert!(!takes(json!({"unschedulable": true}), "True"));

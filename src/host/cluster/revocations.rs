@@ -7,11 +7,8 @@ use std::{fs, path::Path, time::Duration};
 use admin::Mode;
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Namespace, Node};
-use kube::{
-    Api, Client, Config, ResourceExt,
-    api::{Patch, PatchParams},
-};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::{Api, Client, Config, ResourceExt};
 use meta::{
     revocation::{CONFIG_MAP, LocalCopy, Revocations},
     rules::hosts::WIREGUARD_KEY_ANNOTATION,
@@ -23,7 +20,7 @@ use crate::{
     Error, Result,
     cluster::{
         api::{MAX_CLOCK_SKEW_SECONDS, client_from_config, clock_skew},
-        records,
+        nodes, records,
     },
     config::{
         components::{API_PORT, Master, url},
@@ -80,11 +77,8 @@ pub(crate) async fn sync(client: &Client) -> Result<()> {
 
 /// Takes a Node that a restore has brought back out of the tunnel. A node with valid credentials publishes its key again.
 async fn drop_tunnel_key(client: &Client, node: &str) -> Result<()> {
-    let patch = Patch::Merge(json!({"metadata": {"annotations": {WIREGUARD_KEY_ANNOTATION: null}}}));
-    match Api::<Node>::all(client.clone()).patch(node, &PatchParams::default(), &patch).await {
-        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop).map_err(Error::api(format!("remove the WireGuard key of {node}"))),
-    }
+    let change = json!({"metadata": {"annotations": {WIREGUARD_KEY_ANNOTATION: null}}});
+    nodes::patch(client, node, change, "remove the WireGuard key of").await.map(drop)
 }
 
 /// Revokes the certificates of a node, and the tokens of its pods.

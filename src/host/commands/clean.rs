@@ -1,4 +1,6 @@
 //! Cleans a host that has parted from its cluster, for `reset` and `leave`. Every step can be repeated.
+//!
+//! Invariant: a store that must be set aside is deleted by no run, forced or not, and neither are its keys.
 
 use std::{
     collections::BTreeSet,
@@ -23,11 +25,11 @@ use crate::{
         obstacles, previous_cluster, request,
         setup::Setup,
         sources::CONFIG,
-        units::Unit,
+        units::{PROXY_FAILURE_FILE, Unit},
     },
     machine::{
         cleanup::{self, Cleanup, LOCAL_VOLUMES},
-        disks, exec, files, firewall, kernel,
+        disks, drop_ins, durable, exec, files, firewall, kernel,
         mounts::Mounts,
         node,
         runtime::ARCHIVE_DIR,
@@ -43,40 +45,87 @@ const FLAGS_FILE: &str = "/etc/trireme/flags";
 /// The other files that Trireme writes into `/etc/trireme`.
 const MANAGED_FILES: [&str; 3] =
     ["/etc/trireme/haproxy.cfg", "/etc/trireme/keepalived.conf", "/etc/trireme/rotation.json"];
+/// The kubelet's settings for logind, under this release's name and the earlier one.
+const LOGIND_FILES: [&str; 2] =
+    ["/etc/systemd/logind.conf.d/zz-kubelet.conf", "/etc/systemd/logind.conf.d/99-kubelet.conf"];
+const LOGIND_HEADER: &str = "# The kubelet's shutdownGracePeriod.";
 /// Timeout for deleting this master's Node through another master.
 const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reporting that this worker has stopped.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The failures that a forced run has passed over.
+#[derive(Default)]
+struct Failures {
+    is_forced: bool,
+    messages: Vec<String>,
+}
+
+impl Failures {
+    /// Returns a failure, or in a forced run records it and returns `None`.
+    fn pass<T>(&mut self, done: Result<T>) -> Result<Option<T>> {
+        match done {
+            Err(error) if self.is_forced => {
+                let message = error.with_cause();
+                if !self.messages.contains(&message) {
+                    self.messages.push(message);
+                }
+                Ok(None)
+            }
+            done => done.map(Some),
+        }
+    }
+
+    fn pass_each(&mut self, all: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+        all.into_iter().try_for_each(|done| self.pass(done).map(drop))
+    }
+
+    fn note(&self) -> String {
+        if self.messages.is_empty() {
+            return String::new();
+        }
+        format!(
+            "\nNot everything was removed. Correct these failures, and run trireme reset again:\n- {}",
+            self.messages.join("\n- ")
+        )
+    }
+}
+
 /// Fails if the host's files could not be deleted after its pods have stopped. Changes nothing.
 pub(crate) fn check(setup: &Setup) -> Result<()> {
     let mounts = Mounts::read()?.without_those_below(&cleanup::volume_folders(&setup.host.paths.kubelet)?);
-    plan(&setup.host, mounts).map(drop)
+    plan(&setup.host, mounts, &mut Failures::default()).map(drop)
 }
 
-/// Stops the components and pods on this host and deletes their data. Returns notes on what is left.
-pub(crate) fn clean(leaving: &Leaving, steps: &Steps, handle: &Handle) -> Result<String> {
+/// Stops the components and pods on this host and deletes their data. Returns notes on what is left. A forced run
+/// never fails.
+pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = &leaving.setup;
     // A full disk must not prevent a reset, which frees space.
     let _ = leaving.write();
-    steps.step("stop", |_| setup.stop())?;
+    let mut failures = Failures { is_forced, ..Failures::default() };
+    failures.pass(steps.step("stop", |_| setup.stop()))?;
     let mut notes = departure_note(leaving) + &missing_disks_note(&setup.host);
     if setup.host.is_node() {
-        notes += &steps.step("pods", |_| remove_pods(setup))?;
+        notes += &steps.step("pods", |_| remove_pods(setup, &mut failures))?;
         if !handle.block_on(delete_node(leaving)) {
             notes += &format!(" Remove its node object with: kubectl delete node {}", setup.host.name);
         }
     }
     steps.step("rules and routes", |_| {
-        let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
-        exec::run(&program.display().to_string(), &["kube-proxy", "--cleanup"])?;
+        let program = std::env::current_exe().map_err(Error::file("find", "this program"));
+        failures.pass(
+            program.and_then(|program| exec::run(&program.to_string_lossy(), &["kube-proxy", "--cleanup"])),
+        )?;
         // The bridge does not exist until the first pod has run.
         if setup.host.is_node() {
-            let _ = exec::output("ip", &["link", "delete", "cni0"])?;
+            failures.pass(exec::output("ip", &["link", "delete", "cni0"]))?;
         }
-        firewall::close(setup.cluster.settings.pod_network)
+        failures.pass(firewall::close(setup.cluster.settings.pod_network))
     })?;
-    notes += &steps.step("files", |_| remove_files(leaving))?;
+    let removed =
+        steps.step("files", |_| remove_files(leaving, &mut failures).inspect_err(|_| drop(durable::sync())));
+    notes.extend(failures.pass(removed)?);
     if Path::new(BACKUP_DIR).exists() {
         notes +=
             &format!("\n{BACKUP_DIR} stays, with the files of the control plane from before the takeover.");
@@ -84,7 +133,7 @@ pub(crate) fn clean(leaving: &Leaving, steps: &Steps, handle: &Handle) -> Result
     if Path::new(CONFIG).exists() {
         notes += &format!("\n{CONFIG} stays, and applies to the next init, join or restore.");
     }
-    Ok(notes)
+    Ok(notes + &failures.note())
 }
 
 fn departure_note(leaving: &Leaving) -> String {
@@ -110,15 +159,15 @@ fn missing_disks_note(host: &Host) -> String {
 }
 
 /// Removes the pods and their mounts. Returns notes on what may be left.
-fn remove_pods(setup: &Setup) -> Result<String> {
+fn remove_pods(setup: &Setup, failures: &mut Failures) -> Result<String> {
     let (paths, mut notes) = (&setup.host.paths, String::new());
     if UnixStream::connect(&paths.runtime).is_err()
-        && !files::entries(&paths.kubelet.join("pods"))?.is_empty()
+        && files::entries(&paths.kubelet.join("pods")).is_ok_and(|pods| !pods.is_empty())
     {
         notes += " The container runtime does not answer, so containers may still run: reboot this host.";
     }
-    setup.host.runtime.remove_pods(&paths.runtime)?;
-    cleanup::unmount_volumes(&paths.kubelet)?;
+    failures.pass(setup.host.runtime.remove_pods(&paths.runtime))?;
+    failures.pass(cleanup::unmount_volumes(&paths.kubelet))?;
     if let Err(error) = node::unconfigure(setup) {
         notes += &format!(" The runtime may keep its registries and proxy: {}.", error.with_cause());
     }
@@ -156,32 +205,39 @@ async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
 }
 
 /// Plans the deletion of all files but `host.json`. Also returns whether local volumes stay.
-fn plan(host: &Host, mounts: Mounts) -> Result<(Cleanup, bool)> {
+fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup, bool)> {
     let (paths, is_master) = (&host.paths, host.role == Role::Master);
     let mut cleanup = Cleanup::new(mounts, fs::read_to_string(CONFIG).unwrap_or_default());
     let mut has_volumes = false;
     // After a takeover, the kubelet's directory and the logs are those of kubeadm's running kubelet.
     if host.is_node() {
-        cleanup.add_logs(&pod_logs(host))?;
-        has_volumes = cleanup.add_kubelet(&paths.kubelet)?;
+        failures.pass(cleanup.add_logs(&pod_logs(host)))?;
+        has_volumes = failures.pass(cleanup.add_kubelet(&paths.kubelet))? == Some(true);
     }
     let network =
         [paths.cni_data.join("trireme"), paths.cni.join("10-trireme.conflist"), paths.policy_gate()];
-    let fixed = [status::HISTORY, FLAGS_FILE].into_iter().chain(MANAGED_FILES).chain(kernel::FILES);
+    // Kubernetes' kubelet uses the earlier name too.
+    let is_ours = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.starts_with(LOGIND_HEADER));
+    let fixed = [status::HISTORY, FLAGS_FILE, PROXY_FAILURE_FILE]
+        .into_iter()
+        .chain(MANAGED_FILES)
+        .chain(kernel::FILES)
+        .chain(LOGIND_FILES.into_iter().filter(is_ours));
     network
         .into_iter()
         .chain(files::root_kubeconfig_copy(&paths.config))
         .chain(files::kubeconfigs(&paths.config, host.is_node()))
         .chain(fixed.map(PathBuf::from))
-        .try_for_each(|path| cleanup.add(&path))?;
+        .try_for_each(|path| failures.pass(cleanup.add(&path)).map(drop))?;
     if is_master {
-        cleanup.add_store(&paths.store)?;
+        failures.pass(cleanup.add_store(&paths.store))?;
     }
-    cleanup.add_pki(&paths.config.join("pki"))?;
+    failures.pass(cleanup.add_pki(&paths.config.join("pki")))?;
     // A store that this host does not run, such as one on a disk that was not mounted at a reset, is not deleted.
     let other_store = Path::new("/var/lib/trireme/store/member").exists().then_some("store");
     let stay: Vec<&str> = is_master.then_some("former-cluster").into_iter().chain(other_store).collect();
-    cleanup.add_state(&stay)?;
+    failures.pass(cleanup.add_state(&stay))?;
+    failures.pass_each(cleanup.blocked.drain(..).map(Err))?;
     Ok((cleanup, has_volumes))
 }
 
@@ -191,15 +247,17 @@ fn pod_logs(host: &Host) -> PathBuf {
 }
 
 /// Sets aside or deletes the host's files. Returns notes on what stays.
-fn remove_files(leaving: &Leaving) -> Result<String> {
+fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<String> {
     let host = &leaving.setup.host;
+    failures.pass_each(drop_ins::remove())?;
     // On a full disk, this makes room for what is set aside.
-    files::remove(Path::new(ARCHIVE_DIR))?;
+    failures.pass(files::remove(Path::new(ARCHIVE_DIR)))?;
     let mut aside = SetAside::begin("reset")?;
     if host.role == Role::Master && leaving.departure.keeps_store() {
         set_aside(host, &mut aside).map_err(|error| {
             Error::Refused(format!(
-                "{}. No data was deleted: if the disk is full, free 1 MiB, and run the command again",
+                "the store, the keys and the other files stay, because they cannot be set aside: {}. If the disk is \
+                 full, free 1 MiB",
                 error.with_cause()
             ))
         })?;
@@ -210,13 +268,18 @@ fn remove_files(leaving: &Leaving) -> Result<String> {
     }
     // The flags of a takeover are the old control plane's, and exist nowhere else.
     if !(Path::new(BACKUP_DIR).exists() || !host.is_node() && static_pods::has_kubelet()) {
-        request::remove_added_flags()?;
+        failures.pass(request::remove_added_flags())?;
     }
-    let (cleanup, has_volumes) = plan(host, Mounts::read()?)?;
-    cleanup.delete()?;
-    let mut notes = aside.finish()?.map(|sentence| format!("\n{sentence}")).unwrap_or_default();
-    files::remove(Path::new(HOST_FILE))?;
-    Leaving::forget()?;
+    let (cleanup, has_volumes) = plan(host, Mounts::read()?, failures)?;
+    failures.pass_each(cleanup.delete())?;
+    let mut notes =
+        failures.pass(aside.finish())?.flatten().map(|sentence| format!("\n{sentence}")).unwrap_or_default();
+    failures.pass(files::remove(Path::new(HOST_FILE)))?;
+    // The record lets a second run finish, so it is removed last, also on the disk.
+    failures.pass(durable::sync())?;
+    if failures.messages.is_empty() {
+        failures.pass(Leaving::forget().and_then(|()| durable::sync()))?;
+    }
     if has_volumes {
         notes += &format!(
             "\nIts local volumes stay in {}, for a restore or a new join. Delete them if you need neither.",

@@ -112,6 +112,7 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
             leftovers::check_keys_for_init(&pki)?;
         }
         request.check(&setup)?;
+        preflight::check_requirements(&setup)?;
         if let Some(text) =
             address::alternatives_note(setup.host.address).filter(|_| options.address.is_none())
         {

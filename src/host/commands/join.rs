@@ -131,6 +131,7 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
         check_cluster(&found.info, &setup)?;
         check_same_endpoint(&request.options, &found.info, &setup)?;
         request.check(&setup)?;
+        preflight::check_requirements(&setup)?;
         preflight::changes(&setup, flags.consent, progress)
     })?;
     // This comes after the warnings about the firewall, which say how to open the port.

@@ -47,7 +47,7 @@ pub struct LeaveFlags {
 /// Removes the host from the cluster. Returns the message for the operator.
 pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let leaving = Leaving::read().map_or_else(|| depart(flags, steps, handle), Ok)?;
-    let notes = clean::clean(&leaving, steps, handle)?;
+    let notes = clean::clean(&leaving, false, steps, handle)?;
     Ok(format!("\n{} has left the cluster.{notes}\n", leaving.setup.host.name))
 }
 

@@ -59,6 +59,7 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
             request.check_options(&setup)?;
             disks::check(&setup.host.paths.kubelet)?;
             preflight::check_kubelet(&setup.host, progress)?;
+            preflight::check_requirements(&setup)?;
             preflight::changes(&setup, consent, progress)
         })?;
         request.save()?;
@@ -88,7 +89,7 @@ fn prepare_files(setup: &Setup, options: &Options, keeps_config: bool, steps: &S
         return Ok(());
     }
     node::configure(setup, options)?;
-    setup.host.runtime.prepare(&setup.host.paths.runtime, steps)?;
+    setup.host.runtime.prepare(&setup.host.paths.runtime, &setup.host.paths.kubelet, steps)?;
     if setup.host.role == Role::Master {
         certs::issue_bootstrap(setup)?;
     }

@@ -6,6 +6,7 @@
 
 use std::{
     io::{IsTerminal, Write},
+    net::Ipv4Addr,
     path::Path,
 };
 
@@ -23,12 +24,13 @@ use crate::{
         setup::Setup,
         unfinished::Job,
     },
+    machine::address,
 };
 
 /// The flags of `trireme reset`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ResetFlags {
-    /// Do not ask for confirmation, and continue even if the store member cannot be removed.
+    /// Do not ask for confirmation, and continue after any failure. What could not be removed is listed.
     #[arg(short, long)]
     pub force: bool,
 }
@@ -36,7 +38,12 @@ pub struct ResetFlags {
 /// Resets the host. Returns the message for the operator.
 pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let leaving = Leaving::read().map_or_else(|| depart(flags.force, steps, handle), Ok)?;
-    let notes = clean::clean(&leaving, steps, handle)?;
+    let notes = clean::clean(&leaving, flags.force, steps, handle)?;
+    if Setup::exists() {
+        return Err(Error::Refused(format!(
+            "this host is not reset, and units that could not be removed start again at its next boot.{notes}"
+        )));
+    }
     Ok(format!("\nThis host no longer belongs to a cluster.{notes}\n"))
 }
 
@@ -48,10 +55,14 @@ fn depart(force: bool, steps: &Steps, handle: &Handle) -> Result<Leaving> {
     let setup = match Setup::read() {
         Err(error) if Setup::exists() && !force => return Err(error),
         // `host.json` was not written yet, or is unreadable.
-        read => read.or_else(|_| infer())?,
+        read => read.unwrap_or_else(|_| infer()),
     };
-    let verdict =
-        steps.step("checks", |_| clean::check(&setup).map(|()| own_address::examine(&setup, handle)))?;
+    let verdict = steps.step("checks", |_| {
+        if !force {
+            clean::check(&setup)?;
+        }
+        Ok::<_, Error>(own_address::examine(&setup, handle))
+    })?;
     let departure = match &verdict {
         Verdict::Copy(evidence) | Verdict::CopyOfRunning(evidence) => {
             let copy = own_address::copy_message(&setup, evidence);
@@ -69,8 +80,10 @@ fn depart(force: bool, steps: &Steps, handle: &Handle) -> Result<Leaving> {
 }
 
 /// The setup of a host without a readable `host.json`. An `init` or `join` that was killed early has no units either.
-fn infer() -> Result<Setup> {
-    let mut setup = Setup::infer()?;
+fn infer() -> Setup {
+    // A host without a valid name or a default route can still be reset.
+    let name = address::name(None).unwrap_or_else(|_| "localhost".into());
+    let mut setup = Setup::infer(name, address::choose(None, None).unwrap_or(Ipv4Addr::LOCALHOST.into()));
     let is_begun = |command| Job::new(&[command], &Options::default()).is_begun_with_any_options();
     if !Setup::exists() && (is_begun("init") || is_begun("join")) {
         let has = |file| setup.host.paths.config.join(file).exists();
@@ -79,7 +92,7 @@ fn infer() -> Result<Setup> {
         let role = if is_node && !has("pki/ca.key") { Role::Worker } else { Role::Master };
         (setup.host.role, setup.host.node) = (role, is_node);
     }
-    Ok(setup)
+    setup
 }
 
 fn remove_member(setup: &Setup, force: bool, steps: &Steps, handle: &Handle) -> Result<Departure> {

@@ -10,7 +10,13 @@ use crate::{
         nodes,
         store_members::{self, StoreClient},
     },
-    config::{components::Host, last_known_good::LastKnownGood, obstacles, setup::Setup, units::Unit},
+    config::{
+        components::Host,
+        last_known_good::LastKnownGood,
+        obstacles,
+        setup::Setup,
+        units::{self, Unit},
+    },
     machine::exec,
 };
 
@@ -56,6 +62,9 @@ async fn control_plane_works(host: &Host) -> std::result::Result<(), String> {
     store_members::check_voter(&mut group, host.address).await?;
     if host.witness {
         return Ok(());
+    }
+    if let Some(why) = units::proxy_failure() {
+        return Err(format!("kube-proxy does not start: {why}"));
     }
     is_serving(&connect_locally(host).await.map_err(|error| error.to_string())?).await
 }

@@ -21,10 +21,18 @@ use crate::{
     cluster::store_members::{self, StoreClient},
     commands::certs,
     config::{
-        check, command_line, components::COMPONENTS, hardening, last_known_good::LastKnownGood, obstacles,
-        own_address, setup::Setup, sources::Sources, store_folder, units::Unit,
+        check, command_line,
+        components::COMPONENTS,
+        hardening,
+        last_known_good::LastKnownGood,
+        obstacles, own_address,
+        setup::Setup,
+        sources::Sources,
+        store_folder,
+        units::{PROXY_FAILURE_FILE, Unit},
     },
-    machine::{disks, node},
+    error::warn,
+    machine::{disks, drop_ins, files, node, tunables},
 };
 
 /// How long a unit waits for missing files before it fails. This keeps the message from flooding the journal.
@@ -66,6 +74,10 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
             .and(crate::machine::runtime::devices::configure(setup.host.runtime)),
     };
     warn(prepared);
+    if unit != Unit::ControlPlane {
+        warn(tunables::apply(Path::new("/")));
+        warn(drop_ins::enforce_file_limit(&setup.host));
+    }
     let components =
         COMPONENTS.iter().filter(|component| unit.runs(component) && component.runs_on(&setup.host));
     let lines =
@@ -73,6 +85,9 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     let agent =
         std::iter::once("agent").chain(flags.kubelet.then_some("--kubelet")).map(str::to_owned).collect();
     let mut words = lines.chain([agent]).collect::<Vec<_>>().join(&"--".to_owned());
+    if unit == Unit::ControlPlane {
+        warn(outlive_proxy(&mut words));
+    }
     warn(defer_archive(&mut words));
     warn(hardening::write_files(&words));
     warn(hardening::open_audit_log(&mut words));
@@ -129,6 +144,17 @@ async fn check_majority(setup: &Setup, lost: Error) -> Result<()> {
     Err(lost)
 }
 
+/// Lets the store and the API outlive a failure of kube-proxy. A configuration on trial is the exception: the unit's
+/// exit brings back the last one that worked.
+fn outlive_proxy(words: &mut Vec<String>) -> Result<()> {
+    if let Some(at) = words.windows(2).position(|pair| pair == ["--", "kube-proxy"])
+        && !LastKnownGood::read(Unit::ControlPlane.name()).is_on_trial()
+    {
+        words.insert(at + 2, format!("--failure-file={PROXY_FAILURE_FILE}"));
+    }
+    files::remove(Path::new(PROXY_FAILURE_FILE))
+}
+
 /// Keeps the store from creating its archive below the mount point of a missing disk. The store gets a link
 /// instead, and retries until that leads to the archive.
 fn defer_archive(words: &mut Vec<String>) -> Result<()> {
@@ -166,11 +192,4 @@ fn configuration(unit: Unit, setup: &Setup) -> Sources {
     }
     warn(trial.write(unit.name()));
     sources
-}
-
-/// Logs a failure that must not keep the components from starting, such as a full disk.
-fn warn(done: Result<()>) {
-    if let Err(error) = done {
-        tracing::warn!("{}", error.with_cause());
-    }
 }

@@ -228,7 +228,7 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
     if setup.host.is_node() {
-        setup.host.runtime.update_images(&setup.host.paths.runtime, steps)?;
+        setup.host.runtime.update_images(&setup.host.paths.runtime, &setup.host.paths.kubelet, steps)?;
         done += "After the last node: kubectl -n kube-system rollout restart deployment kube-dns\n";
     }
     Ok(done)

@@ -213,6 +213,7 @@ pub(crate) fn router_id(address: IpAddr) -> u8 {
 }
 
 /// keepalived's configuration. A master that sends no VRRP advertisement for 0.75 s loses the virtual IP.
+/// The check of HAProxy may take long, because systemd does not answer while it reloads.
 fn keepalived(addresses: &[IpAddr], interface: &str) -> String {
     let instance = |address: &IpAddr| {
         format!(
@@ -224,7 +225,7 @@ fn keepalived(addresses: &[IpAddr], interface: &str) -> String {
     };
     format!(
         "global_defs {{\n  vrrp_version 3\n  enable_script_security\n  script_user root\n}}\nvrrp_script haproxy {{\n  \
-         script \"/usr/bin/systemctl is-active --quiet {HAPROXY_UNIT}\"\n  interval 1\n}}\n{}",
+         script \"/usr/bin/systemctl is-active --quiet {HAPROXY_UNIT}\"\n  interval 1\n  timeout 30\n}}\n{}",
         addresses.iter().map(instance).collect::<String>()
     )
 }

@@ -70,6 +70,10 @@ impl LastKnownGood {
         files
     }
 
+    pub(crate) fn is_on_trial(&self) -> bool {
+        self.tried.is_some()
+    }
+
     /// Records a start with files that have errors, and returns the last configuration that worked.
     pub(crate) fn reject(&mut self, why: String) -> Option<Sources> {
         (self.tried, self.rejected) = (None, Some(why));

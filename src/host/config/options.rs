@@ -5,6 +5,7 @@ use std::{net::IpAddr, path::PathBuf};
 
 use clap::ArgAction;
 use meta::network::Ranges;
+use meta::rules::hosts::MASTER_LABEL;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -157,9 +158,6 @@ pub struct Options {
     pub backup: BackupOptions,
 }
 
-/// The label of masters' Nodes, and the key of their taint.
-pub(crate) const CONTROL_PLANE_LABEL: &str = meta::rules::hosts::MASTER_LABEL;
-
 /// A master's copy of the list of revoked credentials.
 pub(crate) const REVOCATIONS_FILE: &str = "/var/lib/trireme/revocations.json";
 
@@ -257,7 +255,7 @@ impl Options {
     }
 
     fn kubelet_flags(&self) -> Vec<String> {
-        let dedicated = (self.dedicated == Some(true)).then(|| format!("{CONTROL_PLANE_LABEL}:NoSchedule"));
+        let dedicated = (self.dedicated == Some(true)).then(|| format!("{MASTER_LABEL}:NoSchedule"));
         let taints = self.node_taint.iter().chain(&dedicated);
         let labels = self.node_label.iter().map(|label| format!("--node-labels={label}"));
         let external = self.external_address.map(|address| format!("--node-external-ip={address}"));

@@ -19,7 +19,8 @@ use crate::{
         options::Options,
         units::{SLICE, Unit},
     },
-    machine::{address, exec, files, kernel},
+    error::warn,
+    machine::{drop_ins, durable, exec, files, kernel},
 };
 
 const FILE: &str = "/etc/trireme/host.json";
@@ -54,15 +55,15 @@ impl Setup {
     }
 
     /// Infers the setup from the installed units, for when `host.json` is missing or unreadable.
-    pub(crate) fn infer() -> Result<Self> {
+    pub(crate) fn infer(name: String, address: IpAddr) -> Self {
         let has = |unit: Unit| {
             let file = Path::new(UNIT_DIR).join(unit.name());
             // After a takeover, the kubelet's unit is kubeadm's.
             !file.is_symlink() && fs::read_to_string(file).is_ok_and(|text| text.contains("Trireme"))
         };
         let role = if has(Unit::Worker) && !has(Unit::ControlPlane) { Role::Worker } else { Role::Master };
-        let host = Options::current().host(role, address::name(None)?, address::choose(None, None)?);
-        Ok(Self { cluster: Cluster::default(), host: Host { node: has(Unit::MasterKubelet), ..host } })
+        let host = Options::current().host(role, name, address);
+        Self { cluster: Cluster::default(), host: Host { node: has(Unit::MasterKubelet), ..host } }
     }
 
     pub(crate) fn write(&self) -> Result<()> {
@@ -100,7 +101,10 @@ impl Setup {
     /// Saves the setup, writes the systemd units, and enables and starts them.
     pub(crate) fn start(&self) -> Result<()> {
         ca_transfer::restrict_permissions(&self.host.paths.config.join("pki"))?;
+        // A command that finds `host.json` after a power cut does not prepare the host again.
+        warn(durable::sync());
         self.write()?;
+        warn(drop_ins::write(&self.host));
         balancer::configure(self)?;
         let program = installed_path(std::env::current_exe().map_err(Error::file("find", "this program"))?);
         let balancer = balancer::units(self);
@@ -120,7 +124,9 @@ impl Setup {
             exec::run("systemctl", &["try-reload-or-restart", balancer::HAPROXY_UNIT])?;
         }
         let names: Vec<&str> = units.iter().map(|(name, _)| *name).collect();
-        exec::run("systemctl", &[&["enable", "--quiet", "--now"], &names[..]].concat()).map(drop)
+        exec::run("systemctl", &[&["enable", "--quiet", "--now"], &names[..]].concat())?;
+        warn(durable::sync());
+        Ok(())
     }
 
     /// Stops and removes the units of a load balancer that this host no longer needs.
@@ -129,7 +135,7 @@ impl Setup {
         all.filter(|name| !balancer::unit_names(self).contains(name)).try_for_each(remove_unit)
     }
 
-    /// Stops and removes all units.
+    /// Stops and removes all units, and continues after a failure.
     pub(crate) fn stop(&self) -> Result<()> {
         // The order matters: the kubelet needs the API until it has stopped, and the virtual IP must move to
         // another master before this control plane stops.
@@ -139,13 +145,15 @@ impl Setup {
             balancer::HAPROXY_UNIT,
             Unit::ControlPlane.name(),
         ];
+        let mut outcome = Ok(());
         for name in names {
             if name != Unit::Worker.name() || self.host.is_node() {
-                remove_unit(name)?;
+                outcome = outcome.and(remove_unit(name));
             }
         }
-        files::remove(&Path::new(UNIT_DIR).join(SLICE.0))?;
-        exec::run("systemctl", &["daemon-reload"]).map(drop)
+        outcome = outcome.and(files::remove(&Path::new(UNIT_DIR).join(SLICE.0)));
+        warn(durable::sync());
+        outcome.and(exec::run("systemctl", &["daemon-reload"]).map(drop))
     }
 
     /// A host `m1` with default options, in a cluster of an earlier release.
@@ -161,7 +169,8 @@ impl Setup {
 fn remove_unit(name: &str) -> Result<()> {
     let file = Path::new(UNIT_DIR).join(name);
     if file.exists() {
-        exec::run("systemctl", &["disable", "--quiet", "--now", name])?;
+        // A unit on a read-only disk cannot be disabled, and must still stop.
+        exec::run("systemctl", &["disable", "--quiet", name]).and(exec::run("systemctl", &["stop", name]))?;
     }
     files::remove(&file)
 }

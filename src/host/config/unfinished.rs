@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     Error, Result,
-    config::{options::Options, previous_cluster, setup::Setup},
+    config::{leaving::Leaving, options::Options, previous_cluster, setup::Setup},
     machine::files,
 };
 
@@ -38,6 +38,8 @@ impl Job {
     }
 
     pub(crate) fn begin(&self) -> Result<()> {
+        // A forced reset that has left something keeps its record, which is not about the new cluster.
+        Leaving::forget()?;
         Ok(admin::write(Path::new(FILE), &format!("{} {}", self.hash, self.command), Mode::Secret)?)
     }
 

@@ -20,6 +20,13 @@ pub(crate) const SLICE: (&str, &str) = (
     "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n",
 );
 
+/// The file in which a master's kube-proxy says why it does not start, while the store and the API keep running.
+pub(crate) const PROXY_FAILURE_FILE: &str = "/run/trireme-proxy-failure";
+
+pub(crate) fn proxy_failure() -> Option<String> {
+    std::fs::read_to_string(PROXY_FAILURE_FILE).ok()
+}
+
 /// A unit that runs `trireme run`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Unit {

@@ -26,6 +26,7 @@ const KUBELET_NAMES: &[&str] = &[
     "fence",
     "ignored-settings",
     "image-pulls",
+    "image-writes",
     "pinned-images",
     "pki",
     "plugins",
@@ -70,6 +71,8 @@ pub(crate) struct Cleanup {
     /// The text of `config.yaml`.
     config: String,
     doomed: Vec<PathBuf>,
+    /// The errors for the paths that stay, because something is mounted inside them.
+    pub(crate) blocked: Vec<Error>,
     pub(crate) kept: Vec<PathBuf>,
 }
 
@@ -78,15 +81,12 @@ impl Cleanup {
         Self { mounts, config, ..Self::default() }
     }
 
-    /// Adds a path that is Trireme's as a whole.
-    ///
-    /// # Errors
-    /// If something is mounted inside it.
+    /// Adds a path that is Trireme's as a whole. If something is mounted inside it, it is blocked instead.
     pub(crate) fn add(&mut self, path: &Path) -> Result<()> {
-        if let Some(point) = self.mount_inside(path)? {
-            return Err(files::mounted_error(path, &point));
+        match self.mount_inside(path)? {
+            Some(point) => self.blocked.push(files::mounted_error(path, &point)),
+            None => self.doomed.push(path.into()),
         }
-        self.doomed.push(path.into());
         Ok(())
     }
 
@@ -159,7 +159,7 @@ impl Cleanup {
                 is_emptied = false;
                 self.kept.extend(is_theirs.then_some(entry));
             } else {
-                is_emptied &= !self.is_other_disk(&entry)?;
+                is_emptied &= !self.is_other_disk(&entry)? && self.mount_inside(&entry)?.is_none();
                 self.add(&entry)?;
             }
         }
@@ -177,15 +177,15 @@ impl Cleanup {
         Ok(files::resolve(path)?.and_then(|real| self.mounts.below(&real).next().map(Path::to_owned)))
     }
 
-    pub(crate) fn delete(&self) -> Result<()> {
-        for path in &self.doomed {
+    /// Deletes each path.
+    pub(crate) fn delete(&self) -> impl Iterator<Item = Result<()>> {
+        self.doomed.iter().map(|path| {
             // The link to a container's log dangles once the log is deleted.
             if path.is_symlink() && path.extension().is_some_and(|extension| extension == "log") {
                 fs::remove_file(path).map_err(Error::file("remove", path))?;
             }
-            files::remove(path)?;
-        }
-        Ok(())
+            files::remove(path)
+        })
     }
 }
 
@@ -258,7 +258,7 @@ mod tests {
 
         #[track_caller]
         fn expect(&self, kept: &str, deleted: &str) {
-            self.1.delete().unwrap();
+            self.1.delete().for_each(Result::unwrap);
             let exists = |name: &str| self.path(name).symlink_metadata().is_ok();
             kept.split_whitespace().for_each(|name| assert!(exists(name), "{name} was deleted"));
             deleted.split_whitespace().for_each(|name| assert!(!exists(name), "{name} was kept"));
@@ -288,8 +288,10 @@ mod tests {
 
     #[test]
     fn a_mount_in_a_folder_of_ours_is_named() {
-        let mut tree = Tree::new("k/pki/disk/a @k/pki/disk", "");
-        let error = tree.1.add_kubelet(&tree.path("k")).unwrap_err().to_string();
+        let mut tree = Tree::new("k/pki/disk/a @k/pki/disk k/config.yaml", "");
+        tree.1.add_kubelet(&tree.path("k")).unwrap();
+        tree.expect("k/pki/disk/a", "k/config.yaml");
+        let error = tree.1.blocked[0].to_string();
         assert!(error.contains("k/pki/disk is a mount point"), "{error}");
     }
 

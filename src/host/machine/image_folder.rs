@@ -93,7 +93,9 @@ fn change<T>(host: &Host, change: impl FnOnce(&mut Imports) -> Result<T>) -> Res
 }
 
 fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
-    image_archive::open(archive, Path::new(TEMP_FILE), |tar| host.runtime.import(&host.paths.runtime, tar))
+    image_archive::open(archive, Path::new(TEMP_FILE), |tar| {
+        host.runtime.import(&host.paths.runtime, &host.paths.kubelet, tar)
+    })
 }
 
 /// Marks every archive for import, because the runtime may have lost its images.
@@ -141,6 +143,7 @@ pub(crate) fn step(host: &Host) -> Result<bool> {
 pub(crate) fn add(host: &Host, archive: &Path) -> Result<Vec<String>> {
     change(host, |imports| {
         let images = import(host, archive)?;
+        host.runtime.repair_files(&host.paths.runtime, &images)?;
         let name = name_in_folder(archive);
         let target = Path::new(FOLDER).join(&name);
         let kept = keep(archive, &target).map_err(Error::file("keep a copy of the archive as", target))?;

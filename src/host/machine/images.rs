@@ -66,13 +66,15 @@ fn cached_archive(path: &Path, input: &Path, make: impl FnOnce() -> Result<Image
     let changed = |p: &Path| fs::metadata(p).and_then(|m| m.modified());
     let input = changed(input).map_err(Error::file("read", input))?;
     let program = std::env::current_exe().and_then(|p| changed(&p)).unwrap_or(SystemTime::UNIX_EPOCH);
-    if changed(path).is_ok_and(|made| made > input && made > program) {
+    // A power cut could leave the archive of an earlier release empty.
+    let is_whole = fs::metadata(path).is_ok_and(|found| found.len() > 0);
+    if is_whole && changed(path).is_ok_and(|made| made > input && made > program) {
         return Ok(path.to_path_buf());
     }
     let temporary = path.with_extension(format!("tmp{}", std::process::id()));
     let archive = make()?.archive();
     let fill = |file: &mut fs::File| std::io::Write::write_all(file, &archive);
-    serve::file::replace(path, &temporary, 0o666, serve::file::Durability::Unsynced, fill)
+    serve::file::replace(path, &temporary, 0o666, serve::file::Durability::Synced, fill)
         .map_err(Error::file("write", path))?;
     Ok(path.to_path_buf())
 }

@@ -7,12 +7,12 @@ use meta::network::Family;
 
 use crate::{Error, Result, config::settings::Settings, machine::exec};
 
-/// The kernel modules, each with a folder whose existence shows that the module is loaded. When
-/// `br_netfilter` is built into the kernel, it has no folder in `/sys/module`.
-const MODULES: [(&str, &str); 3] = [
-    ("overlay", "sys/module/overlay"),
-    ("br_netfilter", "proc/sys/net/bridge"),
-    ("nf_conntrack", "sys/module/nf_conntrack"),
+/// The kernel modules, each with a file and a text in it that show that the kernel has it. `/sys/module` lacks some that
+/// are built in, and a container lacks that folder.
+const MODULES: [(&str, &str, &str); 3] = [
+    ("overlay", "proc/filesystems", "\toverlay\n"),
+    ("br_netfilter", "proc/sys/net/bridge/bridge-nf-call-iptables", ""),
+    ("nf_conntrack", "proc/sys/net/netfilter/nf_conntrack_count", ""),
 ];
 
 /// These enable forwarding of pod traffic, and pass bridged traffic through the Service rules.
@@ -66,25 +66,31 @@ pub(crate) fn filters_strictly(root: &Path, interface: &str) -> bool {
     modes.into_iter().max().flatten().is_some_and(|mode| mode == "1")
 }
 
+/// The modules that the kernel below `root` has neither loaded nor built in.
+pub(crate) fn unloaded(root: &Path) -> impl Iterator<Item = &'static str> {
+    let shows =
+        |file: &str, sign: &str| fs::read_to_string(root.join(file)).is_ok_and(|text| text.contains(sign));
+    MODULES.into_iter().filter(move |(_, file, sign)| !shows(file, sign)).map(|(name, ..)| name)
+}
+
 /// The changes that [`prepare`] makes to the kernel whose `/proc` and `/sys` are below `root`.
 pub(crate) fn changes(root: &Path, settings: &Settings) -> Vec<String> {
-    let unloaded = MODULES.iter().filter(|(_, folder)| !root.join(folder).exists());
     let differing = sysctls(root, settings)
         .into_iter()
         .filter(|(name, wanted)| value(root, name).as_deref() != Some(wanted));
-    let modules = unloaded.map(|(name, _)| format!("the kernel module {name} will be loaded"));
+    let modules = unloaded(root).map(|name| format!("the kernel module {name} will be loaded"));
     modules
         .chain(differing.map(|(name, value)| format!("the sysctl {} will be set to {value}", dotted(&name))))
         .collect()
 }
 
 pub(crate) fn prepare(settings: &Settings) -> Result<()> {
-    let (modules, sysctls) = (MODULES.map(|(name, _)| name), sysctls(Path::new("/"), settings));
+    let (modules, sysctls) = (MODULES.map(|(name, ..)| name), sysctls(Path::new("/"), settings));
     let lines: Vec<String> =
         sysctls.iter().map(|(name, value)| format!("{} = {value}\n", dotted(name))).collect();
     admin::write(Path::new(FILES[0]), &format!("{}\n", modules.join("\n")), Mode::Public)?;
     admin::write(Path::new(FILES[1]), &lines.concat(), Mode::Public)?;
-    exec::run("modprobe", &[&["--all"], &modules[..]].concat())?;
+    unloaded(Path::new("/")).try_for_each(|module| exec::run("modprobe", &[module]).map(drop))?;
     sysctls.iter().try_for_each(|(name, value)| {
         let file = Path::new("/proc/sys").join(name);
         fs::write(&file, value).map_err(Error::file("write", file))
@@ -99,9 +105,11 @@ mod tests {
     fn only_missing_modules_and_sysctls_are_listed_as_changes() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(changes(root.path(), &Settings::default()).len(), 5);
-        for folder in ["sys/module/nf_conntrack", "proc/sys/net/ipv4", "proc/sys/net/bridge"] {
+        for folder in ["proc/sys/net/netfilter", "proc/sys/net/ipv4", "proc/sys/net/bridge"] {
             fs::create_dir_all(root.path().join(folder)).unwrap();
         }
+        fs::write(root.path().join("proc/filesystems"), "nodev\ttmpfs\n").unwrap();
+        fs::write(root.path().join("proc/sys/net/netfilter/nf_conntrack_count"), "0\n").unwrap();
         fs::write(root.path().join("proc/sys/net/ipv4/ip_forward"), "0\n").unwrap();
         fs::write(root.path().join("proc/sys/net/bridge/bridge-nf-call-iptables"), "1\n").unwrap();
         assert_eq!(

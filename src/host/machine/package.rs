@@ -64,12 +64,13 @@ impl Package {
 
     /// The shell script that installs this package from its standard input, and restarts the host's components.
     /// It installs nothing if the input ends early. dpkg's output is held back, because a write to a closed SSH
-    /// connection would kill it.
+    /// connection would kill it. The last sync is for a package of an earlier release, whose commands do not sync.
     pub(crate) fn install_script(&self) -> String {
         format!(
             "set -e; file=/var/cache/trireme-upgrade.deb; trap 'rm -f $file' EXIT; cat >$file; \
              echo \"{}  $file\" | sha256sum --check --quiet >&2; \
-             said=$(dpkg --install $file 2>&1) || {{ echo \"$said\" >&2; exit 1; }}; trireme upgrade --here",
+             said=$(dpkg --install $file 2>&1) || {{ echo \"$said\" >&2; exit 1; }}; \
+             sync --file-system /usr/bin /var/lib/dpkg; trireme upgrade --here; sync --file-system /etc /var/lib",
             self.sha256
         )
     }

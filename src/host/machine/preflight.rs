@@ -19,7 +19,7 @@ use crate::{
         setup::Setup,
         unfinished,
     },
-    machine::{address, exec, firewall, kernel, runtime::Findings},
+    machine::{address, drop_ins, exec, firewall, kernel, requirements, runtime::Findings, tunables},
     steps::StepProgress,
 };
 
@@ -123,6 +123,8 @@ pub(crate) enum Before {
 pub(crate) fn check_restore(setup: &Setup, before: Before, progress: &mut StepProgress) -> Result<()> {
     let host = &setup.host;
     let machine = inspect(host, if host.node { &[Role::Master, Role::Worker] } else { &[Role::Master] });
+    // The store and the API may work without these, and a disaster is no time for a new kernel.
+    unmet_requirements(setup).iter().for_each(|text| progress.note(&format!("warning: {text}")));
     to_result(&for_restore(machine, before, setup.cluster.settings.service_proxy), progress)
 }
 
@@ -154,7 +156,8 @@ pub(crate) fn check_kubelet(host: &Host, progress: &mut StepProgress) -> Result<
 
 /// The warnings and the problems of a host that takes over kubeadm's cluster. The old control plane has the ports
 /// in `freed`.
-pub(crate) fn check_takeover(Setup { cluster, host }: &Setup, freed: &[u16]) -> (Vec<String>, Vec<String>) {
+pub(crate) fn check_takeover(setup: &Setup, freed: &[u16]) -> (Vec<String>, Vec<String>) {
+    let Setup { cluster, host } = setup;
     let mut machine = inspect(host, if host.node { &[Role::Master, Role::Worker] } else { &[Role::Master] });
     let is_needed = |port: &u16| cluster.settings.service_proxy || !PROXY_PORTS.contains(port);
     machine.taken.retain(|port| is_needed(port) && !freed.contains(port));
@@ -164,14 +167,27 @@ pub(crate) fn check_takeover(Setup { cluster, host }: &Setup, freed: &[u16]) -> 
         .filter(|(file, remove)| !remove.contains("kubeadm") || host.node && file.ends_with(".conf"));
     (
         warnings(&machine).map(str::to_owned).chain(machine.runtime.warnings.clone()).collect(),
-        problems(&machine),
+        [problems(&machine), unmet_requirements(setup)].concat(),
     )
+}
+
+/// Fails if the kernel or a disk is unfit. Unlike [`check`], this needs the cluster's settings.
+pub(crate) fn check_requirements(setup: &Setup) -> Result<()> {
+    ready_unless(unmet_requirements(setup))
+}
+
+fn unmet_requirements(setup: &Setup) -> Vec<String> {
+    let explained = requirements::unmet(setup).into_iter().map(|unmet| unmet.explain());
+    explained.map(|(what, remedy)| format!("{what}: {remedy}")).collect()
 }
 
 fn to_result(machine: &Machine, progress: &mut StepProgress) -> Result<()> {
     let all = warnings(machine).map(str::to_owned).chain(machine.runtime.warnings.clone());
     all.for_each(|text| progress.note(&format!("warning: {text}")));
-    let problems = problems(machine);
+    ready_unless(problems(machine))
+}
+
+fn ready_unless(problems: Vec<String>) -> Result<()> {
     if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
 }
 
@@ -184,6 +200,8 @@ pub(crate) fn changes(setup: &Setup, consent: Consent, progress: &mut StepProgre
         .for_each(|text| progress.note(&format!("warning: {text}")));
     let all = kernel::changes(Path::new("/"), settings)
         .into_iter()
+        .chain(tunables::changes(Path::new("/")).filter(|_| setup.host.is_node()))
+        .chain(drop_ins::changes(&setup.host))
         .chain(firewall::pending_changes(settings.pod_network));
     consent.ask(&all.chain(runtime(&setup.host).changes).collect::<Vec<_>>(), progress)
 }
@@ -228,7 +246,7 @@ pub(crate) fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &
             needs.iter().filter(|(_, is_met)| !is_met).map(|(package, _)| *package).collect();
         problems.extend((!lacking.is_empty()).then(|| missing_packages_message(&lacking)));
     }
-    if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
+    ready_unless(problems)
 }
 
 fn runtime(host: &Host) -> Findings {
@@ -247,7 +265,7 @@ pub(crate) fn check_balancer(role: Role) -> Result<()> {
     let taken: Vec<u16> = ports.iter().copied().filter(is_port_in_use).collect();
     let missing = (!lacking.is_empty()).then(|| missing_packages_message(&lacking));
     let problems: Vec<String> = missing.into_iter().chain(ports_in_use_message(&taken)).collect();
-    if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
+    ready_unless(problems)
 }
 
 fn missing_packages_message(packages: &[&str]) -> String {
@@ -325,7 +343,8 @@ fn problems(machine: &Machine) -> Vec<String> {
     found.extend(ports_in_use_message(&machine.taken));
     if machine.free_mb < MIN_FREE_MB {
         found.push(format!(
-            "only {} MB are free in /var/lib: at least {MIN_FREE_MB} MB are required",
+            "only {} MB are free in /var/lib: at least {MIN_FREE_MB} MB are required. Enlarge the disk, or move other \
+             files off it",
             machine.free_mb
         ));
     }

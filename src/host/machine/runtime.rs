@@ -6,6 +6,7 @@ pub(crate) mod containerd_config;
 pub(crate) mod devices;
 mod docker;
 mod findings;
+mod layers;
 mod socket;
 
 use std::{fs, path::Path};
@@ -64,30 +65,30 @@ impl Runtime {
 
     /// Configures and starts the runtime of a host that is becoming a node, and imports the pause and DNS images. The
     /// kubelet must not be running: it reads the runtime's cgroup driver only at its start.
-    pub(crate) fn prepare(self, socket: &Path, steps: &Steps) -> Result<()> {
+    pub(crate) fn prepare(self, socket: &Path, kubelet: &Path, steps: &Steps) -> Result<()> {
         match self {
             Self::Containerd => steps.step("containerd", |progress| containerd::start(socket, progress))?,
             Self::Docker => steps.step("Docker and cri-dockerd", |_| docker::start())?,
             Self::Other => {}
         }
-        self.update_images(socket, steps)
+        self.update_images(socket, kubelet, steps)
     }
 
     /// Imports the pause and DNS images of this program. The pause image is also tagged with the name that the runtime
     /// expects, so that pods start without a registry.
-    pub(crate) fn update_images(self, socket: &Path, steps: &Steps) -> Result<()> {
+    pub(crate) fn update_images(self, socket: &Path, kubelet: &Path, steps: &Steps) -> Result<()> {
         steps.step("images", |progress| {
-            let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
             // A packaged binary has its build time as mtime, so an archive of the previous release may look
             // newer.
             for (_, archive) in BUILT_IN {
                 let _ = fs::remove_file(Path::new(ARCHIVE_DIR).join(archive));
             }
             let runtime = self.identify(socket)?;
-            images::ensure(Path::new(ARCHIVE_DIR), &program, false, |archive| match runtime {
-                Self::Other => Ok(()),
-                _ => runtime.import(socket, archive),
-            })?;
+            let is_update = runtime.has_image(socket, images::PAUSE)?;
+            runtime.import_built_in(socket, kubelet)?;
+            if is_update {
+                runtime.repair_files(socket, &BUILT_IN.map(|(name, _)| name))?;
+            }
             match runtime {
                 Self::Containerd => {
                     let name = containerd::pause_name(socket::sandbox_image(socket).ok().flatten());
@@ -105,18 +106,12 @@ impl Runtime {
 
     /// Imports the pause and DNS images again if the runtime has lost them, and tags the pause image if the runtime
     /// expects it under a new name, as containerd does after an upgrade.
-    pub(crate) fn repair_images(self, socket: &Path) -> Result<()> {
+    pub(crate) fn repair_images(self, socket: &Path, kubelet: &Path) -> Result<()> {
+        socket::remove_unsynced_images(socket, kubelet)?;
         let runtime = self.identify(socket)?;
-        let has = |name: &str| match runtime {
-            Self::Containerd => containerd::has_image(socket, name),
-            Self::Docker => Ok(docker::has_image(name)),
-            Self::Other => Ok(true),
-        };
-        for (name, archive) in BUILT_IN {
-            let archive = Path::new(ARCHIVE_DIR).join(archive);
-            if archive.exists() && !has(name)? {
-                runtime.import(socket, &archive)?;
-            }
+        let has = |name: &str| runtime.has_image(socket, name);
+        if !has(images::PAUSE)? || !has(images::DNS)? {
+            runtime.import_built_in(socket, kubelet)?;
         }
         match runtime {
             Self::Containerd => match containerd::pause_name(socket::sandbox_image(socket)?) {
@@ -128,18 +123,44 @@ impl Runtime {
         }
     }
 
+    fn import_built_in(self, socket: &Path, kubelet: &Path) -> Result<()> {
+        let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
+        images::ensure(Path::new(ARCHIVE_DIR), &program, false, |archive| match self {
+            Self::Other => Ok(()),
+            _ => self.import(socket, kubelet, archive),
+        })
+    }
+
+    fn has_image(self, socket: &Path, name: &str) -> Result<bool> {
+        match self {
+            Self::Containerd => containerd::has_image(socket, name),
+            Self::Docker => Ok(docker::has_image(name)),
+            Self::Other => Ok(true),
+        }
+    }
+
+    /// Writes the files of these images again that a power cut has truncated. An import keeps the layers that exist.
+    pub(crate) fn repair_files(self, socket: &Path, names: &[impl AsRef<str>]) -> Result<()> {
+        if self.identify(socket)? != Self::Containerd {
+            return Ok(());
+        }
+        names.iter().try_for_each(|name| layers::repair(socket, name.as_ref()))
+    }
+
     /// Whether the runtime at `socket` answers.
     pub(crate) fn answers(socket: &Path) -> bool {
         socket::name(socket).is_ok()
     }
 
-    /// Imports the images of an archive.
-    pub(crate) fn import(self, socket: &Path, archive: &Path) -> Result<()> {
+    /// Imports the images of an archive, and syncs them. `kubelet` is the kubelet's folder.
+    pub(crate) fn import(self, socket: &Path, kubelet: &Path, archive: &Path) -> Result<()> {
         // An absolute path cannot be mistaken for an option.
         let archive = std::path::absolute(archive).map_err(Error::file("find", archive))?;
         match self.identify(socket)? {
-            Self::Containerd => containerd::import(socket, &archive),
-            Self::Docker => docker::import(&archive),
+            Self::Containerd => {
+                socket::write_images(socket, kubelet, || containerd::import(socket, &archive))
+            }
+            Self::Docker => socket::write_images(socket, kubelet, || docker::import(&archive)),
             Self::Other => Err(unsupported(&archive)),
         }
     }

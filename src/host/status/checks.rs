@@ -53,12 +53,16 @@ pub(super) enum Check {
 const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid)";
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 19] = [
+const CHECKS: [(&str, Check); 20] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
     ),
-    ("this host's disks", Check::AnyHost(|context| own_faults(context, |setup| Ok(faults::of_files(setup))))),
+    (
+        "this host's kernel and disks",
+        Check::AnyHost(|context| own_faults(context, |setup| Ok(faults::of_machine(setup)))),
+    ),
+    ("this host's files", Check::AnyHost(|context| own_faults(context, |setup| Ok(faults::of_files(setup))))),
     ("the masters and the Nodes", Check::Master(hosts)),
     ("this host's units", Check::AnyHost(own_units)),
     ("this host's firewall", Check::AnyHost(|context| own_faults(context, faults::of_firewall))),
@@ -159,7 +163,9 @@ fn own_faults(context: &Context, find: faults::Finder) -> Result<Outcome> {
 fn hosts(context: &Context) -> Result<Outcome> {
     let report = context.report();
     let removal = doctor::removal_problem(report, &context.setup.host);
-    Ok(removal.into_iter().chain(doctor::problems(report, Timestamp::now())).collect())
+    let problems = removal.into_iter().chain(doctor::problems(report, Timestamp::now())).collect();
+    let summary = doctor::single_master_note(report).unwrap_or_default().into();
+    Ok(Outcome { problems, summary, ..Outcome::default() })
 }
 
 fn unfinished_change(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
@@ -183,7 +189,7 @@ fn copies(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
 
 fn dependents(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     let masters = &context.setup.cluster.masters;
-    // Everything depends on a single master, which the store's rule reports.
+    // Everything depends on a single master, which a note says.
     if masters.len() < 2 {
         return Ok(Outcome::default());
     }

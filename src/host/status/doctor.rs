@@ -136,10 +136,21 @@ pub(super) fn addon_problems(records: &Records) -> Vec<Problem> {
     failures.chain(overridden).collect()
 }
 
+/// One master is a complete cluster, so this is only a note.
+pub(super) fn single_master_note(report: &Report) -> Option<&'static str> {
+    (voters(report) == 1).then_some(
+        "\nThis cluster has one master, so its API is down whenever that host is. To add masters, run trireme token \
+         create --master.\n",
+    )
+}
+
+fn voters(report: &Report) -> usize {
+    report.hosts.iter().filter(|host| host.role == Role::Master && host.store != Some("learner")).count()
+}
+
 /// The store's problems: quorum and alarms.
 fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
-    let masters: Vec<_> = report.hosts.iter().filter(|host| host.role == Role::Master).collect();
-    let votes = masters.iter().filter(|master| master.store != Some("learner")).count();
+    let votes = voters(report);
     let there = report.members();
     let since = report.history.since(Finding::Members(there), now);
     let majority = votes / 2 + 1;
@@ -155,7 +166,7 @@ fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     } else if let Some(why) = &report.store_failure {
         let what = format!("{there} of {votes} members answer, but none serves requests: {why}");
         found.push(problem("store", what, None, PARTITION));
-    } else if there == majority {
+    } else if there == majority && votes > 1 {
         let remedy = if there < votes {
             "bring the missing masters back. Only for one that is lost for good, run trireme remove HOST and join another"
         } else {
@@ -371,6 +382,20 @@ mod tests {
             let text = store(stores, has_quorum);
             assert!(text.contains(expect) && !text.contains("recover"), "{text}");
         }
+    }
+
+    #[test]
+    fn one_master_is_a_note_and_two_are_a_problem() {
+        let found = |stores: &[Option<&'static str>]| {
+            let report = Report {
+                hosts: stores.iter().map(|store| host("m", *store, 300)).collect(),
+                ..Report::default()
+            };
+            (store_problems(&report, Timestamp::UNIX_EPOCH).len(), single_master_note(&report).is_some())
+        };
+        assert_eq!(found(&[Some("leader")]), (0, true));
+        assert_eq!(found(&[None]), (1, true));
+        assert_eq!(found(&[Some("leader"), Some("follower")]), (1, false));
     }
 
     #[test]

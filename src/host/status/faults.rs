@@ -1,4 +1,4 @@
-//! The faults that only a host itself can see: its units, firewall, disks and files.
+//! The faults that only a host itself can see: its kernel, units, firewall, disks and files.
 //!
 //! Invariants:
 //! - A fault holds no measurement, so it is published once and not at every check.
@@ -8,24 +8,28 @@ use std::{
     fs,
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream},
-    path::{Path, PathBuf},
+    path::Path,
     time::Duration,
 };
 
 use jiff::Timestamp;
 use meta::network::Ranges;
-use nix::sys::statvfs::statvfs;
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, printable, problem};
 use crate::{
     Result,
-    config::{balancer, components::Role, setup::Setup, units::Unit},
-    machine::{exec, firewall, image_folder},
+    config::{
+        balancer,
+        setup::Setup,
+        units::{self, Unit},
+    },
+    machine::{
+        exec, firewall, image_folder,
+        requirements::{self, Unmet},
+    },
 };
 
-/// A disk with fewer free bytes counts as full.
-const MIN_FREE_BYTES: u64 = 16 << 20;
 /// The port of kube-proxy's health endpoints.
 const PROXY_HEALTH_PORT: u16 = 10256;
 /// A file in the kubelet's folder, in which the kubelet lists the settings that it ignores, one per line.
@@ -40,8 +44,8 @@ pub(super) enum Fault {
     /// kube-proxy has not been able to write its rules for a minute.
     StaleRules,
     Firewall(firewall::Blocked),
-    /// A folder whose disk is full.
-    FullDisk(PathBuf),
+    /// The reason why kube-proxy does not start.
+    ProxyFailure(String),
     ImageArchive {
         message: String,
         since: Timestamp,
@@ -50,6 +54,8 @@ pub(super) enum Fault {
     Configuration,
     /// The names of the fields of the KubeletConfiguration that are set and have no effect.
     IgnoredSettings(Vec<String>),
+    #[serde(untagged)]
+    Unmet(Unmet),
 }
 
 /// A unit that a host may have.
@@ -99,11 +105,8 @@ impl Fault {
                 "see journalctl -u trireme there".into(),
             ),
             Self::Firewall(blocked) => (blocked.description(), blocked.remedy(pods)),
-            Self::FullDisk(folder) => (
-                format!("the disk of {} is full", folder.display()),
-                "enlarge the disk, or move other files off it. Keep the folders of the store and of volumes"
-                    .into(),
-            ),
+Self::Unmet(unmet) => unmet.explain(),
+Self::ProxyFailure(why) => (format!("kube-proxy does not start: {why}"), "remove that cause there, and it starts by itself".into()),
             Self::ImageArchive { message, .. } => {
                 (message.clone(), format!("replace the archive, or move it out of {}", image_folder::FOLDER))
             }
@@ -128,7 +131,9 @@ pub(super) fn of_units(setup: &Setup) -> Result<Vec<Fault>> {
     let names: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
     let shown = exec::run("systemctl", &[&["show", "--property=SubState", "--value"], &names[..]].concat())?;
     let has_stale_rules = setup.cluster.settings.service_proxy && is_proxy_unhealthy().is_some();
-    Ok(stopped(&names, &shown).chain(has_stale_rules.then_some(Fault::StaleRules)).collect())
+    let of_proxy =
+        units::proxy_failure().map(Fault::ProxyFailure).or(has_stale_rules.then_some(Fault::StaleRules));
+    Ok(stopped(&names, &shown).chain(of_proxy).collect())
 }
 
 /// The units among `names` that neither run nor start or stop now. `shown` has their states, in the same order.
@@ -149,16 +154,22 @@ fn is_proxy_unhealthy() -> Option<()> {
 }
 
 pub(super) fn of_firewall(setup: &Setup) -> Result<Vec<Fault>> {
-    Ok(firewall::blocked(setup)?.into_iter().map(Fault::Firewall).collect())
+    match firewall::blocked(setup) {
+        // A kernel without nftables cannot list its rules, and this error must not hide that cause.
+        Err(_) if !of_machine(setup).is_empty() => Ok(Vec::new()),
+        blocked => Ok(blocked?.into_iter().map(Fault::Firewall).collect()),
+    }
+}
+
+pub(super) fn of_machine(setup: &Setup) -> Vec<Fault> {
+    requirements::unmet(setup).into_iter().map(Fault::Unmet).collect()
 }
 
 pub(super) fn of_files(setup: &Setup) -> Vec<Fault> {
     let host = &setup.host;
-    let folders = [(&host.paths.store, host.role == Role::Master), (&host.paths.kubelet, host.is_node())];
-    let full = folders.into_iter().filter(|(folder, is_used)| *is_used && is_full(folder));
-    let archives = image_folder::failures().into_iter();
-    full.map(|(folder, _)| Fault::FullDisk(folder.clone()))
-        .chain(archives.map(|failure| Fault::ImageArchive { message: failure.message, since: failure.since }))
+    image_folder::failures()
+        .into_iter()
+        .map(|failure| Fault::ImageArchive { message: failure.message, since: failure.since })
         .chain(host.is_node().then(|| ignored_settings(&host.paths.kubelet)).flatten())
         .collect()
 }
@@ -169,17 +180,17 @@ fn ignored_settings(kubelet_folder: &Path) -> Option<Fault> {
     (!names.is_empty()).then_some(Fault::IgnoredSettings(names))
 }
 
-fn is_full(folder: &Path) -> bool {
-    // Some file systems have no limit on inodes, and report none.
-    statvfs(folder).is_ok_and(|disk| {
-        disk.blocks_available() * disk.fragment_size() < MIN_FREE_BYTES
-            || disk.files() > 0 && disk.files_free() == 0
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_disk_is_published_as_earlier_releases_read_it() {
+        let text = r#"{"fullDisk":"/var"}"#;
+        let fault = Fault::Unmet(Unmet::FullDisk("/var".into()));
+        assert_eq!(serde_json::to_string(&fault).unwrap(), text);
+        assert_eq!(serde_json::from_str::<Fault>(text).unwrap(), fault);
+    }
 
     #[test]
     fn the_settings_that_the_kubelet_ignores_are_named() {

@@ -60,8 +60,13 @@ impl Record {
     fn of(setup: &Setup) -> Result<Self> {
         let is_rejected =
             Unit::of(&setup.host).iter().any(|unit| LastKnownGood::read(unit.name()).rejected.is_some());
-        let mut faults =
-            [faults::of_units(setup)?, faults::of_firewall(setup)?, faults::of_files(setup)].concat();
+        let mut faults = [
+            faults::of_machine(setup),
+            faults::of_units(setup)?,
+            faults::of_firewall(setup)?,
+            faults::of_files(setup),
+        ]
+        .concat();
         faults.extend(is_rejected.then_some(Fault::Configuration));
         faults.truncate(MAX_FAULTS);
         Ok(Self { version: serve::version::git_version().into(), has_kubelet: setup.host.is_node(), faults })

@@ -12,14 +12,12 @@ use std::{
 
 use kube::Client;
 use meta::Object;
+use meta::rules::hosts::MASTER_LABEL;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::data::Data;
-use crate::{
-    Error, Result,
-    config::{components::host_of, options::CONTROL_PLANE_LABEL},
-};
+use crate::{Error, Result, config::components::host_of};
 
 /// The annotation in which the operator records the server of a Node's `kubelet.conf`. The API does not show
 /// that file.
@@ -207,8 +205,7 @@ impl Facts {
         let config = self.entry("kube-system", "kubeadm-config", "ClusterConfiguration").unwrap_or_default();
         let config: Object = serde_saphyr::from_str(config).unwrap_or_default();
         let endpoint = Some(config.str_at("controlPlaneEndpoint")).filter(|text| !text.is_empty());
-        let first =
-            self.nodes.iter().find(|node| is_foreign(node) && node.label(CONTROL_PLANE_LABEL).is_some());
+        let first = self.nodes.iter().find(|node| is_foreign(node) && node.label(MASTER_LABEL).is_some());
         endpoint
             .and_then(host_of)
             .or_else(|| Some(address_of(first?)?.to_string()))
@@ -342,7 +339,7 @@ mod tests {
     async fn kubeadms_configuration_decides_which_server_the_kubelets_have() {
         let mut facts = cluster("10.0.0.100");
         check(&facts, &[]).await;
-        facts.nodes[0].set_meta("labels", json!({CONTROL_PLANE_LABEL: ""}));
+        facts.nodes[0].set_meta("labels", json!({MASTER_LABEL: ""}));
         check(&facts, &["10.0.0.1: The kubelets"]).await;
         let data = json!({"data": {"ClusterConfiguration": "controlPlaneEndpoint: 10.0.0.100:6443"}});
         facts.config_maps.push(object("kube-system", "kubeadm-config", data));

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use api::Catalog;
+use meta::rules::hosts::MASTER_LABEL;
 use meta::{
     Object,
     network::{Family, Ranges},
@@ -21,7 +22,7 @@ use crate::{
     config::{
         command_line::{is_inherited, name},
         components::Role,
-        options::{CONTROL_PLANE_LABEL, Options},
+        options::Options,
         settings::{NetworkPlugin, Settings},
     },
 };
@@ -282,7 +283,7 @@ impl<'a> OldCluster<'a> {
         if self.data.all("servicecidrs/").nth(1).is_some() {
             report.note("New Services get no addresses from the additional ServiceCIDRs");
         }
-        if self.nodes.iter().filter(|node| node.label(CONTROL_PLANE_LABEL).is_some()).count() > 1 {
+        if self.nodes.iter().filter(|node| node.label(MASTER_LABEL).is_some()).count() > 1 {
             report.note(
                 "The kubelets of the other old masters may name their own API server, which is stopped: set the server \
                  in their /etc/kubernetes/kubelet.conf to the endpoint, and restart them",

@@ -11,15 +11,11 @@ use kube::{
     Api, Client, ResourceExt,
     api::{ListParams, Patch, PatchParams},
 };
+use meta::rules::hosts::MASTER_LABEL;
 use serde_json::json;
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::{
-    Error, Result,
-    cluster::nodes,
-    config::{components::Host, options::CONTROL_PLANE_LABEL},
-    machine::address,
-};
+use crate::{Error, Result, cluster::nodes, config::components::Host, machine::address};
 
 const KUBELET_PORT: u16 = 10250;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +28,7 @@ const ENDPOINT_ANNOTATION: &str = "trireme.io/endpoint";
 /// Deletes the Nodes of former masters, so that their pods are replaced at once. A Node whose kubelet runs is kept,
 /// because its pods run too. Returns the names of the deleted Nodes.
 pub(super) async fn delete_dead_masters(client: &Client, host: &Host) -> Result<Vec<String>> {
-    let selector = ListParams::default().labels(CONTROL_PLANE_LABEL);
+    let selector = ListParams::default().labels(MASTER_LABEL);
     let all = Api::<Node>::all(client.clone()).list(&selector).await.map_err(Error::api("list the nodes"))?;
     let others = all.iter().filter(|node| node.name_any() != host.name);
     let dead = join_all(others.map(async |node| (!has_kubelet(node, host).await).then(|| node.name_any())));

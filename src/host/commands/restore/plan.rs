@@ -184,7 +184,10 @@ fn current_master() -> Result<Option<Setup>> {
     if !Setup::exists() && !Path::new(UNIT_FILE).exists() {
         return Ok(None);
     }
-    let setup = Setup::read().or_else(|_| Setup::infer())?;
+    let setup = match Setup::read() {
+        Ok(setup) => setup,
+        Err(_) => Setup::infer(address::name(None)?, address::choose(None, None)?),
+    };
     if setup.host.role == Role::Worker {
         return Err(Error::Refused(
             "this host is a worker, and a restore needs a master or a host that belongs to no cluster. After the \

@@ -21,7 +21,8 @@ use crate::{
     cluster::copies,
     commands::node,
     config::{options::Options, setup::Setup},
-    machine::{disks, kernel, set_aside::SetAside},
+    error::warn,
+    machine::{disks, durable, kernel, set_aside::SetAside},
 };
 
 /// The parent of the folder in which a roll-back sets aside the restored state. It is not the usual one, where a
@@ -61,6 +62,7 @@ pub(super) fn install(journal: &mut Journal, flags: &RestoreFlags, steps: &Steps
         })?;
         node::prepare_again(&setup, &request.options, steps)?;
         copies::adopt()?;
+        warn(durable::sync());
         journal.reach(Phase::Installed)?;
     }
     stage.remove()

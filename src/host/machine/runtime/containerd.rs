@@ -13,6 +13,9 @@ use crate::{
     steps::StepProgress,
 };
 
+/// The option with which ctr gives up on a process that cannot be killed, so that a reset ends.
+const TIME_LIMIT: &str = "--timeout=30s";
+
 /// What the preflight checks read from the machine.
 #[derive(Clone, Debug, Default)]
 struct Installation {
@@ -173,22 +176,34 @@ pub(super) fn remove_containers(socket: &Path) -> Result<()> {
     for task in list(socket, "tasks") {
         // `delete --force` signals the processes in the container's devices cgroup (cgroup v1). systemd may have moved them
         // out, and ctr would wait for ever. Both commands fail for a task that has exited.
-        let _ = ctr(socket, &["tasks", "kill", "--signal", "SIGKILL", &task]);
-        let _ = ctr(socket, &["tasks", "delete", "--force", &task]);
+        let _ = ctr(socket, &[TIME_LIMIT, "tasks", "kill", "--signal", "SIGKILL", &task]);
+        let _ = ctr(socket, &[TIME_LIMIT, "tasks", "delete", "--force", &task]);
     }
-    list(socket, "containers").iter().try_for_each(|id| ctr(socket, &["containers", "delete", id]).map(drop))
+    list(socket, "containers")
+        .iter()
+        .try_for_each(|id| ctr(socket, &[TIME_LIMIT, "containers", "delete", id]).map(drop))
 }
 
 /// Lists the IDs of the pods' tasks or containers; `kind` is `tasks` or `containers`. Empty if containerd
 /// does not answer.
 fn list(socket: &Path, kind: &str) -> Vec<String> {
-    ctr(socket, &[kind, "list", "--quiet"]).unwrap_or_default().lines().map(str::to_owned).collect()
+    ctr(socket, &[TIME_LIMIT, kind, "list", "--quiet"])
+        .unwrap_or_default()
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Runs ctr in the namespace of Kubernetes. Docker's containers and images are in another one.
-fn ctr<S: AsRef<OsStr>>(socket: &Path, words: &[S]) -> Result<String> {
-    let common = ["--address".as_ref(), socket.as_os_str(), "--namespace".as_ref(), "k8s.io".as_ref()];
-    exec::run("ctr", &common.into_iter().chain(words.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
+pub(super) fn ctr<S: AsRef<OsStr>>(socket: &Path, words: &[S]) -> Result<String> {
+    exec::run(
+        "ctr",
+        &ctr_options(socket).into_iter().chain(words.iter().map(AsRef::as_ref)).collect::<Vec<_>>(),
+    )
+}
+
+pub(super) fn ctr_options(socket: &Path) -> [&OsStr; 4] {
+    ["--address".as_ref(), socket.as_os_str(), "--namespace".as_ref(), "k8s.io".as_ref()]
 }
 
 /// The values of these keys in `containerd config dump`. containerd 1 prints double quotes, containerd 2 single ones.

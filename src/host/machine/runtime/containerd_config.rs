@@ -44,7 +44,9 @@ pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Resu
     let words = ["--config".as_ref(), new.as_os_str(), "config".as_ref(), "dump".as_ref()];
     let is_accepted = exec::run("containerd", &words).is_ok_and(|dump| has_effect(&dump));
     let done = if is_accepted { fs::rename(&new, &file) } else { fs::remove_file(&new) };
-    done.map(|()| is_accepted).map_err(Error::file("write", file))
+    done.and_then(|()| fs::File::open(folder)?.sync_all())
+        .map(|()| is_accepted)
+        .map_err(Error::file("write", file))
 }
 
 /// Restarts containerd, whose containers keep running.

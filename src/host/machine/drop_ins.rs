@@ -1,0 +1,143 @@
+//! The files that Trireme adds to the configuration of the host's other programs.
+
+use std::path::Path;
+
+use admin::Mode;
+use procfs::process::{LimitValue, Process};
+
+use crate::{
+    Result,
+    config::components::Host,
+    machine::{
+        exec, files,
+        runtime::{Runtime, containerd_config},
+    },
+};
+
+/// The limit of open files that containers inherit. On Debian 13, containerd's `infinity` is a billion, and some
+/// programs size a table by it.
+const OPEN_FILES: u64 = 1 << 20;
+
+struct DropIn {
+    file: &'static str,
+    text: &'static str,
+    effect: &'static str,
+    is_needed: fn(&Host) -> bool,
+    /// The arguments of `systemctl` that make the program read it.
+    reload: &'static [&'static str],
+}
+
+const DROP_INS: [DropIn; 3] = [
+    DropIn {
+        // The name sorts first, so the operator's drop-ins override it.
+        file: "/etc/systemd/system/containerd.service.d/00-trireme.conf",
+        text: "[Service]\nLimitNOFILE=1048576\n",
+        effect: "limit containers to 1048576 open files",
+        is_needed: |host| {
+            host.is_node()
+                && host.runtime != Runtime::Other
+                && containerd_number("LimitNOFILE") <= Some(OPEN_FILES)
+        },
+        reload: &["daemon-reload"],
+    },
+    DropIn {
+        // The first file that matches counts. One for all interfaces would take pods off their bridge.
+        file: "/etc/systemd/network/00-trireme.network",
+        text: "[Match]\nName=cni0 trireme-* veth????????\n\n[Link]\nUnmanaged=yes\n",
+        effect: "keep systemd-networkd off the interfaces of pods",
+        is_needed: |host| !host.witness && exec::is_installed("networkctl"),
+        reload: &["reload", "systemd-networkd"],
+    },
+    DropIn {
+        file: "/etc/NetworkManager/conf.d/trireme.conf",
+        text: "[device-trireme]\nmatch-device=interface-name:cni0;interface-name:trireme-*;interface-name:veth????????\n\
+               managed=0\n",
+        effect: "keep NetworkManager off the interfaces of pods",
+        is_needed: |host| !host.witness && exec::is_installed("NetworkManager"),
+        reload: &["reload", "NetworkManager"],
+    },
+];
+
+impl DropIn {
+    /// This fails for a program that does not run, which reads the file when it starts.
+    fn reload(&self) {
+        let _ = exec::run("systemctl", self.reload);
+    }
+}
+
+fn needed(host: &Host) -> impl Iterator<Item = &'static DropIn> {
+    DROP_INS.iter().filter(|one| (one.is_needed)(host))
+}
+
+/// The changes that [`write`] makes.
+pub(crate) fn changes(host: &Host) -> impl Iterator<Item = String> {
+    needed(host)
+        .filter(|one| !Path::new(one.file).exists())
+        .map(|one| format!("{} will {}", one.file, one.effect))
+}
+
+pub(crate) fn write(host: &Host) -> Result<()> {
+    for one in needed(host) {
+        if files::update(Path::new(one.file), one.text, Mode::Public)? {
+            one.reload();
+        }
+    }
+    Ok(())
+}
+
+/// Removes each file.
+pub(crate) fn remove() -> impl Iterator<Item = Result<()>> {
+    let present = DROP_INS.iter().filter(|one| Path::new(one.file).exists());
+    present.map(|one| files::remove(Path::new(one.file)).map(|()| one.reload()))
+}
+
+/// Restarts containerd if it runs with its former limit. The kubelet must not be running.
+pub(crate) fn enforce_file_limit(host: &Host) -> Result<()> {
+    let running = || hard_limit(containerd_number("MainPID")?);
+    if host.runtime == Runtime::Containerd
+        && needs_restart(containerd_number("LimitNOFILE"), running(), hard_limit(1))
+    {
+        containerd_config::restart()?;
+    }
+    Ok(())
+}
+
+/// In a container, systemd may be unable to grant more than its own limit.
+fn needs_restart(configured: Option<u64>, running: Option<u64>, of_systemd: Option<u64>) -> bool {
+    configured == Some(OPEN_FILES)
+        && of_systemd >= configured
+        && running.is_some_and(|limit| limit != OPEN_FILES)
+}
+
+/// A property of containerd's unit; `None` for `infinity`.
+fn containerd_number(property: &str) -> Option<u64> {
+    exec::run("systemctl", &["show", "--value", "--property", property, "containerd"])
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+}
+
+fn hard_limit(process: u64) -> Option<u64> {
+    match Process::new(process.try_into().ok()?).ok()?.limits().ok()?.max_open_files.hard_limit {
+        LimitValue::Value(limit) => Some(limit),
+        LimitValue::Unlimited => Some(u64::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containerd_restarts_only_if_that_gives_it_our_limit() {
+        assert!(DROP_INS[0].text.ends_with(&format!("={OPEN_FILES}\n")));
+        let [ours, billion, few] = [OPEN_FILES, 1_073_741_816, 20_000].map(Some);
+        assert!(needs_restart(ours, billion, billion) && needs_restart(ours, few, billion));
+        for (configured, running, of_systemd) in
+            [(ours, ours, billion), (None, billion, billion), (ours, few, few), (ours, None, billion)]
+        {
+            assert!(!needs_restart(configured, running, of_systemd));
+        }
+    }
+}
