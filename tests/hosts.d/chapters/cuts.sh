@@ -1,7 +1,8 @@
 # Seeded power cuts of a worker and kills of its kubelet, during imports, pulls, starts, hooks, mounts and deletions.
 #
 # A round replaces two pods: one with a pulled image, a new local volume and every step of a pod's life, and one with an
-# imported image that shares a new layer with it. Odd rounds cut the power, even ones kill the kubelet.
+# imported image that shares a new layer with it. Odd rounds cut the power, even ones kill the kubelet. Every third cut waits
+# for an unpacked layer instead of a moment, because few moments fall between that and its sync.
 #
 #     TRIREME_CUTS     the number of cuts, and of kills (100)
 #     TRIREME_SEED     chooses the moments, as fractions of an undisturbed round (random)
@@ -34,7 +35,7 @@ new_layer() ( # new_layer NAME: random files, and their sums in /NAME.md5
 )
 
 new_image() ( # new_image NAME FILE: BusyBox, the round's common layer and one of its own
-    cd "$work/layers" && new_layer own &&
+    cd "$work/layers" && rm -rf own && mkdir own && touch "own/0-round-${1##*:}" && new_layer own &&
         ids=$(sha256sum {base,common,own}.tar | sed 's/\(\w*\).*/"sha256:\1"/' | paste -sd,) || exit 1
     echo "{\"architecture\": \"$(dpkg --print-architecture)\", \"os\": \"linux\", \"config\": {\"Env\": [\"PATH=/bin\"]},
         \"rootfs\": {\"type\": \"layers\", \"diff_ids\": [$ids]}}" >config.json
@@ -156,6 +157,20 @@ after() { # after THOUSANDTHS COMMAND…
 
 kill_kubelet() { on "$1" systemctl kill --signal KILL kubelet; } # kill_kubelet HOST
 
+# containerd is stopped as it unpacks an image's last layer, because the cut itself takes longer than that.
+cut_while_unpacking() { # cut_while_unpacking ROUND
+    on h3 timeout $((60 * slowness)) sh -ec 'pid=$(systemctl show --value --property MainPID containerd)
+        until set -- /var/lib/containerd/*.overlayfs/snapshots/*/fs/own/0-round-$0 && test -e "$1"; do sleep 0.01; done
+        kill -STOP $pid' "$1" && lose_power h3
+}
+
+inject() { # inject ROUND [FAULT]
+    case ${2:-} in
+        cut_while_unpacking) cut_while_unpacking "$1" ;;
+        ?*) after "$(draw "$1" fault)" "$2" h3 ;;
+    esac
+}
+
 play() { # play ROUND [FAULT]
     local begun import deletion
     new_images "$1" && create_pods "$1" || return 1
@@ -164,8 +179,7 @@ play() { # play ROUND [FAULT]
     import=$!
     after $(($(draw "$1" deletion) / 2)) delete_pods $(($1 - 1)) &
     deletion=$!
-    [ $# = 1 ] || after "$(draw "$1" fault)" "$2" h3 || return 1
-    wait $deletion || return 1
+    inject "$@" && wait $deletion || return 1
     if is_off h3; then
         # An operator repeats only an import that has not reported its success.
         if wait $import; then boot h3; else boot h3 && import_image "$1"; fi
@@ -204,9 +218,9 @@ step "h1: trireme init" join_node h1 trireme init
 step "h3: trireme join" join_worker
 step "a pod that stays" resident
 step "an undisturbed round" round $((first - 1))
-faults=(kill_kubelet lose_power)
+faults=(kill_kubelet cut_while_unpacking kill_kubelet lose_power kill_kubelet lose_power)
 for ((number = first; number <= last; number++)); do
-    fault=${faults[number % 2]}
-    step "seed $seed, round $number: $fault at $(($(draw $number fault) * span / 1000)) of $span ms" round $number "$fault"
+    fault=${faults[number % 6]}
+    step "seed $seed, round $number: $fault" round $number "$fault"
 done
 step "without pods, no address, mount or loop device is left" nothing_is_left
