@@ -1,5 +1,5 @@
-//! Runs the manual's tour with three kubectls: the one in the PATH, Debian's (the oldest) and that of
-//! Kubernetes 1.35. With `TRIREME_EVERY_KUBECTL`, it also uses every `kubectl.1.*` next to the one in the
+//! Runs the manual's tour with three kubectls: the one in the PATH, Debian's (the oldest) and one that the
+//! manual supports. With `TRIREME_EVERY_KUBECTL`, it also uses every `kubectl.1.*` next to the one in the
 //! PATH.
 //!
 //! The test prints the versions that ran, and fails if one of the three is missing.

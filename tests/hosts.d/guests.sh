@@ -42,7 +42,7 @@ fill_disk() { # fill_disk FOLDER
     mount --mkdir -t overlay overlay -o "lowerdir=$(<"$1/layers")" "$1/root" && format "$1/disk" && mount_host_disk "$1" &&
         cp -a "$1/root/." "$1/mounted" && cd "$1/mounted" || return 1
     if [ "$kernel" = uml ]; then
-        mount="none /shared hostfs ro,hostfs=$shared"
+        mount="none /shared hostfs ro"
         cp -a "$uml/lib/modules" usr/lib || return 1
     fi
     echo "$mount" >etc/fstab && cp "$work/kubectl" usr/bin && install -D "$work/key.pub" etc/control/key &&
@@ -84,17 +84,15 @@ start_control() {
 
 run_machine() { # run_machine HOST ADDRESS: becomes the guest, whose first card is bridged to the host's cable
     local options=(rw "test.address=$2" net.ifnames=0 loglevel=4) memory=${guest_memory:-3072}M
-    until_true 30 is_detached "$work/$1/disk" && ip -n "$switch-$1" -batch - <<'END' || exit 1
-link add br0 type bridge mcast_snooping 0
-link set br0 addrgenmode none
-tuntap add tap0 mode tap
-tuntap add tap1 mode tap
-address add 100.64.0.1/30 dev tap1
-link set eth0 master br0
-link set tap0 master br0 up
-link set tap1 up
-link set br0 up
-END
+    until_true 30 is_detached "$work/$1/disk" && ip -n "$switch-$1" -batch - <<<'link add br0 type bridge mcast_snooping 0
+        link set br0 addrgenmode none
+        tuntap add tap0 mode tap
+        tuntap add tap1 mode tap
+        address add 100.64.0.1/30 dev tap1
+        link set eth0 master br0
+        link set tap0 master br0 up
+        link set tap1 up
+        link set br0 up' || exit 1
     "run_$kernel" "$1" "02:92:00:00:00:0${1#h}" "$memory" "${options[@]}"
 }
 
@@ -109,13 +107,17 @@ run_stock() { # run_stock HOST MAC MEMORY KERNEL-OPTION…
         -nic "tap,ifname=tap0,script=no,downscript=no,model=virtio,mac=$2" -nic tap,ifname=tap1,script=no,downscript=no,model=virtio
 }
 
-# A guest stays on one core, because each of its system calls wakes another process.
+# A guest stays on one core, because each of its system calls wakes another process. Writes to mounted devices are allowed
+# as in Debian's kernel, because mount(8) keeps a new loop device open.
 run_uml() { # run_uml HOST MAC MEMORY KERNEL-OPTION…
     local more
     read -ra more <<<"${kernel_options:-}"
-    exec nsenter --net="/run/netns/$switch-$1" taskset --cpu-list $((${1#h} % $(nproc))) "$uml/linux" "mem=$3" seccomp=on \
-        "uml_dir=$work/$1" con=null con0=null,fd:1 "ubd0=$work/$1/disk" root=/dev/ubda rootflags=nobarrier \
-        "vec0:transport=tap,ifname=tap0,mac=$2" vec1:transport=tap,ifname=tap1 "${@:4}" "${more[@]}"
+    # At a reboot, the kernel executes its own name. In the same process it would find its tap devices busy.
+    install /dev/stdin "$work/$1/reboot" <<<$'#!/bin/sh\nexit 133' || exit 1
+    exec nsenter --net="/run/netns/$switch-$1" taskset --cpu-list $((${1#h} % $(nproc))) \
+        bash -c 'exec -a "$0" "$@"' "$work/$1/reboot" "$uml/linux" "mem=$3" seccomp=on \
+        "uml_dir=$work/$1" "hostfs=$shared" con=null con0=null,fd:1 "ubd0=$work/$1/disk" root=/dev/ubda rootflags=nobarrier \
+        "vec0:transport=tap,ifname=tap0,mac=$2" vec1:transport=tap,ifname=tap1 bdev_allow_write_mounted=1 "${@:4}" "${more[@]}"
 }
 
 over_ssh() { # over_ssh HOST ARGUMENT…

@@ -162,7 +162,7 @@ install_below() { # install_below ROOT PACKAGE…, without starting their servic
         cat /etc/resolv.conf >"$root/etc/resolv.conf" && chroot "$root" apt-get update &&
         DEBIAN_FRONTEND=noninteractive chroot "$root" apt-get install -y --no-install-recommends "${@:2}" &&
         chroot "$root" apt-get clean && rm -rf "$root"/usr/sbin/policy-rc.d "$root"/var/lib/apt/lists/* &&
-        : >"$root/etc/machine-id" && : >"$root/etc/resolv.conf"
+        : >"$root/etc/machine-id" && install --mode 644 /dev/null "$root/etc/resolv.conf"
 }
 
 with_packages() { # with_packages [PACKAGE…]: hosts that are created from now on also have these, from a cached overlay
@@ -261,7 +261,7 @@ renew_namespace() { # renew_namespace HOST: only its card moves to the new one
         ip netns add "$own" && ip -n "$switch" link set "$1-card" netns "$own" name eth0 && ip -n "$own" link set lo up
 }
 
-# Runs for as long as the host has power. systemd-nspawn ends with 133 if the host reboots; guests reboot in their process.
+# Runs for as long as the host has power. A machine that ends with 133 asks for a reboot, as systemd-nspawn does.
 power() { # power HOST
     local status=133
     trap : TERM HUP # The script needs this process to find the host and switch it off.
