@@ -3,6 +3,7 @@
 //! - [`contain`] and [`contained`] for the work on one object. The caller retries that object, and goes on with the others.
 //! - [`restarting`] for a loop that can start again.
 //! - [`vital`] for a task that cannot. It stops the process, so it must contain its work on objects.
+//! - [`isolated`] for a component whose vital tasks must stop only that component.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -23,6 +24,11 @@ const MAX_DELAY: Duration = Duration::from_secs(30);
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 static VITAL_FAILURE: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
+
+tokio::task_local! {
+    /// Takes the place of [`VITAL_FAILURE`] inside [`isolated`].
+    static COMPONENT_FAILURE: CancellationToken;
+}
 
 /// Logs and counts every panic of this process from now on. Tests search logs for ` panicked at `.
 pub fn report_panics() {
@@ -93,14 +99,26 @@ pub fn spawn_restarting<S, F>(
     tasks.spawn(restarting(task, move || start(state.clone())));
 }
 
-/// Runs `work`. A panic completes [`vital_failure`], and then continues to unwind.
+/// Runs `work`. A panic ends the caller's [`isolated`] component, or else completes [`vital_failure`], and then continues
+/// to unwind.
 pub fn vital<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    AssertUnwindSafe(work).catch_unwind().map(|result| {
+    let failure = failure_signal();
+    AssertUnwindSafe(work).catch_unwind().map(move |result| {
         result.unwrap_or_else(|cause| {
-            VITAL_FAILURE.cancel();
+            failure.cancel();
             panic::resume_unwind(cause)
         })
     })
+}
+
+fn failure_signal() -> CancellationToken {
+    COMPONENT_FAILURE.try_get().unwrap_or_else(|_| VITAL_FAILURE.clone())
+}
+
+/// Runs `component`. Drops it and returns `None` if it panics, or a task for which it has called [`vital`].
+pub async fn isolated<F: Future>(component: F) -> Option<F::Output> {
+    let failure = CancellationToken::new();
+    failure.run_until_cancelled(contained(COMPONENT_FAILURE.scope(failure.clone(), component))).await?
 }
 
 /// Completes when a [`vital`] task has panicked. The process must then stop.
@@ -139,6 +157,12 @@ mod tests {
         report_panics();
         assert_eq!(vital(async { contain(|| panic!("planted")) }).await, None::<()>);
         assert!(panics() > 0);
+        assert_eq!(isolated(async { panic!("planted") }).await, None::<()>);
+        let component = async {
+            tokio::spawn(vital(async { panic!("planted") }));
+            std::future::pending().await
+        };
+        assert_eq!(isolated(component).await, None::<()>);
         assert!(vital_failure().now_or_never().is_none());
         let mut tasks = JoinSet::new();
         tasks.spawn(async {});

@@ -50,6 +50,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::Router;
+use client::tasks::{isolated, restarting, vital};
 use meta::network::Family;
 use serve::file::Durability;
 use tokio::net::TcpListener;
@@ -115,6 +116,9 @@ pub enum Error {
         /// The tool's error message.
         message: String,
     },
+    /// A task has panicked.
+    #[error("a task has panicked: this is a bug in Trireme, and the log has the details")]
+    Panicked,
 }
 
 /// Runs the proxy until `stop` is cancelled, and leaves the rules in place. With `--cleanup`, removes them
@@ -122,10 +126,12 @@ pub enum Error {
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let Some(file) = &flags.failure_file else { return run_once(flags, &stop).await };
     let mut last_reason = String::new();
-    while let Err(error) = run_once(flags.clone(), &stop).await {
+    while let Err(error) =
+        isolated(Box::pin(run_once(flags.clone(), &stop))).await.unwrap_or(Err(Error::Panicked))
+    {
         let reason = serve::error::chain(&error);
         if reason != last_reason {
-            tracing::error!("kube-proxy cannot start, trying again: {reason}");
+            tracing::error!("kube-proxy has failed, starting it again: {reason}");
         }
         // The log has the reason too.
         let _ = serve::file::write(file, reason.as_bytes(), 0o600, Durability::Unsynced);
@@ -187,7 +193,7 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
             }
         }
     };
-    let followed = stop.run_until_cancelled(client::tasks::restarting("kube-proxy", follow)).await;
+    let followed = stop.run_until_cancelled(restarting("kube-proxy", follow)).await;
     servers.shutdown().await;
     followed.unwrap_or(Ok(()))
 }
@@ -214,12 +220,10 @@ async fn listen(
     let Some(address) = address else { return Ok(()) };
     let listener =
         TcpListener::bind(address).await.map_err(|source| Error::Listen { address, flag, source })?;
-    tasks.spawn(async move {
-        if let Err(error) =
-            client::tasks::vital(serve::http(listener, router, CancellationToken::new())).await
-        {
+    tasks.spawn(vital(async move {
+        if let Err(error) = serve::http(listener, router, CancellationToken::new()).await {
             tracing::error!(error = &error as &dyn std::error::Error, "stopped serving");
         }
-    });
+    }));
     Ok(())
 }

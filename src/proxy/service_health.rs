@@ -156,14 +156,14 @@ impl ServiceHealthServer {
         for listener in listeners {
             let router = router(name.clone(), endpoints.clone(), self.health.clone());
             let stop = stop.clone();
-            servers.spawn(async move {
-                if let Err(error) = client::tasks::vital(serve::http(listener, router, stop)).await {
+            servers.spawn(client::tasks::vital(async move {
+                if let Err(error) = serve::http(listener, router, stop).await {
                     tracing::error!(
                         error = &error as &dyn std::error::Error,
                         "stopped answering health checks"
                     );
                 }
-            });
+            }));
         }
         Some(Listener { at, endpoints, servers, _stop: stop.drop_guard() })
     }
