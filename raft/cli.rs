@@ -33,16 +33,16 @@ pub struct Cli {
 
 impl Cli {
     /// Serves `--metrics-bind-address` for the member in `in_process`, until the future is dropped. The caller
-    /// supplies `tokens`, because the store does not know the Kubernetes API.
-    pub fn serve_metrics<T: FnOnce(PathBuf) -> serve::Tokens>(
+    /// supplies `authorizer`, because the store does not know the Kubernetes API.
+    pub fn serve_metrics<T: FnOnce(PathBuf) -> serve::Authorizer>(
         &self,
         in_process: InProcess,
-        tokens: T,
+        authorizer: T,
     ) -> impl Future<Output = Result<(), Error>> + use<T> {
         let wanted = self
             .metrics_bind_address
             .filter(|address| address.port() != 0)
-            .zip(self.metrics_kubeconfig.clone().map(tokens));
+            .zip(self.metrics_kubeconfig.clone().map(authorizer));
         let scrape = move || {
             let starting =
                 || (StatusCode::SERVICE_UNAVAILABLE, "the member is not running\n").into_response();
@@ -51,8 +51,8 @@ impl Cli {
             )
         };
         async move {
-            let Some((address, tokens)) = wanted else { return std::future::pending().await };
-            let router = serve::authorized(Router::new().route("/metrics", get(scrape)), tokens);
+            let Some((address, authorizer)) = wanted else { return std::future::pending().await };
+            let router = serve::authorized(Router::new().route("/metrics", get(scrape)), authorizer);
             let listener = listen(&format!("http://{address}")).await?;
             Ok(serve::http(listener, router, CancellationToken::new()).await?)
         }

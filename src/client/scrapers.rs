@@ -33,18 +33,18 @@ pub struct Scrapers {
 
 impl Scrapers {
     /// Reviews tokens through `kube`.
-    pub(crate) fn through(kube: kube::Client) -> serve::Tokens {
-        Self { reviews: Mutex::new(Some(Arc::new(Reviews::new(kube)))), ..Self::default() }.into_tokens()
+    pub(crate) fn through(kube: kube::Client) -> serve::Authorizer {
+        Self { reviews: Mutex::new(Some(Arc::new(Reviews::new(kube)))), ..Self::default() }.into_authorizer()
     }
 
     /// Reviews tokens with the credentials in `kubeconfig`. The file is read for the first token, and again
     /// after a failed review, so it may be created or renewed later.
     #[must_use]
-    pub fn with_kubeconfig(kubeconfig: PathBuf, agent: &'static str) -> serve::Tokens {
-        Self { source: Some((kubeconfig, agent)), ..Self::default() }.into_tokens()
+    pub fn with_kubeconfig(kubeconfig: PathBuf, agent: &'static str) -> serve::Authorizer {
+        Self { source: Some((kubeconfig, agent)), ..Self::default() }.into_authorizer()
     }
 
-    fn into_tokens(self) -> serve::Tokens {
+    fn into_authorizer(self) -> serve::Authorizer {
         let scrapers = Arc::new(self);
         Arc::new(move |scraper, path| {
             let scrapers = scrapers.clone();

@@ -7,6 +7,7 @@ pub mod fencing;
 pub mod hosts;
 pub mod load_balancer;
 pub mod local_volume;
+pub mod logind;
 pub mod placement;
 pub mod qos;
 pub mod quota;

@@ -12,6 +12,8 @@ use nix::sys::socket::{
 };
 use nix::sys::time::{TimeVal, TimeValLike};
 
+/// The protocol number that marks our routes in the kernel (see rt_protos; numbers above 200 are free).
+pub(crate) const ROUTE_PROTOCOL: u8 = 213;
 /// Flags of a request.
 const REQUEST: u16 = 0x1;
 const ACK: u16 = 0x4;

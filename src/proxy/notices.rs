@@ -12,10 +12,8 @@ use nix::sys::socket::{
 };
 use tokio::{io::Interest, net::UdpSocket};
 
-use crate::netlink::{Message, attribute, messages};
+use crate::netlink::{Message, ROUTE_PROTOCOL, attribute, messages};
 
-/// The protocol number of our routes.
-const OWN_PROTOCOL: u8 = 213;
 const ROUTING_GROUPS: [u32; 7] = [
     libc::RTNLGRP_LINK,
     libc::RTNLGRP_IPV4_IFADDR,
@@ -79,7 +77,7 @@ fn affects_routes(Message { kind, body }: &Message<'_>) -> bool {
             .is_some_and(|value| value.starts_with(prefix))
     };
     match (*kind, *body) {
-        (libc::RTM_DELRULE, _) | (libc::RTM_DELROUTE, [_, _, _, _, _, OWN_PROTOCOL, ..]) => true,
+        (libc::RTM_DELRULE, _) | (libc::RTM_DELROUTE, [_, _, _, _, _, ROUTE_PROTOCOL, ..]) => true,
         // The kernel drops routes of IPv4 with their interface or address, and sends no notice of that. They can be
         // added again when the route to the subnet or the default route is back.
         (libc::RTM_NEWROUTE | libc::RTM_DELROUTE, &[_, length, _, _, libc::RT_TABLE_MAIN, protocol, ..]) => {

@@ -23,8 +23,9 @@ use tokio::sync::{Notify, watch};
 
 use crate::Error;
 use crate::liveness::Silent;
+use crate::netlink::ROUTE_PROTOCOL;
 use crate::notices::Notices;
-use ip::{KernelRoute, MAIN, PROTOCOL, ip, is_on_link};
+use ip::{KernelRoute, MAIN, ip, is_on_link};
 pub(crate) use overlay::VNI;
 use peers::{Peer, peers};
 pub use tunnels::{Tunnel, Tunnels};
@@ -314,8 +315,9 @@ pub(crate) async fn cleanup(families: &[Family]) -> Result<(), Error> {
     for table in [wireguard::TABLE, STANDBY] {
         ip::remove_rules(table).await;
     }
+    let protocol = ROUTE_PROTOCOL.to_string();
     for family in families {
-        let flushed = ip(&[family.option(), "route", "flush", "table", "all", "proto", PROTOCOL]).await;
+        let flushed = ip(&[family.option(), "route", "flush", "table", "all", "proto", &protocol]).await;
         outcome = outcome.and(flushed.map(drop));
     }
     outcome
@@ -345,7 +347,8 @@ async fn apply_change(change: &Change) -> Result<(), Error> {
         None => Vec::new(),
     };
     let (family, network) = (Family::of(network).option(), network.to_string());
-    let mut words = vec![family, "route", verb, &network, "table", table, "proto", PROTOCOL];
+    let protocol = ROUTE_PROTOCOL.to_string();
+    let mut words = vec![family, "route", verb, &network, "table", table, "proto", &protocol];
     words.extend(next_hop.iter().map(String::as_str));
     ip(&words).await.map(drop)
 }

@@ -26,7 +26,7 @@ pub mod version;
 pub use connections::{Acceptor, Connection};
 pub use listen::{Answer, Routes, ShutdownPhases, http, https};
 pub use peer::{Identity, Peer};
-pub use status::{Scraper, Status, Tokens, authorized};
+pub use status::{Authorizer, Scraper, Status, authorized};
 pub use tls::{ServerTls, Tls};
 pub use unverified::{unverified, with_verifier};
 

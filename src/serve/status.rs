@@ -35,7 +35,7 @@ pub enum Scraper {
 }
 
 /// Checks whether a client may read the metrics at a path.
-pub type Tokens =
+pub type Authorizer =
     Arc<dyn Fn(Scraper, &'static str) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
 
 /// The settings of a component's health and metrics server.
@@ -62,7 +62,7 @@ impl Status {
         self,
         checks: health::Checks,
         registry: Registry,
-        tokens: Tokens,
+        authorizer: Authorizer,
         stop: CancellationToken,
     ) -> Result<impl Future<Output = ()> + use<>, Error> {
         let bound = match self.listen {
@@ -71,7 +71,7 @@ impl Status {
         };
         let checks = Arc::new(checks);
         let metrics = metrics::router(registry).merge(health::slis_router(checks.clone()));
-        let metrics = require_authorization(metrics, self.client_ca.is_some(), tokens);
+        let metrics = require_authorization(metrics, self.client_ca.is_some(), authorizer);
         let health = health::router(checks);
         Ok(async move {
             let Some((listener, tls, temporary)) = bound else { return };
@@ -110,17 +110,17 @@ impl Status {
 }
 
 /// Restricts the routes of a plain HTTP server to loopback clients and to bearer tokens that may read metrics.
-pub fn authorized(router: Router, tokens: Tokens) -> Router {
-    require_authorization(router, false, tokens)
+pub fn authorized(router: Router, authorizer: Authorizer) -> Router {
+    require_authorization(router, false, authorizer)
 }
 
-fn require_authorization(router: Router, with_ca: bool, tokens: Tokens) -> Router {
-    router.layer(from_fn(move |peer, request, next| allow(with_ca, tokens.clone(), peer, request, next)))
+fn require_authorization(router: Router, with_ca: bool, authorizer: Authorizer) -> Router {
+    router.layer(from_fn(move |peer, request, next| allow(with_ca, authorizer.clone(), peer, request, next)))
 }
 
 async fn allow(
     with_ca: bool,
-    tokens: Tokens,
+    authorizer: Authorizer,
     Extension(peer): Extension<Peer>,
     request: Request,
     next: Next,
@@ -131,7 +131,7 @@ async fn allow(
         token.and_then(|value| value.strip_prefix("Bearer ")).map(|token| Scraper::Token(token.into()));
     let allowed = match token.or_else(|| peer.identity().cloned().map(Scraper::Certificate)) {
         _ if !with_ca && peer.address.ip().is_loopback() => true,
-        Some(scraper) => tokens(scraper, path).await,
+        Some(scraper) => authorizer(scraper, path).await,
         None => false,
     };
     if allowed {
@@ -177,13 +177,13 @@ mod tests {
 
     #[tokio::test]
     async fn metrics_are_for_this_host_and_for_allowed_tokens() {
-        let tokens: Tokens = Arc::new(|token, path| {
+        let authorizer: Authorizer = Arc::new(|token, path| {
             Box::pin(async move { token == Scraper::Token("prometheus".into()) && path == "/metrics" })
         });
         let check = async |with_ca: bool, address: &str, token: Option<&str>, expect: u16| {
-            let (tokens, peer) = (tokens.clone(), Peer::new(address.parse().unwrap(), Vec::new()));
+            let (authorizer, peer) = (authorizer.clone(), Peer::new(address.parse().unwrap(), Vec::new()));
             let router = Router::new().route("/metrics", get(|| std::future::ready("up 1")));
-            let router = require_authorization(router, with_ca, tokens);
+            let router = require_authorization(router, with_ca, authorizer);
             let mut request = Request::get("/metrics").extension(peer);
             if let Some(token) = token {
                 request = request.header("authorization", format!("Bearer {token}"));

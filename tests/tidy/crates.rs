@@ -16,7 +16,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/encryption", &["api", "serve", "strategy"]),
     ("src/volume-model", &["meta"]),
     ("src/etcd", &[]),
-    ("src/cri", &[]),
+    ("src/cri", &["serve"]),
     ("src/platform", &[]),
     ("src/probe", &[]),
     ("src/serve", &["platform"]),

@@ -3,10 +3,11 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
+use serve::file::Durability;
 use tonic::{Result, Status};
 
 const RECORD: &str = "safe";
@@ -67,12 +68,7 @@ impl<'a> Folder<'a> {
     pub(super) fn write(&self, safe: &BTreeSet<String>) -> Result<()> {
         attempt("write", self.path, || {
             let text = safe.iter().fold(boot_id()?, |text, key| text + "\n" + key) + END;
-            let temporary = self.path.join(RECORD).with_extension("new");
-            let mut file = File::create(&temporary)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(temporary, self.path.join(RECORD))?;
-            self.handle.sync_all()
+            serve::file::write(&self.path.join(RECORD), text.as_bytes(), 0o644, Durability::Synced)
         })
     }
 

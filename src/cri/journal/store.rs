@@ -2,8 +2,8 @@
 
 use std::{
     collections::BTreeSet,
+    fs::File,
     path::Path,
-    process::Command,
     time::{Duration, Instant},
 };
 
@@ -100,15 +100,15 @@ impl Store {
         let folders = self.folders().await?;
         let paths =
             folders.iter().flat_map(|one| Path::new(one).ancestors().take(2)).filter(|path| path.exists());
-        let why = match Command::new("sync").arg("-f").args(paths).output() {
-            Ok(output) if output.status.success() => return Ok(()),
-            Ok(output) => format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim()),
-            Err(error) => error.to_string(),
-        };
-        Err(Status::internal(format!(
-            "cannot write the images in {} to the disk: sync: {why}",
-            folders.join(", ")
-        )))
+        for path in paths {
+            File::open(path).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)).map_err(|error| {
+                Status::internal(format!(
+                    "cannot write the images in {} to the disk: {error}",
+                    path.display()
+                ))
+            })?;
+        }
+        Ok(())
     }
 
     /// Removes the parts that are not `safe`, with all that needs them. Returns the names of the removed images.

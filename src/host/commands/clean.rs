@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use meta::rules::logind;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -45,10 +46,6 @@ const FLAGS_FILE: &str = "/etc/trireme/flags";
 /// The other files that Trireme writes into `/etc/trireme`.
 const MANAGED_FILES: [&str; 3] =
     ["/etc/trireme/haproxy.cfg", "/etc/trireme/keepalived.conf", "/etc/trireme/rotation.json"];
-/// The kubelet's settings for logind, under this release's name and the earlier one.
-const LOGIND_FILES: [&str; 2] =
-    ["/etc/systemd/logind.conf.d/zz-kubelet.conf", "/etc/systemd/logind.conf.d/99-kubelet.conf"];
-const LOGIND_HEADER: &str = "# The kubelet's shutdownGracePeriod.";
 /// Timeout for deleting this master's Node through another master.
 const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reporting that this worker has stopped.
@@ -216,18 +213,20 @@ fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup
     }
     let network =
         [paths.cni_data.join("trireme"), paths.cni.join("10-trireme.conflist"), paths.policy_gate()];
-    // Kubernetes' kubelet uses the earlier name too.
-    let is_ours = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.starts_with(LOGIND_HEADER));
+    let of_logind = [logind::DROP_IN, logind::FORMER_DROP_IN]
+        .into_iter()
+        .map(|name| Path::new(logind::DROP_IN_DIR).join(name))
+        .filter(|file| fs::read_to_string(file).is_ok_and(|text| text.starts_with(logind::HEADER)));
     let fixed = [status::HISTORY, FLAGS_FILE, PROXY_FAILURE_FILE]
         .into_iter()
         .chain(MANAGED_FILES)
-        .chain(kernel::FILES)
-        .chain(LOGIND_FILES.into_iter().filter(is_ours));
+        .chain(kernel::FILES);
     network
         .into_iter()
         .chain(files::root_kubeconfig_copy(&paths.config))
         .chain(files::kubeconfigs(&paths.config, host.is_node()))
         .chain(fixed.map(PathBuf::from))
+        .chain(of_logind)
         .try_for_each(|path| failures.pass(cleanup.add(&path)).map(drop))?;
     if is_master {
         failures.pass(cleanup.add_store(&paths.store))?;

@@ -4,16 +4,11 @@
 use std::{fs, path::Path, time::Duration};
 
 use futures::StreamExt;
+use meta::rules::logind::{DROP_IN, DROP_IN_DIR, FORMER_DROP_IN, HEADER};
 use zbus::{Connection, zvariant::OwnedFd};
 
 use crate::os::{atomic_file, systemd::SystemdProxy};
 
-const DROP_IN_DIR: &str = "/etc/systemd/logind.conf.d";
-/// The file that raises InhibitDelayMaxSec. The last name wins, and `unattended-upgrades-logind-maxdelay.conf` sets 30 s.
-const DROP_IN: &str = "zz-kubelet.conf";
-/// The file's name in release 0.2. Kubernetes' kubelet uses that name too, but not the header.
-const FORMER_DROP_IN: &str = "99-kubelet.conf";
-const HEADER: &str = "# The kubelet's shutdownGracePeriod.\n";
 /// Time for logind to reload its configuration.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 

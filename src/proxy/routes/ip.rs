@@ -7,10 +7,8 @@ use meta::network::{Family, range_or_address};
 use serde::Deserialize;
 use tokio::process::Command;
 
-use crate::{Error, exec};
+use crate::{Error, exec, netlink::ROUTE_PROTOCOL};
 
-/// Marks our routes in the kernel (see rt_protos; numbers above 200 are free).
-pub(super) const PROTOCOL: &str = "213";
 /// The routing table of the host.
 pub(super) const MAIN: &str = "main";
 /// Interfaces that lead to containers or into tunnels, never to a subnet with other hosts.
@@ -64,7 +62,7 @@ impl KernelRoute {
     }
 
     pub(super) fn is_ours(&self) -> bool {
-        self.protocol.as_deref() == Some(PROTOCOL)
+        self.protocol.as_ref().is_some_and(|number| number.parse() == Ok(ROUTE_PROTOCOL))
     }
 }
 
