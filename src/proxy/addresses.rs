@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Invariants:
-//! - An address moves without the masters: the last view is enough.
+//! - An address leaves a dead node without the masters: the last view is enough.
 //! - An address is on no interface, so no port of the host is open at it.
 //! - Every node has the rules of every address, so clients are served until they have learned of a move.
 
@@ -15,6 +15,7 @@ mod arp;
 mod candidates;
 mod election;
 mod frame;
+mod freshness;
 mod handover;
 mod hook;
 mod link;
@@ -28,11 +29,13 @@ use std::time::Duration;
 use client::{EventType, Recorder};
 use meta::network::Family;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 pub(crate) use candidates::View;
 use election::{Election, Neighbours, Output};
 use frame::Frame;
+pub(crate) use freshness::Freshness;
 use handover::Handover;
 pub(crate) use handover::TABLE;
 pub use handover::table as handover_table;
@@ -40,22 +43,36 @@ use link::{Link, Socket};
 
 /// The longest time until a change of the host's interfaces is noticed.
 const LINK_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest time between two requests that confirm the view, and the time for which a confirmation holds.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+const CONFIRMED_FOR: Duration = Duration::from_secs(5);
 
 /// Serves the addresses of each new view, until dropped.
 pub(crate) async fn run(
     family: Family,
     mut views: watch::Receiver<View>,
     hook: Option<&Path>,
+    freshness: &Freshness,
     recorder: &Recorder,
 ) {
     if let Some(program) = hook {
-        return hook::run(program, views, recorder).await;
+        return hook::run(program, views, freshness, recorder).await;
     }
     while views.wait_for(|view| !view.addresses.is_empty()).await.is_ok() {
         match Socket::open(family) {
             Ok(socket) => {
-                let (view, (neighbours, elections)) = (views.borrow().clone(), Default::default());
-                Speaker { socket, recorder, view, neighbours, elections }.run(&mut views).await;
+                let mut speaker = Speaker {
+                    socket,
+                    recorder,
+                    freshness,
+                    confirmations: JoinSet::new(),
+                    next_confirmation: Instant::now(),
+                    view: views.borrow().clone(),
+                    current_until: Instant::now(),
+                    neighbours: Neighbours::new(),
+                    elections: BTreeMap::new(),
+                };
+                speaker.run(&mut views).await;
             }
             Err(error) => {
                 return tracing::error!(%error, "cannot answer for load balancer addresses: kube-proxy needs CAP_NET_RAW");
@@ -68,7 +85,12 @@ pub(crate) async fn run(
 struct Speaker<'a> {
     socket: Socket,
     recorder: &'a Recorder,
+    freshness: &'a Freshness,
+    confirmations: JoinSet<bool>,
+    next_confirmation: Instant,
     view: View,
+    /// The time until which the view counts as current.
+    current_until: Instant,
     neighbours: Neighbours,
     /// The addresses that are in a subnet of this node.
     elections: BTreeMap<IpAddr, (Link, Election)>,
@@ -83,6 +105,12 @@ impl Speaker<'_> {
             let outputs = tokio::select! {
                 (index, frame) = self.socket.receive() => self.receive(index, &frame),
                 () = sleep_until(due), if due < next_poll => self.tick(),
+                Some(outcome) = self.confirmations.join_next() => {
+                    if matches!(outcome, Ok(true)) {
+                        self.current_until = Instant::now() + CONFIRMED_FOR;
+                    }
+                    Vec::new()
+                }
                 _ = tokio::time::timeout_at(next_poll, views.changed()) => {
                     self.view = views.borrow_and_update().clone();
                     next_poll = Instant::now() + LINK_POLL_INTERVAL;
@@ -124,7 +152,8 @@ impl Speaker<'_> {
         else {
             return Vec::new();
         };
-        let outputs = election.receive(frame, &self.view, &self.neighbours, Instant::now());
+        let now = Instant::now();
+        let outputs = election.receive(frame, &self.view, now < self.current_until, &self.neighbours, now);
         outputs.into_iter().map(|output| (address, output)).collect()
     }
 
@@ -144,12 +173,18 @@ impl Speaker<'_> {
             .collect()
     }
 
-    fn perform(&self, address: IpAddr, output: Output) {
+    fn perform(&mut self, address: IpAddr, output: Output) {
         match output {
             Output::Send(frame) => {
                 let link = self.elections.get(&address).map(|(link, _)| link);
                 if let Some(Err(error)) = link.map(|link| self.socket.send(link, &frame)) {
                     tracing::debug!(%address, %error, "cannot send a frame");
+                }
+            }
+            Output::ConfirmView => {
+                if self.next_confirmation <= Instant::now() {
+                    self.next_confirmation = Instant::now() + CONFIRM_INTERVAL;
+                    self.confirmations.spawn(self.freshness.clone().confirm(CONFIRMED_FOR));
                 }
             }
             Output::Acquired => report_acquired(&self.view, address, self.recorder),

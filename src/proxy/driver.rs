@@ -20,14 +20,14 @@ use meta::network::{Family, Ranges, internal_ip, is_behind_nat, pod_cidr, tunnel
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::addresses::{self, View};
+use crate::addresses::{self, Freshness, View};
 use crate::cluster_info::ClusterInfo;
 use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
 use crate::health::{Health, Metrics};
 use crate::hosts::{HostSources, Hosts};
 use crate::interfaces::local_addresses;
-use crate::liveness::{self, Silent};
+use crate::liveness::{self, Findings, Silent, Target};
 use crate::nft::{Applied, drops_forwarded};
 use crate::refusals::Reported;
 use crate::routes::{self, Routes};
@@ -55,7 +55,8 @@ pub(crate) struct Driver {
     checks: ServiceHealthServer,
     /// The frontends at the time of the last deletion of stale conntrack entries.
     cleaned: BTreeMap<Family, Frontends>,
-    silent: watch::Sender<Silent>,
+    findings: watch::Sender<Findings>,
+    freshness: Freshness,
     /// The cluster as it was when the rules were last applied.
     views: BTreeMap<Family, watch::Sender<View>>,
     recorder: Recorder,
@@ -102,6 +103,7 @@ impl Driver {
             }
         });
         Self {
+            freshness: Freshness::new(client, &nodes, &config.hostname),
             tables: Tables::new(&config.families(), &recorder),
             views: config.families().into_iter().map(|family| (family, watch::Sender::default())).collect(),
             config,
@@ -115,7 +117,7 @@ impl Driver {
             nodes_changed,
             checks: ServiceHealthServer::new(health.clone()),
             cleaned: BTreeMap::new(),
-            silent: watch::Sender::default(),
+            findings: watch::Sender::default(),
             recorder,
             health,
             metrics,
@@ -135,9 +137,11 @@ impl Driver {
         let (nodes, nodes_changed, period) =
             (self.nodes.clone(), self.nodes_changed.clone(), config.sync_period);
         let (replaced, config, recorder) = (Notify::new(), config.clone(), self.recorder.clone());
-        let (silent, views) = (self.silent.clone(), self.views.clone());
+        let findings = self.findings.clone();
+        let views = self.views.clone();
+        let freshness = self.freshness.clone();
         let speakers = views.iter().map(|(family, view)| {
-            addresses::run(*family, view.subscribe(), config.hook.as_deref(), &recorder)
+            addresses::run(*family, view.subscribe(), config.hook.as_deref(), &freshness, &recorder)
         });
         let info = self.info.clone();
         let changed = self.changed.clone();
@@ -146,9 +150,9 @@ impl Driver {
             self.sync_loop(&replaced),
             info.resolve_loop(&changed, period),
             host_ports::report_loop(hosts, &recorder, period),
-            probe_nodes(&config, &nodes, &silent),
+            probe_nodes(&config, &nodes, routes.tunnel_ends(), &findings),
             join_all(speakers),
-            routes.sync_loop(&nodes, &nodes_changed, silent.subscribe()),
+            routes.sync_loop(&nodes, &nodes_changed, findings.subscribe()),
             host_ports::restore_loop(&replaced),
             watch_firewall(period),
         );
@@ -158,7 +162,7 @@ impl Driver {
     /// because the program that removed the table may have removed other rules too.
     async fn sync_loop(&mut self, replaced: &Notify) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced(), self.info.synced());
-        let mut silent = self.silent.subscribe();
+        let mut findings = self.findings.subscribe();
         loop {
             let started = Instant::now();
             if !self.sync(replaced).await {
@@ -169,7 +173,7 @@ impl Driver {
             tokio::select! {
                 biased;
                 () = self.tables.wait_until_lost() => tracing::warn!("the rules were removed from the kernel, restoring them"),
-                _ = silent.changed() => {}
+                _ = findings.changed() => {}
                 _ = tokio::time::timeout(self.config.sync_period, self.changed.notified()) => {}
             }
         }
@@ -190,17 +194,16 @@ impl Driver {
         done
     }
 
+    /// The names of the nodes that are probed at these addresses.
+    fn names(&self, nodes: &[Arc<Node>], addresses: &Silent) -> BTreeSet<String> {
+        let is_named =
+            |node: &&Arc<Node>| probed_address(&self.config, node).is_some_and(|ip| addresses.contains(&ip));
+        nodes.iter().filter(is_named).filter_map(|node| node.metadata.name.clone()).collect()
+    }
+
     fn node_view(&self, own: Option<&Node>, sources: HostSources<'_>) -> NodeView {
-        let silent = self.silent.borrow().clone();
-        let is_silent =
-            |node: &&Arc<Node>| probed_address(&self.config, node).is_some_and(|ip| silent.contains(&ip));
         NodeView {
-            silent: sources
-                .nodes
-                .iter()
-                .filter(is_silent)
-                .filter_map(|node| node.metadata.name.clone())
-                .collect(),
+            silent: self.names(sources.nodes, &self.findings.borrow().silent),
             name: self.config.hostname.clone(),
             zone: own
                 .and_then(|own| own.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"))
@@ -222,6 +225,7 @@ impl Driver {
         let sources =
             HostSources { nodes: &nodes, services: &services, slices: &slices, local, ..self.info.sources() };
         let node = self.node_view(own, sources);
+        let lost = self.names(&nodes, &self.findings.borrow().lost);
         let mut checks = service_health::plan(&services, &slices, &node.name);
         let mut refusals = service_health::remove_refused(&mut checks, &node.hosts);
         let plan = |family, services: &[_]| {
@@ -237,7 +241,7 @@ impl Driver {
         // A health check passes only after the rules are there.
         self.checks.sync(&checks, &places).await;
         for (family, view) in self.views.iter().filter(|_| applied.is_ok()) {
-            view.send_replace(View::new(*family, &services, &slices, &nodes, own, &node.silent));
+            view.send_replace(View::new(*family, &services, &slices, &nodes, own, &lost));
         }
         let applied = applied.map(|(done, families)| {
             let mut all = Vec::new();
@@ -328,13 +332,20 @@ fn probed_address(config: &Config, node: &Node) -> Option<IpAddr> {
     }
 }
 
-/// Keeps `silent` current, unless the probes are turned off.
-async fn probe_nodes(config: &Config, nodes: &Informer<Node>, silent: &watch::Sender<Silent>) {
-    let is_other = |node: &&Arc<Node>| node.metadata.name.as_ref() != Some(&config.hostname);
-    let others =
-        || nodes.list().iter().filter(is_other).filter_map(|node| probed_address(config, node)).collect();
+/// Keeps `findings` current, unless the probes are turned off.
+async fn probe_nodes(
+    config: &Config,
+    nodes: &Informer<Node>,
+    tunnel_ends: watch::Receiver<BTreeMap<String, IpAddr>>,
+    findings: &watch::Sender<Findings>,
+) {
+    let target = |node: &Arc<Node>| {
+        let name = node.metadata.name.as_ref().filter(|name| **name != config.hostname)?;
+        Some(Target { node: probed_address(config, node)?, tunnel: tunnel_ends.borrow().get(name).copied() })
+    };
+    let others = || nodes.list().iter().filter_map(target).collect();
     if config.probe_nodes {
-        let error = liveness::run(config.options[0].family, others, silent).await;
+        let error = liveness::run(config.options[0].family, others, findings).await;
         tracing::warn!(%error, "cannot ping other nodes, so a dead one gets connections until it is marked NotReady");
     }
 }

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use meta::network::{Family, VXLAN_PORT};
 use meta::rules::hosts::API;
 
-use crate::routes::{Tunnel, VNI};
+use crate::routes::{FROM_NODE_MARK, Tunnel, VNI};
 use crate::{Config, Hosts, Options, Table};
 
 /// The bridge of this node's pods.
@@ -35,6 +35,9 @@ pub fn guard(table: &mut Table, config: &Config, hosts: &Hosts) {
     if config.tunnels.active == Tunnel::Wireguard && config.tunnels.standby.is_none() {
         close_uplinks(table, pods, config, options);
         forbid_clear_text(table, pods, config, hosts);
+        if table.family == Family::V4 {
+            mark_nodes(table, pods);
+        }
     }
 }
 
@@ -124,6 +127,18 @@ fn forbid_clear_text(table: &mut Table, pods: IpNet, config: &Config, hosts: &Ho
     rules.push(format!("{ip} saddr {pods} {ip} daddr @tunneled drop"));
     add_chain(table, "clear-text", "postrouting priority mangle");
     rules.iter().for_each(|rule| add_rule(table, "clear-text", rule));
+}
+
+/// Marks the packets from other nodes to published ports while they are routed; see `routes::reverse_path`.
+fn mark_nodes(table: &mut Table, pods: IpNet) {
+    let packets = format!("ip saddr @tunneled ip daddr {pods} ct status dnat");
+    for (chain, hook, change) in [
+        ("mark-nodes", "prerouting priority filter", format!("or {FROM_NODE_MARK}")),
+        ("unmark-nodes", "forward priority mangle", format!("xor {FROM_NODE_MARK}")),
+    ] {
+        add_chain(table, chain, hook);
+        add_rule(table, chain, &format!("{packets} meta mark set meta mark {change}"));
+    }
 }
 
 /// The rules that accept the packets of all interfaces but the uplinks. `side` is `iif` or `oif`.

@@ -6,6 +6,7 @@
 mod ip;
 mod overlay;
 mod peers;
+mod reverse_path;
 mod tunnels;
 mod wireguard;
 
@@ -22,12 +23,13 @@ use meta::network::{Family, internal_ip, node_addresses, pod_cidr};
 use tokio::sync::{Notify, watch};
 
 use crate::Error;
-use crate::liveness::Silent;
+use crate::liveness::Findings;
 use crate::netlink::ROUTE_PROTOCOL;
 use crate::notices::Notices;
 use ip::{KernelRoute, MAIN, ip, is_on_link};
 pub(crate) use overlay::VNI;
 use peers::{Peer, peers};
+pub(crate) use reverse_path::FROM_NODE_MARK;
 pub use tunnels::{Tunnel, Tunnels};
 use wireguard::WireGuard;
 pub(crate) use wireguard::{own_addresses, published};
@@ -82,6 +84,7 @@ pub struct Routes {
     services: Vec<IpNet>,
     tunnels: Tunnels,
     wireguard: Option<WireGuard>,
+    tunnel_ends: watch::Sender<BTreeMap<String, IpAddr>>,
     /// The warnings of the last sync, which are not logged again.
     warnings: BTreeSet<String>,
 }
@@ -113,12 +116,17 @@ impl Routes {
         Self { wireguard: has_wireguard.then(|| WireGuard::new(tunnels.clone())), tunnels, ..self }
     }
 
-    /// Syncs whenever `changed` is notified, the `silent` nodes change or the kernel reports a loss, until dropped.
+    /// The addresses at which pings take the same tunnel as the packets of pods, by node.
+    pub(crate) fn tunnel_ends(&self) -> watch::Receiver<BTreeMap<String, IpAddr>> {
+        self.tunnel_ends.subscribe()
+    }
+
+    /// Syncs whenever `changed` is notified, the silent nodes change or the kernel reports a loss, until dropped.
     pub(crate) async fn sync_loop(
         mut self,
         nodes: &Informer<Node>,
         changed: &Notify,
-        mut silent: watch::Receiver<Silent>,
+        mut findings: watch::Receiver<Findings>,
     ) {
         // Pods may run before the API answers, and their traffic must not take the default route meanwhile.
         if self.wireguard.is_some()
@@ -127,14 +135,14 @@ impl Routes {
             tracing::warn!(error = &error as &dyn std::error::Error, "cannot create the WireGuard interface");
         }
         if self.tunnels.standby.is_none() {
-            ip::remove_rules(STANDBY).await;
+            ip::remove_rules(STANDBY, STANDBY).await;
         }
         nodes.synced().await;
         let notices = Notices::of_routing();
         let mut last_failure = None;
         loop {
             if let Some(wireguard) = &mut self.wireguard {
-                wireguard.record_silent(&silent.borrow_and_update());
+                wireguard.record_silent(&findings.borrow_and_update().silent);
             }
             let synced = self.sync(&nodes.list()).await;
             let failure = synced.as_ref().err().map(ToString::to_string);
@@ -155,7 +163,7 @@ impl Routes {
                 _ = tokio::time::timeout(pause, changed.notified()) => {}
                 () = notices.next() => {}
                 Some(()) = OptionFuture::from(self.wireguard.as_ref().map(WireGuard::changed)) => {}
-                Ok(()) = silent.changed(), if self.wireguard.is_some() => {}
+                Ok(()) = findings.changed(), if self.wireguard.is_some() => {}
             }
         }
     }
@@ -164,7 +172,7 @@ impl Routes {
     async fn route_into_wireguard(&self) -> Result<(), Error> {
         wireguard::create(&self.pods).await?;
         let changes = self.plan(&[], &[], &self.present().await?, &mut BTreeSet::new());
-        apply(changes.iter().filter(|change| matches!(change, Change::Add(..)))).await
+        apply(changes.iter().filter(|change| matches!(change, Change::Add(..))), None).await
     }
 
     /// Syncs the kernel's routes with the nodes, and returns the number of changes.
@@ -177,7 +185,8 @@ impl Routes {
         let (present, mut warnings) = (self.present().await?, BTreeSet::new());
         let peers = peers(nodes, &self.own, &self.pods, &mut warnings);
         let changes = self.plan(nodes, &peers, &present, &mut warnings);
-        let mut outcome = repaired.and(apply(changes.iter()).await);
+        let mut outcome = repaired.and(apply(changes.iter(), own).await);
+        self.tunnel_ends.send_replace(self.plan_tunnel_ends(&peers, &present));
         if !self.pod_routes(&peers, &present).values().any(|hop| matches!(hop, NextHop::Overlay(_))) {
             outcome = outcome.and(ip::remove(overlay::DEVICE).await);
         }
@@ -194,9 +203,11 @@ impl Routes {
         }
         for range in ranges.iter().filter(|_| self.tunnels.standby.is_some()) {
             let icmp = if Family::of(*range) == Family::V4 { "1" } else { "58" };
-            outcome = outcome.and(ip::add_rule(range.network().into(), &["ipproto", icmp], STANDBY).await);
+            outcome =
+                outcome.and(ip::add_rule(range.network().into(), &["ipproto", icmp], STANDBY, STANDBY).await);
         }
         if let Some(wireguard) = &mut self.wireguard {
+            outcome = outcome.and(reverse_path::sync(&self.pods, &present).await);
             let local = wireguard::Local { node: own, pods: &self.pods, routes: &present };
             outcome = outcome.and(wireguard.sync(&local, &peers, &mut warnings).await);
         }
@@ -258,6 +269,19 @@ impl Routes {
         changes
     }
 
+    /// The value of [`Self::tunnel_ends`]. It is empty during a change, because pings then take the standby tunnel.
+    fn plan_tunnel_ends(&self, peers: &[Peer<'_>], present: &[KernelRoute]) -> BTreeMap<String, IpAddr> {
+        let routes = self.pod_routes(peers, present);
+        let end = |peer: &Peer<'_>| {
+            let primary = self.pods.first()?;
+            let range = peer.ranges.iter().find(|range| primary.contains(*range))?;
+            let is_tunneled = self.tunnels.active == Tunnel::Wireguard
+                || matches!(routes.get(&(MAIN, *range)), Some(NextHop::Overlay(_)));
+            is_tunneled.then_some((peer.node.metadata.name.clone()?, range.network()))
+        };
+        peers.iter().filter(|_| self.tunnels.standby.is_none()).filter_map(end).collect()
+    }
+
     /// The routes to other nodes' pods, through both tunnels.
     fn pod_routes(&self, peers: &[Peer<'_>], present: &[KernelRoute]) -> BTreeMap<Target, NextHop> {
         let standby =
@@ -313,8 +337,9 @@ fn main_interface(nodes: &[Arc<Node>], present: &[KernelRoute]) -> Option<String
 pub(crate) async fn cleanup(families: &[Family]) -> Result<(), Error> {
     let mut outcome = ip::remove(overlay::DEVICE).await.and(ip::remove(wireguard::DEVICE).await);
     for table in [wireguard::TABLE, STANDBY] {
-        ip::remove_rules(table).await;
+        ip::remove_rules(table, table).await;
     }
+    reverse_path::cleanup().await;
     let protocol = ROUTE_PROTOCOL.to_string();
     for family in families {
         let flushed = ip(&[family.option(), "route", "flush", "table", "all", "proto", &protocol]).await;
@@ -324,24 +349,24 @@ pub(crate) async fn cleanup(families: &[Family]) -> Result<(), Error> {
 }
 
 /// Applies changes, and continues after a failure: one unreachable node must not block the routes to the others.
-async fn apply(changes: impl Iterator<Item = &Change>) -> Result<(), Error> {
+async fn apply(changes: impl Iterator<Item = &Change>, own: Option<&Node>) -> Result<(), Error> {
     let mut outcome = Ok(());
     for change in changes {
-        outcome = outcome.and(apply_change(change).await);
+        outcome = outcome.and(apply_change(change, own).await);
     }
     outcome
 }
 
 /// Applies a change. `add` fails if the route exists, which protects a route that another program added after
 /// planning.
-async fn apply_change(change: &Change) -> Result<(), Error> {
+async fn apply_change(change: &Change, own: Option<&Node>) -> Result<(), Error> {
     let (verb, &(table, network), next_hop) = match change {
         Change::Add(target, next_hop) => ("add", target, Some(next_hop)),
         Change::Replace(target, next_hop) => ("replace", target, Some(next_hop)),
         Change::Remove(target) => ("del", target, None),
     };
     let next_hop = match next_hop {
-        Some(NextHop::Overlay(node)) => overlay::next_hop(Family::of(network), *node).await?,
+        Some(NextHop::Overlay(node)) => overlay::next_hop(Family::of(network), *node, own).await?,
         Some(NextHop::Via(node)) => vec!["via".to_owned(), node.to_string()],
         Some(NextHop::Dev(name)) => vec!["dev".to_owned(), name.clone()],
         None => Vec::new(),

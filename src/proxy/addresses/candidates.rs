@@ -43,7 +43,10 @@ pub(crate) struct View {
     pub(super) own: Option<IpAddr>,
     /// The names of all nodes.
     pub(super) nodes: BTreeMap<IpAddr, String>,
+    /// The nodes that answer on no way.
     pub(super) silent: Silent,
+    /// Whether this node has lost all of several others. The loss of a single one says nothing about which has failed.
+    pub(super) is_alone: bool,
     pub(super) addresses: BTreeMap<IpAddr, Candidates>,
 }
 
@@ -69,7 +72,14 @@ impl View {
         }
         let of =
             |(address, services): (IpAddr, Vec<_>)| (address, candidates(address, &services, slices, nodes));
+        let others: Vec<_> = nodes
+            .iter()
+            .filter(|node| own.is_none_or(|own| own.metadata.name != node.metadata.name))
+            .collect();
+        // A node that was off when kube-proxy started is never silent.
+        let are_lost = others.iter().all(|node| silent.contains(&node.name_any()) || is_unready(node));
         Self {
+            is_alone: others.len() > 1 && !silent.is_empty() && are_lost,
             own: own.and_then(|own| internal_ip(own, family)),
             nodes: nodes
                 .iter()
@@ -93,6 +103,17 @@ impl View {
         let mut all = self.addresses.get(&address)?.nodes.iter().enumerate();
         all.find(|(_, (one, _))| *one == node).map(|(place, (_, drawbacks))| (place, *drawbacks))
     }
+
+    /// Whether this node is a candidate, and `other` is none or has more drawbacks.
+    pub(super) fn is_worse(&self, address: IpAddr, other: IpAddr) -> bool {
+        let drawbacks = |node| Some(self.standing(address, node)?.1);
+        self.own.and_then(drawbacks).is_some_and(|own| drawbacks(other).is_none_or(|other| own < other))
+    }
+}
+
+fn is_unready(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| UNREADY_TAINTS.contains(&taint.key.as_str()))
 }
 
 fn candidates(
@@ -106,9 +127,8 @@ fn candidates(
         let (name, spec) = (node.name_any(), node.spec.as_ref());
         let has_ready_pod: Vec<bool> =
             local.iter().map(|pods| pods.get(&*name).copied()).collect::<Option<_>>()?;
-        let mut taints = spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         let drawbacks = Drawbacks {
-            is_unready: taints.any(|taint| UNREADY_TAINTS.contains(&taint.key.as_str())),
+            is_unready: is_unready(node),
             is_losing_pods: has_ready_pod.contains(&false),
             is_cordoned: spec.is_some_and(|spec| spec.unschedulable == Some(true)),
         };
@@ -153,8 +173,8 @@ mod tests {
         Arc::new(serde_json::from_value(value).unwrap())
     }
 
-    /// The candidates of a Service with the given policy. `shown` is its address in `status.loadBalancer`.
-    fn ranked(policy: &str, shown: &str) -> Vec<String> {
+    /// The view of the last node, without the first `skipped` ones. `shown` is the address in `status.loadBalancer`.
+    fn view(policy: &str, shown: &str, skipped: usize, silent: &[&str]) -> View {
         let condition = json!({"type": meta::rules::load_balancer::ASSIGNED, "status": "True", "reason": "",
             "message": "10.0.0.100", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let service = json!({"metadata": {"name": "web"}, "spec": {"externalTrafficPolicy": policy},
@@ -180,8 +200,21 @@ mod tests {
         ];
         let metadata = json!({"labels": {"kubernetes.io/service-name": "web"}});
         let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
-        let nodes: Vec<_> = nodes.into_iter().zip(1..).map(node).collect();
-        let view = View::new(Family::V4, &[parse(service)], &[parse(slice)], &nodes, None, &BTreeSet::new());
+        let nodes: Vec<Arc<Node>> = nodes.into_iter().zip(1..).map(node).collect();
+        let silent = silent.iter().map(ToString::to_string).collect();
+        View::new(Family::V4, &[parse(service)], &[parse(slice)], &nodes[skipped..], Some(&nodes[3]), &silent)
+    }
+
+    #[test]
+    fn a_node_is_alone_when_it_has_lost_all_of_several_others() {
+        let is_alone = |skipped, silent: &[&str]| view("Cluster", "10.0.0.100", skipped, silent).is_alone;
+        assert!(is_alone(0, &["cordoned", "excluded"]) && is_alone(1, &["cordoned", "excluded"]));
+        assert!(!is_alone(0, &["unready", "cordoned"]) && !is_alone(2, &["excluded"]) && !is_alone(3, &[]));
+    }
+
+    /// The candidates of a Service with the given policy.
+    fn ranked(policy: &str, shown: &str) -> Vec<String> {
+        let view = view(policy, shown, 0, &[]);
         let all = view.addresses.values().flat_map(|candidates| &candidates.nodes);
         all.map(|(node, _)| view.nodes[node].clone()).collect()
     }

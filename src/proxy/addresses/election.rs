@@ -6,8 +6,9 @@
 //! Invariants:
 //! - The latest announcement wins. After a partition, the holder that first finds another announces again.
 //! - The address is never taken from a machine that is no node.
+//! - Only a node with a current view takes the address from one that answers. Otherwise each could find the other worse.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub(super) enum Output {
     Send(Frame),
     Acquired,
     Released,
+    /// The next decision depends on whether the view is current.
+    ConfirmView,
     /// A machine that is no node answers for the address.
     Foreign(Mac),
 }
@@ -62,13 +65,22 @@ pub(super) struct Election {
     mac: Mac,
     role: Role,
     other: Option<Claimant>,
+    /// The worse nodes that have taken the address from this one, as release 0.2.0 does with a stale view.
+    rivals: BTreeSet<IpAddr>,
     /// The time of the next [`Self::tick`].
     pub(super) due: Instant,
 }
 
 impl Election {
     pub(super) fn new(address: IpAddr, mac: Mac) -> Self {
-        Self { address, mac, role: Role::Standby { misses: 0 }, other: None, due: Instant::now() }
+        Self {
+            address,
+            mac,
+            role: Role::Standby { misses: 0 },
+            other: None,
+            rivals: BTreeSet::new(),
+            due: Instant::now(),
+        }
     }
 
     /// The node from which this one has taken the address.
@@ -103,37 +115,52 @@ impl Election {
         }
     }
 
-    /// Handles a frame of another machine.
+    /// Handles a frame of another machine. `is_current` says whether the API has lately confirmed the view.
     pub(super) fn receive(
         &mut self,
         frame: &Frame,
         view: &View,
+        is_current: bool,
         neighbours: &Neighbours,
         now: Instant,
     ) -> Vec<Output> {
+        self.rivals.retain(|rival| view.is_worse(self.address, *rival));
         if frame.sender != self.address {
             let is_asked = frame.operation == Operation::Request && frame.target == self.address;
-            return Vec::from_iter((is_asked && self.is_holder()).then(|| self.reply(frame)));
+            return if is_asked && self.is_holder() { self.answer(frame, is_current) } else { Vec::new() };
         }
         let node = neighbours.iter().find(|(_, mac)| **mac == frame.sender_mac).map(|(node, _)| *node);
         let foreign = self.record(frame.sender_mac, node, now);
-        let drawbacks = |node: Option<IpAddr>| Some(view.standing(self.address, node?)?.1);
-        let is_worse = |own| node.is_some() && drawbacks(node).is_none_or(|other| own < other);
+        let worse = node.filter(|node| view.is_worse(self.address, *node));
         match (self.role, frame.operation) {
             (Role::Holder { .. }, Operation::Reply) if node.is_some() => vec![self.announce()],
             (Role::Holder { .. }, _) => {
                 // Two nodes that announce at the same moment both yield. One unanswered probe shows that.
                 (self.role, self.due) = (Role::Standby { misses: MAX_MISSES - 1 }, now);
+                self.rivals.extend(worse);
                 vec![Output::Released]
             }
-            (Role::Standby { .. }, Operation::Reply) if drawbacks(view.own).is_some_and(is_worse) => {
-                Vec::new()
+            (Role::Standby { .. }, Operation::Reply) if worse.is_some() => {
+                if !is_current {
+                    self.role = Role::Standby { misses: 0 };
+                }
+                vec![Output::ConfirmView]
             }
             (Role::Standby { .. }, _) => {
                 self.role = Role::Standby { misses: 0 };
                 Vec::from_iter(foreign)
             }
         }
+    }
+
+    /// Answers a request. A rival ignores the reply, but keeps waiting after an announcement.
+    fn answer(&self, request: &Frame, is_current: bool) -> Vec<Output> {
+        let mut outputs = vec![self.reply(request)];
+        if self.rivals.contains(&request.sender) {
+            outputs.extend(is_current.then(|| self.request(self.address, request.sender_mac)));
+            outputs.push(Output::ConfirmView);
+        }
+        outputs
     }
 
     /// Records who has answered, and reports a foreign machine once.

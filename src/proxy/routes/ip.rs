@@ -53,12 +53,15 @@ impl KernelRoute {
 
     /// Whether the route is for a directly connected subnet with other hosts. Routes of IPv6 have no scope.
     pub(super) fn is_direct(&self) -> bool {
-        let inner = |dev: &String| INNER_INTERFACE_PREFIXES.iter().any(|prefix| dev.starts_with(prefix));
         self.gateway().is_none()
             && (self.family == Family::V6 || self.scope.as_deref() == Some("link"))
-            && self.table() == MAIN
-            && !self.is_ours()
-            && self.dev.as_ref().is_some_and(|dev| !inner(dev))
+            && self.uplink().is_some()
+    }
+
+    /// The interface, if this is one of the host's own routes to other hosts.
+    pub(super) fn uplink(&self) -> Option<&str> {
+        let is_inner = |dev: &str| INNER_INTERFACE_PREFIXES.iter().any(|prefix| dev.starts_with(prefix));
+        self.dev.as_deref().filter(|dev| self.table() == MAIN && !self.is_ours() && !is_inner(dev))
     }
 
     pub(super) fn is_ours(&self) -> bool {
@@ -99,10 +102,15 @@ pub(super) async fn bring_up(device: &str) -> Result<(), Error> {
     ip(&["link", "set", device, "up"]).await.map(drop)
 }
 
-/// Makes the packets from a network that match `selector` look into a table first. Its number is the rule's priority.
-pub(super) async fn add_rule(from: IpNet, selector: &[&str], table: &str) -> Result<(), Error> {
+/// Makes the packets from a network that match `selector` look into a table first.
+pub(super) async fn add_rule(
+    from: IpNet,
+    selector: &[&str],
+    priority: &str,
+    table: &str,
+) -> Result<(), Error> {
     let (family, from) = (Family::of(from).option(), from.trunc().to_string());
-    let rule = ["from", &from, "priority", table, "table", table];
+    let rule = ["from", &from, "priority", priority, "table", table];
     let present = ip(&[&[family, "-details", "rule", "show"], &rule[..]].concat()).await?;
     // systemd-networkd deletes the rules of other programs, unless they have this protocol.
     if !present.contains("proto kernel") {
@@ -116,9 +124,9 @@ pub(super) async fn add_rule(from: IpNet, selector: &[&str], table: &str) -> Res
 }
 
 /// Removes the rules that [`add_rule`] has made for a table.
-pub(super) async fn remove_rules(table: &str) {
+pub(super) async fn remove_rules(priority: &str, table: &str) {
     for family in Family::ALL {
-        while ip(&[family.option(), "rule", "delete", "priority", table, "table", table]).await.is_ok() {}
+        while ip(&[family.option(), "rule", "delete", "priority", priority, "table", table]).await.is_ok() {}
     }
 }
 

@@ -20,9 +20,9 @@ pub(super) const DEVICE: &str = "trireme-vxlan";
 pub(crate) const VNI: &str = "213";
 
 /// Connects a node to the overlay, and returns the words with which `ip route` leads to it.
-pub(super) async fn next_hop(family: Family, node: IpAddr) -> Result<Vec<String>, Error> {
+pub(super) async fn next_hop(family: Family, node: IpAddr, own: Option<&Node>) -> Result<Vec<String>, Error> {
     if !exists(DEVICE) {
-        create(node).await?;
+        create(node, own).await?;
     }
     let (link, gateway) = (mac_text(node), gateway(family, node));
     let (kind, gateway) = (if gateway.is_ipv4() { "inet" } else { "inet6" }, gateway.to_string());
@@ -41,14 +41,13 @@ pub(super) async fn repair(own: Option<&Node>) -> Result<(), Error> {
         serde_json::from_str(&ip(&["-j", "-d", "link", "show", DEVICE]).await?).unwrap_or_default();
     let vxlan = &shown[0]["linkinfo"]["info_data"];
     let source: Option<IpAddr> = ["local", "local6"].iter().find_map(|key| vxlan[key].as_str()?.parse().ok());
-    let local = local_addresses();
-    let lost = source.filter(|source| !local.contains(source));
-    let successor = lost.and_then(|lost| internal_ip(own?, Family::of(lost)));
-    if successor.is_some_and(|address| local.contains(&address)) {
-        remove(DEVICE).await
-    } else {
-        bring_up(DEVICE).await
-    }
+    let wanted = source.and_then(|source| own_address(own, Family::of(source)));
+    if wanted.is_some() && wanted != source { remove(DEVICE).await } else { bring_up(DEVICE).await }
+}
+
+/// The address from which other nodes derive this node's MAC address, if this host has it.
+fn own_address(own: Option<&Node>, family: Family) -> Option<IpAddr> {
+    internal_ip(own?, family).filter(|address| local_addresses().contains(address))
 }
 
 /// The gateway that stands for a node in a route of this family. A link-local one serves for both families.
@@ -61,11 +60,11 @@ pub(super) fn gateway(family: Family, node: IpAddr) -> IpAddr {
 }
 
 /// Creates the VXLAN interface on top of the interface that leads to `node`.
-async fn create(node: IpAddr) -> Result<(), Error> {
+async fn create(node: IpAddr, own: Option<&Node>) -> Result<(), Error> {
     let answer = ip(&["-j", "route", "get", &node.to_string()]).await?;
     let way: Value = serde_json::from_str(&answer).unwrap_or_default();
     let text = |key: &str| way.pointer(&format!("/0/{key}")).and_then(Value::as_str);
-    let address: Option<IpAddr> = text("prefsrc").and_then(|address| address.parse().ok());
+    let address = own_address(own, Family::of(node)).or_else(|| text("prefsrc")?.parse().ok());
     let (Some(below), Some(address)) = (text("dev").filter(|dev| *dev != "lo"), address) else {
         return Err(Error::Refused { message: format!("no route to {node}") });
     };

@@ -142,3 +142,20 @@ fn a_change_of_the_tunnel_leaves_no_moment_without_a_route() {
     let back = [standby, TO_NEAR, "remove 10.244.0.0/16"];
     check(&through(Tunnel::Auto, Tunnel::Wireguard), &nodes, json!([link(), services(), wireguard]), &back);
 }
+
+#[test]
+fn pings_take_a_tunnel_where_pods_do() {
+    let nodes =
+        [own(), near(), node("w3", "10.244.3.0/24", "10.91.0.23"), node("w4", "192.0.2.0/24", "10.91.0.24")];
+    let present = [serde_json::from_value(link()).unwrap()];
+    for (active, standby, expect) in [
+        (Tunnel::Auto, None, json!({"w3": "10.244.3.0"})),
+        (Tunnel::Vxlan, None, json!({"w2": "10.244.2.0", "w3": "10.244.3.0"})),
+        (Tunnel::Wireguard, None, json!({"w2": "10.244.2.0", "w3": "10.244.3.0"})),
+        (Tunnel::Vxlan, Some(Tunnel::Wireguard), json!({})),
+    ] {
+        let routes = routes().through(Tunnels { active, standby, ..Tunnels::default() });
+        let peers = peers(&nodes, &routes.own, &routes.pods, &mut BTreeSet::new());
+        assert_eq!(json!(routes.plan_tunnel_ends(&peers, &present)), expect, "{active:?} {standby:?}");
+    }
+}

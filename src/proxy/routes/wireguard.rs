@@ -24,6 +24,7 @@ use tokio::process::Command;
 
 use super::ip::{add_rule, bring_up, exists, ip, remove, remove_rules};
 use super::peers::Peer;
+use super::reverse_path;
 use super::tunnels::Tunnels;
 use crate::{Error, exec, liveness::Silent};
 use nat::{Observed, Silence};
@@ -163,7 +164,7 @@ pub(super) async fn create(pods: &[IpNet]) -> Result<(), Error> {
     }
     bring_up(DEVICE).await?;
     for network in pods {
-        add_rule(*network, &[], TABLE).await?;
+        add_rule(*network, &[], TABLE, TABLE).await?;
     }
     Ok(())
 }
@@ -171,7 +172,8 @@ pub(super) async fn create(pods: &[IpNet]) -> Result<(), Error> {
 /// Removes the interface and the rules, if there are any.
 pub(super) async fn cleanup() -> Result<(), Error> {
     if exists(DEVICE) {
-        remove_rules(TABLE).await;
+        remove_rules(TABLE, TABLE).await;
+        reverse_path::cleanup().await;
     }
     remove(DEVICE).await
 }

@@ -1,6 +1,7 @@
 //! Three nodes on one Ethernet segment, in simulated time.
 
 use super::*;
+use crate::addresses::CONFIRMED_FOR;
 use crate::addresses::candidates::{Candidates, Drawbacks};
 
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 100));
@@ -15,7 +16,17 @@ fn mac(node: usize) -> Mac {
     Mac([node as u8; 6])
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Api {
+    Answers,
+    Lost,
+    /// Release 0.2.0 trusts any view, and knows no rivals.
+    NeverAsked,
+}
+
 struct Node {
+    api: Api,
+    current_until: Option<Instant>,
     election: Election,
     view: View,
     neighbours: Neighbours,
@@ -34,6 +45,8 @@ struct Segment {
 impl Segment {
     fn new() -> Self {
         let node = |node| Node {
+            api: Api::Answers,
+            current_until: None,
             election: Election::new(ADDRESS, mac(node)),
             view: View { own: Some(address(node)), ..View::default() },
             neighbours: Neighbours::new(),
@@ -69,6 +82,11 @@ impl Segment {
 
     fn perform(&mut self, from: usize, outputs: Vec<Output>) {
         for output in outputs {
+            if output == Output::ConfirmView {
+                let node = &mut self.nodes[from];
+                node.current_until = (node.api == Api::Answers).then_some(self.now + CONFIRMED_FOR);
+                continue;
+            }
             let Output::Send(frame) = output else {
                 self.events.push((from, output));
                 continue;
@@ -96,7 +114,11 @@ impl Segment {
         if frame.sender != ADDRESS {
             node.neighbours.insert(frame.sender, frame.sender_mac);
         }
-        let outputs = node.election.receive(frame, &node.view, &node.neighbours, self.now);
+        if node.api == Api::NeverAsked {
+            node.election.rivals.clear();
+        }
+        let is_current = node.api == Api::NeverAsked || node.current_until > Some(self.now);
+        let outputs = node.election.receive(frame, &node.view, is_current, &node.neighbours, self.now);
         self.perform(to, outputs);
     }
 }
@@ -139,7 +161,7 @@ fn a_better_node_takes_over_even_if_the_holder_has_a_stale_view() {
         let mut segment = Segment::new();
         segment.after(5000);
         (1..3).for_each(|viewer| segment.show(viewer, candidates));
-        assert_eq!((segment.after(1300), segment.after(20_000)), (vec![2], vec![2]));
+        assert_eq!((segment.after(1500), segment.after(20_000)), (vec![2], vec![2]));
         assert_eq!(segment.events.len(), 3, "{:?}", segment.events);
     }
 }
@@ -167,4 +189,41 @@ fn a_stranger_keeps_its_address_and_is_reported_once() {
     );
     segment.has_stranger = false;
     assert_eq!(segment.after(1500).len(), 1);
+}
+
+#[test]
+fn nodes_without_the_api_leave_the_address_to_the_new_pod_until_its_node_is_lost() {
+    for apis in [(Api::Lost, Api::Answers), (Api::Lost, Api::NeverAsked), (Api::NeverAsked, Api::Answers)] {
+        for stale in [&[(0, false)][..], &[(0, false), (1, false)], &[(0, false), (2, true)]] {
+            let mut segment = Segment::new();
+            (0..3).for_each(|viewer| segment.show(viewer, stale));
+            assert_eq!(segment.after(5000), [0]);
+            segment.nodes.iter_mut().zip([apis.0, apis.0, apis.1]).for_each(|(node, api)| node.api = api);
+            segment.show(2, &[(2, false)]);
+            assert_eq!(
+                segment.after(if apis.0 == Api::Lost { 3000 } else { 8000 }),
+                [2],
+                "{apis:?} {stale:?}"
+            );
+            segment.events.clear();
+            assert_eq!(
+                (segment.after(30_000), &segment.events[..]),
+                (vec![2], &[][..]),
+                "{apis:?} {stale:?}"
+            );
+            segment.nodes[2].side = 1;
+            assert_eq!(segment.after(1550).len(), 2, "{apis:?} {stale:?}");
+        }
+    }
+}
+
+#[test]
+fn the_address_stays_while_views_differ_and_no_node_has_the_api() {
+    let mut segment = Segment::new();
+    segment.after(5000);
+    for node in 0..3 {
+        segment.nodes[node].api = Api::Lost;
+        segment.show(node, &[(node, false)]);
+    }
+    assert_eq!((segment.after(30_000), segment.events), (vec![0], vec![(0, Output::Acquired)]));
 }

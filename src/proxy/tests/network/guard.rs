@@ -6,10 +6,13 @@ use std::sync::Arc;
 
 use clap::Parser;
 use meta::network::Family;
-use proxy::{Config, Flags, HostSources, Hosts, KernelTable, NodeView, Options, guard, plan, pod_table};
+use proxy::{
+    Config, Flags, HostSources, Hosts, KernelTable, NodeView, Options, Routes, Tunnel, Tunnels, guard, plan,
+    pod_table,
+};
 use serde_json::{Value, json};
 
-use crate::world::{WAIT, World};
+use crate::world::{WAIT, World, wait};
 
 #[derive(Parser)]
 struct Cli {
@@ -32,7 +35,7 @@ fn apply(world: &World, flags: &[&str], spec: &Value) {
     };
     let node = NodeView { hosts: Hosts::new(&config, sources), ..NodeView::default() };
     let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4",
-        "endpoints": [{"addresses": ["10.244.1.2"]}], "ports": [{"port": 8080, "protocol": spec["ports"][0]["protocol"]}]});
+        "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": node.name}], "ports": [{"port": 8080, "protocol": spec["ports"][0]["protocol"]}]});
     let slices = [Arc::new(serde_json::from_value(slice).unwrap())];
     let services =
         [Arc::new(serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": spec})).unwrap())];
@@ -207,4 +210,39 @@ fn a_pod_does_not_reach_the_loopback_addresses_of_its_node() {
     assert!(is_open());
     apply(&world, &[], &json!({}));
     assert!(!is_open());
+}
+
+/// A second link stands for the tunnel. The rules drop a reply that leaves beside it.
+#[test]
+fn with_wireguard_and_a_strict_reverse_path_filter_a_node_reaches_node_ports() {
+    let world = World::new();
+    world.serve_tcp("a", 8080);
+    world.link("node", "trireme-wg", "10.244.1.0/32", "out", "tunnel", Some("10.244.2.0/16"));
+    let strict = "cd /proc/sys/net/ipv4/conf; echo 0 >all/rp_filter; echo 1 >eth0/rp_filter";
+    let other = "ip address flush dev eth0; ip address add 10.90.0.22/24 dev eth0; cd /proc/sys/net/ipv4/conf; \
+                 echo 1 >eth0/rp_filter; echo 2 >tunnel/rp_filter";
+    for (host, commands) in [("node", strict), ("out", other)] {
+        assert_eq!(world.output(host, &format!("set -e; {commands}; echo done")), "done");
+    }
+    let other = json!({"metadata": {"name": "other"}, "status": {"addresses": [{"type": "InternalIP", "address": "10.90.0.22"}]}});
+    let nodes = [Arc::new(serde_json::from_value(other).unwrap())];
+    // A folder is no key, so the sync ends before it needs WireGuard's programs.
+    let folder = tempfile::tempdir().unwrap();
+    let sync = |active| {
+        let tunnels = Tunnels { active, key_file: folder.path().into(), ..Tunnels::default() };
+        let mut routes = Routes::new("node").to_pods("10.244.0.0/16".parse()).through(tunnels);
+        world.inside("node", || wait(routes.sync(&nodes)))
+    };
+    for (policy, expect) in [("Local", "a 10.90.0.22"), ("Cluster", "a 10.244.1.1")] {
+        let error = sync(Tunnel::Wireguard).unwrap_err().to_string();
+        assert!(error.contains("cannot use the WireGuard key"), "{error}");
+        let spec = json!({"type": "NodePort", "clusterIP": "10.96.0.5", "externalTrafficPolicy": policy,
+            "ports": [{"port": 80, "nodePort": 30080, "protocol": "TCP"}]});
+        apply(&world, &["--pod-tunnel=wireguard", "--trusted-interfaces=trireme-wg"], &spec);
+        assert_eq!(world.ask("out", "10.90.0.21:30080").expect(policy), expect);
+    }
+    assert_eq!(world.output("node", "cat /proc/sys/net/ipv4/conf/eth0/rp_filter"), "1");
+    assert_eq!(world.output("node", "ip rule show priority 212").lines().count(), 1);
+    sync(Tunnel::Auto).unwrap();
+    assert_eq!(world.output("node", "ip rule show priority 212"), "");
 }
