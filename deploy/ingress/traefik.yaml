@@ -132,6 +132,7 @@ kind: Service
 metadata: {name: traefik, namespace: kube-system}
 spec:
   type: LoadBalancer
+  ipFamilyPolicy: PreferDualStack
   externalTrafficPolicy: Local
   selector: {app.kubernetes.io/name: traefik}
   ports:
