@@ -117,6 +117,7 @@ pub(crate) async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
     let (mut record, own_id, address) = (Record::read(), machine_id(), setup.host.address);
     let mut running = if is_lost { answering_member(setup).await } else { None };
     let found = if running.is_none() { find_node(setup).await } else { None };
+    let mut is_answered = found.is_some();
     if let Some((client, Some(node))) = &found {
         if record.machine_id.is_empty() {
             record.machine_id = reported_id(node).to_owned();
@@ -125,7 +126,9 @@ pub(crate) async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
         let is_doubtful = is_lost || is_elsewhere || differs(reported_id(node), &own_id);
         if (is_doubtful || record.original.is_some()) && !is_silent(node) && !kubelet_runs() {
             let evidence = "another machine renews the Lease of that Node";
-            running = is_renewed(client, &setup.host.name).await.then(|| evidence.to_owned());
+            let renewed = is_renewed(client, &setup.host.name).await;
+            is_answered = renewed.is_some();
+            running = (renewed == Some(true)).then(|| evidence.to_owned());
         }
     }
     if let Some(evidence) = running {
@@ -136,7 +139,7 @@ pub(crate) async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
     }
     match from_record(&record, address, &own_id, is_lost) {
         Some(evidence) => Verdict::Copy(evidence),
-        None if is_lost && found.is_none() && has_node(setup) => Verdict::Unknown,
+        None if is_lost && !is_answered && has_node(setup) => Verdict::Unknown,
         None => Verdict::Original,
     }
 }
@@ -195,26 +198,31 @@ pub(crate) fn kubelet_runs() -> bool {
 }
 
 /// Whether a Node's Lease changes within the time between two renewals, while this machine's kubelet does not run.
-/// No clocks are compared.
-async fn is_renewed(client: &Client, name: &str) -> bool {
+/// `None` if the API has not answered all that time, because the original may not have reached it either. No clocks are
+/// compared.
+async fn is_renewed(client: &Client, name: &str) -> Option<bool> {
     let api: Api<Lease> = Api::namespaced(client.clone(), "kube-node-lease");
-    let get = async || timeout(QUERY_TIMEOUT, api.get(name)).await.ok()?.ok()?.spec;
+    let get = async || {
+        Some(timeout(QUERY_TIMEOUT, api.get_opt(name)).await.ok()?.ok()?.and_then(|lease| lease.spec))
+    };
     // The last renewal of a kubelet that has just stopped may be on its way.
     sleep(POLL_INTERVAL).await;
-    let Some(first) = get().await else { return false };
+    let Some(first) = get().await? else { return Some(false) };
     let seconds = first.lease_duration_seconds.unwrap_or(40).clamp(4, 240).unsigned_abs();
     let end = Instant::now() + Duration::from_secs(seconds.into()) / 4 + QUERY_TIMEOUT;
+    let mut is_answered = true;
     while Instant::now() < end {
         sleep(POLL_INTERVAL).await;
-        let has_changed = get().await.is_some_and(|now| now.renew_time != first.renew_time);
+        let answer = get().await;
+        is_answered &= answer.is_some();
         if kubelet_runs() {
-            return false;
+            return Some(false);
         }
-        if has_changed {
-            return true;
+        if answer.flatten().is_some_and(|now| now.renew_time != first.renew_time) {
+            return Some(true);
         }
     }
-    false
+    is_answered.then_some(false)
 }
 
 /// Reports this copy in an Event of the original's Node, for `trireme doctor` on the masters.
@@ -261,6 +269,14 @@ fn copy_in(event: Event, now: Timestamp) -> Option<(String, IpAddr)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_lease_that_cannot_be_read_does_not_show_that_the_original_is_off() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let client = crate::cluster::api::insecure_client(&url).unwrap();
+        assert_eq!(is_renewed(&client, "w1").await, None);
+    }
 
     #[test]
     fn only_a_recent_and_well_formed_event_names_a_copy() {
