@@ -17,7 +17,7 @@ unplug() { # unplug NAME…: h1 boots without these disks
     local name
     for name in "$@"; do on h1 mv "/var/disks/$name" "/var/disks/$name.away" || return 1; done
     # A boot with a failed mount is "degraded".
-    on h1 sync /var/disks && crash h1 && { boot h1 || on h1 systemctl --failed; }
+    synced h1 && crash h1 && { boot h1 || on h1 systemctl --failed; }
 }
 
 plug() { # plug NAME
