@@ -11,7 +11,7 @@ use crate::config::settings::Hardening;
 pub(crate) const FILE: &str = "ingress: traefik";
 /// The add-on's modification time in seconds, with Traefik on all nodes. On trusted nodes it is one later, so that this
 /// placement wins while masters differ. Raise it by two with each change of the manifests, so that an upgraded master wins.
-const MODIFIED: i64 = 1;
+const MODIFIED: i64 = 3;
 /// The selector of the workers that may run Traefik.
 pub(crate) const TRUSTED_WORKERS: &str = "node-restriction.kubernetes.io/ingress=true";
 /// The annotation of the Gateway API's own CustomResourceDefinitions, which ours never replace.
@@ -61,6 +61,6 @@ mod tests {
             let digests: String = manifest.objects.iter().map(|object| object.digest.as_str()).collect();
             format!("{} {}", modified.as_second(), hex::encode(&Sha256::digest(digests)[..4]))
         });
-        assert_eq!(versions, ["1 85d9fcab", "2 d6ff6ef7"], "raise MODIFIED, and put the new values here");
+        assert_eq!(versions, ["3 660f4033", "4 cb460d2a"], "raise MODIFIED, and put the new values here");
     }
 }
