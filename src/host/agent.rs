@@ -37,7 +37,9 @@ use crate::{
 /// The interval for checking the masters, their health, the firewall and this host's address.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval for polling cluster-info on a worker without a local load balancer.
-const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(3600);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval at which a host with outdated settings looks for its turn.
+const TURN_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Runs the agent until `stop` is cancelled. `is_kubelet` means that it runs in the systemd unit of a
 /// master's kubelet, where it only imports images and records that the configuration works.
@@ -176,7 +178,11 @@ async fn sync_loop(mut setup: Setup, stop: &CancellationToken) {
         // after the agent.
         let Some(done) = stop.run_until_cancelled(Box::pin(work)).await else { break };
         let has_nothing_to_follow = setup.host.role == Role::Worker && setup.cluster.masters.is_empty();
-        pause = if done.is_ok() && has_nothing_to_follow { SLOW_POLL_INTERVAL } else { POLL_INTERVAL };
+        pause = match done {
+            Ok(()) if local_state::is_outdated(&setup) => TURN_POLL_INTERVAL,
+            Ok(()) if has_nothing_to_follow => SLOW_POLL_INTERVAL,
+            _ => POLL_INTERVAL,
+        };
         warn_once(done, &mut last_error);
     }
 }

@@ -18,4 +18,5 @@ pub(crate) mod revocations;
 pub(crate) mod rolling;
 pub(crate) mod skew;
 pub(crate) mod store_members;
+pub(crate) mod turns;
 pub(crate) mod volumes;

@@ -1,5 +1,6 @@
 //! The configuration of a host, and the components, flags and units that follow from it.
 
+pub(crate) mod applied;
 pub(crate) mod balancer;
 pub(crate) mod check;
 pub(crate) mod command_line;
@@ -23,5 +24,6 @@ pub(crate) mod settings;
 pub(crate) mod setup;
 pub(crate) mod sources;
 pub(crate) mod store_folder;
+pub(crate) mod table;
 pub(crate) mod unfinished;
 pub(crate) mod units;

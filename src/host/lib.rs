@@ -11,6 +11,7 @@ mod backup;
 mod cluster;
 mod commands;
 mod config;
+mod converge;
 mod error;
 mod history;
 mod interrupt;
@@ -43,7 +44,7 @@ pub use backup::{
 pub use cluster::rolling::Ssh;
 pub use commands::backup::BackupFlags;
 pub use commands::change::ChangeFlags;
-pub use commands::config::ConfigCommand;
+pub use commands::config::{ApplyFlags, ConfigCommand};
 pub use commands::history::{Format, HistoryFlags};
 pub use commands::image::ImageCommand;
 pub use commands::init::InitFlags;
@@ -71,7 +72,7 @@ pub use config::registries::Registry;
 pub use config::settings::{Hardening, Ingress, NetworkPlugin, Settings, Transition, Tunnel};
 pub use error::{Error, Result};
 pub use history::names::Selector;
-pub use machine::consent::Consent;
+pub use machine::consent::{Consent, DryRun};
 pub use machine::runtime::Runtime;
 pub use machine::{exec, images};
 pub use status::{Output, StatusFlags};
@@ -100,8 +101,11 @@ pub enum Command {
         /// Remove the host even if it still answers, or if its Node is deleted already. Its pods are not drained.
         #[arg(long)]
         force: bool,
+        /// Whether to print the plan only.
+        #[command(flatten)]
+        plan: DryRun,
     },
-    /// Validate or apply this host's configuration.
+    /// Validate, show or apply this host's configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Add IPv6, or change the tunnel of pods or the API's endpoint, one host at a time while the cluster runs.
@@ -178,7 +182,7 @@ impl Command {
             | Self::Upgrade(_)
             | Self::Restore(_)
             | Self::Recover(_) => true,
-            Self::Config(command) => matches!(command, ConfigCommand::Apply),
+            Self::Config(command) => matches!(command, ConfigCommand::Apply(_) | ConfigCommand::Follow),
             Self::Certs { what, .. } => what.is_some(),
             // These two sync by themselves, because a forced reset must finish on a broken disk.
             Self::Leave(_) | Self::Reset(_) => false,
@@ -224,7 +228,7 @@ pub enum TokenCommand {
         master: bool,
     },
     /// List the tokens, without their secrets.
-    List,
+    List(StatusFlags),
     /// Delete a token.
     #[command(visible_alias = "delete")]
     Revoke {
@@ -266,7 +270,7 @@ fn perform(
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
         Command::Move(flags) => commands::relocate::relocate(&flags, &steps, handle),
-        Command::Remove { host, force } => remove::remove(&host, force, handle),
+        Command::Remove { host, force, plan } => remove::remove(&host, force, plan, handle),
         Command::Status(flags) => status::status(&flags),
         Command::Doctor { bundle: Some(file), .. } => status::bundle(&file, &steps, handle),
         Command::Doctor { flags, bundle: None } => status::doctor(&flags),
@@ -303,7 +307,7 @@ fn perform(
                     }
                     Ok(format!("{}\n", invitation.command(key.as_ref())))
                 }
-                TokenCommand::List => token::list(&client).await,
+                TokenCommand::List(flags) => token::list(&client, flags.output).await,
                 TokenCommand::Revoke { token } => {
                     token::revoke(&client, &token).await.map(|()| String::new())
                 }

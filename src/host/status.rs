@@ -37,7 +37,7 @@ mod report;
 mod tests;
 mod volumes;
 
-pub(crate) use bundle::bundle;
+pub(crate) use bundle::{bundle, redact::Redactor};
 pub(crate) use collect::full_report;
 use context::Context;
 use deadline::{LIMIT, Task};

@@ -1,29 +1,81 @@
-//! Updates this host's saved view of its cluster, for masters and workers alike.
+//! Follows the cluster's settings and masters, on masters and workers alike. Nothing is changed while a command has the
+//! host's lock.
+
+use std::{fs, path::Path};
+
+use tokio::task::block_in_place;
 
 use crate::{
-    Result,
+    Error, Result,
     cluster::info::ClusterInfo,
-    config::{components::Master, setup::Setup},
+    config::{
+        applied::Applied, components::Master, previous_cluster::UNFINISHED_RESTORE, settings::Tunnel,
+        setup::Setup, units::FOLLOW_UNIT,
+    },
+    converge::{Goal, Lock, STATE_DIR},
+    machine::exec,
 };
 
-/// Saves the cluster's settings for this host's next start.
+/// Takes the lock, unless a command has it, or has changed the setup since it was read.
+pub(super) fn lock(setup: &Setup) -> Result<Option<Lock>> {
+    let lock = Lock::try_take()?;
+    Ok(if Setup::read()? == *setup { lock } else { None })
+}
+
+/// Saves the cluster's settings for this host's next start. Only a command turns WireGuard off, because the cluster
+/// also loses it by the restore of an earlier backup.
 pub(super) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
-    let Some(settings) = info.settings.as_ref().filter(|settings| **settings != setup.cluster.settings)
-    else {
+    let Some(settings) = &info.settings else { return Ok(()) };
+    // A restored store has the backup's settings until the command publishes its own.
+    if Path::new(UNFINISHED_RESTORE).exists() {
         return Ok(());
-    };
-    tracing::info!("the cluster's settings have changed: trireme config apply restarts this host with them");
-    // A command may have changed the setup while the settings were read.
-    *setup = Setup::read()?;
+    }
+    let Some(_lock) = lock(setup)? else { return Ok(()) };
+    let own = &setup.cluster.settings;
+    let keeps_wireguard = own.pod_tunnel == Tunnel::Wireguard && settings.pod_tunnel != Tunnel::Wireguard;
+    Applied::update(setup, |applied| {
+        applied.keeps_wireguard = keeps_wireguard && settings.transition.is_none()
+    })?;
+    if keeps_wireguard || settings == own {
+        return Ok(());
+    }
+    tracing::info!(generation = info.generation, "the cluster's settings have changed");
     setup.cluster.settings = settings.clone();
     setup.write()
 }
 
-/// A copy of `setup` with a changed list of masters. Logs the change.
-pub(super) fn with_masters(setup: &Setup, masters: Vec<Master>) -> Setup {
+/// Saves another list of masters, and gives it to the load balancer. After a failure, the next call tries again.
+pub(super) fn save_masters(
+    lock: &Lock,
+    setup: &mut Setup,
+    masters: Vec<Master>,
+    goal: Goal<'_>,
+) -> Result<()> {
     let names: Vec<&str> = masters.iter().map(|master| master.name.as_str()).collect();
     tracing::info!(masters = names.join(" "), "the masters have changed");
     let mut next = setup.clone();
     next.cluster.masters = masters;
-    next
+    block_in_place(|| lock.converge(&next, goal).inspect_err(|_| drop(setup.write())))?;
+    *setup = next;
+    Ok(())
+}
+
+pub(super) fn is_outdated(setup: &Setup) -> bool {
+    Applied::read(setup).is_outdated(&setup.cluster.settings)
+}
+
+/// Restarts this host in its turn, from a unit that outlives the agent. A restart that has failed is repeated only for
+/// other settings, or after a boot.
+pub(super) fn restart(_: &Lock, setup: &Setup) -> Result<()> {
+    let attempt = Path::new(STATE_DIR).join("attempt");
+    let settings = serde_json::json!(setup.cluster.settings).to_string();
+    if Applied::read(setup).is_restarting && fs::read_to_string(&attempt).is_ok_and(|last| last == settings) {
+        return Ok(());
+    }
+    tracing::info!("restarting with the cluster's settings: see journalctl -u {FOLLOW_UNIT}");
+    Applied::update(setup, |applied| applied.is_restarting = true)?;
+    let program = exec::installed_program()?.display().to_string();
+    let words = ["--quiet", "--collect", "--no-block", "--unit", FOLLOW_UNIT, &program, "config", "follow"];
+    block_in_place(|| exec::run("systemd-run", &words))?;
+    fs::write(&attempt, settings).map_err(Error::file("write", attempt))
 }

@@ -3,28 +3,33 @@
 
 use std::time::{Duration, Instant};
 
+use kube::Client;
 use tokio::task::block_in_place;
 
 use super::{
     dns,
-    local_state::{save_settings, with_masters},
+    local_state::{self, save_settings},
 };
 use crate::{
-    Error, Result,
+    Result,
     cluster::{
         addons::grants,
-        api::{connect, connect_locally, endpoint},
-        info::{self, ClusterInfo, publish_masters, publish_witness},
+        api::{connect, connect_locally, endpoint, within_timeout},
+        info::{self, ClusterInfo},
         nodes, revocations,
         store_members::StoreClient,
+        turns,
     },
     commands::certs,
-    config::{balancer, components::is_master_address, setup::Setup, store_folder},
-    machine::exec,
+    config::{
+        components::{Role, is_master_address},
+        setup::Setup,
+        store_folder,
+    },
+    converge::Goal,
+    status,
 };
 
-/// The timeout for all API requests of one sync.
-const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a request to this master's own API server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval for checking whether certificates need renewal.
@@ -33,8 +38,8 @@ const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Runs every step, even after one has failed, and returns the first error.
 pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instant>) -> Result<()> {
     let confirmed = store_folder::confirm(&store_folder::of(&setup.host));
-    let (mut done, names) =
-        (confirmed.and(sync_members(setup).await), setup.cluster.settings.tls_san.clone());
+    let names = setup.cluster.settings.tls_san.clone();
+    let mut done = confirmed.and(sync_members(setup).await);
     let reconciled = reconcile_cluster(setup).await;
     if reconciled.is_err() && is_admin_revoked(setup).await {
         tracing::info!("renewing this master's certificates, because the API refuses that of admin.conf");
@@ -64,36 +69,53 @@ async fn sync_members(setup: &mut Setup) -> Result<()> {
         return Ok(());
     }
     // A new master may be a witness, which the load balancer must leave out.
-    if let Ok(Ok(info)) = tokio::time::timeout(API_TIMEOUT, info::get_as_host(&setup.host)).await {
+    if let Ok(info) = within_timeout(info::get_as_host(&setup.host)).await {
         save_settings(setup, &info)?;
     }
-    let next = with_masters(setup, masters);
-    // `setup` is updated only after all of this succeeds, so that a failure is retried.
-    block_in_place(|| {
-        balancer::configure(&next)?;
-        if !balancer::unit_names(&next).is_empty() {
-            exec::run("systemctl", &["reload", balancer::HAPROXY_UNIT])?;
-        }
-        // The master that a witness's kubeconfigs name may have left.
-        if next.host.witness && is_master_address(&endpoint(&next.host.paths.config)?, &setup.cluster.masters)
-        {
-            certs::renew_for(&next, &next.nearest_server(), false)?;
-        }
-        next.write()
-    })?;
-    *setup = next;
+    let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
+    // The master that a witness's kubeconfigs name may have left.
+    if setup.host.witness && is_master_address(&endpoint(&setup.host.paths.config)?, &setup.cluster.masters) {
+        let mut next = setup.clone();
+        next.cluster.masters.clone_from(&masters);
+        block_in_place(|| certs::renew_for(&next, &next.nearest_server(), false))?;
+    }
+    local_state::save_masters(&lock, setup, masters, Goal::Masters)
+}
+
+/// Does this master's share of the rollout of settings.
+async fn roll_out(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<()> {
+    let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
+    if turns::reserve()?.is_none() {
+        return Ok(());
+    }
+    let mut view = turns::View {
+        own_name: setup.host.name.clone(),
+        is_outdated: local_state::is_outdated(setup),
+        workers: turns::outdated_workers(client).await?,
+        ready_others: 0,
+    };
+    if view.is_outdated {
+        let hosts = status::full_report(setup).await.hosts;
+        let others = hosts.iter().filter(|host| host.role == Role::Master && host.name != view.own_name);
+        view.ready_others = others.filter(|host| host.ready).count();
+    }
+    if view.advance(client, info).await?.as_ref() == Some(&view.own_name) && view.may_restart(&info.names) {
+        local_state::restart(&lock, setup)?;
+    }
     Ok(())
 }
 
-/// Publishes the list of masters, saves the cluster's settings, labels this master's Node, merges the
+/// Publishes the list of masters, follows the cluster's settings, labels this master's Node, merges the
 /// revocations, spreads the DNS pods, creates the RuntimeClass of NVIDIA's runtime, and withdraws the grants of earlier releases.
 async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
     let config = setup.host.paths.config.clone();
     let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(&config)?);
     let work = async {
-        publish_masters(&client, &endpoint, &setup.cluster).await?;
-        let mut info = ClusterInfo::get(&client).await?;
-        publish_witness(&client, &mut info, &setup.host).await?;
+        let publish = |info: &mut ClusterInfo| {
+            info.set_masters(&endpoint, &setup.cluster);
+            info.set_witness(&setup.host);
+        };
+        let info = info::update(&client, publish).await?;
         save_settings(setup, &info)?;
         if setup.host.node {
             nodes::label_master(&client, &setup.host.name).await?;
@@ -102,7 +124,7 @@ async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
             .await
             .and(dns::spread(&client).await)
             .and(nodes::offer_nvidia_runtime(&client).await);
-        done.and(grants::withdraw(&client, setup).await)
+        done.and(grants::withdraw(&client, setup).await).and(roll_out(&client, setup, &info).await)
     };
-    tokio::time::timeout(API_TIMEOUT, Box::pin(work)).await.map_err(Error::api("reach the API"))?
+    within_timeout(Box::pin(work)).await
 }

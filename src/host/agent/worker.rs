@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use admin::{Kubeconfig, Mode};
 use tokio::task::block_in_place;
 
-use super::local_state::{save_settings, with_masters};
+use super::local_state::{self, save_settings};
 use crate::{
     Error, Result,
     cluster::info,
@@ -14,6 +14,7 @@ use crate::{
         components::{Role, unnamed_masters},
         setup::Setup,
     },
+    converge::Goal,
     machine::{exec, preflight},
 };
 
@@ -22,19 +23,19 @@ use crate::{
 pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
     let (config, info) = (setup.host.paths.config.clone(), info::get_as_host(&setup.host).await?);
     save_settings(setup, &info)?;
+    let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
+    if info.turn.as_ref() == Some(&setup.host.name) && local_state::is_outdated(setup) {
+        local_state::restart(&lock, setup)?;
+    }
     let masters = unnamed_masters(&info.masters);
     if masters.is_empty() {
         return Ok(());
     }
-    if masters != setup.cluster.masters {
-        let next = with_masters(setup, masters);
-        block_in_place(|| {
-            if setup.cluster.masters.is_empty() {
-                preflight::check_balancer(Role::Worker)?;
-            }
-            next.start().inspect_err(|_| drop(setup.write()))
-        })?;
-        *setup = next;
+    if setup.cluster.masters.is_empty() {
+        block_in_place(|| preflight::check_balancer(Role::Worker))?;
+        local_state::save_masters(&lock, setup, masters, Goal::Running(&[]))?;
+    } else if masters != setup.cluster.masters {
+        local_state::save_masters(&lock, setup, masters, Goal::Masters)?;
     }
     block_in_place(|| use_local_balancer(&config, setup.unit()))
 }

@@ -15,7 +15,10 @@ use serde_json::Value;
 
 use crate::{
     Error, Result,
-    config::components::{API_PORT, Host, url},
+    config::{
+        components::{API_PORT, Host, Role, is_master_address, url},
+        setup::Setup,
+    },
     steps::StepProgress,
 };
 
@@ -23,6 +26,8 @@ use crate::{
 pub(crate) const JOURNAL_HINT: &str = "journalctl -u trireme has details";
 /// The tolerated clock skew, in seconds.
 pub(crate) const MAX_CLOCK_SKEW_SECONDS: i64 = 60;
+/// The timeout of [`within_timeout`].
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of [`wait`].
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,8 +53,21 @@ pub(crate) async fn config_of(kubeconfig: &admin::Kubeconfig) -> Result<Config> 
 
 /// The API endpoint in this master's `admin.conf`.
 pub(crate) fn endpoint(config: &Path) -> Result<String> {
-    let file = config.join("admin.conf");
-    let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
+    server_in(&config.join("admin.conf"))
+}
+
+/// The endpoint that a host uses; `None` if its cluster has none.
+pub(crate) fn shared_endpoint(Setup { cluster, host }: &Setup) -> Result<Option<String>> {
+    let url = match host.role {
+        Role::Master => endpoint(&host.paths.config)?,
+        Role::Worker if cluster.masters.is_empty() => server_in(&host.paths.config.join("kubelet.conf"))?,
+        Role::Worker => return Ok(None),
+    };
+    Ok(Some(url).filter(|url| !is_master_address(url, &cluster.masters)))
+}
+
+fn server_in(file: &Path) -> Result<String> {
+    let text = fs::read_to_string(file).map_err(Error::file("read", file))?;
     let known = admin::Kubeconfig::parse_cluster(&text).map(|(endpoint, _)| endpoint);
     known.ok_or_else(|| {
         Error::Refused(format!("{} names no cluster: restore it from a backup", file.display()))
@@ -100,6 +118,11 @@ pub(crate) async fn clock_skew(client: &Client) -> Option<i64> {
 pub(super) fn seconds_ahead(date: &str, now: Timestamp) -> Option<i64> {
     let theirs = rfc2822::parse(date).ok()?;
     Some(now.as_second() - theirs.timestamp().as_second())
+}
+
+/// Limits the time of requests, which hang while the store has no quorum.
+pub(crate) async fn within_timeout<T>(requests: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(REQUEST_TIMEOUT, requests).await.map_err(Error::api("reach the API"))?
 }
 
 /// Polls `check` until it succeeds or times out. Its errors are shown as progress notes.

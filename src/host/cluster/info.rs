@@ -3,14 +3,19 @@
 //!
 //! In a cluster without an endpoint it lists all masters, including those that are down. Workers configure
 //! their local load balancers from that list.
+//!
+//! Invariant: every write names the version that it has read, so no change reverts another.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use admin::Kubeconfig;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{
     Api, Client,
-    api::{Patch, PatchParams},
+    api::{ObjectMeta, PostParams},
 };
 use serde_json::json;
 
@@ -35,6 +40,11 @@ const MASTERS: &str = "masters";
 const NAMES: &str = "masterNames";
 const MEMBERS: &str = "masterAddresses";
 const SETTINGS: &str = "settings";
+const GENERATION: &str = "generation";
+const TURN: &str = "turn";
+
+/// The number of times that a write is tried while others write too.
+const MAX_ATTEMPTS: usize = 20;
 
 /// The contents of cluster-info.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -54,6 +64,10 @@ pub(crate) struct ClusterInfo {
     pub(crate) members: Vec<Master>,
     /// The cluster-wide settings. Clusters of earlier releases have none.
     pub(crate) settings: Option<Settings>,
+    /// The number of changes of the settings and the endpoint.
+    pub(crate) generation: u64,
+    /// The host that may restart with changed settings now.
+    pub(crate) turn: Option<String>,
 }
 
 impl ClusterInfo {
@@ -76,6 +90,8 @@ impl ClusterInfo {
             names,
             members,
             settings,
+            generation: 0,
+            turn: None,
         }
     }
 
@@ -112,21 +128,70 @@ impl ClusterInfo {
             names: list(NAMES).map(str::to_owned).collect(),
             members: list(MEMBERS).filter_map(member).collect(),
             settings: data.get(SETTINGS).map(|text| serde_json::from_str(text)).transpose().ok()?,
+            generation: data.get(GENERATION).and_then(|text| text.parse().ok()).unwrap_or(0),
+            turn: data.get(TURN).filter(|name| !name.is_empty()).cloned(),
         })
     }
 
-    /// The ConfigMap.
-    pub(crate) fn manifest(&self) -> String {
-        let metadata = json!({"name": NAME, "namespace": NAMESPACE});
-        let data = json!({
-            "kubeconfig": Kubeconfig::cluster(&self.endpoint, &self.authority),
-            VIRTUAL_ADDRESS: self.virtual_address.map(|address| address.to_string()).unwrap_or_default(),
-            MASTERS: joined(&self.masters),
-            NAMES: self.names.join(","),
-            MEMBERS: pairs(&self.members),
-            SETTINGS: self.settings.as_ref().map(|settings| json!(settings).to_string()),
-        });
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string()
+    fn data(&self) -> BTreeMap<&'static str, String> {
+        let mut data = BTreeMap::from([
+            ("kubeconfig", Kubeconfig::cluster(&self.endpoint, &self.authority)),
+            (VIRTUAL_ADDRESS, joined(self.virtual_address.as_slice())),
+            (MASTERS, joined(&self.masters)),
+            (NAMES, self.names.join(",")),
+            (MEMBERS, pairs(&self.members)),
+            (GENERATION, self.generation.to_string()),
+            (TURN, self.turn.clone().unwrap_or_default()),
+        ]);
+        data.extend(self.settings.as_ref().map(|settings| (SETTINGS, json!(settings).to_string())));
+        data
+    }
+
+    /// Puts the keys that differ into a ConfigMap, and counts the generation. The other keys stay as they are written,
+    /// because tokens sign that text, and a later release may have more settings.
+    fn write_to(&mut self, map: &mut ConfigMap) {
+        let old = Self::parse(map);
+        if let Some(old) = &old {
+            let is_changed = old.settings != self.settings || old.endpoint != self.endpoint;
+            self.generation = old.generation.saturating_add(is_changed.into());
+        }
+        let old = old.map(|old| old.data()).unwrap_or_default();
+        let changed = self.data().into_iter().filter(|(key, text)| old.get(key) != Some(text));
+        map.data.get_or_insert_default().extend(changed.map(|(key, text)| (key.into(), text)));
+    }
+
+    /// Sets the endpoint, and the masters as `cluster` has them.
+    pub(crate) fn set_endpoint(&mut self, endpoint: &str, cluster: &Cluster) {
+        let new = Self::new(endpoint, &self.authority, cluster);
+        *self = Self {
+            settings: self.settings.take(),
+            generation: self.generation,
+            turn: self.turn.take(),
+            ..new
+        };
+    }
+
+    /// Sets the lists of masters. Their addresses for workers stay if this master believes that there is an endpoint.
+    pub(crate) fn set_masters(&mut self, endpoint: &str, cluster: &Cluster) {
+        let new = Self::new(endpoint, &self.authority, cluster);
+        self.names = new.names;
+        self.members = new.members;
+        if !new.masters.is_empty() {
+            self.masters = new.masters;
+        }
+    }
+
+    /// Makes the settings say whether a master is a witness.
+    pub(crate) fn set_witness(&mut self, host: &Host) {
+        if let Some(settings) = &mut self.settings {
+            settings.witnesses.remove(&host.name);
+            settings.witnesses.extend(host.witness.then(|| host.name.clone()));
+        }
+    }
+
+    /// Creates or replaces cluster-info, for the first master of a new, restored or recovered cluster.
+    pub(crate) async fn publish(&self, client: &Client) -> Result<()> {
+        write(client, |_| Ok(self.clone())).await.map(drop)
     }
 
     /// The addresses for the `trireme join` command.
@@ -148,39 +213,39 @@ pub(crate) async fn get_as_host(host: &Host) -> Result<ClusterInfo> {
     ClusterInfo::get(&client).await
 }
 
-/// Replaces the cluster-wide settings.
-pub(crate) async fn update_settings(client: &Client, settings: &Settings) -> Result<()> {
-    let patch = Patch::Merge(json!({"data": {SETTINGS: json!(settings).to_string()}}));
-    let changed = api(client).patch(NAME, &PatchParams::default(), &patch).await;
-    changed.map(drop).map_err(Error::api("change the settings in kube-public/cluster-info"))
+/// Changes cluster-info, and returns the result. `change` is called again if another write came between.
+pub(crate) async fn update(client: &Client, mut change: impl FnMut(&mut ClusterInfo)) -> Result<ClusterInfo> {
+    let changed = |map: &ConfigMap| {
+        let mut info = ClusterInfo::of(map)?;
+        change(&mut info);
+        Ok(info)
+    };
+    write(client, changed).await
 }
 
-/// Makes the settings say whether this master is a witness.
-pub(crate) async fn publish_witness(client: &Client, info: &mut ClusterInfo, host: &Host) -> Result<()> {
-    let is_outdated = |settings: &&mut Settings| settings.witnesses.contains(&host.name) != host.witness;
-    let Some(settings) = info.settings.as_mut().filter(is_outdated) else { return Ok(()) };
-    settings.witnesses.remove(&host.name);
-    settings.witnesses.extend(host.witness.then(|| host.name.clone()));
-    update_settings(client, settings).await
-}
-
-/// Updates the lists of masters if they have changed. Other keys are not written, because a CA rotation may
-/// be changing them.
-pub(crate) async fn publish_masters(client: &Client, endpoint: &str, cluster: &Cluster) -> Result<()> {
-    let old = ClusterInfo::get(client).await?;
-    let new = ClusterInfo::new(endpoint, &old.authority, cluster);
-    let mut data = json!({NAMES: new.names.join(","), MEMBERS: pairs(&new.members)});
-    // `new.masters` is empty if this master believes that the cluster has an endpoint. In that case the
-    // addresses that other masters published are left as they are.
-    let has_moved = !new.masters.is_empty() && new.masters != old.masters;
-    if has_moved {
-        data[MASTERS] = joined(&new.masters).into();
-    } else if new.names == old.names && new.members == old.members {
-        return Ok(());
+async fn write(
+    client: &Client,
+    mut wanted: impl FnMut(&ConfigMap) -> Result<ClusterInfo>,
+) -> Result<ClusterInfo> {
+    let maps = api(client);
+    for _ in 0..MAX_ATTEMPTS {
+        let found = maps.get_opt(NAME).await.map_err(Error::api("read kube-public/cluster-info"))?;
+        let metadata = ObjectMeta { name: Some(NAME.into()), ..ObjectMeta::default() };
+        let mut map = found.clone().unwrap_or(ConfigMap { metadata, ..ConfigMap::default() });
+        let mut info = wanted(&map)?;
+        info.write_to(&mut map);
+        let written = match found {
+            Some(old) if old == map => return Ok(info),
+            Some(_) => maps.replace(NAME, &PostParams::default(), &map).await,
+            None => maps.create(&PostParams::default(), &map).await,
+        };
+        if !matches!(&written, Err(kube::Error::Api(status)) if status.code == 409) {
+            return written.map(|_| info).map_err(Error::api("write kube-public/cluster-info"));
+        }
     }
-    let patch = Patch::Merge(json!({"data": data}));
-    let named = api(client).patch(NAME, &PatchParams::default(), &patch).await;
-    named.map(drop).map_err(Error::api("update the masters in kube-public/cluster-info"))
+    Err(Error::Refused(
+        "cannot write kube-public/cluster-info, because another program keeps changing it".into(),
+    ))
 }
 
 /// The raw ConfigMap, including its signatures.
@@ -211,6 +276,27 @@ fn pairs(masters: &[Master]) -> String {
 mod tests {
     use super::*;
 
+    fn written(info: &ClusterInfo) -> ConfigMap {
+        let mut map = ConfigMap::default();
+        info.clone().write_to(&mut map);
+        map
+    }
+
+    #[test]
+    fn only_changed_keys_are_written_and_only_settings_count_as_a_generation() {
+        let mut info = ClusterInfo::new("https://api.test", "authority", &Cluster::default());
+        let mut map = written(&info);
+        let of_later_release = r#"{"more": 1}"#;
+        map.data.get_or_insert_default().insert(SETTINGS.into(), of_later_release.into());
+        info.turn = Some("w1".into());
+        info.write_to(&mut map);
+        assert_eq!((info.generation, map.data.as_ref().unwrap()[SETTINGS].as_str()), (0, of_later_release));
+        info.settings = Some(Settings::of_new_cluster());
+        info.write_to(&mut map);
+        assert_eq!(info.generation, 1);
+        assert_eq!(ClusterInfo::parse(&map), Some(info));
+    }
+
     #[test]
     fn cluster_info_lists_the_masters_if_there_is_no_load_balancer() {
         let check = |endpoint: &str, masters: &[&str], expect: &str| {
@@ -218,7 +304,7 @@ mod tests {
             let cluster = Cluster { masters: masters.iter().map(master).collect(), ..Cluster::default() };
             let info = ClusterInfo::new(endpoint, "authority", &cluster);
             assert_eq!(info.addresses(), expect, "{endpoint}");
-            let read = ClusterInfo::parse(&serde_json::from_str(&info.manifest()).unwrap());
+            let read = ClusterInfo::parse(&written(&info));
             assert_eq!(read, Some(info), "{endpoint}");
         };
         let masters = ["10.0.0.1", "10.0.0.2"];
@@ -241,7 +327,7 @@ mod tests {
         ] {
             cluster.settings.transition = Some(transition);
             let info = ClusterInfo::new("https://api.test", "authority", &cluster);
-            let found = meta::rules::hosts::Published::read(&serde_json::from_str(&info.manifest()).unwrap());
+            let found = meta::rules::hosts::Published::read(&written(&info));
             assert_eq!((found.masters, found.has_wireguard), (masters, has_wireguard));
             assert_eq!(found.endpoint, Some(info.endpoint));
         }

@@ -23,6 +23,9 @@ use crate::{
     machine::runtime::devices::{NVIDIA, NVIDIA_LABEL},
 };
 
+/// The reason in the condition Ready of a worker that has left the cluster.
+pub(crate) const HAS_LEFT: &str = "KubeletStopped";
+
 /// Returns this host's Node once it is Ready, or else the reason to wait. If the operator installs the
 /// network plug-in, a registered Node is enough.
 pub(crate) async fn ready_node(setup: &Setup) -> std::result::Result<Node, String> {
@@ -133,7 +136,7 @@ pub(crate) async fn report_stopped(client: &Client, name: &str) -> Result<()> {
         return Ok(());
     }
     let message = "the host has left the cluster";
-    let stopped = json!({"type": "Ready", "status": "False", "reason": "KubeletStopped", "message": message});
+    let stopped = json!({"type": "Ready", "status": "False", "reason": HAS_LEFT, "message": message});
     let patch = Patch::Strategic(json!({"status": {"conditions": [stopped]}}));
     nodes.patch_status(name, &PatchParams::default(), &patch).await.map(drop).map_err(failed())
 }

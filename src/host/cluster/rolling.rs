@@ -19,8 +19,13 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    cluster::{api::wait, health::Heartbeat},
+    cluster::{
+        api::{connect_locally, wait},
+        health::Heartbeat,
+        turns,
+    },
     config::{components::Role, own_address, setup::Setup},
+    error::warn,
     machine::exec,
     status::{self, HostReport},
 };
@@ -109,6 +114,11 @@ impl Rollout {
         self.targets.iter().any(|target| target.role == Role::Master && target.is_node)
     }
 
+    /// The lines of [`Self::for_each_host`] in a dry run.
+    pub(crate) fn preview(&self, what: &str) -> Vec<String> {
+        self.targets.iter().map(|target| format!("restart {}, so that it {what}", target.name)).collect()
+    }
+
     /// Runs `work` for each host, and after each waits until all initially ready hosts are ready again. Stops
     /// at the first error, which names the host.
     pub(crate) fn for_each_host(
@@ -118,8 +128,16 @@ impl Rollout {
         handle: &Handle,
         work: impl Fn(&Target) -> Result<()>,
     ) -> Result<()> {
+        let host = &self.setup.host;
+        let mut reservation = None;
         for target in &self.targets {
             let done = steps.step(&format!("{} {what}", target.name), |progress| {
+                // Other hosts must not restart by themselves meanwhile. A cluster that refuses writes has none that do.
+                reservation = reservation.take().or(turns::reserve()?);
+                let take = async {
+                    turns::take(&connect_locally(host).await?, &host.name, progress, |_| false).await
+                };
+                warn(handle.block_on(take));
                 work(target)?;
                 // The host's own report is not enough: earlier releases report success while the kubelet is
                 // dead.
@@ -135,6 +153,7 @@ impl Rollout {
             });
             done.map_err(|error| Error::Refused(format!("{}: {error}", target.name)))?;
         }
+        handle.block_on(turns::end(host));
         Ok(())
     }
 

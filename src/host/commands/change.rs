@@ -21,10 +21,10 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, Error, Result, Steps,
+    Consent, DryRun, Error, Result, Steps,
     cluster::{
-        api::{apply, connect_locally, endpoint},
-        info::{CHANGE, ClusterInfo},
+        api::{apply, connect_locally, shared_endpoint},
+        info::{self, CHANGE, ClusterInfo},
         rolling::{self, Rollout, Ssh, Target},
     },
     commands::init,
@@ -70,6 +70,9 @@ pub struct ChangeFlags {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub yes: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
     /// SSH access to the other hosts.
     #[command(flatten)]
     pub ssh: Ssh,
@@ -84,6 +87,9 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
     let hosts = steps.step("the hosts", |_| Rollout::begin(&setup, &flags.ssh, "", handle))?;
     let run = Run { setup, hosts, ssh: &flags.ssh, steps, handle };
     let Some(plan) = run.plan(flags)? else { return Ok("\nThe cluster has that already.\n".into()) };
+    if flags.plan.dry_run {
+        return Ok(DryRun::report(run.preview(plan)));
+    }
     let plan = Mutex::new(plan);
     run.perform(&plan).map_err(|error| {
         let back = if plan.lock().can_roll_back() {
@@ -122,15 +128,18 @@ impl Run<'_> {
 
     /// Makes a new plan, checks all hosts for it, and announces it.
     fn begin(&self, flags: &ChangeFlags) -> Result<Option<Plan>> {
-        let url = endpoint(&self.setup.host.paths.config)?;
-        let now = State::of(&self.cluster()?.0, self.shared(url));
+        let info = self.handle.block_on(async { ClusterInfo::get(&self.client().await?).await })?;
+        let now = State::of(&self.cluster(&info), shared_endpoint(&self.setup)?);
         let Some(plan) = Plan::new(now, self.wish(flags)?).map_err(Error::Refused)? else { return Ok(None) };
         self.steps.step("checks", |progress| {
             let order = Order::Check { from: plan.first().clone(), to: plan.last().clone() };
             let notes = self
                 .tell_all(|_| Some(order.clone()))
                 .map_err(|error| Error::Refused(format!("nothing was changed, because of {error}")))?;
-            Consent { yes: flags.yes }.ask(&[plan.announcement(), notes].concat(), progress)
+            flags
+                .plan
+                .consent(Consent { yes: flags.yes })
+                .ask(&[plan.announcement(), notes].concat(), progress)
         })?;
         Ok(Some(plan))
     }
@@ -179,18 +188,33 @@ impl Run<'_> {
         }
     }
 
-    /// Brings the hosts of the present step of a plan from one state to the next.
-    fn roll_out(&self, step: &Plan, from: &State, to: &State, plan: &Mutex<Plan>) -> Result<()> {
-        let spared = self
-            .hosts
-            .targets()
-            .iter()
-            .filter(|host| host.role == Role::Worker && !from.matters_to_workers(to));
+    /// The restarts that remain of a plan.
+    fn preview(&self, mut plan: Plan) -> Vec<String> {
+        let mut actions = Vec::new();
+        loop {
+            if let Some((from, to)) = plan.current() {
+                actions.extend(self.due_hosts(&plan, from, to).preview(plan.title()));
+            }
+            if !plan.advance() {
+                return actions;
+            }
+        }
+    }
+
+    /// The hosts that the present step of a plan has yet to restart.
+    fn due_hosts(&self, step: &Plan, from: &State, to: &State) -> Rollout {
+        let all = self.hosts.targets().iter();
+        let spared = all.filter(|host| host.role == Role::Worker && !from.matters_to_workers(to));
         let mut hosts = self.hosts.clone();
         hosts.skip(&spared.map(|host| host.name.clone()).chain(step.done.clone()).collect::<Vec<_>>());
+        hosts
+    }
+
+    /// Brings the hosts of the present step of a plan from one state to the next.
+    fn roll_out(&self, step: &Plan, from: &State, to: &State, plan: &Mutex<Plan>) -> Result<()> {
         let servers = self.setup.cluster.servers().iter().map(|master| master.address).collect();
         let order = Order::Apply { from: from.clone(), to: to.clone(), servers };
-        hosts.for_each_host(step.title(), self.steps, self.handle, |target| {
+        self.due_hosts(step, from, to).for_each_host(step.title(), self.steps, self.handle, |target| {
             // Until it has changed, a master keeps publishing whether the cluster has an endpoint.
             self.publish(to)?;
             self.tell(target, &order)?;
@@ -242,19 +266,22 @@ impl Run<'_> {
         Ok(lines)
     }
 
-    /// This master's view of the cluster with the published settings, and the published CAs.
-    fn cluster(&self) -> Result<(Cluster, String)> {
-        let info = self.handle.block_on(async { ClusterInfo::get(&self.client().await?).await })?;
-        let settings = info.settings.unwrap_or_else(|| self.setup.cluster.settings.clone());
-        Ok((Cluster { settings, ..self.setup.cluster.clone() }, info.authority))
+    /// This master's view of the cluster, with the published settings.
+    fn cluster(&self, info: &ClusterInfo) -> Cluster {
+        let settings = info.settings.as_ref().unwrap_or(&self.setup.cluster.settings).clone();
+        Cluster { settings, ..self.setup.cluster.clone() }
     }
 
     /// Writes a state to cluster-info.
     fn publish(&self, state: &State) -> Result<()> {
-        let (mut cluster, authority) = self.cluster()?;
-        state.apply_to(&mut cluster);
         let url = state.endpoint.clone().unwrap_or_else(|| self.setup.nearest_server());
-        self.write(&ClusterInfo::new(&url, &authority, &cluster).manifest())
+        let change = |info: &mut ClusterInfo| {
+            let mut cluster = self.cluster(info);
+            state.apply_to(&mut cluster);
+            info.set_endpoint(&url, &cluster);
+            info.settings = Some(cluster.settings);
+        };
+        self.handle.block_on(async { info::update(&self.client().await?, change).await.map(drop) })
     }
 
     fn load(&self) -> Result<Option<Plan>> {
@@ -269,13 +296,8 @@ impl Run<'_> {
     fn save(&self, plan: &Plan) -> Result<()> {
         let (metadata, data) =
             (json!({"name": CHANGE, "namespace": "kube-system"}), json!({KEY: json!(plan).to_string()}));
-        self.write(
-            &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string(),
-        )
-    }
-
-    fn write(&self, manifest: &str) -> Result<()> {
-        self.handle.block_on(async { apply(&self.client().await?, manifest).await })
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+        self.handle.block_on(async { apply(&self.client().await?, &map.to_string()).await })
     }
 
     async fn maps(&self) -> Result<Api<ConfigMap>> {

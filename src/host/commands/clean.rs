@@ -14,7 +14,7 @@ use meta::rules::logind;
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
+    DryRun, Error, Result, Steps,
     cluster::{
         api::{connect, connect_to},
         nodes,
@@ -24,13 +24,14 @@ use crate::{
         kubelet,
         leaving::{Departure, Leaving},
         obstacles, previous_cluster, request,
-        setup::Setup,
+        setup::{self, Setup},
         sources::CONFIG,
         units::{PROXY_FAILURE_FILE, Unit},
     },
+    converge::{self, Goal},
     machine::{
         cleanup::{self, Cleanup, LOCAL_VOLUMES},
-        disks, drop_ins, durable, exec, files, firewall, kernel,
+        disks, durable, exec, files, firewall,
         mounts::Mounts,
         node,
         runtime::ARCHIVE_DIR,
@@ -40,12 +41,9 @@ use crate::{
     takeover::static_pods::{self, BACKUP_DIR},
 };
 
-const HOST_FILE: &str = "/etc/trireme/host.json";
 /// The operator's flags in the format of earlier releases.
 const FLAGS_FILE: &str = "/etc/trireme/flags";
-/// The other files that Trireme writes into `/etc/trireme`.
-const MANAGED_FILES: [&str; 3] =
-    ["/etc/trireme/haproxy.cfg", "/etc/trireme/keepalived.conf", "/etc/trireme/rotation.json"];
+const ROTATION_FILE: &str = "/etc/trireme/rotation.json";
 /// Timeout for deleting this master's Node through another master.
 const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reporting that this worker has stopped.
@@ -94,6 +92,17 @@ pub(crate) fn check(setup: &Setup) -> Result<()> {
     plan(&setup.host, mounts, &mut Failures::default()).map(drop)
 }
 
+/// The plan of [`clean`] for `--dry-run`, after the command's own actions.
+pub(crate) fn preview(setup: &Setup, first: &[&str]) -> Result<String> {
+    let mut actions: Vec<String> = first.iter().map(ToString::to_string).collect();
+    actions.extend(converge::preview(setup, Goal::Clean)?);
+    actions
+        .extend(setup.host.is_node().then(|| "remove the pods, their logs and the kubelet's files".into()));
+    actions.extend((setup.host.role == Role::Master).then(|| "delete the store, or set it aside".into()));
+    actions.push("remove the rules, routes, certificates and kubeconfigs".into());
+    Ok(DryRun::report(actions))
+}
+
 /// Stops the components and pods on this host and deletes their data. Returns notes on what is left. A forced run
 /// never fails.
 pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &Handle) -> Result<String> {
@@ -101,7 +110,7 @@ pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &
     // A full disk must not prevent a reset, which frees space.
     let _ = leaving.write();
     let mut failures = Failures { is_forced, ..Failures::default() };
-    failures.pass(steps.step("stop", |_| setup.stop()))?;
+    failures.pass(steps.step("stop", |_| converge::stop(setup)))?;
     let mut notes = departure_note(leaving) + &missing_disks_note(&setup.host);
     if setup.host.is_node() {
         notes += &steps.step("pods", |_| remove_pods(setup, &mut failures))?;
@@ -201,7 +210,7 @@ async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
     false
 }
 
-/// Plans the deletion of all files but `host.json`. Also returns whether local volumes stay.
+/// Plans the deletion of all files but those of the host's description. Also returns whether local volumes stay.
 fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup, bool)> {
     let (paths, is_master) = (&host.paths, host.role == Role::Master);
     let mut cleanup = Cleanup::new(mounts, fs::read_to_string(CONFIG).unwrap_or_default());
@@ -217,10 +226,7 @@ fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup
         .into_iter()
         .map(|name| Path::new(logind::DROP_IN_DIR).join(name))
         .filter(|file| fs::read_to_string(file).is_ok_and(|text| text.starts_with(logind::HEADER)));
-    let fixed = [status::HISTORY, FLAGS_FILE, PROXY_FAILURE_FILE]
-        .into_iter()
-        .chain(MANAGED_FILES)
-        .chain(kernel::FILES);
+    let fixed = [status::HISTORY, FLAGS_FILE, PROXY_FAILURE_FILE, ROTATION_FILE];
     network
         .into_iter()
         .chain(files::root_kubeconfig_copy(&paths.config))
@@ -248,7 +254,6 @@ fn pod_logs(host: &Host) -> PathBuf {
 /// Sets aside or deletes the host's files. Returns notes on what stays.
 fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<String> {
     let host = &leaving.setup.host;
-    failures.pass_each(drop_ins::remove())?;
     // On a full disk, this makes room for what is set aside.
     failures.pass(files::remove(Path::new(ARCHIVE_DIR)))?;
     let mut aside = SetAside::begin("reset")?;
@@ -271,9 +276,10 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<String> {
     }
     let (cleanup, has_volumes) = plan(host, Mounts::read()?, failures)?;
     failures.pass_each(cleanup.delete())?;
+    failures.pass(converge::clean(&leaving.setup))?;
     let mut notes =
         failures.pass(aside.finish())?.flatten().map(|sentence| format!("\n{sentence}")).unwrap_or_default();
-    failures.pass(files::remove(Path::new(HOST_FILE)))?;
+    failures.pass(files::remove(Path::new(setup::FILE)))?;
     // The record lets a second run finish, so it is removed last, also on the disk.
     failures.pass(durable::sync())?;
     if failures.messages.is_empty() {
@@ -298,7 +304,7 @@ fn set_aside(host: &Host, aside: &mut SetAside) -> Result<()> {
     let kubelet = ["config.yaml", "pki"].map(|name| paths.kubelet.join(name));
     files::credentials(&paths.config, host.is_node())
         .into_iter()
-        .chain([HOST_FILE, CONFIG, FLAGS_FILE].map(PathBuf::from))
+        .chain([setup::FILE, CONFIG, FLAGS_FILE].map(PathBuf::from))
         .chain(kubelet.into_iter().filter(|_| host.is_node()))
         .try_for_each(|path| aside.copy(&path))?;
     aside.take_store(&paths.store)

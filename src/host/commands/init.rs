@@ -3,18 +3,13 @@
 //! Nothing is changed until all checks have passed. The CAs and certificates are in `/etc/kubernetes/pki`, as
 //! with kubeadm.
 
-use std::{
-    fs,
-    net::{IpAddr, Ipv4Addr},
-    path::Path,
-    time::Duration,
-};
+use std::{fs, net::IpAddr, path::Path, time::Duration};
 
-use meta::network::{Family, bracketed};
+use meta::network::Family;
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, Error, Result, Steps,
+    Consent, DryRun, Error, Result, Steps,
     cluster::{
         api::{self, JOURNAL_HINT, apply, connect_to, wait_until_ready},
         ca_transfer::{self, Key},
@@ -26,14 +21,15 @@ use crate::{
         balancer, check,
         components::{API_PORT, Cluster, Master, Role, url},
         keys, leftovers, obstacles,
-        options::Options,
+        options::{Options, endpoint_url},
         request::Request,
         settings::Settings,
         setup::Setup,
         store_folder,
         unfinished::{self, Job},
     },
-    machine::{address, files::ROOT_KUBECONFIG, kernel, kubectl, preflight},
+    converge,
+    machine::{address, files::ROOT_KUBECONFIG, kubectl, preflight},
 };
 
 /// The flags of `trireme init`.
@@ -42,6 +38,9 @@ pub struct InitFlags {
     /// Consent to changes of the host.
     #[command(flatten)]
     pub consent: Consent,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
     /// The options of the host and the cluster.
     #[command(flatten)]
     pub options: Options,
@@ -66,8 +65,23 @@ const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
     let job = Job::new(&["init"], &flags.options);
     job.refuse_other()?;
-    let setup = job.resume()?.map_or_else(|| prepare(flags, &job, steps), Ok)?;
-    steps.step("start", |_| obstacles::check_all(&setup).and_then(|()| setup.start()))?;
+    let setup = match job.resume()? {
+        Some(setup) if flags.plan.dry_run => return node::preview(&setup, &[]),
+        Some(setup) => setup,
+        None => {
+            let request = Request::new(&flags.options)?;
+            let (setup, endpoint) = check_host(flags, &request, &job, steps)?;
+            if flags.plan.dry_run {
+                return node::preview(
+                    &setup,
+                    &[&format!("create the CAs and the store of a cluster at {endpoint}")],
+                );
+            }
+            prepare(&setup, &endpoint, &request, &job, steps)?;
+            setup
+        }
+    };
+    steps.step("start", |_| obstacles::check_all(&setup).and_then(|()| converge::start(&setup)))?;
     let config = &setup.host.paths.config;
     let (endpoint, addons) =
         (api::endpoint(config)?, addons(&setup.cluster.settings, address::has_resolver()));
@@ -81,15 +95,10 @@ pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result
     unfinished::finish().map(|()| joining + &note)
 }
 
-/// Checks the host, and writes the files that its components need to start.
-fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
-    let request = Request::new(&flags.options)?;
+/// Checks the host. Returns its setup and the URL of the endpoint.
+fn check_host(flags: &InitFlags, request: &Request, job: &Job, steps: &Steps) -> Result<(Setup, String)> {
     let options = &request.options;
-    let toward = options
-        .endpoint
-        .as_deref()
-        .map(|given| endpoint(Some(given), Ipv4Addr::UNSPECIFIED.into()))
-        .transpose()?;
+    let toward = options.endpoint.as_deref().map(endpoint_url).transpose()?;
     let family = Family::of(options.new_cluster_settings().service_network.primary());
     let own = match address::choose(options.address, toward.as_deref())? {
         own if options.address.is_none() && Family::of(own) != family => address::default_address(family)?,
@@ -121,22 +130,26 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
         for text in check::pool::unreachable(options, &address::subnets()) {
             progress.note(&format!("warning: {text}"));
         }
-        preflight::changes(&setup, flags.consent, progress)
+        preflight::changes(&setup, flags.plan.consent(flags.consent), progress)
     })?;
     setup.cluster.virtual_address = steps.step("the endpoint", |_| match options.endpoint {
         Some(_) => virtual_ip(&endpoint),
         None => Ok(None),
     })?;
-    steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
+    Ok((setup, endpoint))
+}
+
+/// Writes the files that the components need to start.
+fn prepare(setup: &Setup, endpoint: &str, request: &Request, job: &Job, steps: &Steps) -> Result<()> {
+    steps.step("kernel modules and settings", |_| converge::prepare_kernel(setup))?;
     job.begin()?;
     request.save()?;
     steps.step("certificates and kubeconfigs", |_| {
-        keys::remove_incomplete(&pki)?;
-        Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, options))?)
+        keys::remove_incomplete(&setup.host.paths.config.join("pki"))?;
+        Ok::<_, Error>(admin::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
     })?;
-    node::prepare(&setup, options, steps)?;
-    store_folder::create(&store_folder::of(&setup.host))?;
-    Ok(setup)
+    node::prepare(setup, &request.options, steps)?;
+    store_folder::create(&store_folder::of(&setup.host))
 }
 
 /// Returns the address of `endpoint` if the masters are to serve it as a virtual IP. In that case, fails if
@@ -166,12 +179,13 @@ pub(crate) fn bootstrap_cluster(
     })?;
     let (invitation, key) = steps.step("add-ons and join token", |_| {
         let authority = fs::read_to_string(&authority).map_err(Error::file("read", &authority))?;
-        let info = ClusterInfo::new(endpoint, &authority, &setup.cluster).manifest();
+        let info = ClusterInfo::new(endpoint, &authority, &setup.cluster);
         runtime.block_on(async {
             let client = connect_to(&admin, &here).await?;
-            for manifest in addons.iter().chain([&info]) {
+            for manifest in addons {
                 apply(&client, manifest).await?;
             }
+            info.publish(&client).await?;
             let (invitation, key) = (token::create(&client, FIRST_TOKEN_TTL).await?, Key::random()?);
             ca_transfer::publish(&client, &config.join("pki"), &key, invitation.secret.clone()).await?;
             Ok::<_, Error>((invitation, key))
@@ -194,13 +208,10 @@ pub(crate) fn bootstrap_cluster(
 
 /// The URL of the API endpoint: the given `HOST[:PORT]`, or else `address`.
 pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
-    let plain = given.map(|text| bracketed(text.trim_start_matches("https://").trim_end_matches('/')));
-    let text = plain.unwrap_or_else(|| std::net::SocketAddr::new(address, API_PORT).to_string());
-    let wrong = || Error::Refused(format!("{text:?} is not HOST or HOST:PORT, such as k8s.example.com:6443"));
-    let uri: http::Uri = format!("https://{text}").parse().map_err(|_| wrong())?;
-    let host =
-        uri.host().filter(|host| !host.is_empty() && matches!(uri.path(), "" | "/")).ok_or_else(wrong)?;
-    Ok(format!("https://{host}:{}", uri.port_u16().unwrap_or(API_PORT)))
+    match given {
+        Some(text) => endpoint_url(text),
+        None => Ok(url(address, API_PORT)),
+    }
 }
 
 /// The manifests of a new cluster. The forwarding ConfigMap comes first, because DNS reads it only at

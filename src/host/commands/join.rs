@@ -10,7 +10,7 @@ use admin::{Credential, Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, Error, Result, StepProgress, Steps,
+    Consent, DryRun, Error, Result, StepProgress, Steps,
     cluster::{
         ca_transfer::{self, Key},
         conflicts::{self, JoiningHost},
@@ -28,7 +28,8 @@ use crate::{
         setup::Setup,
         unfinished::{self, Job},
     },
-    machine::{address, kernel, preflight},
+    converge,
+    machine::{address, preflight},
 };
 
 /// The flags of `trireme join`.
@@ -61,6 +62,9 @@ pub struct JoinFlags {
     /// Consent to changes of the host.
     #[command(flatten)]
     pub consent: Consent,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
     /// The options of the host.
     #[command(flatten)]
     pub options: Options,
@@ -75,15 +79,32 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     let job = Job::new(&words, &flags.options);
     job.refuse_other()?;
     let mut setup = match job.resume()? {
+        Some(setup) if flags.plan.dry_run => return node::preview(&setup, &[]),
         Some(setup) if role == Role::Worker => replace_token(&setup, &flags.token).map(|()| setup)?,
         Some(setup) => setup,
-        None => prepare(flags, role, &job, steps, handle)?,
+        None => {
+            let request = Request::new(&flags.options)?;
+            let (setup, found) = check(flags, role, &request, steps, handle)?;
+            match flags.certificate_key.as_deref().filter(|_| flags.master) {
+                Some(key) => {
+                    let authorities = steps.step("the cluster's CAs", |_| {
+                        handle.block_on(ca_transfer::fetch(&found.client, &Key::parse(key)?))
+                    })?;
+                    if flags.plan.dry_run {
+                        return node::preview(&setup, &["add a member to the store"]);
+                    }
+                    join_master::prepare(setup, &request, found, &authorities, &job, steps, handle)?
+                }
+                None if flags.plan.dry_run => return node::preview(&setup, &[]),
+                None => prepare_worker(setup, &request, &found, &job, steps)?,
+            }
+        }
     };
     obstacles::check_all(&setup)?;
     if role == Role::Master {
         steps.step("add the store member", |_| handle.block_on(join_master::add_member(&mut setup)))?;
     }
-    steps.step("start", |_| setup.start())?;
+    steps.step("start", |_| converge::start(&setup))?;
     let text = match role {
         Role::Master => join_master::await_master(&setup, steps, handle)?,
         Role::Worker => {
@@ -96,9 +117,15 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     Ok(text + &notes)
 }
 
-/// Checks the host and the cluster, and writes the files that the host's components need to start.
-fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Handle) -> Result<Setup> {
-    let (urls, request) = (urls(&flags.addresses)?, Request::new(&flags.options)?);
+/// Checks the host and the cluster, and returns the host's setup.
+fn check(
+    flags: &JoinFlags,
+    role: Role,
+    request: &Request,
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<(Setup, Discovered)> {
+    let urls = urls(&flags.addresses)?;
     // The address is chosen later, because it depends on the route to the cluster.
     let mut host = request.host(role, Ipv4Addr::UNSPECIFIED.into())?;
     (host.witness, host.node) = (flags.witness, host.node && !flags.witness);
@@ -126,13 +153,13 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
         })
     })?;
     let settings = found.info.settings.clone().unwrap_or_default();
-    let setup = Setup { cluster: Cluster { joined: true, settings, ..Cluster::default() }, host };
+    let mut setup = Setup { cluster: Cluster { joined: true, settings, ..Cluster::default() }, host };
     steps.step("the cluster's settings", |progress| {
         check_cluster(&found.info, &setup)?;
         check_same_endpoint(&request.options, &found.info, &setup)?;
         request.check(&setup)?;
         preflight::check_requirements(&setup)?;
-        preflight::changes(&setup, flags.consent, progress)
+        preflight::changes(&setup, flags.plan.consent(flags.consent), progress)
     })?;
     // This comes after the warnings about the firewall, which say how to open the port.
     if !flags.skip_address_check && !request.options.is_behind_nat() {
@@ -142,13 +169,14 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
         };
         steps.step(&format!("the address {address}"), check)?;
     }
-    let Some(key) = flags.certificate_key.as_deref().filter(|_| flags.master) else {
-        return prepare_worker(setup, &request, &found, job, steps);
-    };
-    let authorities = steps.step("the cluster's CAs", |_| {
-        handle.block_on(ca_transfer::fetch(&found.client, &Key::parse(key)?))
-    })?;
-    join_master::prepare(setup, &request, found, &authorities, job, steps, handle)
+    match role {
+        Role::Master => setup.cluster.virtual_address = found.info.virtual_address,
+        Role::Worker => setup.cluster.masters = unnamed_masters(&found.info.masters),
+    }
+    if !balancer::unit_names(&setup).is_empty() {
+        preflight::check_balancer(role)?;
+    }
+    Ok((setup, found))
 }
 
 /// Rejects master-only options on a worker.
@@ -194,20 +222,15 @@ fn check_same_endpoint(options: &Options, info: &ClusterInfo, setup: &Setup) -> 
 }
 
 fn prepare_worker(
-    mut setup: Setup,
+    setup: Setup,
     request: &Request,
     found: &Discovered,
     job: &Job,
     steps: &Steps,
 ) -> Result<Setup> {
     let Discovered { info, token, .. } = found;
-    let is_unbalanced = !info.masters.is_empty();
-    if is_unbalanced {
-        preflight::check_balancer(Role::Worker)?;
-    }
-    let endpoint = if is_unbalanced { balancer::LOCAL_URL } else { &info.endpoint };
-    setup.cluster.masters = unnamed_masters(&info.masters);
-    steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
+    let endpoint = if info.masters.is_empty() { &info.endpoint } else { balancer::LOCAL_URL };
+    steps.step("kernel modules and settings", |_| converge::prepare_kernel(&setup))?;
     job.begin()?;
     request.save()?;
     let config = &setup.host.paths.config;

@@ -17,20 +17,21 @@ use crate::{
         api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
         ca_transfer,
         discovery::Discovered,
-        info::{ClusterInfo, publish_witness},
+        info::{self, ClusterInfo},
         revocations,
         store_members::{self, StoreClient},
     },
     commands::{certs, init, node},
     config::{
-        components::{API_PORT, Host, Master, Role, is_master_address, url},
+        components::{API_PORT, Host, Master, is_master_address, url},
         leftovers,
         request::Request,
         setup::Setup,
         store_folder,
         unfinished::{self, Job},
     },
-    machine::{files, kernel, preflight},
+    converge,
+    machine::files,
 };
 
 /// Writes the files that the master needs to start.
@@ -45,17 +46,14 @@ pub(crate) fn prepare(
 ) -> Result<Setup> {
     let (config, name, address) =
         (setup.host.paths.config.clone(), setup.host.name.clone(), setup.host.address);
-    let (pki, ClusterInfo { endpoint, virtual_address, masters: known, .. }) = (config.join("pki"), info);
-    virtual_address
-        .filter(|_| !setup.host.witness)
-        .map_or(Ok(()), |_| preflight::check_balancer(Role::Master))?;
+    let (pki, ClusterInfo { endpoint, masters: known, .. }) = (config.join("pki"), info);
     // Without a load balancer, each master uses its own API server, and a witness another's.
     let endpoint = known
         .first()
         .map_or(endpoint, |other| url(if setup.host.witness { *other } else { address }, API_PORT));
     ca_transfer::check_same_cluster("the token", authorities, &pki)?;
     leftovers::check_keys_for_join(&pki, authorities)?;
-    steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
+    steps.step("kernel modules and settings", |_| converge::prepare_kernel(&setup))?;
     job.begin()?;
     steps.step("certificates and kubeconfigs", |_| {
         for (file, text) in authorities {
@@ -71,7 +69,6 @@ pub(crate) fn prepare(
     }
     setup.cluster.masters = others?.into_iter().chain([Master { name, address }]).collect();
     setup.cluster.token = admin::Token::random().id().to_owned();
-    setup.cluster.virtual_address = virtual_address;
     steps
         .step("revoke earlier certificates of this name", |_| handle.block_on(claim_name(&setup, &server)))?;
     // This slow step runs before the member is added, so that the store does not wait for it.
@@ -117,8 +114,7 @@ pub(crate) async fn add_member(setup: &mut Setup) -> Result<()> {
             Some(other) => connect_to(&admin, &url(other.address, API_PORT)).await?,
             None => connect(&admin).await?,
         };
-        let mut info = ClusterInfo::get(&client).await?;
-        publish_witness(&client, &mut info, &setup.host).await?;
+        let info = info::update(&client, |info| info.set_witness(&setup.host)).await?;
         setup.cluster.settings = info.settings.unwrap_or_default();
     }
     let mut group = StoreClient::connect_any(&paths.config.join("pki"), &setup.other_masters()).await?;

@@ -13,7 +13,7 @@ use kube::{Api, Client, api::EvictParams};
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
-    Error, Result, Steps,
+    DryRun, Error, Result, Steps,
     cluster::{
         api::{connect, endpoint},
         membership, nodes,
@@ -25,6 +25,7 @@ use crate::{
         own_address,
         setup::Setup,
     },
+    machine::consent,
     steps::{self, StepProgress},
     takeover,
     volumes::departure,
@@ -37,8 +38,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(clap::Args, Clone, Debug)]
 pub struct LeaveFlags {
     /// Do not ask for confirmation.
-    #[arg(short, long)]
-    pub force: bool,
+    #[arg(short, long, alias = "force", short_alias = 'f')]
+    pub yes: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
     /// Time limit for draining the node. PodDisruptionBudgets are respected.
     #[arg(long, value_parser = serve::flags::duration, default_value = "5m")]
     pub timeout: Duration,
@@ -46,13 +50,25 @@ pub struct LeaveFlags {
 
 /// Removes the host from the cluster. Returns the message for the operator.
 pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let leaving = Leaving::read().map_or_else(|| depart(flags, steps, handle), Ok)?;
+    let leaving = match Leaving::read() {
+        Some(begun) if flags.plan.dry_run => return clean::preview(&begun.setup, &[]),
+        Some(begun) => begun,
+        None => {
+            let (setup, drains) = check(steps, handle)?;
+            if flags.plan.dry_run {
+                let plan = clean::preview(&setup, drains.then_some("drain the node").as_slice())?;
+                return Ok(format!("\n{}\n{plan}", reset::loss(&setup)));
+            }
+            consent::confirm(&reset::loss(&setup), flags.yes)?;
+            depart(setup, drains.then_some(flags.timeout), steps, handle)?
+        }
+    };
     let notes = clean::clean(&leaving, false, steps, handle)?;
     Ok(format!("\n{} has left the cluster.{notes}\n", leaving.setup.host.name))
 }
 
-/// Checks the host, drains it, and removes a master's member from the store.
-fn depart(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<Leaving> {
+/// Checks the host, and returns whether it has a Node to drain.
+fn check(steps: &Steps, handle: &Handle) -> Result<(Setup, bool)> {
     if !Setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster".into()));
     }
@@ -64,12 +80,18 @@ fn depart(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<Leaving>
         if is_master { handle.block_on(check_may_leave(&setup)) } else { Ok(true) }
     })?;
     steps::print(&departure::before_leaving(&setup, handle))?;
-    reset::confirm(&reset::loss(&setup), flags.force)?;
-    if setup.host.is_node() && is_in_cluster {
+    let drains = setup.host.is_node() && is_in_cluster;
+    Ok((setup, drains))
+}
+
+/// Drains the host, and removes a master's member from the store.
+fn depart(setup: Setup, drain_timeout: Option<Duration>, steps: &Steps, handle: &Handle) -> Result<Leaving> {
+    let is_master = setup.host.role == Role::Master;
+    if let Some(timeout) = drain_timeout {
         let kubeconfig = setup.host.paths.config.join(if is_master { "admin.conf" } else { "kubelet.conf" });
         steps.step("drain the node", |progress| {
             handle.block_on(async {
-                drain(&connect(&kubeconfig).await?, &setup.host.name, flags.timeout, progress).await
+                drain(&connect(&kubeconfig).await?, &setup.host.name, timeout, progress).await
             })
         })?;
     }

@@ -4,7 +4,7 @@ use admin::Mode;
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, Error, Result, Steps,
+    Consent, DryRun, Error, Result, Steps,
     cluster::{
         api::{connect, wait},
         conflicts::is_ready,
@@ -15,7 +15,8 @@ use crate::{
         components::Role, kubelet::kubelet_config, options::Options, own_address, request::Request,
         setup::Setup,
     },
-    machine::{address, disks, kernel, node, preflight},
+    converge::{self, Goal},
+    machine::{address, disks, node, preflight},
 };
 
 /// `trireme node …`
@@ -29,12 +30,15 @@ pub enum NodeCommand {
         /// Consent to changes of the host.
         #[command(flatten)]
         consent: Consent,
+        /// Whether to print the plan only.
+        #[command(flatten)]
+        plan: DryRun,
     },
 }
 
 /// Adds a kubelet to a master.
 pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> Result<String> {
-    let NodeCommand::Enable { dedicated, consent } = *command;
+    let NodeCommand::Enable { dedicated, consent, plan } = *command;
     let mut setup = Setup::read()?;
     if setup.host.role == Role::Worker {
         return Err(Error::Refused("a worker is a Node already: run this on a master".into()));
@@ -60,18 +64,31 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
             disks::check(&setup.host.paths.kubelet)?;
             preflight::check_kubelet(&setup.host, progress)?;
             preflight::check_requirements(&setup)?;
-            preflight::changes(&setup, consent, progress)
+            preflight::changes(&setup, plan.consent(consent), progress)
         })?;
+        if plan.dry_run {
+            return preview(&setup, &[]);
+        }
         request.save()?;
-        steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
+        steps.step("kernel modules and settings", |_| converge::prepare_kernel(&setup))?;
         prepare(&setup, &request.options, steps)?;
+    } else if plan.dry_run {
+        return converge::preview(&setup, Goal::Running(&[])).map(DryRun::report);
     } else if !setup.host.paths.kubelet.join("config.yaml").exists() {
         disks::check(&setup.host.paths.kubelet)?;
         prepare(&setup, &Options::current(), steps)?;
     }
-    steps.step("start", |_| setup.start())?;
+    steps.step("start", |_| converge::start(&setup))?;
     let notes = await_node(&setup, steps, handle)?;
     Ok(format!("\n{} is a Node: kubectl get nodes shows it.\n{notes}", setup.host.name))
+}
+
+/// The plan of a command that sets up this host, for `--dry-run`, after the command's own actions.
+pub(crate) fn preview(setup: &Setup, first: &[&str]) -> Result<String> {
+    let of_node =
+        setup.host.is_node().then_some("configure the container runtime and the kubelet, and import images");
+    let own = first.iter().copied().chain(of_node).map(str::to_owned);
+    Ok(DryRun::report(own.chain(converge::preview(setup, Goal::Running(&[]))?)))
 }
 
 /// Prepares the container runtime and the kubelet's files, unless the host has no kubelet. A master needs its CAs first.

@@ -21,20 +21,21 @@ use nix::{
 use tokio::{net::TcpStream, runtime::Handle, time::timeout};
 
 use crate::{
-    Error, Result, StepProgress, Steps,
+    DryRun, Error, Result, StepProgress, Steps,
     cluster::{
         api::{endpoint, wait},
         membership,
         store_members::StoreClient,
     },
-    commands::{init, reset},
+    commands::init,
     config::{
         components::{COMPONENTS, Master, Role, host_of},
         obstacles, own_address,
         recovering::Recovering,
         setup::Setup,
     },
-    machine::{exec, files, kernel, set_aside::SetAside},
+    converge,
+    machine::{consent, exec, files, set_aside::SetAside},
 };
 
 /// The free space that the store needs beside its copy.
@@ -44,8 +45,11 @@ const SPARE_BYTES: u64 = 64 << 20;
 #[derive(clap::Args, Clone, Debug)]
 pub struct RecoverFlags {
     /// Do not ask for confirmation.
-    #[arg(short, long)]
-    pub force: bool,
+    #[arg(short, long, alias = "force", short_alias = 'f')]
+    pub yes: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
 }
 
 /// Makes this master the store's only member, with its local data.
@@ -61,14 +65,22 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
         steps.step("check that quorum is lost", |_| handle.block_on(check_quorum_lost(&setup)))?;
     let endpoint = endpoint(&setup.host.paths.config)?;
     let virtual_ip = virtual_ip(&setup, &endpoint)?;
-    let mut aside = SetAside::begin("recover")?;
     if !is_forced {
         check_space(&setup.host.paths.store)?;
+    }
+    if flags.plan.dry_run {
+        let own = ["stop the control plane, and set aside a copy of its store".to_owned()];
+        let removed = others(&setup).map(|master| format!("remove {} from the store's members", master.name));
+        return Ok(DryRun::report(own.into_iter().chain(removed).chain(["start the control plane".into()])));
+    }
+    let mut aside = SetAside::begin("recover")?;
+    if !is_forced {
         let what =
             "The cluster continues with this master's data only: writes that have not reached it are lost.";
-        reset::confirm(what, flags.force)?;
+        consent::confirm(what, flags.yes)?;
         // Until the store is rewritten, a failure lets the master run as before.
-        stop_and_copy(&setup, virtual_ip, &mut aside, steps).inspect_err(|_| drop(setup.start()))?;
+        stop_and_copy(&setup, virtual_ip, &mut aside, steps)
+            .inspect_err(|_| drop(converge::start(&setup)))?;
         let force = |progress: &mut StepProgress| force_new_cluster(&setup, progress, handle);
         steps.step("create a one-member store", force).map_err(|error| {
             let (why, aside) = (error.with_cause(), aside.sentence().unwrap_or_default());
@@ -80,7 +92,7 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     setup.cluster.masters = vec![Master { name: setup.host.name.clone(), address: setup.host.address }];
     setup.cluster.virtual_address = virtual_ip;
     membership::forget_removal()?;
-    steps.step("start", |_| kernel::prepare(&setup.cluster.settings).and_then(|()| setup.start()))?;
+    steps.step("start", |_| converge::start(&setup))?;
     let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
     let aside = aside.finish()?.unwrap_or_default();
     Recovering::finish()?;

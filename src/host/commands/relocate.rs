@@ -13,9 +13,8 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result, StepProgress, Steps,
     cluster::{
-        api::{JOURNAL_HINT, apply, connect_to, endpoint, is_serving, wait, wait_until_ready},
-        info::ClusterInfo,
-        nodes, reachability,
+        api::{JOURNAL_HINT, connect_to, endpoint, is_serving, wait, wait_until_ready},
+        info, nodes, reachability,
         store_members::StoreClient,
     },
     commands::certs,
@@ -29,6 +28,7 @@ use crate::{
         setup::Setup,
         units::Unit,
     },
+    converge,
     machine::{address, exec},
 };
 
@@ -99,7 +99,7 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
         }
         new.write()
     })?;
-    steps.step("start", |_| new.start())?;
+    steps.step("start", |_| converge::start(&new))?;
     let masters = steps.step("the store's member", |progress| {
         let hint = "the store needs a majority: start the other masters and run trireme move again, or, if their \
             addresses have changed too, run trireme recover here";
@@ -217,9 +217,8 @@ async fn publish(setup: &Setup, cluster: &Cluster, progress: &mut StepProgress) 
     let (admin, here) = (config.join("admin.conf"), setup.nearest_server());
     wait_until_ready(&admin, &here, JOURNAL_HINT, progress).await?;
     let client = connect_to(&admin, &here).await?;
-    let ClusterInfo { authority, settings, .. } = ClusterInfo::get(&client).await?;
-    let info = ClusterInfo { settings, ..ClusterInfo::new(&endpoint(config)?, &authority, cluster) };
-    apply(&client, &info.manifest()).await
+    let endpoint = endpoint(config)?;
+    info::update(&client, |info| info.set_endpoint(&endpoint, cluster)).await.map(drop)
 }
 
 async fn await_node(setup: &Setup, progress: &mut StepProgress) -> Result<()> {

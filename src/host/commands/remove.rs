@@ -3,7 +3,7 @@
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result,
+    DryRun, Error, Result,
     cluster::{api, membership, nodes, revocations},
     config::{components::Role, own_address, setup::Setup},
     status,
@@ -14,7 +14,7 @@ const MASTER_KEYS: &str = "Its disk has the cluster's keys. If someone else can 
     trireme certs rotate-ca: the manual's page on stolen credentials has all steps.\n";
 
 /// Revokes a host's credentials, and removes its Node and a master's member. A host that still works needs `force`.
-pub(crate) fn remove(name: &str, force: bool, handle: &Handle) -> Result<String> {
+pub(crate) fn remove(name: &str, force: bool, plan: DryRun, handle: &Handle) -> Result<String> {
     if !Setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster: run this on a master".into()));
     }
@@ -26,16 +26,20 @@ pub(crate) fn remove(name: &str, force: bool, handle: &Handle) -> Result<String>
     if name == setup.host.name {
         return Err(Error::Refused(format!("{name} is this host, which still answers: run trireme leave")));
     }
-    handle.block_on(remove_host(&setup, name, force))
+    handle.block_on(remove_host(&setup, name, force, plan))
 }
 
-async fn remove_host(setup: &Setup, name: &str, force: bool) -> Result<String> {
+async fn remove_host(setup: &Setup, name: &str, force: bool, plan: DryRun) -> Result<String> {
     let report = status::full_report(setup).await;
     let config = api::config(&setup.host.paths.config.join("admin.conf")).await?;
     let client = api::client_from_config(config.clone())?;
     let revoke = async || revocations::revoke_node(&config, &setup.cluster.servers(), name).await;
+    let mut actions = vec![format!("revoke the credentials of {name}")];
     let Some(host) = report.hosts.iter().find(|host| host.name == name) else {
         check_unknown(name, force, report.api_failure.as_deref())?;
+        if plan.dry_run {
+            return Ok(DryRun::report(actions));
+        }
         revoke().await?;
         return Ok(format!(
             "The cluster has no host {name}. All credentials of a node with this name are revoked.\n"
@@ -49,6 +53,11 @@ async fn remove_host(setup: &Setup, name: &str, force: bool) -> Result<String> {
         return Err(Error::Refused(text.trim_end().into()));
     }
     let is_master = host.role == Role::Master;
+    if plan.dry_run {
+        actions.extend(is_master.then(|| "remove its member from the store".into()));
+        actions.extend(host.node.is_some().then(|| "delete its Node".into()));
+        return Ok(DryRun::report(actions));
+    }
     if is_master {
         let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
         membership::majority(setup).await?.0.remove(address).await?;

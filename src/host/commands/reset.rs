@@ -4,16 +4,12 @@
 //! - A store that may be the last or the newest copy is set aside with its keys, and local volumes stay.
 //! - A copy of a host changes nothing in the cluster.
 
-use std::{
-    io::{IsTerminal, Write},
-    net::Ipv4Addr,
-    path::Path,
-};
+use std::{net::Ipv4Addr, path::Path};
 
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
+    DryRun, Error, Result, Steps,
     cluster::{copies::Verdict, membership},
     commands::clean,
     config::{
@@ -24,7 +20,7 @@ use crate::{
         setup::Setup,
         unfinished::Job,
     },
-    machine::address,
+    machine::{address, consent::confirm},
 };
 
 /// The flags of `trireme reset`.
@@ -33,11 +29,34 @@ pub struct ResetFlags {
     /// Do not ask for confirmation, and continue after any failure. What could not be removed is listed.
     #[arg(short, long)]
     pub force: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
 }
 
 /// Resets the host. Returns the message for the operator.
 pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let leaving = Leaving::read().map_or_else(|| depart(flags.force, steps, handle), Ok)?;
+    let leaving = match Leaving::read() {
+        Some(begun) if flags.plan.dry_run => return clean::preview(&begun.setup, &[]),
+        Some(begun) => begun,
+        None => {
+            let (setup, verdict) = check(flags.force, steps, handle)?;
+            let effect = effect(&setup, &verdict);
+            if flags.plan.dry_run {
+                return Ok(format!("\n{effect}\n{}", clean::preview(&setup, &[])?));
+            }
+            confirm(&effect, flags.yes || flags.force)?;
+            let departure = match verdict {
+                Verdict::Copy(_) => Departure::Copy,
+                Verdict::CopyOfRunning(_) => Departure::CopyOfRunning,
+                Verdict::Original | Verdict::Unknown => remove_member(&setup, flags.force, steps, handle)?,
+            };
+            Leaving { setup, departure }
+        }
+    };
     let notes = clean::clean(&leaving, flags.force, steps, handle)?;
     if Setup::exists() {
         return Err(Error::Refused(format!(
@@ -47,8 +66,8 @@ pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Resul
     Ok(format!("\nThis host no longer belongs to a cluster.{notes}\n"))
 }
 
-/// Checks the host, asks for confirmation, and removes a master's member from the store.
-fn depart(force: bool, steps: &Steps, handle: &Handle) -> Result<Leaving> {
+/// Checks the host, and finds out whether it is a copy of another.
+fn check(force: bool, steps: &Steps, handle: &Handle) -> Result<(Setup, Verdict)> {
     if !Setup::has_cluster_files() {
         return Err(Error::Refused("this host belongs to no cluster: there is nothing to reset".into()));
     }
@@ -63,20 +82,19 @@ fn depart(force: bool, steps: &Steps, handle: &Handle) -> Result<Leaving> {
         }
         Ok::<_, Error>(own_address::examine(&setup, handle))
     })?;
-    let departure = match &verdict {
+    Ok((setup, verdict))
+}
+
+fn effect(setup: &Setup, verdict: &Verdict) -> String {
+    match verdict {
         Verdict::Copy(evidence) | Verdict::CopyOfRunning(evidence) => {
-            let copy = own_address::copy_message(&setup, evidence);
-            confirm(&format!("This cleans only this machine, because {copy}."), force)?;
-            if matches!(verdict, Verdict::Copy(_)) { Departure::Copy } else { Departure::CopyOfRunning }
+            format!("This cleans only this machine, because {}.", own_address::copy_message(setup, evidence))
         }
-        Verdict::Original | Verdict::Unknown => {
-            let is_restoring = Path::new(previous_cluster::UNFINISHED_RESTORE).exists();
-            let hint = " A restore is unfinished: trireme restore --roll-back takes it back instead.";
-            confirm(&(loss(&setup) + if is_restoring { hint } else { "" }), force)?;
-            remove_member(&setup, force, steps, handle)?
+        _ if Path::new(previous_cluster::UNFINISHED_RESTORE).exists() => {
+            loss(setup) + " A restore is unfinished: trireme restore --roll-back takes it back instead."
         }
-    };
-    Ok(Leaving { setup, departure })
+        _ => loss(setup),
+    }
 }
 
 /// The setup of a host without a readable `host.json`. An `init` or `join` that was killed early has no units either.
@@ -131,20 +149,4 @@ pub(crate) fn loss(setup: &Setup) -> String {
         Role::Worker => "its pods. Local volumes stay on its disk",
     };
     format!("This removes {} from its cluster, with {what}.", setup.host.name)
-}
-
-/// Asks for confirmation, unless `force` is set.
-pub(crate) fn confirm(what: &str, force: bool) -> Result<()> {
-    if force || confirmed(what)? { Ok(()) } else { Err(Error::Refused("nothing was changed".into())) }
-}
-
-pub(crate) fn confirmed(what: &str) -> Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        return Err(Error::Refused(format!("{what} There is no terminal to confirm this: use --force")));
-    }
-    admin::print(&format!("{what} Go on? [y/N] "))?;
-    std::io::stdout().flush().map_err(Error::file("write", "the terminal"))?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).map_err(Error::file("read", "the terminal"))?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

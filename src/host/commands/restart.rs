@@ -11,20 +11,42 @@ use crate::{
         store_members::{self, StoreClient},
     },
     config::{
+        applied::Applied,
         components::Host,
         last_known_good::LastKnownGood,
         obstacles,
         setup::Setup,
         units::{self, Unit},
     },
+    converge::Lock,
+    error::warn,
     machine::exec,
 };
 
 /// Restarts all units with the installed program, one after the other.
 pub(crate) fn all(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
+    units(&Lock::wait()?, Unit::of(&setup.host), setup, steps, handle)
+}
+
+/// Brings the host to its description with a restart of these units, and records that it works with its settings.
+pub(crate) fn units(
+    lock: &Lock,
+    units: &[Unit],
+    setup: &Setup,
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<()> {
     check(setup)?;
-    setup.start()?;
-    Unit::of(&setup.host).iter().try_for_each(|unit| one(*unit, setup, steps, handle))
+    let settings = &setup.cluster.settings;
+    // A full disk must not prevent a restart.
+    warn(Applied::update(setup, |applied| applied.is_restarting = applied.is_outdated(settings)));
+    lock.converge_and_restart(setup, units, &|unit| one(unit, setup, steps, handle))?;
+    warn(Applied::update(setup, |applied| {
+        applied.settings = settings.clone();
+        applied.is_restarting = false;
+        applied.keeps_wireguard = false;
+    }));
+    Ok(())
 }
 
 /// Fails if a unit would not start again. Its running process may still have files that the disk has lost.

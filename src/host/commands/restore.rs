@@ -36,13 +36,14 @@ use crate::{
         info::ClusterInfo,
         probe::{Server, server_at},
     },
-    commands::{init, reset},
+    commands::init,
     config::{
         components::{API_PORT, url},
         setup::Setup,
         unfinished::{self, Job},
     },
-    machine::preflight,
+    converge,
+    machine::{consent, preflight},
     steps,
 };
 
@@ -101,11 +102,7 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
 }
 
 fn confirm(is_needed: bool, flags: &RestoreFlags, what: &str) -> Result<()> {
-    if !is_needed || flags.force || reset::confirmed(what)? {
-        Ok(())
-    } else {
-        Err(Error::Refused("nothing was changed".into()))
-    }
+    consent::confirm(what, !is_needed || flags.force || flags.consent.yes)
 }
 
 /// Repeats the checks whose results may have changed since a restore was interrupted.
@@ -141,7 +138,7 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = &Setup::read().unwrap_or_else(|_| journal.setup.clone());
     let (admin, here) = (setup.host.paths.config.join("admin.conf"), url(setup.host.address, API_PORT));
     let replaced = if journal.was_master { Replaced::of(&setup.host)? } else { Replaced::default() };
-    steps.step("start", |_| setup.start())?;
+    steps.step("start", |_| converge::start(setup))?;
     let client = steps.step("the restored API", |progress| {
         handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
         replaced.record(&setup.host, handle)?;
@@ -151,7 +148,7 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
         let file = setup.host.paths.config.join("pki/ca.crt");
         let authority = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
         let info = ClusterInfo::new(&journal.endpoint.url(), &authority, &setup.cluster);
-        handle.block_on(apply(&client, &info.manifest()))?;
+        handle.block_on(info.publish(&client))?;
         let deleted = handle.block_on(update_objects(&client, journal, progress));
         Ok::<_, Error>((deleted, handle.block_on(leads_here(&journal.endpoint, &authority, progress))))
     })?;

@@ -16,15 +16,15 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
+    DryRun, Error, Result, Steps,
     cluster::{
-        api::{apply, connect, endpoint},
-        ca_transfer,
-        info::ClusterInfo,
+        api::connect,
+        ca_transfer, info,
         rolling::{self, Rollout, Ssh},
     },
     commands::{certs, restart, token},
     config::{components::Role, keys, setup::Setup, units::Unit},
+    converge::Lock,
     machine::files::remove,
 };
 
@@ -45,6 +45,9 @@ pub struct RotateFlags {
     /// certificates and kubeconfigs that the old CAs signed are rejected from then on.
     #[arg(long)]
     pub finish: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
     /// SSH access to the other hosts.
     #[command(flatten)]
     pub ssh: Ssh,
@@ -71,6 +74,10 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
     let hosts = Rollout::begin(&setup, &flags.ssh, "", handle)?;
     restart::check(&setup)?;
     let mut stages = plan(&setup.host.paths.config.join("pki"), flags.finish)?;
+    if flags.plan.dry_run {
+        return Ok(DryRun::report(stages.iter().flat_map(|stage| hosts.preview(&stage.name))));
+    }
+    save(&stages)?;
     let is_last = stages.iter().any(|stage| stage.name == LAST_STAGE);
     while let Some(stage) = stages.first() {
         run_stage(stage, &setup, &hosts, &flags.ssh, steps, handle).map_err(|error| {
@@ -94,7 +101,7 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
     })
 }
 
-/// Returns the remaining stages. A new rotation's stages are saved before the first one starts.
+/// Returns the remaining stages.
 fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
     let left = match fs::read_to_string(PLAN_FILE) {
         Ok(text) => {
@@ -132,7 +139,6 @@ fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
             return Err(Error::Refused("no old CAs are trusted: there is nothing to finish".into()));
         }
     };
-    save(&stages)?;
     Ok(stages)
 }
 
@@ -184,8 +190,7 @@ fn run_stage(
     handle.block_on(async {
         let client = client().await?;
         let authority = stage.files.get(WORKER_CA_FILE).map(String::as_str).unwrap_or_default();
-        let info = ClusterInfo::new(&endpoint(config)?, authority, &setup.cluster);
-        apply(&client, &info.manifest()).await
+        info::update(&client, |info| info.authority = authority.into()).await.map(drop)
     })
 }
 
@@ -217,13 +222,12 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
         Role::Master => certs::renew(&setup, false)?,
         Role::Worker => write_bootstrap(&setup, delivery)?,
     }
-    setup.start()?;
-    for unit in Unit::of(&setup.host) {
-        if *unit != Unit::ControlPlane {
+    Lock::wait()?.converge_and_restart(&setup, Unit::of(&setup.host), &|unit| {
+        if unit != Unit::ControlPlane {
             remove_kubelet_certificates(&setup)?;
         }
-        restart::one(*unit, &setup, steps, handle)?;
-    }
+        restart::one(unit, &setup, steps, handle)
+    })?;
     Ok(format!("\n{} has the new CAs.\n", setup.host.name))
 }
 

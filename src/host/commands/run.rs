@@ -21,6 +21,7 @@ use crate::{
     cluster::store_members::{self, StoreClient},
     commands::certs,
     config::{
+        applied::Applied,
         check, command_line,
         components::COMPONENTS,
         hardening,
@@ -67,6 +68,7 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         prepare_store(&mut setup, handle)?;
     }
     let sources = configuration(unit, &setup);
+    warn(Applied::begin(&setup, &sources));
     let options = sources.options().unwrap_or_default();
     let prepared = match unit {
         Unit::ControlPlane => certs::renew(&setup, false),

@@ -31,7 +31,8 @@ use crate::{
         setup::Setup,
         unfinished::Job,
     },
-    machine::{address, files, kernel, preflight},
+    converge,
+    machine::{address, files, preflight},
     steps,
     takeover::{
         data::Data,
@@ -53,7 +54,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(clap::Args, Clone, Debug)]
 pub struct TakeoverFlags {
     /// Only report what would not work, and change nothing. Exits with 1 if there are obstacles.
-    #[arg(long)]
+    #[arg(long, visible_alias = "dry-run")]
     pub check: bool,
     /// URLs of the running etcd [default: those of the old API server].
     #[arg(long, value_name = "URL", value_delimiter = ',')]
@@ -141,7 +142,7 @@ pub(crate) fn takeover(
 /// Starts the components, and returns the message for the operator.
 fn start(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     let host = &setup.host;
-    steps.step("start", |_| setup.start())?;
+    steps.step("start", |_| converge::start(setup))?;
     let joining = init::bootstrap_cluster(
         setup,
         &api::endpoint(&host.paths.config)?,
@@ -371,7 +372,7 @@ impl Takeover<'_> {
         };
         steps.step("the store", |_| import(snapshot, setup))?;
         steps.step("stop etcd", |progress| handle.block_on(static_pods::stop(ETCD, progress)))?;
-        steps.step("kernel modules and settings", |_| kernel::prepare(&setup.cluster.settings))?;
+        steps.step("kernel modules and settings", |_| converge::prepare_kernel(setup))?;
         steps.step("certificates and kubeconfigs", |_| {
             let pki = setup.host.paths.config.join("pki");
             // A file with this name would turn on encryption, even if the old API server did not use it.

@@ -12,9 +12,10 @@ use kube::{
     api::{DeleteParams, ListParams, ObjectMeta, PostParams},
 };
 use meta::revocation::TOKEN_NODE_KEY;
+use serde_json::{Value, json};
 
 use crate::{
-    Error, Result,
+    Error, Output, Result,
     cluster::{
         ca_transfer::Key,
         info::{self, ClusterInfo},
@@ -101,8 +102,8 @@ async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
     }
 }
 
-/// Lists the tokens as a table, without their secrets.
-pub(crate) async fn list(client: &Client) -> Result<String> {
+/// Lists the tokens, without their secrets.
+pub(crate) async fn list(client: &Client, output: Output) -> Result<String> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let tokens = ListParams::default().fields(&format!("type={}", Token::SECRET_TYPE));
     let found = api.list(&tokens).await.map_err(Error::api("list bootstrap tokens"))?;
@@ -111,9 +112,15 @@ pub(crate) async fn list(client: &Client) -> Result<String> {
             let value = secret.data.as_ref().and_then(|data| data.get(key));
             value.map(|value| String::from_utf8_lossy(&value.0).into_owned())
         };
-        let end = text("expiration").filter(|end| !end.is_empty()).unwrap_or_else(|| "never".into());
-        format!("{:<8}{end}\n", text("token-id").unwrap_or_default())
+        (text("token-id").unwrap_or_default(), text("expiration").filter(|end| !end.is_empty()))
     });
+    if output == Output::Json {
+        return Ok(format!(
+            "{:#}\n",
+            Value::from_iter(rows.map(|(id, end)| json!({"id": id, "expires": end})))
+        ));
+    }
+    let rows = rows.map(|(id, end)| format!("{id:<8}{}\n", end.as_deref().unwrap_or("never")));
     Ok(format!("{:<8}EXPIRES\n{}", "TOKEN", rows.collect::<String>()))
 }
 

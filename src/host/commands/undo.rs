@@ -11,7 +11,7 @@ use crate::{
     archive::{self, Archive},
     backup::time,
     cluster::api::connect,
-    commands::reset::confirmed,
+    machine::consent,
     steps::print,
     undo::{
         cluster::{Cluster, Outcome},
@@ -215,9 +215,5 @@ fn confirm(flags: &UndoFlags, count: usize) -> Result<()> {
             flags.since
         )));
     }
-    if confirmed(&format!("{} to be written.", objects_are(count)))? {
-        Ok(())
-    } else {
-        Err(Error::Refused("nothing was changed".into()))
-    }
+    consent::confirm(&format!("{} to be written.", objects_are(count)), false)
 }

@@ -21,14 +21,15 @@ use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
+    DryRun, Error, Result, Steps,
     cluster::{
         api::{apply, connect, connect_locally},
         rolling::{self, Rollout, Ssh, Target},
         skew,
     },
     commands::{init, restart, token},
-    config::{components::Role, settings::Settings, setup::Setup},
+    config::{components::Role, settings::Settings, setup::Setup, units::Unit},
+    converge::{self, Goal},
     machine::{
         files,
         package::{LIST_INSTALLED, Package},
@@ -49,6 +50,9 @@ pub struct UpgradeFlags {
     /// Upgrade only this host.
     #[arg(long)]
     pub here: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
     /// SSH access to the other hosts.
     #[command(flatten)]
     pub ssh: Ssh,
@@ -62,16 +66,25 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     let fits = |version: &str| skew::check(setup.host.role, version, &masters);
     let Some(file) = &flags.package else {
         fits(KUBERNETES)?;
+        if flags.plan.dry_run {
+            return converge::preview(&setup, Goal::Running(Unit::of(&setup.host))).map(DryRun::report);
+        }
         return upgrade_local(&setup, steps, handle);
     };
     let package = Package::open(file)?;
     fits(&package.kubernetes)?;
     check_features(&package, &setup, setup.host.node)?;
     if !flags.here {
-        return upgrade_all(&package, &setup, &flags.ssh, steps, handle);
+        return upgrade_all(&package, &setup, flags, steps, handle);
     }
     let target = Target::local(&setup);
     steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
+    if flags.plan.dry_run {
+        return Ok(DryRun::report([format!(
+            "install {}, and restart this host's components",
+            package.version
+        )]));
+    }
     announce_rollback(&package, &setup, steps, handle);
     steps.step("install and restart", |_| install(&package, &target, &flags.ssh))?;
     Ok(format!("\n{} runs {}.\n", setup.host.name, package.version))
@@ -80,7 +93,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
 fn upgrade_all(
     package: &Package,
     setup: &Setup,
-    ssh: &Ssh,
+    UpgradeFlags { ssh, plan, .. }: &UpgradeFlags,
     steps: &Steps,
     handle: &Handle,
 ) -> Result<String> {
@@ -90,17 +103,21 @@ fn upgrade_all(
         check_features(package, setup, hosts.has_master_node())?;
         check_dependencies(package, hosts.targets(), ssh).map(|with_version| (hosts, with_version))
     })?;
-    announce_rollback(package, setup, steps, handle);
     // The version alone is not enough: the package may be installed, and the restart still to come.
     let progress = || fs::read_to_string(PROGRESS_FILE).unwrap_or_default();
     let (line, count) = (|name: &str| format!("{} {name}\n", package.sha256), hosts.targets().len());
     done.retain(|name| progress().contains(&line(name)));
     hosts.skip(&done);
+    let title = format!("runs {}", package.version);
+    if plan.dry_run {
+        return Ok(DryRun::report(hosts.preview(&title)));
+    }
+    announce_rollback(package, setup, steps, handle);
     let work = |target: &Target| {
         install(package, target, ssh)?;
         Ok(admin::write(Path::new(PROGRESS_FILE), &(progress() + &line(&target.name)), admin::Mode::Public)?)
     };
-    hosts.for_each_host(&format!("runs {}", package.version), steps, handle, work).map_err(|error| {
+    hosts.for_each_host(&title, steps, handle, work).map_err(|error| {
         Error::Refused(format!(
             "{error}. The hosts after it are as they were. To go on, run the same command again. To roll back, install \
              the previous package: trireme upgrade FORMER.deb"

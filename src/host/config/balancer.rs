@@ -11,11 +11,9 @@
 use std::{
     io::ErrorKind,
     net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs},
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::Duration,
 };
-
-use admin::Mode;
 
 use crate::{
     Error, Result,
@@ -234,8 +232,8 @@ fn keepalived(addresses: &[IpAddr], interface: &str) -> String {
 pub(crate) const HAPROXY_UNIT: &str = "trireme-haproxy.service";
 /// The unit of keepalived.
 pub(crate) const KEEPALIVED_UNIT: &str = "trireme-keepalived.service";
-const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
-const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
+pub(crate) const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
+pub(crate) const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
 
 /// The load balancer units that run on this host.
 pub(crate) fn unit_names(setup: &Setup) -> &'static [&'static str] {
@@ -277,20 +275,29 @@ pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
     all.into_iter().filter(|(name, _)| unit_names(setup).contains(name)).collect()
 }
 
-/// Writes the HAProxy and keepalived configurations that this host needs.
-pub(crate) fn configure(setup: &Setup) -> Result<()> {
-    let (masters, host) = (&setup.cluster.servers(), &setup.host);
-    let balancer = match host.role {
-        _ if unit_names(setup).is_empty() => return Ok(()),
-        Role::Master => {
-            let (addresses, interface) =
-                (setup.cluster.virtual_addresses(), address::interface(host.address)?);
-            admin::write(Path::new(KEEPALIVED_CONFIG), &keepalived(&addresses, &interface), Mode::Public)?;
-            master_config(&addresses, masters, host)
-        }
-        Role::Worker => worker_config(masters, host),
-    };
-    Ok(admin::write(Path::new(HAPROXY_CONFIG), &balancer.config(), Mode::Public)?)
+/// The paths and contents of the configurations that this host's load balancer needs. `authority` is the hash of the CA
+/// bundle: with it, HAProxy's file changes whenever HAProxy needs a reload.
+pub(crate) fn files(setup: &Setup, interface: &str, authority: &str) -> Vec<(&'static str, String)> {
+    let masters = setup.cluster.servers();
+    let addresses = setup.cluster.virtual_addresses();
+    let haproxy =
+        |balancer: Balancer| (HAPROXY_CONFIG, format!("# CA bundle: {authority}\n{}", balancer.config()));
+    match setup.host.role {
+        _ if unit_names(setup).is_empty() => Vec::new(),
+        Role::Master => vec![
+            haproxy(master_config(&addresses, &masters, &setup.host)),
+            (KEEPALIVED_CONFIG, keepalived(&addresses, interface)),
+        ],
+        Role::Worker => vec![haproxy(worker_config(&masters, &setup.host))],
+    }
+}
+
+/// The lines of keepalived's configuration that name its interface and its virtual IPs.
+pub(crate) fn served_by(config: &str) -> impl Iterator<Item = &str> {
+    config
+        .lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with("interface ") || line.parse::<IpAddr>().is_ok())
 }
 
 /// Returns the address of `endpoint` if it is unused and in this host's subnet. Such an address becomes the

@@ -5,6 +5,7 @@ pub(crate) mod pool;
 mod rules;
 #[cfg(test)]
 mod tests;
+pub(crate) mod values;
 
 use std::fmt;
 
@@ -22,8 +23,9 @@ use crate::{
 
 pub(crate) use files::missing_files;
 pub(crate) use rules::{
-    InvalidOption, is_certificate_name, validate_against_routes, validate_against_settings,
+    InvalidOption, validate_addresses, validate_against_routes, validate_against_settings,
 };
+pub(crate) use values::is_certificate_name;
 
 /// Where an error is.
 #[derive(Clone, Debug, Eq, PartialEq)]

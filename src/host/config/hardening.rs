@@ -4,8 +4,8 @@
 //! retention never deletes an operator's own audit log.
 
 use std::{
-    fs::{self, File, Permissions},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    fs::{self, File},
+    os::unix::fs::OpenOptionsExt,
     path::Path,
 };
 
@@ -13,10 +13,7 @@ use admin::Mode;
 
 use crate::{
     Error, Result,
-    config::{
-        components::Host,
-        settings::Hardening::{self, Cis, Default},
-    },
+    config::settings::Hardening::{self, Cis, Default},
 };
 
 /// The folder of the measures' files. It is in memory, so that a master with a full disk starts.
@@ -139,21 +136,6 @@ pub(crate) fn open_audit_log(words: &mut [String]) -> Result<()> {
         *word = "--audit-log-path=-".into();
     }
     opened.map(drop).map_err(Error::file("open", AUDIT_LOG))
-}
-
-/// Gives the kubelet's files the mode that the CIS benchmark asks for. They have no secrets.
-pub(crate) fn restrict_files(level: Hardening, host: &Host) -> Result<()> {
-    if level != Cis || !host.is_node() {
-        return Ok(());
-    }
-    let files = [
-        "/etc/systemd/system/kubelet.service".into(),
-        host.paths.kubelet.join("config.yaml"),
-        host.paths.cni.join("10-trireme.conflist"),
-    ];
-    files.iter().filter(|file| file.exists()).try_for_each(|file| {
-        fs::set_permissions(file, Permissions::from_mode(0o600)).map_err(Error::file("restrict", file))
-    })
 }
 
 /// A program in a unit, by what it needs of its host.

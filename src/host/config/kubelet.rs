@@ -1,18 +1,57 @@
-//! The kubelet's configuration file. It is written once, when the host becomes a Node; the operator may then
-//! edit it.
+//! The kubelet's configuration file. It is written when the host becomes a Node, and the operator may then edit it.
+//! Later, Trireme only appends defaults that it lacks.
 
-use std::path::Path;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use serde_json::{Map, Value, json};
 
-use crate::config::components::{Cluster, Host, Role, SharedMachine};
+use crate::config::{
+    components::{Cluster, Host, Role, SharedMachine},
+    sources::Sources,
+};
 
 /// The CPU and memory reserved for a master's control plane.
 const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
 
+/// The beginnings of the keys that an earlier release, or an earlier `pod-failover`, has left out. The keys with one
+/// beginning must fit each other, so the operator's choice of one replaces all.
+const LATER_DEFAULTS: [&str; 2] = ["shutdownGracePeriod", "nodeLeaseDurationSeconds"];
+
+pub(crate) fn file(host: &Host) -> PathBuf {
+    host.paths.kubelet.join("config.yaml")
+}
+
+/// The text of a node's file, unless it is a link or has drop-ins, whose settings a default could contradict.
+pub(crate) fn extensible_text(host: &Host) -> Option<String> {
+    let Sources { config, flags } = Sources::read().ok()?;
+    if !host.is_node() || file(host).is_symlink() || (config + &flags).contains("config-dir") {
+        return None;
+    }
+    fs::read_to_string(file(host)).ok()
+}
+
+/// A file's text with the [`LATER_DEFAULTS`] that it lacks. It stays as it is if lines cannot be appended, as to JSON.
+pub(crate) fn with_later_defaults(text: &str, cluster: &Cluster, host: &Host) -> String {
+    let parse = |text: &str| serde_saphyr::from_str::<Map<String, Value>>(text).unwrap_or_default();
+    let mut all = parse(text);
+    let is_missing = |start: &str| all.keys().all(|key| !key.starts_with(start));
+    let mut added = parse(&kubelet_config(cluster, host, Path::new("")));
+    added.retain(|key, _| LATER_DEFAULTS.iter().any(|start| key.starts_with(start) && is_missing(start)));
+    if all.is_empty() || added.is_empty() {
+        return text.into();
+    }
+    let lines = serde_saphyr::to_string(&added).expect("plain data becomes YAML");
+    let extended = format!("{}\n{lines}", text.trim_end());
+    all.extend(added);
+    if parse(&extended) == all { extended } else { text.into() }
+}
+
 /// The settings in a host's file; none if it cannot be read.
 pub(crate) fn read(host: &Host) -> Map<String, Value> {
-    let text = std::fs::read_to_string(host.paths.kubelet.join("config.yaml")).unwrap_or_default();
+    let text = fs::read_to_string(file(host)).unwrap_or_default();
     serde_saphyr::from_str(&text).unwrap_or_default()
 }
 
@@ -58,4 +97,27 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         config["shutdownGracePeriodCriticalPods"] = "15s".into();
     }
     serde_saphyr::to_string(&config).expect("plain data becomes YAML")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{settings::Settings, setup::Setup};
+
+    #[test]
+    fn an_earlier_file_gains_the_defaults_and_keeps_the_operators_edits() {
+        let cluster = Cluster { settings: Settings::of_new_cluster(), ..Cluster::default() };
+        let host = Setup::example(Role::Worker).host;
+        let extend = |text: &str| with_later_defaults(text, &cluster, &host);
+        assert_eq!(
+            extend("maxPods: 5 # few"),
+            "maxPods: 5 # few\nnodeLeaseDurationSeconds: 20\nshutdownGracePeriod: 90s\nshutdownGracePeriodCriticalPods: 15s\n"
+        );
+        let new = kubelet_config(&cluster, &host, Path::new("/etc/resolv.conf"));
+        for kept in
+            [&new, "shutdownGracePeriod: 0s\nnodeLeaseDurationSeconds: 60\n", "{\"maxPods\": 5}", "a: [", ""]
+        {
+            assert_eq!(extend(kept), kept);
+        }
+    }
 }

@@ -70,6 +70,11 @@ impl LastKnownGood {
         files
     }
 
+    /// The configuration of the unit's last start.
+    pub(crate) fn in_use(self) -> Option<Sources> {
+        self.tried.map(|(tried, _)| tried).or(self.good)
+    }
+
     pub(crate) fn is_on_trial(&self) -> bool {
         self.tried.is_some()
     }

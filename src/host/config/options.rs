@@ -4,17 +4,19 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use clap::ArgAction;
-use meta::network::Ranges;
+use meta::network::{Ranges, bracketed};
 use meta::rules::hosts::MASTER_LABEL;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    Error,
     backup::{options::BackupOptions, time::Period},
     config::{
-        components::{Host, HostPaths, Role},
+        components::{API_PORT, Host, HostPaths, Role},
         list::{comma_separated, one_or_many},
         registries::Registry,
         settings::{Hardening, Ingress, NetworkPlugin, Settings, Tunnel},
+        table,
     },
     machine::runtime::Runtime,
 };
@@ -173,6 +175,16 @@ pub(crate) fn failover_seconds(text: &str) -> Result<Option<u64>, String> {
     }
 }
 
+/// Parses an endpoint's `HOST[:PORT]` into its URL.
+pub(crate) fn endpoint_url(given: &str) -> crate::Result<String> {
+    let text = bracketed(given.trim_start_matches("https://").trim_end_matches('/'));
+    let wrong = || Error::Refused(format!("{text:?} is not HOST or HOST:PORT, such as k8s.example.com:6443"));
+    let uri: http::Uri = format!("https://{text}").parse().map_err(|_| wrong())?;
+    let host =
+        uri.host().filter(|host| !host.is_empty() && matches!(uri.path(), "" | "/")).ok_or_else(wrong)?;
+    Ok(format!("https://{host}:{}", uri.port_u16().unwrap_or(API_PORT)))
+}
+
 impl Options {
     /// A host with these options.
     pub(crate) fn host(&self, role: Role, name: String, address: IpAddr) -> Host {
@@ -203,30 +215,12 @@ impl Options {
 
     /// The settings of a new cluster with these options.
     pub(crate) fn new_cluster_settings(&self) -> Settings {
-        let usual = Settings::of_new_cluster();
-        self.apply_to(&Settings {
-            pod_network: self.pod_network.unwrap_or(usual.pod_network),
-            service_network: self.service_network.unwrap_or(usual.service_network),
-            pod_tunnel: self.pod_tunnel.unwrap_or(usual.pod_tunnel),
-            cluster_domain: self.cluster_domain.clone().unwrap_or(usual.cluster_domain.clone()),
-            tls_san: self.tls_san.clone(),
-            ..usual
-        })
+        table::overlay(&Settings::of_new_cluster(), self, table::given(self))
     }
 
-    /// `settings` with the options applied that can change, other than `tls-san`.
+    /// `settings` with the options that `trireme config apply` can change.
     pub(crate) fn apply_to(&self, settings: &Settings) -> Settings {
-        let failover = self.pod_failover.as_deref().and_then(|text| failover_seconds(text).ok());
-        let pool = Some(&self.load_balancer_addresses).filter(|pool| !pool.is_empty());
-        Settings {
-            load_balancer_addresses: pool.unwrap_or(&settings.load_balancer_addresses).clone(),
-            ingress: self.ingress.unwrap_or(settings.ingress),
-            hardening: self.hardening.unwrap_or(settings.hardening),
-            pod_failover_seconds: failover.unwrap_or(settings.pod_failover_seconds),
-            network_plugin: self.network_plugin.unwrap_or(settings.network_plugin),
-            service_proxy: self.service_proxy.unwrap_or(settings.service_proxy),
-            ..settings.clone()
-        }
+        table::overlay(settings, self, table::given(self).filter(|key| key.is_published()))
     }
 
     /// The flags that these options imply for a component.

@@ -16,30 +16,15 @@ use crate::{
     config::{
         check::{self, InvalidOption},
         components::{Host, Role},
-        options::Options,
-        settings::NetworkPlugin,
+        options::{Options, endpoint_url},
+        settings::{NetworkPlugin, Settings},
         setup::Setup,
         sources::{CONFIG, Sources, set_keys},
+        table::{self, KEYS},
     },
     machine::{address, files, preflight},
 };
 
-/// The flags that are not added to `config.yaml`, because `host.json` or the cluster keeps their values.
-const UNSAVED_FLAGS: [&str; 13] = [
-    "name",
-    "no-kubelet",
-    "endpoint",
-    "pod-network",
-    "service-network",
-    "pod-tunnel",
-    "cluster-domain",
-    "tls-san",
-    "pod-failover",
-    "network-plugin",
-    "service-proxy",
-    "load-balancer-addresses",
-    "ingress",
-];
 /// The record that lets `reset` remove the added flags from `config.yaml`.
 pub(crate) const ADDED_FLAGS_FILE: &str = "/var/lib/trireme/config/added-flags.json";
 
@@ -69,6 +54,25 @@ impl Request {
             .map_err(Error::api("combine the flags with the file"))?;
         all.retain(|key, _| given.contains_key(key));
         Ok(Self { options, files, flags: all })
+    }
+
+    /// A request whose [`Self::save`] corrects the keys of `config.yaml` that a start would refuse with these settings.
+    pub(crate) fn correcting(settings: &Settings) -> Result<Self> {
+        let mut request = Self::new(&Options::default())?;
+        let keys = table::given(&request.options).filter(|key| !key.is_published());
+        let written = table::overlay(settings, &request.options, keys);
+        for one in table::differences(&written, settings) {
+            request.flags.insert(one.key.name.into(), one.new.into());
+        }
+        Ok(request)
+    }
+
+    /// Also corrects the key `endpoint`, or removes it if the cluster has none.
+    pub(crate) fn correcting_endpoint(mut self, url: Option<&str>) -> Self {
+        if self.options.endpoint.as_ref().is_some_and(|text| endpoint_url(text).ok().as_deref() != url) {
+            self.flags.insert("endpoint".into(), url.map(|url| url.trim_start_matches("https://")).into());
+        }
+        self
     }
 
     /// Describes this host with the given role and address.
@@ -128,9 +132,10 @@ impl Request {
 
     /// The flags that belong in `config.yaml`.
     fn saved_flags(&self) -> Map<String, Value> {
-        let in_file = |key: &str| self.files.line_of(key, "").is_some();
+        let written = set_keys(&self.files.options().unwrap_or_default());
+        let in_file = |key: &str| written.contains_key(key) || self.files.line_of(key, "").is_some();
         let mut keys = self.flags.clone();
-        keys.retain(|key, _| in_file(key) || !UNSAVED_FLAGS.contains(&key.as_str()));
+        keys.retain(|key, _| in_file(key) || KEYS.iter().any(|row| row.name == key && row.is_saved));
         keys
     }
 

@@ -1,34 +1,24 @@
-//! A host's saved setup (`host.json`), and starting and stopping its systemd units.
+//! A host's saved setup (`host.json`): its role, and its copy of the cluster's settings and masters.
 
-use std::{
-    fs,
-    net::IpAddr,
-    path::{Path, PathBuf},
-};
+use std::{fs, net::IpAddr, path::Path};
 
 use admin::Mode;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Error, Result,
-    cluster::ca_transfer,
     config::{
-        balancer,
         components::{API_PORT, Cluster, Host, Role, url},
-        hardening,
         options::Options,
-        units::{SLICE, Unit},
+        units::{self, Unit},
     },
-    error::warn,
-    machine::{drop_ins, durable, exec, files, kernel},
+    machine::kernel,
 };
 
-const FILE: &str = "/etc/trireme/host.json";
-/// The directory of systemd unit files.
-const UNIT_DIR: &str = "/etc/systemd/system";
+pub(crate) const FILE: &str = "/etc/trireme/host.json";
 
 /// The contents of `host.json`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Setup {
     pub(crate) cluster: Cluster,
     pub(crate) host: Host,
@@ -57,7 +47,7 @@ impl Setup {
     /// Infers the setup from the installed units, for when `host.json` is missing or unreadable.
     pub(crate) fn infer(name: String, address: IpAddr) -> Self {
         let has = |unit: Unit| {
-            let file = Path::new(UNIT_DIR).join(unit.name());
+            let file = units::file(unit.name());
             // After a takeover, the kubelet's unit is kubeadm's.
             !file.is_symlink() && fs::read_to_string(file).is_ok_and(|text| text.contains("Trireme"))
         };
@@ -67,10 +57,13 @@ impl Setup {
     }
 
     pub(crate) fn write(&self) -> Result<()> {
+        Ok(admin::write(Path::new(FILE), &self.text(self.has_encryption_config()), Mode::Public)?)
+    }
+
+    pub(crate) fn text(&self, has_encryption_config: bool) -> String {
         let mut saved = self.clone();
-        saved.cluster.encrypts_secrets |= self.has_encryption_config();
-        let text = serde_json::to_string_pretty(&saved).expect("a Setup is plain data");
-        Ok(admin::write(Path::new(FILE), &text, Mode::Public)?)
+        saved.cluster.encrypts_secrets |= has_encryption_config;
+        serde_json::to_string_pretty(&saved).expect("a Setup is plain data")
     }
 
     pub(crate) fn has_encryption_config(&self) -> bool {
@@ -98,64 +91,6 @@ impl Setup {
         Unit::of(&self.host)[0].name()
     }
 
-    /// Saves the setup, writes the systemd units, and enables and starts them.
-    pub(crate) fn start(&self) -> Result<()> {
-        ca_transfer::restrict_permissions(&self.host.paths.config.join("pki"))?;
-        // A command that finds `host.json` after a power cut does not prepare the host again.
-        warn(durable::sync());
-        self.write()?;
-        warn(drop_ins::write(&self.host));
-        balancer::configure(self)?;
-        let program = installed_path(std::env::current_exe().map_err(Error::file("find", "this program"))?);
-        let balancer = balancer::units(self);
-        let balances = !balancer.is_empty();
-        let own = Unit::of(&self.host)
-            .iter()
-            .map(|unit| (unit.name(), unit.text(&program, self.cluster.settings.hardening)));
-        let units: Vec<_> = own.chain(balancer).collect();
-        admin::write(&Path::new(UNIT_DIR).join(SLICE.0), SLICE.1, Mode::Public)?;
-        for (name, text) in &units {
-            admin::write(&Path::new(UNIT_DIR).join(name), text, Mode::Public)?;
-        }
-        hardening::restrict_files(self.cluster.settings.hardening, &self.host)?;
-        exec::run("systemctl", &["daemon-reload"])?;
-        if balances {
-            // A running HAProxy still has the old configuration.
-            exec::run("systemctl", &["try-reload-or-restart", balancer::HAPROXY_UNIT])?;
-        }
-        let names: Vec<&str> = units.iter().map(|(name, _)| *name).collect();
-        exec::run("systemctl", &[&["enable", "--quiet", "--now"], &names[..]].concat())?;
-        warn(durable::sync());
-        Ok(())
-    }
-
-    /// Stops and removes the units of a load balancer that this host no longer needs.
-    pub(crate) fn remove_unused_balancer(&self) -> Result<()> {
-        let all = [balancer::KEEPALIVED_UNIT, balancer::HAPROXY_UNIT].into_iter();
-        all.filter(|name| !balancer::unit_names(self).contains(name)).try_for_each(remove_unit)
-    }
-
-    /// Stops and removes all units, and continues after a failure.
-    pub(crate) fn stop(&self) -> Result<()> {
-        // The order matters: the kubelet needs the API until it has stopped, and the virtual IP must move to
-        // another master before this control plane stops.
-        let names = [
-            Unit::Worker.name(),
-            balancer::KEEPALIVED_UNIT,
-            balancer::HAPROXY_UNIT,
-            Unit::ControlPlane.name(),
-        ];
-        let mut outcome = Ok(());
-        for name in names {
-            if name != Unit::Worker.name() || self.host.is_node() {
-                outcome = outcome.and(remove_unit(name));
-            }
-        }
-        outcome = outcome.and(files::remove(&Path::new(UNIT_DIR).join(SLICE.0)));
-        warn(durable::sync());
-        outcome.and(exec::run("systemctl", &["daemon-reload"]).map(drop))
-    }
-
     /// A host `m1` with default options, in a cluster of an earlier release.
     #[cfg(test)]
     pub(crate) fn example(role: Role) -> Self {
@@ -166,31 +101,10 @@ impl Setup {
     }
 }
 
-fn remove_unit(name: &str) -> Result<()> {
-    let file = Path::new(UNIT_DIR).join(name);
-    if file.exists() {
-        // A unit on a read-only disk cannot be disabled, and must still stop.
-        exec::run("systemctl", &["disable", "--quiet", name]).and(exec::run("systemctl", &["stop", name]))?;
-    }
-    files::remove(&file)
-}
-
-/// The path of a running program, without the suffix that Linux adds after a package has replaced the file.
-fn installed_path(running: PathBuf) -> PathBuf {
-    running.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(running)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Settings;
-
-    #[test]
-    fn units_name_the_installed_program_after_an_upgrade() {
-        for running in ["/usr/bin/trireme", "/usr/bin/trireme (deleted)"] {
-            assert_eq!(installed_path(running.into()), Path::new("/usr/bin/trireme"));
-        }
-    }
 
     #[test]
     fn a_master_of_an_earlier_release_stays_as_it_is() {

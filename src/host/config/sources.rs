@@ -89,13 +89,17 @@ impl Sources {
         Self { config: lines.concat(), flags: self.flags.clone() }
     }
 
-    /// These sources with some keys of `config.yaml` replaced. Comments and the other keys stay as they are written.
+    /// These sources with some keys of `config.yaml` replaced, or removed by `null`. Comments and the other keys stay.
     pub(crate) fn with(&self, keys: &Map<String, Value>) -> Self {
         let yaml = |keys: &Map<String, Value>| serde_saphyr::to_string(keys).expect("JSON becomes YAML");
         let mut edited = self.without(keys);
-        edited.config += &yaml(keys);
+        let added = without_unset(keys.clone());
+        if !added.is_empty() {
+            edited.config += &yaml(&added);
+        }
         let mut all = self.options().map(|options| set_keys(&options)).unwrap_or_default();
-        all.extend(keys.clone());
+        all.retain(|key, _| !keys.contains_key(key));
+        all.extend(added);
         if edited.options().is_ok_and(|options| set_keys(&options) == all) {
             edited
         } else {

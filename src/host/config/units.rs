@@ -5,7 +5,7 @@
 //!   new units.
 //! - A master's kubelet has its own unit, so that its restart or crash leaves the store running.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::config::{
     components::{Component, Host, Role},
@@ -20,11 +20,19 @@ pub(crate) const SLICE: (&str, &str) = (
     "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n",
 );
 
+/// The transient unit in which a host restarts with the cluster's settings.
+pub(crate) const FOLLOW_UNIT: &str = "trireme-follow";
+
 /// The file in which a master's kube-proxy says why it does not start, while the store and the API keep running.
 pub(crate) const PROXY_FAILURE_FILE: &str = "/run/trireme-proxy-failure";
 
 pub(crate) fn proxy_failure() -> Option<String> {
     std::fs::read_to_string(PROXY_FAILURE_FILE).ok()
+}
+
+/// The path of a unit's file.
+pub(crate) fn file(name: &str) -> PathBuf {
+    Path::new("/etc/systemd/system").join(name)
 }
 
 /// A unit that runs `trireme run`.

@@ -1,10 +1,10 @@
-//! The operator's consent to changes of a host's kernel and firewall.
+//! The operator's consent: prompts, `--yes` and `--dry-run`.
 //!
-//! The changes are always listed, and a script never blocks: without a terminal there is no prompt, and an
-//! unanswered prompt, as under `ssh -t`, times out as a yes.
+//! A loss of data needs a yes. Changes of a host's kernel and firewall are always listed, and never block a script: without
+//! a terminal there is no prompt, and an unanswered prompt, as under `ssh -t`, times out as a yes.
 
 use std::{
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     sync::mpsc,
     thread,
     time::Duration,
@@ -18,7 +18,7 @@ const PROMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The `--yes` flag, shared by the commands that set up a host.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub struct Consent {
-    /// Load kernel modules, change sysctls and add firewall rules without asking for confirmation.
+    /// Do not ask for confirmation, for example of changes to kernel modules, sysctls and firewall rules.
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -39,6 +39,46 @@ impl Consent {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Asks before something that cannot be undone, unless the operator has said yes already.
+pub(crate) fn confirm(what: &str, yes: bool) -> Result<()> {
+    if yes {
+        return Ok(());
+    }
+    if !io::stdin().is_terminal() {
+        return Err(Error::Refused(format!("{what} There is no terminal to confirm this: use --yes")));
+    }
+    admin::print(&format!("{what} Go on? [y/N] "))?;
+    io::stdout().flush().map_err(Error::file("write", "the terminal"))?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(Error::file("read", "the terminal"))?;
+    if !answer.trim().is_empty() && is_yes(&answer) {
+        Ok(())
+    } else {
+        Err(Error::Refused("nothing was changed".into()))
+    }
+}
+
+/// The `--dry-run` flag.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub struct DryRun {
+    /// Run the checks and print the plan, but change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+impl DryRun {
+    /// A dry run asks nothing.
+    pub(crate) fn consent(self, given: Consent) -> Consent {
+        Consent { yes: given.yes || self.dry_run }
+    }
+
+    /// The result of a dry run. Each action is an imperative.
+    pub(crate) fn report(actions: impl IntoIterator<Item = String>) -> String {
+        let lines: String = actions.into_iter().map(|action| format!("  {action}\n")).collect();
+        format!("\nThe plan:\n{lines}\nNothing was changed.\n")
     }
 }
 

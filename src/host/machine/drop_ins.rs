@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use admin::Mode;
 use procfs::process::{LimitValue, Process};
 
 use crate::{
     Result,
     config::components::Host,
     machine::{
-        exec, files,
+        exec,
         runtime::{Runtime, containerd_config},
     },
 };
@@ -18,16 +17,17 @@ use crate::{
 /// programs size a table by it.
 const OPEN_FILES: u64 = 1 << 20;
 
-struct DropIn {
-    file: &'static str,
-    text: &'static str,
+#[derive(Debug)]
+pub(crate) struct DropIn {
+    pub(crate) file: &'static str,
+    pub(crate) text: &'static str,
     effect: &'static str,
     is_needed: fn(&Host) -> bool,
-    /// The arguments of `systemctl` that make the program read it.
-    reload: &'static [&'static str],
+    /// The unit that reads it; `None` for systemd itself.
+    pub(crate) reader: Option<&'static str>,
 }
 
-const DROP_INS: [DropIn; 3] = [
+pub(crate) static ALL: [DropIn; 3] = [
     DropIn {
         // The name sorts first, so the operator's drop-ins override it.
         file: "/etc/systemd/system/containerd.service.d/00-trireme.conf",
@@ -38,7 +38,7 @@ const DROP_INS: [DropIn; 3] = [
                 && host.runtime != Runtime::Other
                 && containerd_number("LimitNOFILE") <= Some(OPEN_FILES)
         },
-        reload: &["daemon-reload"],
+        reader: None,
     },
     DropIn {
         // The first file that matches counts. One for all interfaces would take pods off their bridge.
@@ -46,7 +46,7 @@ const DROP_INS: [DropIn; 3] = [
         text: "[Match]\nName=cni0 trireme-* veth????????\n\n[Link]\nUnmanaged=yes\n",
         effect: "keep systemd-networkd off the interfaces of pods",
         is_needed: |host| !host.witness && exec::is_installed("networkctl"),
-        reload: &["reload", "systemd-networkd"],
+        reader: Some("systemd-networkd.service"),
     },
     DropIn {
         file: "/etc/NetworkManager/conf.d/trireme.conf",
@@ -54,41 +54,19 @@ const DROP_INS: [DropIn; 3] = [
                managed=0\n",
         effect: "keep NetworkManager off the interfaces of pods",
         is_needed: |host| !host.witness && exec::is_installed("NetworkManager"),
-        reload: &["reload", "NetworkManager"],
+        reader: Some("NetworkManager.service"),
     },
 ];
 
-impl DropIn {
-    /// This fails for a program that does not run, which reads the file when it starts.
-    fn reload(&self) {
-        let _ = exec::run("systemctl", self.reload);
-    }
+pub(crate) fn needed(host: &Host) -> impl Iterator<Item = &'static DropIn> {
+    ALL.iter().filter(|one| (one.is_needed)(host))
 }
 
-fn needed(host: &Host) -> impl Iterator<Item = &'static DropIn> {
-    DROP_INS.iter().filter(|one| (one.is_needed)(host))
-}
-
-/// The changes that [`write`] makes.
+/// The effects of the files that the host lacks, for the operator's consent.
 pub(crate) fn changes(host: &Host) -> impl Iterator<Item = String> {
     needed(host)
         .filter(|one| !Path::new(one.file).exists())
         .map(|one| format!("{} will {}", one.file, one.effect))
-}
-
-pub(crate) fn write(host: &Host) -> Result<()> {
-    for one in needed(host) {
-        if files::update(Path::new(one.file), one.text, Mode::Public)? {
-            one.reload();
-        }
-    }
-    Ok(())
-}
-
-/// Removes each file.
-pub(crate) fn remove() -> impl Iterator<Item = Result<()>> {
-    let present = DROP_INS.iter().filter(|one| Path::new(one.file).exists());
-    present.map(|one| files::remove(Path::new(one.file)).map(|()| one.reload()))
 }
 
 /// Restarts containerd if it runs with its former limit. The kubelet must not be running.
@@ -131,7 +109,7 @@ mod tests {
 
     #[test]
     fn containerd_restarts_only_if_that_gives_it_our_limit() {
-        assert!(DROP_INS[0].text.ends_with(&format!("={OPEN_FILES}\n")));
+        assert!(ALL[0].text.ends_with(&format!("={OPEN_FILES}\n")));
         let [ours, billion, few] = [OPEN_FILES, 1_073_741_816, 20_000].map(Some);
         assert!(needs_restart(ours, billion, billion) && needs_restart(ours, few, billion));
         for (configured, running, of_systemd) in

@@ -2,7 +2,9 @@
 
 use std::ffi::OsStr;
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use crate::{Error, Result};
 
@@ -25,6 +27,21 @@ pub fn output<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> Result<Output>
 /// Runs a program that must succeed, and returns its standard output.
 pub fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> Result<String> {
     run_with_input(program, arguments, "")
+}
+
+/// Runs a program that must succeed, and kills it after `limit`.
+pub(crate) fn run_within(limit: Duration, program: &str, arguments: &[&str]) -> Result<()> {
+    let seconds = limit.as_secs_f64().to_string();
+    let begun = Instant::now();
+    // In the foreground, the program gets the terminal's interrupt.
+    let done =
+        output("timeout", &[&["--foreground", "--kill-after=1", &seconds, program], arguments].concat())?;
+    if done.success {
+        return Ok(());
+    }
+    let message =
+        if begun.elapsed() < limit { shorten(&done.errors) } else { format!("no result within {seconds} s") };
+    Err(Error::Failed { command: format!("{program} {}", arguments.join(" ")), message })
 }
 
 /// Runs a program that must succeed, with a text as its standard input.
@@ -59,7 +76,17 @@ fn finish(command: &mut Command, program: &str, input: &str) -> Result<Output> {
 /// Whether a program is in one of the system's directories.
 pub(crate) fn is_installed(program: &str) -> bool {
     let folders = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-    folders.iter().any(|folder| std::path::Path::new(folder).join(program).is_file())
+    folders.iter().any(|folder| Path::new(folder).join(program).is_file())
+}
+
+/// The path at which this program is installed.
+pub(crate) fn installed_program() -> Result<PathBuf> {
+    std::env::current_exe().map(installed_path).map_err(Error::file("find", "this program"))
+}
+
+/// Removes the suffix that Linux adds to the path of a running program after a package has replaced the file.
+fn installed_path(running: PathBuf) -> PathBuf {
+    running.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(running)
 }
 
 /// Trims a text and truncates it to 600 characters.
@@ -68,5 +95,23 @@ pub fn shorten(text: &str) -> String {
     match text.char_indices().nth(600) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn units_name_the_installed_program_after_an_upgrade() {
+        for running in ["/usr/bin/trireme", "/usr/bin/trireme (deleted)"] {
+            assert_eq!(installed_path(running.into()), Path::new("/usr/bin/trireme"));
+        }
+    }
+
+    #[test]
+    fn a_program_that_hangs_is_killed() {
+        let error = run_within(Duration::from_millis(100), "sleep", &["600"]).unwrap_err();
+        assert_eq!(error.to_string(), "sleep 600 failed: no result within 0.1 s");
     }
 }

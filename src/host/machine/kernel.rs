@@ -2,10 +2,9 @@
 
 use std::{fs, path::Path};
 
-use admin::Mode;
 use meta::network::Family;
 
-use crate::{Error, Result, config::settings::Settings, machine::exec};
+use crate::config::settings::Settings;
 
 /// The kernel modules, each with a file and a text in it that show that the kernel has it. `/sys/module` lacks some that
 /// are built in, and a container lacks that folder.
@@ -30,28 +29,76 @@ const NOT_UPLINKS: [&str; 8] = ["all", "default", "lo", "cni", "veth", "docker",
 /// The files that apply the modules and sysctls at boot.
 pub(crate) const FILES: [&str; 2] = ["/etc/modules-load.d/trireme.conf", "/etc/sysctl.d/90-trireme.conf"];
 
-/// The sysctls to set below `root`, as paths. A host that forwards IPv6 drops the default route that it has from router
-/// advertisements, unless `accept_ra` is 2 before.
-fn sysctls(root: &Path, settings: &Settings) -> Vec<(String, &'static str)> {
+/// The interfaces that take routes from router advertisements. A host that forwards IPv6 drops those routes, unless
+/// `accept_ra` is 2 before.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Uplinks {
+    /// The interfaces that accept advertisements now.
+    pub(crate) accepting: Vec<String>,
+    /// The interfaces that did when the host got IPv6. Later ones may lead to the pods of a network plug-in.
+    pub(crate) recorded: Option<Vec<String>>,
+}
+
+impl Uplinks {
+    pub(crate) fn read(root: &Path) -> Self {
+        let entries =
+            fs::read_dir(root.join("proc/sys").join(IPV6_INTERFACES)).into_iter().flatten().flatten();
+        let accepting = entries
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(|name| !NOT_UPLINKS.iter().any(|prefix| name.starts_with(prefix)))
+            .filter(|name| value(root, &accept_ra(name)).is_some_and(|value| value != "0"));
+        let text = fs::read_to_string(root.join(FILES[1].trim_start_matches('/'))).unwrap_or_default();
+        let names = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("net.ipv6.conf.")?.strip_suffix(".accept_ra = 2"));
+        let recorded = text.contains("net.ipv6.").then(|| names.map(|name| name.replace('/', ".")).collect());
+        Self { accepting: accepting.collect(), recorded }
+    }
+
+    fn chosen(&self) -> impl Iterator<Item = &String> {
+        self.recorded.as_ref().unwrap_or(&self.accepting).iter()
+    }
+}
+
+fn accept_ra(interface: &str) -> String {
+    format!("{IPV6_INTERFACES}/{interface}/accept_ra")
+}
+
+fn sysctls_with<'a>(
+    uplinks: impl Iterator<Item = &'a String>,
+    settings: &Settings,
+) -> Vec<(String, &'static str)> {
     let is_used = |family: Family| family == Family::V4 || settings.pod_network.of(family).is_some();
-    let interfaces =
-        fs::read_dir(root.join("proc/sys").join(IPV6_INTERFACES)).into_iter().flatten().flatten();
-    let names = interfaces.filter_map(|entry| entry.file_name().into_string().ok());
-    let outer = names
-        .filter(|name| is_used(Family::V6) && !NOT_UPLINKS.iter().any(|prefix| name.starts_with(prefix)));
-    let advertised = outer.map(|name| (format!("{IPV6_INTERFACES}/{name}/accept_ra"), "2"));
-    let advertised = advertised.filter(|(name, _)| value(root, name).is_some_and(|value| value != "0"));
+    let advertised = uplinks.filter(|_| is_used(Family::V6)).map(|name| (accept_ra(name), "2"));
     let forwarding =
         SYSCTLS.iter().filter(|(family, _)| is_used(*family)).map(|(_, name)| ((*name).to_owned(), "1"));
     advertised.chain(forwarding).collect()
 }
 
-fn value(root: &Path, sysctl: &str) -> Option<String> {
+/// The sysctls to set now, as paths.
+pub(crate) fn sysctls(uplinks: &Uplinks, settings: &Settings) -> Vec<(String, &'static str)> {
+    sysctls_with(uplinks.chosen().filter(|name| uplinks.accepting.contains(name)), settings)
+}
+
+pub(crate) fn modules() -> impl Iterator<Item = &'static str> {
+    MODULES.into_iter().map(|(name, ..)| name)
+}
+
+/// The contents of [`FILES`].
+pub(crate) fn texts(uplinks: &Uplinks, settings: &Settings) -> [String; 2] {
+    let sysctls = sysctls_with(uplinks.chosen(), settings);
+    [
+        modules().map(|name| format!("{name}\n")).collect(),
+        sysctls.iter().map(|(name, value)| format!("{} = {value}\n", dotted(name))).collect(),
+    ]
+}
+
+pub(crate) fn value(root: &Path, sysctl: &str) -> Option<String> {
     Some(fs::read_to_string(root.join("proc/sys").join(sysctl)).ok()?.trim().to_owned())
 }
 
 /// The name of a sysctl. A dot in an interface's name is written as a slash.
-fn dotted(path: &str) -> String {
+pub(crate) fn dotted(path: &str) -> String {
     path.split('/').map(|part| part.replace('.', "/")).collect::<Vec<_>>().join(".")
 }
 
@@ -73,28 +120,15 @@ pub(crate) fn unloaded(root: &Path) -> impl Iterator<Item = &'static str> {
     MODULES.into_iter().filter(move |(_, file, sign)| !shows(file, sign)).map(|(name, ..)| name)
 }
 
-/// The changes that [`prepare`] makes to the kernel whose `/proc` and `/sys` are below `root`.
+/// The changes that the kernel below `root` needs, for the operator's consent.
 pub(crate) fn changes(root: &Path, settings: &Settings) -> Vec<String> {
-    let differing = sysctls(root, settings)
+    let differing = sysctls(&Uplinks::read(root), settings)
         .into_iter()
         .filter(|(name, wanted)| value(root, name).as_deref() != Some(wanted));
     let modules = unloaded(root).map(|name| format!("the kernel module {name} will be loaded"));
     modules
         .chain(differing.map(|(name, value)| format!("the sysctl {} will be set to {value}", dotted(&name))))
         .collect()
-}
-
-pub(crate) fn prepare(settings: &Settings) -> Result<()> {
-    let (modules, sysctls) = (MODULES.map(|(name, ..)| name), sysctls(Path::new("/"), settings));
-    let lines: Vec<String> =
-        sysctls.iter().map(|(name, value)| format!("{} = {value}\n", dotted(name))).collect();
-    admin::write(Path::new(FILES[0]), &format!("{}\n", modules.join("\n")), Mode::Public)?;
-    admin::write(Path::new(FILES[1]), &lines.concat(), Mode::Public)?;
-    unloaded(Path::new("/")).try_for_each(|module| exec::run("modprobe", &[module]).map(drop))?;
-    sysctls.iter().try_for_each(|(name, value)| {
-        let file = Path::new("/proc/sys").join(name);
-        fs::write(&file, value).map_err(Error::file("write", file))
-    })
 }
 
 #[cfg(test)]
@@ -127,8 +161,15 @@ mod tests {
         }
         let settings = Settings { pod_network: "fd00::/56".parse().unwrap(), ..Settings::default() };
         let names: Vec<String> =
-            sysctls(root.path(), &settings).iter().map(|(name, _)| dotted(name)).collect();
+            sysctls(&Uplinks::read(root.path()), &settings).iter().map(|(name, _)| dotted(name)).collect();
         assert_eq!(names[..2], ["net.ipv6.conf.eth0/7.accept_ra", "net.ipv4.ip_forward"]);
-        assert_eq!(sysctls(root.path(), &Settings::default()).len(), 2);
+        assert_eq!(sysctls(&Uplinks::read(root.path()), &Settings::default()).len(), 2);
+
+        let written = texts(&Uplinks::read(root.path()), &settings);
+        let of_pod = format!("proc/sys/{}", accept_ra("cali1"));
+        for (file, text) in [(&FILES[1][1..], written[1].as_str()), (&of_pod, "1")] {
+            admin::write(&root.path().join(file), text, admin::Mode::Public).unwrap();
+        }
+        assert_eq!(texts(&Uplinks::read(root.path()), &settings), written, "a later interface is no uplink");
     }
 }

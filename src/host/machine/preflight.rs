@@ -2,13 +2,13 @@
 
 use std::{
     fs,
-    net::{Ipv4Addr, TcpListener},
+    net::{Ipv4Addr, TcpListener, UdpSocket},
     path::Path,
 };
 
-use nix::{sys::statvfs::statvfs, unistd::geteuid};
+use nix::{net::if_::if_nametoindex, sys::statvfs::statvfs, unistd::geteuid};
 
-use meta::network::Family;
+use meta::network::{Family, WIREGUARD_PORT};
 
 use crate::{
     Consent, Error, Result,
@@ -245,6 +245,13 @@ pub(crate) fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &
         let lacking: Vec<&str> =
             needs.iter().filter(|(_, is_met)| !is_met).map(|(package, _)| *package).collect();
         problems.extend((!lacking.is_empty()).then(|| missing_packages_message(&lacking)));
+        if if_nametoindex("trireme-wg").is_err()
+            && UdpSocket::bind((Ipv4Addr::UNSPECIFIED, WIREGUARD_PORT)).is_err()
+        {
+            problems.push(format!(
+                "UDP port {WIREGUARD_PORT} is in use, and the pods' WireGuard needs it: give the VPN on this host another port"
+            ));
+        }
     }
     ready_unless(problems)
 }

@@ -34,7 +34,7 @@ const OTHER_KERNEL: &str =
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Feature {
     Controller(&'static str),
-    /// A module that [`kernel::prepare`] loads.
+    /// A module of [`kernel::modules`].
     Module(&'static str),
     /// A type of interface. Its module has the same name.
     Link(&'static str),

@@ -29,7 +29,7 @@ use crate::{
     machine::{exec, files},
 };
 
-mod redact;
+pub(super) mod redact;
 
 use redact::Redactor;
 

@@ -143,7 +143,7 @@ fn obstacles(setup: &Setup) -> Vec<Problem> {
     }
 }
 
-/// Reports the units that do not run, unless they must not start.
+/// Reports differences from the host's description and units that do not run, unless they must not start.
 fn own_units(context: &Context) -> Result<Outcome> {
     let setup = &context.setup;
     let is_held =
@@ -151,7 +151,10 @@ fn own_units(context: &Context) -> Result<Outcome> {
     if is_held || obstacles::check_all(setup).is_err() {
         return Ok(Outcome::default());
     }
-    own_faults(context, faults::of_units)
+    own_faults(context, |setup| {
+        let difference = faults::of_settings(setup).or_else(|| faults::of_description(setup));
+        Ok(difference.into_iter().chain(faults::of_units(setup)?).collect())
+    })
 }
 
 fn own_faults(context: &Context, find: faults::Finder) -> Result<Outcome> {
@@ -237,7 +240,7 @@ fn hardening_note(context: &Context) -> Result<Outcome> {
          - No audit log records who has made a change.\n\
          - The systemd units are not confined.\n\
          To close all of these, add \"hardening: default\" to /etc/trireme/config.yaml on a master, and run trireme \
-         config apply there and then on each other host.\n"
+         config apply there.\n"
     );
     Ok(Outcome { summary, ..Outcome::default() })
 }

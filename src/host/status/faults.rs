@@ -16,14 +16,16 @@ use jiff::Timestamp;
 use meta::network::Ranges;
 use serde::{Deserialize, Serialize};
 
-use super::problem::{Problem, printable, problem};
+use super::problem::{Problem, printable, problem, some_of};
 use crate::{
     Result,
     config::{
+        applied::Applied,
         balancer,
         setup::Setup,
-        units::{self, Unit},
+        units::{self, FOLLOW_UNIT, Unit},
     },
+    converge,
     machine::{
         exec, firewall, image_folder,
         requirements::{self, Unmet},
@@ -54,6 +56,12 @@ pub(super) enum Fault {
     Configuration,
     /// The names of the fields of the KubeletConfiguration that are set and have no effect.
     IgnoredSettings(Vec<String>),
+    /// The keys of the cluster's settings for which the host has yet to restart.
+    OutdatedSettings(Vec<String>),
+    Restarting,
+    KeepsWireguard,
+    /// The files, modules and sysctls that differ from the host's description.
+    Differences(Vec<String>),
     #[serde(untagged)]
     Unmet(Unmet),
 }
@@ -105,8 +113,29 @@ impl Fault {
                 "see journalctl -u trireme there".into(),
             ),
             Self::Firewall(blocked) => (blocked.description(), blocked.remedy(pods)),
-Self::Unmet(unmet) => unmet.explain(),
-Self::ProxyFailure(why) => (format!("kube-proxy does not start: {why}"), "remove that cause there, and it starts by itself".into()),
+            Self::Unmet(unmet) => unmet.explain(),
+            Self::ProxyFailure(why) => (
+                format!("kube-proxy does not start: {why}"),
+                "remove that cause there, and it starts by itself".into(),
+            ),
+            Self::OutdatedSettings(keys) => (
+                format!("does not have the cluster's {} yet", some_of(keys)),
+                "wait: hosts restart one at a time. trireme config show names the host whose turn it is".into(),
+            ),
+            Self::Restarting => (
+                "has not finished its restart with the cluster's settings, and later hosts wait for it".into(),
+                format!("if that stays, see journalctl -u {FOLLOW_UNIT} there, and run trireme config apply"),
+            ),
+            Self::KeepsWireguard => (
+                "keeps WireGuard, which the cluster's settings lack, so its pods reach no node without it".into(),
+                "run trireme change --pod-tunnel wireguard on a master. To give up encryption instead, run trireme \
+                 config apply there"
+                    .into(),
+            ),
+            Self::Differences(names) => (
+                format!("differs from its description in {}", some_of(names)),
+                "run trireme config apply there; with --dry-run it only shows the plan".into(),
+            ),
             Self::ImageArchive { message, .. } => {
                 (message.clone(), format!("replace the archive, or move it out of {}", image_folder::FOLDER))
             }
@@ -159,6 +188,24 @@ pub(super) fn of_firewall(setup: &Setup) -> Result<Vec<Fault>> {
         Err(_) if !of_machine(setup).is_empty() => Ok(Vec::new()),
         blocked => Ok(blocked?.into_iter().map(Fault::Firewall).collect()),
     }
+}
+
+pub(super) fn of_settings(setup: &Setup) -> Option<Fault> {
+    let applied = Applied::read(setup);
+    let keys: Vec<String> =
+        applied.pending(&setup.cluster.settings).iter().map(|one| one.key.name.into()).collect();
+    if applied.is_restarting {
+        Some(Fault::Restarting)
+    } else if keys.is_empty() {
+        applied.keeps_wireguard.then_some(Fault::KeepsWireguard)
+    } else {
+        Some(Fault::OutdatedSettings(keys))
+    }
+}
+
+pub(super) fn of_description(setup: &Setup) -> Option<Fault> {
+    // A host has no description without its address, which another check reports.
+    converge::differences(setup).ok().filter(|names| !names.is_empty()).map(Fault::Differences)
 }
 
 pub(super) fn of_machine(setup: &Setup) -> Vec<Fault> {

@@ -28,7 +28,10 @@ use super::{
 };
 use crate::{
     Error, Result,
-    cluster::api::{connect, connect_locally},
+    cluster::{
+        api::{connect, connect_locally},
+        turns::OUTDATED_LABEL,
+    },
     config::{components::Role, last_known_good::LastKnownGood, setup::Setup, units::Unit},
 };
 
@@ -36,6 +39,8 @@ const ANNOTATION: &str = "trireme.io/faults";
 /// The ConfigMap in kube-system.
 const CONFIG_MAP: &str = "trireme-faults";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval for comparing a host that had no fault with its description.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 /// systemd changes this folder when a unit starts or stops. A master's agent then checks at once.
 const UNITS_FOLDER: &str = "/run/systemd/units";
 const UNITS_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -57,10 +62,12 @@ pub(super) struct Record {
 }
 
 impl Record {
-    fn of(setup: &Setup) -> Result<Self> {
+    fn of(setup: &Setup, compares: bool) -> Result<Self> {
+        let difference = || if compares { faults::of_description(setup) } else { None };
         let is_rejected =
             Unit::of(&setup.host).iter().any(|unit| LastKnownGood::read(unit.name()).rejected.is_some());
         let mut faults = [
+            Vec::from_iter(faults::of_settings(setup).or_else(difference)),
             faults::of_machine(setup),
             faults::of_units(setup)?,
             faults::of_firewall(setup)?,
@@ -71,17 +78,27 @@ impl Record {
         faults.truncate(MAX_FAULTS);
         Ok(Self { version: serve::version::git_version().into(), has_kubelet: setup.host.is_node(), faults })
     }
+
+    /// Whether the host asks for its turn to restart, or has not finished it.
+    fn is_outdated(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault, Fault::OutdatedSettings(_) | Fault::Restarting))
+    }
 }
 
 /// Keeps this host's published record up to date. It never returns.
 pub(crate) async fn publish_faults() {
     let (mut publisher, mut last_error) = (Publisher::default(), String::new());
     let units_changed_at = || fs::metadata(UNITS_FOLDER).and_then(|folder| folder.modified()).ok();
+    let mut next_comparison = Instant::now();
     loop {
         let before = units_changed_at();
-        let inspect = || Setup::read().and_then(|setup| Ok((Record::of(&setup)?, setup)));
+        let compares = Instant::now() >= next_comparison;
+        let inspect = move || Setup::read().and_then(|setup| Ok((Record::of(&setup, compares)?, setup)));
         let (failure, is_watching) = match tokio::task::spawn_blocking(inspect).await {
             Ok(Ok((record, setup))) => {
+                if compares && record.faults.is_empty() {
+                    next_comparison = Instant::now() + COMPARE_INTERVAL;
+                }
                 let done = ask(QUERY_TIMEOUT, publisher.publish(&setup, &record, Instant::now())).await;
                 // Other loops log an API that does not answer.
                 let _ = done.inspect_err(|why| tracing::debug!("cannot publish this host's faults: {why}"));
@@ -123,7 +140,8 @@ impl Publisher {
         let host = &setup.host;
         let has_written = match host.role {
             Role::Worker => {
-                annotate(connect(&host.paths.config.join("kubelet.conf")).await?, &host.name, &text).await
+                let client = connect(&host.paths.config.join("kubelet.conf")).await?;
+                annotate(client, &host.name, &text, record.is_outdated()).await
             }
             Role::Master => write_key(connect_locally(host).await?, &host.name, &text).await,
         };
@@ -135,13 +153,17 @@ impl Publisher {
     }
 }
 
-/// Sets a Node's annotation, and returns whether that needed a write.
-async fn annotate(client: Client, name: &str, text: &str) -> kube::Result<bool> {
+/// Sets a Node's annotation and its label for the rollout, and returns whether that needed a write.
+async fn annotate(client: Client, name: &str, text: &str, is_outdated: bool) -> kube::Result<bool> {
     let nodes = Api::<Node>::all(client);
-    if nodes.get(name).await?.annotations().get(ANNOTATION).is_some_and(|old| old == text) {
+    let node = nodes.get(name).await?;
+    if node.annotations().get(ANNOTATION).is_some_and(|old| old == text)
+        && node.labels().contains_key(OUTDATED_LABEL) == is_outdated
+    {
         return Ok(false);
     }
-    let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: text}}}));
+    let labels = json!({OUTDATED_LABEL: is_outdated.then_some("true")});
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: text}, "labels": labels}}));
     nodes.patch(name, &PatchParams::default(), &patch).await.map(|_| true)
 }
 

@@ -144,6 +144,7 @@ fn a_record_is_written_only_when_it_changes_and_not_without_end() {
     let patch = async move |body: String| {
         let mut stored = writer.lock();
         stored.0["metadata"] = serde_json::from_str::<Value>(&body).unwrap()["metadata"].take();
+        stored.0["metadata"]["labels"].as_object_mut().unwrap().retain(|_, value| !value.is_null());
         stored.1 += 1;
         Json(stored.0.clone())
     };
@@ -161,6 +162,10 @@ fn a_record_is_written_only_when_it_changes_and_not_without_end() {
     assert_eq!(writes(200, &[]), 2, "a restore has removed the record");
     let flapping = (0..100).map(|n| writes(300 + n, &[Fault::StaleRules][..n as usize % 2])).last();
     assert!((20..=26).contains(&flapping.unwrap()), "{flapping:?}");
+    for (second, faults, labels) in [(2000, &[Fault::Restarting][..], 1), (2001, &[], 0)] {
+        writes(second, faults);
+        assert_eq!(stored.lock().0["metadata"]["labels"].as_object().unwrap().len(), labels);
+    }
 }
 
 #[test]

@@ -211,6 +211,8 @@ impl<'a> OldCluster<'a> {
         let plugin = sets.iter().find(installs_cni).map(Object::name);
         let has_proxy = has_proxy || sets.iter().any(|set| set.name() == "kube-proxy");
         let has_network = plugin.is_some() || !self.has_node_ranges();
+        // The settings have these names already, with those of the old certificate.
+        let options = Options { tls_san: Vec::new(), ..options.clone() };
         let settings = options.apply_to(&Settings {
             network_plugin: if has_network { NetworkPlugin::None } else { NetworkPlugin::Trireme },
             service_proxy: !has_proxy && !has_network,

@@ -73,7 +73,7 @@ wrong_restores() {
     cp "$shared/saved" "$shared/damaged" &&
         printf damaged | dd of="$shared/damaged" bs=1 seek=$(($(stat -c %s "$shared/saved") - 9000)) conv=notrunc &&
         refused "another copy" on h1 trireme restore --force /shared/damaged &&
-        refused "is a worker" on h2 trireme restore --force /shared/saved && refused "use --force" on h1 trireme restore /shared/saved &&
+        refused "is a worker" on h2 trireme restore --force /shared/saved && refused "use --yes" on h1 trireme restore /shared/saved &&
         gives "$before" files && has configmap/early configmap/later
 }
 

@@ -12,7 +12,7 @@ only_the_store() {
 not_balanced() { on h1 grep -F ${address[h2]} /etc/trireme/haproxy.cfg && greps_none h1 -F ${address[h3]} /etc/trireme/haproxy.cfg; }
 
 hosts h1 h2 h3
-step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
+step "h1: trireme init, with a virtual IP and a tunnel" join_node h1 trireme init --endpoint $endpoint --pod-tunnel vxlan
 master=$(on h1 trireme token create --master)
 step "one master needs no witness" refused "join another master first" on h3 $master --witness
 step "h2: trireme join --master" eval 'join_node h2 $master && until_true 30 eval "k get --namespace kube-public configmap cluster-info --output yaml | grep h2="'

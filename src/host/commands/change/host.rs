@@ -17,17 +17,21 @@ use crate::{
     cluster::probe::{Server, server_at},
     commands::{
         certs,
-        relocate::{
-            set_kubeconfig_server,
-            worker::{Route, follow},
-        },
+        relocate::{set_kubeconfig_server, worker},
         restart,
     },
     config::{
-        balancer, components::Role, options::Options, request::Request, settings::Tunnel, setup::Setup,
+        balancer,
+        check::pool,
+        components::{Role, unnamed_masters},
+        options::Options,
+        request::Request,
+        settings::Tunnel,
+        setup::Setup,
         units::Unit,
     },
-    machine::{address, exec, firewall, kernel, preflight},
+    converge::Lock,
+    machine::{address, firewall, kernel, preflight},
 };
 
 /// The time that a new tunnel or endpoint gets to work. WireGuard repeats a handshake after five seconds.
@@ -57,7 +61,7 @@ pub(super) fn take(handle: &Handle) -> Result<String> {
         Order::Check { from, to } => return check(setup, &from, &to),
         Order::TestEndpoint(url) => handle.block_on(test_endpoint(&setup, &url))?,
         Order::TestTunnel { tunnel, own, nodes } => handle.block_on(test_tunnel(tunnel, own, nodes))?,
-        Order::Apply { from, to, servers } => apply(setup, &from, &to, servers, handle)?,
+        Order::Apply { from, to, servers } => apply(&from, &to, &servers, handle)?,
     }
     Ok(String::new())
 }
@@ -78,6 +82,10 @@ fn check(mut setup: Setup, from: &State, to: &State) -> Result<String> {
     to.apply_to(&mut setup.cluster);
     let (request, host, root) = (Request::new(&options(to))?, &setup.host, Path::new("/"));
     request.check_options(&setup)?;
+    let endpoint = Options { endpoint: to.endpoint.clone(), ..Options::default() };
+    if let Some(range) = pool::conflicts(&setup, &endpoint, &[]).first() {
+        return Err(Error::Refused(format!("{} {} {}", range.key, range.value, range.why)));
+    }
     request.check_networks(
         &setup,
         to.pod_network.families().filter(|family| from.pod_network.of(*family).is_none()),
@@ -155,58 +163,101 @@ async fn test_tunnel(tunnel: Tunnel, own: IpAddr, mut silent: Vec<(String, IpAdd
     eventually(test).await
 }
 
-fn apply(mut setup: Setup, from: &State, to: &State, servers: Vec<IpAddr>, handle: &Handle) -> Result<()> {
+fn apply(from: &State, to: &State, servers: &[IpAddr], handle: &Handle) -> Result<()> {
+    let lock = Lock::wait()?;
+    let mut setup = Setup::read()?;
     restart::check(&setup)?;
-    let virtual_address = to.virtual_address.filter(|_| setup.host.role == Role::Master);
-    to.apply_to(&mut setup.cluster);
-    setup.cluster.virtual_address = virtual_address;
-    update_config(to)?;
-    kernel::prepare(&setup.cluster.settings)?;
+    let units = advance(&mut setup, from, to, servers);
+    Request::correcting(&setup.cluster.settings)?.correcting_endpoint(to.endpoint.as_deref()).save()?;
     if from.endpoint != to.endpoint {
-        use_endpoint(&mut setup, to.endpoint.clone(), servers)?;
+        use_endpoint(&setup, to.endpoint.as_deref())?;
     }
-    setup.write()?;
-    // An API server listens on all addresses unless HAProxy has a virtual IP, so whichever has too many goes first.
-    setup.remove_unused_balancer()?;
-    let (steps, units) = (Steps::quiet(), Unit::of(&setup.host));
-    if setup.host.role == Role::Master {
-        restart::one(Unit::ControlPlane, &setup, &steps, handle)?;
-    }
-    setup.start()?;
-    // A reload moves the virtual IP, so other changes do without.
-    if from.serves_other_endpoints(to) && balancer::unit_names(&setup).contains(&balancer::KEEPALIVED_UNIT) {
-        exec::run("systemctl", &["reload", balancer::KEEPALIVED_UNIT])?;
-    }
-    let is_due = |unit: &&Unit| {
-        **unit == Unit::Worker || **unit == Unit::MasterKubelet && from.matters_to_kubelets(to)
-    };
-    units.iter().filter(is_due).try_for_each(|unit| restart::one(*unit, &setup, &steps, handle))
+    restart::units(&lock, &units, &setup, &Steps::quiet(), handle)
 }
 
-/// Corrects the keys of `config.yaml` that would contradict the state.
-fn update_config(state: &State) -> Result<()> {
-    fn outdated<T: PartialEq>(written: Option<T>, wanted: Option<T>) -> Option<T> {
-        wanted.filter(|wanted| written.is_some_and(|written| written != *wanted))
-    }
-    let (file, wanted) = (Options::current(), options(state));
-    let endpoint = state.endpoint.as_ref().map(|url| url.trim_start_matches("https://").to_owned());
-    let edits = Options {
-        pod_network: outdated(file.pod_network, wanted.pod_network),
-        service_network: outdated(file.service_network, wanted.service_network),
-        pod_tunnel: outdated(file.pod_tunnel, wanted.pod_tunnel),
-        endpoint: outdated(file.endpoint, endpoint),
-        ..Options::default()
-    };
-    Request::new(&edits)?.save()
-}
-
-/// Points this host's kubeconfigs to an endpoint, or to the `servers` if there is none.
-fn use_endpoint(setup: &mut Setup, endpoint: Option<String>, servers: Vec<IpAddr>) -> Result<()> {
+/// Takes a host's setup to the next state, and returns the units that must restart.
+fn advance(setup: &mut Setup, from: &State, to: &State, servers: &[IpAddr]) -> Vec<Unit> {
+    to.apply_to(&mut setup.cluster);
     if setup.host.role == Role::Worker {
-        let local = Route { server: balancer::LOCAL_URL.into(), masters: servers };
-        return follow(setup, &endpoint.map_or(local, |server| Route { server, masters: Vec::new() }));
+        setup.cluster.virtual_address = None;
+        if from.endpoint != to.endpoint {
+            setup.cluster.masters = if to.endpoint.is_none() { unnamed_masters(servers) } else { Vec::new() };
+        }
     }
-    let server = endpoint.unwrap_or_else(|| setup.nearest_server());
-    certs::renew_for(setup, &server, false)?;
-    set_kubeconfig_server(&setup.host.paths.config.join("kubelet.conf"), &server)
+    let mut units = Unit::of(&setup.host).to_vec();
+    units.retain(|unit| *unit != Unit::MasterKubelet || from.matters_to_kubelets(to));
+    units
+}
+
+/// Points this host's kubeconfigs to an endpoint, or to the masters if there is none.
+fn use_endpoint(setup: &Setup, endpoint: Option<&str>) -> Result<()> {
+    if setup.host.role == Role::Worker {
+        return worker::set_server(&setup.host, endpoint.unwrap_or(balancer::LOCAL_URL));
+    }
+    let nearest = setup.nearest_server();
+    let server = endpoint.unwrap_or(&nearest);
+    certs::renew_for(setup, server, false)?;
+    set_kubeconfig_server(&setup.host.paths.config.join("kubelet.conf"), server)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        commands::change::plan::{Plan, Wish},
+        converge::{
+            Goal,
+            model::{Case, ENDPOINTS, Endpoint, Kind, Model, NETWORKS, TUNNELS, VIRTUAL_IP},
+        },
+    };
+
+    fn url(endpoint: Endpoint) -> Option<String> {
+        match endpoint {
+            Endpoint::None => None,
+            Endpoint::Virtual => Some("https://10.0.0.100:6443".into()),
+            Endpoint::External => Some("https://api.test:6443".into()),
+        }
+    }
+
+    /// Each change that a cluster can make, with its result.
+    fn changes(case: Case) -> Vec<(Wish, Case)> {
+        let mut all = Vec::from(TUNNELS.map(|tunnel| (Wish::Tunnel(tunnel), Case { tunnel, ..case })));
+        for endpoint in ENDPOINTS {
+            let address = (endpoint == Endpoint::Virtual).then(|| VIRTUAL_IP.into());
+            all.push((Wish::Endpoint(url(endpoint), address), Case { endpoint, ..case }));
+        }
+        if case.networks == NETWORKS[0] {
+            let networks = NETWORKS[1];
+            let wish = Wish::Networks(networks.0.parse().unwrap(), networks.1.parse().unwrap());
+            all.push((wish, Case { networks, ..case }));
+        }
+        all
+    }
+
+    #[test]
+    fn a_changed_host_equals_one_that_was_set_up_with_that_option() {
+        let mut count = 0;
+        for case in Case::all() {
+            let now = State::of(&Case { kind: Kind::Master, ..case }.setup().cluster, url(case.endpoint));
+            for (wish, result) in changes(case) {
+                let Some(mut plan) = Plan::new(now.clone(), wish).unwrap() else { continue };
+                let mut setup = case.setup();
+                let mut model = Model::of(&setup);
+                let servers = [setup.host.address];
+                while plan.advance() {
+                    let (from, to) = plan.current().unwrap();
+                    let units = advance(&mut setup, from, to, &servers);
+                    model.converge(&setup, Goal::Running(&units)).unwrap();
+                }
+                let mut expected = result.setup();
+                // The certificate keeps the name of a former load balancer.
+                if case.endpoint == Endpoint::External && result.endpoint != case.endpoint {
+                    expected.cluster.settings.tls_san = vec!["api.test".into()];
+                }
+                assert_eq!(model, Model::of(&expected), "{case:?} to {result:?}");
+                count += 1;
+            }
+        }
+        assert_eq!(count, 468);
+    }
 }

@@ -58,12 +58,6 @@ impl State {
         self.pod_network != other.pod_network || self.endpoint != other.endpoint
     }
 
-    /// Whether the masters serve other endpoints in the other state.
-    pub(super) fn serves_other_endpoints(&self, other: &Self) -> bool {
-        self.endpoint == other.endpoint
-            && [self, other].iter().any(|one| matches!(one.transition, Some(Transition::Endpoint(_))))
-    }
-
     pub(super) fn matters_to_workers(&self, other: &Self) -> bool {
         self.matters_to_kubelets(other)
             || [self, other].iter().any(|one| matches!(one.transition, Some(Transition::Tunnel(_))))
@@ -156,7 +150,8 @@ impl Plan {
     pub(super) fn announcement(&self) -> Vec<String> {
         let (from, to) = (self.first(), self.last());
         let effect = if from.pod_tunnel != to.pod_tunnel {
-            "Connections that enter at one node for a pod on another, such as those to node ports, are reset once"
+            "Connections that enter at one node for a pod on another, such as those to node ports, are reset once. \
+             Hosts reach pods from another address in a tunnel, so check NetworkPolicies that admit hosts by ipBlock"
         } else if from.pod_network != to.pod_network {
             "The last stage cannot be taken back"
         } else {

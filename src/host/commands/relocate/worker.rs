@@ -15,11 +15,13 @@ use crate::{
     commands::{init, restart},
     config::{
         balancer,
-        components::{API_PORT, Role, unnamed_masters, url},
+        components::{API_PORT, Host, Role, unnamed_masters, url},
         options::Options,
         own_address,
+        request::Request,
         setup::Setup,
     },
+    error::warn,
     machine::{address, preflight},
 };
 
@@ -31,11 +33,11 @@ const KUBECONFIGS: [&str; 3] = ["kubelet.conf", "bootstrap-kubelet.conf", "proxy
 
 /// The way in which a worker reaches its cluster.
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) struct Route {
+struct Route {
     /// The server in its kubeconfigs.
-    pub(crate) server: String,
+    server: String,
     /// The masters behind its local load balancer, if it needs one.
-    pub(crate) masters: Vec<IpAddr>,
+    masters: Vec<IpAddr>,
 }
 
 /// Moves a worker by restarting it: a worker detects its address at startup.
@@ -137,13 +139,19 @@ fn route(info: &ClusterInfo, url: &str, master: Option<IpAddr>) -> Route {
 }
 
 /// Writes the route to this worker's files.
-pub(crate) fn follow(setup: &mut Setup, route: &Route) -> Result<()> {
+fn follow(setup: &mut Setup, route: &Route) -> Result<()> {
     setup.cluster.masters = unnamed_masters(&route.masters);
-    setup.remove_unused_balancer()?;
     setup.write()?;
-    KUBECONFIGS
-        .iter()
-        .try_for_each(|file| set_kubeconfig_server(&setup.host.paths.config.join(file), &route.server))
+    set_server(&setup.host, &route.server)?;
+    let endpoint = route.masters.is_empty().then_some(route.server.as_str());
+    // A file with a mistake must not keep the worker from its cluster.
+    warn(Request::new(&Options::default()).and_then(|request| request.correcting_endpoint(endpoint).save()));
+    Ok(())
+}
+
+/// Points a worker's kubeconfigs to a server.
+pub(crate) fn set_server(host: &Host, server: &str) -> Result<()> {
+    KUBECONFIGS.iter().try_for_each(|file| set_kubeconfig_server(&host.paths.config.join(file), server))
 }
 
 #[cfg(test)]

@@ -11,9 +11,9 @@ pub struct RestoreFlags {
     pub source: RestoreSource,
     /// Only verify the backup and this host, and show what would happen. Nothing is changed, and the other masters
     /// may still run.
-    #[arg(long)]
+    #[arg(long, visible_alias = "dry-run")]
     pub check: bool,
-    /// Do not ask for confirmation before a master's state is replaced.
+    /// Do not ask for confirmation before a master's state is replaced, as with --yes.
     #[arg(short, long)]
     pub force: bool,
     /// Take back the last restore on this host, whether it was finished or interrupted.

@@ -37,14 +37,15 @@ use crate::{
         options::Options,
         previous_cluster,
         request::Request,
-        setup::Setup,
+        settings::{NetworkPlugin, Settings, Transition, Tunnel},
+        setup::{self, Setup},
+        table::{self, Difference},
     },
     machine::{address, disks, files::ROOT_KUBECONFIG, kernel, preflight},
 };
 
 /// The unit that every host of a cluster has.
 const UNIT_FILE: &str = "/etc/systemd/system/trireme.service";
-const SETUP_FILE: &str = "/etc/trireme/host.json";
 /// The state of an unfinished CA rotation.
 const ROTATION_FILE: &str = "/etc/trireme/rotation.json";
 /// How far the archive of a running store may lag behind.
@@ -58,6 +59,8 @@ pub(super) struct Plan {
     pub(super) running: Vec<String>,
     /// Whether this host's CAs are newer than the backup's, and stay.
     pub(super) keeps_authorities: bool,
+    /// The settings that go back to the backup's values.
+    pub(super) changes: Vec<Difference>,
     /// The result of `--check` for the local volumes.
     pub(super) volumes: String,
 }
@@ -98,7 +101,11 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
             running if running.is_empty() || flags.check => Ok(running),
             running => Err(Error::Refused(format!("nothing was changed: {}", rivals.advice(&running)))),
         })?;
-    let mut setup = steps.step("checks", |progress| planner.check_host(host, &saved, progress))?;
+    let present = planner.old.as_ref().filter(|old| is_same && !old.cluster.masters.is_empty());
+    let present = present.map(|old| &old.cluster.settings);
+    let settings = restored_settings(&saved.contents.settings, present, options.pod_tunnel);
+    let changes = table::differences(present.unwrap_or(&settings), &settings);
+    let mut setup = steps.step("checks", |progress| planner.check_host(host, settings, &saved, progress))?;
     let endpoint = steps.step("the endpoint", |_| {
         let is_ours = !running.is_empty() || own_endpoint.as_ref() == Some(&former);
         planner.endpoint(&former, given.as_deref(), setup.host.address, is_ours, &rivals)
@@ -136,7 +143,18 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         former,
         rivals,
     };
-    Ok(Plan { journal, stage, running, keeps_authorities: rotated.is_some(), volumes })
+    Ok(Plan { journal, stage, running, keeps_authorities: rotated.is_some(), changes, volumes })
+}
+
+/// The backup's settings with the tunnel that the options name, or else the one that the workers have at present.
+fn restored_settings(saved: &Settings, present: Option<&Settings>, given: Option<Tunnel>) -> Settings {
+    let kept =
+        present.filter(|_| saved.network_plugin == NetworkPlugin::Trireme).map(|present| present.pod_tunnel);
+    let mut settings = Settings { pod_tunnel: given.or(kept).unwrap_or(saved.pod_tunnel), ..saved.clone() };
+    if settings.standby_tunnel() == Some(settings.pod_tunnel) {
+        settings.transition = Some(Transition::Tunnel(saved.pod_tunnel));
+    }
+    settings
 }
 
 /// An estimate of the space for unpacking and loading, in bytes, so that a running store does not find its disk full.
@@ -286,8 +304,14 @@ impl Planner<'_> {
         }
     }
 
-    /// Judges the host by the backup's settings, and returns its new setup.
-    fn check_host(&self, mut host: Host, saved: &Recovery, progress: &mut StepProgress) -> Result<Setup> {
+    /// Judges the host by the restored settings, and returns its new setup.
+    fn check_host(
+        &self,
+        mut host: Host,
+        settings: Settings,
+        saved: &Recovery,
+        progress: &mut StepProgress,
+    ) -> Result<Setup> {
         let kubeconfig = host.paths.config.join("kubelet.conf");
         let state = match &self.old {
             Some(_) => preflight::Before::Master,
@@ -300,7 +324,9 @@ impl Planner<'_> {
             None => preflight::Before::Nothing,
         };
         let masters = vec![Master { name: host.name.clone(), address: host.address }];
-        let (token, settings) = (admin::Token::random().id().to_owned(), saved.contents.settings.clone());
+        let token = admin::Token::random().id().to_owned();
+        // A tunnel reaches only Nodes.
+        host.node |= !settings.pod_tunnel.is_auto() && self.old.as_ref().is_some_and(|old| old.host.witness);
         let setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
         obstacles::check_disks(&setup.host)?;
         preflight::check_restore(&setup, state, progress)?;
@@ -352,7 +378,7 @@ impl Planner<'_> {
     /// `host.json` comes first, because no component starts without it.
     fn replaced(&self, Setup { cluster, host }: &Setup, stage: &Stage) -> Result<Vec<PathBuf>> {
         let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
-        let mut paths = Vec::from([SETUP_FILE, crate::config::recovering::FILE].map(PathBuf::from));
+        let mut paths = Vec::from([setup::FILE, crate::config::recovering::FILE].map(PathBuf::from));
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.map(|file| config.join("pki").join(file));
         paths.extend(optional.into_iter().filter(|path| !paths.contains(path)).collect::<Vec<_>>());
@@ -380,5 +406,20 @@ impl Planner<'_> {
             }
         }
         Ok(paths)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_keeps_the_present_tunnel_unless_it_is_given_one() {
+        let present = Settings { pod_tunnel: Tunnel::Wireguard, ..Settings::default() };
+        let tunnel = |present, given| restored_settings(&Settings::default(), present, given).pod_tunnel;
+        assert_eq!(tunnel(Some(&present), None), Tunnel::Wireguard);
+        assert_eq!(tunnel(Some(&present), Some(Tunnel::Vxlan)), Tunnel::Vxlan);
+        assert_eq!(tunnel(None, Some(Tunnel::Wireguard)), Tunnel::Wireguard);
+        assert_eq!(tunnel(None, None), Tunnel::Auto);
     }
 }

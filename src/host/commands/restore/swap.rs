@@ -21,8 +21,9 @@ use crate::{
     cluster::copies,
     commands::node,
     config::{options::Options, setup::Setup},
+    converge,
     error::warn,
-    machine::{disks, durable, kernel, set_aside::SetAside},
+    machine::{disks, durable, set_aside::SetAside},
 };
 
 /// The parent of the folder in which a roll-back sets aside the restored state. It is not the usual one, where a
@@ -38,7 +39,7 @@ pub(super) fn install(journal: &mut Journal, flags: &RestoreFlags, steps: &Steps
     }
     if journal.phase == Phase::Staged {
         if journal.was_master {
-            steps.step("stop", |_| setup.stop())?;
+            steps.step("stop", |_| converge::stop(&setup))?;
             load_final_writes(journal, flags, &request.options, &stage, steps)?;
         }
         let mut aside = journal.aside()?;
@@ -57,7 +58,7 @@ pub(super) fn install(journal: &mut Journal, flags: &RestoreFlags, steps: &Steps
     }
     if journal.phase == Phase::Cleared {
         steps.step("the store, certificates and kubeconfigs", |_| {
-            kernel::prepare(&setup.cluster.settings)?;
+            converge::prepare_kernel(&setup)?;
             stage.install(&paths.store, &paths.config)
         })?;
         node::prepare_again(&setup, &request.options, steps)?;
@@ -142,7 +143,7 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<Option<S
     let mut restored = None;
     if journal.phase >= Phase::Cleared {
         if journal.phase == Phase::Installed {
-            steps.step("stop", |_| journal.setup.stop())?;
+            steps.step("stop", |_| converge::stop(&journal.setup))?;
         }
         restored = steps.step("set aside the restored files", |_| {
             let mut aside = SetAside::begin_in(Path::new(ROLL_BACK_PARENT), "roll-back")?;
@@ -158,7 +159,7 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<Option<S
     })?;
     // A master whose `host.json` was damaged stays stopped, as it was.
     if let Some(former) = Setup::read().ok().filter(|_| journal.was_master) {
-        steps.step("start", |_| former.start())?;
+        steps.step("start", |_| converge::start(&former))?;
     }
     journal.forget().map(|()| restored)
 }

@@ -15,7 +15,7 @@ pub(super) const UNFINISHED: &str =
     "run the same command again to finish it, or take it back with trireme restore --roll-back";
 
 /// Says what will be restored, and what will happen to this host.
-pub(super) fn plan(Plan { journal, keeps_authorities, .. }: &Plan) -> String {
+pub(super) fn plan(Plan { journal, keeps_authorities, changes, .. }: &Plan) -> String {
     let (host, settings) = (&journal.setup.host, &journal.setup.cluster.settings);
     let kubelet = if host.node { "" } else { ", without a kubelet of Trireme's" };
     let workers = journal.endpoint.move_command(&journal.former);
@@ -29,12 +29,14 @@ pub(super) fn plan(Plan { journal, keeps_authorities, .. }: &Plan) -> String {
         ("Master", format!("{} at {}{kubelet}", host.name, host.address)),
         ("Endpoint", journal.endpoint.describe(&journal.former)),
         ("Networks", format!("{} for pods, {} for Services", settings.pod_network, settings.service_network)),
+        ("Tunnel", settings.pod_tunnel.name()),
         ("CAs", if *keeps_authorities { "this host's, which are newer" } else { "the backup's" }.into()),
         ("Store", host.paths.store.display().to_string()),
         ("This host", this_host.into()),
         ("Workers", workers.map_or("reconnect automatically".into(), |command| format!("need {command}"))),
     ];
-    let facts: String = facts.iter().map(|(name, value)| format!("  {name:<12}{value}\n")).collect();
+    let facts = facts.into_iter().chain(changes.iter().map(|one| ("Changes", one.to_string())));
+    let facts: String = facts.map(|(name, value)| format!("  {name:<12}{value}\n")).collect();
     format!("\nThe restored cluster:\n{facts}\n")
 }
 

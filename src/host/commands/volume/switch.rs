@@ -11,7 +11,7 @@ use super::claim::{ClaimName, POLL_INTERVAL, poll};
 use crate::{
     Error, Result, StepProgress, TargetTime,
     backup::source::parse_target_time,
-    commands::reset::confirm,
+    machine::consent::confirm,
     machine::exec::shorten,
     steps::print,
     volumes::{checks, context::get, notes, survey::Survey},
@@ -38,8 +38,8 @@ pub struct VolumeRestoreFlags {
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Do not ask for confirmation.
-    #[arg(long, visible_alias = "yes")]
-    pub force: bool,
+    #[arg(short, long, alias = "force")]
+    pub yes: bool,
 }
 
 /// The flags of `trireme volume move`.
@@ -52,8 +52,8 @@ pub struct VolumeMoveFlags {
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Do not ask for confirmation.
-    #[arg(long, visible_alias = "yes")]
-    pub force: bool,
+    #[arg(short, long, alias = "force")]
+    pub yes: bool,
 }
 
 /// Checks everything, and hands a restore to the volume manager.
@@ -78,7 +78,7 @@ pub(super) async fn begin_restore(client: &Client, flags: &VolumeRestoreFlags) -
             )
         }
     };
-    begin(client, survey, &volume, source, flags.node.as_deref(), flags.force).await
+    begin(client, survey, &volume, source, flags.node.as_deref(), flags.yes).await
 }
 
 /// Checks everything, and hands a move to the volume manager.
@@ -90,7 +90,7 @@ pub(super) async fn begin_move(client: &Client, flags: &VolumeMoveFlags) -> Resu
     };
     match survey.world.transition_of(&volume.name) {
         Some((_, begun)) if begun.parts.iter().all(is_wanted) => Ok(begun.clone()),
-        _ => begin(client, survey, &volume, Source::Present, flags.node.as_deref(), flags.force).await,
+        _ => begin(client, survey, &volume, Source::Present, flags.node.as_deref(), flags.yes).await,
     }
 }
 
@@ -100,7 +100,7 @@ async fn begin(
     volume: &Volume,
     source: Source,
     node: Option<&str>,
-    force: bool,
+    yes: bool,
 ) -> Result<Transition> {
     survey.add_pods(client, std::slice::from_ref(&volume.name)).await?;
     let group = survey.world.group(volume).iter().map(|member| member.name.clone()).collect();
@@ -113,10 +113,10 @@ async fn begin(
         lines.push(format!("Node {host} is cordoned: no pod starts there until you uncordon it."));
     }
     let question = lines.join("\n");
-    if force {
+    if yes {
         print(&format!("{question}\n"))?;
     }
-    confirm(&question, force)?;
+    confirm(&question, yes)?;
     write(client, volume, &volume.record.beginning(transition.clone())).await?;
     Ok(transition)
 }

@@ -1,34 +1,22 @@
 //! Validation rules for option values. They do no I/O, except for reading the files that registries refer to.
 
-use std::{fmt::Display, net::IpAddr, ops::RangeInclusive, path::Path};
+use std::fmt::Display;
 
 use ipnet::IpNet;
-use meta::{
-    name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdomain},
-    network::{Family, Ranges},
-    rules::load_balancer::AddressRange,
-};
+use meta::network::{Family, Ranges};
 use serde_json::Value;
 
 use crate::{
     config::{
-        components::Role,
-        options::{Options, failover_seconds},
+        components::{Role, is_master_address},
+        options::{Options, endpoint_url},
         settings::{NetworkPlugin, Settings, Tunnel},
         setup::Setup,
+        sources::set_keys,
+        table::{self, Change, KEYS, Key},
     },
     machine::registries,
 };
-
-/// The label prefixes in Kubernetes' namespaces that a kubelet may set on its own Node.
-const ALLOWED_LABEL_PREFIXES: [&str; 6] = [
-    "kubelet.kubernetes.io/",
-    "node.kubernetes.io/",
-    "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/",
-    "beta.kubernetes.io/instance-type",
-];
 
 /// Why the value of an option cannot be used.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -53,96 +41,11 @@ pub(super) fn validate_each<'a, T: Display + 'a>(
 
 /// The values that are invalid on any host.
 pub(super) fn validate_values(options: &Options) -> Vec<InvalidOption> {
-    let data_dir = options.data_dir.as_ref().map(|path| path.display().to_string());
-    let hook = options.load_balancer_hook.as_ref().map(|path| path.display().to_string());
-    let unless = |is_valid: bool, why: &str| (!is_valid).then(|| why.to_owned());
-    [
-        validate_each("node-label", &options.node_label, |text| label(text)),
-        validate_each("node-taint", &options.node_taint, |text| taint(text)),
-        validate_each("data-dir", &data_dir, |path| {
-            unless(Path::new(path).is_absolute(), "must be an absolute path")
-        }),
-        validate_each("load-balancer-hook", &hook, |path| {
-            unless(Path::new(path).is_absolute(), "must be an absolute path")
-        }),
-        validate_each("load-balancer-addresses", &options.load_balancer_addresses, |text| {
-            text.parse::<AddressRange>().err()
-        }),
-        validate_each("container-runtime-endpoint", &options.container_runtime_endpoint, |url| {
-            unless(
-                url.trim_start_matches("unix://").starts_with('/'),
-                "must be a Unix socket, such as unix:///run/crio/crio.sock",
-            )
-        }),
-        validate_each("pod-network", &options.pod_network, |ranges| network(*ranges, [8..=22, 48..=62])),
-        validate_each("service-network", &options.service_network, |ranges| {
-            network(*ranges, [12..=27, 64..=123])
-        }),
-        validate_each("cluster-domain", &options.cluster_domain, |domain| {
-            dns1123_subdomain(domain).into_iter().next()
-        }),
-        validate_each("tls-san", &options.tls_san, |name| {
-            unless(is_certificate_name(name), "must be a DNS name or an IP address, without a port")
-        }),
-        validate_each("pod-failover", &options.pod_failover, |text| failover_seconds(text).err()),
-        options
-            .backup
-            .invalid_values()
-            .into_iter()
-            .map(|(value, why)| invalid_option("backup", value, why))
-            .collect(),
-    ]
-    .concat()
-}
-
-/// Whether a server's certificate can have this name.
-pub(crate) fn is_certificate_name(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    name.parse::<IpAddr>().is_ok()
-        || dns1123_subdomain(&name).is_empty()
-        || wildcard_subdomain(&name).is_empty()
-}
-
-fn label(text: &str) -> Option<String> {
-    let Some((key, value)) = text.split_once('=') else { return Some("must be KEY=VALUE".into()) };
-    let namespace = format!(".{}", key.split_once('/').map_or("", |(namespace, _)| namespace));
-    let is_reserved = namespace.ends_with(".kubernetes.io") || namespace.ends_with(".k8s.io");
-    if is_reserved && !ALLOWED_LABEL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) {
-        return Some("a node may not give itself this label: use kubectl label node".into());
-    }
-    qualified_name(key).into_iter().chain(label_value(value)).next()
-}
-
-fn taint(text: &str) -> Option<String> {
-    let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
-    let Some((pair, _)) = text.rsplit_once(':').filter(|(_, effect)| effects.contains(effect)) else {
-        return Some(format!("must be KEY[=VALUE]:EFFECT, with one of the effects {}", effects.join(", ")));
-    };
-    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-    qualified_name(key).into_iter().chain(label_value(value)).next()
-}
-
-/// Why ranges cannot be used. `lengths` are the allowed prefix lengths of IPv4 and of IPv6.
-fn network(ranges: Ranges, lengths: [RangeInclusive<u8>; 2]) -> Option<String> {
-    ranges.iter().find_map(|range| {
-        let (family, allowed) = (Family::of(range), &lengths[usize::from(range.addr().is_ipv6())]);
-        let is_special = match range.network() {
-            IpAddr::V4(first) => first.is_loopback() || first.is_link_local() || first.octets()[0] == 0,
-            IpAddr::V6(first) => first.is_unicast_link_local() || first.octets()[0] == 0,
-        };
-        if !allowed.contains(&range.prefix_len()) {
-            Some(format!(
-                "the prefix length must be from {} to {} for {family}",
-                allowed.start(),
-                allowed.end()
-            ))
-        } else if range != range.trunc() {
-            Some(format!("is not the first address of its range: use {}", range.trunc()))
-        } else {
-            (is_special || range.addr().is_multicast())
-                .then(|| "is a reserved range: use a private one".into())
-        }
-    })
+    let given = set_keys(options);
+    let of_table =
+        KEYS.iter().flat_map(|key| validate_each(key.name, &key.items(&given), |text| (key.check)(text)));
+    let of_backup = options.backup.invalid_values().into_iter();
+    of_table.chain(of_backup.map(|(value, why)| invalid_option("backup", value, why))).collect()
 }
 
 fn other_families(pods: Ranges, services: Ranges) -> Option<String> {
@@ -179,12 +82,6 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
     let rejoin = |now: &dyn Display| {
         format!("this host was set up with {now}. To change that, run trireme leave and join again")
     };
-    let fixed = |now: &dyn Display| {
-        format!("the cluster has {now}, which cannot change: correct or remove this option")
-    };
-    let other = |now: &dyn Display| {
-        format!("the cluster has {now}: correct or remove this option, or see trireme change")
-    };
     let (store, socket) = (host.paths.store.display(), host.paths.runtime.display());
     let data_dir = options
         .data_dir
@@ -207,13 +104,7 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
         validate_each("no-kubelet", &options.no_kubelet, |none| {
             (*none && host.is_node()).then(|| rejoin(&"a kubelet"))
         }),
-        validate_each("pod-network", &options.pod_network, |range| (*range != pods).then(|| other(&pods))),
-        validate_each("service-network", &options.service_network, |range| {
-            (*range != services).then(|| other(&services))
-        }),
-        validate_each("cluster-domain", &options.cluster_domain, |domain| {
-            (*domain != settings.cluster_domain).then(|| fixed(&settings.cluster_domain))
-        }),
+        contradictions(options, settings, |key| !key.is_published()),
         registries::invalid_entries(&options.registries, host.runtime)
             .into_iter()
             .map(|(name, why)| invalid_option("registries", name, why))
@@ -223,9 +114,6 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
             Some(format!("overlaps with the Service network {other}"))
         }),
         validate_each("service-network", [&services], |_| other_families(pods, services)),
-        validate_each("pod-tunnel", &options.pod_tunnel.map(Tunnel::name), |name| {
-            (*name != settings.pod_tunnel.name()).then(|| other(&settings.pod_tunnel.name()))
-        }),
         validate_each("pod-tunnel", [&settings.pod_tunnel.name()], |_| unusable_tunnel(options, setup)),
         validate_each("behind-nat", &options.behind_nat.filter(|is_set| *is_set), |_| {
             unusable_behind_nat(setup)
@@ -237,25 +125,48 @@ pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<In
 /// Reports each cluster-wide option that can be changed later and whose value in `options` differs from
 /// the cluster's `settings`.
 pub(crate) fn validate_against_settings(options: &Options, settings: &Settings) -> Vec<InvalidOption> {
-    let wanted = options.apply_to(settings);
-    let differs = |is_different: bool| is_different.then(|| "the cluster has another value".to_owned());
-    let ingress = options.ingress.map(|ingress| format!("{ingress:?}").to_lowercase());
-    let hardening = options.hardening.map(|level| format!("{level:?}").to_lowercase());
-    let plugin = options.network_plugin.map(|plugin| format!("{plugin:?}").to_lowercase());
+    // A master's certificate also has the names of its own file.
+    contradictions(options, settings, |key| key.is_published() && key.name != "tls-san")
+}
+
+/// The options among the chosen keys whose values differ from the cluster's.
+fn contradictions(options: &Options, settings: &Settings, is_chosen: fn(&Key) -> bool) -> Vec<InvalidOption> {
+    let wanted = table::overlay(settings, options, table::given(options).filter(|key| is_chosen(key)));
+    let invalid = table::differences(settings, &wanted).into_iter().map(|one| {
+        let remedy = match one.key.change {
+            Change::Never => ", which cannot change: correct or remove this option".into(),
+            Change::ByCommand(command) => format!(": correct or remove this option, or see {command}"),
+            _ => String::new(),
+        };
+        invalid_option(one.key.name, one.new, format!("the cluster has {}{remedy}", one.old))
+    });
+    invalid.collect()
+}
+
+/// The options that only a command can change, and that a start ignores. `endpoint` is the cluster's.
+pub(crate) fn validate_addresses(
+    options: &Options,
+    setup: &Setup,
+    endpoint: Option<&str>,
+) -> Vec<InvalidOption> {
+    let Setup { cluster, host } = setup;
+    let other_endpoint = |text: &String| match endpoint_url(text) {
+        Err(error) => Some(error.to_string()),
+        Ok(url)
+            if endpoint == Some(&url) || endpoint.is_none() && is_master_address(&url, &cluster.masters) =>
+        {
+            None
+        }
+        Ok(_) => Some(format!(
+            "the cluster has {}: correct or remove this option, or see trireme change",
+            endpoint.unwrap_or(table::NONE)
+        )),
+    };
+    let moved = options.address.filter(|address| host.role == Role::Master && *address != host.address);
     [
-        validate_each("pod-failover", &options.pod_failover, |_| {
-            differs(wanted.pod_failover_seconds != settings.pod_failover_seconds)
-        }),
-        validate_each("network-plugin", &plugin, |_| {
-            differs(wanted.network_plugin != settings.network_plugin)
-        }),
-        validate_each("load-balancer-addresses", options.load_balancer_addresses.first(), |_| {
-            differs(wanted.load_balancer_addresses != settings.load_balancer_addresses)
-        }),
-        validate_each("ingress", &ingress, |_| differs(wanted.ingress != settings.ingress)),
-        validate_each("hardening", &hardening, |_| differs(wanted.hardening != settings.hardening)),
-        validate_each("service-proxy", &options.service_proxy, |_| {
-            differs(wanted.service_proxy != settings.service_proxy)
+        validate_each("endpoint", &options.endpoint, other_endpoint),
+        validate_each("address", &moved, |_| {
+            Some(format!("this master has {}: see trireme move", host.address))
         }),
     ]
     .concat()

@@ -80,6 +80,24 @@ fn a_mistake_is_named_with_its_line() {
 }
 
 #[test]
+fn an_endpoint_or_address_that_would_be_ignored_is_an_error() {
+    let why = |config: &str, endpoint| -> String {
+        let found = validate_addresses(
+            &files(config, "").options().unwrap(),
+            &Setup::example(Role::Master),
+            endpoint,
+        );
+        found.into_iter().map(|one| one.why).collect()
+    };
+    let present = Some("https://a.test:6443");
+    assert_eq!(why("endpoint: a.test\naddress: 10.0.0.1", present), "");
+    assert!(why("endpoint: b.test", present).contains("the cluster has https://a.test:6443"));
+    assert!(why("endpoint: a.test", None).contains("the cluster has none"));
+    assert!(why("endpoint: not a host/x", present).contains("is not HOST or HOST:PORT"));
+    assert!(why("address: 10.0.0.2", present).contains("trireme move"));
+}
+
+#[test]
 fn networks_are_checked() {
     let check = |config: &str, expect: &str| {
         let (sources, mut setup) = (files(config, ""), Setup::example(Role::Master));
@@ -252,4 +270,12 @@ fn a_misnamed_file_is_refused_unless_the_right_one_exists() {
     );
     create("config.yaml");
     sources::check_file_name(&config).unwrap();
+}
+
+#[test]
+fn a_key_can_be_removed() {
+    let keys = json!({"endpoint": null});
+    let edit = |config| files(config, "").with(keys.as_object().unwrap()).config;
+    assert_eq!(edit("endpoint: a.test\nname: m1 # first\n"), "# endpoint: a.test\nname: m1 # first\n");
+    assert_eq!(edit(r#"{"endpoint": "a.test", "name": "m1"}"#), "name: m1\n");
 }

@@ -20,7 +20,7 @@ const SECRET_NAME: &str = r"(?:pass(?:word|wd|phrase)?|secret|token|credentials?
 /// its own field, because elsewhere it would match ordinary words.
 const MIN_SECRET_LENGTH: usize = 5;
 
-pub(super) struct Redactor {
+pub(crate) struct Redactor {
     secret_name: Regex,
     /// Patterns of secrets. The first group of a match is kept, and the rest is removed.
     shapes: Vec<Regex>,
@@ -28,7 +28,7 @@ pub(super) struct Redactor {
 }
 
 impl Redactor {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let quoted = r#"\\"(?:[^\\]|\\[^"])*\\"|"(?:[^"\\]|\\.)*"|'[^']*'"#;
         let shapes = [
             r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----(?:.*?-----END [A-Z ]*PRIVATE KEY-----|.*)".to_owned(),
@@ -68,7 +68,7 @@ impl Redactor {
     }
 
     /// Applies [`Self::text`] to every string, which keeps the document well-formed.
-    pub(super) fn strings(&self, value: &mut Value) {
+    pub(crate) fn strings(&self, value: &mut Value) {
         each_leaf(value, &mut |leaf| {
             if let Value::String(text) = leaf {
                 *text = self.text(text);
@@ -77,7 +77,7 @@ impl Redactor {
     }
 
     /// Removes the secret fields of a configuration file, and learns their values.
-    pub(super) fn configuration(&mut self, value: &mut Value) {
+    pub(crate) fn configuration(&mut self, value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(|item| self.configuration(item)),
             Value::Object(fields) => {

@@ -1,0 +1,170 @@
+//! `trireme config apply`, and the restart with which a host follows the cluster's settings.
+
+use tokio::runtime::Handle;
+
+use super::{node_addresses, unapplied, validate, warnings};
+use crate::{
+    DryRun, Error, Result, StepProgress, Steps,
+    cluster::{
+        api,
+        info::{self, ClusterInfo},
+        turns,
+    },
+    commands::restart,
+    config::{
+        applied::{Applied, published_keys},
+        check,
+        components::Role,
+        last_known_good::LastKnownGood,
+        request::Request,
+        settings::Settings,
+        setup::Setup,
+        sources::{self, CONFIG, Sources},
+        table::{self, Change, Difference, Key},
+        units::Unit,
+    },
+    converge::{self, Goal, Lock},
+    error::warn,
+};
+
+/// The flags of `trireme config apply`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct ApplyFlags {
+    /// On a master, apply all cluster options of the file, and not only those that were edited since the last time.
+    #[arg(short, long)]
+    pub force: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
+}
+
+pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    let sources = Sources::for_command()?;
+    let setup = Setup::read()?;
+    steps.step("checks", |progress| {
+        let options = sources.options().unwrap_or_default();
+        let has_pool = !options.load_balancer_addresses.is_empty();
+        let nodes = has_pool.then(|| handle.block_on(node_addresses(&setup))).flatten();
+        warnings(&options, &setup).iter().for_each(|text| progress.note(text));
+        check::ensure_valid(&validate(&sources, &setup, &nodes.unwrap_or_default()))?;
+        restart::check(&setup)
+    })?;
+    let keys = match setup.host.role {
+        Role::Worker => Vec::new(),
+        Role::Master if flags.force => Applied::default().edited(&sources),
+        Role::Master => Applied::read(&setup).edited(&sources),
+    };
+    let edits = Edits { sources, keys };
+    if flags.plan.dry_run {
+        return preview(&edits, setup, handle);
+    }
+    let lock = Lock::wait()?;
+    let mut setup = Setup::read()?;
+    let exchange = |setup: &mut Setup| {
+        steps.step("the cluster's settings", |progress| {
+            Ok::<_, Error>(handle.block_on(edits.exchange(setup, progress)))
+        })
+    };
+    let mut changes = exchange(&mut setup)?;
+    restart::units(&lock, Unit::of(&setup.host), &setup, steps, handle)?;
+    // The edits may be what has made the API server work again.
+    if changes.is_none() && !edits.keys.is_empty() {
+        changes = exchange(&mut setup)?;
+    }
+    end_turn(&setup, handle);
+    check_accepted(&setup, &edits.sources)?;
+    let mut text = format!("\n{} runs with its configuration.\n", setup.host.name);
+    text.extend(changes.iter().flatten().map(|one| format!("The cluster has changed {one}.\n")));
+    if needs_restarts(&changes.unwrap_or_default()) {
+        text += "The other hosts restart by themselves, one at a time. trireme doctor names those that still wait.\n";
+    }
+    Ok(text)
+}
+
+fn preview(edits: &Edits, mut setup: Setup, handle: &Handle) -> Result<String> {
+    let former = handle.block_on(read(&setup)).unwrap_or_else(|_| setup.cluster.settings.clone());
+    setup.cluster.settings = edits.apply_to(&former);
+    let changes = table::differences(&former, &setup.cluster.settings);
+    let mut actions: Vec<String> = changes.iter().map(|one| format!("change the cluster's {one}")).collect();
+    actions.extend(converge::preview(&setup, Goal::Running(Unit::of(&setup.host)))?);
+    actions.extend(needs_restarts(&changes).then(|| "restart the other hosts, one at a time".into()));
+    Ok(DryRun::report(actions))
+}
+
+fn needs_restarts(changes: &[Difference]) -> bool {
+    changes.iter().any(|one| one.key.change == Change::Restart)
+}
+
+/// Restarts a host whose turn it is.
+pub(super) fn follow(steps: &Steps, handle: &Handle) -> Result<String> {
+    let lock = Lock::wait()?;
+    let setup = Setup::read()?;
+    // A command may have restarted the host meanwhile.
+    if Applied::read(&setup).is_outdated(&setup.cluster.settings) {
+        warn(Request::correcting(&setup.cluster.settings).and_then(|request| request.save()));
+        restart::units(&lock, Unit::of(&setup.host), &setup, steps, handle)?;
+        end_turn(&setup, handle);
+    }
+    Ok(format!("{} runs with the cluster's settings.\n", setup.host.name))
+}
+
+fn end_turn(setup: &Setup, handle: &Handle) {
+    if setup.host.role == Role::Master {
+        handle.block_on(turns::end(&setup.host));
+    }
+}
+
+async fn read(setup: &Setup) -> Result<Settings> {
+    let info = api::within_timeout(info::get_as_host(&setup.host)).await?;
+    Ok(info.settings.unwrap_or_else(|| setup.cluster.settings.clone()))
+}
+
+/// The keys of a host's file that go into the cluster's settings.
+struct Edits {
+    sources: Sources,
+    keys: Vec<&'static Key>,
+}
+
+impl Edits {
+    fn apply_to(&self, settings: &Settings) -> Settings {
+        table::overlay(settings, &self.sources.options().unwrap_or_default(), self.keys.iter().copied())
+    }
+
+    /// Gives the cluster the edits, and `setup` the result. Returns the changes, or `None` if the API does not answer.
+    async fn exchange(&self, setup: &mut Setup, progress: &mut StepProgress) -> Option<Vec<Difference>> {
+        let former = match setup.host.role {
+            Role::Master => self.publish(setup, progress).await,
+            Role::Worker => read(setup).await,
+        };
+        setup.cluster.settings = self.apply_to(former.as_ref().unwrap_or(&setup.cluster.settings));
+        if let Err(error) = &former {
+            progress.note(&format!("warning: {}; the file is applied only to this host", error.with_cause()));
+        }
+        unapplied(&self.sources, setup).iter().for_each(|text| progress.note(text));
+        Some(table::differences(&former.ok()?, &setup.cluster.settings))
+    }
+
+    /// Takes the turn in the same write, so that this master tries the settings first. Returns the former ones.
+    async fn publish(&self, setup: &Setup, progress: &mut StepProgress) -> Result<Settings> {
+        let client = api::connect(&setup.host.paths.config.join("admin.conf")).await?;
+        let mut former = Settings::default();
+        let change = |info: &mut ClusterInfo| {
+            former = info.settings.take().unwrap_or_else(|| setup.cluster.settings.clone());
+            needs_restarts(&table::differences(&former, info.settings.insert(self.apply_to(&former))))
+        };
+        turns::take(&client, &setup.host.name, progress, change).await?;
+        warn(Applied::update(setup, |applied| applied.file = published_keys(&self.sources)));
+        Ok(former)
+    }
+}
+
+/// Fails if a unit has gone back to its last working configuration.
+fn check_accepted(setup: &Setup, sources: &Sources) -> Result<()> {
+    let rejected = Unit::of(&setup.host).iter().find_map(|unit| LastKnownGood::read(unit.name()).rejected);
+    let Some(why) = rejected else { return Ok(()) };
+    let or_flags = sources.lines().next().map(|_| format!(" or {}", sources::FLAGS)).unwrap_or_default();
+    Err(Error::Refused(format!(
+        "{why}, so this host runs with its last working configuration. journalctl -u trireme -u kubelet has the \
+         cause: correct {CONFIG}{or_flags}, and run this command again"
+    )))
+}
