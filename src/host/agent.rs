@@ -24,11 +24,11 @@ use crate::{
     config::{
         components::{Host, Role},
         last_known_good::{LastKnownGood, TRIAL_PERIOD},
-        own_address,
         setup::Setup,
         units::Unit,
     },
     error::warn_once,
+    launch::own_address,
     machine::firewall,
     status,
     volumes::manager,

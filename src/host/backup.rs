@@ -8,6 +8,7 @@
 //! ```
 
 mod age;
+pub(crate) mod archive;
 mod attempts;
 mod bucket;
 mod catalog;
@@ -26,7 +27,6 @@ mod member;
 mod mirror;
 #[cfg(test)]
 mod model;
-pub(crate) mod options;
 mod plan;
 pub(crate) mod recovery;
 mod remote;
@@ -37,6 +37,5 @@ pub(crate) mod schedule;
 pub(crate) mod source;
 #[cfg(test)]
 mod tests;
-pub(crate) mod time;
 
 pub(crate) use self::history::REVISION_BUMP;

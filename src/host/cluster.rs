@@ -15,7 +15,6 @@ pub(crate) mod probe;
 pub(crate) mod reachability;
 pub(crate) mod records;
 pub(crate) mod revocations;
-pub(crate) mod rolling;
 pub(crate) mod skew;
 pub(crate) mod store_members;
 pub(crate) mod turns;

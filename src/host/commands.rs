@@ -19,6 +19,7 @@ pub(crate) mod remove;
 pub(crate) mod reset;
 pub(crate) mod restart;
 pub(crate) mod restore;
+pub(crate) mod rolling;
 pub(crate) mod rotate_ca;
 pub(crate) mod run;
 pub(crate) mod takeover;

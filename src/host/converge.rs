@@ -25,13 +25,13 @@ use std::time::Duration;
 
 use crate::{
     Result,
-    cluster::ca_transfer,
     config::{
+        keys,
         setup::Setup,
         units::{self, FOLLOW_UNIT, Unit},
     },
     error::warn,
-    machine::{exec, files},
+    os::{exec, files},
 };
 use plan::{Action, Observed};
 use render::{Description, Facts};
@@ -118,7 +118,7 @@ impl Lock {
         units: &[Unit],
         restart: &dyn Fn(Unit) -> Result<()>,
     ) -> Result<()> {
-        ca_transfer::restrict_permissions(&setup.host.paths.config.join("pki"))?;
+        keys::restrict_permissions(&setup.host.paths.config.join("pki"))?;
         execute(&mut System { restart }, setup, Goal::Running(units))
     }
 }

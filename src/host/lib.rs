@@ -6,16 +6,18 @@
 //! - systemd, containerd and the components keep a host running; no command has to stay running.
 
 mod agent;
-mod archive;
 mod backup;
 mod cluster;
 mod commands;
 mod config;
+mod consent;
 mod converge;
 mod error;
 mod history;
 mod interrupt;
+mod launch;
 mod machine;
+mod os;
 mod status;
 mod steps;
 mod takeover;
@@ -36,12 +38,7 @@ use crate::{
 };
 
 pub use agent::agent;
-pub use backup::{
-    options::{Addressing, BackupOptions},
-    source::{RestoreSource, TargetTime},
-    time::Period,
-};
-pub use cluster::rolling::Ssh;
+pub use backup::source::{RestoreSource, TargetTime};
 pub use commands::backup::BackupFlags;
 pub use commands::change::ChangeFlags;
 pub use commands::config::{ApplyFlags, ConfigCommand};
@@ -56,12 +53,14 @@ pub use commands::recover::RecoverFlags;
 pub use commands::relocate::MoveFlags;
 pub use commands::reset::ResetFlags;
 pub use commands::restore::RestoreFlags;
+pub use commands::rolling::Ssh;
 pub use commands::rotate_ca::RotateFlags;
 pub use commands::run::RunFlags;
 pub use commands::takeover::TakeoverFlags;
 pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
 pub use commands::volume::{ClaimName, VolumeCommand, VolumeMoveFlags, VolumeRestoreFlags};
+pub use config::backup::{Addressing, BackupOptions};
 pub use config::balancer::{Balancer, Timeouts};
 pub use config::components::{
     API_PORT, COMPONENTS, Cluster, Component, Host, HostPaths, Master, Role, SharedMachine, all_arguments,
@@ -69,12 +68,14 @@ pub use config::components::{
 pub use config::kubelet::kubelet_config;
 pub use config::options::Options;
 pub use config::registries::Registry;
+pub use config::runtime::Runtime;
 pub use config::settings::{Hardening, Ingress, NetworkPlugin, Settings, Transition, Tunnel};
+pub use config::time::Period;
+pub use consent::{Consent, DryRun};
 pub use error::{Error, Result};
 pub use history::names::Selector;
-pub use machine::consent::{Consent, DryRun};
-pub use machine::runtime::Runtime;
-pub use machine::{exec, images};
+pub use machine::images;
+pub use os::exec;
 pub use status::{Output, StatusFlags};
 pub use steps::{StepProgress, Steps, print};
 
@@ -251,7 +252,7 @@ pub async fn run(
         let changes_host = command.changes_host();
         let done = perform(command, &admission_plugins, steps, handle);
         // The steps before a failure were reported as done too.
-        let synced = if changes_host { machine::durable::sync() } else { Ok(()) };
+        let synced = if changes_host { os::durable::sync() } else { Ok(()) };
         done.and_then(|text| synced.map(|()| text))
     };
     steps::print(&interrupt::run(Steps::printed(), &stop, work, interrupt::stop_children).await?)

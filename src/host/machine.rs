@@ -1,14 +1,8 @@
-//! The local machine: addresses, kernel, firewall, container runtime, files and programs.
+//! The local machine: its kernel, firewall and container runtime, and its checks and cleanup.
 
-pub(crate) mod address;
 pub(crate) mod cleanup;
 pub(crate) mod cni;
-pub(crate) mod consent;
-pub(crate) mod disks;
 pub(crate) mod drop_ins;
-pub(crate) mod durable;
-pub mod exec;
-pub(crate) mod files;
 pub(crate) mod firewall;
 pub(crate) mod http_proxy;
 pub(crate) mod image_archive;
@@ -16,7 +10,6 @@ pub(crate) mod image_folder;
 pub mod images;
 pub(crate) mod kernel;
 pub(crate) mod kubectl;
-pub(crate) mod mounts;
 pub(crate) mod node;
 pub(crate) mod package;
 pub(crate) mod preflight;

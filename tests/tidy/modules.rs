@@ -54,7 +54,7 @@ fn import_cycles_stay_small() {
 
 #[test]
 fn top_level_modules_are_layers() {
-    for krate in ["src/api", "src/apiserver", "src/meta"] {
+    for krate in ["src/api", "src/apiserver", "src/host", "src/meta"] {
         let modules = modules(&root().join(krate));
         let mut folders = BTreeMap::<Module, BTreeSet<Module>>::new();
         for (module, paths) in modules.iter().filter(|(module, _)| !module.is_empty()) {

@@ -13,7 +13,7 @@ use crate::{
         setup::Setup, units::FOLLOW_UNIT,
     },
     converge::{Goal, Lock, STATE_DIR},
-    machine::exec,
+    os::exec,
 };
 
 /// Takes the lock, unless a command has it, or has changed the setup since it was read.

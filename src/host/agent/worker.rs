@@ -15,7 +15,8 @@ use crate::{
         setup::Setup,
     },
     converge::Goal,
-    machine::{exec, preflight},
+    machine::preflight,
+    os::exec,
 };
 
 /// Updates a worker's list of masters from cluster-info. cluster-info lists no masters if the cluster has an

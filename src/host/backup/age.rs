@@ -10,7 +10,11 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use crate::{Error, Result, machine::exec::shorten};
+use crate::{
+    Error, Result,
+    config::backup::{BackupOptions, invalid_recipient},
+    os::exec::shorten,
+};
 
 const PROGRAM: &str = "age";
 /// The format encrypts chunks of this size, and adds a tag to each.
@@ -35,17 +39,6 @@ pub(super) struct Identities(Vec<PathBuf>);
 struct Ciphertext {
     child: Child,
     feeder: Option<JoinHandle<io::Result<u64>>>,
-}
-
-/// The text to show for a value that is no public key, and the reason.
-pub(super) fn invalid_recipient(key: &str) -> Option<(String, &'static str)> {
-    if key.contains("SECRET-KEY") || key.contains("PRIVATE KEY") {
-        let why = "s3-age-recipients has a private key: keep that away from the masters, and give the public key, \
-                   which age-keygen -y prints";
-        return Some(("AGE-SECRET-KEY-…".into(), why));
-    }
-    let is_key = ["age1", "ssh-ed25519 ", "ssh-rsa "].iter().any(|start| key.starts_with(start));
-    (!is_key).then(|| (key.into(), "s3-age-recipients must be public keys such as age1…, or only \"none\""))
 }
 
 /// Splits an object's key into the file's key and the [`Cipher::suffix`].
@@ -208,5 +201,12 @@ impl Identities {
             said => format!("{said}. If it is damaged, use another copy"),
         };
         Err(Error::Refused(format!("cannot decrypt {name}: {why}")))
+    }
+}
+
+impl BackupOptions {
+    /// Fails if uploads are to be encrypted, and the program `age` is missing or rejects a recipient.
+    pub(crate) fn check_encryption(&self) -> std::result::Result<(), String> {
+        Cipher::new(self.recipients()).map(drop).map_err(|error| error.with_cause())
     }
 }

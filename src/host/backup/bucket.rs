@@ -25,8 +25,12 @@ use ureq::{
     tls::{Certificate, RootCerts, TlsConfig},
 };
 
-use super::{credentials, folder::Entry, options::Addressing};
-use crate::{Error, Result, config::options::Options, machine::exec::shorten};
+use super::{credentials, folder::Entry};
+use crate::{
+    Error, Result,
+    config::{backup::Addressing, options::Options},
+    os::exec::shorten,
+};
 
 /// The timeout for connecting, and for each read and write.
 const IO_TIMEOUT: Duration = Duration::from_secs(30);

@@ -20,7 +20,7 @@ use super::{
     file,
     folder::{Disk, temp_dir_beside},
 };
-use crate::{Error, Result, machine::files};
+use crate::{Error, Result, os::files};
 
 /// How long the archive may take to reach a backup's moment. The store pauses for 5 s after a failure.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(8);

@@ -9,12 +9,16 @@ use super::{
     catalog::{Catalog, Stored},
     local::{Local, Record},
     member::Member,
-    options::DEFAULT_RETENTION,
     remote::Remote,
     round::Round,
-    time::{age, before},
 };
-use crate::{Error, Result};
+use crate::{
+    Error, Result,
+    config::{
+        backup::DEFAULT_RETENTION,
+        time::{age, before},
+    },
+};
 
 /// The text of `trireme backup --list`.
 pub(crate) fn list(round: &Round) -> Result<String> {

@@ -15,7 +15,7 @@ use super::{
     check,
     remote::{Object, split_block},
 };
-use crate::{Error, Result, machine::files::create_private};
+use crate::{Error, Result, os::files::create_private};
 
 /// Writes the plain contents of objects into one private file, one after the other.
 pub(super) fn fetch(

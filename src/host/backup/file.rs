@@ -20,7 +20,7 @@ use crate::{
     Error, Result,
     cluster::{api::endpoint, ca_transfer, store_members::StoreClient},
     config::{components::is_master_address, previous_cluster::sha256_hex, settings::Settings, setup::Setup},
-    machine::files::create_private,
+    os::files::create_private,
 };
 
 /// The format version. Files with a higher version are rejected.

@@ -21,7 +21,15 @@ use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use nix::{sys::statvfs::statvfs, unistd::gethostname};
 use tempfile::TempDir;
 
-use crate::{Error, Result, config::previous_cluster, machine::files};
+use crate::{
+    Error, Result,
+    config::{
+        backup::{BackupOptions, HOUR, MINUTE},
+        previous_cluster,
+        settings::Settings,
+    },
+    os::files,
+};
 
 pub(super) const ARCHIVE_DIR: &str = "archive";
 pub(super) const RECORDS_DIR: &str = "masters";
@@ -248,6 +256,22 @@ impl Disk {
     pub(crate) fn half_share(self, percent: u8) -> u64 {
         self.total / 200 * u64::from(percent)
     }
+}
+
+/// The store's `--archive-*` flags for the cluster that `pki` belongs to.
+pub(crate) fn store_flags(options: &BackupOptions, settings: &Settings, pki: &Path) -> Vec<String> {
+    let policy = options.policy(settings);
+    let (Some(retention), Ok(folder)) = (policy.archive, Folder::of(options.dir(), pki)) else {
+        return Vec::new();
+    };
+    let disk = folder.disk();
+    vec![
+        format!("--archive-dir={}", folder.archive().display()),
+        format!("--archive-retention={}ms", retention.as_millis().max(1)),
+        format!("--archive-base-interval={}s", (retention / 4).clamp(MINUTE, 24 * HOUR).as_secs()),
+        format!("--archive-max-bytes={}", disk.half_share(policy.disk_percent)),
+        format!("--archive-min-free-bytes={}", disk.reserve()),
+    ]
 }
 
 #[cfg(test)]

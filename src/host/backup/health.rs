@@ -8,10 +8,13 @@ use super::{
     attempts::{Attempts, Failure, Other},
     folder::{Entry, Folder, newest_first},
     local::{Local, Record},
-    options::Policy,
+};
+use crate::config::{
+    backup::Policy,
+    options::Options,
+    setup::Setup,
     time::{age, before},
 };
-use crate::config::{options::Options, setup::Setup};
 
 /// How much later than planned a backup or the archive may be.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);

@@ -16,9 +16,8 @@ use super::{
     file,
     folder::{Entry, Folder, RECORDS_DIR, backups, by_member, member_ids},
     history::History,
-    options::Policy,
 };
-use crate::{Error, Result};
+use crate::{Error, Result, config::backup::Policy};
 
 /// A master's account of its part in a history, on its disk and in the bucket. It holds no secrets.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]

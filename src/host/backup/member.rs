@@ -25,7 +25,7 @@ use crate::{
         components::{Host, url},
         previous_cluster::sha256_hex,
     },
-    machine::address,
+    os::address,
 };
 
 /// The store's key of the [`Ledger`]. It is outside the API server's prefix.

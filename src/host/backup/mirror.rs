@@ -19,9 +19,8 @@ use super::{
     local::Record,
     plan::Plan,
     remote::{BLOCK_BYTES, record_key, split_block},
-    time::before,
 };
-use crate::{Error, Result};
+use crate::{Error, Result, config::time::before};
 
 /// The pause before a declined deletion is tried again.
 const DELETE_RETRY: Duration = Duration::from_secs(86_400);

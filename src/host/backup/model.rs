@@ -23,12 +23,11 @@ use super::{
     folder::{Entry, backup_key, backups},
     history::{REVISION_BUMP, Reader, Reading, Seen},
     local::{Checked, Claimant, Local, Record},
-    options::Policy,
     plan::Plan,
     remote::{Object, Remote, record_key},
     retention::Owner,
-    time::before,
 };
+use crate::config::{backup::Policy, time::before};
 
 const STEP: Duration = Duration::from_secs(12 * 3600);
 const STEPS: i64 = 130;

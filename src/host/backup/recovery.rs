@@ -31,12 +31,12 @@ use super::{
     local::Local,
     member,
     remote::{Object, Remote},
-    time::before,
 };
 use crate::{
-    Error, Result, archive,
-    config::{components::HostPaths, options::Options, previous_cluster},
-    machine::files::create_private,
+    Error, Result,
+    backup::archive,
+    config::{components::HostPaths, options::Options, previous_cluster, time::before},
+    os::files::create_private,
 };
 
 /// How much later than its last change an archive may have been written.

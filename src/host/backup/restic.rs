@@ -30,7 +30,7 @@ use crate::{
     Error, Result,
     cluster::volumes::Archive,
     config::{components::HostPaths, options::Options},
-    machine::exec,
+    os::exec,
 };
 
 /// The encrypted copy of the repository's index, which saves its download for each backup.

@@ -12,7 +12,9 @@ use raft::backup::history::Files;
 use super::{
     folder::{Backup, Entry, by_member, member_ids, newest_first},
     local::{Local, Record},
-    options::{DEFAULT_RETENTION, Policy},
+};
+use crate::config::{
+    backup::{DEFAULT_RETENTION, Policy},
     time::before,
 };
 

@@ -21,16 +21,14 @@ use super::{
     local::{Checked, Local, Record},
     member::{Member, changed_error},
     mirror::{Declined, Mirror},
-    options::Policy,
     plan,
     remote::Remote,
     retention::Owner,
-    time::before,
 };
 use crate::{
     Error, Result, Steps,
-    config::{options::Options, setup::Setup},
-    machine::disks,
+    config::{backup::Policy, options::Options, setup::Setup, time::before},
+    os::disks,
 };
 
 /// The pause before a damaged archive is replayed again.

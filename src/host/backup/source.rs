@@ -8,9 +8,11 @@ use super::{
     age::Identities,
     folder,
     recovery::{Recovery, Wanted},
-    time,
 };
-use crate::{Result, config::options::Options};
+use crate::{
+    Result,
+    config::{options::Options, time},
+};
 
 /// The backup or the point in time to restore.
 #[derive(clap::Args, Clone, Debug)]

@@ -18,14 +18,13 @@ use super::{
     history::{Cause, History},
     local::{Checked, Claimant, Local, Record},
     mirror::{Declined, Mirror},
-    options::Policy,
     plan::plan,
     recovery::Recovery,
     remote::{Object, Remote, record_key},
     retention::Owner,
     source::RestoreSource,
 };
-use crate::{Result, machine::exec};
+use crate::{Result, config::backup::Policy, os::exec};
 
 const CLUSTER: &str = "3f9a1c0e5b7d";
 const DAY: Option<Duration> = Some(Duration::from_secs(86_400));

@@ -2,12 +2,7 @@
 //!
 //! The files are uploaded to a Secret, encrypted with a key that exists only in the join command.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::{Component, Path},
-};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
@@ -52,27 +47,6 @@ pub(crate) fn files(pki: &Path) -> impl Iterator<Item = &'static str> {
 /// Whether this is the path of a cluster-wide file below `pki/`.
 pub(crate) fn is_shared(file: &str) -> bool {
     FILES.contains(&file)
-}
-
-/// Writes a shared file below `pki/`, with mode 0600 if it contains a key.
-pub(crate) fn write(pki: &Path, file: &str, text: &str) -> Result<()> {
-    if !Path::new(file).components().all(|part| matches!(part, Component::Normal(_))) {
-        return Err(Error::Refused(format!(
-            "{file:?} is not a file below pki/: use another copy of the keys"
-        )));
-    }
-    let is_secret = file.ends_with(".key") || file == admin::ENCRYPTION_CONFIG_FILE;
-    let mode = if is_secret { admin::Mode::Secret } else { admin::Mode::Public };
-    Ok(admin::write(&pki.join(file), text, mode)?)
-}
-
-/// Sets the folders with keys to mode 0700, including those created by earlier releases.
-pub(crate) fn restrict_permissions(pki: &Path) -> Result<()> {
-    for folder in [pki.to_owned(), pki.join("etcd")].into_iter().filter(|folder| folder.exists()) {
-        let set = fs::set_permissions(&folder, fs::Permissions::from_mode(0o700));
-        set.map_err(Error::file("set the mode of", folder))?;
-    }
-    Ok(())
 }
 
 /// Fails if the keys in `new` would overwrite another cluster's keys in `pki`, which may be the only copy of
@@ -192,7 +166,10 @@ pub(crate) async fn delete_secret(client: &Client) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+    use crate::config::keys::{restrict_permissions, write};
 
     #[test]
     fn decryption_needs_the_same_key_and_file_name() {

@@ -31,7 +31,7 @@ use crate::{
         components::{API_PORT, Role, url},
         setup::Setup,
     },
-    machine::{address, exec},
+    os::{address, exec},
 };
 
 /// The record of the machine on which this host last started. Earlier releases have none.

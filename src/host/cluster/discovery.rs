@@ -5,7 +5,7 @@
 //! - Everything else is read over a connection that this certificate has authenticated.
 //! - The token is sent only after that.
 
-use std::{net::IpAddr, time::Duration};
+use std::time::Duration;
 
 use admin::{Credential, Kubeconfig, Token};
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
@@ -19,7 +19,7 @@ use crate::{
         },
         info::{self, ClusterInfo},
     },
-    commands::init,
+    config::options::endpoint_url,
     steps::StepProgress,
 };
 
@@ -50,7 +50,7 @@ pub(crate) fn urls(addresses: &str) -> Result<Vec<String>> {
             let hint = "write HOST:PORT,HOST:PORT without spaces";
             return Err(Error::Refused(format!("an address is empty in {addresses:?}: {hint}")));
         }
-        let url = init::endpoint(Some(address), IpAddr::from([0, 0, 0, 0]))?;
+        let url = endpoint_url(address)?;
         if urls.contains(&url) {
             return Err(Error::Refused(format!(
                 "{address} stands twice in {addresses:?}: name each master once"

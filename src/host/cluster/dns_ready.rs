@@ -9,8 +9,8 @@ use kube::{Api, Client, ResourceExt, api::ListParams};
 use crate::{
     Error, Result, StepProgress,
     cluster::api::{connect, wait},
-    config::{settings::NetworkPlugin, setup::Setup},
-    machine::{firewall, runtime::Runtime},
+    config::{runtime::Runtime, settings::NetworkPlugin, setup::Setup},
+    machine::firewall,
 };
 
 /// The taint that a Node loses shortly after it has become Ready.

@@ -16,7 +16,7 @@ use kube::Api;
 use crate::{
     Error, Result,
     cluster::api::{connect, wait},
-    machine::exec,
+    os::exec,
     steps::StepProgress,
 };
 

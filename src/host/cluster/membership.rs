@@ -16,7 +16,7 @@ use crate::{
     Error, Result,
     cluster::store_members::{self, StoreClient},
     config::{leaving::Departure, setup::Setup},
-    machine::{address, files},
+    os::{address, files},
 };
 
 /// The record of a removal. It holds the cluster's token, so that it does not apply to a later cluster.

@@ -19,8 +19,8 @@ use crate::{
         api::connect,
         conflicts::{conditions, is_ready, machine_ids},
     },
-    config::{settings::NetworkPlugin, setup::Setup},
-    machine::runtime::devices::{NVIDIA, NVIDIA_LABEL},
+    config::{runtime::NVIDIA_LABEL, settings::NetworkPlugin, setup::Setup},
+    machine::runtime::devices::NVIDIA,
 };
 
 /// The reason in the condition Ready of a worker that has left the cluster.

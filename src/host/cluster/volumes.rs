@@ -19,7 +19,7 @@ use meta::rules::local_volume::{Location, is_name};
 use parking_lot::Mutex;
 use volume_model::disk::{Inventory, Relabel, Usage};
 
-use crate::{Error, Result, machine::exec::shorten};
+use crate::{Error, Result, os::exec::shorten};
 
 /// The longest pause within an archive. A node that has lost power does not close its connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -16,13 +16,13 @@ use crate::{
     Error, Output, Result,
     cluster::api::endpoint,
     config::{
-        check::is_certificate_name,
         components::{HostPaths, Role, host_of, is_master_address},
         keys,
         options::Options,
         setup::Setup,
+        values::is_certificate_name,
     },
-    machine::files::ROOT_KUBECONFIG,
+    os::files::ROOT_KUBECONFIG,
 };
 
 /// A certificate file and its expiration time.

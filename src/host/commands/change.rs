@@ -25,16 +25,18 @@ use crate::{
     cluster::{
         api::{apply, connect_locally, shared_endpoint},
         info::{self, CHANGE, ClusterInfo},
+    },
+    commands::{
+        init,
         rolling::{self, Rollout, Ssh, Target},
     },
-    commands::init,
     config::{
         balancer,
         components::{Cluster, Role, is_master_address},
         settings::Tunnel,
         setup::Setup,
     },
-    machine::address,
+    os::address,
 };
 use host::Order;
 use plan::{Plan, State, Wish};

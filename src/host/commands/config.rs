@@ -18,14 +18,14 @@ use crate::{
     cluster::api,
     config::{
         applied::Applied,
-        check,
         components::{Cluster, Role},
         options::{Options, endpoint_url},
         setup::Setup,
         sources::{CONFIG, Sources},
         table,
     },
-    machine::address,
+    launch::check,
+    os::address,
 };
 
 /// `trireme config …`

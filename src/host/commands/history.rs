@@ -9,8 +9,8 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
-    archive::{self, Archive},
-    backup::time,
+    backup::archive::{self, Archive},
+    config::time,
     history::{
         Writes, diff,
         names::{DEFINITIONS, Names, Selector},

@@ -18,18 +18,19 @@ use crate::{
     },
     commands::{certs, node, token},
     config::{
-        balancer, check,
+        balancer,
         components::{API_PORT, Cluster, Master, Role, url},
-        keys, leftovers, obstacles,
+        keys,
         options::{Options, endpoint_url},
-        request::Request,
         settings::Settings,
         setup::Setup,
         store_folder,
         unfinished::{self, Job},
     },
     converge,
-    machine::{address, files::ROOT_KUBECONFIG, kubectl, preflight},
+    launch::{check, leftovers, obstacles, request::Request},
+    machine::{kubectl, preflight},
+    os::{address, files::ROOT_KUBECONFIG},
 };
 
 /// The flags of `trireme init`.

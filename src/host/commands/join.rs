@@ -22,14 +22,14 @@ use crate::{
     config::{
         balancer,
         components::{Cluster, Role, unnamed_masters},
-        leftovers, obstacles,
         options::Options,
-        request::Request,
         setup::Setup,
         unfinished::{self, Job},
     },
     converge,
-    machine::{address, preflight},
+    launch::{leftovers, obstacles, request::Request},
+    machine::preflight,
+    os::address,
 };
 
 /// The flags of `trireme join`.

@@ -24,14 +24,14 @@ use crate::{
     commands::{certs, init, node},
     config::{
         components::{API_PORT, Host, Master, is_master_address, url},
-        leftovers,
-        request::Request,
+        keys,
         setup::Setup,
         store_folder,
         unfinished::{self, Job},
     },
     converge,
-    machine::files,
+    launch::{leftovers, request::Request},
+    os::files,
 };
 
 /// Writes the files that the master needs to start.
@@ -57,7 +57,7 @@ pub(crate) fn prepare(
     job.begin()?;
     steps.step("certificates and kubeconfigs", |_| {
         for (file, text) in authorities {
-            ca_transfer::write(&pki, file, text)?;
+            keys::write(&pki, file, text)?;
         }
         Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, &request.options))?)
     })?;

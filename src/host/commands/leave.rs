@@ -22,10 +22,10 @@ use crate::{
     config::{
         components::{Role, host_of, is_master_address},
         leaving::{Departure, Leaving},
-        own_address,
         setup::Setup,
     },
-    machine::consent,
+    consent,
+    launch::own_address,
     steps::{self, StepProgress},
     takeover,
     volumes::departure,

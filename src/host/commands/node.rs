@@ -11,12 +11,11 @@ use crate::{
         nodes,
     },
     commands::certs,
-    config::{
-        components::Role, kubelet::kubelet_config, options::Options, own_address, request::Request,
-        setup::Setup,
-    },
+    config::{components::Role, kubelet::kubelet_config, options::Options, setup::Setup},
     converge::{self, Goal},
-    machine::{address, disks, node, preflight},
+    launch::{own_address, request::Request},
+    machine::{node, preflight},
+    os::{address, disks},
 };
 
 /// `trireme node …`

@@ -30,12 +30,13 @@ use crate::{
     commands::init,
     config::{
         components::{COMPONENTS, Master, Role, host_of},
-        obstacles, own_address,
         recovering::Recovering,
         setup::Setup,
     },
-    converge,
-    machine::{consent, exec, files, set_aside::SetAside},
+    consent, converge,
+    launch::{obstacles, own_address},
+    machine::set_aside::SetAside,
+    os::{exec, files},
 };
 
 /// The free space that the store needs beside its copy.

@@ -21,15 +21,13 @@ use crate::{
     config::{
         balancer,
         components::{API_PORT, Cluster, Master, Role, is_master_address, url},
-        obstacles,
         options::Options,
-        own_address,
-        request::Request,
         setup::Setup,
         units::Unit,
     },
     converge,
-    machine::{address, exec},
+    launch::{obstacles, own_address, request::Request},
+    os::{address, exec},
 };
 
 /// Timeout for another master's readiness check.

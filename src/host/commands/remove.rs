@@ -5,7 +5,8 @@ use tokio::runtime::Handle;
 use crate::{
     DryRun, Error, Result,
     cluster::{api, membership, nodes, revocations},
-    config::{components::Role, own_address, setup::Setup},
+    config::{components::Role, setup::Setup},
+    launch::own_address,
     status,
     volumes::departure,
 };

@@ -16,11 +16,13 @@ use crate::{
         components::Role,
         leaving::{Departure, Leaving},
         options::Options,
-        own_address, previous_cluster,
+        previous_cluster,
         setup::Setup,
         unfinished::Job,
     },
-    machine::{address, consent::confirm},
+    consent::confirm,
+    launch::own_address,
+    os::address,
 };
 
 /// The flags of `trireme reset`.

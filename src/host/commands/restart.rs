@@ -14,13 +14,13 @@ use crate::{
         applied::Applied,
         components::Host,
         last_known_good::LastKnownGood,
-        obstacles,
         setup::Setup,
         units::{self, Unit},
     },
     converge::Lock,
     error::warn,
-    machine::exec,
+    launch::obstacles,
+    os::exec,
 };
 
 /// Restarts all units with the installed program, one after the other.

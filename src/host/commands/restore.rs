@@ -42,8 +42,8 @@ use crate::{
         setup::Setup,
         unfinished::{self, Job},
     },
-    converge,
-    machine::{consent, preflight},
+    consent, converge,
+    machine::preflight,
     steps,
 };
 

@@ -17,15 +17,15 @@ use tokio::runtime::Handle;
 
 use crate::{
     DryRun, Error, Result, Steps,
-    cluster::{
-        api::connect,
-        ca_transfer, info,
+    cluster::{api::connect, ca_transfer, info},
+    commands::{
+        certs, restart,
         rolling::{self, Rollout, Ssh},
+        token,
     },
-    commands::{certs, restart, token},
     config::{components::Role, keys, setup::Setup, units::Unit},
     converge::Lock,
-    machine::files::remove,
+    os::files::remove,
 };
 
 /// The file that holds the remaining stages of a rotation, including the keys of the new CAs.
@@ -216,7 +216,7 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
     restart::check(&setup)?;
     let config = &setup.host.paths.config;
     for (file, text) in &delivery.files {
-        ca_transfer::write(&config.join("pki"), file, text)?;
+        keys::write(&config.join("pki"), file, text)?;
     }
     match setup.host.role {
         Role::Master => certs::renew(&setup, false)?,

@@ -22,18 +22,18 @@ use crate::{
     commands::certs,
     config::{
         applied::Applied,
-        check, command_line,
         components::COMPONENTS,
         hardening,
         last_known_good::LastKnownGood,
-        obstacles, own_address,
         setup::Setup,
         sources::Sources,
         store_folder,
         units::{PROXY_FAILURE_FILE, Unit},
     },
     error::warn,
-    machine::{disks, drop_ins, files, node, tunables},
+    launch::{check, command_line, obstacles, own_address},
+    machine::{drop_ins, node, tunables},
+    os::{disks, files},
 };
 
 /// How long a unit waits for missing files before it fails. This keeps the message from flooding the journal.

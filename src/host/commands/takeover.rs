@@ -23,16 +23,19 @@ use crate::{
     },
     commands::{certs, init, node},
     config::{
-        check, command_line,
         components::{API_PORT, COMPONENTS, Cluster, Master, Role, host_of, url},
-        keys::sign_kubelets_with_cluster_ca,
+        keys::{self, sign_kubelets_with_cluster_ca},
         options::Options,
-        request::{self, Request},
         setup::Setup,
         unfinished::Job,
     },
     converge,
-    machine::{address, files, preflight},
+    launch::{
+        check, command_line,
+        request::{self, Request},
+    },
+    machine::preflight,
+    os::{address, files},
     steps,
     takeover::{
         data::Data,
@@ -379,7 +382,7 @@ impl Takeover<'_> {
             ["etcd", admin::ENCRYPTION_CONFIG_FILE]
                 .iter()
                 .try_for_each(|old| files::remove(&pki.join(old)))?;
-            keys.iter().try_for_each(|(file, text)| ca_transfer::write(&pki, file, text))?;
+            keys.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;
             sign_kubelets_with_cluster_ca(&pki)?;
             Ok::<_, Error>(admin::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
         })?;

@@ -8,10 +8,10 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    archive::{self, Archive},
-    backup::time,
+    backup::archive::{self, Archive},
     cluster::api::connect,
-    machine::consent,
+    config::time,
+    consent,
     steps::print,
     undo::{
         cluster::{Cluster, Outcome},

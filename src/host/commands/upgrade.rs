@@ -24,17 +24,17 @@ use crate::{
     DryRun, Error, Result, Steps,
     cluster::{
         api::{apply, connect, connect_locally},
-        rolling::{self, Rollout, Ssh, Target},
         skew,
     },
-    commands::{init, restart, token},
-    config::{components::Role, settings::Settings, setup::Setup, units::Unit},
-    converge::{self, Goal},
-    machine::{
-        files,
-        package::{LIST_INSTALLED, Package},
-        runtime::Runtime,
+    commands::{
+        init, restart,
+        rolling::{self, Rollout, Ssh, Target},
+        token,
     },
+    config::{components::Role, runtime::Runtime, settings::Settings, setup::Setup, units::Unit},
+    converge::{self, Goal},
+    machine::package::{LIST_INSTALLED, Package},
+    os::files,
 };
 
 /// The hosts that an unfinished upgrade has changed: a line for each, with the package's hash and the host's name.

@@ -15,8 +15,8 @@ pub use self::{
     switch::{VolumeMoveFlags, VolumeRestoreFlags},
 };
 use crate::{
-    Error, Result, StepProgress, Steps, archive,
-    backup::restic::Repository,
+    Error, Result, StepProgress, Steps,
+    backup::{archive, restic::Repository},
     cluster::api::{JOURNAL_HINT, apply, connect, wait},
 };
 

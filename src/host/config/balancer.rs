@@ -23,7 +23,7 @@ use crate::{
         setup::Setup,
         units::SLICE,
     },
-    machine::{address, exec},
+    os::{address, exec},
 };
 
 /// Timeout for probing whether an address is unused. The kernel sends three ARP requests, one per second.

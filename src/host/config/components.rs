@@ -11,11 +11,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::settings::{Failover, NetworkPlugin, Settings, Transition, Tunnel},
-    machine::{
-        address,
-        runtime::{Runtime, devices},
+    config::{
+        runtime::{self, Runtime},
+        settings::{Failover, NetworkPlugin, Settings, Transition, Tunnel},
     },
+    os::address,
 };
 
 /// The port of the API on every master.
@@ -446,8 +446,8 @@ fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
     words.extend(wildcard("address", host));
     if let Some(SharedMachine { cgroup, boot_id, .. }) = &paths.shared_machine {
         words.extend(flags(&[("cgroup-root", cgroup.clone()), ("boot-id-file", text(boot_id))]));
-    } else if devices::has_nvidia(host.runtime) {
-        words.push(format!("--node-labels={}=true", devices::NVIDIA_LABEL));
+    } else if runtime::has_nvidia(host.runtime) {
+        words.push(format!("--node-labels={}=true", runtime::NVIDIA_LABEL));
     }
     words
         .extend(is_our_network.then(|| format!("--network-policy-gate-file={}", text(&paths.policy_gate()))));

@@ -106,7 +106,7 @@ const MEASURES: [Measure; 11] = [
 ];
 
 /// The flags that a level adds to a component. `others` are the component's other flags and settings.
-pub(super) fn flags(level: Hardening, program: &str, others: &[String]) -> Vec<String> {
+pub(crate) fn flags(level: Hardening, program: &str, others: &[String]) -> Vec<String> {
     let is_set = |start: &&str| others.iter().any(|word| word.starts_with(start));
     let applies = |one: &&Measure| {
         one.program == program && one.levels.contains(&level) && !one.unless.iter().any(is_set)

@@ -1,9 +1,13 @@
 //! The keys that a master shares with its cluster. `admin` generates those that it does not find, which is right
 //! only for a new cluster, so all other callers check first.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Component, Path},
+};
 
-use crate::{Error, Result, cluster::ca_transfer, machine::files};
+use crate::{Error, Result, os::files};
 
 /// The CAs, as file names below `pki/` without the extension.
 const AUTHORITIES: [&str; 4] = ["ca", "etcd/ca", "front-proxy-ca", KUBELET_CA];
@@ -69,7 +73,7 @@ pub(crate) fn remove_incomplete(pki: &Path) -> Result<()> {
 pub(crate) fn sign_kubelets_with_cluster_ca(pki: &Path) -> Result<()> {
     AS_KUBELET_CA.into_iter().try_for_each(|(from, to)| {
         let text = fs::read_to_string(pki.join(from)).map_err(Error::file("read", pki.join(from)))?;
-        ca_transfer::write(pki, to, &text)
+        write(pki, to, &text)
     })
 }
 
@@ -77,6 +81,27 @@ pub(crate) fn sign_kubelets_with_cluster_ca(pki: &Path) -> Result<()> {
 pub(crate) fn cluster_ca_signs_kubelets(pki: &Path) -> bool {
     let hash = |name| admin::ca_hash(&fs::read_to_string(pki.join(format!("{name}.crt"))).ok()?).ok();
     hash("ca").is_some_and(|of_cluster| hash(KUBELET_CA) == Some(of_cluster))
+}
+
+/// Writes a shared file below `pki/`, with mode 0600 if it contains a key.
+pub(crate) fn write(pki: &Path, file: &str, text: &str) -> Result<()> {
+    if !Path::new(file).components().all(|part| matches!(part, Component::Normal(_))) {
+        return Err(Error::Refused(format!(
+            "{file:?} is not a file below pki/: use another copy of the keys"
+        )));
+    }
+    let is_secret = file.ends_with(".key") || file == admin::ENCRYPTION_CONFIG_FILE;
+    let mode = if is_secret { admin::Mode::Secret } else { admin::Mode::Public };
+    Ok(admin::write(&pki.join(file), text, mode)?)
+}
+
+/// Sets the folders with keys to mode 0700, including those created by earlier releases.
+pub(crate) fn restrict_permissions(pki: &Path) -> Result<()> {
+    for folder in [pki.to_owned(), pki.join("etcd")].into_iter().filter(|folder| folder.exists()) {
+        let set = fs::set_permissions(&folder, fs::Permissions::from_mode(0o700));
+        set.map_err(Error::file("set the mode of", folder))?;
+    }
+    Ok(())
 }
 
 /// A folder with the shared keys of a new cluster.

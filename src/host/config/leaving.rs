@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 use admin::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result, config::setup::Setup, machine::files};
+use crate::{Error, Result, config::setup::Setup, os::files};
 
 const FILE: &str = "/etc/trireme/leaving.json";
 

@@ -5,20 +5,20 @@ use std::{net::IpAddr, path::PathBuf};
 
 use clap::ArgAction;
 use meta::network::{Ranges, bracketed};
-use meta::rules::hosts::MASTER_LABEL;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Error,
-    backup::{options::BackupOptions, time::Period},
     config::{
+        backup::BackupOptions,
         components::{API_PORT, Host, HostPaths, Role},
         list::{comma_separated, one_or_many},
         registries::Registry,
+        runtime::Runtime,
         settings::{Hardening, Ingress, NetworkPlugin, Settings, Tunnel},
         table,
+        time::Period,
     },
-    machine::runtime::Runtime,
 };
 
 const HOST_HEADING: &str = "Options of this host (also keys of /etc/trireme/config.yaml)";
@@ -223,37 +223,8 @@ impl Options {
         table::overlay(settings, self, table::given(self).filter(|key| key.is_published()))
     }
 
-    /// The flags that these options imply for a component.
-    pub(crate) fn component_flags(&self, program: &str, settings: &Settings) -> Vec<String> {
-        match program {
-            "store" => self.backup.store_flags(settings, &HostPaths::standard().config.join("pki")),
-            "kube-controller-manager" => {
-                let retention = self.backup.policy(settings).archive;
-                Vec::from_iter(
-                    retention.map(|time| format!("--deleted-local-volume-retention={}s", time.as_secs())),
-                )
-            }
-            "kube-apiserver" => vec![format!("--revocations-file={REVOCATIONS_FILE}")],
-            "kubelet" => self.kubelet_flags(),
-            "kube-proxy" => {
-                let hook = self.load_balancer_hook.as_ref();
-                let hook = hook.map(|hook| format!("--load-balancer-hook={}", hook.display()));
-                hook.into_iter().chain(self.is_behind_nat().then(|| "--behind-nat=true".into())).collect()
-            }
-            _ => Vec::new(),
-        }
-    }
-
     pub(crate) fn is_behind_nat(&self) -> bool {
         self.behind_nat == Some(true)
-    }
-
-    fn kubelet_flags(&self) -> Vec<String> {
-        let dedicated = (self.dedicated == Some(true)).then(|| format!("{MASTER_LABEL}:NoSchedule"));
-        let taints = self.node_taint.iter().chain(&dedicated);
-        let labels = self.node_label.iter().map(|label| format!("--node-labels={label}"));
-        let external = self.external_address.map(|address| format!("--node-external-ip={address}"));
-        labels.chain(taints.map(|taint| format!("--register-with-taints={taint}"))).chain(external).collect()
     }
 
     /// The entries of a component's `…-arg` option. The dashes in front of a flag are optional.

@@ -5,7 +5,7 @@ use std::{fs, net::IpAddr, path::Path};
 use admin::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result, config::setup::Setup, machine::files};
+use crate::{Error, Result, config::setup::Setup, os::files};
 
 pub(crate) const FILE: &str = "/var/lib/trireme/recovering";
 

@@ -12,7 +12,7 @@ use crate::{
         options::Options,
         units::{self, Unit},
     },
-    machine::kernel,
+    os::files::KERNEL_FILES,
 };
 
 pub(crate) const FILE: &str = "/etc/trireme/host.json";
@@ -32,7 +32,7 @@ impl Setup {
 
     /// Whether the host has any cluster files, including those of a command that failed halfway.
     pub(crate) fn has_cluster_files() -> bool {
-        Self::exists() || kernel::FILES.iter().any(|file| Path::new(file).exists())
+        Self::exists() || KERNEL_FILES.iter().any(|file| Path::new(file).exists())
     }
 
     pub(crate) fn read() -> Result<Self> {

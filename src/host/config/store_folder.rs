@@ -16,7 +16,7 @@ use admin::Mode;
 use crate::{
     Error, Result,
     config::{components::Host, options::Options, sources::Sources},
-    machine::files,
+    os::files,
 };
 
 /// The file that permits a start without data.

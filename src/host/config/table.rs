@@ -6,11 +6,11 @@ use std::fmt::Debug;
 use serde_json::{Map, Value};
 
 use crate::config::{
-    check::values,
     components::{Host, Role},
     options::{Options, failover_seconds},
     settings::Settings,
     sources::set_keys,
+    values,
 };
 use Change::{ByCommand, Live, Never, Registration, Restart};
 use Scope::{AnyHost, Master, Node, Server};

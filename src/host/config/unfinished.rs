@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     Error, Result,
     config::{leaving::Leaving, options::Options, previous_cluster, setup::Setup},
-    machine::files,
+    os::files,
 };
 
 const FILE: &str = "/var/lib/trireme/unfinished";

@@ -15,6 +15,7 @@ use crate::{
         drop_ins::{self, DropIn},
         kernel::{self, Uplinks},
     },
+    os::files::KERNEL_FILES,
 };
 
 /// The properties of a machine on which its description depends.
@@ -101,7 +102,7 @@ pub(super) fn nothing(host: &Host) -> Description {
     for unit in Unit::of(host) {
         stopped.insert(if *unit == Unit::ControlPlane { stopped.len() } else { 0 }, unit.name());
     }
-    let mut files = Vec::from(kernel::FILES.map(|path| file(path, Part::Kernel, None)));
+    let mut files = Vec::from(KERNEL_FILES.map(|path| file(path, Part::Kernel, None)));
     for one in &drop_ins::ALL {
         files.push(file(one.file, Part::DropIn, Some(one.reader.map_or(Reader::Systemd, Reader::Unit))));
     }
@@ -120,7 +121,7 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
 
     all.modules = kernel::modules().collect();
     all.sysctls = kernel::sysctls(&facts.uplinks, settings);
-    for (path, text) in kernel::FILES.into_iter().zip(kernel::texts(&facts.uplinks, settings)) {
+    for (path, text) in KERNEL_FILES.into_iter().zip(kernel::texts(&facts.uplinks, settings)) {
         all.set(path, text);
     }
     all.files.push(file(setup::FILE, Part::Record, None));

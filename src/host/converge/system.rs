@@ -23,7 +23,8 @@ use crate::{
         setup::Setup,
         units::{self, Unit},
     },
-    machine::{address, drop_ins, durable, exec, files, kernel},
+    machine::{drop_ins, kernel},
+    os::{address, durable, exec, files},
 };
 
 /// The lock and the journal. They are in memory, because a boot makes every program read its files.

@@ -14,7 +14,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::{
     Error, Result,
-    machine::{files, mounts::Mounts},
+    os::{files, mounts::Mounts},
 };
 
 /// The folders in the kubelet's root directory below which volumes are mounted.

@@ -10,7 +10,7 @@ use std::{fs, os::unix::fs::symlink, path::Path};
 use crate::{
     Error, Result,
     config::{settings::NetworkPlugin, setup::Setup},
-    machine::files,
+    os::files,
 };
 
 /// Where network plugins install their programs.

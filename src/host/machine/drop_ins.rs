@@ -6,11 +6,9 @@ use procfs::process::{LimitValue, Process};
 
 use crate::{
     Result,
-    config::components::Host,
-    machine::{
-        exec,
-        runtime::{Runtime, containerd_config},
-    },
+    config::{components::Host, runtime::Runtime},
+    machine::runtime::containerd_config,
+    os::exec,
 };
 
 /// The limit of open files that containers inherit. On Debian 13, containerd's `infinity` is a billion, and some

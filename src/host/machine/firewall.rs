@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::{
     Error, Result,
     config::setup::Setup,
-    machine::{address, exec},
+    os::{address, exec},
 };
 
 mod flows;

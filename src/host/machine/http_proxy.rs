@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use crate::{
     Result,
     config::{components::Cluster, options::Options, setup::Setup},
-    machine::{exec, files},
+    os::{exec, files},
 };
 
 const ENV_FILE: &str = "/etc/trireme/runtime-proxy.env";

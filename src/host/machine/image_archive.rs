@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::{
     Error, Result,
-    machine::{exec, files},
+    os::{exec, files},
 };
 
 /// The magic bytes of each compression format, and the program that decompresses it outside this process's

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Error, Result,
-    config::components::Host,
+    config::{components::Host, runtime::Runtime},
     machine::{
-        files, image_archive,
-        runtime::Runtime,
+        image_archive,
         watched_dir::{self, FileVersion},
     },
+    os::files,
 };
 
 /// The folder of image archives. It is outside `/var/lib/trireme`, because `trireme reset` removes that.

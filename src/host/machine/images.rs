@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::{Error, Result, machine::exec};
+use crate::{Error, Result, os::exec};
 
 mod archive;
 mod tar;

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use meta::network::Family;
 
-use crate::config::settings::Settings;
+use crate::{config::settings::Settings, os::files::KERNEL_FILES};
 
 /// The kernel modules, each with a file and a text in it that show that the kernel has it. `/sys/module` lacks some that
 /// are built in, and a container lacks that folder.
@@ -26,9 +26,6 @@ const IPV6_INTERFACES: &str = "net/ipv6/conf";
 /// The beginnings of its entries that must not take routes from advertisements, because containers could send them.
 const NOT_UPLINKS: [&str; 8] = ["all", "default", "lo", "cni", "veth", "docker", "br-", "trireme"];
 
-/// The files that apply the modules and sysctls at boot.
-pub(crate) const FILES: [&str; 2] = ["/etc/modules-load.d/trireme.conf", "/etc/sysctl.d/90-trireme.conf"];
-
 /// The interfaces that take routes from router advertisements. A host that forwards IPv6 drops those routes, unless
 /// `accept_ra` is 2 before.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +44,7 @@ impl Uplinks {
             .filter_map(|entry| entry.file_name().into_string().ok())
             .filter(|name| !NOT_UPLINKS.iter().any(|prefix| name.starts_with(prefix)))
             .filter(|name| value(root, &accept_ra(name)).is_some_and(|value| value != "0"));
-        let text = fs::read_to_string(root.join(FILES[1].trim_start_matches('/'))).unwrap_or_default();
+        let text = fs::read_to_string(root.join(KERNEL_FILES[1].trim_start_matches('/'))).unwrap_or_default();
         let names = text
             .lines()
             .filter_map(|line| line.strip_prefix("net.ipv6.conf.")?.strip_suffix(".accept_ra = 2"));
@@ -84,7 +81,7 @@ pub(crate) fn modules() -> impl Iterator<Item = &'static str> {
     MODULES.into_iter().map(|(name, ..)| name)
 }
 
-/// The contents of [`FILES`].
+/// The contents of [`KERNEL_FILES`].
 pub(crate) fn texts(uplinks: &Uplinks, settings: &Settings) -> [String; 2] {
     let sysctls = sysctls_with(uplinks.chosen(), settings);
     [
@@ -167,7 +164,7 @@ mod tests {
 
         let written = texts(&Uplinks::read(root.path()), &settings);
         let of_pod = format!("proc/sys/{}", accept_ra("cali1"));
-        for (file, text) in [(&FILES[1][1..], written[1].as_str()), (&of_pod, "1")] {
+        for (file, text) in [(&KERNEL_FILES[1][1..], written[1].as_str()), (&of_pod, "1")] {
             admin::write(&root.path().join(file), text, admin::Mode::Public).unwrap();
         }
         assert_eq!(texts(&Uplinks::read(root.path()), &settings), written, "a later interface is no uplink");

@@ -4,7 +4,7 @@
 use serde_json::Value;
 use serve::version::KUBERNETES;
 
-use crate::machine::exec;
+use crate::os::exec;
 
 /// A note with a download command, if kubectl is missing or more than one minor version away.
 pub(crate) fn note() -> Option<String> {

@@ -2,11 +2,9 @@
 
 use crate::{
     Result,
-    config::{options::Options, setup::Setup},
-    machine::{
-        cni, exec, http_proxy, registries,
-        runtime::{Runtime, containerd_config},
-    },
+    config::{options::Options, runtime::Runtime, setup::Setup},
+    machine::{cni, http_proxy, registries, runtime::containerd_config},
+    os::exec,
 };
 
 /// Brings the machine's container runtime in line with the options. It runs at `init`, `join` and every start of the

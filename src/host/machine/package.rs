@@ -11,7 +11,7 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use crate::{Error, Result, machine::exec};
+use crate::{Error, Result, os::exec};
 
 /// The shell command that lists a host's packages for [`Package::missing_dependencies`].
 pub(crate) const LIST_INSTALLED: &str =

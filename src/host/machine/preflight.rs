@@ -19,7 +19,8 @@ use crate::{
         setup::Setup,
         unfinished,
     },
-    machine::{address, drop_ins, exec, firewall, kernel, requirements, runtime::Findings, tunables},
+    machine::{drop_ins, firewall, kernel, requirements, runtime::Findings, tunables},
+    os::{address, exec},
     steps::StepProgress,
 };
 

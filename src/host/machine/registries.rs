@@ -26,8 +26,9 @@ use crate::{
     config::{
         components::Host,
         registries::{Name, Registry},
+        runtime::Runtime,
     },
-    machine::{files, runtime::Runtime},
+    os::files,
 };
 
 mod config_path;

@@ -19,10 +19,12 @@ use crate::{
     Error, Result,
     config::{
         components::{Host, Role},
+        runtime::Runtime,
         settings::{NetworkPlugin, Tunnel},
         setup::Setup,
     },
-    machine::{exec, kernel, runtime::Runtime},
+    machine::kernel,
+    os::exec,
 };
 
 /// A disk with fewer free bytes counts as full.

@@ -11,12 +11,7 @@ mod socket;
 
 use std::{fs, path::Path};
 
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    Error, Result, Steps,
-    machine::{exec, images},
-};
+use crate::{Error, Result, Steps, config::runtime::Runtime, machine::images, os::exec};
 pub(crate) use findings::Findings;
 
 /// Where the archives of the pause and DNS images are kept.
@@ -25,30 +20,7 @@ pub(crate) const ARCHIVE_DIR: &str = "/var/lib/trireme/images";
 /// The names of those images, and of their archives.
 const BUILT_IN: [(&str, &str); 2] = [(images::PAUSE, "pause.tar"), (images::DNS, "dns.tar")];
 
-/// Which container runtime runs a node's pods.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Runtime {
-    /// containerd.
-    #[default]
-    Containerd,
-    /// Docker Engine, through cri-dockerd.
-    Docker,
-    /// Any other CRI runtime, known by its socket only.
-    #[value(skip)]
-    Other,
-}
-
 impl Runtime {
-    /// The runtime's usual socket.
-    pub(crate) fn socket(self) -> Option<&'static str> {
-        match self {
-            Self::Containerd => Some("/run/containerd/containerd.sock"),
-            Self::Docker => Some("/run/cri-dockerd.sock"),
-            Self::Other => None,
-        }
-    }
-
     /// Checks whether the runtime at `socket` can run pods. Changes nothing.
     pub(crate) fn problems(self, socket: &Path) -> Findings {
         match self {

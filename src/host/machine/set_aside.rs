@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Error, Result,
-    machine::{
+    os::{
         files::{self, SET_ASIDE},
         mounts::Mounts,
     },

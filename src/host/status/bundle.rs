@@ -26,7 +26,7 @@ use crate::{
         setup::Setup,
         sources,
     },
-    machine::{exec, files},
+    os::{exec, files},
 };
 
 pub(super) mod redact;

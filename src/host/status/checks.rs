@@ -26,10 +26,8 @@ use crate::{
     backup::health,
     cluster::{copies, info, membership::is_known_removed},
     config::{
-        check,
         components::Role,
         last_known_good::LastKnownGood,
-        obstacles,
         options::Options,
         settings::{Hardening, Ingress},
         setup::Setup,
@@ -37,6 +35,7 @@ use crate::{
         units::Unit,
     },
     interrupt,
+    launch::{check, obstacles},
     machine::kubectl,
     takeover,
 };

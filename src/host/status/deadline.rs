@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::problem::printable;
-use crate::{Result, machine::exec::shorten};
+use crate::{Result, os::exec::shorten};
 
 /// The time for all tasks. It leaves 2 s of the promised 10 s for starting and printing on a busy host.
 pub(super) const LIMIT: Duration = Duration::from_secs(8);

@@ -18,10 +18,10 @@ use crate::{
     },
     config::{
         components::{Host, Role},
-        own_address,
         previous_cluster::UNFINISHED_RESTORE,
         setup::Setup,
     },
+    launch::own_address,
 };
 
 /// Certificates are renewed 90 days before they expire. Fewer days left than this means that renewal has long

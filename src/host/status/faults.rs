@@ -27,9 +27,10 @@ use crate::{
     },
     converge,
     machine::{
-        exec, firewall, image_folder,
+        firewall, image_folder,
         requirements::{self, Unmet},
     },
+    os::exec,
 };
 
 /// The port of kube-proxy's health endpoints.

@@ -25,7 +25,7 @@ use crate::{
     Error, Result,
     cluster::nodes::is_schedulable,
     config::{settings::NetworkPlugin, setup::Setup},
-    machine::address,
+    os::address,
 };
 
 pub(super) mod links;

@@ -25,15 +25,15 @@ use super::{
 };
 use crate::{
     Error, Result,
-    backup::{
-        options::BackupOptions,
-        time::{age, before},
-    },
     cluster::{
         conflicts::is_ready,
         volumes::{Directory, directory, usage},
     },
-    config::options::Options,
+    config::{
+        backup::BackupOptions,
+        options::Options,
+        time::{age, before},
+    },
     volumes::{
         backups,
         checks::Verdict,

@@ -6,7 +6,7 @@ use meta::Object;
 use serde_json::Value;
 
 use super::report::Report;
-use crate::config::{
+use crate::launch::{
     check::{Parser, is_unknown_flag, message_words},
     command_line::{merge_flags, name},
 };

@@ -20,11 +20,11 @@ use crate::{
     Error, Result,
     cluster::skew,
     config::{
-        command_line::{is_inherited, name},
         components::Role,
         options::Options,
         settings::{NetworkPlugin, Settings},
     },
+    launch::command_line::{is_inherited, name},
 };
 
 const AUTHENTICATION: &str = "kube-system/extension-apiserver-authentication";

@@ -6,7 +6,8 @@ use crate::{
     Result, StepProgress,
     cluster::api::wait,
     config::components::{API_PORT, HostPaths},
-    machine::{files, preflight::is_port_in_use},
+    machine::preflight::is_port_in_use,
+    os::files,
 };
 
 /// The copy of `/etc/kubernetes` from before the takeover.

@@ -14,10 +14,10 @@ use super::{
     report::Report,
 };
 use crate::{
-    cluster::ca_transfer,
     commands::certs,
     config::{
         components::{COMPONENTS, Role},
+        keys,
         options::Options,
         settings::{NetworkPlugin, Settings},
         setup::Setup,
@@ -199,7 +199,7 @@ fn kubeadms_own_flags_need_nothing() {
     for (program, old) in &folder.flags {
         let ours = (COMPONENTS.iter().find(|one| one.program == *program).unwrap().flags)(&cluster, &host);
         let is_extra = |flag: &&String| {
-            !crate::config::command_line::is_inherited(program, flag) && flags::is_extra(flag, &ours)
+            !crate::launch::command_line::is_inherited(program, flag) && flags::is_extra(flag, &ours)
         };
         assert_eq!(old.iter().find(is_extra), None);
         assert!(flags::is_extra("--client-ca-file=/etc/kubernetes/pki/users.crt", &ours));
@@ -252,7 +252,7 @@ fn kubeadms_rsa_keys_issue_a_masters_certificates() {
     let (config, mut setup) = (tempfile::tempdir().unwrap(), Setup::example(Role::Master));
     let (folder, pki) = (kubeadm(), config.path().join("pki"));
     setup.host.paths.config = config.path().into();
-    folder.keys.iter().for_each(|(file, text)| ca_transfer::write(&pki, file, text).unwrap());
+    folder.keys.iter().for_each(|(file, text)| keys::write(&pki, file, text).unwrap());
     admin::ensure_host(&certs::pki_host(&setup, "https://10.0.0.1:6443", &Options::default())).unwrap();
     assert_eq!(KubeadmDir::read(config.path(), None).unwrap().keys[..4], folder.keys);
     assert!(!pki.join(admin::ENCRYPTION_CONFIG_FILE).exists(), "the old data are not encrypted");

@@ -16,8 +16,13 @@ use serde::{Deserialize, Serialize};
 use super::static_pods::BACKUP_DIR;
 use crate::{
     Error, Result,
-    config::{components::HostPaths, request, setup::Setup, unfinished},
-    machine::{exec, files, kernel, node, set_aside::SetAside},
+    config::{components::HostPaths, setup::Setup, unfinished},
+    launch::request,
+    machine::{node, set_aside::SetAside},
+    os::{
+        exec,
+        files::{self, KERNEL_FILES},
+    },
 };
 
 /// The record of an unfinished takeover.
@@ -68,7 +73,7 @@ pub(crate) fn take_back() -> Result<Option<String>> {
         }
         files::remove(&setup.host.paths.store)?;
     }
-    kernel::FILES.iter().try_for_each(|file| files::remove(Path::new(file)))?;
+    KERNEL_FILES.iter().try_for_each(|file| files::remove(Path::new(file)))?;
     request::remove_added_flags()?;
     files::remove(Path::new(request::ADDED_FLAGS_FILE))?;
     let sentence = aside.finish()?;

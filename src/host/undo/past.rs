@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Result,
-    archive::{Archive, Stored},
+    backup::archive::{Archive, Stored},
 };
 
 /// The prefixes of the keys of volumes and snapshot contents.

@@ -28,8 +28,9 @@ use super::{
 };
 use crate::{
     Error, Result,
-    backup::{lineage, options::BackupOptions, restic::Repository, time::before},
+    backup::{lineage, restic::Repository},
     cluster::volumes,
+    config::{backup::BackupOptions, time::before},
 };
 
 /// The bounds of a claim's interval, which a tenant can set.

@@ -13,10 +13,7 @@ use volume_model::{
 
 use super::{context::list, notes};
 use crate::{
-    Error, Result,
-    cluster::api::connect,
-    config::setup::Setup,
-    machine::{cleanup::LOCAL_VOLUMES, files},
+    Error, Result, cluster::api::connect, config::setup::Setup, machine::cleanup::LOCAL_VOLUMES, os::files,
 };
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use super::{Listed, Repository};
 use crate::{
     Error, Result,
     backup::{bucket::Bucket, folder::Entry},
-    machine::files::create_private,
+    os::files::create_private,
 };
 
 /// The folder for damaged objects, of which restic's own tools may still save parts.

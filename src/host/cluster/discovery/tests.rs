@@ -108,7 +108,7 @@ impl Pki {
         for (file, text) in files {
             admin::write(&self.path().join(file), text, admin::Mode::Secret).unwrap();
         }
-        let address = IpAddr::from([127, 0, 0, 1]);
+        let address = std::net::IpAddr::from([127, 0, 0, 1]);
         let host = admin::Host {
             dir: self.0.path().into(),
             shared: self.path(),

@@ -22,16 +22,16 @@ use crate::{
     },
     config::{
         balancer,
-        check::pool,
         components::{Role, unnamed_masters},
         options::Options,
-        request::Request,
         settings::Tunnel,
         setup::Setup,
         units::Unit,
     },
     converge::Lock,
-    machine::{address, firewall, kernel, preflight},
+    launch::{check::pool, request::Request},
+    machine::{firewall, kernel, preflight},
+    os::address,
 };
 
 /// The time that a new tunnel or endpoint gets to work. WireGuard repeats a handshake after five seconds.

@@ -13,10 +13,8 @@ use crate::{
     commands::restart,
     config::{
         applied::{Applied, published_keys},
-        check,
         components::Role,
         last_known_good::LastKnownGood,
-        request::Request,
         settings::Settings,
         setup::Setup,
         sources::{self, CONFIG, Sources},
@@ -25,6 +23,7 @@ use crate::{
     },
     converge::{self, Goal, Lock},
     error::warn,
+    launch::{check, request::Request},
 };
 
 /// The flags of `trireme config apply`.

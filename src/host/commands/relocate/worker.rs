@@ -17,12 +17,12 @@ use crate::{
         balancer,
         components::{API_PORT, Host, Role, unnamed_masters, url},
         options::Options,
-        own_address,
-        request::Request,
         setup::Setup,
     },
     error::warn,
-    machine::{address, preflight},
+    launch::{own_address, request::Request},
+    machine::preflight,
+    os::address,
 };
 
 /// How long the cluster gets to answer at its new address.

@@ -14,7 +14,7 @@ use crate::{
         components::{API_PORT, Cluster, host_of, is_master_address, url},
         settings::Settings,
     },
-    machine::address,
+    os::address,
 };
 
 /// The way in which hosts and users reach a cluster's API.

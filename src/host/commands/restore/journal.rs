@@ -19,7 +19,8 @@ use crate::{
         previous_cluster::{LAST_RESTORE, UNFINISHED_RESTORE, sha256_hex},
         setup::Setup,
     },
-    machine::{files, set_aside::SetAside},
+    machine::set_aside::SetAside,
+    os::files,
 };
 
 const LOCK_FILE: &str = "/run/trireme-restore.lock";

@@ -15,7 +15,7 @@ use meta::rules::hosts::MASTER_LABEL;
 use serde_json::json;
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::{Error, Result, cluster::nodes, config::components::Host, machine::address};
+use crate::{Error, Result, cluster::nodes, config::components::Host, os::address};
 
 const KUBELET_PORT: u16 = 10250;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

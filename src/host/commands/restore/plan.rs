@@ -33,15 +33,18 @@ use crate::{
     config::{
         components::{Cluster, Host, Master, Role},
         keys::check_usable,
-        obstacles,
         options::Options,
         previous_cluster,
-        request::Request,
         settings::{NetworkPlugin, Settings, Transition, Tunnel},
         setup::{self, Setup},
         table::{self, Difference},
     },
-    machine::{address, disks, files::ROOT_KUBECONFIG, kernel, preflight},
+    launch::{obstacles, request::Request},
+    machine::preflight,
+    os::{
+        address, disks,
+        files::{KERNEL_FILES, ROOT_KUBECONFIG},
+    },
 };
 
 /// The unit that every host of a cluster has.
@@ -390,7 +393,7 @@ impl Planner<'_> {
             paths.push(ROTATION_FILE.into());
         }
         if self.old.is_none() {
-            paths.extend(kernel::FILES.map(PathBuf::from));
+            paths.extend(KERNEL_FILES.map(PathBuf::from));
         }
         if host.node {
             paths.extend([

@@ -10,7 +10,7 @@ use crate::{
     Error, Result,
     cluster::probe::{Server, server_at},
     config::components::{API_PORT, url},
-    machine::address,
+    os::address,
 };
 
 /// The places at which the cluster may still run.

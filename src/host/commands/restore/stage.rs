@@ -14,9 +14,8 @@ use nix::sys::statvfs::statvfs;
 use crate::{
     Error, Result,
     backup::file::PkiFiles,
-    cluster::ca_transfer,
-    config::{components::url, setup::Setup},
-    machine::{exec, files, mounts::Mounts},
+    config::{components::url, keys, setup::Setup},
+    os::{exec, files, mounts::Mounts},
 };
 
 const PREFIX: &str = ".trireme-restore-";
@@ -144,7 +143,7 @@ impl Stage {
             return Err(Error::Refused(format!("the backup has no pki/{file}: use another backup")));
         }
         let pki = self.config().join("pki");
-        authorities.iter().try_for_each(|(file, text)| ca_transfer::write(&pki, file, text))?;
+        authorities.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;
         Ok(admin::ensure_host(&admin::Host { dir: self.config(), shared: pki, ..host })?)
     }
 

@@ -23,7 +23,8 @@ use crate::{
     config::{options::Options, setup::Setup},
     converge,
     error::warn,
-    machine::{disks, durable, set_aside::SetAside},
+    machine::set_aside::SetAside,
+    os::{disks, durable},
 };
 
 /// The parent of the folder in which a roll-back sets aside the restored state. It is not the usual one, where a

@@ -9,9 +9,9 @@ use volume_model::{
 };
 
 use crate::{
-    Error, Result, archive,
+    Error, Result,
     backup::{
-        file, folder,
+        archive, file, folder,
         recovery::Recovery,
         restic::{Repository, Sample},
     },

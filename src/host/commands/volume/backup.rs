@@ -11,7 +11,7 @@ use super::claim::{ClaimName, POLL_INTERVAL, poll};
 use crate::{
     Error, Result, StepProgress,
     backup::restic::Repository,
-    machine::exec::shorten,
+    os::exec::shorten,
     volumes::{
         checks::Verdict,
         context::get,

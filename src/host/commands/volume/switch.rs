@@ -11,8 +11,8 @@ use super::claim::{ClaimName, POLL_INTERVAL, poll};
 use crate::{
     Error, Result, StepProgress, TargetTime,
     backup::source::parse_target_time,
-    machine::consent::confirm,
-    machine::exec::shorten,
+    consent::confirm,
+    os::exec::shorten,
     steps::print,
     volumes::{checks, context::get, notes, survey::Survey},
 };

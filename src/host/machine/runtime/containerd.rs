@@ -7,11 +7,7 @@ use super::{
     containerd_config::{self as config, FILE as CONFIG},
     findings::{Findings, SYSTEM_BUS},
 };
-use crate::{
-    Result,
-    machine::{exec, images},
-    steps::StepProgress,
-};
+use crate::{Result, machine::images, os::exec, steps::StepProgress};
 
 /// The option with which ctr gives up on a process that cannot be killed, so that a reset ends.
 const TIME_LIMIT: &str = "--timeout=30s";

@@ -4,7 +4,7 @@ use std::{fs, io::ErrorKind};
 
 use toml_edit::{Item, Table};
 
-use crate::{Error, Result, machine::exec};
+use crate::{Error, Result, os::exec};
 
 pub(crate) const FILE: &str = "/etc/containerd/config.toml";
 

@@ -2,22 +2,17 @@
 
 use toml_edit::{DocumentMut, Item, Table, value};
 
-use super::{Runtime, containerd_config as config};
-use crate::{Error, Result, machine::exec};
+use super::containerd_config as config;
+use crate::{
+    Error, Result,
+    config::runtime::{NVIDIA_PROGRAM, Runtime, has_nvidia},
+};
 
 /// The name of NVIDIA's runtime in containerd, and of its RuntimeClass.
 pub(crate) const NVIDIA: &str = "nvidia";
-/// The label of the Nodes that have that runtime.
-pub(crate) const NVIDIA_LABEL: &str = "trireme.io/nvidia-runtime";
-const NVIDIA_PROGRAM: &str = "nvidia-container-runtime";
 const SHIM: &str = "io.containerd.runc.v2";
 /// The plugin that runs containers, in versions 2 and 3 of the configuration.
 const PLUGINS: [&str; 2] = ["io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"];
-
-/// Whether a host with this runtime gets NVIDIA's.
-pub(crate) fn has_nvidia(runtime: Runtime) -> bool {
-    runtime == Runtime::Containerd && exec::is_installed(NVIDIA_PROGRAM)
-}
 
 /// Adds the settings that containerd lacks, and then restarts it.
 pub(crate) fn configure(runtime: Runtime) -> Result<()> {

@@ -6,10 +6,7 @@ use super::{
     cni_plugins::{self, DEBIAN as CNI_DEBIAN, DEFAULT as CNI_DEFAULT},
     findings::{Findings, SYSTEM_BUS},
 };
-use crate::{
-    Result,
-    machine::{exec, images},
-};
+use crate::{Result, machine::images, os::exec};
 
 /// cri-dockerd's systemd unit.
 const UNIT: &str = "cri-docker.service";

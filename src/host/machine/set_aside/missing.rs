@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Item, SetAside, State};
-use crate::machine::files;
+use crate::os::files;
 
 impl SetAside {
     /// The place of a thing that [`Self::put_back`] would not find.

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use crate::{
-    backup::time::{age, before},
+    config::time::{age, before},
     status::problem::{Outcome, printable, problem, some_of},
     volumes::{backups::CHECK_INTERVAL, checks::Verdict},
 };

@@ -12,13 +12,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
-    Error, Result,
-    machine::{kernel, mounts::Mounts},
-};
+use crate::{Error, Result, os::mounts::Mounts};
 
 /// The kubeconfig that root's kubectl uses.
 pub(crate) const ROOT_KUBECONFIG: &str = "/root/.kube/config";
+/// The files that apply the kernel modules and sysctls at boot.
+pub(crate) const KERNEL_FILES: [&str; 2] =
+    ["/etc/modules-load.d/trireme.conf", "/etc/sysctl.d/90-trireme.conf"];
 /// The name of every folder that holds what a command has set aside.
 pub(crate) const SET_ASIDE: &str = "trireme-set-aside";
 
@@ -67,7 +67,7 @@ pub(crate) fn root_kubeconfig_copy(config: &Path) -> Option<PathBuf> {
 /// Removes the [`credentials`] and the kernel's settings.
 pub(crate) fn remove_configuration(config: &Path, is_node: bool) -> Result<()> {
     let credentials = root_kubeconfig_copy(config).into_iter().chain(credentials(config, is_node));
-    credentials.chain(kernel::FILES.map(Into::into)).try_for_each(|path| remove(&path))
+    credentials.chain(KERNEL_FILES.map(Into::into)).try_for_each(|path| remove(&path))
 }
 
 /// Removes a file or folder if it exists. A folder that is a mount point, or a link to a folder, is emptied

@@ -2,11 +2,17 @@
 //! hardening, those of a cluster that was taken over, those that the options imply, the lines of
 //! `/etc/trireme/flags`, and the `…-arg` options.
 
-use crate::config::{
-    components::{Cluster, Component, Host},
-    hardening, kubelet,
-    options::Options,
-    sources::Sources,
+use meta::rules::hosts::MASTER_LABEL;
+
+use crate::{
+    backup::folder::store_flags,
+    config::{
+        components::{Cluster, Component, Host, HostPaths},
+        hardening, kubelet,
+        options::{Options, REVOCATIONS_FILE},
+        settings::Settings,
+        sources::Sources,
+    },
 };
 
 /// List-valued flags that are appended instead of overridden, to keep the values that the cluster depends on.
@@ -55,7 +61,7 @@ pub(crate) fn build(
     let mut layers = vec![
         ours,
         inherited,
-        options.component_flags(program, &cluster.settings),
+        implied_flags(options, program, &cluster.settings),
         lines.flat_map(|words| words.into_iter().skip(1)).collect(),
         options.arguments(program),
     ];
@@ -63,6 +69,35 @@ pub(crate) fn build(
     let others: Vec<String> = layers.concat().into_iter().chain(in_file).collect();
     layers.insert(1, hardening::flags(cluster.settings.hardening, program, &others));
     std::iter::once(program.to_owned()).chain(layers.into_iter().fold(Vec::new(), merge_flags)).collect()
+}
+
+/// The flags that the options imply for a component.
+fn implied_flags(options: &Options, program: &str, settings: &Settings) -> Vec<String> {
+    match program {
+        "store" => store_flags(&options.backup, settings, &HostPaths::standard().config.join("pki")),
+        "kube-controller-manager" => {
+            let retention = options.backup.policy(settings).archive;
+            Vec::from_iter(
+                retention.map(|time| format!("--deleted-local-volume-retention={}s", time.as_secs())),
+            )
+        }
+        "kube-apiserver" => vec![format!("--revocations-file={REVOCATIONS_FILE}")],
+        "kubelet" => kubelet_flags(options),
+        "kube-proxy" => {
+            let hook = options.load_balancer_hook.as_ref();
+            let hook = hook.map(|hook| format!("--load-balancer-hook={}", hook.display()));
+            hook.into_iter().chain(options.is_behind_nat().then(|| "--behind-nat=true".into())).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn kubelet_flags(options: &Options) -> Vec<String> {
+    let dedicated = (options.dedicated == Some(true)).then(|| format!("{MASTER_LABEL}:NoSchedule"));
+    let taints = options.node_taint.iter().chain(&dedicated);
+    let labels = options.node_label.iter().map(|label| format!("--node-labels={label}"));
+    let external = options.external_address.map(|address| format!("--node-external-ip={address}"));
+    labels.chain(taints.map(|taint| format!("--register-with-taints={taint}"))).chain(external).collect()
 }
 
 /// The name of a flag, without its value.

@@ -24,9 +24,10 @@ use crate::{
         health::Heartbeat,
         turns,
     },
-    config::{components::Role, own_address, setup::Setup},
+    config::{components::Role, setup::Setup},
     error::warn,
-    machine::exec,
+    launch::own_address,
+    os::exec,
     status::{self, HostReport},
 };
 

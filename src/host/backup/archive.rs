@@ -21,7 +21,7 @@ use crate::{
         folder::{Folder, backups},
     },
     config::{components::Role, options::Options, setup::Setup},
-    machine::files,
+    os::files,
 };
 
 /// How far the archive may lag behind.

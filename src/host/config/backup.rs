@@ -9,13 +9,12 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{age, folder::Folder, time::Period};
-use crate::config::{list::comma_separated, settings::Settings};
+use crate::config::{list::comma_separated, settings::Settings, time::Period};
 
-const HOUR: Duration = Duration::from_secs(3600);
-const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 /// The archive's retention, unless an option sets it.
-pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(48 * 3600);
+pub(crate) const DEFAULT_RETENTION: Duration = Duration::from_secs(48 * 3600);
 const HELP_HEADING: &str = "Backups of a master (keys below `backup:` in /etc/trireme/config.yaml)";
 
 /// The options of scheduled backups and of the store's archive.
@@ -144,18 +143,13 @@ impl BackupOptions {
             )
             .chain(part.map(|size| (size.to_string(), "s3-part-size must be from 5 to 1024")))
             .chain(password.map(|path| (path.display().to_string(), "volumes-password-file needs s3-bucket")))
-            .chain(self.recipients().iter().filter_map(|key| age::invalid_recipient(key)))
+            .chain(self.recipients().iter().filter_map(|key| invalid_recipient(key)))
             .collect()
     }
 
     /// The keys to which uploads are encrypted; none if they are plain.
-    pub(super) fn recipients(&self) -> &[String] {
+    pub(crate) fn recipients(&self) -> &[String] {
         if self.s3_age_recipients == ["none"] { &[] } else { &self.s3_age_recipients }
-    }
-
-    /// Fails if uploads are to be encrypted, and the program `age` is missing or rejects a recipient.
-    pub(crate) fn check_encryption(&self) -> Result<(), String> {
-        age::Cipher::new(self.recipients()).map(drop).map_err(|error| error.with_cause())
     }
 
     /// The default time between two backups of a local volume; `None` if no volume is backed up.
@@ -168,7 +162,7 @@ impl BackupOptions {
         self.volumes_retention.as_ref().map_or(7 * 24 * HOUR, |period| period.duration)
     }
 
-    pub(super) fn part_bytes(&self) -> u64 {
+    pub(crate) fn part_bytes(&self) -> u64 {
         u64::from(self.s3_part_size.unwrap_or(32)) << 20
     }
 
@@ -186,22 +180,17 @@ impl BackupOptions {
             pause: given(&self.s3_interval).unwrap_or(MINUTE).max(Duration::from_secs(1)),
         }
     }
+}
 
-    /// The store's `--archive-*` flags for the cluster that `pki` belongs to.
-    pub(crate) fn store_flags(&self, settings: &Settings, pki: &Path) -> Vec<String> {
-        let policy = self.policy(settings);
-        let (Some(retention), Ok(folder)) = (policy.archive, Folder::of(self.dir(), pki)) else {
-            return Vec::new();
-        };
-        let disk = folder.disk();
-        vec![
-            format!("--archive-dir={}", folder.archive().display()),
-            format!("--archive-retention={}ms", retention.as_millis().max(1)),
-            format!("--archive-base-interval={}s", (retention / 4).clamp(MINUTE, 24 * HOUR).as_secs()),
-            format!("--archive-max-bytes={}", disk.half_share(policy.disk_percent)),
-            format!("--archive-min-free-bytes={}", disk.reserve()),
-        ]
+/// The text to show for a value that is no public key, and the reason.
+pub(crate) fn invalid_recipient(key: &str) -> Option<(String, &'static str)> {
+    if key.contains("SECRET-KEY") || key.contains("PRIVATE KEY") {
+        let why = "s3-age-recipients has a private key: keep that away from the masters, and give the public key, \
+                   which age-keygen -y prints";
+        return Some(("AGE-SECRET-KEY-…".into(), why));
     }
+    let is_key = ["age1", "ssh-ed25519 ", "ssh-rsa "].iter().any(|start| key.starts_with(start));
+    (!is_key).then(|| (key.into(), "s3-age-recipients must be public keys such as age1…, or only \"none\""))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     Error, Result,
-    machine::{exec, mounts::Mounts},
+    os::{exec, mounts::Mounts},
 };
 
 const FSTAB: &str = "/etc/fstab";

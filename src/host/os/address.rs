@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use meta::network::Family;
 use serde_json::Value;
 
-use crate::{Error, Result, machine::exec};
+use crate::{Error, Result, os::exec};
 
 /// Name prefixes of container network interfaces.
 const CONTAINER_INTERFACE_PREFIXES: [&str; 4] = ["cni", "docker", "flannel", "trireme"];

@@ -10,11 +10,12 @@ use crate::{
         components::{Host, Role},
         keys,
         options::Options,
+        runtime::Runtime,
         setup::Setup,
         store_folder,
         units::Unit,
     },
-    machine::{disks, runtime::Runtime},
+    os::disks,
 };
 
 /// The folder in which every unit keeps records.

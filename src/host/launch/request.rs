@@ -14,7 +14,6 @@ use serde_json::{Map, Value};
 use crate::{
     Error, Result,
     config::{
-        check::{self, InvalidOption},
         components::{Host, Role},
         options::{Options, endpoint_url},
         settings::{NetworkPlugin, Settings},
@@ -22,7 +21,9 @@ use crate::{
         sources::{CONFIG, Sources, set_keys},
         table::{self, KEYS},
     },
-    machine::{address, files, preflight},
+    launch::check::{self, InvalidOption},
+    machine::preflight,
+    os::{address, files},
 };
 
 /// The record that lets `reset` remove the added flags from `config.yaml`.

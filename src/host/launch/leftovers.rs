@@ -6,10 +6,11 @@ use crate::{
     Error, Result,
     config::{
         components::{Host, HostPaths, Role},
-        keys, obstacles,
+        keys,
         options::Options,
         store_folder,
     },
+    launch::obstacles,
 };
 
 /// The files below `pki/` that only a cluster has. CAs alone may be the operator's, for `init` to use.

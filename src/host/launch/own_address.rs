@@ -27,7 +27,7 @@ use crate::{
         setup::Setup,
         units::Unit,
     },
-    machine::{address, exec},
+    os::{address, exec},
 };
 
 /// The file that records the host's address once that address has been seen on an interface. A NAT address

@@ -5,27 +5,25 @@ pub(crate) mod pool;
 mod rules;
 #[cfg(test)]
 mod tests;
-pub(crate) mod values;
 
 use std::fmt;
 
 use crate::{
     Error, Result,
     config::{
-        command_line,
         components::{COMPONENTS, Component},
         options::Options,
         setup::Setup,
         sources::{CONFIG, FLAGS, Line, Sources},
     },
-    machine::exec,
+    launch::command_line,
+    os::exec,
 };
 
 pub(crate) use files::missing_files;
 pub(crate) use rules::{
     InvalidOption, validate_addresses, validate_against_routes, validate_against_settings,
 };
-pub(crate) use values::is_certificate_name;
 
 /// Where an error is.
 #[derive(Clone, Debug, Eq, PartialEq)]
