@@ -169,25 +169,36 @@ pub enum Command {
     Run(RunFlags),
 }
 
+/// The time at which this host's disks are synced for a command.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum DiskSync {
+    Never,
+    BeforeResult,
+    /// The command syncs by itself, and then removes the record by which a second run would finish it. A kill after
+    /// that must not lose its result, which may name files that were set aside.
+    AfterResult,
+}
+
 impl Command {
-    /// Whether this host's disks must be synced before the command reports its result.
-    fn changes_host(&self) -> bool {
+    fn disk_sync(&self) -> DiskSync {
         match self {
             Self::Init(_)
             | Self::Join(_)
             | Self::Takeover(_)
-            | Self::Move(_)
+            | Self::Restore(_)
+            | Self::Recover(_)
+            | Self::Leave(_)
+            | Self::Reset(_) => DiskSync::AfterResult,
+            Self::Move(_)
             | Self::Change(_)
             | Self::Node(_)
             | Self::Image(_)
             | Self::Upgrade(_)
-            | Self::Restore(_)
-            | Self::Recover(_) => true,
-            Self::Config(command) => matches!(command, ConfigCommand::Apply(_) | ConfigCommand::Follow),
-            Self::Certs { what, .. } => what.is_some(),
-            // These two sync by themselves, because a forced reset must finish on a broken disk.
-            Self::Leave(_) | Self::Reset(_) => false,
-            Self::Remove { .. }
+            | Self::Config(ConfigCommand::Apply(_) | ConfigCommand::Follow)
+            | Self::Certs { what: Some(_), .. } => DiskSync::BeforeResult,
+            Self::Config(_)
+            | Self::Certs { .. }
+            | Self::Remove { .. }
             | Self::Status(_)
             | Self::Doctor { .. }
             | Self::Backup(_)
@@ -196,7 +207,7 @@ impl Command {
             | Self::Volume(_)
             | Self::Kubeconfig(_)
             | Self::Token { .. }
-            | Self::Run(_) => false,
+            | Self::Run(_) => DiskSync::Never,
         }
     }
 }
@@ -248,14 +259,19 @@ pub async fn run(
     admission_plugins: Vec<&'static str>,
     stop: CancellationToken,
 ) -> Result<()> {
+    let sync = command.disk_sync();
     let work = move |steps, handle: &Handle| {
-        let changes_host = command.changes_host();
         let done = perform(command, &admission_plugins, steps, handle);
         // The steps before a failure were reported as done too.
-        let synced = if changes_host { os::durable::sync() } else { Ok(()) };
+        let synced = if sync == DiskSync::BeforeResult { os::durable::sync() } else { Ok(()) };
         done.and_then(|text| synced.map(|()| text))
     };
-    steps::print(&interrupt::run(Steps::printed(), &stop, work, interrupt::stop_children).await?)
+    let done = interrupt::run(Steps::printed(), &stop, work, interrupt::stop_children).await;
+    let printed = done.and_then(|text| steps::print(&text));
+    if sync == DiskSync::AfterResult && !stop.is_cancelled() {
+        error::warn(os::durable::sync());
+    }
+    printed
 }
 
 fn perform(

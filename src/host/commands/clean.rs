@@ -283,7 +283,7 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<String> {
     // The record lets a second run finish, so it is removed last, also on the disk.
     failures.pass(durable::sync())?;
     if failures.messages.is_empty() {
-        failures.pass(Leaving::forget().and_then(|()| durable::sync()))?;
+        failures.pass(Leaving::forget())?;
     }
     if has_volumes {
         notes += &format!(

@@ -36,7 +36,7 @@ use crate::{
     consent, converge,
     launch::{obstacles, own_address},
     machine::set_aside::SetAside,
-    os::{exec, files},
+    os::{durable, exec, files},
 };
 
 /// The free space that the store needs beside its copy.
@@ -95,6 +95,7 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     membership::forget_removal()?;
     steps.step("start", |_| converge::start(&setup))?;
     let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
+    durable::sync()?;
     let aside = aside.finish()?.unwrap_or_default();
     Recovering::finish()?;
     Ok(format!(

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     Error, Result,
     config::{leaving::Leaving, options::Options, previous_cluster, setup::Setup},
-    os::files,
+    os::{durable, files},
 };
 
 const FILE: &str = "/var/lib/trireme/unfinished";
@@ -85,6 +85,7 @@ pub(crate) fn exists() -> bool {
 
 /// Records that the job has succeeded.
 pub(crate) fn finish() -> Result<()> {
+    durable::sync()?;
     files::remove(Path::new(FILE))
 }
 

@@ -20,7 +20,7 @@ use crate::{
     launch::request,
     machine::{node, set_aside::SetAside},
     os::{
-        exec,
+        durable, exec,
         files::{self, KERNEL_FILES},
     },
 };
@@ -50,6 +50,7 @@ pub(crate) fn prepare(setup: &Setup) -> Result<()> {
 
 /// Records that the takeover has succeeded.
 pub(crate) fn finish() -> Result<()> {
+    durable::sync()?;
     files::remove(Path::new(RECORD_FILE))?;
     unfinished::finish()
 }

@@ -162,5 +162,6 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<Option<S
     if let Some(former) = Setup::read().ok().filter(|_| journal.was_master) {
         steps.step("start", |_| converge::start(&former))?;
     }
+    durable::sync()?;
     journal.forget().map(|()| restored)
 }
