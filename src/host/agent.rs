@@ -101,9 +101,7 @@ async fn address_loop() {
     let mut last_error = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if let Ok(done) = tokio::task::spawn_blocking(own_address::watch).await {
-            warn_once(done, &mut last_error);
-        }
+        warn_once(own_address::watch().await, &mut last_error);
     }
 }
 

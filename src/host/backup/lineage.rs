@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use tokio::{runtime::Handle, task::spawn_blocking};
+use tokio::{
+    runtime::{Builder, Handle},
+    task::spawn_blocking,
+};
 use volume_model::backups::Lineage;
 
 use super::{attempts::Attempts, folder::Folder, member::Member};
@@ -14,8 +17,13 @@ use crate::{
 
 /// The lineage of the history that this master's store is in.
 pub(crate) async fn read() -> Result<Lineage> {
-    let handle = Handle::current();
-    let read = move || Ok(Member::connect(&Setup::read()?.host, &handle)?.settle(None)?.lineage());
+    let read = || {
+        // The caller's runtime may stop meanwhile, and its timers would then panic.
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.map_err(Error::api("start a runtime"))?;
+        let _context = runtime.enter();
+        Ok(Member::connect(&Setup::read()?.host, runtime.handle())?.settle(None)?.lineage())
+    };
     spawn_blocking(read).await.map_err(Error::api("read the cluster's history"))?
 }
 

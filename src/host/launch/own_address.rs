@@ -74,7 +74,7 @@ fn check_master(setup: &Setup, is_kubelet: bool, handle: &Handle) -> Result<()> 
     if !is_kubelet {
         Recovering::check_start(setup)?;
     }
-    check_membership(setup, MEMBERSHIP_TIMEOUT, handle)
+    handle.block_on(check_membership(setup, MEMBERSHIP_TIMEOUT))
 }
 
 /// Waits for the host's address. Returns whether it is there.
@@ -85,12 +85,12 @@ fn await_address(host: &Host, begun: Instant) -> bool {
     !is_lost(host)
 }
 
-fn check_membership(setup: &Setup, limit: Duration, handle: &Handle) -> Result<()> {
-    if !handle.block_on(membership::was_removed(setup, limit)) {
+async fn check_membership(setup: &Setup, limit: Duration) -> Result<()> {
+    if !membership::was_removed(setup, limit).await {
         return Ok(());
     }
     let why = format!("{}, so it stops: {}", membership::REMOVED_MESSAGE, membership::REMOVED_REMEDY);
-    Err(halt(setup, Error::Refused(why)))
+    Err(tokio::task::block_in_place(|| halt(setup, Error::Refused(why))))
 }
 
 /// Stops a master's units and pods, so that systemd does not restart them and the virtual IP stays with the cluster.
@@ -157,21 +157,25 @@ fn follow_address(setup: &mut Setup) -> Result<()> {
     Ok(())
 }
 
+/// Checks a running host's address, and stops a master that the cluster has removed.
+pub(crate) async fn watch() -> Result<()> {
+    // A blocking task must not wait for the runtime, whose timers panic when the agent stops.
+    let check = || Setup::read().and_then(|setup| check_address(&setup).map(|()| setup));
+    let setup =
+        tokio::task::spawn_blocking(check).await.map_err(Error::api("check this host's address"))??;
+    match setup.host.role {
+        Role::Master => check_membership(&setup, membership::PROBE_TIMEOUT).await,
+        Role::Worker => Ok(()),
+    }
+}
+
 /// Restarts a running worker that has a new address. Fails on any other host that has lost its address.
-/// Stops a master that the cluster has removed.
-pub(crate) fn watch() -> Result<()> {
-    let setup = Setup::read()?;
-    let Some(loss) = lost_message(&setup.host) else {
-        if setup.host.role == Role::Master {
-            let handle = Handle::try_current().map_err(Error::api("check this master's membership"))?;
-            check_membership(&setup, membership::PROBE_TIMEOUT, &handle)?;
-        }
-        return Ok(());
-    };
+fn check_address(setup: &Setup) -> Result<()> {
+    let Some(loss) = lost_message(&setup.host) else { return Ok(()) };
     if setup.host.role == Role::Master || Options::current().address.is_some() {
         return Err(Error::Refused(format!("{loss}: {REMEDY}")));
     }
-    match detect_new_address(&setup) {
+    match detect_new_address(setup) {
         // Pods keep running. This process is part of the unit.
         Some(_) => exec::run("systemctl", &["restart", "--no-block", setup.unit()]).map(drop),
         None => Err(Error::Refused(format!("{loss}, and no other address reaches a master"))),
