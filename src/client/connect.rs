@@ -5,6 +5,7 @@
 
 use crate::{
     Error, Leadership,
+    deadline::Deadline,
     metrics::Instrumented,
     retry::{OutageLog, Retries},
 };
@@ -167,6 +168,7 @@ fn build_kube_client(config: &Config, outages: Arc<OutageLog>) -> kube::Result<k
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
         .map_result(move |result| outages.record(result))
+        .layer_fn(Deadline)
         .map_err(BoxError::from)
         .service(Instrumented(http));
     Ok(kube::Client::new(service, config.default_namespace.clone()))

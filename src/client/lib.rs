@@ -10,6 +10,7 @@ mod backoff;
 mod clock;
 mod connect;
 mod credentials;
+mod deadline;
 mod decode;
 mod elect;
 mod elected;
