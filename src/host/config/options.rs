@@ -15,8 +15,7 @@ use crate::{
         list::{comma_separated, one_or_many},
         registries::Registry,
         runtime::Runtime,
-        settings::{Hardening, Ingress, NetworkPlugin, Settings, Tunnel},
-        table,
+        settings::{Hardening, Ingress, NetworkPlugin, Tunnel},
         time::Period,
     },
 };
@@ -211,16 +210,6 @@ impl Options {
             runtime,
             paths,
         }
-    }
-
-    /// The settings of a new cluster with these options.
-    pub(crate) fn new_cluster_settings(&self) -> Settings {
-        table::overlay(&Settings::of_new_cluster(), self, table::given(self))
-    }
-
-    /// `settings` with the options that `trireme config apply` can change.
-    pub(crate) fn apply_to(&self, settings: &Settings) -> Settings {
-        table::overlay(settings, self, table::given(self).filter(|key| key.is_published()))
     }
 
     pub(crate) fn is_behind_nat(&self) -> bool {

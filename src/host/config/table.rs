@@ -214,7 +214,7 @@ impl Key {
         self.scope == Scope::Cluster && matches!(self.change, Live | Restart)
     }
 
-    /// Its value among the `given` keys as text, or the items of its list.
+    /// The key's value among the `given` keys as text, or the items of its list.
     pub(crate) fn items(&self, given: &Map<String, Value>) -> Vec<String> {
         let text =
             |value: &Value| if let Value::String(text) = value { text.clone() } else { value.to_string() };
@@ -244,6 +244,18 @@ pub(crate) fn overlay<'a>(
 pub(crate) fn given(options: &Options) -> impl Iterator<Item = &'static Key> {
     let given = set_keys(options);
     KEYS.iter().filter(move |key| given.contains_key(key.name))
+}
+
+impl Options {
+    /// The settings of a new cluster with these options.
+    pub(crate) fn new_cluster_settings(&self) -> Settings {
+        overlay(&Settings::of_new_cluster(), self, given(self))
+    }
+
+    /// `settings` with the options that `trireme config apply` can change.
+    pub(crate) fn apply_to(&self, settings: &Settings) -> Settings {
+        overlay(settings, self, given(self).filter(|key| key.is_published()))
+    }
 }
 
 /// A setting with two values.

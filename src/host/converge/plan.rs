@@ -80,7 +80,7 @@ impl Action {
         }
     }
 
-    /// Its line in a plan; `None` for bookkeeping.
+    /// The action's line in a plan; `None` for bookkeeping.
     pub(super) fn describe(&self) -> Option<String> {
         Some(match self {
             Self::Update(File { path, text: Some(_), .. }) => format!("write {}", path.display()),
