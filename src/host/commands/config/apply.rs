@@ -2,7 +2,7 @@
 
 use tokio::runtime::Handle;
 
-use super::{node_addresses, unapplied, validate, warnings};
+use super::check::{node_addresses, unapplied, validate, warnings};
 use crate::{
     DryRun, Error, Result, StepProgress, Steps,
     cluster::{

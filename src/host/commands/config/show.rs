@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use super::unapplied;
+use super::check::unapplied;
 use crate::{
     Output, Result,
     cluster::{api, info},

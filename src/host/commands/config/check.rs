@@ -1,0 +1,109 @@
+//! `trireme config check`: the errors, warnings and notes on a host's files.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+};
+
+use k8s_openapi::api::core::v1::Node;
+use kube::{Api, ResourceExt, api::ListParams};
+
+use crate::{
+    Error, Result,
+    cluster::api,
+    config::{
+        applied::Applied,
+        components::{Cluster, Role},
+        options::{Options, endpoint_url},
+        setup::Setup,
+        sources::{CONFIG, Sources},
+        table,
+    },
+    launch::check,
+    os::address,
+};
+
+pub(super) fn check_files(file: Option<&Path>) -> Result<String> {
+    let sources = file.map_or_else(Sources::for_command, Sources::with_config)?;
+    let name = file.unwrap_or(Path::new(CONFIG)).display().to_string();
+    let options = sources.options().unwrap_or_default();
+    let setup = if Setup::exists() { Setup::read()? } else { planned_setup(&options) };
+    let config_errors = validate(&sources, &setup, &[]);
+    if !config_errors.is_empty() {
+        let listed = check::format_errors(&config_errors).replace(CONFIG, &name);
+        return Err(Error::Refused(format!("the configuration is invalid:\n{listed}")));
+    }
+    let mut notes = [unapplied(&sources, &setup), warnings(&options, &setup)].concat();
+    if !Path::new(&name).exists() {
+        notes.push(format!("note: there is no {name}, so the defaults apply"));
+    }
+    Ok(notes.iter().map(|note| format!("{note}\n")).collect::<String>() + "The configuration is valid.\n")
+}
+
+/// A note for each of the file's cluster options whose value the cluster does not have.
+pub(super) fn unapplied(sources: &Sources, setup: &Setup) -> Vec<String> {
+    let settings = &setup.cluster.settings;
+    let wanted =
+        table::overlay(settings, &sources.options().unwrap_or_default(), Applied::default().edited(sources));
+    let edited = Applied::read(setup).edited(sources);
+    let notes = table::differences(settings, &wanted).into_iter().map(|one| {
+        let name = one.key.name;
+        let remedy = match setup.host.role {
+            Role::Worker => "Only a master can change it",
+            Role::Master if edited.iter().any(|key| key.name == name) => "trireme config apply changes it",
+            Role::Master => "Only an edited key is applied: remove it, or run trireme config apply --force",
+        };
+        format!("note: the file has {name} {}, and the cluster has {}. {remedy}", one.new, one.old)
+    });
+    notes.collect()
+}
+
+/// All errors in the files. `nodes` has the names and addresses of the cluster's Nodes.
+pub(super) fn validate(
+    sources: &Sources,
+    setup: &Setup,
+    nodes: &[(String, IpAddr)],
+) -> Vec<check::ConfigError> {
+    let mut found = check::validate_for_command(sources, setup, &check::parse_with_component);
+    let options = sources.options().unwrap_or_default();
+    // A host without kubeconfigs has no endpoint to contradict.
+    let own = || options.endpoint.as_ref().and_then(|text| endpoint_url(text).ok());
+    let endpoint = api::shared_endpoint(setup).ok().filter(|_| Setup::exists()).unwrap_or_else(own);
+    found.extend(
+        check::validate_addresses(&options, setup, endpoint.as_deref()).iter().map(|one| one.locate(sources)),
+    );
+    if !options.load_balancer_addresses.is_empty() {
+        found.extend(check::pool::conflicts(setup, &options, nodes).iter().map(|one| one.locate(sources)));
+    }
+    found
+}
+
+pub(super) fn warnings(options: &Options, setup: &Setup) -> Vec<String> {
+    let ignored = table::given(options).filter(|key| !key.applies_to(&setup.host));
+    let ignored = ignored.map(|key| format!("note: {} has no effect on a host with this role", key.name));
+    let far = check::pool::unreachable(options, &address::subnets());
+    far.iter().map(|text| format!("warning: {text}")).chain(ignored).collect()
+}
+
+/// The names and addresses of the Nodes; none if the API does not answer, or if this host is no master.
+pub(super) async fn node_addresses(setup: &Setup) -> Option<Vec<(String, IpAddr)>> {
+    let client = api::connect(&setup.host.paths.config.join("admin.conf")).await.ok()?;
+    let nodes = Api::<Node>::all(client);
+    let list = async { nodes.list(&ListParams::default()).await.map_err(Error::api("list nodes")) };
+    let nodes = api::within_timeout(list).await.ok()?;
+    let of = |node: &Node| {
+        let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        addresses.filter_map(|one| Some((node.name_any(), one.address.parse().ok()?))).collect::<Vec<_>>()
+    };
+    Some(nodes.iter().flat_map(of).collect())
+}
+
+/// Returns the setup that `init` would create. It is used to validate the configuration of a host that is not
+/// set up yet.
+fn planned_setup(options: &Options) -> Setup {
+    let name = options.name.as_deref().unwrap_or("master").trim().to_owned();
+    Setup {
+        cluster: Cluster { settings: options.new_cluster_settings(), ..Cluster::default() },
+        host: options.host(Role::Master, name, options.address.unwrap_or(Ipv4Addr::LOCALHOST.into())),
+    }
+}
