@@ -41,7 +41,7 @@ step "it has its data, and a copy of the former store" eval 'k get configmap bef
 step "the former masters reach it, and stop" eval 'cable h1 master br0 && until_true 40 stopped h2 && until_true 40 stopped h3'
 step "the cluster is the recovered one" until_true 30 writes h1 --request-timeout=2s
 step "they stay stopped while they cannot reach it" eval 'cable h1 nomaster && each crash h2 h3 && each boot h2 h3 &&
-    until_true 20 stopped h2 && until_true 20 stopped h3 && cable h1 master br0 && until_true 10 on h2 busybox ping -c 1 ${address[h1]}'
+    until_true 20 stopped h2 && until_true 20 stopped h3 && cable h1 master br0 && until_true 10 on h2 busybox ping -c 1 -W 1 ${address[h1]}'
 step "doctor there says so, and recover is refused" eval 'refused "trireme reset" on h2 trireme doctor &&
     refused "runs without this master" on h2 trireme recover --force'
 step "a reset there sets the later writes aside" eval 'on h2 trireme reset --force | grep "set aside in" &&
