@@ -92,7 +92,8 @@ step "h3 is refused while the old API server runs" eval 'on h1 tar -C / -c etc/k
 before=$(files)
 step "h1: trireme takeover --check changes nothing" eval 'on h1 $takeover --check | tee "$work/report" && [ "$(files)" = "$before" ]'
 step "it says that kube-proxy depends on h1" grep "kube-proxy reaches the API only through the master ${address[h1]}" "$work/report"
-step "a takeover that fails puts the old control plane back" eval 'refuses "cannot import the data" --data-dir /proc/none && old_serves'
+step "a takeover that fails puts the old control plane back" eval 'on h1 sh -ec "mkdir /var/immutable; chattr +i /var/immutable" &&
+    refuses "cannot import the data" --data-dir /var/immutable && old_serves'
 step "an interrupted takeover is undone" eval 'interrupt && refused "was undone" on h1 $takeover && [ "$(files)" = "$before" ] && old_serves'
 step "so is one that fails after it has replaced the certificates" eval 'on h1 mount --mkdir --types tmpfs --read-only tmpfs /etc/trireme &&
     refuses "ok      certificates and kubeconfigs" && on h1 umount /etc/trireme && old_serves'
