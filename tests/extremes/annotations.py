@@ -26,6 +26,7 @@ ANNOTATIONS = {
 OTHER_NAMES = """
     io/AddressAssigned io/DirectoryCreated io/PortsReserved io/local io/node io/nvidia-runtime io/pool io/snapshot-data
     io/snapshot-source io/volume-is-moving local/addons local/dns local/pause io/certificate io/node-name io/v1
+    io/outdated-settings
 """
 # Kubernetes' annotations with numbers.
 FOREIGN = {
