@@ -156,6 +156,32 @@ subjects:
   kind: User
   name: system:kube-proxy
 ---
+# A worker's agent watches for the requests of `trireme change`.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: trireme:request
+  namespace: kube-system
+rules:
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [trireme-request]
+  verbs: [list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: trireme:request
+  namespace: kube-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: trireme:request
+subjects:
+- apiGroup: rbac.authorization.k8s.io
+  kind: Group
+  name: system:nodes
+---
 # kube-proxy also enforces NetworkPolicies, for which it watches the labels, addresses and ports of all pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -11,6 +11,7 @@ mod images;
 mod local_state;
 mod manifests;
 mod master;
+mod requests;
 mod serving_certs;
 mod worker;
 
@@ -40,6 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which a host with outdated settings looks for its turn.
 const TURN_POLL_INTERVAL: Duration = Duration::from_secs(3);
+const REWATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the agent until `stop` is cancelled. `is_kubelet` means that it runs in the systemd unit of a
 /// master's kubelet, where it only imports images and records that the configuration works.
@@ -60,6 +62,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         job("firewall", &stop, || firewall_loop(setup.cluster.settings.pod_network)),
         job("address", &stop, address_loop),
         job("certificate approval", &stop, || approval_loop(is_server)),
+        job("requests", &stop, request_loop),
         job("faults", &stop, status::publish_faults),
         job("history", &stop, || history_loop(is_master)),
         job("backups", &stop, crate::backup::schedule::run),
@@ -102,6 +105,14 @@ async fn address_loop() {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         warn_once(own_address::watch().await, &mut last_error);
+    }
+}
+
+async fn request_loop() {
+    let mut last_error = String::new();
+    loop {
+        warn_once(Box::pin(requests::watch()).await, &mut last_error);
+        tokio::time::sleep(REWATCH_DELAY).await;
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod nodes;
 pub(crate) mod probe;
 pub(crate) mod reachability;
 pub(crate) mod records;
+pub(crate) mod requests;
 pub(crate) mod revocations;
 pub(crate) mod skew;
 pub(crate) mod store_members;

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod balancer;
 pub(crate) mod components;
 pub(crate) mod hardening;
+pub(crate) mod journal;
 pub(crate) mod keys;
 pub(crate) mod kubelet;
 pub(crate) mod last_known_good;

@@ -40,6 +40,12 @@ impl Consent {
             _ => Ok(()),
         }
     }
+
+    /// Like [`Self::ask`], for changes that cannot be undone: at a terminal, only a yes goes on.
+    pub(crate) fn insist(self, changes: &[String], progress: &mut StepProgress) -> Result<()> {
+        changes.iter().for_each(|change| progress.note(change));
+        confirm("This cannot be undone.", self.yes || !is_interactive())
+    }
 }
 
 /// Asks before something that cannot be undone, unless the operator has said yes already.

@@ -260,6 +260,7 @@ pub async fn run(
     stop: CancellationToken,
 ) -> Result<()> {
     let sync = command.disk_sync();
+    let _running = (sync != DiskSync::Never).then(config::journal::begin_command);
     let work = move |steps, handle: &Handle| {
         let done = perform(command, &admission_plugins, steps, handle);
         // The steps before a failure were reported as done too.

@@ -15,7 +15,7 @@ ANNOTATIONS = {
     "volume": "io/backup-request io/last-error io/last-backup io/state io/restore-if-lost io/provisioned-for io/fill",
     "snapshot content": "io/restore-size io/storage-class io/max-size",
     "node": "io/behind-nat io/faults io/kubelet-server io/local-volume-space io/local-volumes-unsized "
-    "io/wireguard-endpoints io/wireguard-public-key",
+    "io/wireguard-endpoints io/wireguard-public-key io/answer",
     "node lease": "io/self-fence-after-seconds",
     "election": "local/epoch local/quiet-holder",
     "cron job": "io/schedule-changed-at",

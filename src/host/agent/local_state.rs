@@ -9,8 +9,8 @@ use crate::{
     Error, Result,
     cluster::info::ClusterInfo,
     config::{
-        applied::Applied, components::Master, previous_cluster::UNFINISHED_RESTORE, settings::Tunnel,
-        setup::Setup, units::FOLLOW_UNIT,
+        applied::Applied, components::Master, journal::Entry, settings::Tunnel, setup::Setup,
+        units::FOLLOW_UNIT,
     },
     converge::{Goal, Lock, STATE_DIR},
     os::exec,
@@ -22,19 +22,24 @@ pub(super) fn lock(setup: &Setup) -> Result<Option<Lock>> {
     Ok(if Setup::read()? == *setup { lock } else { None })
 }
 
-/// Saves the cluster's settings for this host's next start. Only a command turns WireGuard off, because the cluster
-/// also loses it by the restore of an earlier backup.
+/// Saves the cluster's settings for this host's next start. WireGuard stays unless a command has replaced it, because
+/// the cluster also loses it by the restore of an earlier backup.
 pub(super) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
     let Some(settings) = &info.settings else { return Ok(()) };
     // A restored store has the backup's settings until the command publishes its own.
-    if Path::new(UNFINISHED_RESTORE).exists() {
+    if Entry::Restore.exists() {
         return Ok(());
     }
     let Some(_lock) = lock(setup)? else { return Ok(()) };
     let own = &setup.cluster.settings;
-    let keeps_wireguard = own.pod_tunnel == Tunnel::Wireguard && settings.pod_tunnel != Tunnel::Wireguard;
+    let keeps_wireguard = own.pod_tunnel == Tunnel::Wireguard
+        && settings.pod_tunnel != Tunnel::Wireguard
+        && info.wireguard_ended <= Applied::read(setup).wireguard_ended;
     Applied::update(setup, |applied| {
-        applied.keeps_wireguard = keeps_wireguard && settings.transition.is_none()
+        applied.keeps_wireguard = keeps_wireguard && settings.transition.is_none();
+        if settings.pod_tunnel == Tunnel::Wireguard {
+            applied.wireguard_ended = applied.wireguard_ended.max(info.wireguard_ended);
+        }
     })?;
     if keeps_wireguard || settings == own {
         return Ok(());
@@ -64,9 +69,8 @@ pub(super) fn is_outdated(setup: &Setup) -> bool {
     Applied::read(setup).is_outdated(&setup.cluster.settings)
 }
 
-/// Restarts this host in its turn, from a unit that outlives the agent. A restart that has failed is repeated only for
-/// other settings, or after a boot.
-pub(super) fn restart(_: &Lock, setup: &Setup) -> Result<()> {
+/// Restarts this host in its turn. A restart that has failed is repeated only for other settings, or after a boot.
+pub(super) fn restart(lock: &Lock, setup: &Setup) -> Result<()> {
     let attempt = Path::new(STATE_DIR).join("attempt");
     let settings = serde_json::json!(setup.cluster.settings).to_string();
     if Applied::read(setup).is_restarting && fs::read_to_string(&attempt).is_ok_and(|last| last == settings) {
@@ -74,8 +78,13 @@ pub(super) fn restart(_: &Lock, setup: &Setup) -> Result<()> {
     }
     tracing::info!("restarting with the cluster's settings: see journalctl -u {FOLLOW_UNIT}");
     Applied::update(setup, |applied| applied.is_restarting = true)?;
-    let program = exec::installed_program()?.display().to_string();
-    let words = ["--quiet", "--collect", "--no-block", "--unit", FOLLOW_UNIT, &program, "config", "follow"];
-    block_in_place(|| exec::run("systemd-run", &words))?;
+    start_command(lock, &["config", "follow"])?;
     fs::write(&attempt, settings).map_err(Error::file("write", attempt))
+}
+
+/// Starts a command in a unit that outlives the agent. It fails while the last one runs.
+pub(super) fn start_command(_: &Lock, arguments: &[&str]) -> Result<()> {
+    let program = exec::installed_program()?.display().to_string();
+    let words = ["--quiet", "--collect", "--no-block", "--unit", FOLLOW_UNIT, &program];
+    block_in_place(|| exec::run("systemd-run", &[&words, arguments].concat())).map(drop)
 }

@@ -25,7 +25,7 @@ pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
     let (config, info) = (setup.host.paths.config.clone(), info::get_as_host(&setup.host).await?);
     save_settings(setup, &info)?;
     let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
-    if info.turn.as_ref() == Some(&setup.host.name) && local_state::is_outdated(setup) {
+    if info.turns.first() == Some(&setup.host.name) && local_state::is_outdated(setup) {
         local_state::restart(&lock, setup)?;
     }
     let masters = unnamed_masters(&info.masters);

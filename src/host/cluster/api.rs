@@ -107,6 +107,14 @@ pub(crate) async fn connect_locally(host: &Host) -> Result<Client> {
     if host.witness { connect(&admin).await } else { connect_to(&admin, &url(host.address, API_PORT)).await }
 }
 
+/// A client with a master's or a worker's own credentials.
+pub(crate) async fn connect_as_agent(host: &Host) -> Result<Client> {
+    match host.role {
+        Role::Master => connect_locally(host).await,
+        Role::Worker => connect(&host.paths.config.join("kubelet.conf")).await,
+    }
+}
+
 /// The seconds by which this host's clock is ahead of an API server's, according to the `Date` header.
 pub(crate) async fn clock_skew(client: &Client) -> Option<i64> {
     let request = http::Request::get("/version").body(Body::empty()).ok()?;

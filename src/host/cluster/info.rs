@@ -12,6 +12,7 @@ use std::{
 };
 
 use admin::Kubeconfig;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{
     Api, Client,
@@ -42,6 +43,7 @@ const MEMBERS: &str = "masterAddresses";
 const SETTINGS: &str = "settings";
 const GENERATION: &str = "generation";
 const TURN: &str = "turn";
+const WIREGUARD_ENDED: &str = "wireguardEnded";
 
 /// The number of times that a write is tried while others write too.
 const MAX_ATTEMPTS: usize = 20;
@@ -66,8 +68,10 @@ pub(crate) struct ClusterInfo {
     pub(crate) settings: Option<Settings>,
     /// The number of changes of the settings and the endpoint.
     pub(crate) generation: u64,
-    /// The host that may restart with changed settings now.
-    pub(crate) turn: Option<String>,
+    /// The host that may restart now, followed by those whose unfinished turns it has interrupted.
+    pub(crate) turns: Vec<String>,
+    /// The last time that `trireme change` has replaced WireGuard.
+    pub(crate) wireguard_ended: Option<Timestamp>,
 }
 
 impl ClusterInfo {
@@ -91,7 +95,8 @@ impl ClusterInfo {
             members,
             settings,
             generation: 0,
-            turn: None,
+            turns: Vec::new(),
+            wireguard_ended: None,
         }
     }
 
@@ -129,7 +134,8 @@ impl ClusterInfo {
             members: list(MEMBERS).filter_map(member).collect(),
             settings: data.get(SETTINGS).map(|text| serde_json::from_str(text)).transpose().ok()?,
             generation: data.get(GENERATION).and_then(|text| text.parse().ok()).unwrap_or(0),
-            turn: data.get(TURN).filter(|name| !name.is_empty()).cloned(),
+            turns: list(TURN).map(str::to_owned).collect(),
+            wireguard_ended: data.get(WIREGUARD_ENDED).and_then(|text| text.parse().ok()),
         })
     }
 
@@ -141,9 +147,10 @@ impl ClusterInfo {
             (NAMES, self.names.join(",")),
             (MEMBERS, pairs(&self.members)),
             (GENERATION, self.generation.to_string()),
-            (TURN, self.turn.clone().unwrap_or_default()),
+            (TURN, self.turns.join(",")),
         ]);
         data.extend(self.settings.as_ref().map(|settings| (SETTINGS, json!(settings).to_string())));
+        data.extend(self.wireguard_ended.map(|time| (WIREGUARD_ENDED, time.to_string())));
         data
     }
 
@@ -166,7 +173,8 @@ impl ClusterInfo {
         *self = Self {
             settings: self.settings.take(),
             generation: self.generation,
-            turn: self.turn.take(),
+            turns: std::mem::take(&mut self.turns),
+            wireguard_ended: self.wireguard_ended,
             ..new
         };
     }
@@ -288,7 +296,8 @@ mod tests {
         let mut map = written(&info);
         let of_later_release = r#"{"more": 1}"#;
         map.data.get_or_insert_default().insert(SETTINGS.into(), of_later_release.into());
-        info.turn = Some("w1".into());
+        info.turns = vec!["m1".into(), "w1".into()];
+        info.wireguard_ended = Some(Timestamp::UNIX_EPOCH);
         info.write_to(&mut map);
         assert_eq!((info.generation, map.data.as_ref().unwrap()[SETTINGS].as_str()), (0, of_later_release));
         info.settings = Some(Settings::of_new_cluster());

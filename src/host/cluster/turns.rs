@@ -4,7 +4,7 @@
 //! the turn until the label is removed. A command that restarts hosts has the turn of the master on which it runs.
 //!
 //! Invariants:
-//! - A turn ends only when its host works with the settings, leaves the cluster, or a command takes the turn.
+//! - A turn ends only when its host works with the settings, leaves the cluster, or the settings change again.
 //! - A master takes no turn by itself while another is down and the quorum depends on it.
 
 use std::{
@@ -49,43 +49,42 @@ impl View {
         self.is_outdated && (self.ready_others > masters.len() / 2 || self.ready_others + 1 >= masters.len())
     }
 
-    /// The host that should have the turn after `holder`.
-    fn next_turn<'a>(&'a self, holder: Option<&'a String>, masters: &[String]) -> Option<&'a String> {
+    /// The turns that are unfinished, or else that of the next host.
+    fn next_turns(&self, turns: &[String], masters: &[String]) -> Vec<String> {
         let is_busy = |name: &&String| {
             if **name == self.own_name {
                 return self.is_outdated;
             }
             masters.contains(name) || self.workers.iter().any(|(worker, _)| worker == *name)
         };
-        if let Some(holder) = holder.filter(is_busy) {
-            return Some(holder);
+        let unfinished: Vec<String> = turns.iter().filter(is_busy).cloned().collect();
+        if !unfinished.is_empty() {
+            return unfinished;
         }
         if self.may_restart(masters) {
-            return Some(&self.own_name);
+            return vec![self.own_name.clone()];
         }
-        self.workers
-            .iter()
-            .find(|(name, is_alive)| *is_alive && !masters.contains(name))
-            .map(|(name, _)| name)
+        let worker = self.workers.iter().find(|(name, is_alive)| *is_alive && !masters.contains(name));
+        worker.map(|(name, _)| name.clone()).into_iter().collect()
     }
 
     /// Passes the turn on if that is due, and returns its holder. `info` must be older than this view.
     pub(crate) async fn advance(&self, client: &Client, info: &ClusterInfo) -> Result<Option<String>> {
-        let mut next = self.next_turn(info.turn.as_ref(), &info.names).cloned();
-        if next == info.turn {
-            return Ok(next);
+        let mut next = self.next_turns(&info.turns, &info.names);
+        if next == info.turns {
+            return Ok(next.into_iter().next());
         }
         // `trireme change` restarts the hosts in its own order.
         let maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
         if maps.get_opt(info::CHANGE).await.map_err(Error::api("read the plan of a change"))?.is_some() {
-            next = None;
+            next.retain(|name| info.turns.contains(name));
         }
         let pass = |now: &mut ClusterInfo| {
-            if now.turn == info.turn {
-                now.turn.clone_from(&next);
+            if now.turns == info.turns {
+                now.turns.clone_from(&next);
             }
         };
-        Ok(info::update(client, pass).await?.turn)
+        Ok(info::update(client, pass).await?.turns.into_iter().next())
     }
 }
 
@@ -102,7 +101,7 @@ pub(crate) async fn outdated_workers(client: &Client) -> Result<Vec<(String, boo
 }
 
 /// Takes the turn for a command on this master, once no other master has it, and makes a change in the same write. A
-/// worker, or a master that has failed, keeps its turn and so the rollout stopped, unless `change` returns `true`.
+/// worker, or a master that has failed, gets its turn back afterwards, unless `change` returns `true`.
 pub(crate) async fn take(
     client: &Client,
     name: &str,
@@ -114,9 +113,13 @@ pub(crate) async fn take(
         let is_late = Instant::now() > deadline;
         let mut other = None;
         let attempt = info::update(client, |info| {
-            other = info.turn.clone().filter(|holder| holder != name && info.names.contains(holder));
-            if (other.is_none() || is_late) && (change(info) || info.turn.is_none()) {
-                info.turn = Some(name.into());
+            other = info.turns.iter().find(|holder| *holder != name && info.names.contains(holder)).cloned();
+            // A command that restarts several hosts waits only before the first.
+            other.take_if(|_| info.turns.first().is_some_and(|holder| holder == name));
+            if other.is_none() || is_late {
+                let begins_anew = change(info);
+                info.turns.retain(|holder| holder != name && !begins_anew);
+                info.turns.insert(0, name.into());
             }
         });
         within_timeout(attempt).await?;
@@ -132,7 +135,7 @@ pub(crate) async fn take(
 
 /// Ends this master's turn. If that fails, its agent does it.
 pub(crate) async fn end(host: &Host) {
-    let change = |info: &mut ClusterInfo| drop(info.turn.take_if(|holder| *holder == host.name));
+    let change = |info: &mut ClusterInfo| info.turns.retain(|holder| *holder != host.name);
     let _ = within_timeout(async { info::update(&connect_locally(host).await?, change).await }).await;
 }
 
@@ -155,8 +158,15 @@ mod tests {
             workers: workers.map(|name| ((*name).into(), !name.starts_with("off"))).collect(),
         };
         let masters: Vec<String> = (1..=masters).map(|number| format!("m{number}")).collect();
-        let holder = Some(holder.to_owned()).filter(|name| !name.is_empty());
-        view.next_turn(holder.as_ref(), &masters).cloned().unwrap_or_default()
+        let turns: Vec<String> = holder.split_terminator(',').map(str::to_owned).collect();
+        view.next_turns(&turns, &masters).join(",")
+    }
+
+    #[test]
+    fn a_command_keeps_its_turn_when_the_interrupted_host_finishes_and_gives_it_back_otherwise() {
+        assert_eq!(next("m2,w1", 3, &["m1", "w2"], 2), "m2");
+        assert_eq!(next("m2,w1", 3, &["m1", "w1"], 2), "m2,w1");
+        assert_eq!(next("m1,w2", 3, &["w1", "w2"], 2), "w2");
     }
 
     #[test]

@@ -1,21 +1,21 @@
 //! `trireme change`: adds an IP family, or changes the tunnel of pods or the API's endpoint, in a running cluster.
 //!
 //! Invariants:
-//! - Hosts are never more than one stage apart, and neighboring stages work together.
+//! - Hosts that take part are never more than one stage apart, and neighboring stages work together.
 //! - A new tunnel or endpoint is tested from every host before any host uses it.
 //! - The plan is in the cluster, so any master can resume it or roll it back.
 
 mod host;
+mod link;
 mod plan;
 
-use std::net::IpAddr;
-
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{
     Api, Client, ResourceExt,
     api::{DeleteParams, ListParams},
 };
-use meta::network::{Ranges, tunnel_address};
+use meta::network::{Ranges, is_behind_nat, tunnel_address};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -28,7 +28,7 @@ use crate::{
     },
     commands::{
         init,
-        rolling::{self, Rollout, Ssh, Target},
+        rolling::{Rollout, Ssh, Target},
     },
     config::{
         balancer,
@@ -38,8 +38,10 @@ use crate::{
     },
     os::address,
 };
-use host::Order;
-use plan::{Plan, State, Wish};
+use host::HostRequest;
+use link::Link;
+pub(crate) use link::request_file;
+use plan::{ChangeRequest, Plan, State};
 
 /// The key of the plan in its ConfigMap.
 const KEY: &str = "plan";
@@ -66,28 +68,45 @@ pub struct ChangeFlags {
     /// Take back a change that was interrupted.
     #[arg(long, group = "what")]
     pub roll_back: bool,
-    /// Perform the order on the standard input, which this command sends to each host.
+    /// Perform the request on the standard input, which this command sends to each host.
     #[arg(long, hide = true, group = "what")]
     pub take: bool,
+    /// Perform the request that this host's agent has taken.
+    #[arg(long, hide = true, group = "what")]
+    pub answer: bool,
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub yes: bool,
     /// Whether to print the plan only.
     #[command(flatten)]
     pub plan: DryRun,
-    /// SSH access to the other hosts.
-    #[command(flatten)]
-    pub ssh: Ssh,
+    /// Reach the other hosts as root with this SSH command, such as "ssh -l root", and not through the API. Use it if a
+    /// host has lost the API.
+    #[arg(long, value_name = "COMMAND")]
+    pub ssh: Option<String>,
 }
 
 /// Runs a change on all hosts. Returns the message for the operator.
 pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     if flags.take {
-        return host::take(handle);
+        return link::take(handle);
     }
-    let setup = Setup::read()?;
-    let hosts = steps.step("the hosts", |_| Rollout::begin(&setup, &flags.ssh, "", handle))?;
-    let run = Run { setup, hosts, ssh: &flags.ssh, steps, handle };
+    if flags.answer {
+        return link::answer(handle);
+    }
+    let setup = &Setup::read()?;
+    let link = Link { own: &setup.host, ssh: flags.ssh.clone().map(|command| Ssh { command }), handle };
+    let mut absent = Vec::new();
+    let ping = |target: &Target| match link.ping(target) {
+        Err(_) if target.role == Role::Worker && !target.is_ready => {
+            absent.push(target.name.clone());
+            Ok(())
+        }
+        done => done,
+    };
+    let mut hosts = steps.step("the hosts", |_| Rollout::begin_with(setup, "", handle, ping))?;
+    hosts.leave_out(&absent);
+    let run = Run { setup, hosts, absent, link, steps, handle };
     let Some(plan) = run.plan(flags)? else { return Ok("\nThe cluster has that already.\n".into()) };
     if flags.plan.dry_run {
         return Ok(DryRun::report(run.preview(plan)));
@@ -106,9 +125,11 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
 
 /// One run of the command on a master.
 struct Run<'a> {
-    setup: Setup,
+    setup: &'a Setup,
     hosts: Rollout,
-    ssh: &'a Ssh,
+    /// The workers that are off. Their agents follow the settings later.
+    absent: Vec<String>,
+    link: Link<'a>,
     steps: &'a Steps,
     handle: &'a Handle,
 }
@@ -116,32 +137,57 @@ struct Run<'a> {
 impl Run<'_> {
     /// The plan to perform; `None` if there is nothing to change.
     fn plan(&self, flags: &ChangeFlags) -> Result<Option<Plan>> {
-        let (saved, is_continued) = (self.load()?, flags.resume || flags.roll_back);
-        match saved {
-            Some(plan) if flags.roll_back => plan.rolled_back().map(Some).map_err(Error::Refused),
-            Some(plan) if flags.resume => Ok(Some(plan)),
-            Some(_) => Err(Error::Refused(
-                "a change is unfinished: run trireme change with --resume or --roll-back".into(),
-            )),
-            None if is_continued => Err(Error::Refused("no change is unfinished".into())),
-            None => self.begin(flags),
+        let plan = match self.load()? {
+            Some(plan) if flags.roll_back => plan.rolled_back(),
+            Some(plan) if flags.resume => Ok(plan),
+            Some(_) => Err("a change is unfinished: run trireme change with --resume or --roll-back".into()),
+            None if flags.resume || flags.roll_back => Err("no change is unfinished".into()),
+            None => return self.begin(flags),
+        };
+        let plan = plan.map_err(Error::Refused)?;
+        self.check_absent(&plan).map(|()| Some(plan))
+    }
+
+    /// Fails unless the workers that are off can follow by themselves.
+    fn check_absent(&self, plan: &Plan) -> Result<()> {
+        let (from, to) = (plan.first(), plan.last());
+        for node in self.nodes()?.iter().filter(|node| self.absent.contains(&node.name_any())) {
+            let name = node.name_any();
+            let why = if from.endpoint != to.endpoint {
+                "would not find the cluster at another endpoint"
+            } else if from.pod_tunnel != to.pod_tunnel && is_behind_nat(node) {
+                "needs WireGuard behind its NAT"
+            } else {
+                self.steps.progress().note(&format!("{name} does not answer, and follows when it is back"));
+                continue;
+            };
+            return Err(Error::Refused(format!(
+                "{name} does not answer, and {why}. Nothing was changed: bring it back, or run trireme remove {name}"
+            )));
         }
+        Ok(())
     }
 
     /// Makes a new plan, checks all hosts for it, and announces it.
     fn begin(&self, flags: &ChangeFlags) -> Result<Option<Plan>> {
         let info = self.handle.block_on(async { ClusterInfo::get(&self.client().await?).await })?;
-        let now = State::of(&self.cluster(&info), shared_endpoint(&self.setup)?);
-        let Some(plan) = Plan::new(now, self.wish(flags)?).map_err(Error::Refused)? else { return Ok(None) };
+        let now = State::of(&self.cluster(&info), shared_endpoint(self.setup)?);
+        let Some(plan) = Plan::new(now, self.request(flags)?).map_err(Error::Refused)? else {
+            return Ok(None);
+        };
+        self.check_absent(&plan)?;
         self.steps.step("checks", |progress| {
-            let order = Order::Check { from: plan.first().clone(), to: plan.last().clone() };
+            let request = HostRequest::Check { from: plan.first().clone(), to: plan.last().clone() };
             let notes = self
-                .tell_all(|_| Some(order.clone()))
+                .send_all(|_| Some(request.clone()))
                 .map_err(|error| Error::Refused(format!("nothing was changed, because of {error}")))?;
-            flags
-                .plan
-                .consent(Consent { yes: flags.yes })
-                .ask(&[plan.announcement(), notes].concat(), progress)
+            let consent = flags.plan.consent(Consent { yes: flags.yes });
+            let changes = [plan.announcement(), notes].concat();
+            if plan.adds_family() {
+                consent.insist(&changes, progress)
+            } else {
+                consent.ask(&changes, progress)
+            }
         })?;
         Ok(Some(plan))
     }
@@ -151,23 +197,23 @@ impl Run<'_> {
         Some(url).filter(|url| !is_master_address(url, &self.setup.cluster.masters))
     }
 
-    fn wish(&self, flags: &ChangeFlags) -> Result<Wish> {
+    fn request(&self, flags: &ChangeFlags) -> Result<ChangeRequest> {
         if let Some(tunnel) = flags.pod_tunnel {
-            return Ok(Wish::Tunnel(tunnel));
+            return Ok(ChangeRequest::Tunnel(tunnel));
         }
         if let Some((pods, services)) = flags.pod_network.zip(flags.service_network) {
-            return Ok(Wish::Networks(pods, services));
+            return Ok(ChangeRequest::Networks(pods, services));
         }
         let given = flags.endpoint.as_deref().filter(|text| *text != "none");
         let Some(url) = self.shared(init::endpoint(given, self.setup.host.address)?) else {
-            return Ok(Wish::Endpoint(None, None));
+            return Ok(ChangeRequest::Endpoint(None, None));
         };
         let present = address::resolve(&url).map(|server| server.ip());
         let virtual_address = match self.setup.cluster.virtual_address {
             Some(own) if present == Some(own) => Some(own),
             _ => balancer::unused_address(&url)?,
         };
-        Ok(Wish::Endpoint(Some(url), virtual_address))
+        Ok(ChangeRequest::Endpoint(Some(url), virtual_address))
     }
 
     fn perform(&self, plan: &Mutex<Plan>) -> Result<()> {
@@ -215,11 +261,11 @@ impl Run<'_> {
     /// Brings the hosts of the present step of a plan from one state to the next.
     fn roll_out(&self, step: &Plan, from: &State, to: &State, plan: &Mutex<Plan>) -> Result<()> {
         let servers = self.setup.cluster.servers().iter().map(|master| master.address).collect();
-        let order = Order::Apply { from: from.clone(), to: to.clone(), servers };
+        let request = HostRequest::Apply { from: from.clone(), to: to.clone(), servers };
         self.due_hosts(step, from, to).for_each_host(step.title(), self.steps, self.handle, |target| {
             // Until it has changed, a master keeps publishing whether the cluster has an endpoint.
             self.publish(to)?;
-            self.tell(target, &order)?;
+            self.link.send(target, &request)?;
             plan.lock().done.push(target.name.clone());
             self.save(&plan.lock())
         })?;
@@ -229,37 +275,38 @@ impl Run<'_> {
     /// Tests the tunnel or the endpoint that hosts are about to use.
     fn test(&self, from: &State, to: &State) -> Result<()> {
         if let Some(url) = to.endpoint.as_ref().filter(|_| from.endpoint != to.endpoint) {
-            let order = Order::TestEndpoint(url.clone());
+            let request = HostRequest::TestEndpoint(url.clone());
             self.steps
-                .step("all hosts reach the new endpoint", |_| self.tell_all(|_| Some(order.clone())))?;
+                .step("all hosts reach the new endpoint", |_| self.send_all(|_| Some(request.clone())))?;
         } else if from.pod_tunnel != to.pod_tunnel {
-            let nodes = self.handle.block_on(self.tunnel_addresses())?;
-            let order = |target: &Target| {
+            let address = |node: &Node| Some((node.name_any(), tunnel_address(node)?));
+            let mut nodes: Vec<_> = self.nodes()?.iter().filter_map(address).collect();
+            nodes.retain(|(name, _)| !self.absent.contains(name));
+            let request = |target: &Target| {
                 let own = nodes.iter().find(|(name, _)| *name == target.name)?.1;
-                Some(Order::TestTunnel { tunnel: to.pod_tunnel, own, nodes: nodes.clone() })
+                Some(HostRequest::TestTunnel { tunnel: to.pod_tunnel, own, nodes: nodes.clone() })
             };
-            self.steps.step("the new tunnel works between all nodes", |_| self.tell_all(order))?;
+            self.steps.step("the new tunnel works between all nodes", |_| self.send_all(request))?;
         }
         Ok(())
     }
 
-    async fn tunnel_addresses(&self) -> Result<Vec<(String, IpAddr)>> {
-        let nodes = Api::<Node>::all(self.client().await?).list(&ListParams::default()).await;
-        let nodes = nodes.map_err(Error::api("list nodes"))?;
-        Ok(nodes.iter().filter_map(|node| Some((node.name_any(), tunnel_address(node)?))).collect())
+    fn nodes(&self) -> Result<Vec<Node>> {
+        self.handle.block_on(async {
+            let nodes = Api::<Node>::all(self.client().await?).list(&ListParams::default()).await;
+            Ok(nodes.map_err(Error::api("list nodes"))?.items)
+        })
     }
 
-    fn tell(&self, target: &Target, order: &Order) -> Result<String> {
-        rolling::execute(self.ssh, target, "trireme change --take", json!(order).to_string().as_bytes())
-    }
-
-    /// Gives each host its order, and returns the lines that they print. The first error names its host.
-    fn tell_all(&self, order: impl Fn(&Target) -> Option<Order>) -> Result<Vec<String>> {
+    /// Gives each host its request, and returns the lines that they print. The first error names its host.
+    fn send_all(&self, request: impl Fn(&Target) -> Option<HostRequest>) -> Result<Vec<String>> {
         let mut lines = Vec::new();
-        for (target, order) in self.hosts.targets().iter().filter_map(|target| Some((target, order(target)?)))
+        for (target, request) in
+            self.hosts.targets().iter().filter_map(|target| Some((target, request(target)?)))
         {
             let text = self
-                .tell(target, &order)
+                .link
+                .send(target, &request)
                 .map_err(|error| Error::Refused(format!("{}: {error}", target.name)))?;
             lines.extend(
                 text.lines().map(|line| format!("{}: {}", target.name, line.replace(char::is_control, " "))),
@@ -279,7 +326,11 @@ impl Run<'_> {
         let url = state.endpoint.clone().unwrap_or_else(|| self.setup.nearest_server());
         let change = |info: &mut ClusterInfo| {
             let mut cluster = self.cluster(info);
+            let had_wireguard = cluster.settings.pod_tunnel == Tunnel::Wireguard;
             state.apply_to(&mut cluster);
+            if had_wireguard && state.pod_tunnel != Tunnel::Wireguard {
+                info.wireguard_ended = Some(Timestamp::now());
+            }
             info.set_endpoint(&url, &cluster);
             info.settings = Some(cluster.settings);
         };

@@ -21,6 +21,7 @@ use crate::{
     },
     config::{
         components::{API_PORT, Host, Role, url},
+        journal::Entry,
         kubelet,
         leaving::{Departure, Leaving},
         previous_cluster,
@@ -43,7 +44,6 @@ use crate::{
 
 /// The operator's flags in the format of earlier releases.
 const FLAGS_FILE: &str = "/etc/trireme/flags";
-const ROTATION_FILE: &str = "/etc/trireme/rotation.json";
 /// Timeout for deleting this master's Node through another master.
 const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reporting that this worker has stopped.
@@ -226,7 +226,8 @@ fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup
         .into_iter()
         .map(|name| Path::new(logind::DROP_IN_DIR).join(name))
         .filter(|file| fs::read_to_string(file).is_ok_and(|text| text.starts_with(logind::HEADER)));
-    let fixed = [status::HISTORY, FLAGS_FILE, PROXY_FAILURE_FILE, ROTATION_FILE];
+    let fixed =
+        [status::HISTORY.as_ref(), FLAGS_FILE.as_ref(), PROXY_FAILURE_FILE.as_ref(), Entry::Rotation.file()];
     network
         .into_iter()
         .chain(files::root_kubeconfig_copy(&paths.config))

@@ -4,7 +4,7 @@
 //! - A store that may be the last or the newest copy is set aside with its keys, and local volumes stay.
 //! - A copy of a host changes nothing in the cluster.
 
-use std::{net::Ipv4Addr, path::Path};
+use std::net::Ipv4Addr;
 
 use tokio::runtime::Handle;
 
@@ -14,9 +14,9 @@ use crate::{
     commands::clean,
     config::{
         components::Role,
+        journal::Entry,
         leaving::{Departure, Leaving},
         options::Options,
-        previous_cluster,
         setup::Setup,
         unfinished::Job,
     },
@@ -92,7 +92,7 @@ fn effect(setup: &Setup, verdict: &Verdict) -> String {
         Verdict::Copy(evidence) | Verdict::CopyOfRunning(evidence) => {
             format!("This cleans only this machine, because {}.", own_address::copy_message(setup, evidence))
         }
-        _ if Path::new(previous_cluster::UNFINISHED_RESTORE).exists() => {
+        _ if Entry::Restore.exists() => {
             loss(setup) + " A restore is unfinished: trireme restore --roll-back takes it back instead."
         }
         _ => loss(setup),

@@ -1,7 +1,7 @@
 //! Rolling changes across all hosts: first the masters, with this one last, then the workers.
 //!
 //! Invariants:
-//! - Nothing is changed until every host has been reached over SSH.
+//! - Nothing is changed until every host has been reached, or left out because it is off.
 //! - The next host is changed only when all hosts that were ready at the start are ready again, and the
 //!   previous host's kubelet has renewed its Lease.
 //! - A run begins only after the commands of an interrupted run have ended on all hosts, so two hosts never
@@ -39,7 +39,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// SSH access to the other hosts.
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub struct Ssh {
     /// SSH command used to reach the other hosts as root. The host's address and the command to run there are
     /// appended to it. It must not prompt for input, so the SSH host keys of all hosts must already be known.
@@ -52,6 +52,7 @@ pub struct Ssh {
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) role: Role,
+    pub(crate) is_ready: bool,
     /// Whether it runs a kubelet.
     is_node: bool,
     /// `None` for this host. Nodes report their own addresses, so the value is parsed before it is passed to
@@ -65,6 +66,7 @@ impl Target {
         Self {
             name: setup.host.name.clone(),
             role: setup.host.role,
+            is_ready: true,
             is_node: setup.host.is_node(),
             address: None,
         }
@@ -83,21 +85,23 @@ impl Rollout {
     /// Lists the hosts and connects to each. `otherwise` is appended to error messages to suggest an
     /// alternative command.
     pub(crate) fn begin(setup: &Setup, ssh: &Ssh, otherwise: &str, handle: &Handle) -> Result<Self> {
+        Self::begin_with(setup, otherwise, handle, |target| ping(ssh, target, otherwise))
+    }
+
+    /// Like [`Self::begin`], with another way to reach a host.
+    pub(crate) fn begin_with(
+        setup: &Setup,
+        otherwise: &str,
+        handle: &Handle,
+        ping: impl FnMut(&Target) -> Result<()>,
+    ) -> Result<Self> {
         if setup.host.role == Role::Worker {
             return Err(Error::Refused(format!(
                 "a worker does not know the other hosts: run this on a master{otherwise}"
             )));
         }
         own_address::refuse_copy(setup, handle)?;
-        for target in &targets(setup, &handle.block_on(wait_for_hosts(setup))?)? {
-            execute(ssh, target, "true", io::empty()).map_err(|error| {
-                Error::Refused(format!(
-                    "{} cannot be reached as root, and nothing was changed: {error}. Set up SSH access from this host, \
-                     or give another command with --ssh{otherwise}",
-                    target.name
-                ))
-            })?;
-        }
+        targets(setup, &handle.block_on(wait_for_hosts(setup))?)?.iter().try_for_each(ping)?;
         let hosts = handle.block_on(wait_for_hosts(setup))?;
         Ok(Self { setup: setup.clone(), targets: targets(setup, &hosts)?, ready: ready(&hosts) })
     }
@@ -109,6 +113,12 @@ impl Rollout {
     /// Leaves out the hosts that an earlier run has changed, if they are ready.
     pub(crate) fn skip(&mut self, done: &[String]) {
         self.targets.retain(|target| !(done.contains(&target.name) && self.ready.contains(&target.name)));
+    }
+
+    /// Leaves out hosts, ready or not.
+    pub(crate) fn leave_out(&mut self, names: &[String]) {
+        self.targets.retain(|target| !names.contains(&target.name));
+        self.ready.retain(|name| !names.contains(name));
     }
 
     pub(crate) fn has_master_node(&self) -> bool {
@@ -221,14 +231,28 @@ fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
             ))
         })?;
         let address = (address != setup.host.address).then_some(address);
-        Ok((
-            host.ready,
-            Target { name: host.name.clone(), role: host.role, is_node: host.node.is_some(), address },
-        ))
+        Ok(Target {
+            name: host.name.clone(),
+            role: host.role,
+            is_ready: host.ready,
+            is_node: host.node.is_some(),
+            address,
+        })
     };
     let mut targets = hosts.iter().map(target).collect::<Result<Vec<_>>>()?;
-    targets.sort_by_key(|(is_ready, target)| rollout_order(target.role, target.address.is_none(), *is_ready));
-    Ok(targets.into_iter().map(|(_, target)| target).collect())
+    targets.sort_by_key(|target| rollout_order(target.role, target.address.is_none(), target.is_ready));
+    Ok(targets)
+}
+
+/// Succeeds once the commands of earlier runs have ended on a host.
+pub(crate) fn ping(ssh: &Ssh, target: &Target, otherwise: &str) -> Result<()> {
+    execute(ssh, target, "true", io::empty()).map(drop).map_err(|error| {
+        Error::Refused(format!(
+            "{} cannot be reached as root, and nothing was changed: {error}. Set up SSH access from this host, or give \
+             another command with --ssh{otherwise}",
+            target.name
+        ))
+    })
 }
 
 /// Runs a command on a host with `input` as its standard input, and returns its standard output.

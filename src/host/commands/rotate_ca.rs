@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use admin::{Credential, Files, Kubeconfig, Mode, Token};
+use admin::{Credential, Files, Kubeconfig, Token};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -23,13 +23,11 @@ use crate::{
         rolling::{self, Rollout, Ssh},
         token,
     },
-    config::{components::Role, keys, setup::Setup, units::Unit},
+    config::{components::Role, journal::Entry, keys, setup::Setup, units::Unit},
     converge::Lock,
     os::files::remove,
 };
 
-/// The file that holds the remaining stages of a rotation, including the keys of the new CAs.
-const PLAN_FILE: &str = "/etc/trireme/rotation.json";
 /// Validity of the bootstrap token with which a worker requests new certificates.
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
 /// The only CA file of a worker.
@@ -103,13 +101,7 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
 
 /// Returns the remaining stages.
 fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
-    let left = match fs::read_to_string(PLAN_FILE) {
-        Ok(text) => {
-            serde_json::from_str::<Vec<Stage>>(&text).map_err(Error::api(format!("read {PLAN_FILE}")))?
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => return Err(Error::file("read", PLAN_FILE)(error)),
-    };
+    let left: Vec<Stage> = Entry::Rotation.read()?.unwrap_or_default();
     let former = admin::without_old_authorities(pki)?;
     let stages = match (finish, left.is_empty(), former) {
         (false, false, _) => left,
@@ -154,11 +146,7 @@ fn new_authorities(pki: &Path) -> Result<[Files; 2]> {
 }
 
 fn save(stages: &[Stage]) -> Result<()> {
-    if stages.is_empty() {
-        return fs::remove_file(PLAN_FILE).map_err(Error::file("remove", PLAN_FILE));
-    }
-    let text = serde_json::to_string(stages).map_err(Error::api(format!("write {PLAN_FILE}")))?;
-    Ok(admin::write(Path::new(PLAN_FILE), &text, Mode::Secret)?)
+    if stages.is_empty() { Entry::Rotation.remove() } else { Entry::Rotation.write(&stages) }
 }
 
 fn run_stage(

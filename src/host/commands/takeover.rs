@@ -27,7 +27,7 @@ use crate::{
         keys::{self, sign_kubelets_with_cluster_ca},
         options::Options,
         setup::Setup,
-        unfinished::Job,
+        unfinished::{self, Job},
     },
     converge,
     launch::{
@@ -139,7 +139,7 @@ pub(crate) fn takeover(
     let text = start(&setup, steps, handle)?;
     // The old control plane's flags are the cluster's own: a reset must not remove them from config.yaml.
     files::remove(Path::new(request::ADDED_FLAGS_FILE))?;
-    way_back::finish().map(|()| text)
+    unfinished::finish().map(|()| text)
 }
 
 /// Starts the components, and returns the message for the operator.

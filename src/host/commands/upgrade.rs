@@ -4,7 +4,7 @@
 //! upgrade, and the same command continues it. To roll back, the operator runs the same command with the previous package.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io,
     path::{Path, PathBuf},
     time::Duration,
@@ -31,14 +31,12 @@ use crate::{
         rolling::{self, Rollout, Ssh, Target},
         token,
     },
-    config::{components::Role, runtime::Runtime, settings::Settings, setup::Setup, units::Unit},
+    config::{
+        components::Role, journal::Entry, runtime::Runtime, settings::Settings, setup::Setup, units::Unit,
+    },
     converge::{self, Goal},
     machine::package::{LIST_INSTALLED, Package},
-    os::files,
 };
-
-/// The hosts that an unfinished upgrade has changed: a line for each, with the package's hash and the host's name.
-const PROGRESS_FILE: &str = "/var/lib/trireme/upgraded-hosts";
 
 /// The flags of `trireme upgrade`.
 #[derive(clap::Args, Clone, Debug)]
@@ -104,7 +102,7 @@ fn upgrade_all(
         check_dependencies(package, hosts.targets(), ssh).map(|with_version| (hosts, with_version))
     })?;
     // The version alone is not enough: the package may be installed, and the restart still to come.
-    let progress = || fs::read_to_string(PROGRESS_FILE).unwrap_or_default();
+    let progress = || Entry::Upgrade.text().ok().flatten().unwrap_or_default();
     let (line, count) = (|name: &str| format!("{} {name}\n", package.sha256), hosts.targets().len());
     done.retain(|name| progress().contains(&line(name)));
     hosts.skip(&done);
@@ -115,7 +113,7 @@ fn upgrade_all(
     announce_rollback(package, setup, steps, handle);
     let work = |target: &Target| {
         install(package, target, ssh)?;
-        Ok(admin::write(Path::new(PROGRESS_FILE), &(progress() + &line(&target.name)), admin::Mode::Public)?)
+        Entry::Upgrade.write_text(&(progress() + &line(&target.name)))
     };
     hosts.for_each_host(&title, steps, handle, work).map_err(|error| {
         Error::Refused(format!(
@@ -125,7 +123,7 @@ fn upgrade_all(
     })?;
     steps
         .step("cluster DNS", |_| handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf"))))?;
-    files::remove(Path::new(PROGRESS_FILE))?;
+    Entry::Upgrade.remove()?;
     Ok(format!("\nAll {count} hosts run {}.\n", package.version))
 }
 

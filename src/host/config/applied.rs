@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use admin::Mode;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -29,6 +30,8 @@ pub(crate) struct Applied {
     pub(crate) is_restarting: bool,
     /// Whether the agent refuses the cluster's settings, because they lack the WireGuard that this host uses.
     pub(crate) keeps_wireguard: bool,
+    /// The last replacement of WireGuard before this host has used it. A backup can have no later one.
+    pub(crate) wireguard_ended: Option<Timestamp>,
     /// The result of [`published_keys`] at the last `trireme config apply`.
     pub(crate) file: Map<String, Value>,
 }

@@ -1,14 +1,13 @@
 //! The record of a `leave` or `reset` that is done with the cluster and has begun to clean the host. A second run
 //! continues from it, because the credentials for asking the cluster may be deleted already.
 
-use std::{fs, path::Path};
-
-use admin::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result, config::setup::Setup, os::files};
-
-const FILE: &str = "/etc/trireme/leaving.json";
+use crate::{
+    Result,
+    config::{journal::Entry, setup::Setup},
+    os::files,
+};
 
 /// A host that is being cleaned.
 #[derive(Debug, Deserialize, Serialize)]
@@ -46,16 +45,15 @@ impl Departure {
 
 impl Leaving {
     pub(crate) fn read() -> Option<Self> {
-        serde_json::from_slice(&fs::read(FILE).ok()?).ok()
+        Entry::Leave.read().ok()?
     }
 
     pub(crate) fn write(&self) -> Result<()> {
-        let text = serde_json::to_string(self).map_err(Error::api("record that this host leaves"))?;
-        Ok(admin::write(Path::new(FILE), &text, Mode::Public)?)
+        Entry::Leave.write(self)
     }
 
     /// Deletes the record, when the host is clean or runs again.
     pub(crate) fn forget() -> Result<()> {
-        files::remove_with_empty_folder(Path::new(FILE))
+        files::remove_with_empty_folder(Entry::Leave.file())
     }
 }

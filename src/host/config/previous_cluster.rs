@@ -12,8 +12,7 @@ use crate::{Error, Result};
 
 /// The path of the record.
 pub(crate) const FILE: &str = "/var/lib/trireme/former-cluster";
-/// The record of a restore that has begun to change this host, and that of the last finished one.
-pub(crate) const UNFINISHED_RESTORE: &str = "/var/lib/trireme/unfinished-restore.json";
+/// The record of the last finished restore.
 pub(crate) const LAST_RESTORE: &str = "/var/lib/trireme/last-restore.json";
 /// The file below `pki/` that identifies a cluster.
 pub(crate) const IDENTITY_FILE: &str = "sa.pub";

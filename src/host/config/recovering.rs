@@ -1,13 +1,13 @@
 //! The record of a `trireme recover` that has begun to rewrite the store and has not finished.
 
-use std::{fs, net::IpAddr, path::Path};
+use std::net::IpAddr;
 
-use admin::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result, config::setup::Setup, os::files};
-
-pub(crate) const FILE: &str = "/var/lib/trireme/recovering";
+use crate::{
+    Error, Result,
+    config::{journal::Entry, setup::Setup},
+};
 
 /// An unfinished recovery.
 #[derive(Debug, Deserialize, Serialize)]
@@ -27,12 +27,12 @@ impl Recovering {
     }
 
     pub(crate) fn read(setup: &Setup) -> Option<Self> {
-        let record: Self = serde_json::from_slice(&fs::read(FILE).ok()?).ok()?;
+        let record: Self = Entry::Recover.read().ok()??;
         (record.token == setup.cluster.token).then_some(record)
     }
 
     pub(crate) fn finish() -> Result<()> {
-        files::remove(Path::new(FILE))
+        Entry::Recover.remove()
     }
 
     /// Fails if the store may be rewritten while `host.json` still lists other masters. As a cluster of one, it would
@@ -49,7 +49,6 @@ impl Recovering {
     }
 
     fn write(&self) -> Result<()> {
-        let text = serde_json::to_string(self).map_err(Error::api("record the recovery"))?;
-        Ok(admin::write(Path::new(FILE), &text, Mode::Public)?)
+        Entry::Recover.write(self)
     }
 }

@@ -1,18 +1,13 @@
 //! The record of an `init`, `join` or `restore` that has started to change this host but has not succeeded
 //! yet. It lets the same command resume instead of rejecting the host as already set up.
 
-use std::{fs, path::Path};
-
-use admin::Mode;
 use serde_json::json;
 
 use crate::{
     Error, Result,
-    config::{leaving::Leaving, options::Options, previous_cluster, setup::Setup},
-    os::{durable, files},
+    config::{journal::Entry, leaving::Leaving, options::Options, previous_cluster, setup::Setup},
+    os::durable,
 };
-
-const FILE: &str = "/var/lib/trireme/unfinished";
 
 /// A command with its options.
 #[derive(Debug, Eq, PartialEq)]
@@ -32,7 +27,7 @@ impl Job {
 
     /// The job that is unfinished.
     fn read() -> Option<Self> {
-        let text = fs::read_to_string(FILE).ok()?;
+        let text = Entry::Setup.text().ok()??;
         let (hash, command) = text.split_once(' ').unwrap_or((&text, ""));
         Some(Self { hash: hash.into(), command: command.into() })
     }
@@ -40,7 +35,7 @@ impl Job {
     pub(crate) fn begin(&self) -> Result<()> {
         // A forced reset that has left something keeps its record, which is not about the new cluster.
         Leaving::forget()?;
-        Ok(admin::write(Path::new(FILE), &format!("{} {}", self.hash, self.command), Mode::Secret)?)
+        Entry::Setup.write_text(&format!("{} {}", self.hash, self.command))
     }
 
     pub(crate) fn is_begun(&self) -> bool {
@@ -78,15 +73,11 @@ impl Job {
     }
 }
 
-/// Whether any job is unfinished.
-pub(crate) fn exists() -> bool {
-    Path::new(FILE).exists()
-}
-
 /// Records that the job has succeeded.
 pub(crate) fn finish() -> Result<()> {
     durable::sync()?;
-    files::remove(Path::new(FILE))
+    Entry::Takeover.remove()?;
+    Entry::Setup.remove()
 }
 
 #[cfg(test)]

@@ -14,10 +14,10 @@ use crate::{
     Consent, Error, Result,
     config::{
         components::{API_PORT, Cluster, Host, Role},
+        journal::Entry,
         previous_cluster,
         settings::{NetworkPlugin, Tunnel},
         setup::Setup,
-        unfinished,
     },
     machine::{drop_ins, firewall, kernel, requirements, runtime::Findings, tunables},
     os::{address, exec},
@@ -81,7 +81,7 @@ struct Machine {
 
 /// Fails with all problems that prevent this machine from becoming `host`, and prints warnings.
 pub(crate) fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
-    if Path::new(previous_cluster::UNFINISHED_RESTORE).exists() {
+    if Entry::Restore.exists() {
         return Err(Error::Refused(
             "a restore of this host is unfinished: run that command again, or trireme restore --roll-back"
                 .into(),
@@ -308,7 +308,7 @@ fn inspect(host: &Host, wanted: &[Role]) -> Machine {
             .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
         // An unfinished command has already passed this check, and may since have written a kubelet
         // configuration.
-        other: other_installation(Path::new("/")).filter(|_| !unfinished::exists()),
+        other: other_installation(Path::new("/")).filter(|_| !Entry::Setup.exists()),
         was_master: Setup::exists() || Path::new(previous_cluster::FILE).exists(),
         runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),

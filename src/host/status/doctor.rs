@@ -1,8 +1,6 @@
 //! The rules of `trireme doctor`, which turn a report into problems. Each problem has a place, a start time
 //! and a remedy.
 
-use std::path::Path;
-
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
@@ -18,7 +16,7 @@ use crate::{
     },
     config::{
         components::{Host, Role},
-        previous_cluster::UNFINISHED_RESTORE,
+        journal::Entry,
         setup::Setup,
     },
     launch::own_address,
@@ -95,9 +93,7 @@ pub(super) fn removal_problem(report: &Report, host: &Host) -> Option<Problem> {
 pub(super) fn restore_problem(host: &str) -> Option<Problem> {
     let remedy =
         "if trireme restore does not run, run it again, or take it back with trireme restore --roll-back";
-    Path::new(UNFINISHED_RESTORE)
-        .exists()
-        .then(|| problem(host, "a restore of this host is unfinished", None, remedy))
+    Entry::Restore.exists().then(|| problem(host, "a restore of this host is unfinished", None, remedy))
 }
 
 /// Reports a cluster in which no Node can run ordinary pods.

@@ -22,6 +22,7 @@ use crate::{
     config::{
         applied::Applied,
         balancer,
+        journal::{self, Entry},
         setup::Setup,
         units::{self, FOLLOW_UNIT, Unit},
     },
@@ -60,6 +61,7 @@ pub(super) enum Fault {
     /// The keys of the cluster's settings for which the host has yet to restart.
     OutdatedSettings(Vec<String>),
     Restarting,
+    Interrupted(Entry),
     KeepsWireguard,
     /// The files, modules and sysctls that differ from the host's description.
     Differences(Vec<String>),
@@ -114,6 +116,7 @@ impl Fault {
                 "see journalctl -u trireme there".into(),
             ),
             Self::Firewall(blocked) => (blocked.description(), blocked.remedy(pods)),
+            Self::Interrupted(entry) => entry.explain(),
             Self::Unmet(unmet) => unmet.explain(),
             Self::ProxyFailure(why) => (
                 format!("kube-proxy does not start: {why}"),
@@ -219,6 +222,8 @@ pub(super) fn of_files(setup: &Setup) -> Vec<Fault> {
         .into_iter()
         .map(|failure| Fault::ImageArchive { message: failure.message, since: failure.since })
         .chain(host.is_node().then(|| ignored_settings(&host.paths.kubelet)).flatten())
+        // A restore is reported as the reason why the host does not start.
+        .chain(journal::interrupted().filter(|entry| *entry != Entry::Restore).map(Fault::Interrupted))
         .collect()
 }
 

@@ -28,10 +28,7 @@ use super::{
 };
 use crate::{
     Error, Result,
-    cluster::{
-        api::{connect, connect_locally},
-        turns::OUTDATED_LABEL,
-    },
+    cluster::{api::connect_as_agent, turns::OUTDATED_LABEL},
     config::{components::Role, last_known_good::LastKnownGood, setup::Setup, units::Unit},
 };
 
@@ -138,12 +135,10 @@ impl Publisher {
         }
         self.known = None;
         let host = &setup.host;
+        let client = connect_as_agent(host).await?;
         let has_written = match host.role {
-            Role::Worker => {
-                let client = connect(&host.paths.config.join("kubelet.conf")).await?;
-                annotate(client, &host.name, &text, record.is_outdated()).await
-            }
-            Role::Master => write_key(connect_locally(host).await?, &host.name, &text).await,
+            Role::Worker => annotate(client, &host.name, &text, record.is_outdated()).await,
+            Role::Master => write_key(client, &host.name, &text).await,
         };
         if has_written.map_err(Error::api("write the record"))? {
             self.rested_at = Some(rested_at + WRITE_INTERVAL);

@@ -10,23 +10,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use admin::Mode;
 use serde::{Deserialize, Serialize};
 
 use super::static_pods::BACKUP_DIR;
 use crate::{
     Error, Result,
-    config::{components::HostPaths, setup::Setup, unfinished},
+    config::{components::HostPaths, journal::Entry, kubelet, setup::Setup, unfinished},
     launch::request,
     machine::{node, set_aside::SetAside},
     os::{
-        durable, exec,
+        exec,
         files::{self, KERNEL_FILES},
     },
 };
 
-/// The record of an unfinished takeover.
-const RECORD_FILE: &str = "/var/lib/trireme/takeover.json";
 const MANIFESTS: &str = "manifests";
 /// The folders in which a takeover changes files. If one is a link, its contents are copied.
 const CHANGED_FOLDERS: [&str; 3] = [MANIFESTS, "pki", "pki/etcd"];
@@ -43,22 +40,14 @@ struct Record {
 pub(crate) fn prepare(setup: &Setup) -> Result<()> {
     let config = &setup.host.paths.config;
     let record = Record { setup: setup.clone(), had_config: config.exists() };
-    let text = serde_json::to_string(&record).map_err(Error::api("record the takeover"))?;
-    admin::write(Path::new(RECORD_FILE), &text, Mode::Secret)?;
+    Entry::Takeover.write(&record)?;
     if record.had_config { save(config, Path::new(BACKUP_DIR)) } else { Ok(()) }
-}
-
-/// Records that the takeover has succeeded.
-pub(crate) fn finish() -> Result<()> {
-    durable::sync()?;
-    files::remove(Path::new(RECORD_FILE))?;
-    unfinished::finish()
 }
 
 /// Starts the old control plane again, and removes what the takeover has written. Returns a sentence if files
 /// were set aside.
 pub(crate) fn take_back() -> Result<Option<String>> {
-    let record = fs::read(RECORD_FILE).ok().and_then(|text| serde_json::from_slice::<Record>(&text).ok());
+    let record = Entry::Takeover.read::<Record>().ok().flatten();
     let (config, mut aside) = (HostPaths::standard().config, SetAside::begin("takeover")?);
     let is_node = record.as_ref().is_some_and(|record| record.setup.host.is_node());
     put_back(Path::new(BACKUP_DIR), &config, is_node, &mut aside)?;
@@ -69,7 +58,7 @@ pub(crate) fn take_back() -> Result<Option<String>> {
         }
         if is_node {
             // The next run would take this file for that of kubeadm's kubelet.
-            files::remove(&setup.host.paths.kubelet.join("config.yaml"))?;
+            files::remove(&kubelet::file(&setup.host))?;
             node::unconfigure(setup)?;
         }
         files::remove(&setup.host.paths.store)?;
@@ -78,7 +67,7 @@ pub(crate) fn take_back() -> Result<Option<String>> {
     request::remove_added_flags()?;
     files::remove(Path::new(request::ADDED_FLAGS_FILE))?;
     let sentence = aside.finish()?;
-    finish().map(|()| sentence)
+    unfinished::finish().map(|()| sentence)
 }
 
 /// The name of a copy that is not complete.
@@ -170,7 +159,7 @@ mod tests {
     const FILES: [&str; 4] = ["admin.conf", "manifests/etcd.yaml", "pki/ca.key", "pki/etcd/ca.key"];
 
     fn write(folder: &Path, file: &str, text: &str) {
-        admin::write(&folder.join(file), text, Mode::Secret).unwrap();
+        admin::write(&folder.join(file), text, admin::Mode::Secret).unwrap();
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The part of `trireme change` that runs on each host.
 
 use std::{
-    fs, io,
+    fs,
     net::IpAddr,
     path::Path,
     time::{Duration, Instant},
@@ -23,7 +23,7 @@ use crate::{
     config::{
         balancer,
         components::{Role, unnamed_masters},
-        options::Options,
+        options::{Options, endpoint_url},
         settings::Tunnel,
         setup::Setup,
         units::Unit,
@@ -38,10 +38,12 @@ use crate::{
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The input of `trireme change --take`.
+/// One host's share of a change.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Order {
+pub(super) enum HostRequest {
+    /// Do nothing.
+    Ping,
     /// Fail if the whole change cannot be made here. Print its effects on this host.
     Check { from: State, to: State },
     /// Fail unless the cluster answers at this URL.
@@ -52,16 +54,15 @@ pub(super) enum Order {
     Apply { from: State, to: State, servers: Vec<IpAddr> },
 }
 
-/// Performs the order on the standard input.
-pub(super) fn take(handle: &Handle) -> Result<String> {
-    let order =
-        serde_json::from_reader(io::stdin()).map_err(Error::api("read the order of trireme change"))?;
+/// Performs a request, and returns the lines for the operator.
+pub(super) fn perform(request: HostRequest, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
-    match order {
-        Order::Check { from, to } => return check(setup, &from, &to),
-        Order::TestEndpoint(url) => handle.block_on(test_endpoint(&setup, &url))?,
-        Order::TestTunnel { tunnel, own, nodes } => handle.block_on(test_tunnel(tunnel, own, nodes))?,
-        Order::Apply { from, to, servers } => apply(&from, &to, &servers, handle)?,
+    match request {
+        HostRequest::Ping => {}
+        HostRequest::Check { from, to } => return check(setup, &from, &to),
+        HostRequest::TestEndpoint(url) => handle.block_on(test_endpoint(&setup, &url))?,
+        HostRequest::TestTunnel { tunnel, own, nodes } => handle.block_on(test_tunnel(tunnel, own, nodes))?,
+        HostRequest::Apply { from, to, servers } => apply(&from, &to, &servers, handle)?,
     }
     Ok(String::new())
 }
@@ -164,13 +165,15 @@ async fn test_tunnel(tunnel: Tunnel, own: IpAddr, mut silent: Vec<(String, IpAdd
 }
 
 fn apply(from: &State, to: &State, servers: &[IpAddr], handle: &Handle) -> Result<()> {
+    // The URL goes into kubeconfigs, which can name programs.
+    let endpoint = to.endpoint.as_deref().map(endpoint_url).transpose()?;
     let lock = Lock::wait()?;
     let mut setup = Setup::read()?;
     restart::check(&setup)?;
     let units = advance(&mut setup, from, to, servers);
-    Request::correcting(&setup.cluster.settings)?.correcting_endpoint(to.endpoint.as_deref()).save()?;
+    Request::correcting(&setup.cluster.settings)?.correcting_endpoint(endpoint.as_deref()).save()?;
     if from.endpoint != to.endpoint {
-        use_endpoint(&setup, to.endpoint.as_deref())?;
+        use_endpoint(&setup, endpoint.as_deref())?;
     }
     restart::units(&lock, &units, &setup, &Steps::quiet(), handle)
 }
@@ -204,7 +207,7 @@ fn use_endpoint(setup: &Setup, endpoint: Option<&str>) -> Result<()> {
 mod tests {
     use super::*;
     use crate::{
-        commands::change::plan::{Plan, Wish},
+        commands::change::plan::{ChangeRequest, Plan},
         converge::{
             Goal,
             model::{Case, ENDPOINTS, Endpoint, Kind, Model, NETWORKS, TUNNELS, VIRTUAL_IP},
@@ -220,16 +223,17 @@ mod tests {
     }
 
     /// Each change that a cluster can make, with its result.
-    fn changes(case: Case) -> Vec<(Wish, Case)> {
-        let mut all = Vec::from(TUNNELS.map(|tunnel| (Wish::Tunnel(tunnel), Case { tunnel, ..case })));
+    fn changes(case: Case) -> Vec<(ChangeRequest, Case)> {
+        let mut all =
+            Vec::from(TUNNELS.map(|tunnel| (ChangeRequest::Tunnel(tunnel), Case { tunnel, ..case })));
         for endpoint in ENDPOINTS {
             let address = (endpoint == Endpoint::Virtual).then(|| VIRTUAL_IP.into());
-            all.push((Wish::Endpoint(url(endpoint), address), Case { endpoint, ..case }));
+            all.push((ChangeRequest::Endpoint(url(endpoint), address), Case { endpoint, ..case }));
         }
         if case.networks == NETWORKS[0] {
             let networks = NETWORKS[1];
-            let wish = Wish::Networks(networks.0.parse().unwrap(), networks.1.parse().unwrap());
-            all.push((wish, Case { networks, ..case }));
+            let request = ChangeRequest::Networks(networks.0.parse().unwrap(), networks.1.parse().unwrap());
+            all.push((request, Case { networks, ..case }));
         }
         all
     }
@@ -239,8 +243,8 @@ mod tests {
         let mut count = 0;
         for case in Case::all() {
             let now = State::of(&Case { kind: Kind::Master, ..case }.setup().cluster, url(case.endpoint));
-            for (wish, result) in changes(case) {
-                let Some(mut plan) = Plan::new(now.clone(), wish).unwrap() else { continue };
+            for (request, result) in changes(case) {
+                let Some(mut plan) = Plan::new(now.clone(), request).unwrap() else { continue };
                 let mut setup = case.setup();
                 let mut model = Model::of(&setup);
                 let servers = [setup.host.address];

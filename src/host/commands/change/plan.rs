@@ -12,7 +12,7 @@ use crate::config::{
 };
 
 /// The operator's request.
-pub(super) enum Wish {
+pub(super) enum ChangeRequest {
     Tunnel(Tunnel),
     /// The ranges of pods and of Services.
     Networks(Ranges, Ranges),
@@ -81,12 +81,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// `None` if the cluster is as wished.
-    pub(super) fn new(now: State, wish: Wish) -> Result<Option<Self>, String> {
-        let later = match wish {
-            Wish::Tunnel(tunnel) => to_tunnel(&now, tunnel),
-            Wish::Networks(pods, services) => to_networks(&now, pods, services)?,
-            Wish::Endpoint(url, address) => to_endpoint(&now, url, address)?,
+    /// `None` if the cluster is as requested.
+    pub(super) fn new(now: State, request: ChangeRequest) -> Result<Option<Self>, String> {
+        let later = match request {
+            ChangeRequest::Tunnel(tunnel) => to_tunnel(&now, tunnel),
+            ChangeRequest::Networks(pods, services) => to_networks(&now, pods, services)?,
+            ChangeRequest::Endpoint(url, address) => to_endpoint(&now, url, address)?,
         };
         let stages: Vec<Stage> = [("is as before".to_owned(), now)].into_iter().chain(later).collect();
         Ok((stages.len() > 1).then_some(Self {
@@ -129,9 +129,13 @@ impl Plan {
         true
     }
 
+    pub(super) fn adds_family(&self) -> bool {
+        self.first().pod_network != self.last().pod_network
+    }
+
     /// Addresses of a new family cannot be taken back from the Nodes, pods and Services that have them.
     pub(super) fn can_roll_back(&self) -> bool {
-        self.first().pod_network == self.last().pod_network || self.position + 1 < self.stages.len()
+        !self.adds_family() || self.position + 1 < self.stages.len()
     }
 
     pub(super) fn rolled_back(mut self) -> Result<Self, String> {
@@ -262,13 +266,13 @@ fn to_endpoint(
 mod tests {
     use super::*;
 
-    fn plan(wish: Wish) -> Result<Option<Plan>, String> {
+    fn plan(request: ChangeRequest) -> Result<Option<Plan>, String> {
         let cluster = Cluster { virtual_address: Some([10, 0, 0, 100].into()), ..Cluster::default() };
-        Plan::new(State::of(&cluster, Some("https://10.0.0.100:6443".into())), wish)
+        Plan::new(State::of(&cluster, Some("https://10.0.0.100:6443".into())), request)
     }
 
     fn networks(pods: &str) -> Result<Option<Plan>, String> {
-        plan(Wish::Networks(pods.parse().unwrap(), "10.96.0.0/12,fd00:96::/112".parse().unwrap()))
+        plan(ChangeRequest::Networks(pods.parse().unwrap(), "10.96.0.0/12,fd00:96::/112".parse().unwrap()))
     }
 
     /// The clusters that hosts have on the rest of the way.
@@ -288,7 +292,7 @@ mod tests {
 
     #[test]
     fn every_host_receives_what_a_host_of_a_neighboring_stage_sends() {
-        let mut plan = plan(Wish::Tunnel(Tunnel::Wireguard)).unwrap().unwrap();
+        let mut plan = plan(ChangeRequest::Tunnel(Tunnel::Wireguard)).unwrap().unwrap();
         let tunnels = |plan| -> Vec<_> {
             rest(plan).iter().map(|one| (one.settings.pod_tunnel, one.settings.standby_tunnel())).collect()
         };
@@ -319,7 +323,8 @@ mod tests {
 
     #[test]
     fn both_endpoints_are_served_until_the_last_stage() {
-        let to = |ip: &str| plan(Wish::Endpoint(Some(format!("https://{ip}:6443")), ip.parse().ok()));
+        let to =
+            |ip: &str| plan(ChangeRequest::Endpoint(Some(format!("https://{ip}:6443")), ip.parse().ok()));
         let served = |one: &Cluster| (one.virtual_addresses().len(), one.settings.tls_san.len());
         assert_eq!(
             rest(to("10.0.0.101").unwrap().unwrap()).iter().map(served).collect::<Vec<_>>(),

@@ -39,8 +39,9 @@ pub(super) fn show(output: Output, handle: &Handle) -> Result<String> {
         Ok(info) => {
             generation = Some(info.generation);
             setup.cluster.settings = info.settings.unwrap_or(setup.cluster.settings);
-            notes
-                .extend(info.turn.map(|name| format!("note: other hosts wait until {name:?} has restarted")));
+            notes.extend(
+                info.turns.iter().map(|name| format!("note: other hosts wait until {name:?} has restarted")),
+            );
         }
         Err(error) => {
             notes.push(format!("warning: {}; the cluster's values are this host's copy", error.with_cause()))

@@ -8,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use admin::Mode;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +15,8 @@ use super::{endpoint::Endpoint, rivals::Rivals};
 use crate::{
     Error, Result,
     config::{
-        previous_cluster::{LAST_RESTORE, UNFINISHED_RESTORE, sha256_hex},
+        journal::Entry,
+        previous_cluster::{LAST_RESTORE, sha256_hex},
         setup::Setup,
     },
     machine::set_aside::SetAside,
@@ -98,22 +98,22 @@ pub(super) fn lock() -> Result<File> {
 
 impl Journal {
     pub(super) fn unfinished() -> Result<Option<Self>> {
-        Self::read(UNFINISHED_RESTORE)
+        Self::read(Entry::Restore.file())
     }
 
     pub(super) fn last_finished() -> Result<Option<Self>> {
-        Self::read(LAST_RESTORE)
+        Self::read(Path::new(LAST_RESTORE))
     }
 
-    fn read(file: &str) -> Result<Option<Self>> {
+    fn read(file: &Path) -> Result<Option<Self>> {
         let text = match fs::read(file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(Error::file("read", file))?,
         };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             Error::Refused(format!(
-                "{file} is damaged: {error}. Move it away and restore again; what was set aside stays in /var/lib/{}",
-                files::SET_ASIDE
+                "{} is damaged: {error}. Move it away and restore again; what was set aside stays in /var/lib/{}",
+                file.display(), files::SET_ASIDE
             ))
         })
     }
@@ -121,13 +121,12 @@ impl Journal {
     /// Records that `phase` is complete.
     pub(super) fn reach(&mut self, phase: Phase) -> Result<()> {
         self.phase = phase;
-        let text = serde_json::to_string_pretty(self).map_err(Error::api("record the restore"))?;
-        Ok(admin::write(Path::new(UNFINISHED_RESTORE), &text, Mode::Secret)?)
+        Entry::Restore.write(self)
     }
 
     /// Records that the restore has succeeded.
     pub(super) fn finish() -> Result<()> {
-        fs::rename(UNFINISHED_RESTORE, LAST_RESTORE).map_err(Error::file("rename", UNFINISHED_RESTORE))
+        fs::rename(Entry::Restore.file(), LAST_RESTORE).map_err(Error::file("rename", Entry::Restore.file()))
     }
 
     /// Records that the restore was taken back.
@@ -136,7 +135,7 @@ impl Journal {
         if Self::last_finished().ok().flatten().as_ref().is_some_and(is_same) {
             files::remove(Path::new(LAST_RESTORE))?;
         }
-        files::remove(Path::new(UNFINISHED_RESTORE))
+        Entry::Restore.remove()
     }
 
     /// The folder for this restore's old files. Its name is unique to the restore, and it is never finished, so

@@ -32,6 +32,7 @@ use crate::{
     commands::{certs, init, recover},
     config::{
         components::{Cluster, Host, Master, Role},
+        journal::Entry,
         keys::check_usable,
         options::Options,
         previous_cluster,
@@ -49,8 +50,6 @@ use crate::{
 
 /// The unit that every host of a cluster has.
 const UNIT_FILE: &str = "/etc/systemd/system/trireme.service";
-/// The state of an unfinished CA rotation.
-const ROTATION_FILE: &str = "/etc/trireme/rotation.json";
 /// How far the archive of a running store may lag behind.
 const MAX_ARCHIVE_LAG: Duration = Duration::from_secs(3);
 
@@ -381,7 +380,7 @@ impl Planner<'_> {
     /// `host.json` comes first, because no component starts without it.
     fn replaced(&self, Setup { cluster, host }: &Setup, stage: &Stage) -> Result<Vec<PathBuf>> {
         let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
-        let mut paths = Vec::from([setup::FILE, crate::config::recovering::FILE].map(PathBuf::from));
+        let mut paths = vec![PathBuf::from(setup::FILE), Entry::Recover.file().into()];
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.map(|file| config.join("pki").join(file));
         paths.extend(optional.into_iter().filter(|path| !paths.contains(path)).collect::<Vec<_>>());
@@ -390,7 +389,7 @@ impl Planner<'_> {
             paths.push(ROOT_KUBECONFIG.into());
         }
         if !is_same(&config.join("pki/ca.crt"), &stage.config().join("pki/ca.crt")) {
-            paths.push(ROTATION_FILE.into());
+            paths.push(Entry::Rotation.file().into());
         }
         if self.old.is_none() {
             paths.extend(KERNEL_FILES.map(PathBuf::from));

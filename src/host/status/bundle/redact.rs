@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use regex::Regex;
 use serde_json::Value;
 
+use crate::config::{options::Options, sources::set_keys};
+
 const REMOVED: &str = "[removed]";
 /// Fields of pods and other objects with arbitrary user content.
 const FREE_FORM: [&str; 5] = ["annotations", "args", "command", "options", "volumeAttributes"];
@@ -51,6 +53,13 @@ impl Redactor {
         }
     }
 
+    /// A redactor that knows the passwords of this host's options.
+    pub(crate) fn of_options() -> Self {
+        let mut redactor = Self::new();
+        redactor.configuration(&mut Value::Object(set_keys(&Options::current())));
+        redactor
+    }
+
     /// Makes [`Self::text`] remove this secret.
     pub(super) fn add_secret(&mut self, secret: &str) {
         if secret.trim().len() >= MIN_SECRET_LENGTH {
@@ -58,7 +67,7 @@ impl Redactor {
         }
     }
 
-    pub(super) fn text(&self, text: &str) -> String {
+    pub(crate) fn text(&self, text: &str) -> String {
         // The secrets are replaced in reverse sort order, so that a secret is replaced before any shorter
         // secret that is a prefix of it.
         let text =
