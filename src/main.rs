@@ -5,6 +5,7 @@
 //! components.
 
 mod all;
+mod help;
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -56,8 +57,7 @@ enum Command {
     },
 }
 
-/// The subcommands, in the order of `--help`: the operator's commands, then the components by their upstream
-/// names.
+/// The subcommands: the operator's commands, and the components by their upstream names.
 #[derive(Subcommand)]
 enum Component {
     /// The operator's commands.
@@ -194,7 +194,7 @@ fn main() -> ExitCode {
 fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
     let called =
         arguments.first().and_then(|a| Path::new(a).file_name()).map(|n| n.to_string_lossy().into_owned());
-    let command = Arguments::command();
+    let command = help::grouped(Arguments::command());
     if let Some(name) = called.filter(|name| command.find_subcommand(name).is_some()) {
         // `kubelet FLAGS -- kube-proxy FLAGS` is several components.
         let is_several = name == "kubelet" && arguments.iter().any(|word| word == "--");

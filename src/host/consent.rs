@@ -81,7 +81,12 @@ impl DryRun {
         Consent { yes: given.yes || self.dry_run }
     }
 
-    /// The result of a dry run. Each action is an imperative.
+    /// Performs a command that has one action, or only names that.
+    pub(crate) fn perform(self, action: &str, work: impl FnOnce() -> Result<String>) -> Result<String> {
+        if self.dry_run { Ok(Self::report([action.into()])) } else { work() }
+    }
+
+    /// The result of a dry run.
     pub(crate) fn report(actions: impl IntoIterator<Item = String>) -> String {
         let lines: String = actions.into_iter().map(|action| format!("  {action}\n")).collect();
         format!("\nThe plan:\n{lines}\nNothing was changed.\n")

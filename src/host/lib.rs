@@ -24,17 +24,14 @@ mod takeover;
 mod undo;
 mod volumes;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc};
 
 use clap::Subcommand;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    cluster::{api, ca_transfer},
-    commands::{
-        certs, init, join, kubeconfig, leave, recover, remove, reset, restore, rotate_ca, token, upgrade,
-    },
+use crate::commands::{
+    certs, init, join, kubeconfig, leave, recover, remove, reset, restore, rotate_ca, token, upgrade,
 };
 
 pub use agent::agent;
@@ -57,9 +54,10 @@ pub use commands::rolling::Ssh;
 pub use commands::rotate_ca::RotateFlags;
 pub use commands::run::RunFlags;
 pub use commands::takeover::TakeoverFlags;
+pub use commands::token::TokenCommand;
 pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
-pub use commands::volume::{ClaimName, VolumeCommand, VolumeMoveFlags, VolumeRestoreFlags};
+pub use commands::volume::{ClaimFlags, ClaimName, VolumeCommand, VolumeMoveFlags, VolumeRestoreFlags};
 pub use config::backup::{Addressing, BackupOptions};
 pub use config::balancer::{Balancer, Timeouts};
 pub use config::components::{
@@ -76,10 +74,9 @@ pub use error::{Error, Result};
 pub use history::names::Selector;
 pub use machine::images;
 pub use os::exec;
-pub use status::{Output, StatusFlags};
-pub use steps::{StepProgress, Steps, print};
+pub use steps::{Output, OutputFlags, StepProgress, Steps, print};
 
-/// The operator's commands, in the order of `--help`.
+/// The operator's commands.
 #[derive(Subcommand, Clone, Debug)]
 pub enum Command {
     /// Create a cluster with this host as its first master.
@@ -115,12 +112,12 @@ pub enum Command {
     #[command(subcommand)]
     Node(NodeCommand),
     /// Show the cluster's hosts and the current leaders.
-    Status(StatusFlags),
+    Status(OutputFlags),
     /// List the cluster's problems and how to fix them. Exits with 1 if there are any.
     Doctor {
         /// Output options.
         #[command(flatten)]
-        flags: StatusFlags,
+        flags: OutputFlags,
         /// Write a support bundle instead: a .tar.gz file with this host's logs and the cluster's state, with
         /// secrets removed.
         #[arg(long, value_name = "FILE", conflicts_with = "output")]
@@ -217,36 +214,13 @@ impl Command {
 pub enum CertsCommand {
     /// Renew all certificates of this master without a restart. They are also renewed automatically 90 days
     /// before they expire.
-    Renew,
+    Renew(DryRun),
     /// Replace the cluster's certificate authorities (CAs), one host at a time over SSH, while the cluster
     /// runs. The old CAs stay trusted until you run this command a second time with --finish.
     RotateCa(RotateFlags),
     /// Install the certificate authorities that `rotate-ca` sends.
     #[command(hide = true)]
     Take,
-}
-
-/// `trireme token …`
-#[derive(Subcommand, Clone, Debug)]
-pub enum TokenCommand {
-    /// Create a token and print the join command for a new host.
-    Create {
-        /// Time until the token expires; 0 means never.
-        #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
-        ttl: Duration,
-        /// Print the join command for a master instead of a worker. This also uploads the cluster's CA keys,
-        /// encrypted, to a Secret from which the new master fetches them.
-        #[arg(long)]
-        master: bool,
-    },
-    /// List the tokens, without their secrets.
-    List(StatusFlags),
-    /// Delete a token.
-    #[command(visible_alias = "delete")]
-    Revoke {
-        /// The token, or its ID (the part before the dot).
-        token: String,
-    },
 }
 
 /// Runs a command. `stop` interrupts it; it can then be run again. `admission_plugins` are those of the API
@@ -300,7 +274,7 @@ fn perform(
         Command::History(flags) => commands::history::history(&flags, handle),
         Command::Volume(command) => commands::volume::volume(&command, &steps, handle),
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
-        Command::Certs { what: Some(CertsCommand::Renew), .. } => certs::renew_all(),
+        Command::Certs { what: Some(CertsCommand::Renew(plan)), .. } => certs::renew_all(plan),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {
             rotate_ca::rotate(&flags, &steps, handle)
         }
@@ -313,23 +287,6 @@ fn perform(
         Command::Change(flags) => commands::change::change(&flags, &steps, handle),
         Command::Node(command) => commands::node::enable(&command, &steps, handle),
         Command::Run(flags) => commands::run::run(&flags, handle).map(|never| match never {}),
-        Command::Token { what, kubeconfig } => handle.block_on(async {
-            let client = api::connect(&kubeconfig).await?;
-            match what {
-                TokenCommand::Create { ttl, master } => {
-                    let invitation = token::create(&client, ttl).await?;
-                    let key = if master { Some(ca_transfer::Key::random()?) } else { None };
-                    if let Some(key) = &key {
-                        let pki = HostPaths::standard().config.join("pki");
-                        ca_transfer::publish(&client, &pki, key, invitation.secret.clone()).await?;
-                    }
-                    Ok(format!("{}\n", invitation.command(key.as_ref())))
-                }
-                TokenCommand::List(flags) => token::list(&client, flags.output).await,
-                TokenCommand::Revoke { token } => {
-                    token::revoke(&client, &token).await.map(|()| String::new())
-                }
-            }
-        }),
+        Command::Token { what, kubeconfig } => token::token(&what, &kubeconfig, handle),
     }
 }

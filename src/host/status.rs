@@ -9,12 +9,11 @@
 
 use std::{fs::File, io::ErrorKind};
 
-use clap::ValueEnum;
 use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::{
-    Error, Result,
+    Error, Output, OutputFlags, Result,
     config::{components::Role, setup::Setup},
 };
 
@@ -50,23 +49,6 @@ use report::{Leader, Report, days};
 
 const ON_A_MASTER: &str = "a worker does not know the whole cluster: run this on a master";
 
-/// The flags of `trireme status` and `trireme doctor`.
-#[derive(clap::Args, Clone, Debug)]
-pub struct StatusFlags {
-    /// Output format.
-    #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Output,
-}
-
-/// An output format.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
-pub enum Output {
-    /// Human-readable text.
-    Table,
-    /// JSON.
-    Json,
-}
-
 fn read_setup() -> Result<Setup> {
     let setup = Setup::read().map_err(|error| match error {
         Error::File { source, .. } if source.kind() == ErrorKind::NotFound => {
@@ -93,7 +75,7 @@ pub(crate) async fn record_history() -> Result<()> {
 }
 
 /// `trireme status`.
-pub(crate) fn status(flags: &StatusFlags) -> Result<String> {
+pub(crate) fn status(flags: &OutputFlags) -> Result<String> {
     let context = Context::start(read_setup()?)?;
     if context.setup.host.role == Role::Worker {
         return Err(Error::Refused(ON_A_MASTER.into()));
@@ -114,7 +96,7 @@ pub(crate) fn status(flags: &StatusFlags) -> Result<String> {
 }
 
 /// `trireme doctor`. Returns an error if there are problems.
-pub(crate) fn doctor(flags: &StatusFlags) -> Result<String> {
+pub(crate) fn doctor(flags: &OutputFlags) -> Result<String> {
     let context = Context::start(read_setup()?)?;
     let outcome = checks::run(context);
     let count = outcome.problems.len();

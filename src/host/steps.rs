@@ -1,4 +1,4 @@
-//! Progress output: one line per step with its duration, and notes on what a slow step is waiting for.
+//! A command's output: a line for each step with its duration, notes on what a slow step is waiting for, and the result.
 
 use std::{
     io::{self, Write},
@@ -6,9 +6,34 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use serde_json::Value;
 
 /// The delay before, and between, a step's waiting notes.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The flag of the commands that only print.
+#[derive(clap::Args, Clone, Debug)]
+pub struct OutputFlags {
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub output: Output,
+}
+
+/// An output format.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+pub enum Output {
+    /// Human-readable text.
+    Table,
+    /// JSON.
+    Json,
+}
+
+impl Output {
+    /// The text of a list in JSON.
+    pub(crate) fn json(items: impl IntoIterator<Item = Value>) -> String {
+        format!("{:#}\n", Value::from_iter(items))
+    }
+}
 
 /// Prints a command's result. A broken pipe, as with `head`, is not an error.
 ///

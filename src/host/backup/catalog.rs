@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use serde_json::{Value, json};
 
 use super::{
     folder::{Entry, by_member, member_ids},
@@ -76,6 +77,19 @@ impl Stored {
         if records.is_empty() {
             self.masters = self.files().filter_map(|file| Some(file.backup()?.host.to_owned())).collect();
         }
+    }
+
+    pub(super) fn to_json(&self, own: Option<&str>) -> Value {
+        json!({
+            "id": self.id,
+            "isOwn": own == Some(&self.id),
+            "parent": self.parent,
+            "cause": self.cause,
+            "began": self.began,
+            "ended": self.ended,
+            "bytes": self.bytes(),
+            "masters": self.masters,
+        })
     }
 
     /// A line of a list.

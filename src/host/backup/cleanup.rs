@@ -13,7 +13,7 @@ use super::{
     round::Round,
 };
 use crate::{
-    Error, Result,
+    DryRun, Error, Output, Result,
     config::{
         backup::DEFAULT_RETENTION,
         time::{age, before},
@@ -21,20 +21,27 @@ use crate::{
 };
 
 /// The text of `trireme backup --list`.
-pub(crate) fn list(round: &Round) -> Result<String> {
+pub(crate) fn list(round: &Round, output: Output) -> Result<String> {
     let (local, survey) = (Local::read(&round.folder)?, round.survey(None));
     let (remote, place) = match survey {
         Ok(Some((bucket, remote))) => (remote, format!(" and {}", bucket.url(""))),
         Ok(None) => (Remote::default(), String::new()),
+        // A script would take an incomplete list for the whole.
+        Err(error) if output == Output::Json => return Err(error),
         Err(error) => (Remote::default(), format!(", without the bucket ({})", error.with_cause())),
     };
-    let lines = Catalog::new(&local, &remote).list(Attempts::read(&round.folder).history.as_deref());
+    let catalog = Catalog::new(&local, &remote);
+    let own = Attempts::read(&round.folder).history;
+    if output == Output::Json {
+        return Ok(Output::json(catalog.0.iter().map(|stored| stored.to_json(own.as_deref()))));
+    }
+    let lines = catalog.list(own.as_deref());
     let lines = if lines.is_empty() { "  none\n" } else { &lines };
     Ok(format!("Histories in {}{place}:\n{lines}", round.folder.path.display()))
 }
 
 /// Deletes a history from this host and from the bucket.
-pub(crate) fn delete(round: &Round, id: &str, force: bool, handle: &Handle) -> Result<String> {
+pub(crate) fn delete(round: &Round, id: &str, force: bool, plan: DryRun, handle: &Handle) -> Result<String> {
     let (_lock, member) = (round.lock()?, Member::connect(&round.setup.host, handle)?);
     let own = round.identify(&member)?.0.history;
     let (local, (bucket, remote)) = (Local::read(&round.folder)?, round.survey(None)?.unzip());
@@ -57,6 +64,13 @@ pub(crate) fn delete(round: &Round, id: &str, force: bool, handle: &Handle) -> R
     if let Some(why) = objection(&catalog, stored, &own.id, is_checked, Timestamp::now()).filter(|_| !force) {
         return Err(refused(&format!("{why}; if you are sure, add --force")));
     }
+    let place = if bucket.is_some() { "this master and the bucket" } else { "this master" };
+    if plan.dry_run {
+        return Ok(DryRun::report([format!(
+            "delete the {} files of the history {id} from {place}",
+            stored.files().count()
+        )]));
+    }
     // Records are deleted last, so that an interrupted run leaves the rest under the same ID.
     let mut objects = Vec::from_iter(&stored.remote);
     objects.sort_by_key(|object| object.is_record());
@@ -72,7 +86,6 @@ pub(crate) fn delete(round: &Round, id: &str, force: bool, handle: &Handle) -> R
     let mut attempts = Attempts::read(&round.folder);
     attempts.others.retain(|other| other.id != id);
     attempts.write(&round.folder)?;
-    let place = if bucket.is_some() { "this master and the bucket" } else { "this master" };
     Ok(format!("Deleted the history {id} from {place}. Other masters may have files of it too.\n"))
 }
 

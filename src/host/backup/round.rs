@@ -63,6 +63,13 @@ impl Round {
         Ok(Self { policy: options.backup.policy(&setup.cluster.settings), setup, options, folder })
     }
 
+    /// The round's line in a dry run.
+    pub(crate) fn describe(&self) -> String {
+        let upload: String =
+            self.options.backup.s3_bucket.iter().map(|name| format!(" upload it to {name},")).collect();
+        format!("save a backup in {},{upload} and delete those that have expired", self.folder.path.display())
+    }
+
     /// Whether the agent must run a round now.
     pub(super) fn has_work(&self, is_first: bool) -> bool {
         let attempts = Attempts::read(&self.folder);

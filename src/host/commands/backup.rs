@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
+    DryRun, Error, Output, Result, Steps,
     backup::{cleanup, file, round::Round},
     config::{components::Role, setup::Setup},
 };
@@ -29,6 +29,12 @@ pub struct BackupFlags {
     /// Delete the history even if its cluster may still be running, or may be the original of this one.
     #[arg(long, requires = "delete_history")]
     pub force: bool,
+    /// Output format of --list.
+    #[arg(short, long, value_enum, default_value = "table", requires = "list")]
+    pub output: Output,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
 }
 
 /// Saves the cluster of this master.
@@ -40,17 +46,22 @@ pub(crate) fn backup(flags: &BackupFlags, steps: &Steps, handle: &Handle) -> Res
         ));
     }
     match (&flags.file, &flags.delete_history) {
-        (Some(file), _) => to_file(&setup, file, steps, handle),
-        (None, Some(id)) => cleanup::delete(&Round::read()?, id, flags.force, handle),
-        (None, None) if flags.list => cleanup::list(&Round::read()?),
-        (None, None) => Round::read()?.run(flags.scheduled, steps, handle),
+        (Some(file), _) if file.exists() => {
+            Err(Error::Refused(format!("{} exists: name another file", file.display())))
+        }
+        (Some(file), _) => {
+            flags.plan.perform(&format!("write {}", file.display()), || to_file(&setup, file, steps, handle))
+        }
+        (None, Some(id)) => cleanup::delete(&Round::read()?, id, flags.force, flags.plan, handle),
+        (None, None) if flags.list => cleanup::list(&Round::read()?, flags.output),
+        (None, None) => {
+            let round = Round::read()?;
+            flags.plan.perform(&round.describe(), || round.run(flags.scheduled, steps, handle))
+        }
     }
 }
 
 fn to_file(setup: &Setup, file: &Path, steps: &Steps, handle: &Handle) -> Result<String> {
-    if file.exists() {
-        return Err(Error::Refused(format!("{} exists: name another file", file.display())));
-    }
     // This file is replaced if it exists, so its name must not be one that the operator uses.
     let part = file.with_added_extension("trireme-part");
     let size = steps.step("save", |_| file::save(setup, &part, file, || Ok(()), handle))?;

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::{
-    Error, Output, Result,
+    DryRun, Error, Output, Result,
     cluster::api::endpoint,
     config::{
         components::{HostPaths, Role, host_of, is_master_address},
@@ -93,13 +93,14 @@ pub(crate) fn issue_bootstrap(setup: &Setup) -> Result<()> {
 }
 
 /// `trireme certs renew`.
-pub(crate) fn renew_all() -> Result<String> {
+pub(crate) fn renew_all(plan: DryRun) -> Result<String> {
     let setup = Setup::read()?;
     if setup.host.role == Role::Worker {
         return Err(Error::Refused("the kubelet of a worker renews its certificates automatically".into()));
     }
+    plan.perform("renew all certificates and kubeconfigs of this master", || {
     renew(&setup, true)?;
-    Ok("All certificates of this master are renewed. Its components load them within a minute, without a restart.\n".into())
+    Ok("All certificates of this master are renewed. Its components load them within a minute, without a restart.\n".into())})
 }
 
 /// Lists this host's certificates, sorted by expiration time.

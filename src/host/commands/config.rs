@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use tokio::runtime::Handle;
 
 pub use self::apply::ApplyFlags;
-use crate::{Result, StatusFlags, Steps};
+use crate::{OutputFlags, Result, Steps};
 
 /// `trireme config …`
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -21,7 +21,7 @@ pub enum ConfigCommand {
         file: Option<PathBuf>,
     },
     /// Show the effective value of each option on this host, and where it comes from.
-    Show(StatusFlags),
+    Show(OutputFlags),
     /// Validate the configuration and restart this host's components with it. On a master, the cluster
     /// options that were edited in the file are also applied to the cluster, and the other hosts follow. Pods keep
     /// running.

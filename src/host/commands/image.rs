@@ -1,8 +1,8 @@
 //! `trireme image`: imports container images on a node without registry access.
 
-use std::path::PathBuf;
+use std::{fs::File, path::PathBuf};
 
-use crate::{Error, Result, Steps, config::setup::Setup, machine::image_folder};
+use crate::{DryRun, Error, Result, Steps, config::setup::Setup, machine::image_folder};
 
 /// `trireme image …`
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -15,10 +15,13 @@ pub enum ImageCommand {
         /// gzip, zstd, xz or bzip2.
         #[arg(required = true, value_name = "FILE")]
         archives: Vec<PathBuf>,
+        /// Whether to print the plan only.
+        #[command(flatten)]
+        plan: DryRun,
     },
 }
 
-pub(crate) fn image(ImageCommand::Import { archives }: &ImageCommand, steps: &Steps) -> Result<String> {
+pub(crate) fn image(ImageCommand::Import { archives, plan }: &ImageCommand, steps: &Steps) -> Result<String> {
     let node = Setup::exists().then(Setup::read).transpose()?.filter(|setup| setup.host.is_node());
     let Some(Setup { host, .. }) = node else {
         return Err(Error::Refused(format!(
@@ -26,6 +29,13 @@ pub(crate) fn image(ImageCommand::Import { archives }: &ImageCommand, steps: &St
             image_folder::FOLDER
         )));
     };
+    if plan.dry_run {
+        let action = |archive: &PathBuf| {
+            File::open(archive).map_err(Error::file("read", archive))?;
+            Ok(format!("import {}, and keep a copy in {}", archive.display(), image_folder::FOLDER))
+        };
+        return archives.iter().map(action).collect::<Result<Vec<_>>>().map(DryRun::report);
+    }
     let mut errors = Vec::new();
     for archive in archives {
         match steps.step(&archive.display().to_string(), |_| image_folder::add(&host, archive)) {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use self::issued::{Issued, Target};
 use crate::{
-    Error, Output, Period, Result,
+    DryRun, Error, Output, Period, Result,
     cluster::{
         api::{client_from_config, config_of, connect, endpoint},
         revocations,
@@ -53,6 +53,8 @@ pub struct KubeconfigFlags {
     /// Name or address of the API in the kubeconfig [default: the endpoint that the hosts use].
     #[arg(long, value_name = "HOST[:PORT]")]
     endpoint: Option<String>,
+    #[command(flatten)]
+    plan: DryRun,
 }
 
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -71,6 +73,8 @@ enum KubeconfigCommand {
         /// Accept a user who is not in the list, such as one whose kubeconfig an earlier release has issued.
         #[arg(long)]
         unlisted: bool,
+        #[command(flatten)]
+        plan: DryRun,
     },
 }
 
@@ -82,7 +86,7 @@ pub(crate) async fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
     keys::check_usable(&pki, false)?;
     match &flags.what {
         None => issue(flags.user.as_deref().unwrap_or_default(), flags).await,
-        Some(KubeconfigCommand::Revoke { target, unlisted }) => revoke(target, *unlisted).await,
+        Some(KubeconfigCommand::Revoke { target, unlisted, plan }) => revoke(target, *unlisted, *plan).await,
         Some(KubeconfigCommand::List { output }) => {
             let client = admin_client().await?;
             Ok(issued::format(&issued::read(&client).await?, &revocations::read(&client).await?, *output))
@@ -117,6 +121,12 @@ async fn issue(user: &str, flags: &KubeconfigFlags) -> Result<String> {
         Some(given) => init::endpoint(Some(given), [0, 0, 0, 0].into())?,
         None => endpoint(&HostPaths::standard().config)?,
     };
+    if flags.plan.dry_run {
+        let written = flags.out.iter().map(|file| format!("write {}", file.display()));
+        return Ok(DryRun::report(
+            [format!("issue a kubeconfig for {user} at {url}")].into_iter().chain(written),
+        ));
+    }
     let made = admin::user_for(&pki(), &url, user, &flags.group, flags.ttl.duration)?;
     let record = Issued::of(&made)
         .ok_or_else(|| Error::Refused(format!("cannot read the new certificate of {user}")))?;
@@ -148,7 +158,7 @@ fn to_yaml(kubeconfig: &Kubeconfig, has_other_endpoint: bool) -> String {
     text.replacen(line, &format!("    tls-server-name: kubernetes\n{line}"), 1)
 }
 
-async fn revoke(target: &str, is_unlisted: bool) -> Result<String> {
+async fn revoke(target: &str, is_unlisted: bool, plan: DryRun) -> Result<String> {
     check_name(target)?;
     let setup = Setup::read()?;
     // The command has a certificate of its own, because it may revoke that of `admin.conf`.
@@ -165,6 +175,12 @@ async fn revoke(target: &str, is_unlisted: bool) -> Result<String> {
     match issued::resolve(&issued::read(&client).await?, target, is_unlisted || target == ADMIN)
         .map_err(Error::Refused)?
     {
+        Target::One(one) if plan.dry_run => {
+            Ok(DryRun::report([format!("revoke the kubeconfig {target} of {}", one.user)]))
+        }
+        Target::User if plan.dry_run => {
+            Ok(DryRun::report([format!("revoke all client certificates of {target}")]))
+        }
         Target::One(one) => {
             let certificates = [(one.hash.clone(), Timestamp::now())].into();
             revocations::add(&client, Revocations { certificates, ..Revocations::default() }).await?;

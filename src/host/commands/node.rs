@@ -11,7 +11,7 @@ use crate::{
         nodes,
     },
     commands::certs,
-    config::{components::Role, kubelet::kubelet_config, options::Options, setup::Setup},
+    config::{components::Role, kubelet, kubelet::kubelet_config, options::Options, setup::Setup},
     converge::{self, Goal},
     launch::{own_address, request::Request},
     machine::{node, preflight},
@@ -73,7 +73,7 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
         prepare(&setup, &request.options, steps)?;
     } else if plan.dry_run {
         return converge::preview(&setup, Goal::Running(&[])).map(DryRun::report);
-    } else if !setup.host.paths.kubelet.join("config.yaml").exists() {
+    } else if !kubelet::file(&setup.host).exists() {
         disks::check(&setup.host.paths.kubelet)?;
         prepare(&setup, &Options::current(), steps)?;
     }
@@ -109,7 +109,7 @@ fn prepare_files(setup: &Setup, options: &Options, keeps_config: bool, steps: &S
     if setup.host.role == Role::Master {
         certs::issue_bootstrap(setup)?;
     }
-    let file = setup.host.paths.kubelet.join("config.yaml");
+    let file = kubelet::file(&setup.host);
     if keeps_config && file.exists() {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use admin::{Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, StepProgress, Steps,
+    DryRun, Error, Result, StepProgress, Steps,
     cluster::{
         api::{JOURNAL_HINT, connect_to, endpoint, is_serving, wait, wait_until_ready},
         info, nodes, reachability,
@@ -25,7 +25,7 @@ use crate::{
         setup::Setup,
         units::Unit,
     },
-    converge,
+    converge::{self, Goal},
     launch::{obstacles, own_address, request::Request},
     os::{address, exec},
 };
@@ -49,6 +49,9 @@ pub struct MoveFlags {
     /// Do not check that another master can connect to the new address.
     #[arg(long)]
     pub skip_address_check: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
 }
 
 /// Moves this host, and returns what the operator still has to do.
@@ -77,9 +80,15 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
         if address != old.host.address && !flags.skip_address_check {
             handle.block_on(check_reachable(&old, address, progress))?;
         }
-        own_address::take_place(&old, handle).map(|()| address)
+        own_address::take_place(&old, flags.plan, handle).map(|()| address)
     })?;
     let new = with_address(&old, address);
+    if flags.plan.dry_run {
+        let mut actions = vec![format!("issue this master's certificates for {address}")];
+        actions.extend(converge::preview(&new, Goal::Running(Unit::of(&new.host)))?);
+        actions.push("publish the address in the store's member list and in cluster-info".into());
+        return Ok(DryRun::report(actions));
+    }
     let (name, config) = (&new.host.name, &new.host.paths.config);
     if address != old.host.address && address::is_local(old.host.address) {
         // With two masters, the request to update the store member must be sent while the old address is

@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -12,21 +13,79 @@ use kube::{
     api::{DeleteParams, ListParams, ObjectMeta, PostParams},
 };
 use meta::revocation::TOKEN_NODE_KEY;
-use serde_json::{Value, json};
+use serde_json::json;
+use tokio::runtime::Handle;
 
 use crate::{
-    Error, Output, Result,
+    DryRun, Error, Output, OutputFlags, Result,
     cluster::{
-        ca_transfer::Key,
+        api::connect,
+        ca_transfer::{self, Key},
         info::{self, ClusterInfo},
     },
-    config::components::Host,
+    config::components::{Host, HostPaths},
 };
 
 /// How long to wait for a new token's signature to appear in cluster-info. It may never appear, because the
 /// controllers of earlier releases do not sign cluster-info.
 const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// `trireme token …`
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum TokenCommand {
+    /// Create a token and print the join command for a new host.
+    Create {
+        /// Time until the token expires; 0 means never.
+        #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
+        ttl: Duration,
+        /// Print the join command for a master instead of a worker. This also uploads the cluster's CA keys,
+        /// encrypted, to a Secret from which the new master fetches them.
+        #[arg(long)]
+        master: bool,
+        /// Whether to print the plan only.
+        #[command(flatten)]
+        plan: DryRun,
+    },
+    /// List the tokens, without their secrets.
+    List(OutputFlags),
+    /// Delete a token.
+    #[command(visible_alias = "delete")]
+    Revoke {
+        /// The token, or its ID (the part before the dot).
+        token: String,
+        /// Whether to print the plan only.
+        #[command(flatten)]
+        plan: DryRun,
+    },
+}
+
+pub(crate) fn token(command: &TokenCommand, kubeconfig: &Path, handle: &Handle) -> Result<String> {
+    let client = &handle.block_on(connect(kubeconfig))?;
+    match command {
+        TokenCommand::Create { ttl, master, plan } => {
+            let action =
+                if *master { "create a token, and upload the encrypted CA keys" } else { "create a token" };
+            plan.perform(action, || handle.block_on(invite(client, *ttl, *master)))
+        }
+        TokenCommand::List(flags) => handle.block_on(list(client, flags.output)),
+        TokenCommand::Revoke { token, plan } => {
+            let id = token.split('.').next().unwrap_or_default();
+            handle.block_on(revoke(client, id, *plan))?;
+            plan.perform(&format!("delete the token {id}"), || Ok(String::new()))
+        }
+    }
+}
+
+async fn invite(client: &Client, ttl: Duration, is_for_master: bool) -> Result<String> {
+    let invitation = create(client, ttl).await?;
+    let key = is_for_master.then(Key::random).transpose()?;
+    if let Some(key) = &key {
+        let pki = HostPaths::standard().config.join("pki");
+        ca_transfer::publish(client, &pki, key, invitation.secret.clone()).await?;
+    }
+    Ok(format!("{}\n", invitation.command(key.as_ref())))
+}
 
 /// The contents of a join command.
 pub(crate) struct JoinCommand {
@@ -103,7 +162,7 @@ async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
 }
 
 /// Lists the tokens, without their secrets.
-pub(crate) async fn list(client: &Client, output: Output) -> Result<String> {
+async fn list(client: &Client, output: Output) -> Result<String> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let tokens = ListParams::default().fields(&format!("type={}", Token::SECRET_TYPE));
     let found = api.list(&tokens).await.map_err(Error::api("list bootstrap tokens"))?;
@@ -115,20 +174,15 @@ pub(crate) async fn list(client: &Client, output: Output) -> Result<String> {
         (text("token-id").unwrap_or_default(), text("expiration").filter(|end| !end.is_empty()))
     });
     if output == Output::Json {
-        return Ok(format!(
-            "{:#}\n",
-            Value::from_iter(rows.map(|(id, end)| json!({"id": id, "expires": end})))
-        ));
+        return Ok(Output::json(rows.map(|(id, end)| json!({"id": id, "expires": end}))));
     }
     let rows = rows.map(|(id, end)| format!("{id:<8}{}\n", end.as_deref().unwrap_or("never")));
     Ok(format!("{:<8}EXPIRES\n{}", "TOKEN", rows.collect::<String>()))
 }
 
-/// Deletes a token, given as `ID.SECRET` or as `ID`.
-pub(crate) async fn revoke(client: &Client, token: &str) -> Result<()> {
-    let id = token.split('.').next().unwrap_or_default();
+pub(crate) async fn revoke(client: &Client, id: &str, DryRun { dry_run }: DryRun) -> Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    match api.delete(&Token::secret_name(id), &DeleteParams::default()).await {
+    match api.delete(&Token::secret_name(id), &DeleteParams { dry_run, ..DeleteParams::default() }).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => {
             Err(Error::Refused(format!("there is no token {id}: trireme token list shows all tokens")))
         }

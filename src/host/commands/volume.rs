@@ -8,14 +8,14 @@ mod switch;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::{Api, Client, ResourceExt};
 use tokio::runtime::Handle;
-use volume_model::Transition;
 
+use self::switch::Switch;
 pub use self::{
-    claim::ClaimName,
+    claim::{ClaimFlags, ClaimName},
     switch::{VolumeMoveFlags, VolumeRestoreFlags},
 };
 use crate::{
-    Error, Result, StepProgress, Steps,
+    DryRun, Error, OutputFlags, Result, StepProgress, Steps,
     backup::{archive, restic::Repository},
     cluster::api::{JOURNAL_HINT, apply, connect, wait},
 };
@@ -31,11 +31,21 @@ pub enum VolumeCommand {
         /// List only the volumes of this namespace.
         #[arg(short, long)]
         namespace: Option<String>,
+        /// Output options.
+        #[command(flatten)]
+        flags: OutputFlags,
     },
     /// Back up a claim now, and wait until the backup is verified.
-    Backup(ClaimName),
+    Backup(ClaimFlags),
     /// List the backups of a claim, also of one that was deleted.
-    Backups(ClaimName),
+    Backups {
+        /// The claim.
+        #[command(flatten)]
+        claim: ClaimName,
+        /// Output options.
+        #[command(flatten)]
+        flags: OutputFlags,
+    },
     /// Give a claim the data of a backup. Its pods are deleted once those are there, and its present data stay as a
     /// Released volume.
     Restore(VolumeRestoreFlags),
@@ -43,35 +53,58 @@ pub enum VolumeCommand {
     /// deleted. No write is lost.
     Move(VolumeMoveFlags),
     /// Give up the restore, move or failover of a claim.
-    Cancel(ClaimName),
+    Cancel(ClaimFlags),
     /// Remove all locks of the backups' repository. Make sure that no restic is working on it.
-    Unlock,
+    Unlock(DryRun),
     /// Install the API of VolumeSnapshots, unless the cluster has it, and the VolumeSnapshotClass local.
-    EnableSnapshots,
+    EnableSnapshots(DryRun),
 }
 
 pub(crate) fn volume(command: &VolumeCommand, steps: &Steps, handle: &Handle) -> Result<String> {
     let client = &handle.block_on(connect(&archive::master()?.host.paths.config.join("admin.conf")))?;
-    let follow = |begun: Transition| {
+    let perform = |switch: Switch, plan: DryRun, yes: bool| {
+        if plan.dry_run {
+            return Ok(DryRun::report(switch.effects));
+        }
+        let begun = handle.block_on(switch.begin(client, yes))?;
         steps.step("copy and switch", |progress| handle.block_on(switch::follow(client, &begun, progress)))
     };
     match command {
-        VolumeCommand::List { namespace } => handle.block_on(list::volumes(client, namespace.as_deref())),
-        VolumeCommand::Backup(claim) => {
-            let made =
-                steps.step("back up", |progress| handle.block_on(backup::make(client, claim, progress)))?;
-            steps.step("verify", |progress| handle.block_on(backup::verify(client, &made, progress)))?;
-            Ok(format!("\nThe claim {claim} has the backup {:.8} of {:.0}.\n", made.id, made.time))
+        VolumeCommand::List { namespace, flags } => {
+            handle.block_on(list::volumes(client, namespace.as_deref(), flags.output))
         }
-        VolumeCommand::Backups(claim) => handle.block_on(list::backups(client, claim)),
-        VolumeCommand::Restore(flags) => follow(handle.block_on(switch::begin_restore(client, flags))?),
-        VolumeCommand::Move(flags) => follow(handle.block_on(switch::begin_move(client, flags))?),
-        VolumeCommand::Cancel(claim) => handle.block_on(switch::cancel(client, claim)),
-        VolumeCommand::Unlock => {
-            handle.block_on(async { Repository::open().await?.unlock().await })?;
-            Ok("The repository of the volumes' backups has no locks.\n".into())
+        VolumeCommand::Backup(ClaimFlags { claim, plan }) => {
+            let volume = handle.block_on(backup::check(client, claim))?;
+            plan.perform(&format!("back up the claim {claim}, and verify the backup"), || {
+                let made = steps
+                    .step("back up", |progress| handle.block_on(backup::make(client, &volume, progress)))?;
+                steps.step("verify", |progress| handle.block_on(backup::verify(client, &made, progress)))?;
+                Ok(format!("\nThe claim {claim} has the backup {:.8} of {:.0}.\n", made.id, made.time))
+            })
         }
-        VolumeCommand::EnableSnapshots => handle.block_on(enable_snapshots(client, &mut steps.progress())),
+        VolumeCommand::Backups { claim, flags } => {
+            handle.block_on(list::backups(client, claim, flags.output))
+        }
+        VolumeCommand::Restore(flags) => {
+            perform(handle.block_on(switch::plan_restore(client, flags))?, flags.plan, flags.yes)
+        }
+        VolumeCommand::Move(flags) => {
+            perform(handle.block_on(switch::plan_move(client, flags))?, flags.plan, flags.yes)
+        }
+        VolumeCommand::Cancel(ClaimFlags { claim, plan }) => {
+            handle.block_on(switch::cancel(client, claim, *plan))
+        }
+        VolumeCommand::Unlock(plan) => {
+            let repository = handle.block_on(Repository::open())?;
+            plan.perform("remove all locks of the repository", || {
+                handle.block_on(repository.unlock())?;
+                Ok("The repository of the volumes' backups has no locks.\n".into())
+            })
+        }
+        VolumeCommand::EnableSnapshots(plan) => plan
+            .perform("install the API of VolumeSnapshots, and the class local", || {
+                handle.block_on(enable_snapshots(client, &mut steps.progress()))
+            }),
     }
 }
 

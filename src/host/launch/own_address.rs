@@ -13,7 +13,7 @@ use admin::{Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result,
+    DryRun, Error, Result,
     cluster::{
         copies::{self, Verdict},
         membership,
@@ -207,9 +207,10 @@ pub(crate) fn refuse_copy(setup: &Setup, handle: &Handle) -> Result<()> {
 }
 
 /// Lets this machine be the host from now on, as `trireme move` does. Fails on a copy whose original runs.
-pub(crate) fn take_place(setup: &Setup, handle: &Handle) -> Result<()> {
+pub(crate) fn take_place(setup: &Setup, plan: DryRun, handle: &Handle) -> Result<()> {
     match examine(setup, handle) {
         Verdict::CopyOfRunning(evidence) => Err(copy_error(setup, &evidence)),
+        _ if plan.dry_run => Ok(()),
         _ => copies::adopt(),
     }
 }

@@ -6,7 +6,7 @@ use tokio::{runtime::Handle, time::Instant};
 
 use super::{MoveFlags, configure, set_kubeconfig_server};
 use crate::{
-    Error, Result, StepProgress, Steps,
+    DryRun, Error, Result, StepProgress, Steps,
     cluster::{
         api::{anonymous, config},
         info::ClusterInfo,
@@ -69,7 +69,14 @@ pub(super) fn relocate(
     // An original is looked for at the new address, because the cluster may no longer answer at the old one.
     let mut asking = setup.clone();
     asking.cluster.masters.extend(route.iter().flat_map(|route| unnamed_masters(&route.masters)));
-    own_address::take_place(&asking, handle)?;
+    own_address::take_place(&asking, flags.plan, handle)?;
+    if flags.plan.dry_run {
+        let server = route.map(|route| format!("point the kubeconfigs to {}", route.server));
+        let address = own.map(|address| format!("set the address {address} in config.yaml"));
+        return Ok(DryRun::report(
+            server.into_iter().chain(address).chain([format!("restart {}", setup.unit())]),
+        ));
+    }
     if let Some(route) = route {
         follow(&mut setup, &route)?;
     }

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, Client};
 use meta::rules::storage::annotation;
 use serde_json::json;
-use volume_model::{BackupRef, Phase, backups::Health};
+use volume_model::{BackupRef, Phase, Volume, backups::Health};
 
 use super::claim::{ClaimName, POLL_INTERVAL, poll};
 use crate::{
@@ -19,21 +19,22 @@ use crate::{
     },
 };
 
-pub(super) async fn make(
-    client: &Client,
-    claim: &ClaimName,
-    progress: &mut StepProgress,
-) -> Result<BackupRef> {
+/// The claim's volume, if it can be backed up.
+pub(super) async fn check(client: &Client, claim: &ClaimName) -> Result<Volume> {
     Repository::open().await?;
     let (_, volume) = claim.find(client).await?;
     if volume.record.phase != Phase::Open
         || volume.record.is_in_doubt
-        || volume.claim.is_some_and(|claim| claim.is_unused)
+        || volume.claim.as_ref().is_some_and(|claim| claim.is_unused)
     {
         return Err(Error::Refused(format!(
             "the claim {claim} has no data yet: trireme volume list shows its state"
         )));
     }
+    Ok(volume)
+}
+
+pub(super) async fn make(client: &Client, volume: &Volume, progress: &mut StepProgress) -> Result<BackupRef> {
     let request = notes::annotations(&json!({BACKUP_REQUEST: Timestamp::now()}));
     notes::edit(client, &volume.name, |_| Ok(request.clone())).await?;
     let volumes = Api::<PersistentVolume>::all(client.clone());

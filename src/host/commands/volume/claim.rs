@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use volume_model::Volume;
 
 use crate::{
-    Error, Result,
+    DryRun, Error, Result,
     volumes::{notes, survey::Survey},
 };
 
@@ -23,6 +23,17 @@ pub struct ClaimName {
     /// Namespace of the claim.
     #[arg(short, long, default_value = "default")]
     pub namespace: String,
+}
+
+/// The flags of a command that changes a claim.
+#[derive(clap::Args, Clone, Debug)]
+pub struct ClaimFlags {
+    /// The claim.
+    #[command(flatten)]
+    pub claim: ClaimName,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
 }
 
 impl ClaimName {

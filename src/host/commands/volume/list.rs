@@ -2,6 +2,7 @@
 
 use kube::Client;
 use meta::quantity::Quantity;
+use serde_json::json;
 use volume_model::{
     Phase, Source, Volume, World,
     backups::{Backup, Catalog, Health},
@@ -10,13 +11,13 @@ use volume_model::{
 
 use super::claim::ClaimName;
 use crate::{
-    Error, Result,
+    Error, Output, Result,
     config::options::Options,
     steps::table,
     volumes::{checks, notes, survey::Survey},
 };
 
-pub(super) async fn volumes(client: &Client, namespace: Option<&str>) -> Result<String> {
+pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Output) -> Result<String> {
     let mut survey = Survey::take(client).await?;
     let objects = std::mem::take(&mut survey.objects);
     let owner = |volume: &Volume| {
@@ -34,6 +35,21 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>) -> Result<
     let catalog = if has_backups { checks::catalog(client).await } else { Ok(Catalog::default()) };
     let mut listed: Vec<&Volume> = world.volumes.values().filter(is_listed).collect();
     listed.sort_by_key(|volume| (owner(volume), volume.claim.is_none()));
+    if output == Output::Json {
+        let item = |volume: &Volume| {
+            json!({
+                "claim": owner(volume),
+                "node": volume.record.at.host,
+                "status": status(&world, volume),
+                "sizeBytes": volume.capacity,
+                "usedBytes": world.used.get(&volume.name),
+                "verifiedBackup": catalog.as_ref().ok().and_then(|all| Some(verified(all, volume)?.time)),
+                "backupsError": catalog.as_ref().err().map(Error::with_cause),
+                "volume": volume.name,
+            })
+        };
+        return Ok(Output::json(listed.into_iter().map(item)));
+    }
     let row = |volume: &Volume| {
         [
             owner(volume),
@@ -69,9 +85,12 @@ fn status(world: &World, volume: &Volume) -> String {
     word.into()
 }
 
+fn verified<'a>(catalog: &'a Catalog, volume: &Volume) -> Option<&'a Backup> {
+    catalog.usable().rfind(|backup| backup.health == Health::Verified && volume.subject().owns(backup))
+}
+
 fn last_verified(catalog: &Catalog, volume: &Volume) -> String {
-    match catalog.usable().rfind(|backup| backup.health == Health::Verified && volume.subject().owns(backup))
-    {
+    match verified(catalog, volume) {
         Some(backup) if backup.is_live => format!("{:.0} (not of one moment)", backup.time),
         Some(backup) => format!("{:.0}", backup.time),
         None => "none".into(),
@@ -86,25 +105,41 @@ fn size(bytes: Option<u64>) -> String {
     }
 }
 
-pub(super) async fn backups(client: &Client, claim: &ClaimName) -> Result<String> {
+pub(super) async fn backups(client: &Client, claim: &ClaimName, output: Output) -> Result<String> {
     let catalog = checks::catalog(client).await?;
-    let row = |backup: &Backup| {
-        let health = match backup.health {
-            Health::Unchecked => "unchecked",
-            Health::Verified => "verified",
-            Health::Damaged => "DAMAGED",
+    let name = claim.to_string();
+    let backups = catalog.backups.iter().filter(|backup| backup.claim == name);
+    let health = |backup: &Backup| match backup.health {
+        Health::Unchecked => "unchecked",
+        Health::Verified => "verified",
+        Health::Damaged => "DAMAGED",
+    };
+    if output == Output::Json {
+        let item = |backup: &Backup| {
+            json!({
+                "time": backup.time,
+                "id": backup.id,
+                "history": backup.history,
+                "isOwn": catalog.is_ours(backup),
+                "bytes": backup.bytes,
+                "volume": backup.volume,
+                "state": health(backup).to_lowercase(),
+                "isOfOneMoment": !backup.is_live,
+            })
         };
+        return Ok(Output::json(backups.map(item)));
+    }
+    let row = |backup: &Backup| {
         [
             format!("{:.0}", backup.time),
             format!("{:.8}", backup.id),
             backup.history.clone() + if catalog.is_ours(backup) { "" } else { " (another)" },
             size(backup.bytes),
             backup.volume.clone().unwrap_or_else(|| "-".into()),
-            health.to_owned() + if backup.is_live { ", not of one moment" } else { "" },
+            health(backup).to_owned() + if backup.is_live { ", not of one moment" } else { "" },
         ]
     };
-    let name = claim.to_string();
-    let rows: Vec<_> = catalog.backups.iter().filter(|backup| backup.claim == name).map(row).collect();
+    let rows: Vec<_> = backups.map(row).collect();
     if rows.is_empty() {
         return Err(Error::Refused(format!("the claim {claim} has no backup: trireme doctor says why")));
     }

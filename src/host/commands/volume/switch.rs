@@ -9,7 +9,7 @@ use volume_model::{
 
 use super::claim::{ClaimName, POLL_INTERVAL, poll};
 use crate::{
-    Error, Result, StepProgress, TargetTime,
+    DryRun, Error, Result, StepProgress, TargetTime,
     backup::source::parse_target_time,
     consent::confirm,
     os::exec::shorten,
@@ -40,6 +40,9 @@ pub struct VolumeRestoreFlags {
     /// Do not ask for confirmation.
     #[arg(short, long, alias = "force")]
     pub yes: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
 }
 
 /// The flags of `trireme volume move`.
@@ -54,10 +57,36 @@ pub struct VolumeMoveFlags {
     /// Do not ask for confirmation.
     #[arg(short, long, alias = "force")]
     pub yes: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
 }
 
-/// Checks everything, and hands a restore to the volume manager.
-pub(super) async fn begin_restore(client: &Client, flags: &VolumeRestoreFlags) -> Result<Transition> {
+/// A restore or a move that has passed its checks.
+pub(super) struct Switch {
+    transition: Transition,
+    /// The volume that gets the transition; `None` if an earlier run has begun it.
+    volume: Option<Volume>,
+    /// The sentences for the operator.
+    pub(super) effects: Vec<String>,
+}
+
+impl Switch {
+    /// Asks for confirmation, and hands the transition to the volume manager.
+    pub(super) async fn begin(self, client: &Client, yes: bool) -> Result<Transition> {
+        if let Some(volume) = &self.volume {
+            let question = self.effects.join("\n");
+            if yes {
+                print(&format!("{question}\n"))?;
+            }
+            confirm(&question, yes)?;
+            write(client, volume, &volume.record.beginning(self.transition.clone())).await?;
+        }
+        Ok(self.transition)
+    }
+}
+
+pub(super) async fn plan_restore(client: &Client, flags: &VolumeRestoreFlags) -> Result<Switch> {
     let catalog = if flags.from_volume.is_none() { Some(Ok(checks::catalog(client).await?)) } else { None };
     let (mut survey, volume) = flags.claim.find(client).await?;
     survey.world.catalog = catalog;
@@ -78,30 +107,32 @@ pub(super) async fn begin_restore(client: &Client, flags: &VolumeRestoreFlags) -
             )
         }
     };
-    begin(client, survey, &volume, source, flags.node.as_deref(), flags.yes).await
+    plan(client, survey, &volume, source, flags.node.as_deref()).await
 }
 
-/// Checks everything, and hands a move to the volume manager.
-pub(super) async fn begin_move(client: &Client, flags: &VolumeMoveFlags) -> Result<Transition> {
+pub(super) async fn plan_move(client: &Client, flags: &VolumeMoveFlags) -> Result<Switch> {
     let (survey, volume) = flags.claim.find(client).await?;
     // The command may have been interrupted, and is run again.
     let is_wanted = |part: &Part| {
         part.source == Source::Present && flags.node.as_ref().is_none_or(|node| *node == part.to.host)
     };
     match survey.world.transition_of(&volume.name) {
-        Some((_, begun)) if begun.parts.iter().all(is_wanted) => Ok(begun.clone()),
-        _ => begin(client, survey, &volume, Source::Present, flags.node.as_deref(), flags.yes).await,
+        Some((_, begun)) if begun.parts.iter().all(is_wanted) => Ok(Switch {
+            transition: begun.clone(),
+            volume: None,
+            effects: vec!["The move has begun already.".into()],
+        }),
+        _ => plan(client, survey, &volume, Source::Present, flags.node.as_deref()).await,
     }
 }
 
-async fn begin(
+async fn plan(
     client: &Client,
     mut survey: Survey,
     volume: &Volume,
     source: Source,
     node: Option<&str>,
-    yes: bool,
-) -> Result<Transition> {
+) -> Result<Switch> {
     survey.add_pods(client, std::slice::from_ref(&volume.name)).await?;
     let group = survey.world.group(volume).iter().map(|member| member.name.clone()).collect();
     survey.add_usage(client, group).await;
@@ -112,18 +143,15 @@ async fn begin(
     if matches!(survey.world.sites.get(host), Some(Site::Up { is_cordoned: true, .. })) {
         lines.push(format!("Node {host} is cordoned: no pod starts there until you uncordon it."));
     }
-    let question = lines.join("\n");
-    if yes {
-        print(&format!("{question}\n"))?;
-    }
-    confirm(&question, yes)?;
-    write(client, volume, &volume.record.beginning(transition.clone())).await?;
-    Ok(transition)
+    Ok(Switch { transition, volume: Some(volume.clone()), effects: lines })
 }
 
-pub(super) async fn cancel(client: &Client, claim: &ClaimName) -> Result<String> {
+pub(super) async fn cancel(client: &Client, claim: &ClaimName, plan: DryRun) -> Result<String> {
     let (survey, volume) = claim.find(client).await?;
     let (lead, record) = volume_model::cancel(&survey.world, &volume).map_err(Error::Refused)?;
+    if plan.dry_run {
+        return Ok(DryRun::report([format!("give up the switch of the claim {claim}")]));
+    }
     write(client, lead, &record).await?;
     Ok(format!("The claim {claim} keeps the data and the node that it had.\n"))
 }
