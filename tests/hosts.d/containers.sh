@@ -63,8 +63,9 @@ before_systemd() { # before_systemd CGROUP-VERSION [LOOP-DEVICES]
 }
 
 run_machine() { # run_machine HOST ADDRESS: becomes the host, in a mount namespace that ends with it
-    local folder="$work/$1" cgroup=2
-    ip -n "$switch-$1" address add "$2/24" dev eth0 && mount_root "$folder" && mount --mkdir -t tmpfs tmpfs /run/systemd/nspawn || exit 1
+    local folder="$work/$1" cgroup=2 own=("$2/24")
+    [[ $2 != *:* ]] || own=("$2/64" nodad)
+    ip -n "$switch-$1" address add "${own[@]}" dev eth0 && mount_root "$folder" && mount --mkdir -t tmpfs tmpfs /run/systemd/nspawn || exit 1
     if [ -d /sys/fs/cgroup/memory ]; then
         cgroup=1
         enter_groups "$switch-$1" >"$folder/groups"
@@ -109,7 +110,15 @@ cut_power() { # cut_power HOST
     descendants "$init" | xargs -r kill -KILL 2>/dev/null
     "$work/cut" 0 "/proc/$(nspawn_of "$1")/root$work/$1/mounted"
     status=$?
-    kill -KILL "$init" && return $status
+    kill -KILL "$init" && thaw "$1" && return $status
+}
+
+# runc freezes a new container for a moment, and in cgroup v1 a frozen process does not die.
+thaw() { # thaw HOST
+    local group
+    group=$(grep -s '^/sys/fs/cgroup/freezer/' "$work/$1/groups") || return 0
+    find "$group" -name freezer.state -exec sh -c 'echo THAWED | tee "$@"' thaw {} + >/dev/null 2>&1
+    return 0 # The groups may be removed meanwhile.
 }
 
 install_package() { # install_package HOST FILE. On some machines even root cannot lower an OOM score.
