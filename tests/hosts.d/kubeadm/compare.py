@@ -21,6 +21,8 @@ CHANGED = {
     r"(Cluster)?Role(Binding)?/[a-z-]*/(system:|kubeadm:|(admin|edit|view) )": r"\.(rules|subjects|metadata\.(labels|annotations))",
 }
 WRITTEN = r"\.metadata\.(resourceVersion|managedFields)"
+# An empty field that the types of Kubernetes 1.34 lack.
+NEW = '.status: "absent" became {}'
 
 
 def objects(file):
@@ -56,7 +58,9 @@ for name in changed:
         if re.match(names, name) and version(new) > version(old)
     ]
     wrong += [
-        f"{name} {text}" for text in differences(old, new) if not any(re.match(fields, text) for fields in allowed)
+        f"{name} {text}"
+        for text in differences(old, new)
+        if (old["kind"], text) != ("CSINode", NEW) and not any(re.match(fields, text) for fields in allowed)
     ]
 kept = len(before.keys() & after.keys())
 print(
