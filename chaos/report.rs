@@ -62,7 +62,7 @@ impl Report {
     /// Writes the report of the run in `dir`, prints its summary, and returns whether the run passed.
     pub fn print(dir: &Path) -> Result<bool> {
         let report = Self::write(dir)?;
-        host::print(&format!("\n{}\n", report.to_string().trim_end()))?;
+        host_base::print(&format!("\n{}\n", report.to_string().trim_end()))?;
         Ok(report.passed())
     }
 

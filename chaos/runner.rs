@@ -118,7 +118,7 @@ impl Run {
         let layout = separation.map_or("one process per host".into(), |reason| {
             format!("one process per component because of {reason}")
         });
-        host::print(&format!(
+        host_base::print(&format!(
             "{system}: {} faults from seed {}, {layout}\n",
             self.plan.steps(),
             self.plan.seed

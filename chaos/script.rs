@@ -266,7 +266,7 @@ impl Script {
     fn print(&self, line: &str) {
         if !self.settings.is_quiet {
             // A closed output must not keep a fault from being undone.
-            let _ = host::print(&format!("{line}\n"));
+            let _ = host_base::print(&format!("{line}\n"));
         }
     }
 }

@@ -191,7 +191,7 @@ impl Options {
         if self.quiet {
             return Ok(Report::write(&out)?.passed());
         }
-        host::print(&format!("Trace {:016x}; logs: {}/history.log\n", trace.hash, out.display()))?;
+        host_base::print(&format!("Trace {:016x}; logs: {}/history.log\n", trace.hash, out.display()))?;
         Report::print(&out)
     }
 }

@@ -100,7 +100,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let Arguments { action, options } = Arguments::parse();
     let done = match action {
-        Some(Action::List) => host::print(&list()).map(|()| true).map_err(Error::from),
+        Some(Action::List) => host_base::print(&list()).map(|()| true).map_err(Error::from),
         Some(Action::Simulate(options)) => options.execute(),
         Some(Action::Report { dir }) => Report::print(&dir),
         None => options.into_run().and_then(|run| run.execute().and_then(|()| Report::print(&run.out))),

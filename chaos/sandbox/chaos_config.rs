@@ -33,8 +33,12 @@ impl ChaosConfig {
     }
 
     /// The cluster-wide settings: those that `trireme init` chooses, or upstream's default node timers.
-    pub(crate) fn settings(&self) -> host::Settings {
-        if self.upstream_timers { host::Settings::default() } else { host::Settings::of_new_cluster() }
+    pub(crate) fn settings(&self) -> host_config::settings::Settings {
+        if self.upstream_timers {
+            host_config::settings::Settings::default()
+        } else {
+            host_config::settings::Settings::of_new_cluster()
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! The table of a sandbox host's components: name, program and network namespace. Trireme's components get the same
-//! flags as on real hosts (`src/host/config/components.rs`).
+//! flags as on real hosts (`src/host-config/components.rs`).
 
 use std::path::PathBuf;
 
@@ -230,9 +230,10 @@ fn shared_arguments(layout: &Layout, host: &Host) -> Vec<String> {
 
 /// The flags of a Trireme component on this host.
 fn flags(program: &str, layout: &Layout, host: &Host) -> Vec<String> {
-    let component = host::COMPONENTS.iter().find(|component| component.program == program);
+    let component = host_config::components::COMPONENTS.iter().find(|component| component.program == program);
     let component = component.expect("the table has every program that is ours");
-    let cluster = host::Cluster { joined: host.joined_marker().exists(), ..layout.cluster() };
+    let cluster =
+        host_config::components::Cluster { joined: host.joined_marker().exists(), ..layout.cluster() };
     (component.flags)(&cluster, &host.to_config())
 }
 

@@ -47,7 +47,7 @@ pub enum Error {
     },
     /// A program failed, or an image could not be built.
     #[error(transparent)]
-    Host(#[from] host::Error),
+    Host(#[from] host_base::Error),
     /// A system call failed.
     #[error("cannot {action}")]
     System {

@@ -1,9 +1,13 @@
 //! The sandbox's load balancer. It forwards TCP to all masters from the namespace `lb`, so partitions of `lb` affect
 //! it.
 
+use host_config::{
+    balancer::{Balancer, Timeouts},
+    components::API_PORT,
+};
+
 use super::layout::Layout;
 use crate::Role;
-use host::{API_PORT, Balancer, Timeouts};
 
 pub(crate) fn config(layout: &Layout) -> String {
     let balancer = layout.balancer();

@@ -4,9 +4,8 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use host_config::components::API_PORT;
 use serde::{Deserialize, Serialize};
-
-use host::API_PORT;
 
 use super::disk::Disk;
 use crate::{ChaosConfig, Error, Result, Upstream};
@@ -32,13 +31,13 @@ impl PodNetwork {
         all.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect()
     }
 
-    fn apply_to(self, settings: &mut host::Settings) {
+    fn apply_to(self, settings: &mut host_config::settings::Settings) {
         if self.dual_stack {
             settings.pod_network = "10.244.0.0/16,fd00:244::/56".parse().expect("these are ranges");
             settings.service_network = "10.96.0.0/12,fd00:96::/112".parse().expect("these are ranges");
         }
         if self.wireguard {
-            settings.pod_tunnel = host::Tunnel::Wireguard;
+            settings.pod_tunnel = host_config::settings::Tunnel::Wireguard;
         }
     }
 }
@@ -184,23 +183,27 @@ impl Host {
     }
 
     /// This host as the `host` crate describes it, for generating flags and configuration.
-    pub(crate) fn to_config(&self) -> host::Host {
+    pub(crate) fn to_config(&self) -> host_config::components::Host {
         let file = |name: &str| self.folder.join(name);
-        host::Host {
+        host_config::components::Host {
             name: self.name.clone(),
             address: self.address.into(),
-            role: if self.role == Role::Worker { host::Role::Worker } else { host::Role::Master },
+            role: if self.role == Role::Worker {
+                host_config::components::Role::Worker
+            } else {
+                host_config::components::Role::Master
+            },
             node: self.node,
             witness: false,
-            runtime: host::Runtime::Containerd,
-            paths: host::HostPaths {
+            runtime: host_config::runtime::Runtime::Containerd,
+            paths: host_config::components::HostPaths {
                 config: self.folder.clone(),
                 store: self.store_data(),
                 kubelet: file("kubelet"),
                 runtime: file("containerd.sock"),
                 cni: file("cni/net.d"),
                 cni_data: file("cni/data"),
-                shared_machine: Some(host::SharedMachine {
+                shared_machine: Some(host_config::components::SharedMachine {
                     cgroup: self.cgroup.clone(),
                     boot_id: file("boot-id"),
                     logs: file("pods-log"),
@@ -285,24 +288,25 @@ impl Layout {
     }
 
     /// The cluster as the `host` crate describes it, for generating flags and configuration.
-    pub(crate) fn cluster(&self) -> host::Cluster {
-        let master = |host: Host| host::Master { name: host.name, address: host.address.into() };
+    pub(crate) fn cluster(&self) -> host_config::components::Cluster {
+        let master =
+            |host: Host| host_config::components::Master { name: host.name, address: host.address.into() };
         let masters = self.with_role(Role::Master).into_iter().map(master).collect();
         let mut settings = match &self.spec.chaos {
             Some(chaos) => chaos.settings(),
             // kubeadm leaves Kubernetes' default timers.
             None if self.spec.host_settings && self.spec.upstream.is_none() => {
-                host::Settings::of_new_cluster()
+                host_config::settings::Settings::of_new_cluster()
             }
-            None => host::Settings::default(),
+            None => host_config::settings::Settings::default(),
         };
         self.spec.network.apply_to(&mut settings);
-        host::Cluster {
+        host_config::components::Cluster {
             token: self.name.clone(),
             masters,
             short_timers: !self.spec.has_host_timers(),
             settings,
-            ..host::Cluster::default()
+            ..host_config::components::Cluster::default()
         }
     }
 

@@ -30,15 +30,15 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use host::{exec, images};
+use host_base::os::exec;
+pub use host_base::{Steps, os::exec::output};
+use machine::images;
 use nix::sys::signal::Signal;
-
-use layout::Layout;
 
 pub use chaos_config::ChaosConfig;
 pub use error::{Error, error_chain};
 pub use etcdctl::Member;
-pub use host::{Steps, exec::output};
+use layout::Layout;
 pub use layout::{Host, PodNetwork, Role, Spec};
 pub use up::Options;
 pub use upstream::{CONTROL_PLANE, Upstream};

@@ -159,7 +159,7 @@ fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
 }
 
 fn print(lines: &[String]) -> Result<()> {
-    Ok(host::print(&(lines.join("\n") + "\n"))?)
+    Ok(host_base::print(&(lines.join("\n") + "\n"))?)
 }
 
 fn status(sandbox: &Sandbox) -> Vec<String> {

@@ -136,7 +136,8 @@ impl Sandbox {
         mounts::make_shared()?;
         write(host, "containerd.toml", &containerd::config(host))?;
         let resolvers = host.folder.join("resolv.conf");
-        let config = host::kubelet_config(&self.layout.cluster(), &host.to_config(), &resolvers);
+        let config =
+            host_config::kubelet::kubelet_config(&self.layout.cluster(), &host.to_config(), &resolvers);
         write(host, "kubelet/config.yaml", &config)?;
         write(host, "resolv.conf", "# This host knows no names beside the cluster's.\n")
     }

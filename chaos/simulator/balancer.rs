@@ -1,11 +1,11 @@
-//! A model of HAProxy with the configuration of a master (`src/host/config/balancer.rs`): round robin, health checks,
+//! A model of HAProxy with the configuration of a master (`src/host-config/balancer.rs`): round robin, health checks,
 //! and the closing of all connections to a server that is marked down.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use host::{API_PORT, Timeouts};
+use host_config::{balancer::Timeouts, components::API_PORT};
 use parking_lot::Mutex;
 use platform::net::{self, KeepAlive, Listener, Socket};
 use sandbox::Host;

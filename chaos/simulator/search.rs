@@ -55,7 +55,7 @@ pub(super) fn run(options: &Options, first: u64, count: u64) -> Result<bool> {
     failed.sort_unstable();
     let speed = children_cpu_seconds().map_or(0.0, |cpu| simulated_seconds / cpu);
     let verdict = if failed.is_empty() { "PASS".into() } else { format!("FAIL (seeds {failed:?})") };
-    host::print(&format!(
+    host_base::print(&format!(
         "\n{table}\n{verdict}: {passed} of {count} seeds broke no rule, in {simulated_seconds:.0} simulated seconds, \
          {speed:.1} for each CPU second\n"
     ))?;
@@ -73,13 +73,16 @@ fn run_and_shrink(options: &Options, seed: u64, totals: &Mutex<Totals>) -> Resul
     let faults = |options: &Options| Ok::<_, Error>(Vec::from_iter(options.plan(seed)?.names()).join(" "));
     let Some(Violation { rule, message, evidence }) = report.violations.first() else {
         totals.lock().passed += 1;
-        return Ok(host::print(&format!("seed {seed}: passed {seconds:.0} s of {}\n", faults(options)?))?);
+        return Ok(host_base::print(&format!(
+            "seed {seed}: passed {seconds:.0} s of {}\n",
+            faults(options)?
+        ))?);
     };
     totals.lock().failed.push(seed);
     let shrunk = if options.no_shrink { options.clone() } else { shrink(options, seed, rule, totals)? };
     let evidence: String = evidence.iter().map(|line| format!("    {line}\n")).collect();
     let (faults, command) = (faults(&shrunk)?, shrunk.command(seed));
-    Ok(host::print(&format!(
+    Ok(host_base::print(&format!(
         "seed {seed}: FAILED {rule}: {message}\n{evidence}  faults: {faults}\n  replay: {command}\n"
     ))?)
 }

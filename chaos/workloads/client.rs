@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use host::API_PORT;
+use host_config::components::API_PORT;
 use http::Method;
 use parking_lot::Mutex;
 use sandbox::{Host, Role};

@@ -18,22 +18,18 @@ mod worker;
 use std::time::{Duration, Instant};
 
 use client::tasks::restarting;
-use tokio_util::sync::CancellationToken;
-
-use crate::{
-    Result,
-    config::{
-        components::{Host, Role},
-        last_known_good::{LastKnownGood, TRIAL_PERIOD},
-        setup::Setup,
-        units::Unit,
-    },
-    error::warn_once,
-    launch::own_address,
-    machine::firewall,
-    status,
-    volumes::manager,
+use host_base::{Result, error::warn_once};
+use host_config::{
+    components::{Host, Role},
+    last_known_good::{LastKnownGood, TRIAL_PERIOD},
+    setup::Setup,
+    units::Unit,
 };
+use machine::firewall;
+use tokio_util::sync::CancellationToken;
+use volume_manager::manager;
+
+use crate::{launch::own_address, status};
 
 /// The interval for checking the masters, their health, the firewall and this host's address.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,7 +61,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         job("requests", &stop, request_loop),
         job("faults", &stop, status::publish_faults),
         job("history", &stop, || history_loop(is_master)),
-        job("backups", &stop, crate::backup::schedule::run),
+        job("backups", &stop, backup::schedule::run),
         job("volumes", &stop, || volume_loop(is_server)),
         job("manifests", &stop, || manifest_loop(is_server)),
         async { if is_master { None } else { images.await } },

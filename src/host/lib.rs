@@ -6,27 +6,16 @@
 //! - systemd, containerd and the components keep a host running; no command has to stay running.
 
 mod agent;
-mod backup;
-mod cluster;
 mod commands;
-mod config;
-mod consent;
-mod converge;
-mod error;
-mod history;
-mod interrupt;
 mod launch;
-mod machine;
-mod os;
 mod status;
-mod steps;
 mod takeover;
-mod undo;
-mod volumes;
 
 use std::{path::PathBuf, sync::Arc};
 
 use clap::Subcommand;
+use host_base::{DryRun, Output, OutputFlags, Result, Steps, error, interrupt, os, steps};
+use host_config::journal;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +24,6 @@ use crate::commands::{
 };
 
 pub use agent::agent;
-pub use backup::source::{RestoreSource, TargetTime};
 pub use commands::backup::BackupFlags;
 pub use commands::change::ChangeFlags;
 pub use commands::config::{ApplyFlags, ConfigCommand};
@@ -58,23 +46,6 @@ pub use commands::token::TokenCommand;
 pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
 pub use commands::volume::{ClaimFlags, ClaimName, VolumeCommand, VolumeMoveFlags, VolumeRestoreFlags};
-pub use config::backup::{Addressing, BackupOptions};
-pub use config::balancer::{Balancer, Timeouts};
-pub use config::components::{
-    API_PORT, COMPONENTS, Cluster, Component, Host, HostPaths, Master, Role, SharedMachine, all_arguments,
-};
-pub use config::kubelet::kubelet_config;
-pub use config::options::Options;
-pub use config::registries::Registry;
-pub use config::runtime::Runtime;
-pub use config::settings::{Hardening, Ingress, NetworkPlugin, Settings, Transition, Tunnel};
-pub use config::time::Period;
-pub use consent::{Consent, DryRun};
-pub use error::{Error, Result};
-pub use history::names::Selector;
-pub use machine::images;
-pub use os::exec;
-pub use steps::{Output, OutputFlags, StepProgress, Steps, print};
 
 /// The operator's commands.
 #[derive(Subcommand, Clone, Debug)]
@@ -234,7 +205,7 @@ pub async fn run(
     stop: CancellationToken,
 ) -> Result<()> {
     let sync = command.disk_sync();
-    let _running = (sync != DiskSync::Never).then(config::journal::begin_command);
+    let _running = (sync != DiskSync::Never).then(journal::begin_command);
     let work = move |steps, handle: &Handle| {
         let done = perform(command, &admission_plugins, steps, handle);
         // The steps before a failure were reported as done too.

@@ -9,13 +9,10 @@
 
 use std::{fs::File, io::ErrorKind};
 
+use host_base::{Error, Output, OutputFlags, Result};
+use host_config::{components::Role, setup::Setup};
 use jiff::Timestamp;
 use serde::Serialize;
-
-use crate::{
-    Error, Output, OutputFlags, Result,
-    config::{components::Role, setup::Setup},
-};
 
 mod addons;
 mod bundle;
@@ -115,7 +112,7 @@ pub(crate) fn doctor(flags: &OutputFlags) -> Result<String> {
     if count == 0 {
         return Ok(text);
     }
-    crate::steps::print(&text)?;
+    host_base::print(&text)?;
     Err(Error::Refused(failure))
 }
 
@@ -163,7 +160,7 @@ fn table(report: &Report, now: Timestamp) -> String {
     let failure = report.api_failure.iter().map(|why| format!("the API does not answer: {why}\n"));
     format!(
         "{}\nendpoint: {}\n{}{}{}",
-        crate::steps::table(head, report.hosts.iter().map(row)),
+        host_base::steps::table(head, report.hosts.iter().map(row)),
         report.endpoint,
         report.leaders.iter().map(leader).collect::<String>(),
         report.alarms.iter().map(|alarm| format!("alarm: {alarm}\n")).collect::<String>(),

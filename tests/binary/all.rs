@@ -209,11 +209,11 @@ fn the_load_balancer_keeps_a_slow_server_until_it_dies() {
     let master = Master::new();
     let mut running = master.start();
     master.wait_ready(&mut running);
-    let balancer = host::Balancer {
+    let balancer = host_config::balancer::Balancer {
         binds: vec![format!("127.0.0.1:{}", port::free().unwrap())],
         servers: vec![("m1".into(), format!("127.0.0.1:{}", forward_slowly(master.api)))],
         authority: master.folder.path().join("pki/ca.crt"),
-        timeouts: host::Timeouts::MASTER,
+        timeouts: host_config::balancer::Timeouts::MASTER,
         global: "",
     };
     let file = master.folder.path().join("haproxy.cfg");

@@ -21,14 +21,21 @@ const CYCLES: &[(&str, usize)] = &[
     ("raft", 4),
     ("src/api", 2),
     ("src/apiserver", 7),
+    ("src/backup", 2),
     ("src/client", 2),
+    ("src/cluster", 2),
     ("src/controllers", 2),
     ("src/host", 2),
+    ("src/host-base", 2),
+    ("src/host-config", 2),
     ("src/kubelet", 5),
+    ("src/machine", 2),
     ("src/meta", 2),
     ("src/proxy", 2),
     ("src/scheduler", 2),
     ("src/strategy", 3),
+    ("src/undo", 2),
+    ("src/volume-manager", 2),
 ];
 
 /// A module's path from the crate root. The root has the empty path.

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use host::API_PORT;
+use host_config::components::API_PORT;
 use rand::Rng;
 use simulation::network::{Interception, Packet, PacketKind, Verdict, intercept};
 use tokio::time::sleep;

@@ -1,17 +1,14 @@
 //! Spreads cluster DNS over nodes. A cluster that begins with one host has all DNS pods on that host, and the scheduler
 //! never moves a pod, so the loss of that host would stop DNS until its pods are replaced.
 
+use cluster::{conflicts::conditions, nodes::is_schedulable};
+use host_base::{Error, Result};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{
     Api, Client, ResourceExt,
     api::{DeleteParams, ListParams, Preconditions},
 };
-
-use crate::{
-    Error, Result,
-    cluster::{conflicts::conditions, nodes::is_schedulable},
-    machine::images,
-};
+use machine::images;
 
 /// Deletes one DNS pod if all run on one node and another node could run one.
 pub(super) async fn spread(client: &Client) -> Result<()> {

@@ -7,9 +7,10 @@ use std::{
     time::Duration,
 };
 
+use host_base::{Error, Result};
+use host_config::components::Host;
+use machine::{image_folder, runtime::NodeRuntime};
 use tokio::task::spawn_blocking;
-
-use crate::{Error, Result, config::components::Host, machine::image_folder};
 
 /// How often the folder is listed.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -34,7 +35,7 @@ fn repair_built_in(host: &Host) -> Result<()> {
         fs::metadata(&host.paths.runtime).ok().map(|found| (found.ino(), found.ctime(), found.ctime_nsec()));
     let mut checked = CHECKED_SOCKET.lock().unwrap_or_else(PoisonError::into_inner);
     if socket.is_some() && socket != *checked {
-        host.runtime.repair_images(&host.paths.runtime, &host.paths.kubelet)?;
+        NodeRuntime::of(host).repair_images()?;
         *checked = socket;
     }
     Ok(())

@@ -3,18 +3,13 @@
 
 use std::{fs, path::Path};
 
-use tokio::task::block_in_place;
-
-use crate::{
-    Error, Result,
-    cluster::info::ClusterInfo,
-    config::{
-        applied::Applied, components::Master, journal::Entry, settings::Tunnel, setup::Setup,
-        units::FOLLOW_UNIT,
-    },
-    converge::{Goal, Lock, STATE_DIR},
-    os::exec,
+use cluster::info::ClusterInfo;
+use host_base::{Error, Result, os::exec};
+use host_config::{
+    applied::Applied, components::Master, journal::Entry, settings::Tunnel, setup::Setup, units::FOLLOW_UNIT,
 };
+use machine::converge::{Goal, Lock, STATE_DIR};
+use tokio::task::block_in_place;
 
 /// Takes the lock, unless a command has it, or has changed the setup since it was read.
 pub(super) fn lock(setup: &Setup) -> Result<Option<Lock>> {

@@ -13,6 +13,15 @@ use std::{
 };
 
 use client::RequestError;
+use cluster::{
+    addons::{
+        Claim, FIELD_MANAGER, FOLDER, Failure, Record, Records, ingress,
+        manifest::{Manifest, Object},
+    },
+    api::connect,
+};
+use host_base::{Error, Result};
+use host_config::{settings::Ingress, setup::Setup};
 use jiff::Timestamp;
 use kube::{
     Api, Client, ResourceExt,
@@ -20,20 +29,8 @@ use kube::{
     core::GroupVersionKind,
     discovery::{Scope, pinned_kind},
 };
+use machine::watched_dir::{self, FileVersion};
 use tokio::time::timeout;
-
-use crate::{
-    Error, Result,
-    cluster::{
-        addons::{
-            Claim, FIELD_MANAGER, FOLDER, Failure, Record, Records, ingress,
-            manifest::{Manifest, Object},
-        },
-        api::connect,
-    },
-    config::{settings::Ingress, setup::Setup},
-    machine::watched_dir::{self, FileVersion},
-};
 
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// How often the folder is listed.
@@ -208,7 +205,7 @@ fn redacted_message(error: kube::Error, object: &Object) -> String {
         Some(code @ (400 | 422 | 500)) if object.kind.kind == "Secret" => {
             format!("rejected ({code}); kubectl apply --server-side --dry-run=server shows why")
         }
-        _ => crate::exec::shorten(&error.to_string()),
+        _ => host_base::os::exec::shorten(&error.to_string()),
     }
 }
 

@@ -3,32 +3,29 @@
 
 use std::time::{Duration, Instant};
 
+use cluster::{
+    addons::grants,
+    api::{connect, connect_locally, endpoint, within_timeout},
+    info::{self, ClusterInfo},
+    nodes, revocations,
+    store_members::StoreClient,
+    turns,
+};
+use host_base::Result;
+use host_config::{
+    components::{Role, is_master_address},
+    setup::Setup,
+    store_folder,
+};
 use kube::Client;
+use machine::converge::Goal;
 use tokio::task::block_in_place;
 
 use super::{
     dns,
     local_state::{self, save_settings},
 };
-use crate::{
-    Result,
-    cluster::{
-        addons::grants,
-        api::{connect, connect_locally, endpoint, within_timeout},
-        info::{self, ClusterInfo},
-        nodes, revocations,
-        store_members::StoreClient,
-        turns,
-    },
-    commands::certs,
-    config::{
-        components::{Role, is_master_address},
-        setup::Setup,
-        store_folder,
-    },
-    converge::Goal,
-    status,
-};
+use crate::{commands::certs, status};
 
 /// The timeout for a request to this master's own API server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,22 +2,20 @@
 
 use std::{fs, pin::pin};
 
+use cluster::{
+    api::connect_as_agent,
+    requests::{CONFIG_MAP, Request},
+};
 use futures::TryStreamExt;
+use host_base::{Error, Result};
+use host_config::setup::Setup;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, runtime::watcher::watch_object};
+use machine::converge::Lock;
 
 use super::local_state;
-use crate::{
-    Error, Result,
-    cluster::{
-        api::connect_as_agent,
-        requests::{CONFIG_MAP, Request},
-    },
-    commands::change::request_file,
-    config::setup::Setup,
-    converge::Lock,
-};
+use crate::commands::change::request_file;
 
 /// Watches for requests until the API fails, or until one must wait for another command. The next call finds it again.
 pub(super) async fn watch() -> Result<()> {

@@ -6,6 +6,9 @@
 
 use std::{fs, net::IpAddr, time::Duration};
 
+use cluster::api::connect;
+use host_base::{Error, Result};
+use host_config::{keys, previous_cluster::sha256_hex, setup::Setup};
 use k8s_openapi::api::{certificates::v1::CertificateSigningRequest, core::v1::Node};
 use kube::{
     Api, ResourceExt,
@@ -17,12 +20,6 @@ use x509_parser::{
     extensions::{GeneralName, ParsedExtension},
     pem::parse_x509_pem,
     prelude::FromDer,
-};
-
-use crate::{
-    Error, Result,
-    cluster::api::connect,
-    config::{keys, previous_cluster::sha256_hex, setup::Setup},
 };
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -144,11 +141,11 @@ fn parse(pem: &[u8]) -> Option<(String, Vec<String>)> {
 
 #[cfg(test)]
 mod tests {
+    use host_config::components::{Master, Role};
     use k8s_openapi::ByteString;
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     use super::*;
-    use crate::config::components::{Master, Role};
 
     /// Whether the master m1 approves a request of `node`, which reports `address`, sent with `credential`.
     fn approves(node: &str, address: &str, names: &[&str], credential: &str) -> bool {

@@ -3,21 +3,17 @@
 use std::{fs, path::Path};
 
 use admin::{Kubeconfig, Mode};
+use cluster::info;
+use host_base::{Error, Result, os::exec};
+use host_config::{
+    balancer,
+    components::{Role, unnamed_masters},
+    setup::Setup,
+};
+use machine::{converge::Goal, preflight};
 use tokio::task::block_in_place;
 
 use super::local_state::{self, save_settings};
-use crate::{
-    Error, Result,
-    cluster::info,
-    config::{
-        balancer,
-        components::{Role, unnamed_masters},
-        setup::Setup,
-    },
-    converge::Goal,
-    machine::preflight,
-    os::exec,
-};
 
 /// Updates a worker's list of masters from cluster-info. cluster-info lists no masters if the cluster has an
 /// endpoint, or if the masters have not published their addresses yet.

@@ -2,13 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use backup::{cleanup, file, round::Round};
+use host_base::{DryRun, Error, Output, Result, Steps};
+use host_config::{components::Role, setup::Setup};
 use tokio::runtime::Handle;
-
-use crate::{
-    DryRun, Error, Output, Result, Steps,
-    backup::{cleanup, file, round::Round},
-    config::{components::Role, setup::Setup},
-};
 
 /// The flags of `trireme backup`.
 #[derive(clap::Args, Clone, Debug)]

@@ -9,21 +9,17 @@ use std::{
 };
 
 use admin::{Credential, Kubeconfig, Mode};
+use cluster::api::endpoint;
+use host_base::{DryRun, Error, Output, Result, os::files::ROOT_KUBECONFIG};
+use host_config::{
+    components::{HostPaths, Role, host_of, is_master_address},
+    keys,
+    options::Options,
+    setup::Setup,
+    values::is_certificate_name,
+};
 use jiff::Timestamp;
 use serde::Serialize;
-
-use crate::{
-    DryRun, Error, Output, Result,
-    cluster::api::endpoint,
-    config::{
-        components::{HostPaths, Role, host_of, is_master_address},
-        keys,
-        options::Options,
-        setup::Setup,
-        values::is_certificate_name,
-    },
-    os::files::ROOT_KUBECONFIG,
-};
 
 /// A certificate file and its expiration time.
 #[derive(Debug, Serialize)]

@@ -7,8 +7,19 @@
 
 mod host;
 mod link;
-mod plan;
 
+use cluster::{
+    api::{apply, connect_locally, shared_endpoint},
+    info::{self, CHANGE, ClusterInfo},
+};
+use host_base::{Consent, DryRun, Error, Result, Steps, os::address};
+use host_config::{
+    balancer,
+    change::{ChangeRequest, Plan, State},
+    components::{Cluster, Role, is_master_address},
+    settings::Tunnel,
+    setup::Setup,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{
@@ -20,28 +31,13 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use crate::{
-    Consent, DryRun, Error, Result, Steps,
-    cluster::{
-        api::{apply, connect_locally, shared_endpoint},
-        info::{self, CHANGE, ClusterInfo},
-    },
-    commands::{
-        init,
-        rolling::{Rollout, Ssh, Target},
-    },
-    config::{
-        balancer,
-        components::{Cluster, Role, is_master_address},
-        settings::Tunnel,
-        setup::Setup,
-    },
-    os::address,
+use crate::commands::{
+    init,
+    rolling::{Rollout, Ssh, Target},
 };
 use host::HostRequest;
 use link::Link;
 pub(crate) use link::request_file;
-use plan::{ChangeRequest, Plan, State};
 
 /// The key of the plan in its ConfigMap.
 const KEY: &str = "plan";

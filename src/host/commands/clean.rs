@@ -10,34 +10,36 @@ use std::{
     time::Duration,
 };
 
+use cluster::{
+    api::{connect, connect_to},
+    nodes,
+};
+use host_base::{
+    DryRun, Error, Result, Steps,
+    os::{disks, durable, exec, files, mounts::Mounts},
+};
+use host_config::{
+    components::{API_PORT, Host, Role, url},
+    journal::Entry,
+    kubelet,
+    leaving::{Departure, Leaving},
+    previous_cluster,
+    setup::{self, Setup},
+    sources::CONFIG,
+    units::{PROXY_FAILURE_FILE, Unit},
+};
+use machine::{
+    cleanup::{self, Cleanup, LOCAL_VOLUMES},
+    converge::{self, Goal},
+    firewall, node,
+    runtime::{ARCHIVE_DIR, NodeRuntime},
+    set_aside::SetAside,
+};
 use meta::rules::logind;
 use tokio::runtime::Handle;
 
 use crate::{
-    DryRun, Error, Result, Steps,
-    cluster::{
-        api::{connect, connect_to},
-        nodes,
-    },
-    config::{
-        components::{API_PORT, Host, Role, url},
-        journal::Entry,
-        kubelet,
-        leaving::{Departure, Leaving},
-        previous_cluster,
-        setup::{self, Setup},
-        sources::CONFIG,
-        units::{PROXY_FAILURE_FILE, Unit},
-    },
-    converge::{self, Goal},
     launch::{obstacles, request},
-    machine::{
-        cleanup::{self, Cleanup, LOCAL_VOLUMES},
-        firewall, node,
-        runtime::ARCHIVE_DIR,
-        set_aside::SetAside,
-    },
-    os::{disks, durable, exec, files, mounts::Mounts},
     status,
     takeover::static_pods::{self, BACKUP_DIR},
 };
@@ -172,7 +174,7 @@ fn remove_pods(setup: &Setup, failures: &mut Failures) -> Result<String> {
     {
         notes += " The container runtime does not answer, so containers may still run: reboot this host.";
     }
-    failures.pass(setup.host.runtime.remove_pods(&paths.runtime))?;
+    failures.pass(NodeRuntime::of(&setup.host).remove_pods())?;
     failures.pass(cleanup::unmount_volumes(&paths.kubelet))?;
     if let Err(error) = node::unconfigure(setup) {
         notes += &format!(" The runtime may keep its registries and proxy: {}.", error.with_cause());

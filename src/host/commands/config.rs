@@ -6,10 +6,10 @@ mod show;
 
 use std::path::PathBuf;
 
+use host_base::{OutputFlags, Result, Steps};
 use tokio::runtime::Handle;
 
 pub use self::apply::ApplyFlags;
-use crate::{OutputFlags, Result, Steps};
 
 /// `trireme config …`
 #[derive(clap::Subcommand, Clone, Debug)]

@@ -2,24 +2,21 @@
 
 use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf};
 
+use backup::archive::{self, Archive};
+use host_base::{Error, Result};
+use host_config::time;
 use jiff::Timestamp;
 use raft::backup::history::Moment;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
-
-use crate::{
-    Error, Result,
-    backup::archive::{self, Archive},
-    config::time,
+use undo::{
     history::{
         Writes, diff,
         names::{DEFINITIONS, Names, Selector},
         shown,
     },
-    undo::{
-        object::{Id, text},
-        report::line,
-    },
+    object::{Id, text},
+    report::line,
 };
 
 const UNREADABLE: &str = "no encryption key of this master or its backups decrypts it";

@@ -2,7 +2,9 @@
 
 use std::{fs::File, path::PathBuf};
 
-use crate::{DryRun, Error, Result, Steps, config::setup::Setup, machine::image_folder};
+use host_base::{DryRun, Error, Result, Steps};
+use host_config::setup::Setup;
+use machine::image_folder;
 
 /// `trireme image …`
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -39,7 +41,9 @@ pub(crate) fn image(ImageCommand::Import { archives, plan }: &ImageCommand, step
     let mut errors = Vec::new();
     for archive in archives {
         match steps.step(&archive.display().to_string(), |_| image_folder::add(&host, archive)) {
-            Ok(images) => crate::print(&images.iter().map(|name| format!("  {name}\n")).collect::<String>())?,
+            Ok(images) => {
+                host_base::print(&images.iter().map(|name| format!("  {name}\n")).collect::<String>())?
+            }
             Err(error) => errors.push(error.with_cause()),
         }
     }

@@ -5,32 +5,33 @@
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
+use cluster::{
+    api::{self, JOURNAL_HINT, apply, connect_to, wait_until_ready},
+    ca_transfer::{self, Key},
+    dns_ready,
+    info::ClusterInfo,
+};
+use host_base::{
+    Consent, DryRun, Error, Result, Steps,
+    os::{address, files::ROOT_KUBECONFIG},
+};
+use host_config::{
+    balancer,
+    components::{API_PORT, Cluster, Master, Role, url},
+    keys,
+    options::{Options, endpoint_url},
+    settings::Settings,
+    setup::Setup,
+    store_folder,
+    unfinished::{self, Job},
+};
+use machine::{converge, kubectl, preflight};
 use meta::network::Family;
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, DryRun, Error, Result, Steps,
-    cluster::{
-        api::{self, JOURNAL_HINT, apply, connect_to, wait_until_ready},
-        ca_transfer::{self, Key},
-        dns_ready,
-        info::ClusterInfo,
-    },
     commands::{certs, node, token},
-    config::{
-        balancer,
-        components::{API_PORT, Cluster, Master, Role, url},
-        keys,
-        options::{Options, endpoint_url},
-        settings::Settings,
-        setup::Setup,
-        store_folder,
-        unfinished::{self, Job},
-    },
-    converge,
     launch::{check, leftovers, obstacles, request::Request},
-    machine::{kubectl, preflight},
-    os::{address, files::ROOT_KUBECONFIG},
 };
 
 /// The flags of `trireme init`.
@@ -255,10 +256,10 @@ pub(crate) fn install_root_kubeconfig(admin: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use host_config::components::host_of;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::config::components::host_of;
 
     #[test]
     fn dns_follows_the_settings() {
@@ -300,7 +301,7 @@ mod tests {
         let master = certs::pki_host(&setup, &url, &Options::default());
         assert_eq!(master.sans, ["127.0.0.2"]);
         admin::ensure_host(&master).unwrap();
-        assert_eq!(crate::cluster::api::endpoint(config.path()).unwrap(), url);
+        assert_eq!(cluster::api::endpoint(config.path()).unwrap(), url);
         let cluster = Cluster { masters: vec![Master { name: "m1".into(), address }], ..Cluster::default() };
         assert_eq!(ClusterInfo::new(&url, "authority", &cluster).addresses(), "127.0.0.2:8443");
     }

@@ -7,29 +7,27 @@
 use std::{fs, net::Ipv4Addr};
 
 use admin::{Credential, Kubeconfig, Mode};
+use cluster::{
+    ca_transfer::{self, Key},
+    conflicts::{self, JoiningHost},
+    discovery::{Discovered, bootstrap, find, parse_token, try_token, urls},
+    info::ClusterInfo,
+    reachability, skew,
+};
+use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, os::address};
+use host_config::{
+    balancer,
+    components::{Cluster, Role, unnamed_masters},
+    options::Options,
+    setup::Setup,
+    unfinished::{self, Job},
+};
+use machine::{converge, preflight};
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, DryRun, Error, Result, StepProgress, Steps,
-    cluster::{
-        ca_transfer::{self, Key},
-        conflicts::{self, JoiningHost},
-        discovery::{Discovered, bootstrap, find, parse_token, try_token, urls},
-        info::ClusterInfo,
-        reachability, skew,
-    },
     commands::{init, join_master, node, token},
-    config::{
-        balancer,
-        components::{Cluster, Role, unnamed_masters},
-        options::Options,
-        setup::Setup,
-        unfinished::{self, Job},
-    },
-    converge,
     launch::{leftovers, obstacles, request::Request},
-    machine::preflight,
-    os::address,
 };
 
 /// The flags of `trireme join`.

@@ -7,31 +7,30 @@
 
 use std::net::IpAddr;
 
+use cluster::{
+    api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
+    ca_transfer,
+    discovery::Discovered,
+    info::{self, ClusterInfo},
+    revocations,
+    store_members::{self, StoreClient},
+};
+use host_base::{Error, Result, Steps, os::files};
+use host_config::{
+    components::{API_PORT, Host, Master, is_master_address, url},
+    keys,
+    setup::Setup,
+    store_folder,
+    unfinished::{self, Job},
+};
 use k8s_openapi::api::core::v1::Endpoints;
 use kube::{Api, Client};
+use machine::converge;
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
-    cluster::{
-        api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
-        ca_transfer,
-        discovery::Discovered,
-        info::{self, ClusterInfo},
-        revocations,
-        store_members::{self, StoreClient},
-    },
     commands::{certs, init, node},
-    config::{
-        components::{API_PORT, Host, Master, is_master_address, url},
-        keys,
-        setup::Setup,
-        store_folder,
-        unfinished::{self, Job},
-    },
-    converge,
     launch::{leftovers, request::Request},
-    os::files,
 };
 
 /// Writes the files that the master needs to start.

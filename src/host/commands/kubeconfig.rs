@@ -5,21 +5,19 @@ mod issued;
 use std::{path::PathBuf, time::Duration};
 
 use admin::{Kubeconfig, Mode};
+use cluster::{
+    api::{client_from_config, config_of, connect, endpoint},
+    revocations,
+};
+use host_base::{DryRun, Error, Output, Result};
+use host_config::{components::HostPaths, keys, setup::Setup, time::Period};
 use jiff::Timestamp;
 use kube::Client;
 use meta::revocation::Revocations;
 use tokio::time::timeout;
 
 use self::issued::{Issued, Target};
-use crate::{
-    DryRun, Error, Output, Period, Result,
-    cluster::{
-        api::{client_from_config, config_of, connect, endpoint},
-        revocations,
-    },
-    commands::{certs, init},
-    config::{components::HostPaths, keys, setup::Setup},
-};
+use crate::commands::{certs, init};
 
 /// The user of the masters' `admin.conf`.
 const ADMIN: &str = "kubernetes-admin";

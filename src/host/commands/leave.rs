@@ -8,27 +8,25 @@
 
 use std::time::Duration;
 
+use cluster::{
+    api::{connect, endpoint},
+    membership, nodes,
+};
+use host_base::{DryRun, Error, Result, StepProgress, Steps, consent, steps};
+use host_config::{
+    components::{Role, host_of, is_master_address},
+    leaving::{Departure, Leaving},
+    setup::Setup,
+};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, api::EvictParams};
 use tokio::{runtime::Handle, time::Instant};
+use volume_manager::departure;
 
 use crate::{
-    DryRun, Error, Result, Steps,
-    cluster::{
-        api::{connect, endpoint},
-        membership, nodes,
-    },
     commands::{clean, reset},
-    config::{
-        components::{Role, host_of, is_master_address},
-        leaving::{Departure, Leaving},
-        setup::Setup,
-    },
-    consent,
     launch::own_address,
-    steps::{self, StepProgress},
     takeover,
-    volumes::departure,
 };
 
 /// The polling interval while draining.

@@ -1,21 +1,31 @@
 //! Makes a host a Node: for `init`, `join` and `restore`, and as `trireme node enable` on a master that has no kubelet.
 
 use admin::Mode;
+use cluster::{
+    api::{connect, wait},
+    conflicts::is_ready,
+    nodes,
+};
+use host_base::{
+    Consent, DryRun, Error, Result, Steps,
+    os::{address, disks},
+};
+use host_config::{
+    components::Role,
+    kubelet::{self, kubelet_config},
+    options::Options,
+    setup::Setup,
+};
+use machine::{
+    converge::{self, Goal},
+    node, preflight,
+    runtime::NodeRuntime,
+};
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, DryRun, Error, Result, Steps,
-    cluster::{
-        api::{connect, wait},
-        conflicts::is_ready,
-        nodes,
-    },
     commands::certs,
-    config::{components::Role, kubelet, kubelet::kubelet_config, options::Options, setup::Setup},
-    converge::{self, Goal},
     launch::{own_address, request::Request},
-    machine::{node, preflight},
-    os::{address, disks},
 };
 
 /// `trireme node …`
@@ -105,7 +115,7 @@ fn prepare_files(setup: &Setup, options: &Options, keeps_config: bool, steps: &S
         return Ok(());
     }
     node::configure(setup, options)?;
-    setup.host.runtime.prepare(&setup.host.paths.runtime, &setup.host.paths.kubelet, steps)?;
+    NodeRuntime::of(&setup.host).prepare(steps)?;
     if setup.host.role == Role::Master {
         certs::issue_bootstrap(setup)?;
     }

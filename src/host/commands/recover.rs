@@ -10,7 +10,22 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use cluster::{
+    api::{endpoint, wait},
+    membership,
+    store_members::StoreClient,
+};
 use futures::future::join_all;
+use host_base::{
+    DryRun, Error, Result, StepProgress, Steps, consent,
+    os::{durable, exec, files},
+};
+use host_config::{
+    components::{COMPONENTS, Master, Role, host_of},
+    recovering::Recovering,
+    setup::Setup,
+};
+use machine::{converge, set_aside::SetAside};
 use nix::{
     sys::{
         signal::{Signal, kill},
@@ -21,22 +36,8 @@ use nix::{
 use tokio::{net::TcpStream, runtime::Handle, time::timeout};
 
 use crate::{
-    DryRun, Error, Result, StepProgress, Steps,
-    cluster::{
-        api::{endpoint, wait},
-        membership,
-        store_members::StoreClient,
-    },
     commands::init,
-    config::{
-        components::{COMPONENTS, Master, Role, host_of},
-        recovering::Recovering,
-        setup::Setup,
-    },
-    consent, converge,
     launch::{obstacles, own_address},
-    machine::set_aside::SetAside,
-    os::{durable, exec, files},
 };
 
 /// The free space that the store needs beside its copy.

@@ -8,26 +8,28 @@ pub(crate) mod worker;
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
 use admin::{Kubeconfig, Mode};
+use cluster::{
+    api::{JOURNAL_HINT, connect_to, endpoint, is_serving, wait, wait_until_ready},
+    info, nodes, reachability,
+    store_members::StoreClient,
+};
+use host_base::{
+    DryRun, Error, Result, StepProgress, Steps,
+    os::{address, exec},
+};
+use host_config::{
+    balancer,
+    components::{API_PORT, Cluster, Master, Role, is_master_address, url},
+    options::Options,
+    setup::Setup,
+    units::Unit,
+};
+use machine::converge::{self, Goal};
 use tokio::runtime::Handle;
 
 use crate::{
-    DryRun, Error, Result, StepProgress, Steps,
-    cluster::{
-        api::{JOURNAL_HINT, connect_to, endpoint, is_serving, wait, wait_until_ready},
-        info, nodes, reachability,
-        store_members::StoreClient,
-    },
     commands::certs,
-    config::{
-        balancer,
-        components::{API_PORT, Cluster, Master, Role, is_master_address, url},
-        options::Options,
-        setup::Setup,
-        units::Unit,
-    },
-    converge::{self, Goal},
     launch::{obstacles, own_address, request::Request},
-    os::{address, exec},
 };
 
 /// Timeout for another master's readiness check.

@@ -1,15 +1,12 @@
 //! `trireme remove`: removes a lost or stolen host from the cluster. Runs on a master.
 
+use cluster::{api, membership, nodes, revocations};
+use host_base::{DryRun, Error, Result};
+use host_config::{components::Role, setup::Setup};
 use tokio::runtime::Handle;
+use volume_manager::departure;
 
-use crate::{
-    DryRun, Error, Result,
-    cluster::{api, membership, nodes, revocations},
-    config::{components::Role, setup::Setup},
-    launch::own_address,
-    status,
-    volumes::departure,
-};
+use crate::{launch::own_address, status};
 
 const MASTER_KEYS: &str = "Its disk has the cluster's keys. If someone else can read it, replace them, starting with \
     trireme certs rotate-ca: the manual's page on stolen credentials has all steps.\n";

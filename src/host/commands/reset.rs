@@ -6,24 +6,19 @@
 
 use std::net::Ipv4Addr;
 
+use cluster::{copies::Verdict, membership};
+use host_base::{DryRun, Error, Result, Steps, consent::confirm, os::address};
+use host_config::{
+    components::Role,
+    journal::Entry,
+    leaving::{Departure, Leaving},
+    options::Options,
+    setup::Setup,
+    unfinished::Job,
+};
 use tokio::runtime::Handle;
 
-use crate::{
-    DryRun, Error, Result, Steps,
-    cluster::{copies::Verdict, membership},
-    commands::clean,
-    config::{
-        components::Role,
-        journal::Entry,
-        leaving::{Departure, Leaving},
-        options::Options,
-        setup::Setup,
-        unfinished::Job,
-    },
-    consent::confirm,
-    launch::own_address,
-    os::address,
-};
+use crate::{commands::clean, launch::own_address};
 
 /// The flags of `trireme reset`.
 #[derive(clap::Args, Clone, Debug)]

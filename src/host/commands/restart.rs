@@ -1,27 +1,23 @@
 //! Restarts a host's units for `upgrade`, `config apply` and `certs rotate-ca`, and waits until they work.
 
+use cluster::{
+    api::{connect_locally, is_serving},
+    health::{self, Heartbeat},
+    nodes,
+    store_members::{self, StoreClient},
+};
+use host_base::{Error, Result, Steps, error::warn, os::exec};
+use host_config::{
+    applied::Applied,
+    components::Host,
+    last_known_good::LastKnownGood,
+    setup::Setup,
+    units::{self, Unit},
+};
+use machine::converge::Lock;
 use tokio::runtime::Handle;
 
-use crate::{
-    Error, Result, Steps,
-    cluster::{
-        api::{connect_locally, is_serving},
-        health::{self, Heartbeat},
-        nodes,
-        store_members::{self, StoreClient},
-    },
-    config::{
-        applied::Applied,
-        components::Host,
-        last_known_good::LastKnownGood,
-        setup::Setup,
-        units::{self, Unit},
-    },
-    converge::Lock,
-    error::warn,
-    launch::obstacles,
-    os::exec,
-};
+use crate::launch::obstacles;
 
 /// Restarts all units with the installed program, one after the other.
 pub(crate) fn all(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {

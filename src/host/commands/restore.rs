@@ -20,7 +20,20 @@ mod volumes;
 
 use std::{fs, time::Duration};
 
+use backup::lineage::Replaced;
+use cluster::{
+    api::{JOURNAL_HINT, apply, connect_to, wait_until_ready},
+    info::ClusterInfo,
+    probe::{Server, server_at},
+};
+use host_base::{Consent, Error, Result, StepProgress, Steps, consent, steps};
+use host_config::{
+    components::{API_PORT, url},
+    setup::Setup,
+    unfinished::{self, Job},
+};
 use kube::Client;
+use machine::{converge, preflight};
 use tokio::{runtime::Handle, time::Instant};
 
 pub use self::flags::RestoreFlags;
@@ -28,24 +41,7 @@ use self::{
     endpoint::Endpoint,
     journal::{Journal, Phase},
 };
-use crate::{
-    Consent, Error, Result, StepProgress, Steps,
-    backup::lineage::Replaced,
-    cluster::{
-        api::{JOURNAL_HINT, apply, connect_to, wait_until_ready},
-        info::ClusterInfo,
-        probe::{Server, server_at},
-    },
-    commands::init,
-    config::{
-        components::{API_PORT, url},
-        setup::Setup,
-        unfinished::{self, Job},
-    },
-    consent, converge,
-    machine::preflight,
-    steps,
-};
+use crate::commands::init;
 
 /// How long the operator's load balancer gets to notice the restored API server.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(15);

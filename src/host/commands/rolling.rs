@@ -15,19 +15,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cluster::{
+    api::{connect_locally, wait},
+    health::Heartbeat,
+    turns,
+};
+use host_base::{Error, Result, Steps, error::warn, os::exec};
+use host_config::{components::Role, setup::Setup};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
-    cluster::{
-        api::{connect_locally, wait},
-        health::Heartbeat,
-        turns,
-    },
-    config::{components::Role, setup::Setup},
-    error::warn,
     launch::own_address,
-    os::exec,
     status::{self, HostReport},
 };
 

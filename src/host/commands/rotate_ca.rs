@@ -12,20 +12,17 @@ use std::{
 };
 
 use admin::{Credential, Files, Kubeconfig, Token};
+use cluster::{api::connect, ca_transfer, info};
+use host_base::{DryRun, Error, Result, Steps, os::files::remove};
+use host_config::{components::Role, journal::Entry, keys, setup::Setup, units::Unit};
+use machine::converge::Lock;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::{
-    DryRun, Error, Result, Steps,
-    cluster::{api::connect, ca_transfer, info},
-    commands::{
-        certs, restart,
-        rolling::{self, Rollout, Ssh},
-        token,
-    },
-    config::{components::Role, journal::Entry, keys, setup::Setup, units::Unit},
-    converge::Lock,
-    os::files::remove,
+use crate::commands::{
+    certs, restart,
+    rolling::{self, Rollout, Ssh},
+    token,
 };
 
 /// Validity of the bootstrap token with which a worker requests new certificates.

@@ -14,26 +14,28 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cluster::store_members::{self, StoreClient};
+use host_base::{
+    Error, Result,
+    error::warn,
+    os::{disks, files},
+};
+use host_config::{
+    applied::Applied,
+    components::COMPONENTS,
+    hardening,
+    last_known_good::LastKnownGood,
+    setup::Setup,
+    sources::Sources,
+    store_folder,
+    units::{PROXY_FAILURE_FILE, Unit},
+};
+use machine::{drop_ins, node, tunables};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result,
-    cluster::store_members::{self, StoreClient},
     commands::certs,
-    config::{
-        applied::Applied,
-        components::COMPONENTS,
-        hardening,
-        last_known_good::LastKnownGood,
-        setup::Setup,
-        sources::Sources,
-        store_folder,
-        units::{PROXY_FAILURE_FILE, Unit},
-    },
-    error::warn,
     launch::{check, command_line, obstacles, own_address},
-    machine::{drop_ins, node, tunables},
-    os::{disks, files},
 };
 
 /// How long a unit waits for missing files before it fails. This keeps the message from flooding the journal.
@@ -72,8 +74,9 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     let options = sources.options().unwrap_or_default();
     let prepared = match unit {
         Unit::ControlPlane => certs::renew(&setup, false),
-        Unit::MasterKubelet | Unit::Worker => node::configure(&setup, &options)
-            .and(crate::machine::runtime::devices::configure(setup.host.runtime)),
+        Unit::MasterKubelet | Unit::Worker => {
+            node::configure(&setup, &options).and(machine::runtime::devices::configure(setup.host.runtime))
+        }
     };
     warn(prepared);
     if unit != Unit::ControlPlane {

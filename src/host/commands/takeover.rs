@@ -12,31 +12,32 @@ use std::{
     time::Duration,
 };
 
+use cluster::{
+    api::{self, connect_to},
+    ca_transfer,
+};
+use host_base::{
+    Consent, Error, Result, Steps,
+    os::{address, files},
+    steps,
+};
+use host_config::{
+    components::{API_PORT, COMPONENTS, Cluster, Master, Role, host_of, url},
+    keys::{self, sign_kubelets_with_cluster_ca},
+    options::Options,
+    setup::Setup,
+    unfinished::{self, Job},
+};
+use machine::{converge, preflight};
 use raft::backup::{EtcdSnapshot, NewMember};
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, Error, Result, Steps,
-    cluster::{
-        api::{self, connect_to},
-        ca_transfer,
-    },
     commands::{certs, init, node},
-    config::{
-        components::{API_PORT, COMPONENTS, Cluster, Master, Role, host_of, url},
-        keys::{self, sign_kubelets_with_cluster_ca},
-        options::Options,
-        setup::Setup,
-        unfinished::{self, Job},
-    },
-    converge,
     launch::{
         check, command_line,
         request::{self, Request},
     },
-    machine::preflight,
-    os::{address, files},
-    steps,
     takeover::{
         data::Data,
         dependents::Facts,

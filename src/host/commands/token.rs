@@ -7,6 +7,13 @@ use std::{
 };
 
 use admin::{Credential, Kubeconfig, Token};
+use cluster::{
+    api::connect,
+    ca_transfer::{self, Key},
+    info::{self, ClusterInfo},
+};
+use host_base::{DryRun, Error, Output, OutputFlags, Result};
+use host_config::components::{Host, HostPaths};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
     Api, Client, Resource,
@@ -15,16 +22,6 @@ use kube::{
 use meta::revocation::TOKEN_NODE_KEY;
 use serde_json::json;
 use tokio::runtime::Handle;
-
-use crate::{
-    DryRun, Error, Output, OutputFlags, Result,
-    cluster::{
-        api::connect,
-        ca_transfer::{self, Key},
-        info::{self, ClusterInfo},
-    },
-    config::components::{Host, HostPaths},
-};
 
 /// How long to wait for a new token's signature to appear in cluster-info. It may never appear, because the
 /// controllers of earlier releases do not sign cluster-info.

@@ -2,27 +2,22 @@
 
 use std::{collections::BTreeMap, io::IsTerminal, path::PathBuf};
 
+use backup::archive::{self, Archive};
+use cluster::api::connect;
+use host_base::{Error, Result, Steps, consent, print};
+use host_config::time;
 use jiff::Timestamp;
 use serde_json::Value;
 use tokio::runtime::Handle;
-
-use crate::{
-    Error, Result, Steps,
-    backup::archive::{self, Archive},
-    cluster::api::connect,
-    config::time,
-    consent,
-    steps::print,
-    undo::{
-        cluster::{Cluster, Outcome},
-        later::{self, Version},
-        object::{Id, is_terminating, text},
-        past::{self, Past},
-        plan::{plan, protections, with_protections},
-        report,
-        state::{Action, Selection, State, Step},
-        write,
-    },
+use undo::{
+    cluster::{Cluster, Outcome},
+    later::{self, Version},
+    object::{Id, is_terminating, text},
+    past::{self, Past},
+    plan::{plan, protections, with_protections},
+    report,
+    state::{Action, Selection, State, Step},
+    write,
 };
 
 /// The flags of `trireme undo`.

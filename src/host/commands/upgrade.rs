@@ -10,32 +10,33 @@ use std::{
     time::Duration,
 };
 
+use cluster::{
+    api::{apply, connect, connect_locally},
+    skew,
+};
+use host_base::{DryRun, Error, Result, Steps};
+use host_config::{
+    components::Role, journal::Entry, runtime::Runtime, settings::Settings, setup::Setup, units::Unit,
+};
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Namespace};
 use kube::{
     Api,
     api::{Patch, PatchParams},
+};
+use machine::{
+    converge::{self, Goal},
+    package::{LIST_INSTALLED, Package},
+    runtime::NodeRuntime,
 };
 use meta::network::Family;
 use serde_json::json;
 use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
 
-use crate::{
-    DryRun, Error, Result, Steps,
-    cluster::{
-        api::{apply, connect, connect_locally},
-        skew,
-    },
-    commands::{
-        init, restart,
-        rolling::{self, Rollout, Ssh, Target},
-        token,
-    },
-    config::{
-        components::Role, journal::Entry, runtime::Runtime, settings::Settings, setup::Setup, units::Unit,
-    },
-    converge::{self, Goal},
-    machine::package::{LIST_INSTALLED, Package},
+use crate::commands::{
+    init, restart,
+    rolling::{self, Rollout, Ssh, Target},
+    token,
 };
 
 /// The flags of `trireme upgrade`.
@@ -243,7 +244,7 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
     if setup.host.is_node() {
-        setup.host.runtime.update_images(&setup.host.paths.runtime, &setup.host.paths.kubelet, steps)?;
+        NodeRuntime::of(&setup.host).update_images(steps)?;
         done += "After the last node: kubectl -n kube-system rollout restart deployment kube-dns\n";
     }
     Ok(done)

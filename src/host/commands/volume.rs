@@ -5,6 +5,9 @@ mod claim;
 mod list;
 mod switch;
 
+use ::backup::{archive, restic::Repository};
+use cluster::api::{JOURNAL_HINT, apply, connect, wait};
+use host_base::{DryRun, Error, OutputFlags, Result, StepProgress, Steps};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::{Api, Client, ResourceExt};
 use tokio::runtime::Handle;
@@ -13,11 +16,6 @@ use self::switch::Switch;
 pub use self::{
     claim::{ClaimFlags, ClaimName},
     switch::{VolumeMoveFlags, VolumeRestoreFlags},
-};
-use crate::{
-    DryRun, Error, OutputFlags, Result, StepProgress, Steps,
-    backup::{archive, restic::Repository},
-    cluster::api::{JOURNAL_HINT, apply, connect, wait},
 };
 
 const SNAPSHOT_DEFINITIONS: &str = include_str!("../../../deploy/snapshots/definitions.yaml");

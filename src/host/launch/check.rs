@@ -8,18 +8,15 @@ mod tests;
 
 use std::fmt;
 
-use crate::{
-    Error, Result,
-    config::{
-        components::{COMPONENTS, Component},
-        options::Options,
-        setup::Setup,
-        sources::{CONFIG, FLAGS, Line, Sources},
-    },
-    launch::command_line,
-    os::exec,
+use host_base::{Error, Result, os::exec};
+use host_config::{
+    components::{COMPONENTS, Component},
+    options::Options,
+    setup::Setup,
+    sources::{CONFIG, FLAGS, Line, Sources},
 };
 
+use crate::launch::command_line;
 pub(crate) use files::missing_files;
 pub(crate) use rules::{
     InvalidOption, validate_addresses, validate_against_routes, validate_against_settings,

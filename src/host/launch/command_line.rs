@@ -2,18 +2,15 @@
 //! hardening, those of a cluster that was taken over, those that the options imply, the lines of
 //! `/etc/trireme/flags`, and the `…-arg` options.
 
-use meta::rules::hosts::MASTER_LABEL;
-
-use crate::{
-    backup::folder::store_flags,
-    config::{
-        components::{Cluster, Component, Host, HostPaths},
-        hardening, kubelet,
-        options::{Options, REVOCATIONS_FILE},
-        settings::Settings,
-        sources::Sources,
-    },
+use backup::folder::store_flags;
+use host_config::{
+    components::{Cluster, Component, Host, HostPaths},
+    hardening, kubelet,
+    options::{Options, REVOCATIONS_FILE},
+    settings::Settings,
+    sources::Sources,
 };
+use meta::rules::hosts::MASTER_LABEL;
 
 /// List-valued flags that are appended instead of overridden, to keep the values that the cluster depends on.
 const ADDITIVE_FLAGS: [&str; 6] = [
@@ -121,8 +118,9 @@ pub(crate) fn merge_flags(earlier: Vec<String>, later: Vec<String>) -> Vec<Strin
 
 #[cfg(test)]
 mod tests {
+    use host_config::{components::Role, setup::Setup};
+
     use super::*;
-    use crate::config::{components::Role, setup::Setup};
 
     #[track_caller]
     fn check(config: &str, flags: &str, expect: &[&str]) {
@@ -156,7 +154,7 @@ mod tests {
         let Setup { mut cluster, host } = Setup::example(Role::Master);
         let flags = ["--service-account-issuer=https://old.test", "--authorization-mode=AlwaysAllow"];
         cluster.settings.inherited_flags.insert("kube-apiserver".into(), flags.map(String::from).into());
-        let component = &crate::config::components::COMPONENTS[1];
+        let component = &host_config::components::COMPONENTS[1];
         let mut words = build(component, &cluster, &host, &Sources::default(), &Options::default());
         words.retain(|word| flags.iter().any(|flag| name(flag) == name(word)));
         assert_eq!(words, flags[..1]);

@@ -2,16 +2,15 @@
 
 use std::{fs, path::Path};
 
-use crate::{
-    Error, Result,
-    config::{
-        components::{Host, HostPaths, Role},
-        keys,
-        options::Options,
-        store_folder,
-    },
-    launch::obstacles,
+use host_base::{Error, Result};
+use host_config::{
+    components::{Host, HostPaths, Role},
+    keys,
+    options::Options,
+    store_folder,
 };
+
+use crate::launch::obstacles;
 
 /// The files below `pki/` that only a cluster has. CAs alone may be the operator's, for `init` to use.
 const CLUSTER_KEYS: [&str; 2] = ["sa.key", admin::ENCRYPTION_CONFIG_FILE];
@@ -67,8 +66,9 @@ fn foreign_key(key: &Path, pki: &Path) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use host_config::setup::Setup;
+
     use super::*;
-    use crate::config::setup::Setup;
 
     #[test]
     fn a_new_master_refuses_a_store_that_exists() {

@@ -4,18 +4,15 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{
-    Error, Result,
-    config::{
-        components::{Host, Role},
-        keys,
-        options::Options,
-        runtime::Runtime,
-        setup::Setup,
-        store_folder,
-        units::Unit,
-    },
-    os::disks,
+use host_base::{Error, Result, os::disks};
+use host_config::{
+    components::{Host, Role},
+    keys,
+    options::Options,
+    runtime::Runtime,
+    setup::Setup,
+    store_folder,
+    units::Unit,
 };
 
 /// The folder in which every unit keeps records.
@@ -111,8 +108,10 @@ pub(crate) fn all(setup: &Setup) -> Vec<String> {
 mod tests {
     use std::fs;
 
+    use host_config::components::unnamed_masters;
+
     use super::*;
-    use crate::{commands::certs, config::components::unnamed_masters};
+    use crate::commands::certs;
 
     /// A master with its files below `root`, as `init` of any release leaves them.
     fn master(root: &Path) -> Setup {

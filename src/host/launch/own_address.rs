@@ -10,25 +10,25 @@ use std::{
 };
 
 use admin::{Kubeconfig, Mode};
-use tokio::runtime::Handle;
-
-use crate::{
+use cluster::{
+    copies::{self, Verdict},
+    membership,
+};
+use host_base::{
     DryRun, Error, Result,
-    cluster::{
-        copies::{self, Verdict},
-        membership,
-    },
-    config::{
-        balancer::{HAPROXY_UNIT, KEEPALIVED_UNIT},
-        components::{API_PORT, Host, Role},
-        leaving::Leaving,
-        options::Options,
-        recovering::Recovering,
-        setup::Setup,
-        units::Unit,
-    },
     os::{address, exec},
 };
+use host_config::{
+    balancer::{HAPROXY_UNIT, KEEPALIVED_UNIT},
+    components::{API_PORT, Host, Role},
+    leaving::Leaving,
+    options::Options,
+    recovering::Recovering,
+    setup::Setup,
+    units::Unit,
+};
+use machine::runtime::NodeRuntime;
+use tokio::runtime::Handle;
 
 /// The file that records the host's address once that address has been seen on an interface. A NAT address
 /// never appears on an interface, and must not count as lost.
@@ -107,7 +107,7 @@ fn halt(setup: &Setup, reason: Error) -> Error {
     own.extend(Unit::of(&setup.host).iter().map(|unit| unit.name()));
     if setup.host.node && copies::kubelet_runs() {
         let _ = exec::output("systemctl", &["stop", Unit::MasterKubelet.name()]);
-        let _ = setup.host.runtime.remove_pods(&setup.host.paths.runtime);
+        let _ = NodeRuntime::of(&setup.host).remove_pods();
     }
     let _ = exec::output("systemctl", &own);
     reason
@@ -128,7 +128,7 @@ fn wait_while_copy(setup: &Setup, handle: &Handle) -> Result<()> {
             }
             Verdict::CopyOfRunning(evidence) => {
                 // A copy of a running machine's memory has the original's containers.
-                is_emptied = is_emptied || setup.host.runtime.remove_pods(&setup.host.paths.runtime).is_ok();
+                is_emptied = is_emptied || NodeRuntime::of(&setup.host).remove_pods().is_ok();
                 evidence
             }
             Verdict::Copy(evidence) => evidence,

@@ -7,24 +7,24 @@ use std::{
 };
 
 use admin::Mode;
+use host_base::{
+    Error, Result,
+    os::{address, files},
+};
+use host_config::{
+    components::{Host, Role},
+    options::{Options, endpoint_url},
+    settings::{NetworkPlugin, Settings},
+    setup::Setup,
+    sources::{CONFIG, Sources, set_keys},
+    table::{self, KEYS},
+};
+use machine::preflight;
 use meta::network::Family;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{
-    Error, Result,
-    config::{
-        components::{Host, Role},
-        options::{Options, endpoint_url},
-        settings::{NetworkPlugin, Settings},
-        setup::Setup,
-        sources::{CONFIG, Sources, set_keys},
-        table::{self, KEYS},
-    },
-    launch::check::{self, InvalidOption},
-    machine::preflight,
-    os::{address, files},
-};
+use crate::launch::check::{self, InvalidOption};
 
 /// The record that lets `reset` remove the added flags from `config.yaml`.
 pub(crate) const ADDED_FLAGS_FILE: &str = "/var/lib/trireme/config/added-flags.json";

@@ -1,5 +1,8 @@
 //! `trireme doctor`'s check of add-ons: the masters' manifests, Traefik's nodes, and the grant for nodes of earlier releases.
 
+use cluster::addons::{Records, grants, ingress::TRUSTED_WORKERS};
+use host_base::{Error, Result};
+use host_config::settings::{Hardening, Ingress};
 use k8s_openapi::api::{core::v1::Node, rbac::v1::ClusterRoleBinding};
 use kube::{Api, Client, api::ListParams};
 use meta::rules::{hosts::MASTER_LABEL, load_balancer::EXCLUDED};
@@ -8,11 +11,6 @@ use super::{
     context::{Cluster, Context},
     doctor,
     problem::{Outcome, printable, problem},
-};
-use crate::{
-    Error, Result,
-    cluster::addons::{Records, grants, ingress::TRUSTED_WORKERS},
-    config::settings::{Hardening, Ingress},
 };
 
 pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {

@@ -12,22 +12,21 @@ use std::{
     time::Duration,
 };
 
+use cluster::api::connect;
 use flate2::{Compression, write::GzEncoder};
 use futures::future::join_all;
-use serde_json::Value;
-use tokio::runtime::Handle;
-
-use crate::{
+use host_base::{
     Error, Result, Steps,
-    cluster::api::connect,
-    config::{
-        components::{Host, HostPaths, Role},
-        options::Options,
-        setup::Setup,
-        sources,
-    },
     os::{exec, files},
 };
+use host_config::{
+    components::{Host, HostPaths, Role},
+    options::Options,
+    setup::Setup,
+    sources,
+};
+use serde_json::Value;
+use tokio::runtime::Handle;
 
 pub(super) mod redact;
 

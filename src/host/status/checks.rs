@@ -7,9 +7,22 @@ use std::{
     time::{Duration, Instant},
 };
 
+use backup::health;
+use cluster::{copies, info, membership::is_known_removed};
+use host_base::{Error, Result, interrupt};
+use host_config::{
+    components::Role,
+    last_known_good::LastKnownGood,
+    options::Options,
+    settings::{Hardening, Ingress},
+    setup::Setup,
+    sources::Sources,
+    units::Unit,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, ResourceExt};
+use machine::kubectl;
 
 use super::{
     addons,
@@ -22,21 +35,7 @@ use super::{
     publish, volumes,
 };
 use crate::{
-    Error, Result,
-    backup::health,
-    cluster::{copies, info, membership::is_known_removed},
-    config::{
-        components::Role,
-        last_known_good::LastKnownGood,
-        options::Options,
-        settings::{Hardening, Ingress},
-        setup::Setup,
-        sources::Sources,
-        units::Unit,
-    },
-    interrupt,
     launch::{check, obstacles},
-    machine::kubectl,
     takeover,
 };
 

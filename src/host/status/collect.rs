@@ -3,7 +3,17 @@
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
+use cluster::{
+    api::{connect, connect_to, is_serving},
+    nodes::is_schedulable,
+    store_members::{self, StoreClient},
+};
 use futures::future::{join_all, select_ok, try_join_all};
+use host_base::{Error, Result};
+use host_config::{
+    components::{API_PORT, Master, Role, url},
+    setup::Setup,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -22,18 +32,6 @@ use super::{
     deadline::{Answer, ask},
     problem::printable,
     report::{HostReport, Leader, NodeReport, Report},
-};
-use crate::{
-    Error, Result,
-    cluster::{
-        api::{connect, connect_to, is_serving},
-        nodes::is_schedulable,
-        store_members::{self, StoreClient},
-    },
-    config::{
-        components::{API_PORT, Master, Role, url},
-        setup::Setup,
-    },
 };
 
 /// The timeout of each query.

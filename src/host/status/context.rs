@@ -6,6 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cluster::api::{client_from_config, config, connect};
+use host_base::{Error, Result};
+use host_config::{
+    components::{API_PORT, url},
+    setup::Setup,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
@@ -20,14 +26,6 @@ use super::{
     deadline::{Answer, LIMIT},
     history::History,
     report::Report,
-};
-use crate::{
-    Error, Result,
-    cluster::api::{client_from_config, config, connect},
-    config::{
-        components::{API_PORT, url},
-        setup::Setup,
-    },
 };
 
 /// The time that a check needs to turn its last answers into a result.

@@ -9,8 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use host_base::{Result, os::exec::shorten};
+
 use super::problem::printable;
-use crate::{Result, os::exec::shorten};
 
 /// The time for all tasks. It leaves 2 s of the promised 10 s for starting and printing on a busy host.
 pub(super) const LIMIT: Duration = Duration::from_secs(8);
@@ -49,7 +50,7 @@ pub(super) fn ask<T>(
 }
 
 /// An error with its innermost cause, such as "Connection refused".
-pub(super) fn reason(error: &crate::Error) -> String {
+pub(super) fn reason(error: &host_base::Error) -> String {
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     let text = causes.last().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
     printable(&shorten(&text))

@@ -1,6 +1,16 @@
 //! The rules of `trireme doctor`, which turn a report into problems. Each problem has a place, a start time
 //! and a remedy.
 
+use backup::health::Health;
+use cluster::{
+    addons::{FOLDER, Overridden, Records, ingress},
+    membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
+};
+use host_config::{
+    components::{Host, Role},
+    journal::Entry,
+    setup::Setup,
+};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
@@ -8,19 +18,7 @@ use super::{
     problem::{Problem, printable, problem},
     report::{HostReport, Report, days},
 };
-use crate::{
-    backup::health::Health,
-    cluster::{
-        addons::{FOLDER, Overridden, Records, ingress},
-        membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
-    },
-    config::{
-        components::{Host, Role},
-        journal::Entry,
-        setup::Setup,
-    },
-    launch::own_address,
-};
+use crate::launch::own_address;
 
 /// Certificates are renewed 90 days before they expire. Fewer days left than this means that renewal has long
 /// been failing.

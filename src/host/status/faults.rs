@@ -12,27 +12,23 @@ use std::{
     time::Duration,
 };
 
+use host_base::{Result, os::exec};
+use host_config::{
+    applied::Applied,
+    balancer,
+    journal::{self, Entry},
+    setup::Setup,
+    units::{self, FOLLOW_UNIT, Unit},
+};
 use jiff::Timestamp;
+use machine::{
+    converge, firewall, image_folder,
+    requirements::{self, Unmet},
+};
 use meta::network::Ranges;
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, printable, problem, some_of};
-use crate::{
-    Result,
-    config::{
-        applied::Applied,
-        balancer,
-        journal::{self, Entry},
-        setup::Setup,
-        units::{self, FOLLOW_UNIT, Unit},
-    },
-    converge,
-    machine::{
-        firewall, image_folder,
-        requirements::{self, Unmet},
-    },
-    os::exec,
-};
 
 /// The port of kube-proxy's health endpoints.
 const PROXY_HEALTH_PORT: u16 = 10256;

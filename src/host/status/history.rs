@@ -7,10 +7,9 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
 use admin::Mode;
+use host_base::Result;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::Result;
 
 /// The file is on tmpfs, because it is written every few seconds.
 pub(crate) const FILE: &str = "/run/trireme-history.json";

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use cluster::{api::is_serving, conflicts::is_ready};
 use futures::{StreamExt, future::join_all, stream};
+use host_base::{Error, Result};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
 
@@ -11,10 +13,6 @@ use super::{
     context::{Cluster, Context},
     deadline::{Answer, ask},
     problem::{Outcome, Problem, printable, problem},
-};
-use crate::{
-    Error, Result,
-    cluster::{api::is_serving, conflicts::is_ready},
 };
 
 /// The time for one kubelet, including repeated requests.

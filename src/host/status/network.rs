@@ -13,6 +13,9 @@ use std::{
     time::Duration,
 };
 
+use cluster::nodes::is_schedulable;
+use host_base::{Error, Result, os::address};
+use host_config::{settings::NetworkPlugin, setup::Setup};
 use kube::ResourceExt;
 
 use super::{
@@ -20,12 +23,6 @@ use super::{
     context::{Cluster, Context},
     deadline::Answer,
     problem::{Outcome, printable, problem, some_of},
-};
-use crate::{
-    Error, Result,
-    cluster::nodes::is_schedulable,
-    config::{settings::NetworkPlugin, setup::Setup},
-    os::address,
 };
 
 pub(super) mod links;

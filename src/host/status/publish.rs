@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cluster::{api::connect_as_agent, turns::OUTDATED_LABEL};
 use futures::future::select_ok;
+use host_base::{Error, Result};
+use host_config::{components::Role, last_known_good::LastKnownGood, setup::Setup, units::Unit};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{
     Api, Client, ResourceExt,
@@ -25,11 +28,6 @@ use super::{
     faults::{self, Fault},
     problem::{Outcome, problem, some_of},
     report::HostReport,
-};
-use crate::{
-    Error, Result,
-    cluster::{api::connect_as_agent, turns::OUTDATED_LABEL},
-    config::{components::Role, last_known_good::LastKnownGood, setup::Setup, units::Unit},
 };
 
 const ANNOTATION: &str = "trireme.io/faults";

@@ -1,10 +1,10 @@
 //! The report on a cluster that `trireme status` prints and `trireme doctor` examines.
 
+use host_config::components::Role;
 use jiff::Timestamp;
 use serde::Serialize;
 
 use super::history::{Finding, History};
-use crate::config::components::Role;
 
 /// The state of a cluster.
 #[derive(Clone, Debug, Default, Serialize)]

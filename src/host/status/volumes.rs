@@ -7,13 +7,29 @@ use std::{
     time::Duration,
 };
 
+use cluster::{
+    conflicts::is_ready,
+    volumes::{Directory, directory, usage},
+};
 use futures::{StreamExt, stream};
+use host_base::{Error, Result};
+use host_config::{
+    backup::BackupOptions,
+    options::Options,
+    time::{age, before},
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use meta::rules::{
     local_volume::{Kind, Location, UNSIZED, hostname},
     storage::{LOCAL_VOLUMES, annotation},
+};
+use volume_manager::{
+    backups,
+    checks::Verdict,
+    kept,
+    notes::{self, FAILOVER_AFTER, LAST_ERROR, RESTORE_IF_LOST},
 };
 use volume_model::Phase;
 
@@ -22,24 +38,6 @@ use super::{
     context::{Cluster, Context},
     deadline::{Answer, ask},
     problem::{Outcome, Problem, printable, problem, some_of},
-};
-use crate::{
-    Error, Result,
-    cluster::{
-        conflicts::is_ready,
-        volumes::{Directory, directory, usage},
-    },
-    config::{
-        backup::BackupOptions,
-        options::Options,
-        time::{age, before},
-    },
-    volumes::{
-        backups,
-        checks::Verdict,
-        kept,
-        notes::{self, FAILOVER_AFTER, LAST_ERROR, RESTORE_IF_LOST},
-    },
 };
 
 const MAX_CONCURRENT_REQUESTS: usize = 100;
@@ -245,15 +243,15 @@ fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
+    use volume_manager::notes::{BACKUP_INTERVAL, LAST_BACKUP};
 
     use super::*;
-    use crate::volumes::notes::{BACKUP_INTERVAL, LAST_BACKUP};
 
     #[test]
     fn a_missing_or_old_backup_is_named() {
         let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
         let check = |options: &str, of_claim: Value, of_volume: Value, expect: &str| {
-            let object = notes::tests::volume(of_volume);
+            let object = volume_manager::example::volume(of_volume);
             let claim =
                 from_value(json!({"metadata": {"namespace": "shop", "name": "db", "annotations": of_claim}}))
                     .unwrap();

@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use host_base::{Error, Result};
+use host_config::components::host_of;
 use kube::Client;
 use meta::Object;
 use meta::rules::hosts::MASTER_LABEL;
@@ -17,7 +19,6 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::data::Data;
-use crate::{Error, Result, config::components::host_of};
 
 /// The annotation in which the operator records the server of a Node's `kubelet.conf`. The API does not show
 /// that file.

@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cluster::api::wait;
 use etcd::pb::{self, kv_client::KvClient, maintenance_client::MaintenanceClient};
+use host_base::{Error, Result, StepProgress};
 use raft::backup::EtcdSnapshot;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-
-use crate::{Error, Result, StepProgress, cluster::api::wait};
 
 /// The timeout for connecting, and for each response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,15 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host_base::{Error, Result};
+use host_config::{components::HostPaths, sources::read_text};
 use meta::Object;
 
 use super::{
     etcd::Access,
     flags::{self, APISERVER, PROGRAMS},
-};
-use crate::{
-    Error, Result,
-    config::{components::HostPaths, sources::read_text},
 };
 
 /// The contents of a master's `/etc/kubernetes`, or of a copy.

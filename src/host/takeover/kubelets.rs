@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use cluster::api::apply;
 use futures::{StreamExt, stream};
+use host_base::{Error, Result};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use rustls::pki_types::ServerName;
@@ -13,8 +15,6 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-use crate::{Error, Result, cluster::api::apply};
 
 /// The ConfigMap in kube-system that the API server reads.
 const CONFIG_MAP_NAME: &str = "trireme-kubelet-certificates";

@@ -3,6 +3,13 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use api::Catalog;
+use cluster::skew;
+use host_base::{Error, Result};
+use host_config::{
+    components::Role,
+    options::Options,
+    settings::{NetworkPlugin, Settings},
+};
 use meta::rules::hosts::MASTER_LABEL;
 use meta::{
     Object,
@@ -16,16 +23,7 @@ use super::{
     kubeadm_dir::KubeadmDir,
     report::Report,
 };
-use crate::{
-    Error, Result,
-    cluster::skew,
-    config::{
-        components::Role,
-        options::Options,
-        settings::{NetworkPlugin, Settings},
-    },
-    launch::command_line::{is_inherited, name},
-};
+use crate::launch::command_line::{is_inherited, name};
 
 const AUTHENTICATION: &str = "kube-system/extension-apiserver-authentication";
 /// Later versions of Kubernetes turn on fields that Trireme does not implement, such as those of partitionable devices.

@@ -1,6 +1,6 @@
 //! The findings about a cluster that is to be taken over.
 
-use crate::{Error, Result};
+use host_base::{Error, Result};
 
 /// The findings, each a sentence with its remedy.
 #[derive(Debug, Default)]

@@ -2,13 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::{
-    Result, StepProgress,
-    cluster::api::wait,
-    config::components::{API_PORT, HostPaths},
-    machine::preflight::is_port_in_use,
-    os::files,
-};
+use cluster::api::wait;
+use host_base::{Result, StepProgress, os::files};
+use host_config::components::{API_PORT, HostPaths};
+use machine::preflight::is_port_in_use;
 
 /// The copy of `/etc/kubernetes` from before the takeover.
 pub(crate) const BACKUP_DIR: &str = "/etc/kubernetes.kubeadm";

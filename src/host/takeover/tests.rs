@@ -4,6 +4,13 @@ use std::{fs, path::Path};
 
 use bytes::Bytes;
 use encryption::Unreadable;
+use host_config::{
+    components::{COMPONENTS, Role},
+    keys,
+    options::Options,
+    settings::{NetworkPlugin, Settings},
+    setup::Setup,
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -13,16 +20,7 @@ use super::{
     plan::OldCluster,
     report::Report,
 };
-use crate::{
-    commands::certs,
-    config::{
-        components::{COMPONENTS, Role},
-        keys,
-        options::Options,
-        settings::{NetworkPlugin, Settings},
-        setup::Setup,
-    },
-};
+use crate::commands::certs;
 
 const KUBEADM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/takeover/testdata");
 

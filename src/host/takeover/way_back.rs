@@ -10,19 +10,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::{Deserialize, Serialize};
-
-use super::static_pods::BACKUP_DIR;
-use crate::{
+use host_base::{
     Error, Result,
-    config::{components::HostPaths, journal::Entry, kubelet, setup::Setup, unfinished},
-    launch::request,
-    machine::{node, set_aside::SetAside},
     os::{
         exec,
         files::{self, KERNEL_FILES},
     },
 };
+use host_config::{components::HostPaths, journal::Entry, kubelet, setup::Setup, unfinished};
+use machine::{node, set_aside::SetAside};
+use serde::{Deserialize, Serialize};
+
+use super::static_pods::BACKUP_DIR;
+use crate::launch::request;
 
 const MANIFESTS: &str = "manifests";
 /// The folders in which a takeover changes files. If one is a link, its contents are copied.

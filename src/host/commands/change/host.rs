@@ -7,31 +7,28 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cluster::probe::{Server, server_at};
+use host_base::{Error, Result, Steps, os::address};
+use host_config::{
+    balancer,
+    change::{State, advance},
+    components::Role,
+    options::{Options, endpoint_url},
+    settings::Tunnel,
+    setup::Setup,
+};
+use machine::{converge::Lock, firewall, kernel, preflight};
 use probe::{Probe, Sender};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use super::plan::State;
 use crate::{
-    Error, Result, Steps,
-    cluster::probe::{Server, server_at},
     commands::{
         certs,
         relocate::{set_kubeconfig_server, worker},
         restart,
     },
-    config::{
-        balancer,
-        components::{Role, unnamed_masters},
-        options::{Options, endpoint_url},
-        settings::Tunnel,
-        setup::Setup,
-        units::Unit,
-    },
-    converge::Lock,
     launch::{check::pool, request::Request},
-    machine::{firewall, kernel, preflight},
-    os::address,
 };
 
 /// The time that a new tunnel or endpoint gets to work. WireGuard repeats a handshake after five seconds.
@@ -178,20 +175,6 @@ fn apply(from: &State, to: &State, servers: &[IpAddr], handle: &Handle) -> Resul
     restart::units(&lock, &units, &setup, &Steps::quiet(), handle)
 }
 
-/// Takes a host's setup to the next state, and returns the units that must restart.
-fn advance(setup: &mut Setup, from: &State, to: &State, servers: &[IpAddr]) -> Vec<Unit> {
-    to.apply_to(&mut setup.cluster);
-    if setup.host.role == Role::Worker {
-        setup.cluster.virtual_address = None;
-        if from.endpoint != to.endpoint {
-            setup.cluster.masters = if to.endpoint.is_none() { unnamed_masters(servers) } else { Vec::new() };
-        }
-    }
-    let mut units = Unit::of(&setup.host).to_vec();
-    units.retain(|unit| *unit != Unit::MasterKubelet || from.matters_to_kubelets(to));
-    units
-}
-
 /// Points this host's kubeconfigs to an endpoint, or to the masters if there is none.
 fn use_endpoint(setup: &Setup, endpoint: Option<&str>) -> Result<()> {
     if setup.host.role == Role::Worker {
@@ -201,67 +184,4 @@ fn use_endpoint(setup: &Setup, endpoint: Option<&str>) -> Result<()> {
     let server = endpoint.unwrap_or(&nearest);
     certs::renew_for(setup, server, false)?;
     set_kubeconfig_server(&setup.host.paths.config.join("kubelet.conf"), server)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        commands::change::plan::{ChangeRequest, Plan},
-        converge::{
-            Goal,
-            model::{Case, ENDPOINTS, Endpoint, Kind, Model, NETWORKS, TUNNELS, VIRTUAL_IP},
-        },
-    };
-
-    fn url(endpoint: Endpoint) -> Option<String> {
-        match endpoint {
-            Endpoint::None => None,
-            Endpoint::Virtual => Some("https://10.0.0.100:6443".into()),
-            Endpoint::External => Some("https://api.test:6443".into()),
-        }
-    }
-
-    /// Each change that a cluster can make, with its result.
-    fn changes(case: Case) -> Vec<(ChangeRequest, Case)> {
-        let mut all =
-            Vec::from(TUNNELS.map(|tunnel| (ChangeRequest::Tunnel(tunnel), Case { tunnel, ..case })));
-        for endpoint in ENDPOINTS {
-            let address = (endpoint == Endpoint::Virtual).then(|| VIRTUAL_IP.into());
-            all.push((ChangeRequest::Endpoint(url(endpoint), address), Case { endpoint, ..case }));
-        }
-        if case.networks == NETWORKS[0] {
-            let networks = NETWORKS[1];
-            let request = ChangeRequest::Networks(networks.0.parse().unwrap(), networks.1.parse().unwrap());
-            all.push((request, Case { networks, ..case }));
-        }
-        all
-    }
-
-    #[test]
-    fn a_changed_host_equals_one_that_was_set_up_with_that_option() {
-        let mut count = 0;
-        for case in Case::all() {
-            let now = State::of(&Case { kind: Kind::Master, ..case }.setup().cluster, url(case.endpoint));
-            for (request, result) in changes(case) {
-                let Some(mut plan) = Plan::new(now.clone(), request).unwrap() else { continue };
-                let mut setup = case.setup();
-                let mut model = Model::of(&setup);
-                let servers = [setup.host.address];
-                while plan.advance() {
-                    let (from, to) = plan.current().unwrap();
-                    let units = advance(&mut setup, from, to, &servers);
-                    model.converge(&setup, Goal::Running(&units)).unwrap();
-                }
-                let mut expected = result.setup();
-                // The certificate keeps the name of a former load balancer.
-                if case.endpoint == Endpoint::External && result.endpoint != case.endpoint {
-                    expected.cluster.settings.tls_san = vec!["api.test".into()];
-                }
-                assert_eq!(model, Model::of(&expected), "{case:?} to {result:?}");
-                count += 1;
-            }
-        }
-        assert_eq!(count, 468);
-    }
 }

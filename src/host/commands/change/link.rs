@@ -6,16 +6,16 @@ use std::{
     time::Duration,
 };
 
+use cluster::requests::{self, Request};
+use host_base::{Error, Result};
+use host_config::{components::Host, setup::Setup};
+use machine::converge::STATE_DIR;
 use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::host::{self, HostRequest};
 use crate::{
-    Error, Result,
-    cluster::requests::{self, Request},
     commands::rolling::{self, Ssh, Target},
-    config::{components::Host, setup::Setup},
-    converge::STATE_DIR,
     status::Redactor,
 };
 

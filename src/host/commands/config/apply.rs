@@ -1,28 +1,27 @@
 //! `trireme config apply`, and the restart with which a host follows the cluster's settings.
 
+use cluster::{
+    api,
+    info::{self, ClusterInfo},
+    turns,
+};
+use host_base::{DryRun, Error, Result, StepProgress, Steps, error::warn};
+use host_config::{
+    applied::{Applied, published_keys},
+    components::Role,
+    last_known_good::LastKnownGood,
+    settings::Settings,
+    setup::Setup,
+    sources::{self, CONFIG, Sources},
+    table::{self, Change, Difference, Key},
+    units::Unit,
+};
+use machine::converge::{self, Goal, Lock};
 use tokio::runtime::Handle;
 
 use super::check::{node_addresses, unapplied, validate, warnings};
 use crate::{
-    DryRun, Error, Result, StepProgress, Steps,
-    cluster::{
-        api,
-        info::{self, ClusterInfo},
-        turns,
-    },
     commands::restart,
-    config::{
-        applied::{Applied, published_keys},
-        components::Role,
-        last_known_good::LastKnownGood,
-        settings::Settings,
-        setup::Setup,
-        sources::{self, CONFIG, Sources},
-        table::{self, Change, Difference, Key},
-        units::Unit,
-    },
-    converge::{self, Goal, Lock},
-    error::warn,
     launch::{check, request::Request},
 };
 

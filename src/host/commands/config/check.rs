@@ -5,23 +5,20 @@ use std::{
     path::Path,
 };
 
+use cluster::api;
+use host_base::{Error, Result, os::address};
+use host_config::{
+    applied::Applied,
+    components::{Cluster, Role},
+    options::{Options, endpoint_url},
+    setup::Setup,
+    sources::{CONFIG, Sources},
+    table,
+};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt, api::ListParams};
 
-use crate::{
-    Error, Result,
-    cluster::api,
-    config::{
-        applied::Applied,
-        components::{Cluster, Role},
-        options::{Options, endpoint_url},
-        setup::Setup,
-        sources::{CONFIG, Sources},
-        table,
-    },
-    launch::check,
-    os::address,
-};
+use crate::launch::check;
 
 pub(super) fn check_files(file: Option<&Path>) -> Result<String> {
     let sources = file.map_or_else(Sources::for_command, Sources::with_config)?;

@@ -1,23 +1,20 @@
 //! `trireme config show`: the effective value of each key on this host, and its source.
 
+use cluster::{api, info};
+use host_base::{Output, Result, steps};
+use host_config::{
+    applied::Applied,
+    last_known_good::LastKnownGood,
+    setup::Setup,
+    sources::{Sources, set_keys},
+    table::{self, Change, Home, KEYS, Key, NONE},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::check::unapplied;
-use crate::{
-    Output, Result,
-    cluster::{api, info},
-    config::{
-        applied::Applied,
-        last_known_good::LastKnownGood,
-        setup::Setup,
-        sources::{Sources, set_keys},
-        table::{self, Change, Home, KEYS, Key, NONE},
-    },
-    status::Redactor,
-    steps,
-};
+use crate::status::Redactor;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -92,8 +89,9 @@ fn rows(setup: &Setup, endpoint: Option<&str>, sources: &Sources) -> Vec<Row> {
 
 #[cfg(test)]
 mod tests {
+    use host_config::components::Role;
+
     use super::*;
-    use crate::Role;
 
     #[test]
     fn each_value_has_its_source_and_no_password() {

@@ -1,13 +1,13 @@
 //! The cluster's record of the kubeconfigs that have been issued. It has no keys, and decides about no request.
 
 use admin::Kubeconfig;
+use cluster::records;
+use host_base::{Output, Result};
 use jiff::Timestamp;
 use kube::Client;
 use meta::revocation::{Credential, Revocations};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use crate::{Output, Result, cluster::records};
 
 const CONFIG_MAP: &str = "trireme-kubeconfigs";
 const ID_LENGTH: usize = 12;
@@ -134,8 +134,9 @@ pub(super) fn resolve<'a>(
 mod tests {
     use std::time::Duration;
 
+    use host_config::keys;
+
     use super::*;
-    use crate::config::keys;
 
     fn example() -> Issued {
         let life = Duration::from_secs(60);

@@ -2,27 +2,25 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use cluster::{
+    api::{anonymous, config},
+    info::ClusterInfo,
+    probe::{Server, server_at},
+};
+use host_base::{DryRun, Error, Result, StepProgress, Steps, error::warn, os::address};
+use host_config::{
+    balancer,
+    components::{API_PORT, Host, Role, unnamed_masters, url},
+    options::Options,
+    setup::Setup,
+};
+use machine::preflight;
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{MoveFlags, configure, set_kubeconfig_server};
 use crate::{
-    DryRun, Error, Result, StepProgress, Steps,
-    cluster::{
-        api::{anonymous, config},
-        info::ClusterInfo,
-        probe::{Server, server_at},
-    },
     commands::{init, restart},
-    config::{
-        balancer,
-        components::{API_PORT, Host, Role, unnamed_masters, url},
-        options::Options,
-        setup::Setup,
-    },
-    error::warn,
     launch::{own_address, request::Request},
-    machine::preflight,
-    os::address,
 };
 
 /// How long the cluster gets to answer at its new address.
@@ -163,8 +161,9 @@ pub(crate) fn set_server(host: &Host, server: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use host_config::components::Cluster;
+
     use super::*;
-    use crate::config::components::Cluster;
 
     #[test]
     fn a_worker_follows_the_kind_of_endpoint_that_the_cluster_has() {

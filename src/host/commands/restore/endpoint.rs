@@ -4,18 +4,14 @@
 
 use std::net::IpAddr;
 
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    Error, Result,
-    backup::file::Contents,
-    config::{
-        balancer,
-        components::{API_PORT, Cluster, host_of, is_master_address, url},
-        settings::Settings,
-    },
-    os::address,
+use backup::file::Contents;
+use host_base::{Error, Result, os::address};
+use host_config::{
+    balancer,
+    components::{API_PORT, Cluster, host_of, is_master_address, url},
+    settings::Settings,
 };
+use serde::{Deserialize, Serialize};
 
 /// The way in which hosts and users reach a cluster's API.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -1,6 +1,8 @@
 //! The flags of `trireme restore`.
 
-use crate::{Consent, backup::source::RestoreSource, config::options::Options};
+use backup::source::RestoreSource;
+use host_base::Consent;
+use host_config::options::Options;
 
 /// The flags of `trireme restore`.
 #[derive(clap::Args, Clone, Debug)]

@@ -8,20 +8,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host_base::{Error, Result, os::files};
+use host_config::{
+    journal::Entry,
+    previous_cluster::{LAST_RESTORE, sha256_hex},
+    setup::Setup,
+};
 use jiff::Timestamp;
+use machine::set_aside::SetAside;
 use serde::{Deserialize, Serialize};
 
 use super::{endpoint::Endpoint, rivals::Rivals};
-use crate::{
-    Error, Result,
-    config::{
-        journal::Entry,
-        previous_cluster::{LAST_RESTORE, sha256_hex},
-        setup::Setup,
-    },
-    machine::set_aside::SetAside,
-    os::files,
-};
 
 const LOCK_FILE: &str = "/run/trireme-restore.lock";
 /// The arguments that do not change the result of a restore.

@@ -3,8 +3,8 @@
 use std::{fs, path::Path};
 
 use admin::Kubeconfig;
-
-use crate::{backup::file::PkiFiles, cluster::ca_transfer};
+use backup::file::PkiFiles;
+use cluster::ca_transfer;
 
 /// The shared files that this host has below `pki`.
 pub(super) fn of_host(pki: &Path) -> PkiFiles {

@@ -2,7 +2,10 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use cluster::nodes;
 use futures::future::join_all;
+use host_base::{Error, Result, os::address};
+use host_config::components::Host;
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{ConfigMap, Node},
@@ -14,8 +17,6 @@ use kube::{
 use meta::rules::hosts::MASTER_LABEL;
 use serde_json::json;
 use tokio::{net::TcpStream, time::timeout};
-
-use crate::{Error, Result, cluster::nodes, config::components::Host, os::address};
 
 const KUBELET_PORT: u16 = 10250;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,7 +7,34 @@ use std::{
     time::Duration,
 };
 
+use backup::{
+    file::{Contents, PkiFiles},
+    recovery::Recovery,
+    source::TargetTime,
+};
+use cluster::{
+    api, ca_transfer,
+    probe::{Server, server_at},
+};
+use host_base::{
+    Error, Result, StepProgress, Steps,
+    os::{
+        address, disks,
+        files::{KERNEL_FILES, ROOT_KUBECONFIG},
+    },
+};
+use host_config::{
+    components::{Cluster, Host, Master, Role},
+    journal::Entry,
+    keys::check_usable,
+    options::Options,
+    previous_cluster,
+    settings::{NetworkPlugin, Settings, Transition, Tunnel},
+    setup::{self, Setup},
+    table::{self, Difference},
+};
 use jiff::Timestamp;
+use machine::preflight;
 use tokio::runtime::Handle;
 
 use super::{
@@ -20,32 +47,8 @@ use super::{
     volume_backups,
 };
 use crate::{
-    Error, Result, StepProgress, Steps, TargetTime,
-    backup::{
-        file::{Contents, PkiFiles},
-        recovery::Recovery,
-    },
-    cluster::{
-        api, ca_transfer,
-        probe::{Server, server_at},
-    },
     commands::{certs, init, recover},
-    config::{
-        components::{Cluster, Host, Master, Role},
-        journal::Entry,
-        keys::check_usable,
-        options::Options,
-        previous_cluster,
-        settings::{NetworkPlugin, Settings, Transition, Tunnel},
-        setup::{self, Setup},
-        table::{self, Difference},
-    },
     launch::{obstacles, request::Request},
-    machine::preflight,
-    os::{
-        address, disks,
-        files::{KERNEL_FILES, ROOT_KUBECONFIG},
-    },
 };
 
 /// The unit that every host of a cluster has.

@@ -3,15 +3,11 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use cluster::probe::{Server, server_at};
 use futures::future::join_all;
+use host_base::{Error, Result, os::address};
+use host_config::components::{API_PORT, url};
 use serde::{Deserialize, Serialize};
-
-use crate::{
-    Error, Result,
-    cluster::probe::{Server, server_at},
-    config::components::{API_PORT, url},
-    os::address,
-};
 
 /// The places at which the cluster may still run.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -9,14 +9,13 @@ use std::{
 };
 
 use admin::Mode;
-use nix::sys::statvfs::statvfs;
-
-use crate::{
+use backup::file::PkiFiles;
+use host_base::{
     Error, Result,
-    backup::file::PkiFiles,
-    config::{components::url, keys, setup::Setup},
     os::{exec, files, mounts::Mounts},
 };
+use host_config::{components::url, keys, setup::Setup};
+use nix::sys::statvfs::statvfs;
 
 const PREFIX: &str = ".trireme-restore-";
 /// The directory with a store's data, below its data directory.

@@ -7,6 +7,15 @@
 
 use std::path::Path;
 
+use backup::source::TargetTime;
+use cluster::copies;
+use host_base::{
+    Error, Result, Steps,
+    error::warn,
+    os::{disks, durable},
+};
+use host_config::{options::Options, setup::Setup};
+use machine::{converge, set_aside::SetAside};
 use tokio::runtime::Handle;
 
 use super::{
@@ -16,16 +25,7 @@ use super::{
     rivals::Rivals,
     stage::{Load, Stage},
 };
-use crate::{
-    Error, Result, Steps, TargetTime,
-    cluster::copies,
-    commands::node,
-    config::{options::Options, setup::Setup},
-    converge,
-    error::warn,
-    machine::set_aside::SetAside,
-    os::{disks, durable},
-};
+use crate::commands::node;
 
 /// The parent of the folder in which a roll-back sets aside the restored state. It is not the usual one, where a
 /// later folder would close the one that is being put back.

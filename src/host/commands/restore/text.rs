@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
+use cluster::membership::REMOVED_FILE;
+
 use super::{
     endpoint::Endpoint,
     journal::{Journal, Phase},
     plan::Plan,
     rivals::Rivals,
 };
-use crate::cluster::membership::REMOVED_FILE;
 
 /// The advice for a restore that has stopped halfway.
 pub(super) const UNFINISHED: &str =

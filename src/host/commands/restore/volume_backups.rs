@@ -1,22 +1,19 @@
 //! The part of `trireme restore --check` that opens the volumes' backups, reads a sample, and finds each claim's backup.
 
+use backup::{
+    archive, file, folder,
+    recovery::Recovery,
+    restic::{Repository, Sample},
+};
+use host_base::{Error, Result};
+use host_config::{options::Options, previous_cluster::IDENTITY_FILE};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tokio::runtime::Handle;
+use volume_manager::{notes, survey};
 use volume_model::{
     Claim, Volume,
     backups::{Catalog, Health},
-};
-
-use crate::{
-    Error, Result,
-    backup::{
-        archive, file, folder,
-        recovery::Recovery,
-        restic::{Repository, Sample},
-    },
-    config::{options::Options, previous_cluster::IDENTITY_FILE},
-    volumes::{notes, survey},
 };
 
 const SAMPLE_BYTES: u64 = 256 << 20;
@@ -101,7 +98,7 @@ mod tests {
             let backup =
                 |health: &Health| Backup { volume: Some("v".into()), health: *health, ..Backup::default() };
             let catalog = Catalog { backups: healths.iter().map(backup).collect(), ..Catalog::default() };
-            describe(&[bound(&notes::tests::volume(annotations.clone())).unwrap()], &catalog)
+            describe(&[bound(&volume_manager::example::volume(annotations.clone())).unwrap()], &catalog)
                 .map_err(|error| error.to_string())
         };
         assert!(

@@ -3,6 +3,7 @@
 
 use std::{path::Path, time::Duration};
 
+use host_base::Result;
 use kube::Client;
 use meta::rules::{
     local_volume::{Kind, Location},
@@ -10,17 +11,14 @@ use meta::rules::{
 };
 use serde_json::json;
 use tokio::time::Instant;
+use volume_manager::{
+    checks,
+    notes::{self, RESTORE_IF_LOST},
+    survey::Survey,
+};
 use volume_model::{Site, Volume, World, disk::Presence};
 
 use super::POLL_INTERVAL;
-use crate::{
-    Result,
-    volumes::{
-        checks,
-        notes::{self, RESTORE_IF_LOST},
-        survey::Survey,
-    },
-};
 
 /// How long the nodes of volumes get to report to the restored cluster.
 const NODE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -169,7 +167,8 @@ mod tests {
 
     #[test]
     fn only_volumes_without_their_data_are_listed() {
-        let volume = crate::volumes::survey::volume(&notes::tests::volume(json!({})), None).unwrap();
+        let volume =
+            volume_manager::survey::volume(&volume_manager::example::volume(json!({})), None).unwrap();
         let at = &volume.record.at;
         let text = |site: Site, own: &str, is_here: bool| {
             let world = World { sites: [("w1".into(), site)].into(), ..World::default() };

@@ -1,23 +1,20 @@
 //! `trireme volume backup`: asks the volume manager for a backup, and waits until that has been read back.
 
+use backup::restic::Repository;
+use host_base::{Error, Result, StepProgress, os::exec::shorten};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, Client};
 use meta::rules::storage::annotation;
 use serde_json::json;
+use volume_manager::{
+    checks::Verdict,
+    context::get,
+    notes::{self, BACKUP_REQUEST, LAST_ERROR},
+};
 use volume_model::{BackupRef, Phase, Volume, backups::Health};
 
 use super::claim::{ClaimName, POLL_INTERVAL, poll};
-use crate::{
-    Error, Result, StepProgress,
-    backup::restic::Repository,
-    os::exec::shorten,
-    volumes::{
-        checks::Verdict,
-        context::get,
-        notes::{self, BACKUP_REQUEST, LAST_ERROR},
-    },
-};
 
 /// The claim's volume, if it can be backed up.
 pub(super) async fn check(client: &Client, claim: &ClaimName) -> Result<Volume> {

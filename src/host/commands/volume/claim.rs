@@ -2,14 +2,11 @@
 
 use std::{fmt, time::Duration};
 
+use host_base::{DryRun, Error, Result};
 use kube::Client;
 use tokio::time::Instant;
+use volume_manager::{notes, survey::Survey};
 use volume_model::Volume;
-
-use crate::{
-    DryRun, Error, Result,
-    volumes::{notes, survey::Survey},
-};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// For how long a command that follows the volume manager's work goes on while the API does not answer.

@@ -1,8 +1,11 @@
 //! `trireme volume list` and `trireme volume backups`.
 
+use host_base::{Error, Output, Result, steps::table};
+use host_config::options::Options;
 use kube::Client;
 use meta::quantity::Quantity;
 use serde_json::json;
+use volume_manager::{checks, notes, survey::Survey};
 use volume_model::{
     Phase, Source, Volume, World,
     backups::{Backup, Catalog, Health},
@@ -10,12 +13,6 @@ use volume_model::{
 };
 
 use super::claim::ClaimName;
-use crate::{
-    Error, Output, Result,
-    config::options::Options,
-    steps::table,
-    volumes::{checks, notes, survey::Survey},
-};
 
 pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Output) -> Result<String> {
     let mut survey = Survey::take(client).await?;

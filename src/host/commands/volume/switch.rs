@@ -1,21 +1,16 @@
 //! `trireme volume restore`, `move` and `cancel`: write a transition for the volume manager, and follow it.
 
+use backup::source::{TargetTime, parse_target_time};
+use host_base::{DryRun, Error, Result, StepProgress, consent::confirm, os::exec::shorten, print};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, ResourceExt};
 use meta::{quantity::Quantity, rules::local_volume::Kind};
+use volume_manager::{checks, context::get, notes, survey::Survey};
 use volume_model::{
     Part, Phase, Record, Site, Source, Stage, Transition, Volume, Wanted, World, backups::Health,
 };
 
 use super::claim::{ClaimName, POLL_INTERVAL, poll};
-use crate::{
-    DryRun, Error, Result, StepProgress, TargetTime,
-    backup::source::parse_target_time,
-    consent::confirm,
-    os::exec::shorten,
-    steps::print,
-    volumes::{checks, context::get, notes, survey::Survey},
-};
 
 /// The flags of `trireme volume restore`.
 #[derive(clap::Args, Clone, Debug)]

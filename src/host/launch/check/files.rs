@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use super::{ConfigError, Location, operator_flags};
-use crate::config::{
+use host_config::{
     components::{COMPONENTS, Role},
     options::Options,
     setup::Setup,
     sources::Sources,
 };
+
+use super::{ConfigError, Location, operator_flags};
 
 /// The endings of the flags that name a file to read.
 const INPUT_FLAGS: [&str; 7] = ["file", "config", "-conf", "-certificate", "-authority", "-cert", "-key"];
@@ -59,7 +60,7 @@ pub(crate) fn missing_files(options: &Options, sources: &Sources, setup: &Setup)
         options.load_balancer_hook.as_deref().and_then(|path| missing(location, "load-balancer-hook", path)),
     );
     let is_master = setup.host.role == Role::Master;
-    if let Some(why) = is_master.then(|| options.backup.check_encryption().err()).flatten() {
+    if let Some(why) = is_master.then(|| backup::check_encryption(&options.backup).err()).flatten() {
         found
             .push(ConfigError { location: Location::Config(sources.line_of("backup", "s3-age")), text: why });
     }

@@ -4,11 +4,11 @@
 
 use std::net::IpAddr;
 
+use host_config::{components::host_of, options::Options, setup::Setup};
 use ipnet::IpNet;
 use meta::rules::load_balancer::AddressRange;
 
 use super::rules::{InvalidOption, validate_each};
-use crate::config::{components::host_of, options::Options, setup::Setup};
 
 /// The ranges of the pool that contain an address with another use. `nodes` has the names and addresses of Nodes.
 pub(crate) fn conflicts(setup: &Setup, options: &Options, nodes: &[(String, IpAddr)]) -> Vec<InvalidOption> {
@@ -54,8 +54,9 @@ pub(crate) fn unreachable(options: &Options, subnets: &[IpNet]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use host_config::components::Role;
+
     use super::*;
-    use crate::config::components::Role;
 
     fn options(range: &str) -> Options {
         Options {

@@ -2,21 +2,18 @@
 
 use std::fmt::Display;
 
+use host_config::{
+    components::{Role, is_master_address},
+    options::{Options, endpoint_url},
+    settings::{NetworkPlugin, Settings, Tunnel},
+    setup::Setup,
+    sources::set_keys,
+    table::{self, Change, KEYS, Key},
+};
 use ipnet::IpNet;
+use machine::registries;
 use meta::network::{Family, Ranges};
 use serde_json::Value;
-
-use crate::{
-    config::{
-        components::{Role, is_master_address},
-        options::{Options, endpoint_url},
-        settings::{NetworkPlugin, Settings, Tunnel},
-        setup::Setup,
-        sources::set_keys,
-        table::{self, Change, KEYS, Key},
-    },
-    machine::registries,
-};
 
 /// Why the value of an option cannot be used.
 #[derive(Clone, Debug, Eq, PartialEq)]

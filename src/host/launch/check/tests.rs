@@ -1,9 +1,9 @@
 //! Tests of configuration files and the errors reported for them.
 
+use host_config::{components::Role, settings::Settings, sources};
 use serde_json::json;
 
 use super::*;
-use crate::config::{components::Role, settings::Settings, sources};
 
 /// A component's parser that accepts every flag except `--nonsense`.
 fn parser(words: &[String]) -> std::result::Result<(), String> {

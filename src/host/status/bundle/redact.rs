@@ -6,10 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use host_config::{options::Options, sources::set_keys};
 use regex::Regex;
 use serde_json::Value;
-
-use crate::config::{options::Options, sources::set_keys};
 
 const REMOVED: &str = "[removed]";
 /// Fields of pods and other objects with arbitrary user content.

@@ -5,7 +5,10 @@ mod causes;
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
+use cluster::conflicts::is_ready;
 use futures::future::join_all;
+use host_base::{Error, Result};
+use host_config::settings::{NetworkPlugin, Settings};
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
     networking::v1::NetworkPolicy,
@@ -15,15 +18,10 @@ use meta::network::{Family, internal_ip, is_behind_nat, nth, pod_cidr};
 use probe::{Answers, Probe, Sender};
 
 use super::targets::own_address;
-use crate::{
-    Error, Result,
-    cluster::conflicts::is_ready,
-    config::settings::{NetworkPlugin, Settings},
-    status::{
-        context::{Cluster, Context},
-        deadline::ask,
-        problem::{Outcome, some_of},
-    },
+use crate::status::{
+    context::{Cluster, Context},
+    deadline::ask,
+    problem::{Outcome, some_of},
 };
 use causes::{Link, problems};
 

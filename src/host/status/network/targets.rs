@@ -5,6 +5,9 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use cluster::conflicts::is_ready;
+use host_base::{Error, Result};
+use host_config::{settings::NetworkPlugin, setup::Setup};
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{Pod, Service},
@@ -13,12 +16,7 @@ use k8s_openapi::api::{
 };
 use kube::{Api, ResourceExt, api::ListParams};
 
-use crate::{
-    Error, Result,
-    cluster::conflicts::is_ready,
-    config::{settings::NetworkPlugin, setup::Setup},
-    status::context::Cluster,
-};
+use crate::status::context::Cluster;
 
 const SYSTEM: &str = "kube-system";
 const DNS: &str = "kube-dns";

@@ -1,7 +1,8 @@
 //! Tests of the conclusions from a round of probes.
 
+use host_config::components::Role;
+
 use super::*;
-use crate::config::components::Role;
 
 const DNS_POD: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 1, 2));
 

@@ -1,12 +1,10 @@
 //! The problems that the checks of the volumes' backups have found.
 
+use host_config::time::{age, before};
 use jiff::Timestamp;
+use volume_manager::{backups::CHECK_INTERVAL, checks::Verdict};
 
-use crate::{
-    config::time::{age, before},
-    status::problem::{Outcome, printable, problem, some_of},
-    volumes::{backups::CHECK_INTERVAL, checks::Verdict},
-};
+use crate::status::problem::{Outcome, printable, problem, some_of};
 
 const PLACE: &str = "cluster";
 

@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use host_config::settings::Tunnel;
 use meta::network::{VXLAN_PORT, WIREGUARD_PORT};
 use probe::FULL;
 
-use crate::{
-    config::settings::Tunnel,
-    status::problem::{Problem, problem, some_of},
-};
+use crate::status::problem::{Problem, problem, some_of};
 
 /// The pings from one node to another: the size of the largest that was answered, or `None` if none was sent.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,0 +1,219 @@
+//! The state of this master's backups, for `trireme doctor`. It reads only local files.
+
+use std::time::Duration;
+
+use host_config::{
+    backup::Policy,
+    options::Options,
+    setup::Setup,
+    time::{age, before},
+};
+use jiff::Timestamp;
+
+use super::{
+    attempts::{Attempts, Failure, Other},
+    folder::{Entry, Folder, newest_first},
+    local::{Local, Record},
+};
+
+/// How much later than planned a backup or the archive may be.
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
+const RETRY: &str = "fix the cause; the master retries automatically, and trireme backup retries immediately";
+const ARCHIVE_REMEDY: &str = "check the free space and journalctl -u trireme; after a change of the backup options, run trireme config apply";
+
+/// A problem's description, start time and remedy.
+type Problem = (String, Option<Timestamp>, &'static str);
+
+/// The state of a master's backups.
+#[derive(Debug, Default)]
+pub struct Health {
+    /// The summary lines, which are printed even if there are no problems.
+    pub summary: String,
+    pub problems: Vec<Problem>,
+}
+
+/// The facts about the present history.
+struct State<'a> {
+    /// This master's backups, and the archive.
+    files: Vec<Entry>,
+    record: Option<&'a Record>,
+    attempts: Attempts,
+    policy: Policy,
+    has_bucket: bool,
+    now: Timestamp,
+}
+
+/// Examines the backups of this master.
+pub fn inspect(setup: &Setup) -> Health {
+    let (options, host) = (Options::current().backup, &setup.host.name);
+    let found = Folder::of(options.dir(), &setup.host.paths.config.join("pki"));
+    let (local, folder) = match found.and_then(|folder| Ok((Local::read(&folder)?, folder))) {
+        Ok(found) => found,
+        Err(error) => {
+            let problem = (error.with_cause(), None, "check backup.dir in /etc/trireme/config.yaml");
+            return Health { problems: vec![problem], ..Health::default() };
+        }
+    };
+    let attempts = Attempts::read(&folder);
+    let is_own = |record: &&Record| {
+        record.host == *host && attempts.history.as_ref().is_none_or(|id| *id == record.history.id)
+    };
+    let record = local.records.iter().filter(is_own).max_by_key(|record| record.updated);
+    let history = attempts.history.as_ref().or(record.map(|record| &record.history.id));
+    let mut files = history.map_or_else(|| local.files.clone(), |id| local.files_of(id));
+    files.retain(|file| file.backup().is_none_or(|backup| backup.host == *host));
+    let (policy, has_bucket) = (options.policy(&setup.cluster.settings), options.s3_bucket.is_some());
+    let state = State { files, record, attempts, policy, has_bucket, now: Timestamp::now() };
+    let summary = format!("Backups in {}: {}.\n{}", folder.path.display(), state.facts(), state.notes());
+    Health { summary, problems: state.problems() }
+}
+
+impl State<'_> {
+    fn newest(&self) -> Option<Timestamp> {
+        newest_first(&self.files, self.now).first().map(|backup| backup.created_at)
+    }
+
+    fn facts(&self) -> String {
+        let age = |time| age(time, self.now);
+        let mut facts = vec![
+            self.newest()
+                .map_or("there is none yet".into(), |time| format!("the newest is {} old", age(time))),
+        ];
+        let checked = self.record.and_then(|record| record.checked.as_ref());
+        facts.extend(match checked.filter(|checked| self.files.iter().any(|file| file.key == checked.key)) {
+            Some(checked) => Some(format!("a restore was last known to be possible {} ago", age(checked.at))),
+            None => self.newest().map(|_| "none is checked yet".into()),
+        });
+        if self.policy.interval.is_none() {
+            facts.push(
+                "none are scheduled (backup.interval in /etc/trireme/config.yaml turns them on)".into(),
+            );
+        } else if let Some(time) = self.attempts.uploaded.filter(|_| self.has_bucket) {
+            facts.push(format!("the bucket was brought up to date {} ago", age(time)));
+        }
+        facts.join(", ")
+    }
+
+    /// Lines about the space that the retention does not free.
+    fn notes(&self) -> String {
+        let Attempts { others, declined, .. } = &self.attempts;
+        let describe = |other: &Other| {
+            format!(
+                "{} ({} MB, written {} ago)",
+                other.id,
+                other.bytes.div_ceil(1 << 20),
+                age(other.ended, self.now)
+            )
+        };
+        let mut notes = String::new();
+        if !others.is_empty() {
+            notes += &format!(
+                "Other histories of this cluster do not expire: {}. See trireme backup --list, and delete one that you \
+                 will not restore with trireme backup --delete-history ID.\n",
+                Vec::from_iter(others.iter().map(describe)).join(", ")
+            );
+        }
+        if !declined.objects.is_empty() {
+            notes += &format!(
+                "The bucket keeps {} expired objects, which are locked or which the credentials may not delete. Each is \
+                 tried again daily. The last answer: {}.\n",
+                declined.objects.len(),
+                declined.why
+            );
+        }
+        notes
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let (Some(interval), attempts) = (self.policy.interval, &self.attempts) else { return Vec::new() };
+        let is_late = |time: &Timestamp, period: Duration| {
+            *time < before(self.now, period.saturating_add(GRACE_PERIOD))
+        };
+        let failing =
+            |what: &str, failure: &Failure| (format!("{what}{}", failure.why), Some(failure.since), RETRY);
+        // A short outage of the store is reported as such, and needs no second entry.
+        let stalled = attempts.store.as_ref().filter(|failure| is_late(&failure.since, Duration::ZERO));
+        let overdue = self.newest().filter(|time| is_late(time, interval));
+        let backups =
+            stalled.or(attempts.backup.as_ref()).map(|failure| failing("scheduled backups fail: ", failure));
+        let backups = backups.or(overdue.map(|time| {
+            ("a backup is overdue".to_owned(), Some(time), "see journalctl -u trireme, or run trireme backup")
+        }));
+        // On a new master, the archive's first base snapshot is written before the first backup.
+        let archived = self
+            .files
+            .iter()
+            .filter(|file| file.member().is_some() && file.size > 0)
+            .map(|file| file.modified)
+            .max();
+        let is_silent = self.policy.archive.is_some()
+            && archived.or(self.newest()).is_some_and(|time| is_late(&time, Duration::ZERO));
+        let archive =
+            is_silent.then(|| ("the store does not write its archive".to_owned(), archived, ARCHIVE_REMEDY));
+        let check =
+            attempts.check.as_ref().map(|failure| (failure.why.clone(), Some(failure.since), ARCHIVE_REMEDY));
+        let upload = attempts.upload.as_ref().filter(|_| self.has_bucket);
+        let upload = upload.map(|failure| failing("uploads to the bucket fail: ", failure));
+        [backups, archive, check, upload].into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{folder::backup_key, local::Checked},
+        *,
+    };
+
+    #[test]
+    fn health_reports_the_backup_age_and_failures() {
+        let at = |minute: i64| Timestamp::from_second(minute * 60).unwrap();
+        let hour = Some(Duration::from_secs(3600));
+        let policy =
+            Policy { interval: hour, keep: 2, archive: hour, disk_percent: 10, pause: Duration::ZERO };
+        let checked = Checked { key: backup_key(at(170), "m1"), at: at(171), has_archive: true };
+        let record = Record { checked: Some(checked), ..Record::default() };
+        let check = |created_at: i64, archived: i64, attempts: Attempts, policy: Policy, expect: &str| {
+            let files =
+                [(backup_key(at(created_at), "m1"), created_at), ("archive/c/m/log-1.part".into(), archived)];
+            let files = files.map(|(key, minute)| Entry { key, size: 1, modified: at(minute) }).to_vec();
+            let state =
+                State { files, record: Some(&record), attempts, policy, has_bucket: true, now: at(200) };
+            let problems: String = state.problems().iter().map(|(what, ..)| format!("; {what}")).collect();
+            let said = state.facts() + &state.notes() + &problems;
+            assert!(said.ends_with(expect), "{said}");
+        };
+        let (fine, failure) =
+            (Attempts::default, |minute| Some(Failure { since: at(minute), why: "no space".into() }));
+        check(
+            170,
+            200,
+            fine(),
+            policy,
+            "the newest is 30 min old, a restore was last known to be possible 29 min ago",
+        );
+        check(20, 200, fine(), policy, "3 h old, none is checked yet; a backup is overdue");
+        check(
+            20,
+            200,
+            Attempts { backup: failure(1), ..fine() },
+            policy,
+            "yet; scheduled backups fail: no space",
+        );
+        check(170, 200, Attempts { store: failure(199), ..fine() }, policy, "29 min ago");
+        check(
+            170,
+            200,
+            Attempts { store: failure(1), ..fine() },
+            policy,
+            "ago; scheduled backups fail: no space",
+        );
+        check(180, 200, Attempts { check: failure(199), ..fine() }, policy, "none is checked yet; no space");
+        check(170, 190, fine(), policy, "ago; the store does not write its archive");
+        let gone = Attempts { upload: failure(1), uploaded: Some(at(190)), ..fine() };
+        check(170, 200, gone, policy, "up to date 10 min ago; uploads to the bucket fail: no space");
+        let others = vec![Other { id: "5c1e09ab".into(), bytes: 9, ended: at(0) }];
+        check(170, 200, Attempts { others, ..fine() }, policy, "trireme backup --delete-history ID.\n");
+        check(20, 20, fine(), Policy { interval: None, archive: None, ..policy }, "turns them on)");
+    }
+}

@@ -1,0 +1,123 @@
+//! Performs a [`Plan`] on the bucket.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, ErrorKind, Read, Seek, SeekFrom},
+    path::Path,
+    time::Duration,
+};
+
+use host_base::{Error, Result};
+use host_config::time::before;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{
+    age::Cipher,
+    bucket::Bucket,
+    folder::{Entry, Folder},
+    local::Record,
+    plan::Plan,
+    remote::{BLOCK_BYTES, record_key, split_block},
+};
+
+/// The pause before a declined deletion is tried again.
+const DELETE_RETRY: Duration = Duration::from_secs(86_400);
+/// The declined deletions after which a round tries no more.
+const MAX_DECLINED: usize = 20;
+
+/// The objects that the bucket has declined to delete, because they are locked or the credentials may not.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Declined {
+    /// The time of each one's last attempt.
+    pub(super) objects: BTreeMap<String, Timestamp>,
+    /// The last reason.
+    pub(super) why: String,
+}
+
+/// A cluster's folder on this host and in the bucket.
+pub(super) struct Mirror<'a> {
+    pub(super) folder: &'a Folder,
+    pub(super) bucket: &'a Bucket,
+    pub(super) cipher: &'a Cipher,
+    /// The file that names an unfinished upload in parts.
+    pub(super) journal: &'a Path,
+}
+
+impl Declined {
+    fn delete(&mut self, bucket: &Bucket, keys: &[String], now: Timestamp) -> Result<()> {
+        let mut count = 0;
+        for key in keys {
+            let is_recent = |tried: &Timestamp| (before(now, DELETE_RETRY)..=now).contains(tried);
+            if count >= MAX_DECLINED || self.objects.get(key).is_some_and(is_recent) {
+                continue;
+            }
+            self.objects.remove(key);
+            if let Some(why) = bucket.delete(key)? {
+                self.objects.insert(key.clone(), now);
+                (self.why, count) = (why, count + 1);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Mirror<'_> {
+    /// `record` returns the master's record with its current token.
+    pub(super) fn perform(
+        &self,
+        plan: &Plan,
+        record: impl FnOnce() -> Result<Record>,
+        declined: &mut Declined,
+        now: Timestamp,
+    ) -> Result<()> {
+        self.bucket.abort_interrupted(self.journal);
+        declined.objects.retain(|key, _| plan.expired.contains(key) || plan.superseded.contains(key));
+        // This error is returned last, so that it does not block uploads.
+        let expired = declined.delete(self.bucket, &plan.expired, now);
+        if plan.has_record {
+            let record = record()?;
+            self.bucket.put(&record_key(&record), record.text().as_bytes())?;
+        }
+        let mut is_complete = true;
+        for (piece, key) in &plan.uploads {
+            is_complete &= self.upload(piece, key)?;
+        }
+        if is_complete {
+            declined.delete(self.bucket, &plan.superseded, now)?;
+        }
+        expired
+    }
+
+    /// Returns `false` if the store has renamed or removed the file. The next round picks up the result.
+    fn upload(&self, piece: &Entry, key: &str) -> Result<bool> {
+        let (name, block) = split_block(&piece.key).unwrap_or((&piece.key, 0));
+        let (path, start) = (self.folder.path.join(name), SeekFrom::Start(block * BLOCK_BYTES));
+        let unreadable = || Error::file("read", &path);
+        let mut file = match File::open(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            opened => opened.map_err(unreadable())?,
+        };
+        let is_large = self.cipher.stored_size(piece.size) > self.bucket.part_bytes;
+        // The age format has checksums of its own.
+        let sha256 = (is_large && self.cipher.is_plain())
+            .then(|| sha256(&mut file))
+            .transpose()
+            .map_err(unreadable())?;
+        file.seek(start).map_err(unreadable())?;
+        let mut stream = self.cipher.apply(file.take(piece.size))?;
+        if is_large {
+            return self.bucket.put_in_parts(key, piece.size, sha256, stream, self.journal).map(|()| true);
+        }
+        let mut bytes = Vec::new();
+        stream.read_to_end(&mut bytes).map_err(unreadable())?;
+        self.bucket.put(key, &bytes).map(|()| true)
+    }
+}
+
+fn sha256(file: &mut File) -> io::Result<String> {
+    let mut digest = Sha256::new();
+    io::copy(file, &mut digest).map(|_| hex::encode(digest.finalize()))
+}

@@ -1,0 +1,303 @@
+//! The restic repository with the backups of local volumes, in the bucket's folder `volumes/CLUSTER`.
+//!
+//! A backup is one file, `/NAMESPACE_CLAIM.tar`. Its host name is the ID of the history that made it, so a copy of the
+//! cluster never expires the original's. Its tags have the volume's identity.
+
+mod verify;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    process::{Output, Stdio},
+    sync::Arc,
+    time::Duration,
+};
+
+use cluster::volumes::Archive;
+use futures::{StreamExt, stream};
+use host_base::{Error, Result, os::exec};
+use host_config::{components::HostPaths, options::Options};
+use jiff::Timestamp;
+use serde::Deserialize;
+use tokio::{
+    io::AsyncWriteExt,
+    process::{Child, Command},
+    task::spawn_blocking,
+};
+use tokio_util::io::ReaderStream;
+use volume_model::backups::{Backup, Health};
+
+pub use self::verify::Sample;
+use super::{bucket::Bucket, credentials, folder::Folder};
+
+/// The encrypted copy of the repository's index, which saves its download for each backup.
+const CACHE_DIR: &str = "/var/cache/trireme/restic";
+/// The timeout of a command that moves no volume's data.
+const TIMEOUT: Duration = Duration::from_secs(300);
+const BUFFER_BYTES: usize = 64 << 10;
+
+#[derive(Clone)]
+pub struct Repository {
+    arguments: Vec<String>,
+    environment: Vec<(&'static str, String)>,
+    password_file: PathBuf,
+    bucket: Arc<Bucket>,
+    exists: bool,
+}
+
+/// An entry of `restic snapshots --json`.
+#[derive(Deserialize)]
+struct Listed {
+    id: String,
+    time: Timestamp,
+    /// The ID of its only directory.
+    tree: String,
+    #[serde(default)]
+    hostname: String,
+    paths: Vec<String>,
+    #[serde(default)]
+    tags: Vec<String>,
+}
+
+impl Listed {
+    /// `None` for a snapshot that is not of a claim.
+    fn backup(&self) -> Option<Backup> {
+        let tag = |key: &str| self.tags.iter().find_map(|tag| tag.strip_prefix(key)?.strip_prefix('='));
+        let number = |key: &str| tag(key)?.parse().ok();
+        let (namespace, name) =
+            self.paths.first()?.strip_prefix('/')?.strip_suffix(".tar")?.split_once('_')?;
+        Some(Backup {
+            id: self.id.clone(),
+            time: self.time,
+            history: self.hostname.clone(),
+            claim: format!("{namespace}/{name}"),
+            volume: tag("volume").map(str::to_owned),
+            generation: number("generation").unwrap_or_default(),
+            bytes: number("bytes"),
+            is_live: tag("live") == Some("true"),
+            is_ephemeral: tag("ephemeral") == Some("true"),
+            health: Health::Unchecked,
+        })
+    }
+}
+
+fn tags(backup: &Backup) -> Vec<String> {
+    let tags = [
+        backup.volume.as_ref().map(|volume| format!("volume={volume}")),
+        Some(format!("generation={}", backup.generation)),
+        backup.bytes.map(|bytes| format!("bytes={bytes}")),
+        backup.is_live.then(|| "live=true".into()),
+        backup.is_ephemeral.then(|| "ephemeral=true".into()),
+    ];
+    tags.into_iter().flatten().collect()
+}
+
+/// The name of the file of the claim `NAMESPACE/NAME`. Neither part has an underscore.
+fn file_name(claim: &str) -> String {
+    format!("{}.tar", claim.replace('/', "_"))
+}
+
+impl Repository {
+    /// Checks this master's options, and that the bucket answers.
+    pub async fn open() -> Result<Self> {
+        let open = || {
+            let options = Options::current();
+            let folder = Folder::of(options.backup.dir(), &HostPaths::standard().config.join("pki"))?;
+            Self::of_cluster(&folder.id, &options)
+        };
+        spawn_blocking(open).await.map_err(Error::api("open the bucket"))?
+    }
+
+    /// As [`Self::open`], for the cluster with this ID. Blocks.
+    pub fn of_cluster(id: &str, options: &Options) -> Result<Self> {
+        let (Some(bucket), Some(file)) =
+            (Bucket::from_options(options)?, &options.backup.volumes_password_file)
+        else {
+            return Err(Error::Refused(
+                "the backups of volumes are not set up on this master: set backup.s3-bucket and \
+                 backup.volumes-password-file in /etc/trireme/config.yaml"
+                    .into(),
+            ));
+        };
+        check_password(file)?;
+        if !exec::is_installed("restic") {
+            return Err(Error::Refused(
+                "the backups of volumes need restic on each master: install that package".into(),
+            ));
+        }
+        let bucket = Arc::new(bucket.folder("volumes").folder(id));
+        let (arguments, environment) = bucket.for_restic(options);
+        Ok(Self {
+            arguments,
+            environment,
+            password_file: file.clone(),
+            exists: bucket.has("config")?,
+            bucket,
+        })
+    }
+
+    /// The backups, oldest first.
+    pub async fn list(&self) -> Result<Vec<Backup>> {
+        Ok(self.snapshots().await?.iter().filter_map(Listed::backup).collect())
+    }
+
+    async fn snapshots(&self) -> Result<Vec<Listed>> {
+        if !self.exists {
+            return Ok(Vec::new());
+        }
+        let printed = self.run(&["snapshots", "--no-lock", "--json"], TIMEOUT).await?;
+        let mut listed: Vec<Listed> =
+            serde_json::from_slice(&printed).map_err(Error::api("read restic's list of backups"))?;
+        listed.sort_by_key(|snapshot| snapshot.time);
+        Ok(listed)
+    }
+
+    /// Creates the repository unless it exists, and checks the password.
+    pub async fn prepare(&self) -> Result<()> {
+        // `unlock` removes only the locks of processes that have ended.
+        self.run(&[if self.exists { "unlock" } else { "init" }], TIMEOUT).await.map(drop)
+    }
+
+    /// Removes all locks, also those of processes that may still run.
+    pub async fn unlock(&self) -> Result<()> {
+        self.run(&["unlock", "--remove-all"], TIMEOUT).await.map(drop)
+    }
+
+    /// Stores an archive with the properties of `backup`, and returns its ID.
+    pub async fn save(&self, backup: &Backup, mut archive: Archive) -> Result<String> {
+        let arguments = [
+            "backup",
+            "--json",
+            "--quiet",
+            "--stdin",
+            &format!("--stdin-filename={}", file_name(&backup.claim)),
+            &format!("--host={}", backup.history),
+            &format!("--time={}", backup.time.strftime("%Y-%m-%d %H:%M:%S")),
+            &format!("--tag={}", tags(backup).join(",")),
+        ];
+        // The pipe must outlive restic, which would take its end for the end of the archive.
+        let mut input;
+        let mut restic = self.spawn(&arguments, Stdio::piped())?;
+        input = restic.stdin.take();
+        let mut ended = Box::pin(restic.wait_with_output());
+        let send = async {
+            while let Some((chunk, pipe)) = archive.next().await.zip(input.as_mut()) {
+                if pipe.write_all(&chunk?).await.is_err() {
+                    break;
+                }
+            }
+            io::Result::Ok(())
+        };
+        let early = tokio::select! {
+            sent = send => sent.map(|()| None).map_err(Error::api("read the volume"))?,
+            output = &mut ended => Some(output),
+        };
+        drop(input.take());
+        let printed = self.result("backup", if let Some(output) = early { output } else { ended.await })?;
+        saved_id(&printed).ok_or_else(|| Error::Refused("restic has not named the new backup".into()))
+    }
+
+    /// The archive of a backup of the claim `NAMESPACE/NAME`.
+    pub fn load(&self, id: &str, claim: &str) -> Result<Archive> {
+        let file = &format!("/{}", file_name(claim));
+        let mut restic = self.spawn(&["dump", "--no-lock", "--", id, file], Stdio::null())?;
+        let chunks = restic.stdout.take().map(|output| ReaderStream::with_capacity(output, BUFFER_BYTES));
+        let (ended, own) =
+            (tokio_util::task::AbortOnDropHandle::new(tokio::spawn(restic.wait_with_output())), self.clone());
+        let failure = async move {
+            let error = own.result("dump", ended.await.unwrap_or_else(|error| Err(error.into()))).err()?;
+            Some(Err(io::Error::other(error.with_cause())))
+        };
+        Ok(stream::iter(chunks).flatten().chain(stream::once(failure).filter_map(std::future::ready)).boxed())
+    }
+
+    /// Deletes backups, and the data that only they have.
+    pub async fn delete(&self, ids: &[&str]) -> Result<()> {
+        self.prepare().await?;
+        self.run(&[&["forget", "--prune", "--quiet", "--"], ids].concat(), Duration::MAX).await.map(drop)
+    }
+
+    async fn run(&self, arguments: &[&str], limit: Duration) -> Result<Vec<u8>> {
+        let output =
+            tokio::time::timeout(limit, self.spawn(arguments, Stdio::null())?.wait_with_output()).await;
+        self.result(arguments[0], output.unwrap_or_else(|late| Err(late.into())))
+    }
+
+    fn spawn(&self, arguments: &[&str], input: Stdio) -> Result<Child> {
+        // restic shares the master's CPUs with the store.
+        let mut command = Command::new("nice");
+        command.arg("restic").args(&self.arguments).arg("--cache-dir").arg(CACHE_DIR);
+        command.arg("--password-file").arg(&self.password_file).args(arguments);
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("TZ", "UTC");
+        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
+        let child =
+            command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn();
+        child.map_err(|source| Error::Program { program: "restic".into(), source })
+    }
+
+    fn result(&self, verb: &str, output: io::Result<Output>) -> Result<Vec<u8>> {
+        let output = output.map_err(Error::api(format!("run restic {verb}")))?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        let message = if output.status.success() {
+            return Ok(output.stdout);
+        } else if said.contains("wrong password") {
+            let file = self.password_file.display();
+            format!(
+                "the password in {file} is not that of the volumes' backups in the bucket: put the original one there"
+            )
+        } else if said.contains("already locked") {
+            "another restic has locked the repository. The lock of one that has died is removed after 30 minutes. If you \
+             are sure that none runs, remove it now: trireme volume unlock"
+                .into()
+        } else {
+            let fatal = said
+                .lines()
+                .rfind(|line| line.contains("Fatal"))
+                .or(said.lines().rfind(|line| line.starts_with("cannot ")))
+                .or(said.lines().next());
+            fatal.map_or_else(|| output.status.to_string(), exec::shorten)
+        };
+        Err(Error::Failed { command: format!("restic {verb}"), message })
+    }
+}
+
+fn check_password(file: &Path) -> Result<()> {
+    if credentials::read_private(file, "the password of the volumes' backups")?.trim().is_empty() {
+        return Err(Error::Refused(format!(
+            "{} is empty: write a password into it, and keep a copy",
+            file.display()
+        )));
+    }
+    Ok(())
+}
+
+/// The ID in the summary of `restic backup --json`. Some versions shorten it.
+fn saved_id(printed: &[u8]) -> Option<String> {
+    let mut lines = serde_json::Deserializer::from_slice(printed)
+        .into_iter::<serde_json::Value>()
+        .map_while(|line| line.ok());
+    lines.find_map(|line| Some(line["snapshot_id"].as_str()?.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn tags_have_the_identity_that_release_0_2_did_not_record() {
+        let read = |entry: &Value| from_value::<Listed>(entry.clone()).unwrap().backup();
+        let mut entry = json!({"id": "1", "tree": "2", "time": "1970-01-01T00:00:00Z", "hostname": "h", "paths": ["/shop_db.a.tar"]});
+        let former =
+            Backup { id: "1".into(), history: "h".into(), claim: "shop/db.a".into(), ..Backup::default() };
+        assert_eq!(read(&entry).unwrap(), former);
+        let current =
+            Backup { volume: Some("v".into()), generation: 7, bytes: Some(9), is_live: true, ..former };
+        assert_eq!(tags(&current), ["volume=v", "generation=7", "bytes=9", "live=true"]);
+        entry["tags"] = json!(tags(&current));
+        assert_eq!(read(&entry), Some(current));
+        entry["paths"] = json!(["/etc"]);
+        assert_eq!(read(&entry), None);
+    }
+}

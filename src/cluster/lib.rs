@@ -1,0 +1,24 @@
+//! The cluster as seen from a host: its API, the members of its store, and the other hosts.
+
+#![expect(missing_docs, reason = "a part of `host`, in which a name that is clear has no comment")]
+
+pub mod addons;
+pub mod api;
+pub mod ca_transfer;
+pub mod conflicts;
+pub mod copies;
+pub mod discovery;
+pub mod dns_ready;
+pub mod health;
+pub mod info;
+pub mod membership;
+pub mod nodes;
+pub mod probe;
+pub mod reachability;
+pub mod records;
+pub mod requests;
+pub mod revocations;
+pub mod skew;
+pub mod store_members;
+pub mod turns;
+pub mod volumes;

@@ -1,0 +1,13 @@
+//! The errors, output and prompts of host commands, and their access to the operating system.
+
+#![expect(missing_docs, reason = "a part of `host`, in which a name that is clear has no comment")]
+
+pub mod consent;
+pub mod error;
+pub mod interrupt;
+pub mod os;
+pub mod steps;
+
+pub use consent::{Consent, DryRun};
+pub use error::{Error, Result};
+pub use steps::{Output, OutputFlags, StepProgress, Steps, print};

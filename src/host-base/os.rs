@@ -1,0 +1,8 @@
+//! The operating system: programs, files, disks and addresses.
+
+pub mod address;
+pub mod disks;
+pub mod durable;
+pub mod exec;
+pub mod files;
+pub mod mounts;

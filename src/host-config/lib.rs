@@ -1,0 +1,31 @@
+//! The configuration of a host, and the components, flags and units that follow from it.
+
+#![expect(missing_docs, reason = "a part of `host`, in which a name that is clear has no comment")]
+
+pub mod applied;
+pub mod backup;
+pub mod balancer;
+pub mod change;
+pub mod components;
+pub mod hardening;
+pub mod journal;
+pub mod keys;
+pub mod kubelet;
+pub mod last_known_good;
+pub mod leaving;
+pub mod list;
+pub mod options;
+mod parse_error;
+pub mod previous_cluster;
+pub mod recovering;
+pub mod registries;
+pub mod runtime;
+pub mod settings;
+pub mod setup;
+pub mod sources;
+pub mod store_folder;
+pub mod table;
+pub mod time;
+pub mod unfinished;
+pub mod units;
+pub mod values;

@@ -1,0 +1,194 @@
+//! The settings that are equal on all hosts of a cluster. `init` chooses them, the cluster keeps them in
+//! `kube-public/cluster-info`, and every host has a copy.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use ipnet::IpNet;
+use meta::network::{Ranges, nth};
+use serde::{Deserialize, Serialize};
+
+/// The provider of the pod network.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum NetworkPlugin {
+    /// Trireme's CNI configuration, routes, overlay and network policies.
+    Trireme,
+    /// A CNI plug-in that you install.
+    None,
+}
+
+/// The tunnel for the traffic of pods between nodes.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Tunnel {
+    /// None within a subnet, and VXLAN between subnets.
+    Auto,
+    /// VXLAN, also within a subnet, for networks that drop packets with the addresses of pods.
+    Vxlan,
+    /// WireGuard, which encrypts.
+    Wireguard,
+}
+
+impl Tunnel {
+    pub fn is_auto(&self) -> bool {
+        *self == Self::Auto
+    }
+
+    /// The value of the option.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+/// The part of a `trireme change` that is in force only while hosts differ.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Transition {
+    /// Nodes also receive through this tunnel.
+    Tunnel(Tunnel),
+    /// Nodes are ready for the second IP family, but the control plane does not assign its addresses yet.
+    Family,
+    /// The masters serve these virtual IPs.
+    Endpoint(Vec<IpAddr>),
+}
+
+/// The built-in Ingress controller.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Ingress {
+    /// Traefik, for Ingresses and the Gateway API.
+    Traefik,
+    /// None, or one that you install.
+    #[default]
+    None,
+}
+
+/// The level of the measures that could stop a legitimate workload.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Hardening {
+    /// None, as in clusters that were created before 0.3.0.
+    None,
+    /// An audit log, limits for pods and units, no externalIPs for tenants, and Traefik only on trusted nodes.
+    Default,
+    /// Those, and the checks of the CIS Kubernetes Benchmark. Pods must meet the restricted Pod Security Standard.
+    Cis,
+}
+
+/// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Settings {
+    /// The address ranges of pods.
+    pub pod_network: Ranges,
+    /// The address ranges of Services.
+    pub service_network: Ranges,
+    /// The tunnel for the traffic of pods between nodes.
+    #[serde(skip_serializing_if = "Tunnel::is_auto")]
+    pub pod_tunnel: Tunnel,
+    /// The DNS domain of Services and pods.
+    pub cluster_domain: String,
+    /// Additional names and addresses in the API servers' certificates.
+    pub tls_san: Vec<String>,
+    /// The time within which the pods of a dead node are replaced; `None` for Kubernetes' defaults.
+    pub pod_failover_seconds: Option<u64>,
+    /// The provider of the pod network.
+    pub network_plugin: NetworkPlugin,
+    /// Whether kube-proxy writes the rules of Services.
+    pub service_proxy: bool,
+    /// The pool of addresses for LoadBalancer Services. The controller manager reads it from cluster-info.
+    pub load_balancer_addresses: Vec<String>,
+    /// The built-in Ingress controller.
+    pub ingress: Ingress,
+    /// The level of hardening.
+    pub hardening: Hardening,
+    /// Whether masters make backups unless their configuration says otherwise.
+    pub scheduled_backups: bool,
+    /// The flags that all masters keep from the control plane that was taken over, by component.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub inherited_flags: BTreeMap<String, Vec<String>>,
+    /// The names of the masters that run only the store.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub witnesses: BTreeSet<String>,
+    /// Set during a `trireme change`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transition: Option<Transition>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            pod_network: IpNet::new_assert([10, 244, 0, 0].into(), 16).into(),
+            service_network: IpNet::new_assert([10, 96, 0, 0].into(), 12).into(),
+            pod_tunnel: Tunnel::Auto,
+            cluster_domain: "cluster.local".into(),
+            tls_san: Vec::new(),
+            pod_failover_seconds: None,
+            network_plugin: NetworkPlugin::Trireme,
+            service_proxy: true,
+            load_balancer_addresses: Vec::new(),
+            ingress: Ingress::None,
+            hardening: Hardening::None,
+            scheduled_backups: false,
+            inherited_flags: BTreeMap::new(),
+            witnesses: BTreeSet::new(),
+            transition: None,
+        }
+    }
+}
+
+/// The two timers that make up the failover time of pods, in seconds.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Failover {
+    /// How long a node may miss heartbeats before it is marked unreachable.
+    pub(crate) grace: u64,
+    /// How long pods tolerate an unreachable node.
+    pub(crate) toleration: u64,
+}
+
+impl Settings {
+    /// The defaults for a new cluster.
+    #[must_use]
+    pub fn of_new_cluster() -> Self {
+        Self {
+            pod_failover_seconds: Some(40),
+            scheduled_backups: true,
+            hardening: Hardening::Default,
+            ..Self::default()
+        }
+    }
+
+    /// The tunnel through which nodes only receive.
+    pub fn standby_tunnel(&self) -> Option<Tunnel> {
+        if let Some(Transition::Tunnel(tunnel)) = self.transition { Some(tunnel) } else { None }
+    }
+
+    /// Whether nodes receive through this tunnel.
+    pub fn has_tunnel(&self, tunnel: Tunnel) -> bool {
+        self.pod_tunnel == tunnel || self.standby_tunnel() == Some(tunnel)
+    }
+
+    /// Those of the ranges from which the control plane assigns addresses.
+    pub(crate) fn assignable(&self, ranges: Ranges) -> Ranges {
+        if self.transition == Some(Transition::Family) { ranges.primary().into() } else { ranges }
+    }
+
+    /// The address of the Service `kubernetes`.
+    pub fn api_address(&self) -> IpAddr {
+        nth(self.service_network.primary(), 1)
+    }
+
+    /// The address of the Service `kube-dns`.
+    pub fn dns_address(&self) -> IpAddr {
+        nth(self.service_network.primary(), 10)
+    }
+
+    /// Splits the failover time into timers. A quarter is reserved for electing a new controller manager, in
+    /// case the dead node ran the active one, and for starting the replacement pods.
+    pub fn failover(&self) -> Option<Failover> {
+        self.pod_failover_seconds.map(|seconds| Failover { grace: seconds / 2, toleration: seconds / 4 })
+    }
+}

@@ -1,0 +1,171 @@
+//! The two files that configure a host: `config.yaml` and `flags`.
+
+use std::{fs, io::ErrorKind, path::Path};
+
+use host_base::{Error, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{options::Options, parse_error};
+
+/// The configuration file.
+pub const CONFIG: &str = "/etc/trireme/config.yaml";
+/// Extra flags of components, one component per line: `kube-proxy --enforce-network-policy=false`.
+pub const FLAGS: &str = "/etc/trireme/flags";
+/// The names that people give the configuration file by mistake, in any case.
+const MISNAMED: [&str; 7] =
+    ["config.yml", "config.yaml", "config.yaml.txt", "config.json", "config", "trireme.yaml", "trireme.yml"];
+/// The largest file that is read, in bytes.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// The texts of both files. A missing file is empty.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Sources {
+    pub config: String,
+    pub flags: String,
+}
+
+/// A line of the file `flags`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Line {
+    /// Its number, from 1.
+    pub number: usize,
+    /// The component and its flags; `None` if a quote is not closed.
+    pub words: Option<Vec<String>>,
+}
+
+impl Sources {
+    /// Reads the host's files.
+    pub fn read() -> Result<Self> {
+        Ok(Self { config: read_text(Path::new(CONFIG))?, flags: read_text(Path::new(FLAGS))? })
+    }
+
+    /// Reads the host's files for a command. Unlike a start, a command refuses a misnamed `config.yaml`.
+    pub fn for_command() -> Result<Self> {
+        check_file_name(Path::new(CONFIG))?;
+        Self::read()
+    }
+
+    /// Reads the host's `flags`, and another file in place of `config.yaml`.
+    pub fn with_config(file: &Path) -> Result<Self> {
+        fs::metadata(file).map_err(Error::file("read", file))?;
+        Ok(Self { config: read_text(file)?, flags: read_text(Path::new(FLAGS))? })
+    }
+
+    /// The options of `config.yaml`, or the line and message of the parse error.
+    pub fn options(&self) -> std::result::Result<Options, (Option<usize>, String)> {
+        // A key without a value, as after commenting out all items of its list, counts as unset.
+        let mut empty: Map<String, Value> = serde_saphyr::from_str(&self.config).unwrap_or_default();
+        let known = serde_json::to_value(Options::default()).unwrap_or_default();
+        empty.retain(|key, value| value.is_null() && known.get(key).is_some());
+        let parsed = serde_saphyr::from_str::<Option<Options>>(&self.without(&empty).config);
+        Ok(parsed.map_err(|error| parse_error::describe(&error, &self.config))?.unwrap_or_default())
+    }
+
+    /// The lines of `flags` that are neither empty nor comments, split as a shell does.
+    pub fn lines(&self) -> impl Iterator<Item = Line> {
+        let lines =
+            self.flags.lines().zip(1..).map(|(text, number)| Line { number, words: shlex::split(text) });
+        lines.filter(|line| line.words.as_ref().is_none_or(|words| !words.is_empty()))
+    }
+
+    /// Returns the number of the line in `config.yaml` that has `item` in the list under `key`, or else of
+    /// the line that sets `key`.
+    pub fn line_of(&self, key: &str, item: &str) -> Option<usize> {
+        let (first, block) = find_key_block(&self.config, key)?;
+        let item = item.trim_start_matches('-');
+        let offset = block.iter().position(|line| !line.trim_start().starts_with('#') && line.contains(item));
+        Some(first + offset.unwrap_or(0) + 1)
+    }
+
+    /// These sources with some keys of `config.yaml` turned into comments. All lines keep their numbers.
+    pub fn without(&self, keys: &Map<String, Value>) -> Self {
+        let mut lines: Vec<String> = self.config.lines().map(|line| format!("{line}\n")).collect();
+        for (first, block) in keys.keys().filter_map(|key| find_key_block(&self.config, key)) {
+            lines[first..first + block.len()].iter_mut().for_each(|line| line.insert_str(0, "# "));
+        }
+        Self { config: lines.concat(), flags: self.flags.clone() }
+    }
+
+    /// These sources with some keys of `config.yaml` replaced, or removed by `null`. Comments and the other keys stay.
+    pub fn with(&self, keys: &Map<String, Value>) -> Self {
+        let yaml = |keys: &Map<String, Value>| serde_saphyr::to_string(keys).expect("JSON becomes YAML");
+        let mut edited = self.without(keys);
+        let added = without_unset(keys.clone());
+        if !added.is_empty() {
+            edited.config += &yaml(&added);
+        }
+        let mut all = self.options().map(|options| set_keys(&options)).unwrap_or_default();
+        all.retain(|key, _| !keys.contains_key(key));
+        all.extend(added);
+        if edited.options().is_ok_and(|options| set_keys(&options) == all) {
+            edited
+        } else {
+            // The file cannot be edited line by line, for example because it is JSON, so it is rewritten.
+            Self { config: yaml(&all), ..edited }
+        }
+    }
+}
+
+/// Reads a text file, removing a byte-order mark and converting CRLF line ends. A missing file is empty.
+pub fn read_text(path: &Path) -> Result<String> {
+    let refused = |why: &str| Error::Refused(format!("{} {why}", path.display()));
+    let bytes = match fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
+        Ok(found) if found.len() > MAX_FILE_BYTES => {
+            return Err(refused("is larger than 1 MiB: is it the right file?"));
+        }
+        _ => fs::read(path).map_err(Error::file("read", path))?,
+    };
+    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| refused("is not UTF-8 text: save it with that encoding"))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+}
+
+/// Refuses a file that was meant to be `config`, such as `config.yml`, if `config` itself is missing.
+pub fn check_file_name(config: &Path) -> Result<()> {
+    let folder = config.parent().filter(|_| !config.exists());
+    let files = folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
+    let mut misnamed =
+        files.filter(|file| MISNAMED.iter().any(|name| file.file_name().eq_ignore_ascii_case(name)));
+    misnamed.next().map_or(Ok(()), |file| {
+        let (found, config) = (file.path(), config.display());
+        Err(Error::Refused(format!("{} is not read: rename it to {config}, or remove it", found.display())))
+    })
+}
+
+/// Finds the top-level `key` in the YAML `text`. Returns the index of its first line, and all lines of the
+/// key and its value.
+fn find_key_block<'a>(text: &'a str, key: &str) -> Option<(usize, Vec<&'a str>)> {
+    let is_key = |line: &str| {
+        line.split_once(':').is_some_and(|(name, _)| name.trim_end().trim_matches(['"', '\'']) == key)
+    };
+    let first = text.lines().position(is_key)?;
+    let continues = |line: &&str| line.is_empty() || line.starts_with([' ', '-', '#', ']', '}']);
+    let mut lines = text.lines().skip(first);
+    let mut block: Vec<&str> = lines.next().into_iter().chain(lines.take_while(continues)).collect();
+    while block.last().is_some_and(|line| line.is_empty() || line.starts_with('#')) {
+        block.pop();
+    }
+    Some((first, block))
+}
+
+/// The keys that are set in `options`, with their values.
+pub fn set_keys(options: &Options) -> Map<String, Value> {
+    match serde_json::to_value(options) {
+        Ok(Value::Object(keys)) => without_unset(keys),
+        _ => Map::new(),
+    }
+}
+
+fn without_unset(keys: Map<String, Value>) -> Map<String, Value> {
+    let set = |(key, value): (String, Value)| match value {
+        Value::Null => None,
+        Value::Array(items) if items.is_empty() => None,
+        Value::Object(inner) => {
+            Some(without_unset(inner)).filter(|inner| !inner.is_empty()).map(|inner| (key, inner.into()))
+        }
+        value => Some((key, value)),
+    };
+    keys.into_iter().filter_map(set).collect()
+}

@@ -1,0 +1,131 @@
+//! The systemd units that run a host's components.
+//!
+//! Invariants:
+//! - A unit's command line never changes. The binary computes the components' flags, so an upgrade needs no
+//!   new units.
+//! - A master's kubelet has its own unit, so that its restart or crash leaves the store running.
+
+use std::path::{Path, PathBuf};
+
+use crate::{
+    components::{Component, Host, Role},
+    hardening::{Service, unit_limits},
+    settings::Hardening,
+};
+
+/// The systemd slice that holds all of Trireme's units. It is a sibling of the pods' cgroup, so its resource
+/// weights compete with all pods taken together.
+pub const SLICE: (&str, &str) = (
+    "trireme.slice",
+    "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n",
+);
+
+/// The transient unit in which a host restarts with the cluster's settings.
+pub const FOLLOW_UNIT: &str = "trireme-follow";
+
+/// The file in which a master's kube-proxy says why it does not start, while the store and the API keep running.
+pub const PROXY_FAILURE_FILE: &str = "/run/trireme-proxy-failure";
+
+pub fn proxy_failure() -> Option<String> {
+    std::fs::read_to_string(PROXY_FAILURE_FILE).ok()
+}
+
+/// The path of a unit's file.
+pub fn file(name: &str) -> PathBuf {
+    Path::new("/etc/systemd/system").join(name)
+}
+
+/// A unit that runs `trireme run`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Unit {
+    /// All components of a master but the kubelet.
+    ControlPlane,
+    /// The kubelet of a master.
+    MasterKubelet,
+    /// All components of a worker.
+    Worker,
+}
+
+impl Unit {
+    /// A host's units, in the order in which they start. The first one also runs the agent.
+    pub fn of(host: &Host) -> &'static [Self] {
+        match host.role {
+            Role::Master if host.node => &[Self::ControlPlane, Self::MasterKubelet],
+            Role::Master => &[Self::ControlPlane],
+            Role::Worker => &[Self::Worker],
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ControlPlane => "trireme.service",
+            Self::MasterKubelet | Self::Worker => "kubelet.service",
+        }
+    }
+
+    /// Whether a component of the host runs in this unit.
+    pub fn runs(self, component: &Component) -> bool {
+        match self {
+            Self::ControlPlane => component.roles.contains(&Role::Master),
+            Self::MasterKubelet => !component.roles.contains(&Role::Master),
+            Self::Worker => component.roles.contains(&Role::Worker),
+        }
+    }
+
+    /// The unit file. The OOM killer picks these processes last, because the host cannot recover without
+    /// them.
+    pub fn text(self, program: &Path, level: Hardening) -> String {
+        let limits = unit_limits(
+            level,
+            if self == Self::ControlPlane { Service::ControlPlane } else { Service::Kubelet },
+        );
+        let runtimes = "containerd.service cri-docker.service";
+        let (what, after, flag, alias) = match self {
+            Self::ControlPlane => ("the control plane of this master", String::new(), "", ""),
+            // At a shutdown, the kubelet reports its pods before the API server stops.
+            Self::MasterKubelet => {
+                ("the kubelet of this master", format!(" {runtimes} trireme.service"), " --kubelet", "")
+            }
+            Self::Worker => (
+                "kubelet and kube-proxy of this worker",
+                format!(" {runtimes}"),
+                "",
+                "Alias=trireme.service\n",
+            ),
+        };
+        format!(
+            "[Unit]\nDescription=Trireme: {what}\nWants=network-online.target\nAfter=network-online.target{after}\n\
+             StartLimitIntervalSec=0\n\n[Service]\nExecStart={program} run{flag}\nRestart=always\nRestartSec=1\n\
+             Slice={slice}\nLimitNOFILE=1048576\nOOMScoreAdjust=-999\nTasksMax=infinity\n{limits}\n[Install]\n\
+             WantedBy=multi-user.target\n{alias}",
+            program = program.display(),
+            slice = SLICE.0,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::COMPONENTS;
+
+    #[test]
+    fn a_masters_kubelet_runs_apart_from_its_store() {
+        let programs = |unit: Unit| -> Vec<&str> {
+            COMPONENTS.iter().filter(|one| unit.runs(one)).map(|one| one.program).collect()
+        };
+        let control = ["store", "kube-apiserver", "kube-scheduler", "kube-controller-manager", "kube-proxy"];
+        assert_eq!(programs(Unit::ControlPlane), control);
+        assert_eq!(programs(Unit::MasterKubelet), ["kubelet"]);
+        assert_eq!(programs(Unit::Worker), ["kubelet", "kube-proxy"]);
+    }
+
+    #[test]
+    fn only_a_workers_kubelet_is_also_called_trireme() {
+        let text = |unit: Unit| unit.text(Path::new("/usr/bin/trireme"), Hardening::Default);
+        assert!(text(Unit::Worker).contains("\nExecStart=/usr/bin/trireme run\n"));
+        assert!(text(Unit::Worker).contains("\nAlias=trireme.service\n"));
+        assert!(text(Unit::MasterKubelet).contains("\nExecStart=/usr/bin/trireme run --kubelet\n"));
+        assert!(!(text(Unit::ControlPlane) + &text(Unit::MasterKubelet)).contains("Alias"));
+    }
+}

@@ -1,0 +1,128 @@
+//! The built-in images, generated without a registry or container tool: the pause container and cluster DNS
+//! for every cluster, and two versions of the demo's web server for the sandbox. The formats are OCI image
+//! layout and image configuration 1.0, and POSIX ustar.
+//!
+//! Invariants:
+//! - The same inputs produce the same bytes.
+//! - An archive under its final name is complete.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use host_base::{Error, Result, os::exec};
+
+mod archive;
+mod tar;
+
+use archive::Image;
+use tar::Tar;
+
+/// The image of every pod's sandbox.
+pub const PAUSE: &str = "trireme.local/pause:1";
+/// The demo's first version.
+pub const WEB_1: &str = "demo.local/web:1";
+/// The demo's second version.
+pub const WEB_2: &str = "demo.local/web:2";
+/// Cluster DNS.
+pub const DNS: &str = "trireme.local/dns:1";
+
+const BUSYBOX: &str = "/bin/busybox";
+
+/// Exits immediately on SIGTERM or SIGINT, and reaps the pod's orphaned processes.
+const PAUSE_SCRIPT: &str = "trap 'exit 0' TERM INT; sleep 2147483647 & wait";
+
+/// Serves the version and hostname. Exits immediately on SIGTERM, dropping requests in flight.
+const WEB_SCRIPT: &str = "mkdir -p /www && echo \"web:$VERSION $(hostname)\" > /www/index.html
+httpd -f -p 8080 -h /www & trap 'kill $!; exit 0' TERM INT; wait";
+
+/// Generates missing or outdated archives, and passes each to `done` as soon as it exists. `pause` comes
+/// first, because no pod starts without it; the DNS image, which takes longest, comes last.
+///
+/// # Errors
+/// If an archive cannot be generated, or `done` fails.
+pub fn ensure<E: From<Error>>(
+    folder: &Path,
+    binary: &Path,
+    demo: bool,
+    mut done: impl FnMut(&Path) -> std::result::Result<(), E>,
+) -> std::result::Result<(), E> {
+    fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
+    let busybox = Path::new(BUSYBOX);
+    done(&cached_archive(&folder.join("pause.tar"), busybox, || shell(PAUSE, PAUSE_SCRIPT, &[]))?)?;
+    if demo {
+        done(&cached_archive(&folder.join("web-1.tar"), busybox, || {
+            shell(WEB_1, WEB_SCRIPT, &["VERSION=1"])
+        })?)?;
+        done(&cached_archive(&folder.join("web-2.tar"), busybox, || {
+            shell(WEB_2, WEB_SCRIPT, &["VERSION=2"])
+        })?)?;
+    }
+    done(&cached_archive(&folder.join("dns.tar"), binary, || dns(folder, binary))?)
+}
+
+/// The archive at `path`, regenerated if `input` or this program is newer.
+fn cached_archive(path: &Path, input: &Path, make: impl FnOnce() -> Result<Image>) -> Result<PathBuf> {
+    let changed = |p: &Path| fs::metadata(p).and_then(|m| m.modified());
+    let input = changed(input).map_err(Error::file("read", input))?;
+    let program = std::env::current_exe().and_then(|p| changed(&p)).unwrap_or(SystemTime::UNIX_EPOCH);
+    // A power cut could leave the archive of an earlier release empty.
+    let is_whole = fs::metadata(path).is_ok_and(|found| found.len() > 0);
+    if is_whole && changed(path).is_ok_and(|made| made > input && made > program) {
+        return Ok(path.to_path_buf());
+    }
+    let temporary = path.with_extension(format!("tmp{}", std::process::id()));
+    let archive = make()?.archive();
+    let fill = |file: &mut fs::File| std::io::Write::write_all(file, &archive);
+    serve::file::replace(path, &temporary, 0o666, serve::file::Durability::Synced, fill)
+        .map_err(Error::file("write", path))?;
+    Ok(path.to_path_buf())
+}
+
+/// A BusyBox image that runs `script`.
+fn shell(name: &str, script: &str, environment: &[&str]) -> Result<Image> {
+    let program = fs::read(BUSYBOX).map_err(Error::file("read", BUSYBOX))?;
+    let mut tar = base();
+    tar.file("bin/busybox", 0o755, &program);
+    let list = exec::run(BUSYBOX, &["--list"])?;
+    for applet in list.lines().filter(|a| *a != "busybox") {
+        tar.link(&format!("bin/{applet}"), "busybox");
+    }
+    Ok(Image::new(name, tar, &["/bin/sh", "-c", script], environment))
+}
+
+/// The DNS image: the `trireme` binary with its shared libraries.
+fn dns(folder: &Path, binary: &Path) -> Result<Image> {
+    let mut tar = base();
+    let stripped = folder.join(format!("dns.{}", std::process::id()));
+    let words = [Path::new("-o"), &stripped, binary];
+    let program = match exec::run("strip", &words) {
+        Ok(_) => fs::read(&stripped).map_err(Error::file("read", &stripped)),
+        Err(_) => fs::read(binary).map_err(Error::file("read", binary)),
+    };
+    let _ = fs::remove_file(&stripped);
+    tar.file("usr/bin/trireme", 0o755, &program?);
+    for library in libraries(binary)? {
+        let bytes = fs::read(&library).map_err(Error::file("read", &library))?;
+        tar.file(library.trim_start_matches('/'), 0o755, &bytes);
+    }
+    Ok(Image::new(DNS, tar, &["/usr/bin/trireme", "dns"], &[]))
+}
+
+/// The folders and files that all images share.
+fn base() -> Tar {
+    let mut tar = Tar::default();
+    for (folder, mode) in [("bin", 0o755), ("etc", 0o755), ("tmp", 0o1777), ("www", 0o755)] {
+        tar.folder(folder, mode);
+    }
+    tar.file("etc/passwd", 0o644, b"root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n");
+    tar.file("etc/group", 0o644, b"root:x:0:\nnogroup:x:65534:\n");
+    tar
+}
+
+/// The shared libraries of a program and its loader, as paths; none for a static program.
+fn libraries(binary: &Path) -> Result<Vec<String>> {
+    let listed = exec::output("ldd", &[binary])?;
+    let path = |line: &str| line.split_whitespace().find(|w| w.starts_with('/')).map(str::to_string);
+    Ok(listed.text.lines().filter_map(path).collect())
+}

@@ -1,0 +1,25 @@
+//! The local machine: its kernel, firewall and container runtime, its checks and cleanup, and its convergence to the
+//! host's description.
+
+#![expect(missing_docs, reason = "a part of `host`, in which a name that is clear has no comment")]
+
+pub mod cleanup;
+pub mod cni;
+pub mod converge;
+pub mod drop_ins;
+pub mod firewall;
+mod http_proxy;
+mod image_archive;
+pub mod image_folder;
+pub mod images;
+pub mod kernel;
+pub mod kubectl;
+pub mod node;
+pub mod package;
+pub mod preflight;
+pub mod registries;
+pub mod requirements;
+pub mod runtime;
+pub mod set_aside;
+pub mod tunables;
+pub mod watched_dir;

@@ -1,0 +1,464 @@
+//! Preflight checks: whether a machine can become a host of a cluster. They change nothing.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, TcpListener, UdpSocket},
+    path::Path,
+};
+
+use host_base::{
+    Consent, Error, Result, StepProgress,
+    os::{address, exec},
+};
+use host_config::{
+    components::{API_PORT, Cluster, Host, Role},
+    journal::Entry,
+    previous_cluster,
+    settings::{NetworkPlugin, Tunnel},
+    setup::Setup,
+};
+use meta::network::{Family, WIREGUARD_PORT};
+use nix::{net::if_::if_nametoindex, sys::statvfs::statvfs, unistd::geteuid};
+
+use crate::{
+    drop_ins, firewall, kernel, requirements,
+    runtime::{Findings, NodeRuntime},
+    tunables,
+};
+
+/// The required programs: roles, program, Debian package.
+const REQUIRED_PROGRAMS: &[(&[Role], &str, &str)] = &[
+    (&[Role::Master, Role::Worker], "nft", "nftables"),
+    (&[Role::Master, Role::Worker], "ip", "iproute2"),
+    (&[Role::Master, Role::Worker], "modprobe", "kmod"),
+    (&[Role::Master, Role::Worker], "conntrack", "conntrack"),
+    (&[Role::Worker], "busybox", "busybox-static"),
+];
+
+/// The ports that must be free, by role.
+const PORTS: &[(&[Role], &[u16])] = &[
+    (&[Role::Master], &[2379, 2380, 2381, 6443, 10257, 10259]),
+    (&[Role::Worker], &[10248, 10250]),
+    (&[Role::Master, Role::Worker], &PROXY_PORTS),
+];
+const PROXY_PORTS: [u16; 2] = [10249, 10256];
+
+/// The minimum free disk space in MB. With less, a host fills up within days.
+const MIN_FREE_MB: u64 = 2048;
+
+const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
+
+/// Files that show another Kubernetes installation, each with the command that removes it.
+const OTHER_INSTALLATIONS: [(&str, &str); 5] = [
+    (APISERVER_MANIFEST, "kubeadm reset"),
+    (KUBELET_CONFIG, "kubeadm reset"),
+    // This drop-in would make our `kubelet.service` run kubeadm's kubelet.
+    ("/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf", "apt-get purge kubeadm kubelet"),
+    ("/etc/rancher/k3s", "k3s-uninstall.sh or k3s-agent-uninstall.sh"),
+    ("/etc/k0s", "k0s reset"),
+];
+
+/// The facts that the checks read from a machine.
+#[derive(Clone, Debug, Default)]
+struct Machine {
+    root: bool,
+    systemd: bool,
+    /// Missing packages.
+    packages: Vec<&'static str>,
+    taken: Vec<u16>,
+    /// Free space in `/var/lib`, in MB, for data, images and logs.
+    free_mb: u64,
+    /// A file of another Kubernetes installation, and the command that removes it.
+    other: Option<(&'static str, &'static str)>,
+    /// Whether the host is or was a master. A kubelet that Trireme did not set up is then left from a takeover.
+    was_master: bool,
+    runtime: Findings,
+    has_swap: bool,
+    /// Whether the clock is not synchronized by NTP.
+    is_unsynchronized: bool,
+    /// Whether the host has no name server that pods can reach.
+    lacks_resolver: bool,
+}
+
+/// Fails with all problems that prevent this machine from becoming `host`, and prints warnings.
+pub fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
+    if Entry::Restore.exists() {
+        return Err(Error::Refused(
+            "a restore of this host is unfinished: run that command again, or trireme restore --roll-back"
+                .into(),
+        ));
+    }
+    if Setup::exists() {
+        return Err(Error::Refused(if Setup::read().is_ok_and(|setup| !setup.host.is_node()) {
+            "this host belongs to a cluster already, as a master: trireme node enable makes it run pods"
+                .into()
+        } else {
+            "this host belongs to a cluster already: trireme leave removes it".into()
+        }));
+    }
+    if host.role == Role::Worker
+        && Setup::has_cluster_files()
+        && host.paths.config.join("pki/ca.key").exists()
+    {
+        return Err(Error::Refused(
+            "this host has keys from a master's setup that was not finished: trireme reset removes them"
+                .into(),
+        ));
+    }
+    let roles = [Role::Master, Role::Worker].into_iter();
+    let has = |role: &Role| *role == host.role || *role == Role::Worker && host.is_node();
+    to_result(&inspect(host, &roles.filter(has).collect::<Vec<_>>()), progress)
+}
+
+/// The state of a host before a restore.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Before {
+    /// It belongs to no cluster.
+    Nothing,
+    /// It is a master, and has its ports and its kubelet's files.
+    Master,
+    /// It runs kubeadm's kubelet for the backup's cluster, which was taken over.
+    KubeadmNode,
+}
+
+/// Like [`check`], for a restore. The host is judged by the backup's settings.
+pub fn check_restore(setup: &Setup, before: Before, progress: &mut StepProgress) -> Result<()> {
+    let host = &setup.host;
+    let machine = inspect(host, if host.node { &[Role::Master, Role::Worker] } else { &[Role::Master] });
+    // The store and the API may work without these, and a disaster is no time for a new kernel.
+    unmet_requirements(setup).iter().for_each(|text| progress.note(&format!("warning: {text}")));
+    to_result(&for_restore(machine, before, setup.cluster.settings.service_proxy), progress)
+}
+
+/// Leaves out the findings that are no obstacle to a restore.
+fn for_restore(mut machine: Machine, before: Before, has_service_proxy: bool) -> Machine {
+    machine
+        .taken
+        .retain(|port| before != Before::Master && (has_service_proxy || !PROXY_PORTS.contains(port)));
+    match before {
+        Before::Nothing => machine,
+        // The restore itself checks the space that the store needs.
+        Before::Master => Machine { other: None, free_mb: u64::MAX, ..machine },
+        Before::KubeadmNode => {
+            let other = machine.other.and_then(|(file, remove)| match file {
+                APISERVER_MANIFEST => Some((file, "move the control plane's manifests out of that folder")),
+                _ => (!remove.contains("kubeadm")).then_some((file, remove)),
+            });
+            Machine { other, ..machine }
+        }
+    }
+}
+
+/// Like [`check`], for adding a kubelet to a running master.
+pub fn check_kubelet(host: &Host, progress: &mut StepProgress) -> Result<()> {
+    let mut machine = inspect(host, &[Role::Worker]);
+    machine.taken.retain(|port| !PROXY_PORTS.contains(port));
+    to_result(&machine, progress)
+}
+
+/// The warnings and the problems of a host that takes over kubeadm's cluster. The old control plane has the ports
+/// in `freed`.
+pub fn check_takeover(setup: &Setup, freed: &[u16]) -> (Vec<String>, Vec<String>) {
+    let Setup { cluster, host } = setup;
+    let mut machine = inspect(host, if host.node { &[Role::Master, Role::Worker] } else { &[Role::Master] });
+    let is_needed = |port: &u16| cluster.settings.service_proxy || !PROXY_PORTS.contains(port);
+    machine.taken.retain(|port| is_needed(port) && !freed.contains(port));
+    // kubeadm's kubelet stays, unless this host is to run Trireme's.
+    machine.other = machine
+        .other
+        .filter(|(file, remove)| !remove.contains("kubeadm") || host.node && file.ends_with(".conf"));
+    (
+        warnings(&machine).map(str::to_owned).chain(machine.runtime.warnings.clone()).collect(),
+        [problems(&machine), unmet_requirements(setup)].concat(),
+    )
+}
+
+/// Fails if the kernel or a disk is unfit. Unlike [`check`], this needs the cluster's settings.
+pub fn check_requirements(setup: &Setup) -> Result<()> {
+    ready_unless(unmet_requirements(setup))
+}
+
+fn unmet_requirements(setup: &Setup) -> Vec<String> {
+    let explained = requirements::unmet(setup).into_iter().map(|unmet| unmet.explain());
+    explained.map(|(what, remedy)| format!("{what}: {remedy}")).collect()
+}
+
+fn to_result(machine: &Machine, progress: &mut StepProgress) -> Result<()> {
+    let all = warnings(machine).map(str::to_owned).chain(machine.runtime.warnings.clone());
+    all.for_each(|text| progress.note(&format!("warning: {text}")));
+    ready_unless(problems(machine))
+}
+
+fn ready_unless(problems: Vec<String>) -> Result<()> {
+    if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
+}
+
+/// Lists the changes of the kernel, the firewall and the container runtime that a host needs, and asks for consent.
+pub fn changes(setup: &Setup, consent: Consent, progress: &mut StepProgress) -> Result<()> {
+    let settings = &setup.cluster.settings;
+    firewall::warnings(setup)
+        .into_iter()
+        .chain(clear_text_warning(setup))
+        .for_each(|text| progress.note(&format!("warning: {text}")));
+    let all = kernel::changes(Path::new("/"), settings)
+        .into_iter()
+        .chain(tunables::changes(Path::new("/")).filter(|_| setup.host.is_node()))
+        .chain(drop_ins::changes(&setup.host))
+        .chain(firewall::pending_changes(settings.pod_network));
+    consent.ask(&all.chain(runtime(&setup.host).changes).collect::<Vec<_>>(), progress)
+}
+
+fn clear_text_warning(Setup { cluster: Cluster { settings, .. }, host }: &Setup) -> Option<String> {
+    let is_clear =
+        settings.network_plugin == NetworkPlugin::Trireme && settings.pod_tunnel != Tunnel::Wireguard;
+    (is_clear && !host.witness && address::is_public(host.address)).then(|| {
+        format!(
+            "{} is a public address, and the traffic of pods between hosts will not be encrypted. To encrypt it, create \
+             the cluster with --pod-tunnel wireguard, or run trireme change with that flag",
+            host.address
+        )
+    })
+}
+
+/// Fails if this host lacks what the cluster's networks and its tunnel need.
+pub fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &Setup) -> Result<()> {
+    let (ranges, primary) = (settings.pod_network, Family::of(settings.service_network.primary()));
+    let mut problems = Vec::new();
+    if Family::of(host.address) != primary {
+        problems.push(format!(
+            "the cluster's first address range is of {primary}, and this host's address {} is not: give an {primary} \
+             address with --address, or create the cluster with other values of pod-network and service-network",
+            host.address
+        ));
+    }
+    if ranges.of(Family::V6).is_some() && !kernel::has_ipv6(Path::new("/")) {
+        problems.push(format!(
+            "the pod network is {ranges}, and IPv6 is turned off on this host: set the sysctl \
+             net.ipv6.conf.default.disable_ipv6 to 0, and boot without ipv6.disable=1"
+        ));
+    }
+    if settings.has_tunnel(Tunnel::Wireguard) && !host.witness {
+        let is_in_kernel = || {
+            Path::new("/sys/module/wireguard").exists()
+                || exec::run("modprobe", &["--dry-run", "wireguard"]).is_ok()
+        };
+        let has_driver = ["wireguard-go", "wireguard"].into_iter().any(exec::is_installed) || is_in_kernel();
+        let needs = [("wireguard-tools", exec::is_installed("wg")), ("wireguard-go", has_driver)];
+        let lacking: Vec<&str> =
+            needs.iter().filter(|(_, is_met)| !is_met).map(|(package, _)| *package).collect();
+        problems.extend((!lacking.is_empty()).then(|| missing_packages_message(&lacking)));
+        if if_nametoindex("trireme-wg").is_err()
+            && UdpSocket::bind((Ipv4Addr::UNSPECIFIED, WIREGUARD_PORT)).is_err()
+        {
+            problems.push(format!(
+                "UDP port {WIREGUARD_PORT} is in use, and the pods' WireGuard needs it: give the VPN on this host another port"
+            ));
+        }
+    }
+    ready_unless(problems)
+}
+
+fn runtime(host: &Host) -> Findings {
+    if host.is_node() { NodeRuntime::of(host).problems() } else { Findings::default() }
+}
+
+/// Fails if this host cannot run its load balancer. A master needs HAProxy and keepalived; a worker needs
+/// HAProxy and a free API port.
+pub fn check_balancer(role: Role) -> Result<()> {
+    let (programs, ports): (&[_], &[_]) = match role {
+        Role::Master => (&["haproxy", "keepalived"], &[]),
+        Role::Worker => (&["haproxy"], &[API_PORT]),
+    };
+    let lacking: Vec<&str> =
+        programs.iter().copied().filter(|program| !exec::is_installed(program)).collect();
+    let taken: Vec<u16> = ports.iter().copied().filter(is_port_in_use).collect();
+    let missing = (!lacking.is_empty()).then(|| missing_packages_message(&lacking));
+    let problems: Vec<String> = missing.into_iter().chain(ports_in_use_message(&taken)).collect();
+    ready_unless(problems)
+}
+
+fn missing_packages_message(packages: &[&str]) -> String {
+    format!("packages are missing: apt-get install {}", packages.join(" "))
+}
+
+pub fn is_port_in_use(port: &u16) -> bool {
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err()
+}
+
+fn ports_in_use_message(ports: &[u16]) -> Option<String> {
+    let first = ports.first()?;
+    let all: Vec<_> = ports.iter().map(ToString::to_string).collect();
+    Some(format!("ports are in use: {}. Find the process with: ss -tlnp sport = :{first}", all.join(", ")))
+}
+
+/// Inspects the machine for the requirements of these roles.
+fn inspect(host: &Host, wanted: &[Role]) -> Machine {
+    let applies = |roles: &[Role]| roles.iter().any(|role| wanted.contains(role));
+    let lacks = |(roles, file, package): &(&[Role], &str, &'static str)| {
+        (applies(roles) && !exec::is_installed(file)).then_some(*package)
+    };
+    let ports = PORTS.iter().filter(|(roles, _)| applies(roles)).flat_map(|(_, ports)| *ports);
+    let printed =
+        |program, words: &[&str]| exec::output(program, words).map(|done| done.text).unwrap_or_default();
+    Machine {
+        root: geteuid().is_root(),
+        systemd: Path::new("/run/systemd/system").exists(),
+        packages: REQUIRED_PROGRAMS.iter().filter_map(lacks).collect(),
+        taken: ports.copied().filter(is_port_in_use).collect(),
+        free_mb: statvfs("/var/lib")
+            .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
+        // An unfinished command has already passed this check, and may since have written a kubelet
+        // configuration.
+        other: other_installation(Path::new("/")).filter(|_| !Entry::Setup.exists()),
+        was_master: Setup::exists() || Path::new(previous_cluster::FILE).exists(),
+        runtime: runtime(host),
+        lacks_resolver: !address::has_resolver(),
+        has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
+        is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
+            == "no",
+    }
+}
+
+/// A file of another Kubernetes installation below `root`, and the command that removes it.
+fn other_installation(root: &Path) -> Option<(&'static str, &'static str)> {
+    OTHER_INSTALLATIONS.into_iter().find(|(file, _)| root.join(file.trim_start_matches('/')).exists())
+}
+
+/// The problems, each with its remedy.
+fn problems(machine: &Machine) -> Vec<String> {
+    let mut found = Vec::new();
+    if !machine.root {
+        found.push("this user is not root: use sudo".to_owned());
+    }
+    if !machine.systemd {
+        found.push("systemd is not running, and is required to run the cluster's components".to_owned());
+    }
+    let packages = [&machine.packages[..], &machine.runtime.packages].concat();
+    if !packages.is_empty() {
+        found.push(missing_packages_message(&packages));
+    }
+    if machine.was_master && machine.other.is_some_and(|(file, _)| file == KUBELET_CONFIG) {
+        found.push(format!(
+            "{KUBELET_CONFIG} is another Kubernetes installation's file, as after a takeover, and its kubelet may run \
+             pods. trireme restore with a backup of that cluster keeps them. For anything else, first drain and \
+             convert this node (docs/takeover.md)"
+        ));
+    } else if let Some((file, remove)) = machine.other {
+        found.push(format!(
+            "{file} is another Kubernetes installation's file: remove that installation first ({remove}){}",
+            if file.contains("manifests") { ", or keep its cluster with trireme takeover" } else { "" }
+        ));
+    }
+    found.extend(ports_in_use_message(&machine.taken));
+    if machine.free_mb < MIN_FREE_MB {
+        found.push(format!(
+            "only {} MB are free in /var/lib: at least {MIN_FREE_MB} MB are required. Enlarge the disk, or move other \
+             files off it",
+            machine.free_mb
+        ));
+    }
+    found.extend_from_slice(&machine.runtime.problems);
+    found
+}
+
+/// Warnings about conditions that the operator may have intended, each with its remedy.
+fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
+    let all = [
+        (
+            machine.has_swap,
+            "swap is on, so Secrets may reach the disk and components may stall: run swapoff -a, and remove swap from \
+             /etc/fstab",
+        ),
+        (
+            machine.is_unsynchronized,
+            "the clock is not synchronized, and certificates and tokens depend on it: timedatectl set-ntp true",
+        ),
+        (
+            machine.lacks_resolver,
+            "/etc/resolv.conf has no name server except on loopback, so pods cannot resolve external names: add one",
+        ),
+    ];
+    all.into_iter().filter_map(|(holds, text)| holds.then_some(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clear_text_over_a_public_address_gets_a_warning() {
+        let is_warned = |address: [u8; 4], tunnel| {
+            let mut setup = Setup::example(Role::Master);
+            (setup.host.address, setup.cluster.settings.pod_tunnel) = (address.into(), tunnel);
+            clear_text_warning(&setup).is_some()
+        };
+        assert!(is_warned([192, 0, 2, 1], Tunnel::Vxlan));
+        assert!(!is_warned([192, 0, 2, 1], Tunnel::Wireguard) && !is_warned([10, 0, 0, 1], Tunnel::Auto));
+    }
+
+    #[test]
+    fn another_kubernetes_is_found_by_its_files() {
+        let check = |folder: &str, expect: Option<&str>| {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(root.path().join(folder)).unwrap();
+            let other = other_installation(root.path());
+            let machine =
+                Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, other, ..Machine::default() };
+            let found = problems(&machine).concat();
+            assert!(expect.map_or(found.is_empty(), |part| found.contains(part)), "{folder}: {found}");
+        };
+        // A reset leaves this folder behind.
+        check("etc/kubernetes/manifests", None);
+        check(
+            "etc/kubernetes/manifests/kube-apiserver.yaml",
+            Some("remove that installation first (kubeadm reset)"),
+        );
+        check(
+            "var/lib/kubelet/config.yaml",
+            Some("/var/lib/kubelet/config.yaml is another Kubernetes installation's file"),
+        );
+        check("etc/rancher/k3s", Some("k3s-uninstall.sh"));
+        check("etc/k0s", Some("k0s reset"));
+    }
+
+    #[test]
+    fn a_master_that_was_taken_over_is_judged_by_the_backup() {
+        let found = |other: usize, before, has_service_proxy| {
+            let (other, taken) = (Some(OTHER_INSTALLATIONS[other]), vec![10256]);
+            let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
+            let machine = Machine { other, taken, was_master: true, ..good };
+            problems(&for_restore(machine, before, has_service_proxy)).concat()
+        };
+        assert_eq!(found(1, Before::KubeadmNode, false) + &found(1, Before::Master, true), "");
+        assert!(found(1, Before::KubeadmNode, true).contains("10256"));
+        for text in [found(0, Before::KubeadmNode, false), found(1, Before::Nothing, false)] {
+            assert!(!text.is_empty() && !text.contains("kubeadm reset"), "{text}");
+        }
+    }
+
+    #[test]
+    fn every_problem_says_what_to_do() {
+        let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
+        let check = |machine: Machine, expect: &[&str]| {
+            let found = problems(&machine);
+            assert_eq!(found.len(), expect.len(), "{found:?}");
+            assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
+        };
+        check(good.clone(), &[]);
+        check(Machine { root: false, ..good.clone() }, &["sudo"]);
+        check(
+            Machine { packages: vec!["runc", "conntrack"], ..good.clone() },
+            &["apt-get install runc conntrack"],
+        );
+        let risky = Machine { has_swap: true, is_unsynchronized: true, lacks_resolver: true, ..good.clone() };
+        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
+        check(risky, &[]);
+        check(Machine { free_mb: 100, ..good.clone() }, &["only 100 MB"]);
+        check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);
+        check(Machine { other: Some(("/etc/k0s", "k0s reset")), ..good.clone() }, &["(k0s reset)"]);
+        let runtime =
+            Findings { packages: vec!["docker.io"], problems: vec!["no CNI".into()], ..Findings::default() };
+        check(Machine { runtime, ..good }, &["apt-get install docker.io", "no CNI"]);
+    }
+}

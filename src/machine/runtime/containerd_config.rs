@@ -1,0 +1,55 @@
+//! containerd's configuration file. It is replaced only by a text that containerd has accepted.
+
+use std::{fs, io::ErrorKind};
+
+use host_base::{Error, Result, os::exec};
+use toml_edit::{Item, Table};
+
+pub(crate) const FILE: &str = "/etc/containerd/config.toml";
+
+/// The file's text; empty if there is no file.
+pub(crate) fn read() -> Result<String> {
+    match fs::read_to_string(FILE) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(Error::file("read", FILE)),
+    }
+}
+
+/// The effective configuration, with defaults and imported files.
+pub(crate) fn dump() -> Result<String> {
+    exec::run("containerd", &["config", "dump"])
+}
+
+/// The table at a path below another, which is created as needed; `None` if a key has another kind of value.
+pub(crate) fn table<'a>(root: &'a mut Table, path: &[&str]) -> Option<&'a mut Table> {
+    path.iter().try_fold(root, |table, key| {
+        let mut implicit = Table::new();
+        implicit.set_implicit(true);
+        table.entry(key).or_insert(Item::Table(implicit)).as_table_mut()
+    })
+}
+
+/// Replaces the file if containerd can load `text` and `has_effect` accepts the resulting dump. Returns
+/// whether it was replaced.
+pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Result<bool> {
+    let file = fs::canonicalize(FILE).unwrap_or_else(|_| FILE.into());
+    let new = file.with_added_extension("new");
+    let folder = file.parent().unwrap_or(&file);
+    fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
+    // Copying first preserves the file's mode, which may protect registry credentials.
+    let _ = fs::copy(&file, &new);
+    let written = fs::write(&new, text).and_then(|()| fs::File::open(&new)?.sync_all());
+    written.map_err(Error::file("write", &new))?;
+    let words = ["--config".as_ref(), new.as_os_str(), "config".as_ref(), "dump".as_ref()];
+    let is_accepted = exec::run("containerd", &words).is_ok_and(|dump| has_effect(&dump));
+    let done = if is_accepted { fs::rename(&new, &file) } else { fs::remove_file(&new) };
+    done.and_then(|()| fs::File::open(folder)?.sync_all())
+        .map(|()| is_accepted)
+        .map_err(Error::file("write", file))
+}
+
+/// Restarts containerd, whose containers keep running.
+pub(crate) fn restart() -> Result<()> {
+    // Some of Docker's units require containerd, and a restart of Docker would stop its containers.
+    exec::run("systemctl", &["restart", "--job-mode=ignore-requirements", "containerd"]).map(drop)
+}

@@ -1,0 +1,267 @@
+//! The schedule of local volumes' backups, of their checks and of their expiry.
+//!
+//! Invariants:
+//! - A volume names a backup only after restic has stored all of it.
+//! - Only the copy that the disks call current is backed up.
+//! - A check follows each backup, and a new backup follows one that the check finds damaged.
+
+use std::{sync::Arc, time::Duration};
+
+use backup::{lineage, restic::Repository};
+use client::{EventType, WorkQueue};
+use cluster::volumes;
+use host_base::{Error, Result};
+use host_config::{backup::BackupOptions, time::before};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::{Api, ResourceExt};
+use meta::rules::{local_volume::Location, storage::annotation};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use volume_model::{
+    BackupRef, Record,
+    backups::{Backup, Health},
+};
+
+use super::{
+    checks::{self, Verdict},
+    context::{Bound, Context, get, list},
+    notes::{self, BACKUP_INTERVAL, BACKUP_REQUEST, LAST_BACKUP, LAST_ERROR},
+    survey::readiness,
+};
+
+/// The bounds of a claim's interval, which a tenant can set.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(3650 * 24 * 3600);
+/// The longest time between two checks.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// The pause after a check, as a multiple of its duration. One check then covers the backups of many volumes.
+const CHECK_PAUSE: u32 = 5;
+/// The timeout of a kubelet's answer about a folder.
+const KUBELET_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub(super) enum Job {
+    Backup(String),
+    Check,
+    Expire,
+}
+
+pub(super) struct Backups {
+    context: Arc<Context>,
+    options: BackupOptions,
+    queue: WorkQueue<Job>,
+    /// The end of the pause after the last check.
+    rested: Mutex<Instant>,
+}
+
+/// The time between two backups of a claim; `None` if it has none.
+pub fn interval(options: &BackupOptions, claim: &PersistentVolumeClaim) -> Result<Option<Duration>> {
+    let Some(default) = options.volume_interval() else { return Ok(None) };
+    let interval = notes::duration(claim, BACKUP_INTERVAL)?.unwrap_or(default);
+    Ok((!interval.is_zero()).then(|| interval.clamp(MIN_INTERVAL, MAX_INTERVAL)))
+}
+
+/// The time until a volume's next scheduled backup; `None` if that is due.
+fn time_left(record: &Record, interval: Duration, verdict: &Verdict, now: Timestamp) -> Option<Duration> {
+    let last = record.last_backup.as_ref()?;
+    if last.generation != record.generation || verdict.health(&last.id, last.time) == Health::Damaged {
+        return None;
+    }
+    // A time in the future comes from a wrong clock, and must not delay the backup.
+    interval.checked_sub(Duration::try_from(now.duration_since(last.time)).ok()?)
+}
+
+impl Backups {
+    /// Schedules the first check and the first expiry, if backups are on.
+    pub(super) fn new(context: Arc<Context>, options: BackupOptions, queue: WorkQueue<Job>) -> Self {
+        let backups = Self { context, options, queue, rested: Instant::now().into() };
+        if backups.options.volume_interval().is_some() {
+            backups.queue.add_after(Job::Expire, backups.expiry_interval().min(Duration::from_secs(600)));
+            backups.queue.add(Job::Check);
+        }
+        backups
+    }
+
+    /// Returns when the job is due again.
+    pub(super) async fn perform(self: Arc<Self>, job: Job) -> Result<Option<Duration>> {
+        match job {
+            Job::Backup(name) => Box::pin(self.reconcile(&name)).await,
+            Job::Check => Box::pin(self.check()).await.map(|()| Some(CHECK_INTERVAL)),
+            Job::Expire => {
+                let expired = Box::pin(self.expire()).await;
+                let verdict = Verdict::read(&self.context.kube()).await?;
+                let expiry_error = expired.as_ref().err().map(Error::with_cause);
+                if expiry_error != verdict.expiry_error {
+                    Verdict { expiry_error, ..verdict }.write(&self.context.kube()).await?;
+                }
+                expired.map(|()| Some(self.expiry_interval()))
+            }
+        }
+    }
+
+    /// Backs a volume up if that is due or requested.
+    async fn reconcile(&self, name: &str) -> Result<Option<Duration>> {
+        let client = self.context.kube();
+        let Some(Bound { claim, .. }) = self.context.bound(name) else { return Ok(None) };
+        // The cache may not have the note of the last backup yet.
+        let Some(volume) = get(&Api::all(client.clone()), name).await? else { return Ok(None) };
+        let record =
+            notes::record(&volume).filter(|record| notes::has_data(&volume, &claim) && !record.is_in_doubt);
+        let Some(record) = record else { return Ok(None) };
+        let is_requested = annotation(&volume.metadata, BACKUP_REQUEST).is_some();
+        let warn =
+            |error: &Error| self.context.event(name, EventType::Warning, "BackupFailed", error.with_cause());
+        let interval = interval(&self.options, &claim).inspect_err(warn).unwrap_or_default();
+        if !is_requested {
+            let Some(interval) = interval else { return Ok(None) };
+            if let Some(left) = time_left(&record, interval, &Verdict::read(&client).await?, Timestamp::now())
+            {
+                return Ok(Some(left));
+            }
+        }
+        let saved = self.save(&volume, &claim, &record).await.inspect_err(warn);
+        notes::edit(&client, name, |latest| Ok(notes::annotations(&outcome(&volume, latest, &saved))))
+            .await?;
+        saved?;
+        let pause = self.rested.lock().saturating_duration_since(Instant::now());
+        self.queue.add_after(Job::Check, if is_requested { Duration::ZERO } else { pause });
+        Ok(interval)
+    }
+
+    async fn save(
+        &self,
+        volume: &PersistentVolume,
+        claim: &PersistentVolumeClaim,
+        record: &Record,
+    ) -> Result<BackupRef> {
+        let client = self.context.kube();
+        let at = &record.at;
+        // The other volumes' backups would wait for a timeout.
+        let node = get(&Api::all(client.clone()), &at.host).await?;
+        if node.as_ref().and_then(readiness).is_none_or(|ready| ready.status == "Unknown") {
+            return Err(Error::Refused(format!("node {} does not answer", at.host)));
+        }
+        let repository = Repository::open().await?;
+        repository.prepare().await?;
+        let listed = tokio::time::timeout(KUBELET_TIMEOUT, volumes::inventory(&client, &at.host)).await;
+        let inventory = listed.map_err(Error::api(format!("reach node {}", at.host)))??.unwrap_or_default();
+        let label = inventory.folders.get(&at.folder).and_then(|folder| folder.label.as_ref());
+        if label.is_some_and(|label| !label.is_current()) {
+            return Err(Error::Refused(format!("the folder {at} is not the volume's current copy yet")));
+        }
+        let usage = tokio::time::timeout(KUBELET_TIMEOUT, volumes::usage(&client, at)).await;
+        let history = lineage::read().await?.own;
+        let (archive, is_live) = volumes::export_live(&self.context.client, at).await?;
+        let mut backup = Backup {
+            time: Timestamp::now(),
+            history,
+            claim: notes::claim_name(volume).unwrap_or_default(),
+            volume: Some(volume.name_any()),
+            generation: record.generation,
+            bytes: usage.ok().and_then(Result::ok).map(|usage| usage.used),
+            is_live,
+            is_ephemeral: notes::is_ephemeral(claim),
+            ..Backup::default()
+        };
+        backup.id = repository.save(&backup, archive).await?;
+        Ok(BackupRef::from(&backup))
+    }
+
+    async fn check(&self) -> Result<()> {
+        let begun = Instant::now();
+        let volumes = self.context.volumes.list();
+        let last = |volume: &PersistentVolume| {
+            Some((notes::claim_name(volume)?, notes::record(volume)?.last_backup?.id))
+        };
+        let named: Vec<_> = volumes
+            .iter()
+            .filter(|volume| notes::is_bound(volume))
+            .filter_map(|volume| last(volume))
+            .collect();
+        let verdict = checks::run(&self.context.kube(), &named).await?;
+        *self.rested.lock() = Instant::now() + begun.elapsed() * CHECK_PAUSE;
+        for volume in &volumes {
+            if notes::claim_name(volume).is_some_and(|claim| verdict.damaged.contains_key(&claim)) {
+                let text =
+                    "a backup cannot be restored, because the bucket has lost or changed its data".into();
+                self.context.event(&volume.name_any(), EventType::Warning, "BackupDamaged", text);
+                self.queue.add(Job::Backup(volume.name_any()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the backups that are older than the retention.
+    async fn expire(&self) -> Result<()> {
+        let catalog = checks::catalog(&self.context.kube()).await?;
+        let volumes = list(Api::all(self.context.kube())).await?;
+        let named: Vec<String> =
+            volumes.iter().filter_map(notes::record).flat_map(|record| record.backups()).collect();
+        let expired = catalog.expired(&named, before(Timestamp::now(), self.options.volume_retention()));
+        let ids: Vec<&str> = expired.iter().map(|backup| &*backup.id).collect();
+        if ids.is_empty() { Ok(()) } else { Repository::open().await?.delete(&ids).await }
+    }
+
+    fn expiry_interval(&self) -> Duration {
+        (self.options.volume_retention() / 4).clamp(Duration::from_secs(10), Duration::from_secs(24 * 3600))
+    }
+}
+
+/// The annotations with the outcome of a backup of `volume`, which has become `latest` meanwhile.
+fn outcome(volume: &PersistentVolume, latest: &PersistentVolume, saved: &Result<BackupRef>) -> Value {
+    let mut changes = match saved {
+        _ if Location::of(latest) != Location::of(volume) => return json!({}),
+        Ok(backup) => json!({LAST_BACKUP: notes::text(backup), LAST_ERROR: null}),
+        Err(error) => json!({LAST_ERROR: error.with_cause()}),
+    };
+    // A later request wants later data.
+    if annotation(&latest.metadata, BACKUP_REQUEST) == annotation(&volume.metadata, BACKUP_REQUEST) {
+        changes[BACKUP_REQUEST] = Value::Null;
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::example::volume;
+
+    #[test]
+    fn an_extreme_interval_is_bounded() {
+        let options = serde_saphyr::from_str("volumes-password-file: /p").unwrap();
+        for (text, expect) in
+            [("0", None), ("1ms", Some(MIN_INTERVAL)), ("9223372036854775807s", Some(MAX_INTERVAL))]
+        {
+            let claim = serde_json::from_value(json!({"metadata": {"annotations": {BACKUP_INTERVAL: text}}}))
+                .unwrap();
+            assert_eq!(interval(&options, &claim).unwrap(), expect);
+        }
+    }
+
+    #[test]
+    fn a_backup_is_due_early_after_a_switch_or_damage() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let verdict =
+            Verdict { damaged: [("shop/db".into(), vec!["bad".into()])].into(), ..Verdict::default() };
+        let check = |id: &str, generation, now| {
+            let last = notes::text(&BackupRef { time: at(100), id: id.into(), generation, chosen_in: None });
+            let record = notes::record(&volume(json!({LAST_BACKUP: last}))).unwrap();
+            time_left(&record, Duration::from_secs(60), &verdict, at(now)).map(|left| left.as_secs())
+        };
+        assert_eq!(check("good", 0, 110), Some(50));
+        assert_eq!(
+            [check("good", 0, 161), check("good", 0, 99), check("good", 1, 110), check("bad", 0, 110)],
+            [None; 4]
+        );
+    }
+
+    #[test]
+    fn a_request_is_answered_only_by_a_backup_that_began_after_it() {
+        let [plain, requested] = [json!({}), json!({BACKUP_REQUEST: "1"})].map(volume);
+        let failed = Err(Error::Refused("x".into()));
+        assert_eq!(outcome(&plain, &requested, &failed), json!({LAST_ERROR: "x"}));
+        assert_eq!(outcome(&requested, &requested, &failed), json!({LAST_ERROR: "x", BACKUP_REQUEST: null}));
+    }
+}

@@ -1,0 +1,85 @@
+//! The clients, caches and requests that the manager's jobs share.
+
+use std::{fmt::Debug, sync::Arc};
+
+use client::{EventType, Informer, Recorder, reference};
+use host_base::{Error, Result};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::{
+    Api, Client, Resource, ResourceExt,
+    api::{ListParams, ObjectList, Patch, PatchParams},
+};
+use meta::rules::{
+    local_volume::{Location, is_name},
+    storage::{claim_of, has_claim_ref_to},
+};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+pub(super) struct Context {
+    pub(super) client: client::Client,
+    pub(super) recorder: Recorder,
+    pub(super) volumes: Informer<PersistentVolume>,
+    pub(super) claims: Informer<PersistentVolumeClaim>,
+}
+
+/// A local volume with its claim.
+pub(super) struct Bound {
+    pub(super) volume: PersistentVolume,
+    pub(super) claim: Arc<PersistentVolumeClaim>,
+    pub(super) at: Location,
+}
+
+/// A kind of the API.
+pub trait Object: Resource + Clone + Debug + DeserializeOwned {}
+
+impl<K: Resource + Clone + Debug + DeserializeOwned> Object for K {}
+
+/// Lists objects from the API server.
+pub async fn list<K: Object>(api: Api<K>) -> Result<ObjectList<K>> {
+    api.list(&ListParams::default()).await.map_err(Error::api(format!("list {}", api.resource_url())))
+}
+
+/// Applies a merge patch, unless the object has changed since it was read.
+pub async fn update<K: Object>(api: &Api<K>, object: &K, mut patch: Value) -> Result<()> {
+    patch["metadata"]["resourceVersion"] = json!(object.resource_version());
+    let patched = api.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await;
+    patched.map(drop).map_err(Error::api(format!("update {}", object.name_any())))
+}
+
+/// Whether a write has failed because its object has changed.
+pub(crate) fn is_conflict(error: &Error) -> bool {
+    let Error::Api { source, .. } = error else { return false };
+    source.downcast_ref::<client::RequestError>().is_some_and(|error| error.code() == Some(409))
+}
+
+/// Reads an object from the API server; `None` if it does not exist.
+pub async fn get<K: Object>(api: &Api<K>, name: &str) -> Result<Option<K>> {
+    // A user may have written the name, and it becomes part of a URL.
+    if !is_name(name) {
+        return Ok(None);
+    }
+    api.get_opt(name).await.map_err(Error::api(format!("read {}/{name}", api.resource_url())))
+}
+
+impl Context {
+    pub(super) fn kube(&self) -> Client {
+        self.client.kube()
+    }
+
+    /// The cached volume with this name, if it is local and its claim exists.
+    pub(super) fn bound(&self, name: &str) -> Option<Bound> {
+        let volume = PersistentVolume::clone(&*self.volumes.get("", name)?);
+        let named = claim_of(&volume)?;
+        let claim = self.claims.get(named.namespace.as_deref()?, named.name.as_deref()?)?;
+        let at = Location::of(&volume).filter(|_| has_claim_ref_to(&volume, &claim))?;
+        Some(Bound { volume, claim, at })
+    }
+
+    /// Records an event of a volume's claim.
+    pub(super) fn event(&self, volume: &str, kind: EventType, reason: &str, message: String) {
+        if let Some(bound) = self.bound(volume) {
+            self.recorder.event(&reference(&*bound.claim), kind, reason, message);
+        }
+    }
+}

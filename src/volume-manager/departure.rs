@@ -1,0 +1,136 @@
+//! Names the claims whose data are on a host that leaves or is removed, with the commands that bring them to another.
+
+use std::{fs, path::Path, time::Duration};
+
+use cluster::api::connect;
+use host_base::{Error, Result, os::files};
+use host_config::setup::Setup;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::{Api, Client};
+use machine::cleanup::LOCAL_VOLUMES;
+use meta::rules::local_volume::{Kind, is_name};
+use tokio::{runtime::Handle, time::timeout};
+use volume_model::{
+    BackupRef,
+    disk::{LABELS, Label},
+};
+
+use super::{context::list, notes};
+
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A claim with its data on the host.
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Resident {
+    namespace: String,
+    name: String,
+    last_backup: Option<BackupRef>,
+}
+
+impl Resident {
+    /// The names are checked, because they become part of a command.
+    fn new(claim: &str, last_backup: Option<BackupRef>) -> Option<Self> {
+        let (namespace, name) =
+            claim.split_once('/').filter(|(namespace, name)| is_name(namespace) && is_name(name))?;
+        Some(Self { namespace: namespace.into(), name: name.into(), last_backup })
+    }
+}
+
+/// The bound claims on a host.
+pub async fn claims_on(client: &Client, host: &str) -> Result<Vec<Resident>> {
+    let listed = timeout(API_TIMEOUT, list(Api::all(client.clone())))
+        .await
+        .map_err(Error::api("list the volumes"))??;
+    let resident = |volume: &PersistentVolume| {
+        let record =
+            notes::record(volume).filter(|record| record.at.host == host && notes::is_bound(volume))?;
+        Resident::new(&notes::claim_name(volume)?, record.last_backup)
+    };
+    Ok(listed.iter().filter_map(resident).collect())
+}
+
+/// The claims whose current copies are in the directory `volumes`, by their labels.
+fn claims_in(volumes: &Path) -> Vec<Resident> {
+    let resident = |folder: &Path| {
+        let name = folder.file_name()?.to_str().filter(|name| Kind::of(name) != Kind::Snapshot)?;
+        let label: Label = serde_json::from_slice(&fs::read(volumes.join(LABELS).join(name)).ok()?).ok()?;
+        Resident::new(label.claim.as_ref().filter(|_| label.is_current())?, None)
+    };
+    let mut found: Vec<_> =
+        files::entries(volumes).iter().flatten().filter_map(|folder| resident(folder)).collect();
+    found.sort();
+    found
+}
+
+/// The notice for this host. A worker may not list volumes, and reads its disk.
+pub fn before_leaving(setup: &Setup, handle: &Handle) -> String {
+    let host = &setup.host;
+    let listed = handle.block_on(async {
+        claims_on(&connect(&host.paths.config.join("admin.conf")).await?, &host.name).await
+    });
+    moves(&host.name, &listed.unwrap_or_else(|_| claims_in(&host.paths.kubelet.join(LOCAL_VOLUMES))))
+}
+
+/// The notice for a host that still works; empty without claims.
+pub fn moves(host: &str, claims: &[Resident]) -> String {
+    let heading = format!(
+        "These claims have their data on {host}. The data stay on its disk, and their pods wait until it joins again under \
+         that name. To keep the pods running, first move each claim, on a master:"
+    );
+    notice(&heading, claims, |Resident { namespace, name, .. }| {
+        format!("trireme volume move {name} --namespace {namespace}")
+    })
+}
+
+/// The notice for a host that is lost; empty without claims.
+pub fn restores(host: &str, claims: &[Resident]) -> String {
+    let heading = format!(
+        "These claims have their data on {host}. Unless they fail over, their pods wait until it joins again under that \
+         name; trireme volume move then takes them elsewhere. If its disk is lost:"
+    );
+    notice(&heading, claims, |Resident { namespace, name, last_backup }| match last_backup {
+        Some(backup) => format!(
+            "trireme volume restore {name} --namespace {namespace}    # its backup of {:.0}",
+            backup.time
+        ),
+        None => "it has no backup".into(),
+    })
+}
+
+fn notice(heading: &str, claims: &[Resident], advice: impl Fn(&Resident) -> String) -> String {
+    let lines: String = claims
+        .iter()
+        .map(|claim| format!("  {}/{}: {}\n", claim.namespace, claim.name, advice(claim)))
+        .collect();
+    if lines.is_empty() { lines } else { format!("\n{heading}\n{lines}\n") }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_worker_names_the_claims_of_its_current_copies() {
+        let volumes = tempfile::tempdir().unwrap();
+        assert_eq!(moves("w1", &claims_in(volumes.path())), "");
+        fs::create_dir(volumes.path().join(LABELS)).unwrap();
+        let folders = [
+            ("a", "shop/db", json!("current")),
+            ("b", "shop/old", json!({"replaced": "w2/b"})),
+            ("c", "shop/x;y", json!("current")),
+        ];
+        for (folder, claim, role) in folders {
+            let label =
+                json!({"volume": folder, "claim": claim, "capacity": 1, "generation": 0, "role": role});
+            fs::create_dir(volumes.path().join(folder)).unwrap();
+            fs::write(volumes.path().join(LABELS).join(folder), label.to_string()).unwrap();
+        }
+        let text = moves("w1", &claims_in(volumes.path()));
+        assert!(
+            text.ends_with("on a master:\n  shop/db: trireme volume move db --namespace shop\n\n"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,129 @@
+//! Performs the steps of the volumes' state machine that take one request, and tells the claims' owners in events.
+
+use std::time::Duration;
+
+use client::EventType;
+use cluster::volumes::{self, Directory};
+use host_base::{Error, Result};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kube::{
+    Api, ResourceExt,
+    api::{DeleteParams, PostParams, Preconditions},
+};
+use meta::rules::local_volume::Location;
+use volume_model::{Phase, Record, Step};
+
+use super::{
+    context::{Context, update},
+    kept, notes,
+    survey::Survey,
+};
+
+/// The timeout of a step. The other volumes wait for it.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Executor<'a> {
+    pub(super) context: &'a Context,
+    /// The survey that the steps were planned for.
+    pub(super) survey: &'a Survey,
+    /// How long a node keeps a discarded folder.
+    pub(super) keep: Duration,
+}
+
+impl Executor<'_> {
+    pub(super) async fn perform(&self, step: &Step) -> Result<()> {
+        let client = self.context.kube();
+        let request = async {
+            match step {
+                Step::Write(name, record) => self.write(name, record).await,
+                Step::Relabel(at, change) => volumes::relabel(&client, at, change).await,
+                Step::Stop { pod, is_forced } => self.stop(pod, *is_forced).await,
+                Step::TakeBack(at) => volumes::take_back(&client, at).await.map(drop),
+                Step::Discard(at) => volumes::delete(&client, at, self.keep).await,
+                Step::Keep { at, of } => self.keep(at, of.as_deref()).await,
+                Step::Forget(name) => self.forget(name).await,
+                // The driver remembers these from one pass to the next.
+                Step::Copy(_) | Step::Report(..) => Ok(()),
+            }
+        };
+        tokio::time::timeout(TIMEOUT, Box::pin(request)).await.map_err(Error::api("complete a request"))?
+    }
+
+    fn volumes(&self) -> Api<PersistentVolume> {
+        Api::all(self.context.kube())
+    }
+
+    async fn write(&self, name: &str, new: &Record) -> Result<()> {
+        let object = &self.survey.objects[name];
+        update(&self.volumes(), object, notes::patch(object, new)).await?;
+        let old = &self.survey.world.volumes[name].record;
+        let tell = |volume: &str, kind: EventType, reason: &str, text: String| {
+            tracing::info!(volume, reason, text, "a local volume has changed");
+            self.context.event(volume, kind, reason, text);
+        };
+        if let Some(begun) = new.transition.as_ref().filter(|_| old.transition.is_none()) {
+            for part in &begun.parts {
+                let text = format!(
+                    "the data on node {} are lost: restoring {} on node {}",
+                    part.from.host, part.source, part.to.host
+                );
+                tell(&part.volume, EventType::Warning, "VolumeFailover", text);
+            }
+        }
+        if let Some(failure) = new.failure.as_ref().filter(|_| new.failure != old.failure) {
+            tell(name, EventType::Warning, "CopyFailed", failure.why.clone());
+        }
+        if new.phase == Phase::Open && matches!(old.phase, Phase::Switching(_)) {
+            tell(
+                name,
+                EventType::Normal,
+                "VolumeSwitched",
+                format!("the volume's data are now in {}", new.at),
+            );
+        }
+        Ok(())
+    }
+
+    async fn stop(&self, uid: &str, is_forced: bool) -> Result<()> {
+        let Some(pod) = self.survey.pods.iter().find(|pod| pod.metadata.uid.as_deref() == Some(uid)) else {
+            return Ok(());
+        };
+        let options = DeleteParams {
+            grace_period_seconds: is_forced.then_some(0),
+            preconditions: Some(Preconditions { uid: pod.uid(), resource_version: None }),
+            ..DeleteParams::default()
+        };
+        let pods = Api::<Pod>::namespaced(self.context.kube(), &pod.namespace().unwrap_or_default());
+        match pods.delete(&pod.name_any(), &options).await {
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+            deleted => deleted.map(drop).map_err(Error::api(format!("delete pod {}", pod.name_any()))),
+        }
+    }
+
+    async fn keep(&self, at: &Location, of: Option<&str>) -> Result<()> {
+        let folder = self.survey.world.folder(at);
+        if folder.is_some() && volumes::directory(&self.context.kube(), at).await? != Directory::Present {
+            return Err(Error::Refused(format!("the folder {at} was deleted since it was listed")));
+        }
+        let kept =
+            kept::volume(at, &folder.cloned().unwrap_or_default(), of.map(|name| &self.survey.objects[name]));
+        let kept: PersistentVolume = serde_json::from_value(kept).map_err(Error::api("describe a volume"))?;
+        self.volumes()
+            .create(&PostParams::default(), &kept)
+            .await
+            .map_err(Error::api(format!("create a volume for {at}")))?;
+        if let Some(volume) = of {
+            let text = format!("the former data stay on node {} as the volume {}", at.host, kept.name_any());
+            self.context.event(volume, EventType::Normal, "FormerVolumeKept", text);
+        }
+        Ok(())
+    }
+
+    /// The precondition makes sure that the volume's policy is still Retain.
+    async fn forget(&self, name: &str) -> Result<()> {
+        let object = &self.survey.objects[name];
+        let unchanged = Preconditions { uid: object.uid(), resource_version: object.resource_version() };
+        let deleted = self.volumes().delete(name, &DeleteParams::default().preconditions(unchanged)).await;
+        deleted.map(drop).map_err(Error::api(format!("delete volume {name}")))
+    }
+}

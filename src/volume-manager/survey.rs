@@ -1,0 +1,195 @@
+//! Reads the state of the local volumes from the API server and the kubelets, as the world of `volume_model`.
+//!
+//! Invariant: folders are listed before volumes, so each listed folder's volume or transition is known.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use backup::REVISION_BUMP;
+use cluster::volumes;
+use futures::{StreamExt, stream};
+use host_base::Result;
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    coordination::v1::Lease,
+    core::v1::{Node, NodeCondition, PersistentVolume, PersistentVolumeClaim, Pod},
+    storage::v1::StorageClass,
+};
+use kube::{Api, Client, ResourceExt};
+use meta::rules::{
+    local_volume::{Disk, Kind},
+    storage::{capacity, class_of_volume, has_claim_ref_to, has_foreign_kubelet, volume_name},
+};
+use volume_model::{Claim, Site, Volume, World};
+
+use super::{
+    context::list,
+    kept,
+    notes::{self, FAILOVER_AFTER},
+    pods,
+};
+
+const KUBELET_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for measuring a volume. A kubelet has to walk through a directory.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(15);
+const CONCURRENCY: usize = 64;
+
+/// A world, with the objects that it was read from.
+pub struct Survey {
+    pub world: World,
+    /// All PersistentVolumes by name.
+    pub objects: BTreeMap<String, PersistentVolume>,
+    pub pods: Vec<Pod>,
+    pub(super) nodes: Vec<Node>,
+}
+
+impl Survey {
+    /// Reads all but pods and backups.
+    pub async fn take(client: &Client) -> Result<Self> {
+        Self::take_again(client, &BTreeMap::new(), &[]).await
+    }
+
+    /// As [`Self::take`]. `known` are the sites of the last survey, and the `skipped` ones among them stay as they are.
+    pub(super) async fn take_again(
+        client: &Client,
+        known: &BTreeMap<String, Site>,
+        skipped: &[String],
+    ) -> Result<Self> {
+        let leases = Api::<Lease>::namespaced(client.clone(), "kube-node-lease");
+        let (nodes, leases) = tokio::try_join!(list(Api::<Node>::all(client.clone())), list(leases))?;
+        let revision = number(leases.metadata.resource_version.clone());
+        let stale_revision = revision.saturating_sub(REVISION_BUMP.unsigned_abs());
+        let renewed: BTreeMap<_, _> =
+            leases.iter().map(|lease| (lease.name_any(), number(lease.resource_version()))).collect();
+        let is_confirmed =
+            |node: &Node| renewed.get(&node.name_any()).is_some_and(|last| *last > stale_revision);
+        let queried: Vec<&Node> = nodes.iter().filter(|node| !skipped.contains(&node.name_any())).collect();
+        let queries: Vec<_> = queried.iter().map(|node| site(client, node, is_confirmed(node))).collect();
+        let sites: Vec<Site> = stream::iter(queries).buffered(CONCURRENCY).collect().await;
+        let mut sites: BTreeMap<_, _> = queried.into_iter().map(ResourceExt::name_any).zip(sites).collect();
+        sites.extend(skipped.iter().map(|host| (host.clone(), known[host].clone())));
+
+        let (objects, claims, classes) = tokio::try_join!(
+            list(Api::<PersistentVolume>::all(client.clone())),
+            list(Api::<PersistentVolumeClaim>::all(client.clone())),
+            list(Api::<StorageClass>::all(client.clone())),
+        )?;
+        let claims: BTreeMap<_, _> = claims.iter().map(|claim| (full_name(claim), claim)).collect();
+        let now = Timestamp::now();
+        let mut volumes = BTreeMap::new();
+        for object in &objects {
+            let named = notes::claim_name(object).and_then(|name| claims.get(&name));
+            let Some(volume) = volume(object, named.and_then(|named| claim(named, object, &classes.items)))
+            else {
+                continue;
+            };
+            let host = &volume.record.at.host;
+            let since = if let Some(Site::Absent(since)) = known.get(host) { *since } else { now };
+            sites.entry(host.clone()).or_insert(Site::Absent(since));
+            volumes.insert(volume.name.clone(), volume);
+        }
+        Ok(Self {
+            world: World { now, revision, stale_revision, volumes, sites, ..World::default() },
+            objects: objects.into_iter().map(|object| (object.name_any(), object)).collect(),
+            pods: Vec::new(),
+            nodes: nodes.items,
+        })
+    }
+
+    /// Measures these volumes, as far as their nodes answer.
+    pub async fn add_usage(&mut self, client: &Client, names: Vec<String>) {
+        let world = &self.world;
+        let measure = async |name: String| {
+            let at = Some(&world.volumes[&name].record.at).filter(|at| world.is_present(at))?;
+            let usage = tokio::time::timeout(USAGE_TIMEOUT, volumes::usage(client, at)).await.ok()?.ok()?;
+            Some((name, usage.used))
+        };
+        let measured: Vec<_> = stream::iter(names).map(measure).buffered(CONCURRENCY).collect().await;
+        self.world.used.extend(measured.into_iter().flatten());
+    }
+
+    /// Reads the pods. Those that are tied to one of the volumes `to_place` get their obstacles.
+    pub async fn add_pods(&mut self, client: &Client, to_place: &[String]) -> Result<()> {
+        self.pods = list(Api::all(client.clone())).await?.into_iter().filter(pods::is_active).collect();
+        self.world.pods = pods::users(self);
+        let world = &self.world;
+        let groups =
+            to_place.iter().filter_map(|name| world.claimed(name)).flat_map(|volume| world.group(volume));
+        let tied: Vec<&String> =
+            groups.flat_map(|volume| world.pods_of(&volume.name)).map(|pod| &pod.uid).collect();
+        let mut obstacles = pods::obstacles(self, &tied);
+        for pod in &mut self.world.pods {
+            pod.obstacles = obstacles.remove(&pod.uid).unwrap_or_default();
+        }
+        Ok(())
+    }
+}
+
+fn number(revision: Option<String>) -> u64 {
+    revision.and_then(|text| text.parse().ok()).unwrap_or_default()
+}
+
+fn full_name(claim: &PersistentVolumeClaim) -> String {
+    format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name_any())
+}
+
+/// A node's condition Ready.
+pub(super) fn readiness(node: &Node) -> Option<&NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")
+}
+
+/// `is_confirmed` means that the node has renewed its Lease since the store was last set back.
+async fn site(client: &Client, node: &Node, is_confirmed: bool) -> Site {
+    let since = |status: &str| {
+        Some(readiness(node).filter(|ready| ready.status == status)?.last_transition_time.as_ref()?.0)
+    };
+    if let Some(since) = since("Unknown") {
+        return Site::Silent(since);
+    }
+    if has_foreign_kubelet(node) {
+        return Site::Unlisted("the node runs another kubelet than Trireme's".into());
+    }
+    if !is_confirmed {
+        return Site::Unconfirmed;
+    }
+    let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+    match tokio::time::timeout(KUBELET_TIMEOUT, volumes::inventory(client, &node.name_any())).await {
+        Ok(Ok(Some(inventory))) => Site::Up { ready_since: since("True"), is_cordoned, inventory },
+        Ok(Ok(None)) => Site::Unlisted("the node must be upgraded first".into()),
+        Ok(Err(error)) => Site::Unlisted(error.with_cause()),
+        Err(_) => Site::Unlisted("its kubelet does not answer".into()),
+    }
+}
+
+/// A local volume; `None` for one of another provisioner.
+pub fn volume(object: &PersistentVolume, claim: Option<Claim>) -> Option<Volume> {
+    Some(Volume {
+        name: object.name_any(),
+        created: object.creation_timestamp().map(|time| time.0).unwrap_or_default(),
+        capacity: capacity(object).value().unsigned_abs(),
+        claim,
+        kept_for: kept::claim_of(object),
+        record: notes::record(object)?,
+    })
+}
+
+/// The claim, if it has this volume or is about to.
+fn claim(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    classes: &[StorageClass],
+) -> Option<Claim> {
+    if !has_claim_ref_to(volume, claim) || volume_name(claim).is_some_and(|name| name != volume.name_any()) {
+        return None;
+    }
+    let class = classes.iter().find(|class| class.name_any() == class_of_volume(volume));
+    let disk_with_images = Disk { size: None, space: Some(0) };
+    Some(Claim {
+        name: full_name(claim),
+        is_ephemeral: notes::is_ephemeral(claim),
+        is_terminating: claim.metadata.deletion_timestamp.is_some(),
+        is_unused: notes::is_unused(volume, claim),
+        wants_directory: class.is_some_and(|class| Kind::for_new(class, disk_with_images) == Kind::Directory),
+        // `trireme doctor` reports a wrong value.
+        failover_after: notes::duration(claim, FAILOVER_AFTER).unwrap_or_default(),
+    })
+}
