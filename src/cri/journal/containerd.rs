@@ -91,6 +91,13 @@ impl Containerd {
     /// Removes the parts in their order. A dead container loses only its files, so its exit code stays known.
     pub(super) async fn remove(&self, parts: &[&Part], refusals: &mut Refusals) -> Result<()> {
         self.remove_names(parts, refusals).await?;
+        // containerd does not list a layer whose commit was cut, and keeps its parents until its lease has ended.
+        self.remove_parts(parts, &mut Refusals::default()).await?;
+        self.end_leases(refusals).await?;
+        self.remove_parts(parts, refusals).await
+    }
+
+    async fn remove_parts(&self, parts: &[&Part], refusals: &mut Refusals) -> Result<()> {
         for part in parts {
             let channel = self.channel.clone();
             let name = part.name.clone();
@@ -103,7 +110,7 @@ impl Containerd {
                 refusals.note(SnapshotsClient::new(channel).remove(request(deletion)).await)?;
             }
         }
-        self.end_leases(refusals).await
+        Ok(())
     }
 
     /// Removes the names that refer to the parts. The CRI omits an image whose blobs it cannot read.
