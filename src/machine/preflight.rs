@@ -81,8 +81,8 @@ struct Machine {
     lacks_resolver: bool,
 }
 
-/// Fails with all problems that prevent this machine from becoming `host`, and prints warnings.
-pub fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
+/// Fails if this machine is a host already.
+pub fn check_unused() -> Result<()> {
     if Entry::Restore.exists() {
         return Err(Error::Refused(
             "a restore of this host is unfinished: run that command again, or trireme restore --roll-back"
@@ -97,6 +97,12 @@ pub fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
             "this host belongs to a cluster already: trireme leave removes it".into()
         }));
     }
+    Ok(())
+}
+
+/// Fails with all problems that prevent this machine from becoming `host`, and prints warnings.
+pub fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
+    check_unused()?;
     if host.role == Role::Worker
         && Setup::has_cluster_files()
         && host.paths.config.join("pki/ca.key").exists()

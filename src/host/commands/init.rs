@@ -99,6 +99,7 @@ pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result
 
 /// Checks the host. Returns its setup and the URL of the endpoint.
 fn check_host(flags: &InitFlags, request: &Request, job: &Job, steps: &Steps) -> Result<(Setup, String)> {
+    preflight::check_unused()?;
     let options = &request.options;
     let toward = options.endpoint.as_deref().map(endpoint_url).transpose()?;
     let family = Family::of(options.new_cluster_settings().service_network.primary());

@@ -99,11 +99,17 @@ impl Request {
             why: format!("{}: correct or remove this option", one.why),
             ..one
         };
-        self.refuse(
-            check::validate_against_settings(&self.options, &setup.cluster.settings)
-                .into_iter()
-                .map(with_remedy),
-        )
+        // The file of a former master may be older than a change on another one, or newer than a backup.
+        let is_stale = |one: &InvalidOption| {
+            KEYS.iter()
+                .any(|key| key.name == one.key && key.is_published() && !self.flags.contains_key(key.name))
+        };
+        let differing = check::validate_against_settings(&self.options, &setup.cluster.settings);
+        let (stale, wrong): (Vec<_>, Vec<_>) = differing.into_iter().partition(is_stale);
+        for one in stale {
+            eprintln!("warning: {} in {CONFIG} is not applied: {}", one.key, one.why);
+        }
+        self.refuse(wrong.into_iter().map(with_remedy))
     }
 
     /// Like [`Self::check_settings`], and refuses networks that collide with this host's addresses or routes.

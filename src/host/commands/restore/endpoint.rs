@@ -69,7 +69,7 @@ impl Endpoint {
         match cluster.virtual_address {
             Some(address) => Self::Virtual(url, address),
             None if is_master_address(&url, &cluster.masters) => {
-                Self::Masters(cluster.masters.iter().map(|master| master.address).collect())
+                Self::Masters(cluster.servers().iter().map(|master| master.address).collect())
             }
             None => Self::External(url),
         }

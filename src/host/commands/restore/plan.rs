@@ -108,7 +108,9 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         })?;
     let present = planner.old.as_ref().filter(|old| is_same && !old.cluster.masters.is_empty());
     let present = present.map(|old| &old.cluster.settings);
-    let settings = restored_settings(&saved.contents.settings, present, options.pod_tunnel);
+    // The newest backup may be from before the last change, or from its middle.
+    let newest = present.filter(|_| flags.source.file.is_none()).unwrap_or(&saved.contents.settings);
+    let settings = restored_settings(newest, present, options.pod_tunnel);
     let changes = table::differences(present.unwrap_or(&settings), &settings);
     let mut setup = steps.step("checks", |progress| planner.check_host(host, settings, &saved, progress))?;
     let endpoint = steps.step("the endpoint", |_| {
@@ -159,6 +161,14 @@ fn restored_settings(saved: &Settings, present: Option<&Settings>, given: Option
     if settings.standby_tunnel() == Some(settings.pod_tunnel) {
         settings.transition = Some(Transition::Tunnel(saved.pod_tunnel));
     }
+    // Running pods have addresses of a family that was added since.
+    if let Some(present) = present.filter(|present| {
+        saved.pod_network == present.pod_network.primary().into() && present.transition.is_none()
+    }) {
+        settings.pod_network = present.pod_network;
+        settings.service_network = present.service_network;
+    }
+    settings.witnesses.clear();
     settings
 }
 
@@ -417,6 +427,18 @@ impl Planner<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_family_that_was_added_since_the_backup_stays_and_witnesses_do_not() {
+        let saved = Settings { witnesses: ["m3".into()].into(), ..Settings::default() };
+        let present = Settings {
+            pod_network: "10.244.0.0/16,fd00:244::/56".parse().unwrap(),
+            service_network: "10.96.0.0/12,fd00:96::/112".parse().unwrap(),
+            ..Settings::default()
+        };
+        assert_eq!(restored_settings(&saved, Some(&present), None), present);
+        assert_eq!(restored_settings(&saved, None, None), Settings::default());
+    }
 
     #[test]
     fn a_restore_keeps_the_present_tunnel_unless_it_is_given_one() {

@@ -78,6 +78,7 @@ pub(super) fn restored(journal: &Journal, deleted: &[String]) -> String {
         journal.former_store.iter().map(|store| format!("The former store stays in {}.\n", store.display())),
     );
     text += &workers(&journal.endpoint, &journal.former, journal.is_taken_over());
+    text += "On a worker that has joined after the restored time, run systemctl restart kubelet.\n";
     if !deleted.is_empty() {
         text += &format!("The Nodes of the former masters {} are deleted.\n", deleted.join(", "));
     }
