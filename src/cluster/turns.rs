@@ -66,15 +66,17 @@ impl View {
         worker.map(|(name, _)| name.clone()).into_iter().collect()
     }
 
-    /// Passes the turn on if that is due, and returns its holder. `info` must be older than this view.
+    /// Passes the turn on if that is due, and returns the host that may restart. `info` must be older than this view.
     pub async fn advance(&self, client: &Client, info: &ClusterInfo) -> Result<Option<String>> {
         let mut next = self.next_turns(&info.turns, &info.names);
-        if next == info.turns {
-            return Ok(next.into_iter().next());
+        if next.is_empty() && info.turns.is_empty() {
+            return Ok(None);
         }
         // `trireme change` restarts the hosts in its own order.
         let maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
-        if maps.get_opt(info::CHANGE).await.map_err(Error::api("read the plan of a change"))?.is_some() {
+        let has_change =
+            maps.get_opt(info::CHANGE).await.map_err(Error::api("read the plan of a change"))?.is_some();
+        if has_change {
             next.retain(|name| info.turns.contains(name));
         }
         let pass = |now: &mut ClusterInfo| {
@@ -82,7 +84,7 @@ impl View {
                 now.turns.clone_from(&next);
             }
         };
-        Ok(info::update(client, pass).await?.turns.into_iter().next())
+        Ok(info::update(client, pass).await?.turns.into_iter().next().filter(|_| !has_change))
     }
 }
 

@@ -71,7 +71,12 @@ impl Applied {
 
     /// The changes to `wanted` that need a restart of this host.
     pub fn pending(&self, wanted: &Settings) -> Vec<Difference> {
-        let mut all = table::differences(&self.settings, wanted);
+        let mut own = self.settings.clone();
+        // A host that has missed the last stage of a change still has the other tunnel.
+        if own.pod_tunnel == wanted.pod_tunnel && wanted.transition.is_none() {
+            own.pod_tunnel = own.standby_tunnel().unwrap_or(own.pod_tunnel);
+        }
+        let mut all = table::differences(&own, wanted);
         all.retain(|one| matches!(one.key.change, Change::Restart | Change::ByCommand(_)));
         all
     }
@@ -103,6 +108,15 @@ mod tests {
 
     fn file(config: &str) -> Sources {
         Sources { config: config.into(), ..Sources::default() }
+    }
+
+    #[test]
+    fn a_standby_tunnel_needs_a_restart_once_the_change_has_ended() {
+        let transition = Some(crate::settings::Transition::Tunnel(crate::settings::Tunnel::Vxlan));
+        let applied =
+            Applied { settings: Settings { transition, ..Settings::default() }, ..Applied::default() };
+        assert!(!applied.is_outdated(&applied.settings));
+        assert!(applied.is_outdated(&Settings::default()));
     }
 
     #[test]

@@ -93,6 +93,8 @@ pub struct Plan {
     position: usize,
     /// The hosts that have reached it.
     pub done: Vec<String>,
+    /// The host that was last asked to restart, unless it has succeeded.
+    pub unconfirmed: Option<String>,
     is_rolling_back: bool,
 }
 
@@ -109,6 +111,7 @@ impl Plan {
             stages,
             position: 0,
             done: Vec::new(),
+            unconfirmed: None,
             is_rolling_back: false,
         }))
     }

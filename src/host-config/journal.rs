@@ -56,7 +56,7 @@ impl Entry {
             Self::Restore => (
                 "/var/lib/trireme/unfinished-restore.json",
                 "restore",
-                "run it again there, or take it back with trireme restore --roll-back",
+                "if trireme restore does not run, run it again, or take it back with trireme restore --roll-back",
             ),
             Self::Takeover => ("/var/lib/trireme/takeover.json", "takeover", again),
             Self::Recover => ("/var/lib/trireme/recovering", "recover", again),
@@ -64,11 +64,7 @@ impl Entry {
                 ("/var/lib/trireme/unfinished", "init or join", "run it again there, with the same options")
             }
             Self::Rotation => ("/etc/trireme/rotation.json", "certs rotate-ca", again),
-            Self::Upgrade => (
-                "/var/lib/trireme/upgraded-hosts",
-                "upgrade",
-                "run it again there. If all hosts have the version that you want, delete /var/lib/trireme/upgraded-hosts",
-            ),
+            Self::Upgrade => ("/var/lib/trireme/upgraded-hosts", "upgrade", again),
         }
     }
 

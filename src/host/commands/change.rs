@@ -9,8 +9,9 @@ mod host;
 mod link;
 
 use cluster::{
-    api::{apply, connect_locally, shared_endpoint},
+    api::{apply, connect_locally, shared_endpoint, within_timeout},
     info::{self, CHANGE, ClusterInfo},
+    records,
 };
 use host_base::{Consent, DryRun, Error, Result, Steps, os::address};
 use host_config::{
@@ -41,6 +42,7 @@ pub(crate) use link::request_file;
 
 /// The key of the plan in its ConfigMap.
 const KEY: &str = "plan";
+const UNFINISHED: &str = "a change is unfinished: run trireme change with --resume or --roll-back";
 
 /// The flags of `trireme change`.
 #[derive(clap::Args, Clone, Debug)]
@@ -91,6 +93,13 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
         return link::answer(handle);
     }
     let setup = &Setup::read()?;
+    // The requests of this run would replace those of one that is still at work.
+    if !flags.resume
+        && !flags.roll_back
+        && matches!(handle.block_on(within_timeout(load(setup))), Ok(Some(_)))
+    {
+        return Err(Error::Refused(UNFINISHED.into()));
+    }
     let link = Link { own: &setup.host, ssh: flags.ssh.clone().map(|command| Ssh { command }), handle };
     let mut absent = Vec::new();
     let ping = |target: &Target| match link.ping(target) {
@@ -119,6 +128,13 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
     Ok(format!("\n{}\n", plan.lock().conclusion()))
 }
 
+/// The plan of the change that is unfinished.
+async fn load(setup: &Setup) -> Result<Option<Plan>> {
+    let text = records::read(&connect_locally(&setup.host).await?, CHANGE).await?.remove(KEY);
+    let plan = text.map(|text| serde_json::from_str(&text)).transpose();
+    plan.map_err(Error::api(format!("parse the ConfigMap kube-system/{CHANGE}")))
+}
+
 /// One run of the command on a master.
 struct Run<'a> {
     setup: &'a Setup,
@@ -133,10 +149,10 @@ struct Run<'a> {
 impl Run<'_> {
     /// The plan to perform; `None` if there is nothing to change.
     fn plan(&self, flags: &ChangeFlags) -> Result<Option<Plan>> {
-        let plan = match self.load()? {
+        let plan = match self.handle.block_on(load(self.setup))? {
             Some(plan) if flags.roll_back => plan.rolled_back(),
             Some(plan) if flags.resume => Ok(plan),
-            Some(_) => Err("a change is unfinished: run trireme change with --resume or --roll-back".into()),
+            Some(_) => Err(UNFINISHED.into()),
             None if flags.resume || flags.roll_back => Err("no change is unfinished".into()),
             None => return self.begin(flags),
         };
@@ -149,7 +165,9 @@ impl Run<'_> {
         let (from, to) = (plan.first(), plan.last());
         for node in self.nodes()?.iter().filter(|node| self.absent.contains(&node.name_any())) {
             let name = node.name_any();
-            let why = if from.endpoint != to.endpoint {
+            let why = if plan.unconfirmed.as_ref() == Some(&name) {
+                "this change may be the cause"
+            } else if from.endpoint != to.endpoint {
                 "would not find the cluster at another endpoint"
             } else if from.pod_tunnel != to.pod_tunnel && is_behind_nat(node) {
                 "needs WireGuard behind its NAT"
@@ -158,7 +176,8 @@ impl Run<'_> {
                 continue;
             };
             return Err(Error::Refused(format!(
-                "{name} does not answer, and {why}. Nothing was changed: bring it back, or run trireme remove {name}"
+                "{name} does not answer, and {why}. Nothing was changed: bring it back, reach it with --ssh, or run \
+                 trireme remove {name}"
             )));
         }
         Ok(())
@@ -261,7 +280,10 @@ impl Run<'_> {
         self.due_hosts(step, from, to).for_each_host(step.title(), self.steps, self.handle, |target| {
             // Until it has changed, a master keeps publishing whether the cluster has an endpoint.
             self.publish(to)?;
+            plan.lock().unconfirmed = Some(target.name.clone());
+            self.save(&plan.lock())?;
             self.link.send(target, &request)?;
+            plan.lock().unconfirmed = None;
             plan.lock().done.push(target.name.clone());
             self.save(&plan.lock())
         })?;
@@ -331,15 +353,6 @@ impl Run<'_> {
             info.settings = Some(cluster.settings);
         };
         self.handle.block_on(async { info::update(&self.client().await?, change).await.map(drop) })
-    }
-
-    fn load(&self) -> Result<Option<Plan>> {
-        let map = self.handle.block_on(async {
-            self.maps().await?.get_opt(CHANGE).await.map_err(Error::api("read the plan"))
-        })?;
-        let text = map.map(|map| map.data.unwrap_or_default().remove(KEY).unwrap_or_default());
-        let plan = text.map(|text| serde_json::from_str(&text)).transpose();
-        plan.map_err(Error::api(format!("parse the ConfigMap kube-system/{CHANGE}")))
     }
 
     fn save(&self, plan: &Plan) -> Result<()> {

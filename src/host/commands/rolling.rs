@@ -22,6 +22,7 @@ use cluster::{
 };
 use host_base::{Error, Result, Steps, error::warn, os::exec};
 use host_config::{components::Role, setup::Setup};
+use machine::converge::Lock;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -29,9 +30,9 @@ use crate::{
     status::{self, HostReport},
 };
 
-/// The beginning of every command on a host. A command outlives the SSH connection that has started it.
-const LOCK: &str = "exec 9>/run/trireme-rollout.lock && flock --wait 300 9 || \
-    { echo 'an earlier upgrade, rotation or change still runs there, or this user is not root' >&2; exit 1; }";
+/// Every command on a host locks this file, because it outlives the run that has started it.
+pub(crate) const LOCK_FILE: &str = "/run/trireme-rollout.lock";
+const BUSY: &str = "an earlier upgrade, rotation or change still runs there, or this user is not root";
 /// How long the API may take to come back from a restart that an interrupted run has begun.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -143,6 +144,8 @@ impl Rollout {
             let done = steps.step(&format!("{} {what}", target.name), |progress| {
                 // Other hosts must not restart by themselves meanwhile. A cluster that refuses writes has none that do.
                 reservation = reservation.take().or(turns::reserve()?);
+                // This master may be restarting in a turn of its own.
+                drop(Lock::wait()?);
                 let take = async {
                     turns::take(&connect_locally(host).await?, &host.name, progress, |_| false).await
                 };
@@ -255,7 +258,8 @@ pub(crate) fn ping(ssh: &Ssh, target: &Target, otherwise: &str) -> Result<()> {
 
 /// Runs a command on a host with `input` as its standard input, and returns its standard output.
 pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Read) -> Result<String> {
-    let text = format!("{LOCK}; {text}");
+    let text =
+        format!("exec 9>{LOCK_FILE} && flock --wait 300 9 || {{ echo '{BUSY}' >&2; exit 1; }}; {text}");
     let address = target.address.map(|address| address.to_string());
     let words: Vec<&str> = match &address {
         Some(address) => ssh.command.split_whitespace().chain([address.as_str(), text.as_str()]).collect(),

@@ -164,7 +164,9 @@ fn own_faults(context: &Context, find: faults::Finder) -> Result<Outcome> {
 fn hosts(context: &Context) -> Result<Outcome> {
     let report = context.report();
     let removal = doctor::removal_problem(report, &context.setup.host);
-    let problems = removal.into_iter().chain(doctor::problems(report, Timestamp::now())).collect();
+    let upgrade = doctor::upgrade_problem(report, &context.setup.host.name);
+    let problems =
+        removal.into_iter().chain(upgrade).chain(doctor::problems(report, Timestamp::now())).collect();
     let summary = doctor::single_master_note(report).unwrap_or_default().into();
     Ok(Outcome { problems, summary, ..Outcome::default() })
 }

@@ -8,7 +8,7 @@ use cluster::{
 };
 use host_config::{
     components::{Host, Role},
-    journal::Entry,
+    journal::{self, Entry},
     setup::Setup,
 };
 use jiff::{SignedDuration, Timestamp};
@@ -89,9 +89,16 @@ pub(super) fn removal_problem(report: &Report, host: &Host) -> Option<Problem> {
 
 /// Reports a restore that was interrupted. Until it ends, the host's files are those of two clusters, or of none.
 pub(super) fn restore_problem(host: &str) -> Option<Problem> {
-    let remedy =
-        "if trireme restore does not run, run it again, or take it back with trireme restore --roll-back";
+    let (_, remedy) = Entry::Restore.explain();
     Entry::Restore.exists().then(|| problem(host, "a restore of this host is unfinished", None, remedy))
+}
+
+/// Reports this master's interrupted upgrade, unless the operator has finished it in another way.
+pub(super) fn upgrade_problem(report: &Report, host: &str) -> Option<Problem> {
+    let (what, remedy) = journal::interrupted().filter(|entry| *entry == Entry::Upgrade)?.explain();
+    let mut versions = report.hosts.iter().filter_map(|host| host.version.as_ref());
+    let first = versions.next()?;
+    versions.any(|other| other != first).then(|| problem(host, what, None, remedy))
 }
 
 /// Reports a cluster in which no Node can run ordinary pods.

@@ -218,8 +218,12 @@ pub(super) fn of_files(setup: &Setup) -> Vec<Fault> {
         .into_iter()
         .map(|failure| Fault::ImageArchive { message: failure.message, since: failure.since })
         .chain(host.is_node().then(|| ignored_settings(&host.paths.kubelet)).flatten())
-        // A restore is reported as the reason why the host does not start.
-        .chain(journal::interrupted().filter(|entry| *entry != Entry::Restore).map(Fault::Interrupted))
+        // These two have checks of their own.
+        .chain(
+            journal::interrupted()
+                .filter(|entry| !matches!(entry, Entry::Restore | Entry::Upgrade))
+                .map(Fault::Interrupted),
+        )
         .collect()
 }
 

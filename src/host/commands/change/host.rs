@@ -7,12 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::probe::{Server, server_at};
+use cluster::{
+    api::{connect_locally, within_timeout},
+    info::{self, ClusterInfo},
+    probe::{Server, server_at},
+};
 use host_base::{Error, Result, Steps, os::address};
 use host_config::{
     balancer,
     change::{State, advance},
-    components::Role,
+    components::{Cluster, Host, Role},
     options::{Options, endpoint_url},
     settings::Tunnel,
     setup::Setup,
@@ -62,6 +66,31 @@ pub(super) fn perform(request: HostRequest, handle: &Handle) -> Result<String> {
         HostRequest::Apply { from, to, servers } => apply(&from, &to, &servers, handle)?,
     }
     Ok(String::new())
+}
+
+/// Refuses a state that cluster-info lacks, so that the right to write a request is not the right to change settings.
+pub(super) async fn check_published(request: &HostRequest, own: &Host) -> Result<()> {
+    let HostRequest::Apply { to, servers, .. } = request else { return Ok(()) };
+    let read = async || match own.role {
+        Role::Master => ClusterInfo::get(&connect_locally(own).await?).await,
+        Role::Worker => info::get_as_host(own).await,
+    };
+    eventually(async || match within_timeout(read()).await {
+        Ok(info) if is_published(to, servers, &info) => None,
+        Ok(_) => Some("the request differs from kube-public/cluster-info".into()),
+        Err(error) => Some(error.with_cause()),
+    })
+    .await
+}
+
+fn is_published(state: &State, servers: &[IpAddr], info: &ClusterInfo) -> bool {
+    let mut cluster = Cluster { settings: info.settings.clone().unwrap_or_default(), ..Cluster::default() };
+    state.apply_to(&mut cluster);
+    let has_endpoint = match &state.endpoint {
+        Some(url) => *url == info.endpoint,
+        None => !servers.is_empty() && servers.iter().all(|server| info.masters.contains(server)),
+    };
+    has_endpoint && cluster.virtual_address == info.virtual_address && Some(cluster.settings) == info.settings
 }
 
 /// The options that describe a state.
@@ -184,4 +213,24 @@ fn use_endpoint(setup: &Setup, endpoint: Option<&str>) -> Result<()> {
     let server = endpoint.unwrap_or(&nearest);
     certs::renew_for(setup, server, false)?;
     set_kubeconfig_server(&setup.host.paths.config.join("kubelet.conf"), server)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_state_of_cluster_info_counts_as_published() {
+        let info = ClusterInfo::new("https://api.test:6443", "authority", &Cluster::default());
+        let accepts = |edit: fn(&mut State)| {
+            let mut state = State::of(&Cluster::default(), Some(info.endpoint.clone()));
+            edit(&mut state);
+            is_published(&state, &[[10, 0, 0, 9].into()], &info)
+        };
+        assert!(accepts(|_| {}));
+        assert!(!accepts(|state| state.pod_tunnel = Tunnel::Vxlan));
+        assert!(!accepts(|state| state.endpoint = None));
+        assert!(!accepts(|state| state.endpoint = Some("https://other.test:6443".into())));
+        assert!(!accepts(|state| state.virtual_address = Some([10, 0, 0, 100].into())));
+    }
 }

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 
 use super::host::{self, HostRequest};
 use crate::{
-    commands::rolling::{self, Ssh, Target},
+    commands::rolling::{self, LOCK_FILE, Ssh, Target},
     status::Redactor,
 };
 
@@ -54,8 +54,8 @@ impl Link<'_> {
         }
         self.send(target, &HostRequest::Ping).map(drop).map_err(|error| {
             Error::Refused(format!(
-                "{}: {}, and nothing was changed. That host must run this release, and reach the API. If it cannot, \
-                 give --ssh",
+                "{}: {}, and nothing was changed. That host must run this release, have the right time, and reach the \
+                 API. If it cannot, give --ssh",
                 target.name,
                 error.with_cause()
             ))
@@ -78,8 +78,14 @@ pub(super) fn answer(handle: &Handle) -> Result<String> {
     let text = fs::read(request_file()).map_err(Error::file("read", request_file()))?;
     let mut request: Request = serde_json::from_slice(&text).map_err(Error::api("read the request"))?;
     let body = serde_json::from_value(request.body.take()).map_err(Error::api("read the request"));
-    let done = body.and_then(|body| host::perform(body, handle));
+    let own = Setup::read()?.host;
+    let done = body.and_then(|body| {
+        let lock = fs::File::create(LOCK_FILE).map_err(Error::file("create", LOCK_FILE))?;
+        lock.lock().map_err(Error::file("lock", LOCK_FILE))?;
+        handle.block_on(host::check_published(&body, &own))?;
+        host::perform(body, handle)
+    });
     let result = done.as_ref().cloned().map_err(|error| Redactor::of_options().text(&error.with_cause()));
-    handle.block_on(request.answer(&Setup::read()?.host, result))?;
+    handle.block_on(request.answer(&own, result))?;
     done
 }
