@@ -46,8 +46,8 @@ inactive() { # inactive HOST UNIT…: none of them runs or waits to restart
     prints_only '^(ActiveState=(inactive|failed))?$' on "$1" systemctl show --property ActiveState "${@:2}"
 }
 
-runs_no() { # runs_no HOST PATTERN: no process has such a command line
-    prints_no "$2" on "$1" ps -eww --format args=
+runs_no() { # runs_no HOST PATTERN: no process has such a command line. A kernel thread keeps the name of its last work
+    prints_no "$2" on "$1" sh -c 'ps -eww --format args= | grep -v "^\[kworker/"'
 }
 
 runs_no_replaced_program() { # runs_no_replaced_program HOST. Kernel threads and zombies have no program

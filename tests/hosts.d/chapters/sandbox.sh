@@ -18,7 +18,7 @@ in_clone() { on h1 TRIREME_BIN=/usr/bin/trireme TRIREME_SANDBOX=/shared/sandbox 
 
 k() { in_clone KUBECONFIG=.sandbox/default/admin.conf kubectl "$@"; }
 
-works() { prints_only '^w[12] +Ready ' k get nodes --no-headers && until_true 30 by_name; }
+works() { until_true 30 prints_only '^w[12] +Ready ' k get nodes --no-headers && until_true 30 by_name; }
 
 has_limit() { # systemd owns the root of the hierarchy, and must leave the sandbox's controllers on
     k run limited --image demo.local/web:1 --override-type strategic \
@@ -32,17 +32,15 @@ nothing_is_left() {
         prints_no 'trireme|sandbox' on h1 cat /proc/mounts
 }
 
-root_tests() {
-    local program selection
-    for program in "${programs[@]##*/}"; do
-        selection=--ignored
-        case $program in kubelet-* | network-*) selection=--include-ignored ;; esac # All of these use the kernel.
-        in_clone "/shared/$program" $selection --skip huge_pages --test-threads 1 | tee -a "$work/tests" || return 1
-    done
-    note "$(awk '/^test result: / { sum += $4 } END { print sum }' "$work/tests") tests passed" && grep -q '^test result: ok\. [1-9]' "$work/tests"
+# The guest's kernel has neither huge pages nor the statement dup of nftables, which a handover uses.
+root_tests() { # root_tests PROGRAM
+    local selection=--ignored
+    case $1 in kubelet-* | network-*) selection=--include-ignored ;; esac # All of these use the kernel.
+    in_clone "/shared/$1" $selection --skip huge_pages --skip handover:: --test-threads 1 2>&1 | tee "$work/tests" &&
+        note "$(grep '^test result: ' "$work/tests" | tee -a "$work/results")"
 }
 
-with_packages g++ make binutils protobuf-compiler libprotobuf-dev libclang1-14 libclang-common-14-dev etcd-server etcd-client age curl
+with_packages g++ make binutils protobuf-compiler libprotobuf-dev libclang1-14 libclang-common-14-dev etcd-client age curl wireguard-tools
 hosts h1
 step "the repository, and programs that were built outside" copy_files
 step "deploy/up" in_clone deploy/up
@@ -50,4 +48,5 @@ step "the nodes are Ready, and the demo answers by its name" works
 step "a pod's limits outlast a reload of systemd" has_limit
 step "deploy/down" in_clone deploy/down
 step "nothing is left" nothing_is_left
-step "the tests that need root" root_tests
+for program in "${programs[@]##*/}"; do step "the tests that need root: ${program%-*}" root_tests "$program"; done
+step "five programs have run tests" gives 5 grep -c 'ok\. [1-9]' "$work/results"
