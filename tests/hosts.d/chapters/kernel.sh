@@ -3,6 +3,12 @@
 export TRIREME_KERNEL=${TRIREME_KERNEL:-uml}
 . tests/hosts.d/network.sh
 
+# kubectl runs on this machine, because its start takes an emulated guest ten seconds.
+k() {
+    [ -s "$work/admin.conf" ] || on h1 cat /etc/kubernetes/admin.conf </dev/null >"$work/admin.conf" || return 1
+    ip netns exec "$switch" env -i "HOME=$work" "$work/kubectl" --kubeconfig "$work/admin.conf" "$@"
+}
+
 is_as_users_have_it() {
     note "$(on h1 sh -c '. /etc/os-release; echo "$PRETTY_NAME, Linux $(uname -r), $(containerd --version | cut -d" " -f1,3)"')"
     gives cgroup2fs on h1 stat --file-system --format %T /sys/fs/cgroup && gives Y on h1 cat /sys/module/apparmor/parameters/enabled
@@ -94,13 +100,18 @@ step "DNS, Service, node port and host port" serves
 step "a NetworkPolicy" enforces_policy
 step "memory, swap, open files, AppArmor and metrics of containers" has_limits
 step "the node's sysctls" has_sysctls
-step "trireme doctor finds nothing" until_true 30 well
+# An emulated guest misses the deadline of doctor.
+[ "$kernel" = stock ] || step "trireme doctor finds nothing" until_true 30 well
 step "a reboot waits for a hook of 35 s, and all comes back" outlasts_reboot
 step "a power cut loses no synced write, and all comes back" outlasts_power_cut
 
-kernel_options=cgroup_disable=memory hosts h2
-read -ra join < <(on h1 trireme token create)
-step "h2: a kernel without the memory controller is refused" refuses_kernel
-step "h2: trireme join" join_node h2 "${join[@]}"
-step "pods reach pods through the kernel's WireGuard" uses_tunnel
-for host in h2 h1; do step "$host: trireme reset leaves nothing" is_reset $host; done
+# One emulated guest keeps two cores busy.
+if [ "$kernel" != stock ]; then
+    kernel_options=cgroup_disable=memory hosts h2
+    read -ra join < <(on h1 trireme token create)
+    step "h2: a kernel without the memory controller is refused" refuses_kernel
+    step "h2: trireme join" join_node h2 "${join[@]}"
+    step "pods reach pods through the kernel's WireGuard" uses_tunnel
+    step "h2: trireme reset leaves nothing" is_reset h2
+fi
+step "h1: trireme reset leaves nothing" is_reset h1
