@@ -90,7 +90,7 @@ moved_from() { # moved_from HOST: the demo app has three ready pods on other hos
 }
 
 by_name() { # by_name [DOMAIN]: a pod reaches the demo app by the name of its Service
-    k exec deployment/web -- timeout 5 wget -qO- "http://web.default.svc.${1:-cluster.local}/" | grep '^web-'
+    k exec deployment/web -- timeout 5 wget -qO- "http://web.default.svc.${1:-cluster.local}/" | grep -E '^(web:1 )?web-'
 }
 
 app() {
@@ -157,6 +157,15 @@ renews() { # renews HOST: the host's kubelet renews its Lease
 
 renewal() {
     on $observer kubectl --namespace kube-node-lease get lease "$1" --output 'jsonpath={.spec.renewTime}{"\n"}'
+}
+
+set_key() { # set_key HOST KEY VALUE, in config.yaml
+    on "$1" sh -ec 'mkdir -p /etc/trireme; touch $0; sed -i "/^$1:/d" $0; echo "$1: $2" >>$0; sync $0' /etc/trireme/config.yaml "$2" "$3"
+}
+
+state_of() { # state_of HOST: its files and settings, and the starts of its units
+    on "$1" sh -c 'find /etc /var/lib/trireme/config/applied.json -type f -printf "%p %T@\n" | sort | sha256sum; sysctl net.ipv4.ip_forward
+        trireme config show --output json | grep generation; systemctl show --property MainPID trireme kubelet'
 }
 
 private() { # private HOST: only root can access the host's key directories

@@ -234,11 +234,11 @@ name_host() { # name_host HOST, with in_files_of. systemd would use the ID of D-
 
 is_guest() { [ -n "$kernel" ]; }
 
-hosts() { # [deb=/shared/FILE.deb] hosts HOST…
+hosts() { # [deb=/shared/FILE.deb | installer=FUNCTION] hosts HOST…
     [ -n "$layers" ] || with_packages
     step "Debian's files and the package" eval 'prepare && make_package'
     step "boot $*" eval "network && each boot $*"
-    step "install $*" each install_trireme "$@"
+    step "install $*" each "${installer:-install_trireme}" "$@"
 }
 
 network() { # creates the switch that connects the hosts

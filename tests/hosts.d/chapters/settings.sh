@@ -2,33 +2,29 @@
 
 . tests/hosts.d/network.sh
 
-config=/etc/trireme/config.yaml
 slice=/etc/systemd/system/trireme.slice
-
-set_key() { on "$1" sh -ec 'mkdir -p /etc/trireme; touch $0; sed -i "/^$1:/d" $0; echo "$1: $2" >>$0; sync $0' $config "$2" "$3"; } # set_key HOST KEY VALUE
 
 has() { prints "^$2 +cluster .* $3\$" on "$1" trireme config show; } # has HOST KEY VALUE
 
-state() { # state HOST: its files and settings, and the starts of its units
-    on "$1" sh -c 'find /etc /var/lib/trireme/config -type f -printf "%p %T@\n" | sort | sha256sum; sysctl net.ipv4.ip_forward
-        trireme config show --output json | grep generation; systemctl show --property MainPID trireme kubelet'
-}
-
 plans() { # plans HOST PATTERN COMMAND…: with --dry-run, it prints that action and changes nothing
     local before
-    before=$(state "$1") && prints "^  $2" on "$1" "${@:3}" --dry-run && gives "$before" state "$1"
+    before=$(state_of "$1") && prints "^  $2" on "$1" "${@:3}" --dry-run && gives "$before" state_of "$1"
 }
 
 dry_runs() {
     plans h4 'drain the node' trireme leave && plans h2 'disable and stop trireme.service' trireme reset &&
         plans h1 'remove its member' trireme remove h3 --force && plans h1 'restart h4, so that it runs' trireme upgrade --ssh "$ssh" /shared/trireme.deb &&
-        plans h1 'restart h4, so that it has only vxlan' trireme change --ssh "$ssh" --pod-tunnel vxlan &&
-        plans h1 'restart h2, so that it uses the new CAs' trireme certs rotate-ca --ssh "$ssh" && until_true 30 well
+        plans h1 'restart h4, so that it has only vxlan' trireme change --pod-tunnel vxlan &&
+        plans h1 'restart h2, so that it uses the new CAs' trireme certs rotate-ca --ssh "$ssh" &&
+        plans h2 'restart trireme' trireme move && plans h4 'restart kubelet' trireme move && plans h1 'renew all' trireme certs renew &&
+        plans h1 'write /etc/saved' trireme backup /etc/saved && plans h1 'write /etc/user' trireme kubeconfig user --out /etc/user &&
+        plans h1 'revoke all' trireme kubeconfig revoke kubernetes-admin && plans h1 'delete the token' trireme token revoke "${join[4]}" &&
+        prints "${join[4]%.*}" on h1 trireme token list && json "it[0]['isOwn']" on h1 trireme backup --list --output json && until_true 30 well
 }
 
 refuses_endpoint() {
     set_key h2 endpoint other.test && refused 'see trireme change' on h2 trireme config apply && set_key h2 endpoint $endpoint &&
-        refused 'the pool may have only' on h1 trireme change --ssh "$ssh" --endpoint 10.92.0.201
+        refused 'the pool may have only' on h1 trireme change --endpoint 10.92.0.201
 }
 
 repairs() {
@@ -78,12 +74,12 @@ goes_on() {
 
 refuses_port() {
     on h4 sh -ec 'wireguard-go vpn; wg set vpn listen-port 51820; ip link set vpn up' &&
-        refused 'UDP port 51820 is in use' on h1 trireme change --ssh "$ssh" --pod-tunnel wireguard && on h4 ip link delete vpn
+        refused 'UDP port 51820 is in use' on h1 trireme change --pod-tunnel wireguard && on h4 ip link delete vpn
 }
 
 gains_wireguard() {
     on h3 trireme leave --yes && on h2 trireme leave --yes && on h1 trireme backup /root/saved &&
-        on h1 trireme change --ssh "$ssh" --pod-tunnel wireguard
+        on h1 trireme change --pod-tunnel wireguard
 }
 
 keeps_tunnel() { on h1 trireme restore --yes /root/saved && has h1 pod-tunnel wireguard && until_true 90 reaches h1 h4 1; }

@@ -1,0 +1,189 @@
+# A seeded story: a cluster with drawn options goes through a dozen operations, and keeps its promises after each.
+#
+#     TRIREME_SEED     the story, as tests/stories/plan.py prints it (1)
+#     TRIREME_STORY    a file with some of those lines, to run instead
+#     TRIREME_RELEASE  with the value previous, the hosts begin with the last release also in a story without an upgrade
+
+. tests/hosts.d/operations.sh
+
+export loop_devices=1
+balancer=$gateway
+ledger="$cache/story-pairs"
+secret=canary-$RANDOM$RANDOM
+written="" # the last line that the writer is known to have synced
+serial=0
+
+# The surroundings
+
+choose_addresses() {
+    local host
+    [ "${cluster[nat]}" = no ] || address[h4]=192.168.1.4
+    [ "${cluster[family]}" = ipv6 ] || return 0
+    endpoint=fd00:92::100 balancer=fd00:92::254
+    for host in h1 h2 h3 h4; do address[$host]=fd00:92::${host#h}; done
+}
+
+start_balancer() {
+    local number
+    printf '%s\n' "listen api" "mode tcp" "timeout connect 1s" "timeout client 1h" "timeout server 1h" "option redispatch 1" \
+        "bind $balancer:6443" >"$work/balancer.cfg"
+    for number in {,1}{1,2,3}; do
+        echo "server $number ${balancer%254}$number:6443 check inter 500ms rise 1 fall 2 on-marked-down shutdown-sessions"
+    done >>"$work/balancer.cfg"
+    install_packages "$work/packages.log" haproxy && ip -n "$switch" address add fd00:92::254/64 dev br0 nodad && serve haproxy -f "$work/balancer.cfg"
+}
+
+start_nat() { # the switch is the router of h4
+    ip -n "$switch" address add 192.168.1.254/24 dev br0 &&
+        ip netns exec "$switch" sysctl net.ipv4.ip_forward=1 net.ipv4.conf.{all,br0}.send_redirects=0 &&
+        ip netns exec "$switch" nft "table ip home {
+            chain out { type nat hook postrouting priority 100; ip saddr 192.168.1.0/24 snat to $gateway; }
+        }"
+}
+
+# Without a default route, a pod's packet that misses the tunnel would not leave its host.
+prepare_host() { # prepare_host HOST
+    printf '%s\n' [Unit] Before=network.target [Service] Type=oneshot "ExecStart=ip route add default via ${address[$1]%?}254" [Install] \
+        WantedBy=multi-user.target | on "$1" tee /etc/systemd/system/route.service && on "$1" systemctl enable --now route &&
+        on "$1" cp -r /shared/ssh/. /root/.ssh && synced "$1"
+}
+
+surroundings() {
+    mkdir -m 700 "$shared/ssh" && ssh-keygen -q -N '' -t ed25519 -f "$shared/ssh/id_ed25519" && cp "$shared"/ssh/{id_ed25519.pub,authorized_keys} &&
+        echo "StrictHostKeyChecking accept-new" >"$shared/ssh/config" &&
+        start_balancer && { [ "${cluster[nat]}" = no ] || start_nat; } && each prepare_host h1 h2 h3 h4 &&
+        ip netns exec "$switch" nft "table bridge watch { counter clear {}
+            chain in { type filter hook prerouting priority 0; udp dport 4789 counter name clear
+                ip daddr 10.244.0.0/16 counter name clear; ip6 daddr fd00:244::/56 counter name clear; }
+        }"
+}
+
+application() { # the writer appends a numbered, random line to its volume twice a second
+    web_everywhere && k create secret generic canary --from-literal "value=$secret" || return 1
+    apply <<'END'
+{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: writer}, spec: {selector: {matchLabels: {app: writer}},
+  volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 64Mi}}}}],
+  template: {metadata: {labels: {app: writer}}, spec: {terminationGracePeriodSeconds: 1,
+    affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [
+      {weight: 100, preference: {matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [h1]}]}}]}},
+    containers: [{name: main, image: 'trireme.local/pause:1', volumeMounts: [{name: data, mountPath: /data}],
+      command: [sh, -ec, 'cd /data; touch log; while sleep 0.5; do echo $((`wc -l <log` + 1)) `cat /proc/sys/kernel/random/uuid` >>log; sync log; tail -1 log; done']}]}}}}
+END
+}
+
+# The promises
+
+api_answers() { on "$1" kubectl --request-timeout 5s get --raw /readyz; } # api_answers MASTER
+
+has_nodes() {
+    [ "$(k get nodes --no-headers | tee -a /dev/stderr | awk '{ print $1, $2 }')" = "$(nodes | xargs printf '%s Ready\n' | sort)" ]
+}
+
+pods_connect() { # each node's pod reaches those of all nodes, and the Service by its name
+    local node pods urls=(http://web.default.svc.cluster.local)
+    pods=$(k get pods --selector app=web --output 'jsonpath={range .items[*]}{.spec.nodeName} {.metadata.name} {.status.podIP}{"\n"}{end}') || return 1
+    for node in $(nodes); do urls+=("$(url "$(awk -v node="$node" '$1 == node { print $3 }' <<<"$pods")" 8080)/large"); done
+    for node in $(nodes); do
+        k exec "$(awk -v node="$node" '$1 == node { print $2 }' <<<"$pods")" -- \
+            sh -exc 'for url; do timeout 5 wget -qO /dev/null $url; done' "$node" "${urls[@]}" || return 1
+    done
+}
+
+keeps_writing() { # the volume has each number once, and lines after $written. The last line may not be synced yet
+    local line
+    line=$(k exec writer-0 -- awk -v old="$written" '$1 != NR { gap = 1 } $0 == old { old = "" } { synced = last; last = $0 }
+        END { print synced; exit gap || old != "" }' /data/log) && [ "$line" != "$written" ] &&
+        gives "${cluster[volume]}" k get pod writer-0 --output 'jsonpath={.spec.nodeName}' && written=$line
+}
+
+keeps_records() {
+    records+=("record-$((100 + ++serial))")
+    apply <<<"{apiVersion: v1, kind: ConfigMap, metadata: {name: ${records[-1]}, labels: {app: record}}}" &&
+        gives "${records[*]}" k get configmaps --selector app=record --output 'jsonpath={.items[*].metadata.name}'
+}
+
+clear_packets() { ip netns exec "$switch" nft reset counter bridge watch clear | grep -oP 'packets \K\d+'; } # since the last call
+
+is_encrypted() { # is_encrypted FORMER-TUNNEL
+    local host encoded
+    encoded=$(printf %s "$secret" | base64) && gives "$encoded" k get secret canary --output 'jsonpath={.data.value}' || return 1
+    for host in $(masters); do greps_none "$host" -rlsF -e "$secret" -e "$encoded" /var/lib/trireme/store || return 1; done
+    if [ "${cluster[tunnel]}" = wireguard ]; then
+        { [ "$1" = wireguard ] || { clear_packets && pods_connect; }; } && gives 0 clear_packets
+    else
+        [[ $(nodes) != *' '* ]] || differs_from 0 clear_packets
+    fi
+}
+
+doctor_is_true() {
+    local expected=""
+    [ "$(masters | wc -w)" != 2 ] || expected="'2 of 2 members answer'"
+    json "[one['what'].split(':')[0] for one in it] == [$expected]" trireme doctor --output json
+}
+
+# Arguments: the cluster's settings, the story's tunnel, the masters' addresses, and a host's host.json and applied.json.
+follows='
+import json, sys
+settings, setup, applied = ({"podTunnel": "auto"} | json.loads(sys.argv[n] or "{}") for n in (1, 4, 5))
+assert settings["podTunnel"] == sys.argv[2], settings
+assert sorted(one["address"] for one in setup["cluster"]["masters"]) == sorted(sys.argv[3].split()), setup
+for own in setup["cluster"]["settings"], applied.get("settings", settings):
+    assert "tunnel" not in own.get("transition", ""), own
+    for key in "podTunnel", "podNetwork", "podFailoverSeconds":
+        assert ({"podTunnel": "auto"} | own).get(key) == settings.get(key), (key, own)
+assert not applied.get("isRestarting")'
+
+has_settings() { # has_settings HOST
+    local host known="" addresses=""
+    if [ "$1" != "${cluster[worker]}" ]; then known=$(masters); elif [ "${cluster[endpoint]}" = none ]; then known=${cluster[servers]}; fi
+    for host in $known; do addresses+=" ${address[$host]}"; done
+    python3 -Sc "$follows" "$(cluster_info settings)" "${cluster[tunnel]}" "$addresses" "$(on "$1" cat /etc/trireme/host.json)" \
+        "$(on "$1" cat /var/lib/trireme/config/applied.json)"
+}
+
+promises() { # promises FORMER-TUNNEL
+    observer=${cluster[servers]%% *}
+    until_true 90 each api_answers ${cluster[servers]} && until_true 90 each has_settings $(members) && until_true 90 has_nodes &&
+        until_true 90 pods_connect && until_true 120 keeps_writing && until_true 120 doctor_is_true && keeps_records && is_encrypted "$1"
+}
+
+# The story
+
+read_step() { # read_step LINE: sets $words, $cluster and $pairs
+    local text fields
+    IFS='|' read -r text fields pairs <<<"$1"
+    read -ra words <<<"$text"
+    eval "cluster=($fields)"
+}
+
+first_record() { keeps_records && until_true 90 pods_connect && clear_packets; }
+
+install_release() { install_package "$1" /shared/"$([[ $(members) = *$1* ]] && echo "$release" || echo trireme)".deb; } # install_release HOST
+
+mapfile -t lines < <(if [ -n "${TRIREME_STORY:-}" ]; then cat "$TRIREME_STORY"; else python3 tests/stories/plan.py "${TRIREME_SEED:-1}"; fi)
+step "the story ${TRIREME_STORY:-${TRIREME_SEED:-1}}" test ${#lines[@]} -gt 1
+read_step "${lines[0]}"
+choose_addresses
+release=trireme
+if [[ ${lines[1]} = upgrade* || ${TRIREME_RELEASE:-} = previous ]]; then
+    release=previous
+    step "the previous package" cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
+fi
+with_packages btrfs-progs wireguard-go wireguard-tools
+installer=install_release hosts h1 h2 h3 h4
+step "SSH, a load balancer, and NAT: ${cluster[nat]}" surroundings
+step "init: ${cluster[family]}, endpoint ${cluster[endpoint]}, tunnel ${cluster[tunnel]}" init
+for host in $(members | except h1); do step "join_host $host" join_host "$host"; done
+step "an application" application
+step "it writes to its volume" until_true 90 keeps_writing
+# The last release has faults that the upgrade corrects.
+if [ $release = previous ]; then step "a first record" first_record; else step "    the promises" promises none; fi
+for line in "${lines[@]:1}"; do
+    tunnel=${cluster[tunnel]}
+    read_step "$line"
+    [[ ${cluster[servers]} = *$observer* ]] || observer=${cluster[servers]%% *}
+    step "${words[*]}" "${words[@]}"
+    step "    the promises: $(members), ${cluster[family]}, ${cluster[endpoint]}, ${cluster[tunnel]}" promises "$tunnel"
+    [ -n "${TRIREME_RELEASE:-}" ] || echo "$pairs" >>"$ledger"
+done
+python3 tests/stories/plan.py --report "$ledger"

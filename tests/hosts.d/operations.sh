@@ -1,0 +1,140 @@
+# Sourced, not run. The operations of the chapter story, each as the manual describes it. While one runs, $cluster describes
+# the cluster after it, and $observer is a master that has an API server before it.
+# shellcheck disable=SC2034,SC2154 # the variables are shared with the chapter
+
+. tests/hosts.d/network.sh
+
+declare -A cluster
+records=()       # the ConfigMaps that the cluster must have
+saved_records=() # those of the last backup
+failover=40
+
+masters() { xargs <<<"${cluster[servers]} ${cluster[witness]}"; }
+nodes() { xargs <<<"${cluster[servers]} ${cluster[worker]}"; }
+members() { xargs <<<"$(masters) ${cluster[worker]}"; }
+except() { tr ' ' '\n' | sed "/^$1\$/d"; } # except HOST
+trireme() { on "$observer" trireme "$@"; }
+cluster_info() { k --namespace kube-public get configmap cluster-info --output "jsonpath={.data.$1}"; } # cluster_info KEY
+
+endpoint_value() {
+    case ${cluster[endpoint]} in
+        none) echo none ;;
+        virtual) url "$endpoint" 6443 ;;
+        external) url "$balancer" 6443 ;;
+    esac | sed 's|^http://||'
+}
+
+init() {
+    local options=(--pod-tunnel "${cluster[tunnel]}")
+    [ "${cluster[endpoint]}" = none ] || options+=(--endpoint "$(endpoint_value)")
+    case ${cluster[family]} in
+        dual) options+=("${dual_stack[@]}") ;;
+        ipv6) options+=(--pod-network fd00:244::/56 --service-network fd00:96::/112) ;;
+    esac
+    trireme init "${options[@]}"
+}
+
+join_host() { # join_host HOST
+    local join
+    [ "$1" != "${cluster[witness]}" ] || until_true 30 prints , cluster_info masterNames || return 1
+    if [ "$1" = "${cluster[worker]}" ]; then
+        read -ra join < <(trireme token create) && { [ "${cluster[nat]}" = no ] || join+=(--behind-nat); }
+    else
+        read -ra join < <(trireme token create --master) && { [ "$1" != "${cluster[witness]}" ] || join+=(--witness); }
+    fi && on "$1" "${join[@]}"
+}
+
+leave_host() { on "$1" trireme leave --force && k delete node "$1" --ignore-not-found; } # leave_host HOST
+
+remove_host() { # remove_host HOST: it is lost, and comes back after its removal
+    lose_power "$1" && until_true 90 trireme remove "$1" && boot "$1" && on "$1" trireme reset --force
+}
+
+upgrade() { trireme upgrade /shared/trireme.deb; }
+
+change_tunnel() { trireme change --yes --pod-tunnel "${cluster[tunnel]}"; }
+change_endpoint() { trireme change --yes --endpoint "$(endpoint_value)"; }
+change_family() { trireme change --yes "${dual_stack[@]}"; }
+
+change_setting() { set_key "$observer" pod-failover $((++failover))s && trireme config apply; }
+
+rotate() { trireme certs rotate-ca && trireme certs rotate-ca --finish; }
+
+backup() {
+    on "$observer" rm -f /root/saved && trireme backup /root/saved && on "$observer" cat /root/saved >"$shared/saved" &&
+        saved_records=("${records[@]}")
+}
+
+# Runs a command on the observer, and on the worker the one that it prints for workers.
+tells_worker() {
+    local move
+    trireme "$@" | tee "$work/told" || return 1
+    if [ -n "${cluster[worker]}" ] && read -ra move < <(grep -E '^ +trireme move --' "$work/told"); then on "${cluster[worker]}" "${move[@]}"; fi
+}
+
+stop_master() { on "$1" sh -c 'cd /etc/systemd/system && systemctl disable --now trireme*.service'; } # stop_master HOST
+reset_host() { on "$1" trireme reset --force; }                                                       # reset_host HOST
+
+worker_reconnects() {
+    [ -n "${cluster[worker]}" ] || return 0
+    { k get node h4 || on h4 systemctl restart kubelet; } && until_true 60 renews h4
+}
+
+alone() { # alone HOST ARGUMENT…: the other masters stop for this command of trireme, and then join anew
+    local host others
+    observer=$1
+    mapfile -t others < <(masters | except "$1")
+    each stop_master "${others[@]}" && tells_worker "${@:2}" && worker_reconnects && each reset_host "${others[@]}" || return 1
+    for host in "${others[@]}"; do join_host "$host" || return 1; done
+}
+
+restore_moment() { alone "$1" restore --force --yes --to-time latest; } # restore_moment HOST
+restore_witness() { restore_moment "$1"; }                      # restore_witness HOST
+recover() { alone "$1" recover --force; }                       # recover HOST
+
+restore_backup() { # restore_backup HOST: the backup may have Nodes that have left since
+    local node
+    alone "$1" restore --force --yes /shared/saved && records=("${saved_records[@]}") || return 1
+    for node in h1 h2 h3 h4; do [[ $(nodes) = *$node* ]] || k delete node $node --ignore-not-found || return 1; done
+}
+
+undo() {
+    local since
+    since=$(date --utc --date '1 second' +%FT%TZ) && sleep 1 && k delete service/web configmap/"${records[-1]}" &&
+        trireme undo --yes --namespace default --since "$since" services configmaps
+}
+
+move_volume() { # the writer prints each line that it has synced
+    k logs --follow writer-0 >"$work/written" &
+    trireme volume move --yes --node "${cluster[volume]}" data-writer-0 && wait $! && written=$(tail -1 "$work/written")
+}
+
+power_cut() { written=$(k logs --tail 1 writer-0) && each lose_power "$@" && each boot "$@"; } # power_cut HOST…
+
+names_host() { exits_with 1 trireme doctor >"$work/answer" && grep -E "^$1: .*[nN]ot ?[rR]eady" "$work/answer"; } # names_host HOST
+
+# A master that applies a setting while another is off interrupts the quorum.
+off_meanwhile() { # off_meanwhile HOST OPERATION
+    observer=$(masters | except "$1" | sed -n 1p)
+    lose_power "$1" && until_true 90 names_host "$1" && "$2" && boot "$1"
+}
+
+new_address() { # new_address HOST: its last number changes between N and 1N
+    local number=${address[$1]##*[.:]}
+    lose_power "$1" && address[$1]=${address[$1]%"$number"}$(((number + 10) % 20)) && boot "$1" || return 1
+    [ "$1" = "${cluster[worker]}" ] || { observer=$1 && tells_worker move; }
+}
+
+all_states() {
+    local host
+    for host in $(members); do state_of "$host" || return 1; done
+}
+
+refusals() {
+    local before
+    before=$(all_states) && refused "belongs to a cluster" trireme init && refused "h9" trireme remove h9 &&
+        refused "can only gain" trireme change --pod-network 10.245.0.0/16 --service-network 10.96.0.0/12 &&
+        refused "nothing to finish" trireme certs rotate-ca --finish && refused "no interface" trireme move --address 192.0.2.9 &&
+        refused /etc/hostname trireme restore --yes /etc/hostname && refused /etc/hostname trireme upgrade /etc/hostname &&
+        refused h9 trireme volume move --yes --node h9 data-writer-0 && gives "$before" all_states
+}
