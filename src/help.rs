@@ -57,7 +57,8 @@ mod tests {
     fn an_operators_command_has_a_dry_run_or_prints_json() {
         let commands = <host::Command as clap::Subcommand>::augment_subcommands(Command::new("trireme"));
         let has_flag = |one: &Command| {
-            one.get_arguments().any(|flag| matches!(flag.get_long(), Some("dry-run" | "output")))
+            let mut names = one.get_arguments().filter_map(clap::Arg::get_long_and_visible_aliases).flatten();
+            names.any(|name| matches!(name, "dry-run" | "output"))
         };
         let mut others = all_below(&commands, "");
         others.retain(|(_, one)| !one.is_subcommand_required_set() && !has_flag(one));
