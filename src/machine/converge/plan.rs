@@ -121,9 +121,14 @@ pub(super) fn plan(wanted: &Description, observed: &Observed, goal: Goal<'_>) ->
         }
         Goal::Running(restarts) => plan.run(restarts),
         Goal::Stopped => plan.remove(&[Part::Unit]),
-        Goal::Clean => {
-            plan.remove(&[Part::Unit, Part::DropIn, Part::Haproxy, Part::Keepalived, Part::Kernel])
-        }
+        Goal::Clean => plan.remove(&[
+            Part::Unit,
+            Part::Slice,
+            Part::DropIn,
+            Part::Haproxy,
+            Part::Keepalived,
+            Part::Kernel,
+        ]),
     }
     plan.actions
 }
@@ -143,7 +148,7 @@ impl Planner<'_> {
         self.actions.push(Action::Sync);
         self.files(&[Part::Record]);
         self.stop_units();
-        self.files(&[Part::DropIn, Part::Haproxy, Part::Keepalived, Part::Kubelet, Part::Unit]);
+        self.files(&[Part::DropIn, Part::Haproxy, Part::Keepalived, Part::Kubelet, Part::Slice, Part::Unit]);
         self.restrict();
         self.reload_all();
         let Observed { enabled, active, .. } = self.observed;

@@ -51,6 +51,8 @@ pub(super) enum Part {
     Keepalived,
     Kubelet,
     Unit,
+    /// It stays while pods run. Without its I/O weight, systemd removes all their blkio groups in cgroup v1.
+    Slice,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -107,7 +109,8 @@ pub(super) fn nothing(host: &Host) -> Description {
     }
     files.push(file(HAPROXY_CONFIG, Part::Haproxy, Some(Reader::Unit(HAPROXY_UNIT))));
     files.push(file(KEEPALIVED_CONFIG, Part::Keepalived, Some(Reader::Unit(KEEPALIVED_UNIT))));
-    for name in stopped.iter().chain([&SLICE.0]) {
+    files.push(file(units::file(SLICE.0), Part::Slice, Some(Reader::Systemd)));
+    for name in &stopped {
         files.push(file(units::file(name), Part::Unit, Some(Reader::Systemd)));
     }
     Description { files, stopped, ..Description::default() }

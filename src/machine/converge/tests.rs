@@ -90,6 +90,7 @@ fn a_reset_leaves_only_the_record_also_of_an_interrupted_setup() {
     for case in Case::all() {
         let setup = case.setup();
         let stopped = assert_resumes(&Model::of(&setup), &setup, Goal::Stopped);
+        assert!(stopped.state.files.contains_key(&units::file(units::SLICE.0)));
         let mut cleaned = vec![assert_resumes(&stopped, &setup, Goal::Clean)];
         for count in 0..plan_on(&Model::default(), &setup, Goal::Running(&[])).unwrap().len() {
             let mut model = Model::default();

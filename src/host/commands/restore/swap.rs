@@ -144,7 +144,8 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<Option<S
     let mut restored = None;
     if journal.phase >= Phase::Cleared {
         if journal.phase == Phase::Installed {
-            steps.step("stop", |_| converge::stop(&journal.setup))?;
+            let stop = if journal.was_master { converge::stop } else { converge::clean };
+            steps.step("stop", |_| stop(&journal.setup))?;
         }
         restored = steps.step("set aside the restored files", |_| {
             let mut aside = SetAside::begin_in(Path::new(ROLL_BACK_PARENT), "roll-back")?;
