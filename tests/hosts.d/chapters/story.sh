@@ -43,7 +43,7 @@ start_nat() { # the switch is the router of h4
 
 # Without a default route, a pod's packet that misses the tunnel would not leave its host.
 prepare_host() { # prepare_host HOST
-    printf '%s\n' [Unit] Before=network.target [Service] Type=oneshot "ExecStart=ip route add default via ${address[$1]%?}254" [Install] \
+    printf '%s\n' '[Unit]' Before=network.target '[Service]' Type=oneshot "ExecStart=ip route add default via ${address[$1]%?}254" '[Install]' \
         WantedBy=multi-user.target | on "$1" tee /etc/systemd/system/route.service && on "$1" systemctl enable --now route &&
         on "$1" cp -r /shared/ssh/. /root/.ssh && synced "$1"
 }
