@@ -212,7 +212,7 @@ impl Cluster {
                             return Ok(());
                         }
                     }
-                    ended => return ended,
+                    ended => return ended.inspect_err(|error| println!("member {number} ends: {error:?}")),
                 }
             }
         });
@@ -270,7 +270,7 @@ impl Cluster {
     }
 
     pub(crate) fn kv(&self, number: usize) -> KvClient<Channel> {
-        KvClient::new(self.channel(number))
+        KvClient::new(self.channel(number)).max_decoding_message_size(usize::MAX)
     }
 
     pub(crate) fn running(&self) -> Vec<usize> {

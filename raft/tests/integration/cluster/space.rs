@@ -201,8 +201,8 @@ async fn a_member_whose_write_failed_recovers_once_space_is_freed() {
     kv.put(put("without it", "")).await.unwrap();
     disks[follower].empty();
     let begun = Instant::now();
-    while cluster.kv(follower).range(crate::harness::all()).await.is_err() {
-        assert!(begun.elapsed() < RECOVERY_TIMEOUT, "it does not come back");
+    while let Err(status) = cluster.kv(follower).range(crate::harness::all()).await {
+        assert!(begun.elapsed() < RECOVERY_TIMEOUT, "it does not come back: {status}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     println!("back after {:?}", begun.elapsed());
