@@ -63,9 +63,9 @@ before_systemd() { # before_systemd CGROUP-VERSION [LOOP-DEVICES]
 }
 
 run_machine() { # run_machine HOST ADDRESS: becomes the host, in a mount namespace that ends with it
-    local folder="$work/$1" cgroup=2 own=("$2/24")
-    [[ $2 != *:* ]] || own=("$2/64" nodad)
-    ip -n "$switch-$1" address add "${own[@]}" dev eth0 && mount_root "$folder" && mount --mkdir -t tmpfs tmpfs /run/systemd/nspawn || exit 1
+    local folder="$work/$1" cgroup=2 addressing=("$2/24")
+    [[ $2 != *:* ]] || addressing=("$2/64" nodad)
+    ip -n "$switch-$1" address add "${addressing[@]}" dev eth0 && mount_root "$folder" && mount --mkdir -t tmpfs tmpfs /run/systemd/nspawn || exit 1
     if [ -d /sys/fs/cgroup/memory ]; then
         cgroup=1
         enter_groups "$switch-$1" >"$folder/groups"
