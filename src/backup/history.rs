@@ -1,4 +1,4 @@
-//! The identity of a history: one unbroken sequence of a store's states. The store keeps it in a [`Ledger`], so all
+//! The identity of a history: one unbroken sequence of a store's states. The store keeps it in a `Ledger`, so all
 //! masters agree on it, and it is copied, restored and lost with the data. Pure functions decide when another begins.
 //!
 //! Invariants:

@@ -1,6 +1,6 @@
 //! The files of a cluster's folder on this host, and the history that each belongs to.
 //!
-//! A backup names its history itself. A master's [`Record`] claims the rest: its archive folders, and the backups that
+//! A backup names its history itself. A master's `Record` claims the rest: its archive folders, and the backups that
 //! it made of its present store before it knew a history.
 
 use std::{

@@ -1,4 +1,4 @@
-//! Performs a [`Plan`] on the bucket.
+//! Performs a `Plan` on the bucket.
 
 use std::{
     collections::BTreeMap,

@@ -33,7 +33,7 @@ pub fn extensible_text(host: &Host) -> Option<String> {
     fs::read_to_string(file(host)).ok()
 }
 
-/// A file's text with the [`LATER_DEFAULTS`] that it lacks. It stays as it is if lines cannot be appended, as to JSON.
+/// A file's text with the `LATER_DEFAULTS` that it lacks. It stays as it is if lines cannot be appended, as to JSON.
 pub fn with_later_defaults(text: &str, cluster: &Cluster, host: &Host) -> String {
     let parse = |text: &str| serde_saphyr::from_str::<Map<String, Value>>(text).unwrap_or_default();
     let mut all = parse(text);

@@ -156,7 +156,7 @@ fn sample_rules(family: Family, has_services: bool) -> String {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Unmet {
-    /// A name in [`FEATURES`].
+    /// A name in `FEATURES`.
     Feature(String),
     /// A folder on such a disk.
     FullDisk(PathBuf),

@@ -29,7 +29,7 @@ pub const LAST_ERROR: &str = "trireme.io/last-error";
 pub const RESTORE_IF_LOST: &str = "trireme.io/restore-if-lost";
 /// Annotation of a volume: a backup is due now. The value tells one request from another.
 pub const BACKUP_REQUEST: &str = "trireme.io/backup-request";
-/// Annotation of a volume: its [`State`].
+/// Annotation of a volume: its `State`.
 pub const STATE: &str = "trireme.io/state";
 /// The values of [`FILL`] during a transition. A master of release 0.2 cannot parse them, and leaves the volume alone.
 const LEAVING: &str = "leaving";
