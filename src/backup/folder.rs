@@ -17,7 +17,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, os::files};
+use host_base::{
+    Error, Result,
+    os::{files, locks},
+};
 use host_config::{
     backup::{BackupOptions, HOUR, MINUTE},
     previous_cluster,
@@ -187,7 +190,7 @@ impl Folder {
             .mode(0o700)
             .create(&backups)
             .map_err(Error::file("create", backups))?;
-        File::create(&lock).and_then(|file| file.lock().map(|()| file)).map_err(Error::file("lock", lock))
+        locks::take(&lock)
     }
 
     /// Lists all backups and archive files.

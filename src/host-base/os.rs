@@ -5,4 +5,5 @@ pub mod disks;
 pub mod durable;
 pub mod exec;
 pub mod files;
+pub mod locks;
 pub mod mounts;

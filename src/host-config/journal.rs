@@ -5,12 +5,14 @@
 use std::{
     fs::{self, File},
     io::ErrorKind,
-    os::unix::fs::OpenOptionsExt,
     path::Path,
 };
 
 use admin::Mode;
-use host_base::{Error, Result, os::files};
+use host_base::{
+    Error, Result,
+    os::{files, locks},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Running commands share a lock of this file.
@@ -116,7 +118,7 @@ impl Entry {
 }
 
 fn lock_file() -> Option<File> {
-    File::options().append(true).create(true).mode(0o600).open(LOCK_FILE).ok()
+    locks::open(Path::new(LOCK_FILE)).ok()
 }
 
 /// Keeps the entries from counting as interrupted until the file is closed. `None` for a user who is not root.

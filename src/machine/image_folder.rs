@@ -8,7 +8,10 @@ use std::{
 };
 
 use admin::Mode;
-use host_base::{Error, Result, os::files};
+use host_base::{
+    Error, Result,
+    os::{files, locks},
+};
 use host_config::components::Host;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -78,9 +81,9 @@ fn read() -> Imports {
 
 /// Changes the state under the lock, and pins the images of all archives.
 fn change<T>(host: &Host, change: impl FnOnce(&mut Imports) -> Result<T>) -> Result<T> {
-    let lock =
-        fs::create_dir_all(Path::new(LOCK_FILE).with_file_name("")).and_then(|()| File::create(LOCK_FILE));
-    let _lock = lock.and_then(|file| file.lock().map(|()| file)).map_err(Error::file("lock", LOCK_FILE))?;
+    let folder = Path::new(LOCK_FILE).with_file_name("");
+    fs::create_dir_all(&folder).map_err(Error::file("create", folder))?;
+    let _lock = locks::take(Path::new(LOCK_FILE))?;
     let mut imports = read();
     let done = change(&mut imports)?;
     let names: BTreeSet<_> = imports.values().flat_map(|import| &import.images).collect();

@@ -32,6 +32,7 @@ use crate::{
 
 /// Every command on a host locks this file, because it outlives the run that has started it.
 pub(crate) const LOCK_FILE: &str = "/run/trireme-rollout.lock";
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 const BUSY: &str = "an earlier upgrade, rotation or change still runs there, or this user is not root";
 /// How long the API may take to come back from a restart that an interrupted run has begun.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
@@ -258,8 +259,9 @@ pub(crate) fn ping(ssh: &Ssh, target: &Target, otherwise: &str) -> Result<()> {
 
 /// Runs a command on a host with `input` as its standard input, and returns its standard output.
 pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Read) -> Result<String> {
-    let text =
-        format!("exec 9>{LOCK_FILE} && flock --wait 300 9 || {{ echo '{BUSY}' >&2; exit 1; }}; {text}");
+    let seconds = LOCK_TIMEOUT.as_secs();
+    let lock = format!("exec 9>{LOCK_FILE} && chmod 600 {LOCK_FILE} && flock --wait {seconds} 9");
+    let text = format!("{lock} || {{ echo '{BUSY}' >&2; exit 1; }}; {text}");
     let address = target.address.map(|address| address.to_string());
     let words: Vec<&str> = match &address {
         Some(address) => ssh.command.split_whitespace().chain([address.as_str(), text.as_str()]).collect(),

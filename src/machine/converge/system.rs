@@ -1,16 +1,16 @@
 //! This machine: the one place that reads and changes what a description names.
 
 use std::{
-    fs::{self, DirBuilder, Permissions, TryLockError},
+    fs::{self, DirBuilder, Permissions},
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use admin::Mode;
 use host_base::{
     Error, Result,
-    os::{address, durable, exec, files},
+    os::{address, durable, exec, files, locks},
 };
 use host_config::{
     balancer::{self, KEEPALIVED_UNIT},
@@ -32,18 +32,16 @@ pub const STATE_DIR: &str = "/run/trireme-host";
 /// The longest time for a program, and for another command to release the lock. systemd gives a unit 90 s to stop, and
 /// as long to start.
 const TIMEOUT: Duration = Duration::from_secs(200);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const HOST_LOCK: &str = "host.lock";
+
+fn state_file(name: &str) -> Result<PathBuf> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(STATE_DIR);
+    created.map(|()| Path::new(STATE_DIR).join(name)).map_err(Error::file("create", STATE_DIR))
+}
 
 /// Locks a file in [`STATE_DIR`] until it is closed; `None` if another process has it.
 pub fn state_lock(name: &str) -> Result<Option<fs::File>> {
-    let path = Path::new(STATE_DIR).join(name);
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(STATE_DIR);
-    let file = created.and_then(|()| fs::File::create(&path)).map_err(Error::file("create", &path))?;
-    match file.try_lock() {
-        Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(Error::file("lock", path)(error)),
-    }
+    locks::try_take(&state_file(name)?)
 }
 
 /// The right to change this host.
@@ -54,7 +52,7 @@ pub struct Lock {
 impl Lock {
     /// `None` if another process has it.
     pub fn try_take() -> Result<Option<Self>> {
-        Ok(state_lock("host.lock")?.map(|_file| Self { _file }))
+        Ok(state_lock(HOST_LOCK)?.map(|_file| Self { _file }))
     }
 
     pub fn wait() -> Result<Self> {
@@ -62,18 +60,7 @@ impl Lock {
     }
 
     pub(super) fn wait_for(limit: Duration) -> Result<Self> {
-        let begun = Instant::now();
-        while begun.elapsed() < limit {
-            if let Some(lock) = Self::try_take()? {
-                return Ok(lock);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Err(Error::Late {
-            what: "another trireme command on this host".into(),
-            seconds: limit.as_secs(),
-            hint: format!("lslocks shows the process that has a file in {STATE_DIR}"),
-        })
+        Ok(Self { _file: locks::take_within(&state_file(HOST_LOCK)?, limit)? })
     }
 }
 

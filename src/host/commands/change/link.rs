@@ -7,7 +7,7 @@ use std::{
 };
 
 use cluster::requests::{self, Request};
-use host_base::{Error, Result};
+use host_base::{Error, Result, os::locks};
 use host_config::{components::Host, setup::Setup};
 use machine::converge::STATE_DIR;
 use serde_json::json;
@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 
 use super::host::{self, HostRequest};
 use crate::{
-    commands::rolling::{self, LOCK_FILE, Ssh, Target},
+    commands::rolling::{self, LOCK_FILE, LOCK_TIMEOUT, Ssh, Target},
     status::Redactor,
 };
 
@@ -80,8 +80,7 @@ pub(super) fn answer(handle: &Handle) -> Result<String> {
     let body = serde_json::from_value(request.body.take()).map_err(Error::api("read the request"));
     let own = Setup::read()?.host;
     let done = body.and_then(|body| {
-        let lock = fs::File::create(LOCK_FILE).map_err(Error::file("create", LOCK_FILE))?;
-        lock.lock().map_err(Error::file("lock", LOCK_FILE))?;
+        let _lock = locks::take_within(Path::new(LOCK_FILE), LOCK_TIMEOUT)?;
         handle.block_on(host::check_published(&body, &own))?;
         host::perform(body, handle)
     });

@@ -2,13 +2,16 @@
 //! the same restore, also with a relative `--to-time`. The record of the last finished restore stays for `--roll-back`.
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{self, File},
     io::ErrorKind,
     net::IpAddr,
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, os::files};
+use host_base::{
+    Error, Result,
+    os::{files, locks},
+};
 use host_config::{
     journal::Entry,
     previous_cluster::{LAST_RESTORE, sha256_hex},
@@ -80,17 +83,9 @@ pub(super) fn job(arguments: impl Iterator<Item = String>) -> String {
 
 /// Takes the lock that allows one restore at a time.
 pub(super) fn lock() -> Result<File> {
-    let file = File::create(LOCK_FILE).map_err(|error| match error.kind() {
-        ErrorKind::PermissionDenied => Error::Refused("this user is not root: use sudo".into()),
-        _ => Error::file("create", LOCK_FILE)(error),
-    })?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => {
-            Err(Error::Refused("another trireme restore runs on this host: wait until it has ended".into()))
-        }
-        Err(TryLockError::Error(error)) => Err(Error::file("lock", LOCK_FILE)(error)),
-    }
+    locks::try_take(Path::new(LOCK_FILE))?.ok_or_else(|| {
+        Error::Refused("another trireme restore runs on this host: wait until it has ended".into())
+    })
 }
 
 impl Journal {
