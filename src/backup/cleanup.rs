@@ -40,7 +40,9 @@ pub fn list(round: &Round, output: Output) -> Result<String> {
 
 /// Deletes a history from this host and from the bucket.
 pub fn delete(round: &Round, id: &str, force: bool, plan: DryRun, handle: &Handle) -> Result<String> {
-    let (_lock, member) = (round.lock()?, Member::connect(&round.setup.host, handle)?);
+    let _lock = round.lock()?;
+    let mut member = Member::connect(&round.setup.host, handle)?;
+    member.is_dry_run = plan.dry_run;
     let own = round.identify(&member)?.0.history;
     let (local, (bucket, remote)) = (Local::read(&round.folder)?, round.survey(None)?.unzip());
     let catalog = Catalog::new(&local, &remote.unwrap_or_default());

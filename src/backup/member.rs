@@ -37,6 +37,8 @@ pub(super) struct Member<'a> {
     handle: &'a Handle,
     host: &'a Host,
     reader: Reader,
+    /// Whether changes of the ledger are only computed.
+    pub(super) is_dry_run: bool,
     /// The host names of all members, by ID.
     pub(super) members: BTreeMap<String, String>,
 }
@@ -59,7 +61,7 @@ impl<'a> Member<'a> {
         let reader = Reader { member: format!("{:016x}", own.id), machine: machine(host) };
         let members = all.into_iter().map(|member| (format!("{:016x}", member.id), member.name)).collect();
         let kv = handle.block_on(async { kv_client(host) })?;
-        Ok(Self { kv, handle, host, reader, members })
+        Ok(Self { kv, handle, host, reader, is_dry_run: false, members })
     }
 
     pub(super) fn id(&self) -> &str {
@@ -119,7 +121,7 @@ impl<'a> Member<'a> {
         for _ in 0..ATTEMPTS {
             let reading = self.read()?;
             let ledger = change(&reading);
-            if !reading.needs(&ledger) || self.write(&ledger, reading.written)? {
+            if self.is_dry_run || !reading.needs(&ledger) || self.write(&ledger, reading.written)? {
                 return Ok(ledger);
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Neither a new machine ID nor a new address makes a copy. Both together do, or a running original.
-//! - A machine that has seen its original running stays a copy when the original stops, until `trireme move`.
+//! - A machine that has started beside its original stays a copy when the original stops, until `trireme move`.
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
@@ -80,6 +80,16 @@ pub enum Verdict {
     CopyOfRunning(String),
 }
 
+impl Verdict {
+    /// The evidence of a copy.
+    pub fn evidence(self) -> Option<String> {
+        match self {
+            Self::Copy(evidence) | Self::CopyOfRunning(evidence) => Some(evidence),
+            Self::Original | Self::Unknown => None,
+        }
+    }
+}
+
 /// This machine's ID, as its kubelet reports it.
 pub(crate) fn machine_id() -> String {
     fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()
@@ -132,9 +142,6 @@ pub async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
         }
     }
     if let Some(evidence) = running {
-        record.original = Some((address, evidence.clone()));
-        // The verdict also holds on a full disk.
-        let _ = record.write();
         return Verdict::CopyOfRunning(evidence);
     }
     match from_record(&record, address, &own_id, is_lost) {
@@ -142,6 +149,16 @@ pub async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
         None if is_lost && !is_answered && has_node(setup) => Verdict::Unknown,
         None => Verdict::Original,
     }
+}
+
+/// [`examine`] for the start of a host, which records a running original.
+pub async fn examine_at_start(setup: &Setup, is_lost: bool) -> Verdict {
+    let verdict = examine(setup, is_lost).await;
+    if let Verdict::CopyOfRunning(evidence) = &verdict {
+        // The verdict also holds on a full disk.
+        let _ = Record { original: Some((setup.host.address, evidence.clone())), ..Record::read() }.write();
+    }
+    verdict
 }
 
 /// Evidence that a store member of this cluster answers at the master's address.

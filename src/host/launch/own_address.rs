@@ -60,7 +60,7 @@ fn check_master(setup: &Setup, is_kubelet: bool, handle: &Handle) -> Result<()> 
     let begun = Instant::now();
     // The control plane does not wait for a query of the Node unless the machine has changed.
     let is_doubtful = is_kubelet || is_lost(&setup.host) || !copies::is_adopted();
-    if let Some(evidence) = is_doubtful.then(|| original_of(setup, handle)).flatten() {
+    if let Some(evidence) = is_doubtful.then(|| examine_at_start(setup, handle)).and_then(Verdict::evidence) {
         // An address that DHCP assigns late is no evidence.
         let has_address = !is_lost(&setup.host) || await_address(&setup.host, begun);
         if !has_address || known_original_of(setup).is_some() {
@@ -117,7 +117,7 @@ fn halt(setup: &Setup, reason: Error) -> Error {
 fn wait_while_copy(setup: &Setup, handle: &Handle) -> Result<()> {
     let (mut is_logged, mut is_emptied) = (false, false);
     loop {
-        let evidence = match examine(setup, handle) {
+        let evidence = match examine_at_start(setup, handle) {
             Verdict::Original => return Ok(()),
             Verdict::Unknown => {
                 let loss = lost_message(&setup.host).unwrap_or_default();
@@ -182,28 +182,23 @@ fn check_address(setup: &Setup) -> Result<()> {
     }
 }
 
-/// Looks for an original of which this machine is a copy.
+/// Looks for an original of which this machine is a copy. It may take 15 s if the address or the machine ID has changed.
 pub(crate) fn examine(setup: &Setup, handle: &Handle) -> Verdict {
     handle.block_on(copies::examine(setup, is_lost(&setup.host)))
 }
 
-/// The evidence that this machine is a copy of the host that `setup` describes, as a phrase for [`copy_message`].
-/// It may take 15 s if the address or the machine ID has changed.
-pub(crate) fn original_of(setup: &Setup, handle: &Handle) -> Option<String> {
-    match examine(setup, handle) {
-        Verdict::Copy(evidence) | Verdict::CopyOfRunning(evidence) => Some(evidence),
-        Verdict::Original | Verdict::Unknown => None,
-    }
+fn examine_at_start(setup: &Setup, handle: &Handle) -> Verdict {
+    handle.block_on(copies::examine_at_start(setup, is_lost(&setup.host)))
 }
 
-/// [`original_of`] without a query of the cluster. It knows what the host's last start has found.
+/// The evidence of a copy that the host's last start has found, as a phrase for [`copy_message`].
 pub(crate) fn known_original_of(setup: &Setup) -> Option<String> {
     copies::recorded(setup, is_lost(&setup.host))
 }
 
 /// Fails on a copy of a host.
 pub(crate) fn refuse_copy(setup: &Setup, handle: &Handle) -> Result<()> {
-    original_of(setup, handle).map_or(Ok(()), |evidence| Err(copy_error(setup, &evidence)))
+    examine(setup, handle).evidence().map_or(Ok(()), |evidence| Err(copy_error(setup, &evidence)))
 }
 
 /// Lets this machine be the host from now on, as `trireme move` does. Fails on a copy whose original runs.
