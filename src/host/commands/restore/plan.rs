@@ -163,7 +163,9 @@ fn restored_settings(saved: &Settings, present: Option<&Settings>, given: Option
     }
     // Running pods have addresses of a family that was added since.
     if let Some(present) = present.filter(|present| {
-        saved.pod_network == present.pod_network.primary().into() && present.transition.is_none()
+        saved.pod_network != present.pod_network
+            && saved.pod_network == present.pod_network.primary().into()
+            && present.transition.is_none()
     }) {
         settings.pod_network = present.pod_network;
         settings.service_network = present.service_network;
@@ -438,6 +440,12 @@ mod tests {
         };
         assert_eq!(restored_settings(&saved, Some(&present), None), present);
         assert_eq!(restored_settings(&saved, None, None), Settings::default());
+    }
+
+    #[test]
+    fn another_service_range_goes_back_to_that_of_the_backup() {
+        let present = Settings { service_network: "10.43.0.0/16".parse().unwrap(), ..Settings::default() };
+        assert_eq!(restored_settings(&Settings::default(), Some(&present), None), Settings::default());
     }
 
     #[test]
