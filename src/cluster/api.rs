@@ -136,17 +136,25 @@ pub async fn wait<T>(
     progress: &mut StepProgress,
     mut check: impl AsyncFnMut() -> std::result::Result<T, String>,
 ) -> Result<T> {
+    let noted = async || check().await.inspect_err(|why| progress.waiting(why));
+    retry(WAIT_TIMEOUT, noted).await.map_err(|why| Error::Late {
+        what: what.to_owned(),
+        seconds: WAIT_TIMEOUT.as_secs(),
+        hint: format!("{why}; {hint}"),
+    })
+}
+
+/// Repeats `attempt` until it succeeds, or returns its first error after `limit`.
+pub async fn retry<T, E>(
+    limit: Duration,
+    mut attempt: impl AsyncFnMut() -> std::result::Result<T, E>,
+) -> std::result::Result<T, E> {
     let begun = tokio::time::Instant::now();
     loop {
-        match check().await {
-            Ok(found) => return Ok(found),
-            Err(why) if begun.elapsed() > WAIT_TIMEOUT => {
-                let (what, hint) = (what.to_owned(), format!("{why}; {hint}"));
-                return Err(Error::Late { what, seconds: WAIT_TIMEOUT.as_secs(), hint });
-            }
-            Err(why) => progress.waiting(&why),
+        match attempt().await {
+            Err(_) if begun.elapsed() < limit => tokio::time::sleep(POLL_INTERVAL).await,
+            done => return done,
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

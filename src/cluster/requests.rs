@@ -33,7 +33,6 @@ const ANSWER_ANNOTATION: &str = "trireme.io/answer";
 const MAX_AGE: SignedDuration = SignedDuration::from_secs(2 * MAX_CLOCK_SKEW_SECONDS);
 /// The time for which a write is tried. With one or two masters, the API is away during each restart.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request to one host.
 #[derive(Debug, Deserialize, Serialize)]
@@ -89,13 +88,7 @@ pub async fn send(own: &Host, name: &str, role: Role, body: Value, timeout: Dura
 
 async fn retry<T>(host: &Host, timeout: Duration, work: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {
     let client = connect_as_agent(host).await?;
-    let deadline = tokio::time::Instant::now() + timeout;
-    loop {
-        match within_timeout(Box::pin(work(&client))).await {
-            Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-            done => return done,
-        }
-    }
+    crate::api::retry(timeout, async || within_timeout(Box::pin(work(&client))).await).await
 }
 
 async fn write_key(client: &Client, key: &str, text: Option<&str>) -> Result<()> {

@@ -9,7 +9,7 @@ mod host;
 mod link;
 
 use cluster::{
-    api::{apply, connect_locally, shared_endpoint, within_timeout},
+    api::{connect_locally, shared_endpoint, within_timeout},
     info::{self, CHANGE, ClusterInfo},
     records,
 };
@@ -356,10 +356,8 @@ impl Run<'_> {
     }
 
     fn save(&self, plan: &Plan) -> Result<()> {
-        let (metadata, data) =
-            (json!({"name": CHANGE, "namespace": "kube-system"}), json!({KEY: json!(plan).to_string()}));
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-        self.handle.block_on(async { apply(&self.client().await?, &map.to_string()).await })
+        let change = |data: &mut _| *data = [(KEY.into(), json!(plan).to_string())].into();
+        self.handle.block_on(async { records::update(&self.client().await?, CHANGE, change).await })
     }
 
     async fn maps(&self) -> Result<Api<ConfigMap>> {

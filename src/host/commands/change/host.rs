@@ -1,14 +1,9 @@
 //! The part of `trireme change` that runs on each host.
 
-use std::{
-    fs,
-    net::IpAddr,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{fs, net::IpAddr, path::Path, time::Duration};
 
 use cluster::{
-    api::{connect_locally, within_timeout},
+    api::{connect_locally, retry, within_timeout},
     info::{self, ClusterInfo},
     probe::{Server, server_at},
 };
@@ -37,7 +32,6 @@ use crate::{
 
 /// The time that a new tunnel or endpoint gets to work. WireGuard repeats a handshake after five seconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One host's share of a change.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -152,14 +146,7 @@ fn check(mut setup: Setup, from: &State, to: &State) -> Result<String> {
 
 /// Repeats a test until it succeeds, or fails with its last reason.
 async fn eventually(mut test: impl AsyncFnMut() -> Option<String>) -> Result<()> {
-    let begun = Instant::now();
-    while let Some(why) = test().await {
-        if begun.elapsed() > TEST_TIMEOUT {
-            return Err(Error::Refused(why));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+    retry(TEST_TIMEOUT, async || test().await.map_or(Ok(()), Err)).await.map_err(Error::Refused)
 }
 
 async fn test_endpoint(setup: &Setup, url: &str) -> Result<()> {
