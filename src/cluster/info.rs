@@ -16,6 +16,7 @@ use host_base::{Error, Result};
 use host_config::{
     components::{API_PORT, Cluster, Host, Master, Role, is_master_address},
     settings::Settings,
+    setup::Setup,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -178,7 +179,7 @@ impl ClusterInfo {
     }
 
     /// Sets the lists of masters. Their addresses for workers stay if this master believes that there is an endpoint.
-    pub fn set_masters(&mut self, endpoint: &str, cluster: &Cluster) {
+    fn set_masters(&mut self, endpoint: &str, cluster: &Cluster) {
         let new = Self::new(endpoint, &self.authority, cluster);
         self.names = new.names;
         self.members = new.members;
@@ -217,6 +218,16 @@ pub async fn get_as_host(host: &Host) -> Result<ClusterInfo> {
         Role::Worker => anonymous(config(&host.paths.config.join("kubelet.conf")).await?)?,
     };
     ClusterInfo::get(&client).await
+}
+
+/// Publishes the masters as one of them knows them, and returns the result.
+pub async fn publish_masters(client: &Client, setup: &Setup) -> Result<ClusterInfo> {
+    let endpoint = crate::api::endpoint(&setup.host.paths.config)?;
+    let change = |info: &mut ClusterInfo| {
+        info.set_masters(&endpoint, &setup.cluster);
+        info.set_witness(&setup.host);
+    };
+    update(client, change).await
 }
 
 /// Changes cluster-info, and returns the result. `change` is called again if another write came between.

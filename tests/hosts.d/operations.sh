@@ -36,7 +36,8 @@ init() {
 
 join_host() { # join_host HOST
     local join
-    [ "$1" != "${cluster[witness]}" ] || until_true 30 prints , cluster_info masterNames || return 1
+    # The masters of 0.2.0 publish their names some seconds after a join.
+    [ "$release $1" != "previous ${cluster[witness]}" ] || until_true 30 prints , cluster_info masterNames || return 1
     if [ "$1" = "${cluster[worker]}" ]; then
         read -ra join < <(trireme token create) && { [ "${cluster[nat]}" = no ] || join+=(--behind-nat); }
     else

@@ -105,14 +105,9 @@ async fn roll_out(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<
 /// Publishes the list of masters, follows the cluster's settings, labels this master's Node, merges the
 /// revocations, spreads the DNS pods, creates the RuntimeClass of NVIDIA's runtime, and withdraws the grants of earlier releases.
 async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
-    let config = setup.host.paths.config.clone();
-    let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(&config)?);
+    let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
     let work = async {
-        let publish = |info: &mut ClusterInfo| {
-            info.set_masters(&endpoint, &setup.cluster);
-            info.set_witness(&setup.host);
-        };
-        let info = info::update(&client, publish).await?;
+        let info = info::publish_masters(&client, setup).await?;
         save_settings(setup, &info)?;
         if setup.host.node {
             nodes::label_master(&client, &setup.host.name).await?;

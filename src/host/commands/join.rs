@@ -196,7 +196,7 @@ fn check_cluster(info: &ClusterInfo, Setup { cluster, host }: &Setup) -> Result<
     let why = if cluster.settings.transition.is_some() {
         "a trireme change is unfinished: wait for it, or run trireme change --resume on a master"
     } else if host.witness && (servers.len() < witnesses.len() + 2 || info.settings.is_none()) {
-        "a witness needs two more masters than the cluster has witnesses: join another master first, and wait ten seconds"
+        "a witness needs two more masters than the cluster has witnesses: join another master first"
     } else {
         return Ok(());
     };

@@ -141,6 +141,10 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
         steps.step("API server", |progress| {
             handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))
         })?;
+        // The next host may join at once. After a failure, the masters' agents publish the list.
+        let publish =
+            async { cluster::info::publish_masters(&api::connect_locally(&setup.host).await?, setup).await };
+        let _ = handle.block_on(api::within_timeout(Box::pin(publish)));
     }
     store_folder::confirm(&store_folder::of(&setup.host))?;
     let kubectl = init::install_root_kubeconfig(&config.join("admin.conf"));

@@ -15,7 +15,7 @@ hosts h1 h2 h3
 step "h1: trireme init, with a virtual IP and a tunnel" join_node h1 trireme init --endpoint $endpoint --pod-tunnel vxlan
 master=$(on h1 trireme token create --master)
 step "one master needs no witness" refused "join another master first" on h3 $master --witness
-step "h2: trireme join --master" eval 'join_node h2 $master && until_true 30 eval "k get --namespace kube-public configmap cluster-info --output yaml | grep h2="'
+step "h2: trireme join --master" on h2 $master
 step "h3: trireme join --master --witness" on h3 $master --witness
 step "it runs only the store" only_the_store
 step "status shows it, and doctor finds nothing" until_true 40 eval 'on h1 trireme status | grep "^h3 *witness .* Ready *follower" && well && on h3 trireme doctor'
