@@ -9,80 +9,67 @@ pub(super) struct EtcdError {
     pub(super) text: &'static str,
 }
 
-const fn leader_elected(code: Code, text: &'static str) -> EtcdError {
+const fn error(code: Code, text: &'static str) -> EtcdError {
     EtcdError { code, text }
 }
 
-pub(super) const EMPTY_KEY: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: key is not provided");
-pub(super) const KEY_NOT_FOUND: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: key not found");
-pub(super) const VALUE_PROVIDED: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: value is provided");
-pub(super) const LEASE_PROVIDED: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: lease is provided");
+pub(super) const EMPTY_KEY: EtcdError = error(Code::InvalidArgument, "etcdserver: key is not provided");
+pub(super) const KEY_NOT_FOUND: EtcdError = error(Code::InvalidArgument, "etcdserver: key not found");
+pub(super) const VALUE_PROVIDED: EtcdError = error(Code::InvalidArgument, "etcdserver: value is provided");
+pub(super) const LEASE_PROVIDED: EtcdError = error(Code::InvalidArgument, "etcdserver: lease is provided");
 pub(super) const TOO_MANY_OPS: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: too many operations in txn request");
+    error(Code::InvalidArgument, "etcdserver: too many operations in txn request");
 pub(super) const DUPLICATE_KEY: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
-pub(super) const INVALID_SORT: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: invalid sort option");
-pub(super) const TOO_LARGE: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: request is too large");
+    error(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
+pub(super) const INVALID_SORT: EtcdError = error(Code::InvalidArgument, "etcdserver: invalid sort option");
+pub(super) const TOO_LARGE: EtcdError = error(Code::InvalidArgument, "etcdserver: request is too large");
 pub(super) const COMPACTED: EtcdError =
-    leader_elected(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+    error(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 pub(super) const FUTURE_REVISION: EtcdError =
-    leader_elected(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+    error(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 pub(super) const NO_SPACE: EtcdError =
-    leader_elected(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
-pub(super) const LEASE_NOT_FOUND: EtcdError =
-    leader_elected(Code::NotFound, "etcdserver: requested lease not found");
+    error(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+pub(super) const LEASE_NOT_FOUND: EtcdError = error(Code::NotFound, "etcdserver: requested lease not found");
 pub(super) const LEASE_EXISTS: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: lease already exists");
-pub(super) const LEASE_TOO_LONG: EtcdError =
-    leader_elected(Code::OutOfRange, "etcdserver: too large lease TTL");
-pub(super) const CORRUPT: EtcdError = leader_elected(Code::DataLoss, "etcdserver: corrupt cluster");
+    error(Code::FailedPrecondition, "etcdserver: lease already exists");
+pub(super) const LEASE_TOO_LONG: EtcdError = error(Code::OutOfRange, "etcdserver: too large lease TTL");
+pub(super) const CORRUPT: EtcdError = error(Code::DataLoss, "etcdserver: corrupt cluster");
 pub(super) const ROOT_USER_NOT_FOUND: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: root user does not exist");
-pub(super) const USER_EMPTY: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: user name is empty");
+    error(Code::FailedPrecondition, "etcdserver: root user does not exist");
+pub(super) const USER_EMPTY: EtcdError = error(Code::InvalidArgument, "etcdserver: user name is empty");
 pub(super) const USER_NOT_FOUND: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: user name not found");
-pub(super) const ROLE_EMPTY: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: role name is empty");
+    error(Code::FailedPrecondition, "etcdserver: user name not found");
+pub(super) const ROLE_EMPTY: EtcdError = error(Code::InvalidArgument, "etcdserver: role name is empty");
 pub(super) const ROLE_NOT_FOUND: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: role name not found");
+    error(Code::FailedPrecondition, "etcdserver: role name not found");
 pub(super) const AUTH_NOT_ENABLED: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
+    error(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
 /// Reasons for cancelling a watch. etcd sends them without the `etcdserver:` prefix.
 pub(super) const WATCH_ID_TAKEN: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 pub(super) const WATCH_EMPTY: &str = "mvcc: watcher range is empty";
-pub(super) const NO_LEADER: EtcdError = leader_elected(Code::Unavailable, "etcdserver: no leader");
-pub(super) const NOT_LEADER: EtcdError = leader_elected(Code::FailedPrecondition, "etcdserver: not leader");
+pub(super) const NO_LEADER: EtcdError = error(Code::Unavailable, "etcdserver: no leader");
+pub(super) const NOT_LEADER: EtcdError = error(Code::FailedPrecondition, "etcdserver: not leader");
 pub(super) const BAD_TRANSFEREE: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: bad leader transferee");
-pub(super) const STOPPED: EtcdError = leader_elected(Code::Unavailable, "etcdserver: server stopped");
-pub(super) const TIMEOUT: EtcdError = leader_elected(Code::Unavailable, "etcdserver: request timed out");
+    error(Code::FailedPrecondition, "etcdserver: bad leader transferee");
+pub(super) const STOPPED: EtcdError = error(Code::Unavailable, "etcdserver: server stopped");
+pub(super) const TIMEOUT: EtcdError = error(Code::Unavailable, "etcdserver: request timed out");
 pub(super) const TIMEOUT_LOST: EtcdError =
-    leader_elected(Code::Unavailable, "etcdserver: request timed out, possibly due to connection lost");
+    error(Code::Unavailable, "etcdserver: request timed out, possibly due to connection lost");
 
-pub(super) const MEMBER_NOT_FOUND: EtcdError = leader_elected(Code::NotFound, "etcdserver: member not found");
+pub(super) const MEMBER_NOT_FOUND: EtcdError = error(Code::NotFound, "etcdserver: member not found");
 pub(super) const BAD_URLS: EtcdError =
-    leader_elected(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
-const URLS_EXIST: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
+    error(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
+const URLS_EXIST: EtcdError = error(Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
 const TOO_MANY_LEARNERS: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: too many learner members in cluster");
+    error(Code::FailedPrecondition, "etcdserver: too many learner members in cluster");
 const NOT_LEARNER: EtcdError =
-    leader_elected(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
-const NOT_READY: EtcdError = leader_elected(
+    error(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
+const NOT_READY: EtcdError = error(
     Code::FailedPrecondition,
     "etcdserver: can only promote a learner member which is in sync with leader",
 );
-const NOT_ENOUGH: EtcdError = leader_elected(
-    Code::FailedPrecondition,
-    "etcdserver: re-configuration failed due to not enough started members",
-);
+const NOT_ENOUGH: EtcdError =
+    error(Code::FailedPrecondition, "etcdserver: re-configuration failed due to not enough started members");
 
 impl From<EtcdError> for Status {
     fn from(etcd_error: EtcdError) -> Self {
