@@ -10,6 +10,7 @@ pub(crate) mod members;
 pub(crate) mod node;
 mod proposals;
 pub(crate) mod rejoin;
+mod silence;
 mod slowness;
 pub(crate) mod state_machine;
 mod ticks;

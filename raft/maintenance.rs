@@ -26,7 +26,7 @@ pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
         () = log_size::watch(path, node, log) => Error::Stopped("the log size monitor ended".into()),
         () = upgrade::watch(node) => Error::Stopped("the cluster level monitor ended".into()),
         source = corruption::watch_files(node, log) => Error::Damaged { path: path.clone(), source },
-        () = corruption::watch(node) => {
+        () = corruption::watch(node, config.flags.corrupt_check_time) => {
             if let Err(error) = corruption::mark(&identity::folder(path)) {
                 tracing::error!(%error, "cannot record that this member's data differ");
             }

@@ -4,6 +4,7 @@
 //! write.
 
 pub(crate) mod codec;
+pub(crate) mod copy_mark;
 pub(crate) mod disk_latency;
 pub(crate) mod durable_mark;
 pub(crate) mod engine;

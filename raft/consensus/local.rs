@@ -7,7 +7,7 @@ use crate::{
     consensus::{applier::Raft, state_machine::StateMachine},
     identity::Identity,
     mvcc::{
-        command::{Batch, Commands},
+        command::{Batch, Commands, Fault},
         lease::{Deadlines, Grant},
         sums,
     },
@@ -25,6 +25,7 @@ use openraft::{
     errors::{ClientWriteError, RaftError},
     raft::{AppendEntriesResponse, VoteResponse},
 };
+use platform::threads;
 use std::{
     sync::{
         Arc,
@@ -38,6 +39,8 @@ use tokio::time::{Instant, timeout};
 
 /// How long a majority may take to confirm that this member leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a request for a hash waits for its entry.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Local {
     /// The member ID.
@@ -189,8 +192,23 @@ impl Local {
                 let sums = self.machine.with_state(|state| state.sums.kept()).await;
                 sums.map_or_else(|error| failed(&error), |sums| Reply::Sums { format: sums::FORMAT, sums })
             }
+            Request::Hash { index, revision } => self.hash(index, revision).await,
             _ => Reply::Refused(Refusal::Failed("unexpected request".into())),
         }
+    }
+
+    async fn hash(&self, index: u64, revision: i64) -> Reply {
+        if timeout(APPLY_TIMEOUT, self.machine.wait_applied(index)).await.is_err() {
+            return failed(&"this member has not applied that entry yet");
+        }
+        let machine = self.machine.clone();
+        let answer = move || match (machine.hash(revision), machine.copy_mark.is_set()) {
+            (Ok(Ok((hash, ..))), is_copy) => Reply::Hash { hash: Some(hash), is_copy },
+            (Ok(Err(Fault::FutureRevision)), is_copy) => Reply::Hash { hash: None, is_copy },
+            (Ok(Err(_)), _) => failed(&"that revision is compacted"),
+            (Err(error), _) => failed(&error),
+        };
+        threads::blocking(answer).await.unwrap_or_else(|error| failed(&error))
     }
 
     /// Looks up a lease after confirming leadership: only the leader may decide on leases.

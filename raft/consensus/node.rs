@@ -12,6 +12,7 @@ use crate::{
         local::Local,
         members::{self},
         proposals::{self, Cork, Proposal, Queue},
+        silence::Silence,
         slowness, ticks,
     },
     mvcc::{
@@ -33,6 +34,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
+use tokio_util::sync::CancellationToken;
 
 /// Pause before retrying after a refusal that had no effect.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -87,6 +89,11 @@ pub(crate) struct Node {
     proposals: mpsc::UnboundedSender<Proposal>,
     pub(super) cork: Cork,
     timeout: Duration,
+    /// Cancelled after the first comparison of this member's keys with the others'. Reads wait for that.
+    pub(crate) compared: CancellationToken,
+    /// Cancelled when this member's data are found to differ from the majority's.
+    pub(crate) differs: CancellationToken,
+    pub(super) silence: Silence,
 }
 
 /// The receiving ends of the client queues, for [`Node::run`].
@@ -111,6 +118,9 @@ impl Node {
             proposals,
             cork,
             timeout,
+            compared: CancellationToken::new(),
+            differs: CancellationToken::new(),
+            silence: Silence::default(),
         };
         (Arc::new(node), Queues { reads: readers, proposals: proposal_queue })
     }
@@ -125,6 +135,7 @@ impl Node {
             () = self.expire_leases() => "the lease expiry task ended".into(),
             () = self.promote() => "the learner promotion task ended".into(),
             () = leader_crash::watch_host(&self.local, &self.peers) => "the watch of the leader ended".into(),
+            () = self.silence.watch(&self.local, &self.peers.transport.traffic) => "the watch of peers ended".into(),
             () = slowness::watch(&self, election) => "the latency monitor ended".into(),
         }
     }
@@ -377,6 +388,19 @@ impl Node {
 
     /// Returns when everything acknowledged before the call can be read here.
     pub(crate) async fn linearize(&self) -> Result<(), NodeError> {
+        if !self.compared.is_cancelled() {
+            timeout(self.timeout, self.compared.cancelled()).await.map_err(|_| NodeError::Timeout)?;
+        }
+        self.catch_up().await?;
+        if self.differs.is_cancelled() {
+            Err(NodeError::Failed("this member's data differ".into()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns when everything acknowledged before the call is applied here.
+    pub(crate) async fn catch_up(&self) -> Result<(), NodeError> {
         let (ready, waiter) = oneshot::channel();
         self.reads.send(ready).map_err(|_| NodeError::Failed("this member is stopping".into()))?;
         match timeout(self.timeout, waiter).await {

@@ -18,6 +18,7 @@ use crate::{
         watch::Hub,
     },
     storage::{
+        copy_mark::CopyMark,
         engine::Engine,
         schema::{self, KV, META, SNAPSHOT, Saved, revision_of},
         scrub::{self, Scrub},
@@ -55,6 +56,7 @@ pub(crate) struct StateMachine {
     removing: Arc<RwLock<()>>,
     hub: Hub,
     applied: watch::Sender<u64>,
+    pub(crate) copy_mark: CopyMark,
     /// A copy of the removed member IDs, for callers that must not wait for `inner`.
     removed: RwLock<BTreeSet<u64>>,
     /// The folder for incoming snapshots.
@@ -105,6 +107,7 @@ impl StateMachine {
             removed: RwLock::new(inner.saved.removed.clone()),
             hub: Hub::new(inner.state.revision),
             applied: watch::Sender::new(inner.saved.applied.map_or(0, |id| id.index)),
+            copy_mark: CopyMark::new(folder),
             engine,
             folder: folder.into(),
             levels,
@@ -273,6 +276,11 @@ impl StateMachine {
         self.read().state.alarms.iter().copied().collect()
     }
 
+    /// Whether the CORRUPT alarm is raised.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.read().state.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt)
+    }
+
     /// Whether the cluster refuses writes for lack of space, or member `id` has a full disk.
     pub(crate) fn is_full(&self, id: u64) -> bool {
         let state = &self.read().state;
@@ -434,9 +442,11 @@ impl StateMachine {
         let file = snapshot::spool(data, &self.spool)?;
         let mut inner = self.write();
         let exclusive = self.removing.write();
+        self.copy_mark.set()?;
         snapshot::install(&self.engine, meta, &file)?;
-        drop(exclusive);
         let (state, saved) = schema::load(&self.engine)?;
+        // Before the load, an earlier scrub could delete a tombstone whose value the snapshot has brought back.
+        drop(exclusive);
         identity::record_level(&self.folder, &self.levels, state.level)?;
         let index = saved.applied.map_or(0, |id| id.index);
         *inner = Inner { state, saved };

@@ -1,11 +1,12 @@
-//! The corruption check: each member compares its checksums (`mvcc/sums.rs`) with those of the voters.
+//! The corruption check. Each member compares two things with the voters: the checksums of new writes
+//! (`mvcc/sums.rs`) all the time, and a hash of all keys at its start, after a snapshot, and periodically.
 //!
-//! A member that differs from a majority of voters is treated as having lost its data. If all voters answer
-//! and no majority agrees, the leader raises etcd's CORRUPT alarm, which blocks writes until an operator
-//! clears it. While a voter that could decide is unreachable, the mismatch is only logged.
-//!
-//! A member that finds a damaged file while it runs has lost its data too. It keeps serving what it can until
-//! the other voters are a majority without it.
+//! Invariants:
+//! - A member that differs from a majority of the voters has lost its data, unless the CORRUPT alarm is raised.
+//! - That alarm, which blocks writes, is raised if all voters answer and no majority agrees.
+//! - A member with a damaged file serves what it can until the other voters are a majority without it.
+
+mod ballot;
 
 use crate::{
     consensus::{node::Node, state_machine::StateMachine},
@@ -16,77 +17,168 @@ use crate::{
     network::messages::{Reply, Request},
     storage::log::Log,
 };
+use ballot::{Ballot, Verdict};
+use futures::{StreamExt, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
     io,
     path::Path,
+    pin::pin,
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
 
-/// The interval of the check, and the timeout for each peer.
+/// The interval of the checksums' comparison, and the timeout for each peer.
 const CHECK_INTERVAL: Duration = if cfg!(test) { Duration::from_secs(1) } else { Duration::from_secs(5) };
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval of the hashes' comparison, unless `--corrupt-check-time` sets one.
+const HASH_INTERVAL: Duration = Duration::from_secs(3600);
+/// The time for a member to read all its keys.
+const HASH_TIMEOUT: Duration = Duration::from_secs(600);
+/// The longest time for which the first comparison holds reads back. It is below their timeout.
+const MAX_READ_DELAY: Duration = Duration::from_secs(4);
 /// The name of a marker file in the member's folder. If it exists, the member's data differ from the
 /// majority's and the member must be replaced.
 const MARKER_FILE: &str = "differs";
 
-/// The result of a comparison, ordered by severity.
-#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Verdict {
-    /// No voter differs from this member, or a majority agrees with it.
-    Consistent,
-    /// These members differ from this one, and too few voters have answered to tell who is right.
-    Undecided(Vec<u64>),
-    /// These members differ, and no majority agrees on any checksum.
-    Split(Vec<u64>),
-    /// A majority agrees on another checksum.
-    Outvoted,
+/// Repeats the check. Returns when this member differs from the majority. `interval` is `--corrupt-check-time`.
+pub(crate) async fn watch(node: &Node, interval: Duration) {
+    tokio::select! {
+        () = watch_writes(node) => {}
+        () = watch_keys(node, if interval.is_zero() { HASH_INTERVAL } else { interval }) => {}
+    }
+    node.differs.cancel();
 }
 
-/// Compares this member's sums with those of other voters.
-fn compare(this: u64, own: &[Sum], others: &BTreeMap<u64, Vec<Sum>>, voters: &BTreeSet<u64>) -> Verdict {
-    let (votes, majority) = (usize::from(voters.contains(&this)), voters.len() / 2 + 1);
-    let compare = |&(number, own): &Sum| {
-        let at = |sums: &[Sum]| sums.iter().find(|sum| sum.0 == number).map(|sum| sum.1);
-        let theirs: Vec<(u64, u32)> = others.iter().filter_map(|(id, sums)| Some((*id, at(sums)?))).collect();
-        let count = |sum: u32| theirs.iter().filter(|their| their.1 == sum).count();
-        let differing: Vec<(u64, u32)> = theirs.iter().filter(|their| their.1 != own).copied().collect();
-        let ids = || differing.iter().map(|their| their.0).collect();
-        match () {
-            () if differing.iter().any(|their| count(their.1) >= majority) => Verdict::Outvoted,
-            () if differing.is_empty() || count(own) + votes >= majority => Verdict::Consistent,
-            () if theirs.len() + votes < voters.len() => Verdict::Undecided(ids()),
-            () => Verdict::Split(ids()),
-        }
-    };
-    own.iter().map(compare).max().unwrap_or(Verdict::Consistent)
-}
-
-/// Repeats the check. Returns when this member differs from the majority.
-pub(crate) async fn watch(node: &Node) {
+async fn watch_writes(node: &Node) {
     loop {
         sleep(CHECK_INTERVAL).await;
         let voters = node.local.voters();
-        let others = ask_others(node, &voters).await;
-        let own = node.local.machine.with_state(|state| state.sums.kept()).await;
-        let Ok(own) = own else { continue };
-        match compare(node.local.id, &own, &others, &voters) {
-            Verdict::Consistent => {}
-            Verdict::Outvoted => return,
-            Verdict::Undecided(members) => {
-                tracing::error!(
-                    ?members,
-                    "members differ; all voters must be reachable to decide which is right"
-                );
-            }
-            Verdict::Split(members) => {
-                tracing::error!(?members, "members differ, and no majority agrees");
-                raise(node, &members).await;
-            }
+        let mut all = ask_others(node, &voters).await;
+        let Ok(own) = node.local.machine.with_state(|state| state.sums.kept()).await else { continue };
+        all.insert(node.local.id, own.clone());
+        let compare = |(number, _): &Sum| {
+            let at = |sums: &[Sum]| sums.iter().find(|sum| sum.0 == *number).map(|sum| sum.1);
+            let answers = all.iter().filter_map(|(id, sums)| Some((*id, at(sums)?))).collect();
+            Ballot { this: node.local.id, copies: Vec::new(), voters: &voters, answers }.verdict()
+        };
+        if must_leave(node, &own.iter().map(compare).max().unwrap_or(Verdict::Unknown)).await {
+            return;
         }
     }
+}
+
+async fn watch_keys(node: &Node, interval: Duration) {
+    let mark = &node.local.machine.copy_mark;
+    let mut backoff = CHECK_INTERVAL;
+    loop {
+        while node.catch_up().await.is_err() {
+            sleep(node.local.heartbeat()).await;
+        }
+        let mut installs = mark.subscribe();
+        let mut comparison = pin!(compare_keys(node));
+        let verdict = match timeout(MAX_READ_DELAY, &mut comparison).await {
+            Ok(verdict) => verdict,
+            Err(_) => {
+                node.compared.cancel();
+                comparison.await
+            }
+        };
+        if must_leave(node, &verdict).await {
+            return;
+        }
+        node.compared.cancel();
+        let pause = if verdict == Verdict::Consistent {
+            mark.confirm(&installs);
+            backoff = CHECK_INTERVAL;
+            interval
+        } else {
+            let pause = backoff.min(interval);
+            backoff = pause.saturating_mul(2);
+            pause
+        };
+        tokio::select! {
+            () = sleep(pause) => {}
+            _ = installs.changed() => {}
+            () = until_decidable(node), if verdict != Verdict::Consistent => {}
+        }
+    }
+}
+
+/// Compares the hashes of all keys at this member's revision, until a majority has decided.
+async fn compare_keys(node: &Node) -> Verdict {
+    let this = node.local.id;
+    let voters = node.local.voters();
+    if voters == [this].into() {
+        return Verdict::Consistent;
+    }
+    let at = node.local.machine.position();
+    let ask = async |id: u64| {
+        let request = Request::Hash { index: at.index, revision: at.revision };
+        if id == this {
+            return Some((id, node.local.answer(request).await));
+        }
+        // A connection of its own, because 0.2.0 closes one on which it receives this request.
+        Some((id, node.peers.call_once(id, &node.local.url(id)?, &request).await.ok()?))
+    };
+    let members = &voters | &[this].into();
+    let mut replies =
+        FuturesUnordered::from_iter(members.into_iter().map(|id| timeout(HASH_TIMEOUT, ask(id))));
+    let mut ballot = Ballot { this, copies: Vec::new(), voters: &voters, answers: BTreeMap::new() };
+    while !matches!(ballot.verdict(), Verdict::Consistent | Verdict::Outvoted)
+        && let Some(reply) = replies.next().await
+    {
+        if let Ok(Some((id, Reply::Hash { hash, is_copy }))) = reply {
+            ballot.copies.extend(is_copy.then_some(id));
+            ballot.answers.insert(id, hash);
+        }
+    }
+    let verdict = ballot.verdict();
+    tracing::info!(revision = at.revision, ?verdict, "compared the keys with those of the other members");
+    verdict
+}
+
+/// Returns once more voters answer than before, or the alarm is disarmed.
+async fn until_decidable(node: &Node) {
+    let mut before = usize::MAX;
+    let mut had_alarm = false;
+    loop {
+        let count = ask_others(node, &node.local.voters()).await.len();
+        let has_alarm = node.local.machine.is_corrupt();
+        if count > before || (had_alarm && !has_alarm) {
+            return;
+        }
+        before = count;
+        had_alarm = has_alarm;
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Logs a difference, and raises the alarm if no majority agrees. Returns whether this member must be replaced.
+async fn must_leave(node: &Node, verdict: &Verdict) -> bool {
+    let ids = |members: &[u64]| format!("{members:x?}");
+    match verdict {
+        Verdict::Consistent | Verdict::Unknown => {}
+        Verdict::Outvoted if !node.local.machine.is_corrupt() => return true,
+        // The majority may consist of one member and its copies.
+        Verdict::Outvoted => tracing::error!(
+            "this member differs from the majority: etcdctl alarm disarm replaces its data with theirs"
+        ),
+        Verdict::Undecided(members) => tracing::error!(
+            members = ids(members),
+            "members differ from this one: start the missing voters, which decide who is right"
+        ),
+        Verdict::Split(members) => {
+            tracing::error!(
+                members = ids(members),
+                "members differ from this one, and no majority agrees: choose the member whose data stay, and see \
+                 \"Members that differ\" in docs/store.md"
+            );
+            raise(node, members).await;
+        }
+    }
+    false
 }
 
 /// The corruption that was found in either database.
@@ -127,9 +219,6 @@ fn sums(reply: Reply) -> Option<Vec<Sum>> {
 }
 
 async fn raise(node: &Node, members: &[u64]) {
-    if node.leader() != Some(node.local.id) {
-        return;
-    }
     let raised = node.local.machine.alarms();
     let alarms = members.iter().map(|member| Alarm { kind: AlarmKind::Corrupt, member: *member });
     for alarm in alarms.filter(|alarm| !raised.contains(alarm)) {
@@ -151,33 +240,4 @@ pub(crate) fn may_start(folder: &Path, alone: bool) -> io::Result<bool> {
         std::fs::remove_file(&mark)?;
     }
     Ok(!mark.exists())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn checksum_mismatches_are_decided_by_the_majority() {
-        let voters = BTreeSet::from([1, 2, 3]);
-        let check = |this, own: &[Sum], others: &[(u64, &[Sum])], expect| {
-            let others = others.iter().map(|(id, sums)| (*id, sums.to_vec())).collect();
-            assert_eq!(compare(this, own, &others, &voters), expect, "{own:?} {others:?}");
-        };
-        let (a, b, c): (&[Sum], &[Sum], &[Sum]) = (&[(1, 7), (2, 8)], &[(1, 7), (2, 9)], &[(1, 7), (2, 6)]);
-        check(1, a, &[(2, a), (3, a)], Verdict::Consistent);
-        check(1, a, &[(2, a), (3, b)], Verdict::Consistent);
-        check(1, b, &[(2, a), (3, a)], Verdict::Outvoted);
-        check(1, a, &[(2, b), (3, c)], Verdict::Split(vec![2, 3]));
-        // One voter is unreachable or lagging.
-        check(1, a, &[(2, b)], Verdict::Undecided(vec![2]));
-        check(1, a, &[(2, b), (3, &a[..1])], Verdict::Undecided(vec![2]));
-        check(1, a, &[], Verdict::Consistent);
-        check(1, &[], &[(2, a), (3, a)], Verdict::Consistent);
-        // An older sum counts as well.
-        check(1, &[(1, 0), (2, 8)], &[(2, a), (3, a)], Verdict::Outvoted);
-        // A learner checks itself too, but does not count towards a majority.
-        check(4, b, &[(1, a), (2, a)], Verdict::Outvoted);
-        check(4, b, &[(1, a), (2, b), (3, c)], Verdict::Split(vec![1, 3]));
-    }
 }

@@ -39,6 +39,11 @@ impl Traffic {
         self.0.lock().entry(member).or_insert_with(new).clone()
     }
 
+    /// Each peer's ID, and the bytes that were received from it.
+    pub(crate) fn received(&self) -> Vec<(u64, u64)> {
+        self.0.lock().iter().map(|(id, peer)| (*id, peer.received.get())).collect()
+    }
+
     /// Registers the series of `members`. Those of removed members are left out.
     pub(crate) fn register(&self, registry: &mut Registry, members: &[u64]) {
         let mut peers = self.0.lock().clone();

@@ -61,6 +61,11 @@ pub(crate) enum Request {
     Replace(Replacement),
     /// The checksums of the latest entries.
     Sums,
+    /// The hash of all keys at `revision`, which the sender had reached with the entry at `index`.
+    Hash {
+        index: u64,
+        revision: i64,
+    },
 }
 
 /// A peer's reply.
@@ -87,6 +92,12 @@ pub(crate) enum Reply {
     Sums {
         format: u32,
         sums: Vec<Sum>,
+    },
+    Hash {
+        /// `None` if the peer has applied that entry and still lacks the revision.
+        hash: Option<u32>,
+        /// Whether its state comes from a snapshot that is not confirmed yet.
+        is_copy: bool,
     },
 }
 

@@ -83,18 +83,7 @@ impl Peers {
     pub(crate) fn get(&self, id: u64, url: &str) -> Arc<Peer> {
         let make = || {
             let address = watch::Sender::new(url.to_owned());
-            let connection = || {
-                let hello = Hello { cluster: self.cluster, from: self.this, to: id };
-                let (transport, removed) = (self.transport.clone(), self.removed.clone());
-                Connection::start(
-                    address.subscribe(),
-                    hello,
-                    self.levels.clone(),
-                    transport,
-                    removed,
-                    &self.runtime,
-                )
-            };
+            let connection = || self.connection(id, address.subscribe());
             let (control, append, snapshot, forward) =
                 (connection(), connection(), connection(), connection());
             Arc::new(Peer { url: address, control, append, snapshot, forward })
@@ -102,6 +91,23 @@ impl Peers {
         let peer = self.lock().entry(id).or_insert_with(make).clone();
         peer.set_url(url);
         peer
+    }
+
+    fn connection(&self, id: u64, url: watch::Receiver<String>) -> Connection {
+        let hello = Hello { cluster: self.cluster, from: self.this, to: id };
+        Connection::start(
+            url,
+            hello,
+            self.levels.clone(),
+            self.transport.clone(),
+            self.removed.clone(),
+            &self.runtime,
+        )
+    }
+
+    /// Sends one request on a new connection.
+    pub(crate) async fn call_once(&self, id: u64, url: &str, request: &Request) -> Result<Reply, CallError> {
+        self.connection(id, watch::channel(url.to_owned()).1).call(request).await
     }
 
     /// A peer's highest supported cluster level, if it answers.

@@ -3,6 +3,7 @@
 use super::{http, member::Member};
 use etcd::{LocalMember, Messages, pb};
 use prometheus_client::registry::Registry;
+use std::net::IpAddr;
 use tonic::{Request, Status};
 
 impl LocalMember for Member {
@@ -18,6 +19,10 @@ impl LocalMember for Member {
         request: Request<Messages<pb::WatchRequest>>,
     ) -> Result<Messages<pb::WatchResponse>, Status> {
         self.watch_on(request)
+    }
+
+    fn silent_peers(&self) -> Option<Vec<IpAddr>> {
+        self.node.silent_peers()
     }
 
     fn metrics(&self) -> Registry {

@@ -5,7 +5,6 @@ use crate::{
     consensus::node::{Node, NodeError},
     flags::Config,
     metrics::Metrics,
-    mvcc::command::AlarmKind,
 };
 use etcd::pb;
 use std::{
@@ -86,7 +85,7 @@ impl Member {
 
     /// Whether the CORRUPT alarm is raised.
     pub(crate) fn is_corrupt(&self) -> bool {
-        self.node.local.machine.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt)
+        self.node.local.machine.is_corrupt()
     }
 
     /// Whether this member's state exceeds the quota.

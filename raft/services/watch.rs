@@ -118,7 +118,7 @@ impl Member {
         needs_leader: bool,
     ) -> mpsc::Receiver<Result<pb::WatchResponse, Status>> {
         let (replies, responses) = mpsc::channel(RESPONSE_QUEUE_LEN);
-        let session = Session {
+        let mut session = Session {
             member: self.arc(),
             replies: replies.clone(),
             watchers: BTreeMap::new(),
@@ -128,6 +128,8 @@ impl Member {
         };
         tokio::spawn(async move {
             if let Err(End::Failed(status)) = session.run(requests, needs_leader).await {
+                let _ = session.withdraw_wrong_data().await;
+                drop(session);
                 // The client may have disconnected.
                 let _ = replies.send(Err(status)).await;
             }
@@ -137,7 +139,7 @@ impl Member {
 }
 
 impl Session {
-    async fn run(mut self, mut requests: impl WatchRequests, needs_leader: bool) -> Result<(), End> {
+    async fn run(&mut self, mut requests: impl WatchRequests, needs_leader: bool) -> Result<(), End> {
         let mut revisions = self.member.node.local.machine.hub().subscribe();
         let mut leaders = self.member.node.leadership();
         let mut tick = tokio::time::interval(self.member.config.flags.watch_progress_notify_interval);
@@ -179,6 +181,16 @@ impl Session {
                 () = std::future::ready(()), if behind => {}
             }
         }
+    }
+
+    /// Cancels all watches as compacted if this member's data differ, so that clients read their caches anew.
+    async fn withdraw_wrong_data(&mut self) -> Result<(), End> {
+        if self.member.node.differs.is_cancelled() {
+            for (id, watcher) in std::mem::take(&mut self.watchers) {
+                self.compacted(id, watcher.next).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn request(&mut self, request: pb::WatchRequest, now: i64) -> Result<(), End> {

@@ -107,7 +107,9 @@ async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Res
             () = real::publish(&config, &node, identity.instance) => Ok(()),
             () = client::run_all(world, host, &server) => Ok(()),
             error = rejoin::detect_removal(&config, &transport, &node.local) => Err(error),
-            () = corruption::watch(&node) => Err(Error::Differs { path: config.flags.data_dir.clone() }),
+            () = corruption::watch(&node, config.flags.corrupt_check_time) => {
+                Err(Error::Differs { path: config.flags.data_dir.clone() })
+            }
         }
     };
     tokio::select! {

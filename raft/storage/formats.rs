@@ -155,6 +155,7 @@ fn messages_between_members_are_frozen() {
     let replacement = Replacement { cluster: 1, old: 2, id: 3, urls: vec!["u".into()] };
     request("Replace", Request::Replace(replacement), "020f010203010175");
     request("Sums", Request::Sums, "0210");
+    request("Hash", Request::Hash { index: 3, revision: 4 }, "02110308");
 }
 
 /// One of each kind.
@@ -213,4 +214,5 @@ fn responses_between_members_are_frozen() {
         "020901020101010175010201",
     );
     reply("Sums", Reply::Sums { format: 1, sums: vec![(1, 2)] }, "020a01010102");
+    reply("Hash", Reply::Hash { hash: Some(7), is_copy: true }, "020b010701");
 }

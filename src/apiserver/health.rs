@@ -19,6 +19,9 @@ use tokio_util::sync::CancellationToken;
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between probes of the store.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// For the load balancer: the address of each master that the store's leader does not hear, or `none`. Only the
+/// leader's process sends it.
+const SILENT_HEADER: &str = "trireme-silent-master";
 
 type Check = (&'static str, fn(&Server) -> Result<(), String>);
 
@@ -101,6 +104,17 @@ pub(crate) fn run_all(server: &Server) {
 
 /// Answers a health request.
 pub(crate) fn answer(server: &Server, info: &RequestInfo) -> Response {
+    let mut response = report(server, info);
+    if let Some(silent) = server.kv().silent_members() {
+        let words = silent.iter().map(ToString::to_string).chain(silent.is_empty().then(|| "none".into()));
+        for value in words.filter_map(|word| word.parse().ok()) {
+            response.headers_mut().append(SILENT_HEADER, value);
+        }
+    }
+    response
+}
+
+fn report(server: &Server, info: &RequestInfo) -> Response {
     let (endpoint, wanted) =
         info.path.trim_matches('/').split_once('/').unwrap_or((info.path.trim_matches('/'), ""));
     let endpoint = ENDPOINTS.into_iter().find(|known| *known == endpoint).unwrap_or("healthz");

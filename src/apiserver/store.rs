@@ -260,6 +260,10 @@ pub trait Kv: Send + Sync + 'static {
     async fn lease_revoke(&self, id: i64) -> KvResult<()>;
     /// Discards the history before a revision.
     async fn compact(&self, revision: u64) -> KvResult<()>;
+    /// The addresses of the members that the store's leader does not hear, if it runs in this process.
+    fn silent_members(&self) -> Option<Vec<std::net::IpAddr>> {
+        None
+    }
     /// Whether the stored value of this key may have another [`Form`] than a new write would.
     fn may_be_outdated(&self, _key: &str) -> bool {
         false

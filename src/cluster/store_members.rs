@@ -69,6 +69,19 @@ impl StoreClient {
         Ok(answer.map_err(Error::api("list the store's alarms"))?.into_inner().alarms)
     }
 
+    /// Disarms the CORRUPT alarms.
+    pub async fn disarm_corruption(&mut self) -> Result<()> {
+        for raised in self.alarms().await?.iter().filter(|one| one.alarm() == pb::AlarmType::Corrupt) {
+            let action = pb::alarm_request::AlarmAction::Deactivate.into();
+            let request = pb::AlarmRequest { action, member_id: raised.member_id, alarm: raised.alarm };
+            self.maintenance
+                .alarm(with_timeout(request))
+                .await
+                .map_err(Error::api("disarm the store's alarm"))?;
+        }
+        Ok(())
+    }
+
     /// Streams a snapshot of all keys, as `etcdctl snapshot save` does.
     pub async fn snapshot(&mut self) -> Result<Streaming<pb::SnapshotResponse>> {
         let answer = self.maintenance.snapshot(Request::new(pb::SnapshotRequest {})).await;

@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 use prometheus_client::registry::Registry;
 use std::{
     fmt,
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -40,6 +41,9 @@ pub trait LocalMember: Kv + Lease<LeaseKeepAliveStream = Messages<pb::LeaseKeepA
         &self,
         request: Request<Messages<pb::WatchRequest>>,
     ) -> Result<Messages<pb::WatchResponse>, Status>;
+
+    /// If the member leads: the addresses of the members that have stopped answering it.
+    fn silent_peers(&self) -> Option<Vec<IpAddr>>;
 
     /// The member's current metrics.
     fn metrics(&self) -> Registry;

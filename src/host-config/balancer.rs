@@ -49,6 +49,25 @@ fn health_check(relay: &str) -> String {
     )
 }
 
+/// The relay's rules for the server at `index`, which mark it down after one check of 2 s if it is frozen. A frozen master
+/// differs from a busy one in that the store's leader does not hear it either, and names it in a header.
+///
+/// The variable is unset after an answer, 1 while none has come, and 2 if the leader also names the server.
+fn freeze_rules((index, (name, rest)): (usize, &(String, String))) -> Option<String> {
+    let address = rest.split(' ').next()?.parse::<SocketAddr>().ok()?.ip();
+    let state = format!("var(proc.unanswered{index})");
+    let is_asked = format!("{{ req.hdr(server) -m str {name} }}");
+    Some(format!(
+        "  http-request deny deny_status 503 if {is_asked} {{ {state} -m int 2 }} {{ srv_is_up(masters/{name}) }}
+  http-request set-timeout server 2s if {is_asked} !{{ {state} -m found }}
+  http-request set-{state} int(1) if {is_asked}
+  http-response unset-{state} if {{ srv_name -m str {name} }}
+  http-response set-{state} int(1) if {{ {state} -m found }} {{ res.hdr(trireme-silent-master) -m found }}
+  http-response set-{state} int(2) if {{ {state} -m found }} {{ res.hdr_ip(trireme-silent-master) {address} }}
+"
+    ))
+}
+
 /// HAProxy's configuration.
 pub struct Balancer {
     /// Listen addresses: `bind` lines without the keyword.
@@ -152,11 +171,12 @@ impl Balancer {
              on-marked-down shutdown-sessions\n{servers}backend ports\n  \
              default-server check inter {inter} fastinter {fast_inter} downinter {fast_inter} fall {fall} rise 1\n\
              {plain}listen checks\n  mode http\n  no log\n  bind {relay}\n  \
-             timeout connect 3s\n  timeout server 3s\n  retries 0\n  http-reuse always\n  \
+             timeout connect 3s\n  timeout server 3s\n  retries 0\n  http-reuse always\n{freeze}  \
              use-server %[req.hdr(server)] if TRUE\n  http-response set-header Connection close if {{ status 404 }}\n  \
              default-server ssl verify required verifyhost kubernetes ca-file {ca}\n{plain}",
             global = self.global,
             binds = lines("bind", &self.binds, ""),
+            freeze = self.servers.iter().enumerate().filter_map(freeze_rules).collect::<String>(),
             check = health_check(&relay),
             ca = self.authority.display(),
             servers = lines("server", &servers, &limit),

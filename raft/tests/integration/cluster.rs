@@ -1,6 +1,7 @@
 //! Three members in one process, with real sockets, disks and mutual TLS, tested through the etcd API: failed
 //! leaders, lost disks, lagging followers. The tests print their timings.
 
+mod differences;
 mod loss;
 mod members;
 mod space;

@@ -81,9 +81,10 @@ impl Etcd {
             };
             let why = match failure {
                 Failure::Final(error) => return Err(error),
+                Failure::LeaderLost(why) if !is_idempotent => return Err(KvError::Unknown(why)),
                 // The member responded, so its connection is fine. Failing over at once would not help,
                 // because all members depend on the same leader.
-                Failure::Refused(why) => {
+                Failure::Refused(why) | Failure::LeaderLost(why) => {
                     if start.elapsed() > ELECTION_TIMEOUT {
                         self.fail_over(member);
                     }
@@ -155,6 +156,10 @@ impl Kv for Etcd {
         Ok(stream::unfold(Some((answers, sender)), next_message).take_until(failed_back).boxed())
     }
 
+    fn silent_members(&self) -> Option<Vec<std::net::IpAddr>> {
+        self.members.silent()
+    }
+
     async fn request_progress(&self) {
         let watches = self.watches.lock().clone();
         for sender in watches {
@@ -195,9 +200,10 @@ async fn next_message(state: WatchState) -> Option<(KvResult<super::Watched>, Wa
             None => Err(KvError::Unavailable("the store ended the watch".into())),
             Some(Err(status)) => match classify(&status, serve::error::chain(&status)) {
                 Failure::Final(error) => Err(error),
-                Failure::Refused(why) | Failure::NotSent(why) | Failure::Unknown(why) => {
-                    Err(KvError::Unavailable(why))
-                }
+                Failure::Refused(why)
+                | Failure::NotSent(why)
+                | Failure::Unknown(why)
+                | Failure::LeaderLost(why) => Err(KvError::Unavailable(why)),
             },
         };
         match message {

@@ -67,6 +67,10 @@ impl Kv for Encrypted {
         Ok(watch.boxed())
     }
 
+    fn silent_members(&self) -> Option<Vec<std::net::IpAddr>> {
+        self.kv.silent_members()
+    }
+
     async fn request_progress(&self) {
         self.kv.request_progress().await;
     }

@@ -28,6 +28,8 @@ pub(super) enum Failure {
     NotSent(String),
     /// The request may have taken effect.
     Unknown(String),
+    /// The request may have taken effect. The member is healthy, but has lost its leader.
+    LeaderLost(String),
 }
 
 /// Classifies a gRPC error from a member. `text` is its description. etcd's protocol tells some errors apart only
@@ -53,6 +55,10 @@ pub(super) fn classify(status: &Status, text: String) -> Failure {
             | Code::Unimplemented,
             _,
         ) => Failure::Final(KvError::Refused(status.message().to_string())),
+        (_, "etcdserver: leader changed") => Failure::LeaderLost(text),
+        (_, message) if message.starts_with("etcdserver: request timed out, possibly due to") => {
+            Failure::LeaderLost(text)
+        }
         (_, NOT_READ) => Failure::NotSent(text),
         _ if never_sent(status) => Failure::NotSent(text),
         _ => Failure::Unknown(text),
@@ -82,6 +88,7 @@ mod tests {
                 Failure::Final(error) => error.to_string(),
                 Failure::Refused(_) | Failure::NotSent(_) => "not done".into(),
                 Failure::Unknown(_) => "perhaps".into(),
+                Failure::LeaderLost(_) => "perhaps, and the member stays".into(),
             };
             assert_eq!(got, expect, "{status:?}");
         };
@@ -89,7 +96,11 @@ mod tests {
         check(Status::unavailable(NOT_READ), "not done");
         check(ConnectionClosed.into(), "not done");
         check(Status::unavailable("etcdserver: request timed out"), "perhaps");
-        check(Status::unavailable("etcdserver: leader changed"), "perhaps");
+        check(Status::unavailable("etcdserver: leader changed"), "perhaps, and the member stays");
+        check(
+            Status::unavailable("etcdserver: request timed out, possibly due to connection lost"),
+            "perhaps, and the member stays",
+        );
         check(Status::unknown("transport error"), "perhaps");
         check(Status::resource_exhausted("h2 protocol error"), "perhaps");
         check(

@@ -129,6 +129,11 @@ impl Members {
         self.all.len() > 1
     }
 
+    /// The addresses that the member in this process reports as silent.
+    pub(super) fn silent(&self) -> Option<Vec<std::net::IpAddr>> {
+        self.config.in_process.member()?.silent_peers()
+    }
+
     /// Index of the member in use.
     pub(super) fn current(&self) -> usize {
         self.current.load(Ordering::SeqCst)
@@ -229,6 +234,10 @@ impl Members {
             }
         }
         self.failed_back().cancel();
+        // An idle connection would go on pinging. It ends with its last request.
+        for member in &self.all[1..] {
+            member.channel.lock().await.take();
+        }
     }
 
     /// Whether the first member serves requests. A member that is up but partitioned from the others does

@@ -236,7 +236,8 @@ fn stop_and_copy(
 fn force_new_cluster(setup: &Setup, progress: &mut StepProgress, handle: &Handle) -> Result<()> {
     let (mut store, pki) = (RecoveryProcess::start(setup)?, setup.host.paths.config.join("pki"));
     let has_answered = async || match StoreClient::connect_any(&pki, &[setup.host.address]).await {
-        Ok(_) => Ok(true),
+        // The members that differed from this one are no longer in the cluster.
+        Ok(mut client) => client.disarm_corruption().await.map(|()| true).map_err(|error| error.to_string()),
         Err(_) if matches!(store.0.try_wait(), Ok(Some(_))) => Ok(false),
         Err(error) => Err(error.to_string()),
     };

@@ -149,6 +149,9 @@ fn voters(report: &Report) -> usize {
     report.hosts.iter().filter(|host| host.role == Role::Master && host.store != Some("learner")).count()
 }
 
+const MEMBERS_DIFFER: &str = "the masters' data differ, and writes are refused. Choose the master whose data you keep, and \
+    follow \"Members that differ\" in /usr/share/doc/trireme/docs/store.md";
+
 /// The store's problems: quorum and alarms.
 fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     let votes = voters(report);
@@ -181,7 +184,11 @@ fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
             "store",
             format!("alarm {alarm}"),
             report.history.since(Finding::Alarm(alarm), now),
-            "see the manual: /usr/share/doc/trireme/docs/store.md",
+            if alarm.starts_with("CORRUPT") {
+                MEMBERS_DIFFER
+            } else {
+                "see the manual: /usr/share/doc/trireme/docs/store.md"
+            },
         )
     }));
     found

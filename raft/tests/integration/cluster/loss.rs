@@ -193,37 +193,8 @@ async fn a_member_rejoins_after_losing_its_state() {
     check(|lost| fs::remove_dir_all(lost.member("state")).unwrap()).await;
 }
 
-fn delete_newest_record(state: &Path) {
-    let parts = ["default", "kv", "lease", "member", "meta", "alarm"];
-    let parts = parts.map(|part| ColumnFamilyDescriptor::new(part, Options::default()));
-    let state = DB::open_cf_descriptors(&Options::default(), state, parts).unwrap();
-    let kv = state.cf_handle("kv").unwrap();
-    let (record, _) = state.iterator_cf(&kv, rocksdb::IteratorMode::End).next().unwrap().unwrap();
-    state.delete_cf(&kv, record).unwrap();
-}
-
-/// One record is deleted from the state, which no local check can detect. The members' checksums differ once
-/// that key is written again.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_rejoins_after_checksums_reveal_a_lost_record() {
-    let mut cluster = Cluster::started(3, "").await;
-    let lost = (cluster.leader().await + 1) % 3;
-    let old = id(&cluster, lost).await;
-    cluster.kv(lost).put(put("k", "v")).await.unwrap();
-    cluster.agree().await;
-    cluster.stop(lost).await;
-    delete_newest_record(&cluster.data(lost).join("member/state"));
-    cluster.start(lost);
-    // A checksum covers 1000 entries, and the one in progress at startup is not compared.
-    let mut kv = cluster.kv((lost + 1) % 3);
-    for _ in 0..2100 {
-        kv.put(put("k", "v")).await.unwrap();
-    }
-    until_replaced(&cluster, lost, old).await;
-}
-
 /// Waits until the member `lost` of three is a voter with another ID than `old`, and agrees with the others.
-async fn until_replaced(cluster: &Cluster, lost: usize, old: u64) {
+pub(super) async fn until_replaced(cluster: &Cluster, lost: usize, old: u64) {
     let begun = Instant::now();
     let back = |members: &[etcd::pb::Member]| {
         members.len() == 3 && members.iter().all(|member| member.id != old && !member.is_learner)
