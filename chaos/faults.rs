@@ -72,6 +72,7 @@ fn inject(testbed: &Arc<Testbed>, step: &Step, victims: &[Host], await_failover:
         Action::Delay => network::delay(it),
         Action::FullDisk => disks::fill(it),
         Action::SlowDisk => disks::stall(it),
+        Action::WrongValue => disks::falsify(it),
         Action::DamageDisk => disks::damage(it),
         Action::WipeDisk => disks::wipe(it),
         Action::ReplaceMember => operations::replace_member(it),

@@ -11,7 +11,7 @@ mod contests;
 mod deletions;
 mod flood;
 pub(crate) mod goals;
-mod keys;
+pub(crate) mod keys;
 mod limits;
 mod observers;
 mod operator;

@@ -9,10 +9,13 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use rand::Rng;
 use rand::seq::IndexedRandom;
+use rocksdb::{DB, IteratorMode};
 use sandbox::disk::{self, Disk};
 use sandbox::power;
 
-use super::{Injection, Undo, operations};
+use super::{Injection, Undo, operations, processes};
+use crate::script::counted;
+use crate::workloads::keys;
 use crate::{Error, Result};
 
 /// The extensions of the data files of RocksDB and etcd. etcd's database is named `db`.
@@ -75,6 +78,34 @@ pub(super) fn damage(it: &mut Injection<'_>) -> Result<String> {
 
 pub(super) fn wipe(it: &mut Injection<'_>) -> Result<String> {
     lose_data(it, |_, data| power::remove(data).map(|()| "the data directory was deleted".into()))
+}
+
+pub(super) fn falsify(it: &Injection<'_>) -> Result<String> {
+    if it.testbed.is_upstream() {
+        return Err(Error::NoEffect("this harness cannot write etcd's files".into()));
+    }
+    operations::require_redundancy(it)?;
+    let down = it.testbed.supervisor.keep_down(it.victims, &["store"]);
+    // After a kill, the member could apply the right value again from its log.
+    processes::shut_down(it, it.victim(), &["store"])?;
+    let changed = falsify_state(&it.victim().store_data().join("member/state"));
+    it.hold();
+    drop(down);
+    it.testbed.wait_for_store()?;
+    counted(changed.map_err(Error::api("change a value of the store"))?, "value was changed")
+}
+
+fn falsify_state(path: &Path) -> std::result::Result<u64, rocksdb::Error> {
+    let options = rocksdb::Options::default();
+    let state = DB::open_cf(&options, path, DB::list_cf(&options, path)?)?;
+    let Some(records) = state.cf_handle("kv") else { return Ok(0) };
+    for entry in state.iterator_cf(&records, IteratorMode::Start) {
+        let (key, record) = entry?;
+        if let Some(wrong) = keys::falsified(&record) {
+            return state.put_cf(&records, key, wrong).map(|()| 1);
+        }
+    }
+    Ok(0)
 }
 
 /// Kills the member, damages its data, restarts it, and waits until all members of the store are healthy. A

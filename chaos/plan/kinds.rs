@@ -50,6 +50,7 @@ pub(crate) enum Action {
     SlowDisk,
     DamageDisk,
     WipeDisk,
+    WrongValue,
     JumpClock,
     ReplaceMember,
     Restore,
@@ -97,10 +98,10 @@ impl Action {
     /// Whether it needs a healthy cluster and no other fault beside it. Losing the data of one member while another
     /// is down would exceed what three members can tolerate.
     pub(crate) fn runs_alone(self) -> bool {
-        use Action::{DamageDisk, ReplaceMember, Restore, RollingRestart, WipeDisk};
+        use Action::{DamageDisk, ReplaceMember, Restore, RollingRestart, WipeDisk, WrongValue};
         self.is_outage()
             || self.only_slows()
-            || matches!(self, DamageDisk | WipeDisk | ReplaceMember | Restore | RollingRestart)
+            || matches!(self, DamageDisk | WipeDisk | WrongValue | ReplaceMember | Restore | RollingRestart)
     }
 
     /// Whether it slows all masters alike, so that no election could help.
@@ -197,6 +198,7 @@ const ROWS: &[Row] = {
         ("disks", "slow-disk", SlowDisk, StoreLeader, 6..=10, "stall the store leader's disk again and again, for up to 2 s"),
         ("disks", "damage-disk", DamageDisk, AnyMaster, 1..=3, "kill a store member and flip bits in one of its files"),
         ("disks", "wipe-disk", WipeDisk, AnyMaster, 1..=3, "kill a store member and delete its data"),
+        ("disks", "wrong-value", WrongValue, AnyMaster, 1..=3, "stop a store member and change one value in its intact files"),
         ("clocks", "clock-master", JumpClock, ActiveControllerManager, 6..=10, "step the clock of the active controller manager's master, and back"),
         ("clocks", "clock-node", JumpClock, AnyNode, 6..=10, "step a node's clock, and back"),
         ("operations", "replace-member", ReplaceMember, AnyMaster, 1..=3, "remove a store member and add an empty one in its place"),

@@ -1,11 +1,12 @@
 //! Durations, percentiles, and the gaps between successes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
 use serde::{Serialize, Serializer};
 
-use crate::history::{BALANCER, Call, History, ProbeTarget, SECOND, Time, seconds};
+use crate::history::{ANCHOR, BALANCER, Call, History, ProbeTarget, SECOND, Time, seconds};
 
 pub(super) const MILLISECOND: Time = SECOND / 1000;
 
@@ -81,7 +82,7 @@ pub(super) fn latency<'a>(calls: impl IntoIterator<Item = &'a Call>) -> Distribu
 pub(super) enum Gap {
     /// Acknowledged writes at any server.
     Write,
-    /// Acknowledged writes through the load balancer.
+    /// The answers to each client of the load balancer. The longest gap of any counts.
     Client,
     Scheduler,
     Controllers,
@@ -112,7 +113,7 @@ impl Gap {
         };
         match self {
             Self::Write => Successes::new(writes.map(attempt)),
-            Self::Client => Successes::new(writes.filter(|call| call.server == BALANCER).map(attempt)),
+            Self::Client => Successes::of_clients(history),
             Self::Scheduler => probes(ProbeTarget::Scheduler),
             Self::Controllers => probes(ProbeTarget::Controllers),
             Self::Address => probes(ProbeTarget::Address),
@@ -120,26 +121,39 @@ impl Gap {
     }
 }
 
-/// The times at which an activity succeeded, in order.
+/// For each client of an activity, the times at which it succeeded, in order.
 ///
 /// The first and the last attempt are always included, so that an outage that never ends is measured too.
-pub(super) struct Successes(Vec<Time>);
+pub(super) struct Successes(Vec<Vec<Time>>);
 
 impl Successes {
+    fn of_clients(history: &History) -> Self {
+        let balanced = || history.calls.iter().filter(|call| call.server == BALANCER);
+        // The client that creates the anchor makes requests only before and after the run.
+        let writes = balanced().filter(|call| call.is_write() && call.request.key() != Some(ANCHOR));
+        let of_client = |client| {
+            let calls = balanced().filter(|call| call.client == client);
+            Self::new(calls.map(|call| (call.end, call.failure().is_none()))).0
+        };
+        Self(BTreeSet::from_iter(writes.map(|call| call.client)).into_iter().flat_map(of_client).collect())
+    }
+
     /// Takes the time of each attempt and whether it succeeded, in any order.
     fn new(attempts: impl Iterator<Item = (Time, bool)>) -> Self {
         let mut attempts: Vec<_> = attempts.collect();
         attempts.sort_unstable();
         let bounds = |index| index == 0 || index + 1 == attempts.len();
         let kept = attempts.iter().enumerate().filter(|&(index, &(_, succeeded))| succeeded || bounds(index));
-        Self(kept.map(|(_, &(at, _))| at).collect())
+        Self(vec![kept.map(|(_, &(at, _))| at).collect()])
     }
 
     /// Among the gaps between consecutive successes that overlap `window`, returns the longest. The gap is
     /// not clipped to `window`.
     pub(super) fn longest_gap(&self, window: &Range<Time>) -> Option<Elapsed> {
-        let first = self.0.partition_point(|&at| at <= window.start).saturating_sub(1);
-        let overlapping = self.0[first..].windows(2).take_while(|pair| pair[0] < window.end);
+        let overlapping = self.0.iter().flat_map(|times| {
+            let first = times.partition_point(|&at| at <= window.start).saturating_sub(1);
+            times[first..].windows(2).take_while(|pair| pair[0] < window.end)
+        });
         overlapping.map(|pair| Elapsed(pair[1] - pair[0])).max()
     }
 }
@@ -153,6 +167,14 @@ mod tests {
         let successes = Successes::new([100, 0, 10, 105].into_iter().map(|at| (at, true)));
         let gaps = [0..10, 5..11, 40..50, 99..200, 100..200, 105..200].map(|at| successes.longest_gap(&at));
         assert_eq!(gaps, [Some(10), Some(90), Some(90), Some(90), Some(5), None].map(|gap| gap.map(Elapsed)));
+    }
+
+    #[test]
+    fn a_lucky_client_does_not_hide_the_gap_of_another() {
+        assert_eq!(
+            Successes(vec![vec![0, 10, 20, 30], vec![1, 29]]).longest_gap(&(5..25)),
+            Some(Elapsed(28))
+        );
     }
 
     #[test]

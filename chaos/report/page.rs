@@ -14,7 +14,7 @@ use crate::rules::Finding;
 #[rustfmt::skip]
 const DEFINITIONS: [(&str, &str); 7] = [
     ("Write gap", "A success is a write that any API server acknowledged."),
-    ("Client gap", "A success is a write that was acknowledged through the load balancer."),
+    ("Client gap", "A success is an answer through the load balancer. The client with the longest gap counts."),
     ("Scheduler, controller gap", "A success is a successful probe. Probes run about every 100 ms."),
     ("Failed, cut", "Requests through the load balancer that failed, and those that lost their connection."),
     ("Requests", "All requests, also those sent to one master directly. Failures are counted at the load-balanced endpoint; latency excludes them."),

@@ -87,6 +87,11 @@ impl Disk {
         self.0.lock().databases.iter_mut().for_each(|database| database.is_corrupt = true);
     }
 
+    /// Replaces the values for which `change` returns another in the database of a folder, and syncs it. Returns their number.
+    pub fn rewrite(&self, folder: &Path, change: impl Fn(&[u8]) -> Option<Vec<u8>>) -> u64 {
+        index_in(folder).map_or(0, |index| self.0.lock().databases[index].rewrite(change))
+    }
+
     pub(crate) fn space(&self) -> Space {
         Space { total: CAPACITY_BYTES, available: self.0.lock().available() }
     }
@@ -100,8 +105,7 @@ impl Disk {
 
     pub(crate) fn open(&self, folder: &Path, families: &[ColumnFamily]) -> io::Result<Arc<dyn Database>> {
         let mut volume = self.0.lock();
-        let known = fs::read_to_string(folder.join(ID_FILE)).ok().and_then(|text| text.parse().ok());
-        let index = known.unwrap_or(volume.databases.len());
+        let index = index_in(folder).unwrap_or(volume.databases.len());
         if index == volume.databases.len() {
             fs::create_dir_all(folder)?;
             fs::write(folder.join(ID_FILE), index.to_string())?;
@@ -123,6 +127,10 @@ impl Volume {
             .as_ref()
             .map_or(CAPACITY_BYTES / 2, |(folder, limit)| limit.saturating_sub(self.used(folder)))
     }
+}
+
+fn index_in(folder: &Path) -> Option<usize> {
+    fs::read_to_string(folder.join(ID_FILE)).ok()?.parse().ok()
 }
 
 /// The size of the real files at and below a path.

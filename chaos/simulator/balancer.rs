@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use host_config::{balancer::Timeouts, components::API_PORT};
+use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use platform::net::{self, KeepAlive, Listener, Socket};
 use sandbox::Host;
@@ -19,6 +20,8 @@ use crate::workloads::{Api, Query};
 const TIMEOUTS: Timeouts = Timeouts::MASTER;
 /// `timeout check`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a check that follows an answer.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first attempt to connect, and `retries`.
 const ATTEMPTS: usize = 4;
 /// `error-limit`: this many failed connections in a row mark a server down.
@@ -33,12 +36,23 @@ enum Health {
     Down,
 }
 
+/// The state of a server's last check.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Request {
+    #[default]
+    Answered,
+    Open,
+    /// It is open, and the store's leader has named the server as silent.
+    Frozen,
+}
+
 /// A master as an active server, or as a backup, which only needs an open port.
 #[derive(Default)]
 struct Server {
     address: String,
     is_backup: bool,
     health: Health,
+    request: Request,
     failed_checks: u8,
     failed_connections: u8,
     /// Cancelled when the server is marked down.
@@ -62,6 +76,17 @@ impl Server {
             tracing::info!(server = self.address, self.is_backup, "marked down");
             std::mem::take(&mut self.sessions).cancel();
         }
+    }
+
+    /// Returns the timeout for a request, or `None` if the check fails without one.
+    fn begin_request(&mut self) -> Option<Duration> {
+        let limit = match self.request {
+            Request::Frozen if self.health != Health::Down => return None,
+            Request::Answered => FIRST_CHECK_TIMEOUT,
+            _ => CHECK_TIMEOUT,
+        };
+        self.request = Request::Open;
+        Some(limit)
     }
 
     /// Records the result of a health check, and returns the pause until the next one.
@@ -90,6 +115,17 @@ impl Server {
 }
 
 impl Servers {
+    fn answered(&mut self, index: usize, headers: &http::HeaderMap) {
+        self.all[index].request = Request::Answered;
+        let named = Vec::from_iter(headers.get_all("trireme-silent-master"));
+        for server in
+            self.all.iter_mut().filter(|server| server.request != Request::Answered && !named.is_empty())
+        {
+            let is_named = named.iter().any(|address| **address == server.address);
+            server.request = if is_named { Request::Frozen } else { Request::Open };
+        }
+    }
+
     /// The next server that is up, or else the next backup.
     fn choose(&mut self) -> Option<usize> {
         let count = self.all.len();
@@ -129,21 +165,25 @@ async fn check_forever(servers: &Shared, index: usize, api: Option<Api>) {
     let (api, address) =
         (api.map(|api| api.on(Handle::current())), servers.lock().all[index].address.clone());
     loop {
-        let passed = check(&address, api.as_ref()).await;
+        let passed = check(servers, index, &address, api.as_ref()).await;
         let pause = servers.lock().all[index].checked(passed);
         sleep(pause).await;
     }
 }
 
 /// A plain connection shows that the port is open, and then a lasting TLS connection asks the server.
-async fn check(address: &str, api: Option<&Api>) -> Option<Health> {
+async fn check(servers: &Shared, index: usize, address: &str, api: Option<&Api>) -> Option<Health> {
     let limit = time(TIMEOUTS.inter).min(time(TIMEOUTS.connect));
     timeout(limit, net::connect(address, API_PORT, None)).await.ok()?.ok()?;
     let Some(api) = api else { return Some(Health::Up) };
-    let answer = timeout(CHECK_TIMEOUT, api.exchange(&Query::get("/readyz?shutdown=404"))).await;
-    match answer.inspect_err(|_| api.close()).ok()?.ok()? {
-        (200, _) => Some(Health::Up),
-        (404, _) => Some(Health::Draining),
+    let limit = servers.lock().all[index].begin_request()?;
+    let answer = timeout(limit, api.open(&Query::get("/readyz?shutdown=404"))).await;
+    let (head, body) = answer.inspect_err(|_| api.close()).ok()?.ok()?.into_parts();
+    servers.lock().answered(index, &head.headers);
+    timeout(limit, body.collect()).await.ok()?.ok()?;
+    match head.status.as_u16() {
+        200 => Some(Health::Up),
+        404 => Some(Health::Draining),
         _ => None,
     }
 }

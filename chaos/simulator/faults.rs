@@ -60,6 +60,7 @@ pub(super) async fn inject(cluster: &Cluster, step: &Step, victims: &[Host]) -> 
         Action::DamageDisk | Action::WipeDisk => {
             store::lose_data(it, step.kind.action == Action::WipeDisk).await
         }
+        Action::WrongValue => store::falsify(it).await,
         Action::ReplaceMember => store::replace_member(it).await,
         Action::Restore => store::restore(it).await,
         Action::Compact => store::compact(it).await,

@@ -142,6 +142,15 @@ impl Store {
         Ok(members.iter().find(|member| member.peer_ur_ls.contains(&host.peer_url())).map(|member| member.id))
     }
 
+    #[cfg(test)]
+    pub(super) async fn move_leader(&self, leader: &str, to: &Host) -> Answer<()> {
+        let request =
+            pb::MoveLeaderRequest { target_id: self.member_id(leader, to).await?.unwrap_or_default() };
+        self.call(leader, async |channel| MaintenanceClient::new(channel).move_leader(request).await)
+            .await
+            .map(drop)
+    }
+
     pub(super) async fn remove_member(&self, master: &str, id: u64) -> Answer<()> {
         let request = pb::MemberRemoveRequest { id };
         self.call(master, async |channel| ClusterClient::new(channel).member_remove(request).await)

@@ -3,6 +3,7 @@
 
 mod extenders;
 mod failover;
+mod masters;
 mod scheduler;
 
 use std::process::Command;
@@ -40,6 +41,10 @@ struct Setting {
 struct Story {
     cluster: Cluster,
     api: Arc<Api>,
+}
+
+fn replicated() -> Setting {
+    Setting { is_replicated: true, ..Setting::default() }
 }
 
 impl Setting {

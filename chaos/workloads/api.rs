@@ -120,7 +120,7 @@ impl Api {
     }
 
     /// Sends a request and returns the response's head.
-    pub(super) async fn open(&self, query: &Query) -> ApiResult<Response<Incoming>> {
+    pub(crate) async fn open(&self, query: &Query) -> ApiResult<Response<Incoming>> {
         let mut failure = Failure::TimedOut;
         // As client-go does, repeat a request that a closing connection has not processed.
         for _ in 0..3 {

@@ -32,6 +32,16 @@ pub(super) async fn anchor(client: &Client) -> ApiResult<()> {
     }
 }
 
+/// If a record of the store is that of the key that never changes: the record with another value. Every list shows it.
+pub(crate) fn falsified(record: &[u8]) -> Option<Vec<u8>> {
+    let after =
+        |text: &str| Some(record.windows(text.len()).position(|at| at == text.as_bytes())? + text.len());
+    let digit = after(&format!("/configmaps/chaos-keys/k{ANCHOR}")).and(after(r#""value":""#))?;
+    let mut wrong = record.to_vec();
+    wrong[digit] = if record[digit] == b'9' { b'8' } else { b'9' };
+    Some(wrong)
+}
+
 /// Makes one random request.
 pub(super) async fn request(client: &Client) -> Option<()> {
     let outcome = call(client, choose(client)).await;

@@ -122,6 +122,20 @@ impl Contents {
         all - keep
     }
 
+    pub(super) fn rewrite(&mut self, change: impl Fn(&[u8]) -> Option<Vec<u8>>) -> u64 {
+        let mut writes = Vec::new();
+        for (name, family) in &self.current.0 {
+            for (key, value) in &family.entries {
+                writes.extend(change(value).map(|value| Write::Put(name, key.clone(), value.into())));
+            }
+        }
+        writes.iter().for_each(|write| self.current.apply(write));
+        let count = writes.len() as u64;
+        self.unsynced.push(writes);
+        self.flush();
+        count
+    }
+
     /// Makes the unsynced batches durable.
     fn flush(&mut self) {
         self.unsynced.drain(..).flatten().for_each(|write| self.durable.apply(&write));

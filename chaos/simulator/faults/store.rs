@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::Injection;
 use crate::script::counted;
 use crate::simulator::cluster::parse;
+use crate::workloads::keys;
 use crate::{Error, Result};
 
 pub(super) async fn fill(it: &Injection<'_>) -> Result<String> {
@@ -70,6 +71,17 @@ pub(super) async fn lose_data(it: &Injection<'_>, wipes: bool) -> Result<String>
     it.hold_and_release().await?;
     it.cluster.script.wait_for_store(it.cluster).await?;
     Ok(if wipes { "the data directory was deleted" } else { "the databases were corrupt" }.into())
+}
+
+pub(super) async fn falsify(it: &Injection<'_>) -> Result<String> {
+    it.cluster.script.require_redundancy(it.cluster).await?;
+    it.cluster.keep_down(it.victim(), &["store"]);
+    let changed =
+        it.machine().disk().rewrite(&it.victim().store_data().join("member/state"), keys::falsified);
+    it.cluster.processes(it.victim(), Some(&["store"])).into_iter().for_each(simulation::Process::kill);
+    it.hold_and_release().await?;
+    it.cluster.script.wait_for_store(it.cluster).await?;
+    counted(changed, "value was changed")
 }
 
 pub(super) async fn replace_member(it: &Injection<'_>) -> Result<String> {

@@ -6,13 +6,9 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SCHEDULER_LEASE, Setting, Story};
+use super::{SCHEDULER_LEASE, Setting, Story, replicated};
 use crate::plan::CONTROL_PLANE;
 use crate::workloads::Query;
-
-fn replicated() -> Setting {
-    Setting { is_replicated: true, ..Setting::default() }
-}
 
 /// Asserts that a new pod is bound within a limit, counted from `start`.
 async fn assert_bound_within(story: &Story, name: &str, start: Instant, limit: Duration) {

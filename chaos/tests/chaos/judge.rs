@@ -27,9 +27,6 @@ const GAP_TARGETS: [(&str, f64); 6] = [
 ];
 /// The factor by which a gap may exceed its target, because the machine may be busy.
 const TIME_SLACK: f64 = 5.0;
-/// The seconds until the load balancer marks a paused master down, whose kernel still accepts connections: three health
-/// checks must time out. Until then it keeps sending clients there.
-const PAUSE_DETECTION: f64 = 10.5;
 /// The seconds between the end of a fault and the earliest start of the next.
 const AFTERMATH: f64 = 3.0;
 /// A seed that puts `poweroff-all` last.
@@ -157,9 +154,7 @@ fn assert_gaps_are_short(report: &Value) {
         let gaps =
             format!("{anywhere:.2} s, at the load balancer {writes:.2} s, for one client {single:.2} s");
         println!("gap after {kind:<16} {gaps}; target {target} s");
-        let (limit, detection) =
-            (target * TIME_SLACK, if kind == "pause-leader" { PAUSE_DETECTION } else { 0.0 });
-        assert!(anywhere <= limit && writes.max(single) <= limit + detection, "gap after {kind}: {gaps}");
+        assert!(anywhere.max(writes).max(single) <= target * TIME_SLACK, "gap after {kind}: {gaps}");
     }
 }
 
