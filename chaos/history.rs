@@ -94,6 +94,8 @@ pub(crate) struct Setup {
     pub(crate) seed: u64,
     /// The number of steps in the plan.
     pub(crate) planned: usize,
+    /// The optional workloads that were drawn; `None` for all.
+    pub(crate) workloads: Option<Vec<String>>,
     pub(crate) hosts: Vec<String>,
 }
 

@@ -3,6 +3,7 @@
 //! The same seed gives the same plan, but not the same timing. The plan names victims by role, such as the
 //! store's leader; a role is resolved to a host only when the fault begins.
 
+mod dense;
 mod kinds;
 pub(crate) mod victims;
 
@@ -24,12 +25,22 @@ pub(crate) const ROUND_PAUSE: Duration = Duration::from_secs(3);
 /// The time that a round is assumed to take for injecting its faults and recovering from them.
 const ROUND_OVERHEAD: Duration = Duration::from_secs(2);
 
+/// A moment in the store at which a fault can strike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    Election,
+    Snapshot,
+    MemberChange,
+}
+
 /// One fault of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) kind: &'static FaultKind,
     /// When it begins, counted from the start of its round.
     pub(crate) delay: Duration,
+    /// The event that lets it begin earlier.
+    pub(crate) event: Option<Event>,
     pub(crate) hold: Duration,
     /// Seeds the choices within the fault: which node, which direction, which bytes.
     pub(crate) seed: u64,
@@ -49,6 +60,10 @@ pub struct Plan {
     pub(crate) rounds: Vec<Vec<Step>>,
     /// The reason why each component has a process of its own; `None` for one process per host, as on real hosts.
     pub(crate) separation: Option<String>,
+    /// The pause before each round.
+    pub(crate) pause: Duration,
+    /// The optional workloads that were drawn; `None` for all.
+    pub(crate) workloads: Option<Vec<&'static str>>,
 }
 
 /// The choice of the faults in a plan.
@@ -82,7 +97,13 @@ impl Plan {
                 + ROUND_PAUSE;
             rounds.push(round);
         }
-        Ok(Self { seed, rounds, separation: selection.separation().map(String::from) })
+        Ok(Self {
+            seed,
+            rounds,
+            separation: selection.separation().map(String::from),
+            pause: ROUND_PAUSE,
+            workloads: None,
+        })
     }
 
     /// The number of faults.
@@ -165,7 +186,7 @@ fn next_round(remaining: &mut Vec<&'static FaultKind>, size: usize, random: &mut
         let delay = round.first().map_or(0, |first| random.random_range(0..first.hold.as_millis() as u64));
         let hold = random.random_range(kind.hold.start() * 1000..=kind.hold.end() * 1000);
         let (delay, hold) = (Duration::from_millis(delay), Duration::from_millis(hold));
-        round.push(Step { kind, delay, hold, seed: random.random() });
+        round.push(Step { kind, delay, event: None, hold, seed: random.random() });
     }
     round
 }

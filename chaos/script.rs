@@ -12,7 +12,7 @@ use sandbox::{Host, Role, error_chain, interrupt};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{Check, Failover, Fault, Goal, LeaderRole, Record, Recorder, Setup, seconds};
-use crate::plan::{Plan, ROUND_PAUSE, Step, victims};
+use crate::plan::{Event, Plan, ROUND_PAUSE, Step, victims};
 use crate::workloads::goals::{self, GoalResult};
 use crate::workloads::{Group, Workloads};
 use crate::{Error, Result};
@@ -30,6 +30,11 @@ pub(crate) trait Cluster {
     /// Injects a fault, holds it and undoes it. Returns how it was verified. With `await_failover`, the fault lasts
     /// until [`Script::check_failover`] returns.
     async fn inject(&self, step: &Step, victims: &[Host], await_failover: bool) -> Result<String>;
+
+    /// Returns at the next such event, if this kind of cluster can observe it.
+    async fn until(&self, _: Event) {
+        std::future::pending().await
+    }
 
     /// Succeeds if every master has a voting store member that answers.
     async fn store_health(&self) -> GoalResult;
@@ -120,10 +125,11 @@ impl Script {
             version: self.workloads.anchor().await?,
             seed: plan.seed,
             planned: plan.steps(),
+            workloads: plan.workloads.as_ref().map(|names| names.iter().copied().map(String::from).collect()),
             hosts: self.hosts.iter().map(|host| host.name.clone()).collect(),
             ..setup
         }));
-        self.workloads.start(self.settings.pace);
+        self.workloads.start(self.settings.pace, plan.workloads.as_deref());
         Ok(())
     }
 
@@ -131,7 +137,7 @@ impl Script {
     pub(crate) async fn inject_all(&self, cluster: &impl Cluster, plan: &Plan) -> Instant {
         self.print(&format!("{:>7}  {:<42} LEADER  REQUESTS/S  FAILED  LONGEST GAP", "TIME", "FAULT"));
         for round in plan.rounds.iter().take_while(|_| !interrupt::is_set()) {
-            pause(ROUND_PAUSE).await;
+            pause(plan.pause).await;
             // Before a round with only one fault, wait until the cluster is healthy, so that any measured outage
             // is due to that fault alone. If the cluster does not recover, the run continues, and the final
             // checks report it.
@@ -155,7 +161,10 @@ impl Script {
     }
 
     async fn inject(&self, cluster: &impl Cluster, step: &Step, claims: &ClaimedHosts, await_failover: bool) {
-        pause(step.delay).await;
+        match step.event {
+            Some(event) => _ = timeout(step.delay, cluster.until(event)).await,
+            None => pause(step.delay).await,
+        }
         let hosts = self.claim(step, claims).await;
         let victims: Vec<String> = hosts.iter().flatten().map(|host| host.name.clone()).collect();
         let title = format!("{} {}", step.kind.name, victims.join(" "));

@@ -13,12 +13,14 @@ mod credentials;
 mod faults;
 mod kubelet;
 mod logs;
+mod paths;
 mod search;
 mod store;
 #[cfg(test)]
 mod stories;
 mod table;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -60,6 +62,10 @@ pub struct Options {
     /// Keep injecting faults for about this many simulated minutes.
     #[arg(long, default_value_t = 1.0, value_parser = parse_minutes)]
     minutes: f64,
+    /// Search for bugs: each seed draws a few kinds of fault and of work. Faults are short, overlap, and strike at
+    /// elections, snapshots and changes of members, and commits are delayed.
+    #[arg(long)]
+    dense: bool,
     /// Make the clients and probes pause this many times as long as on a sandbox. With 1, gaps are measured as finely
     /// as there, and a seed takes longer.
     #[arg(long, default_value_t = DEFAULT_PACE, value_parser = value_parser!(u32).range(1..=20))]
@@ -100,6 +106,8 @@ struct Trace {
     hash: u64,
     /// The simulated time, without the days that were skipped.
     seconds: f64,
+    /// How often each rare path was reached.
+    paths: BTreeMap<String, u64>,
 }
 
 impl Options {
@@ -115,7 +123,8 @@ impl Options {
         let separating_option =
             self.separate_processes.unwrap_or(seed % 4 == 3).then_some("--separate-processes");
         let selection = Selection { names: &self.scenarios, stage: Stage::Simulator, separating_option };
-        let mut plan = Plan::new(selection, seed, Duration::from_secs_f64(self.minutes * 60.0))?;
+        let draw = if self.dense { Plan::dense } else { Plan::new };
+        let mut plan = draw(selection, seed, Duration::from_secs_f64(self.minutes * 60.0))?;
         if let Some(number) = self.only.iter().find(|number| !(1..=plan.steps()).contains(number)) {
             return Err(Error::Invalid(format!(
                 "--only {number}: the plan has the faults 1 to {}",
@@ -131,9 +140,13 @@ impl Options {
     /// The hosts of a plan, whose files lie in `folder`.
     fn layout(&self, plan: &Plan, folder: &Path) -> Result<Layout> {
         let masters = self.masters.unwrap_or(if plan.seed % 5 == 4 { 5 } else { 3 });
+        // With a short log, a member that was away for seconds needs a snapshot.
+        let of_store =
+            [("--snapshot-count=40", plan.seed.is_multiple_of(2)), ("--witness", plan.seed % 3 == 2)];
+        let drawn = of_store.into_iter().filter(|(_, is_drawn)| self.dense && *is_drawn);
         let spec = Spec {
             one_process: plan.separation.is_none(),
-            flags: self.flags.clone(),
+            flags: drawn.map(|(flag, _)| ("store".into(), flag.into())).chain(self.flags.clone()).collect(),
             chaos: Some(ChaosConfig::default()),
             ..Spec::new(masters, WORKERS, 0, PathBuf::new())
         };
@@ -153,6 +166,7 @@ impl Options {
         let only: Vec<String> = self.only.iter().map(ToString::to_string).collect();
         let options = [
             Some(format!("--seed={seed}")),
+            self.dense.then(|| "--dense".into()),
             (self.minutes != 1.0).then(|| format!("--minutes={}", self.minutes)),
             (self.pace != DEFAULT_PACE).then(|| format!("--pace={}", self.pace)),
             self.masters.map(|count| format!("--masters={count}")),
@@ -175,9 +189,7 @@ impl Options {
         fs::create_dir_all(&out).map_err(Error::file("create", &out))?;
         let (history, files) = (out.join(HISTORIES[0]), scratch_folder()?);
         let layout = self.layout(&plan, files.path())?;
-        if !self.quiet {
-            logs::write_to(&history.with_extension("log"), self.log.clone())?;
-        }
+        logs::start((!self.quiet).then_some(&history.with_extension("log")), self.log.clone())?;
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let setup =
             Setup { system: "Simulated Trireme".into(), command: self.command(seed), ..Setup::default() };
@@ -216,7 +228,9 @@ async fn simulate(
     let course = async {
         script.deploy(Path::new("/volumes")).await?;
         script.begin(plan, setup).await?;
+        cluster.set_dense(plan.is_dense());
         let last_fault = script.inject_all(&*cluster, plan).await;
+        cluster.set_dense(false);
         for (goal, _) in Goal::ALL {
             // The history has the result.
             let _ = script.reach(&*cluster, goal, last_fault).await;
@@ -240,6 +254,7 @@ async fn simulate(
     done.and(recorder.close())?;
     Ok(Trace {
         hash: simulation::trace(),
+        paths: paths::counts(),
         seconds: (simulation::elapsed() - cluster.skipped.get()).as_secs_f64(),
     })
 }

@@ -91,6 +91,16 @@ const WORKLOADS: [(&str, Group, Servers, u64, Round); 24] = [
     ("leaders", Group::Observers, Servers::Balancer(1), 250, |client| observers::leaders(client).boxed()),
 ];
 
+/// The workloads of every run.
+const BASIC: [&str; 4] = ["keys", "watch", "census", "leaders"];
+/// The longest pause of a workload that a seed has drawn.
+const DRAWN_PAUSE: Duration = Duration::from_millis(500);
+
+/// The names of the workloads that a seed can draw.
+pub(crate) fn optional() -> impl Iterator<Item = &'static str> {
+    WORKLOADS.iter().map(|(name, ..)| *name).filter(|name| !BASIC.contains(name))
+}
+
 /// The running workloads.
 pub(crate) struct Workloads {
     /// The client for setup and checks.
@@ -123,11 +133,16 @@ impl Workloads {
         })
     }
 
-    /// Starts all workloads. `pace` multiplies the pauses of those that pause for less than a second.
-    pub(crate) fn start(&self, pace: u32) {
+    /// Starts all workloads, or the basic and the `drawn` ones. `pace` multiplies the pauses of those that pause for less than a second.
+    pub(crate) fn start(&self, pace: u32, drawn: Option<&[&str]>) {
         let shared = &self.client.shared;
         for (name, group, servers, pause, round) in WORKLOADS {
             let pause = Duration::from_millis(pause) * if pause < 1000 { pace } else { 1 };
+            let pause = match drawn.filter(|_| !BASIC.contains(&name)) {
+                None => pause,
+                Some(drawn) if drawn.contains(&name) => pause.min(DRAWN_PAUSE),
+                Some(_) => continue,
+            };
             let servers: Vec<&str> = match servers {
                 Servers::Balancer(count) => vec![BALANCER; count],
                 Servers::EachMaster => shared.masters().collect(),

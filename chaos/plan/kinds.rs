@@ -264,6 +264,11 @@ impl FaultKind {
         self.action.only_in()
     }
 
+    /// Whether it has its effect within seconds.
+    pub(crate) fn is_short(&self) -> bool {
+        self.hold != LONG_HOLD && !self.action.is_outage() && !self.action.only_slows()
+    }
+
     /// Whether it takes away the whole control plane of exactly one master.
     pub(crate) fn loses_one_master(&self) -> bool {
         use Action::{Kill, Partition, PauseHost, PowerOff, Stop};

@@ -59,16 +59,23 @@ fn load(history: &History) -> [(&'static str, usize, usize); 10] {
     let reads = history.calls.iter().filter(|call| !call.is_write() && call.failure().is_none());
     let events = history.watches.iter().flat_map(|watch| &watch.events);
     let faults = history.faults.iter().filter(|fault| fault.verified);
+    let drawn = history.setup.workloads.as_ref();
+    let one_with =
+        |workload: &str| usize::from(drawn.is_none_or(|all| all.iter().any(|name| name == workload)));
     [
         ("acknowledged writes", writes.count(), one_per_second),
         ("successful reads", reads.count(), one_per_second),
         ("watch events", events.filter(|event| event.change != Change::Bookmark).count(), 1),
         ("verified faults", faults.count(), history.setup.planned.div_ceil(2).max(1)),
-        ("observations for fencing", history.fenced_writes.len(), 1),
+        ("observations for fencing", history.fenced_writes.len(), one_with("operator")),
         ("observations for never-two", history.containers.len(), 1),
-        ("observations for unique-assignment", history.holdings.len() + history.bindings.len(), 1),
-        ("observations for job-count", history.jobs.len(), 1),
-        ("observations for live-owners", history.dependents.len(), 1),
+        (
+            "observations for unique-assignment",
+            history.holdings.len() + history.bindings.len(),
+            one_with("bindings"),
+        ),
+        ("observations for job-count", history.jobs.len(), one_with("Job")),
+        ("observations for live-owners", history.dependents.len(), one_with("owners")),
         ("observations for undisturbed-nodes", history.censuses.len(), 1),
     ]
 }

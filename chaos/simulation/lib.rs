@@ -68,6 +68,11 @@ fn record_panics() {
     }));
 }
 
+/// Sets whether tasks are sometimes delayed at their preemption points.
+pub fn set_preemption(is_on: bool) {
+    world::with(|world| world.preempts = is_on);
+}
+
 /// Returns the panics since the last call.
 pub fn take_panics() -> Vec<Panic> {
     world::with(|world| std::mem::take(&mut world.panics))

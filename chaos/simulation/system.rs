@@ -1,6 +1,6 @@
 //! The [`Platform`] of simulated programs.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use platform::{
@@ -9,6 +9,7 @@ use platform::{
     net::{KeepAlive, Listener, Socket},
     threads::{Priority, RuntimeThread},
 };
+use rand::Rng;
 use tokio::task::JoinHandle;
 
 use crate::{
@@ -17,6 +18,9 @@ use crate::{
     scheduler,
     world::{self, Location},
 };
+
+const PREEMPTION_CHANCE: f64 = 0.15;
+const MAX_PREEMPTION: Duration = Duration::from_secs(1);
 
 pub(crate) struct Simulated;
 
@@ -59,6 +63,13 @@ impl Platform for Simulated {
 
     fn disk_space(&self, _: &Path) -> io::Result<Space> {
         Ok(Host::current().disk().space())
+    }
+
+    fn preemption(&self) -> Option<Duration> {
+        world::with(|world| {
+            let is_hit = world.preempts && world.random.random_bool(PREEMPTION_CHANCE);
+            is_hit.then(|| MAX_PREEMPTION.mul_f64(world.random.random::<f64>().powi(2)))
+        })
     }
 
     fn hostname(&self) -> String {

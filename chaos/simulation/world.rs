@@ -37,6 +37,7 @@ pub(crate) struct World {
     pub(crate) random: SmallRng,
     pub(crate) trace: DefaultHasher,
     pub(crate) panics: Vec<Panic>,
+    pub(crate) preempts: bool,
 }
 
 pub(crate) struct HostState {
@@ -99,6 +100,7 @@ impl World {
             next_tick: Duration::ZERO,
             random: SmallRng::seed_from_u64(seed),
             trace: DefaultHasher::new(),
+            preempts: false,
             panics: Vec::new(),
         }
     }

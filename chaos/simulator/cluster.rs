@@ -22,9 +22,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::containers::Containers;
 use super::store::Store;
-use super::{balancer, credentials, faults, kubelet};
+use super::{balancer, credentials, faults, kubelet, paths};
 use crate::history::{LeaderRole, Recorder, Restart};
-use crate::plan::Step;
+use crate::plan::{Event, Step};
 use crate::script::{self, RESTART_DELAY, SUPERVISOR_INTERVAL, Script, Settings};
 use crate::workloads::Workloads;
 use crate::workloads::goals::GoalResult;
@@ -35,6 +35,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of the unit that stands for a node's containers and its packet rules.
 pub(super) const CONTAINERS: &str = "containers";
 
+/// The only master that gets the flag `--witness`, if the stores have it. It keeps its API server.
+const WITNESS: &str = "m3";
+
 /// The name of a host, and the name of a process on it.
 type UnitName = (String, &'static str);
 
@@ -44,6 +47,8 @@ pub(super) struct Cluster {
     pub(super) store: Store,
     /// The time that [`simulation::skip`] has passed.
     pub(super) skipped: Cell<Duration>,
+    /// Whether the faults of a dense plan are under way.
+    pub(super) is_dense: Cell<bool>,
     machines: BTreeMap<String, simulation::Host>,
     containers: Rc<Containers>,
     /// The last process of each unit.
@@ -85,7 +90,8 @@ pub(super) fn components(
     let simulated = sections.filter(|section| section[0] != "kube-proxy");
     simulated
         .map(|section| {
-            let words = [section, &credentials::serving_flags(&section[0], host)].concat();
+            let mut words = [section, &credentials::serving_flags(&section[0], host)].concat();
+            words.retain(|word| word != "--witness" || host.name == WITNESS);
             Ok((section[0].trim_start_matches("kube-").to_owned(), parse(&words)?))
         })
         .collect()
@@ -103,6 +109,7 @@ impl Cluster {
         let cluster = Self {
             store: Store::new(&hosts)?,
             skipped: Cell::default(),
+            is_dense: Cell::default(),
             machines: hosts.iter().map(machine).collect(),
             containers: Rc::new(Containers::new(recorder.clone())),
             units: RefCell::default(),
@@ -112,6 +119,13 @@ impl Cluster {
         };
         cluster.script.hosts.iter().try_for_each(|host| cluster.boot(host))?;
         Ok(cluster)
+    }
+
+    /// While this is set, commits are delayed, and a clock that has jumped stays wrong.
+    pub(super) fn set_dense(&self, is_dense: bool) {
+        self.is_dense.set(is_dense);
+        simulation::set_preemption(is_dense);
+        self.machines.values().for_each(|machine| machine.set_clock_offset(0));
     }
 
     pub(super) fn machine(&self, host: &Host) -> simulation::Host {
@@ -234,6 +248,10 @@ impl Cluster {
 impl script::Cluster for Cluster {
     async fn inject(&self, step: &Step, victims: &[Host], _: bool) -> Result<String> {
         faults::inject(self, step, victims).await
+    }
+
+    async fn until(&self, event: Event) {
+        paths::next(event).await;
     }
 
     async fn store_health(&self) -> GoalResult {

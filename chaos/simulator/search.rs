@@ -1,5 +1,6 @@
 //! Runs many seeds, each in a process of its own and one for each processor, and shrinks those that fail.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::table::{FaultGaps, Table};
 use super::{Options, TRACE_FILE, Trace, scratch_folder};
+use crate::plan::Plan;
 use crate::{Error, Result};
 
 /// The real time that a seed may take for each planned minute. One that takes longer is stuck in a loop.
@@ -38,6 +40,9 @@ struct Totals {
     failed: Vec<u64>,
     simulated_seconds: f64,
     table: Table,
+    /// The verified faults of the seeds that passed.
+    faults: usize,
+    paths: BTreeMap<String, u64>,
 }
 
 /// Runs `count` seeds from `first` on, and returns whether all passed.
@@ -51,13 +56,14 @@ pub(super) fn run(options: &Options, first: u64, count: u64) -> Result<bool> {
         let workers: Vec<_> = (0..processors).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| worker.join().expect("a panic of a worker is passed on"))
     })?;
-    let Totals { passed, mut failed, simulated_seconds, table } = totals.into_inner();
+    let Totals { passed, mut failed, simulated_seconds, table, faults, paths } = totals.into_inner();
+    let paths: String = paths.iter().map(|(path, count)| format!("{count:>8}  {path}\n")).collect();
     failed.sort_unstable();
     let speed = children_cpu_seconds().map_or(0.0, |cpu| simulated_seconds / cpu);
     let verdict = if failed.is_empty() { "PASS".into() } else { format!("FAIL (seeds {failed:?})") };
     host_base::print(&format!(
-        "\n{table}\n{verdict}: {passed} of {count} seeds broke no rule, in {simulated_seconds:.0} simulated seconds, \
-         {speed:.1} for each CPU second\n"
+        "\n{table}\n REACHED  RARE PATH\n{paths}\n{verdict}: {passed} of {count} seeds broke no rule with {faults} faults, in \
+         {simulated_seconds:.0} simulated seconds, {speed:.1} for each CPU second\n"
     ))?;
     Ok(failed.is_empty())
 }
@@ -70,9 +76,10 @@ fn children_cpu_seconds() -> Option<f64> {
 fn run_and_shrink(options: &Options, seed: u64, totals: &Mutex<Totals>) -> Result<()> {
     let (report, seconds) = run_seed(options, seed, totals)?;
     totals.lock().table.add(&report.faults, report.healed_ms);
-    let faults = |options: &Options| Ok::<_, Error>(Vec::from_iter(options.plan(seed)?.names()).join(" "));
+    let faults = |options: &Options| options.plan(seed).map(|plan| describe(&plan));
     let Some(Violation { rule, message, evidence }) = report.violations.first() else {
         totals.lock().passed += 1;
+        totals.lock().faults += report.faults.iter().filter(|fault| fault.verified).count();
         return Ok(host_base::print(&format!(
             "seed {seed}: passed {seconds:.0} s of {}\n",
             faults(options)?
@@ -85,6 +92,15 @@ fn run_and_shrink(options: &Options, seed: u64, totals: &Mutex<Totals>) -> Resul
     Ok(host_base::print(&format!(
         "seed {seed}: FAILED {rule}: {message}\n{evidence}  faults: {faults}\n  replay: {command}\n"
     ))?)
+}
+
+/// A plan's faults in order, or the kinds of fault and of work that it has drawn.
+fn describe(plan: &Plan) -> String {
+    let mut names = Vec::from_iter(plan.names());
+    let Some(workloads) = &plan.workloads else { return names.join(" ") };
+    names.sort_unstable();
+    names.dedup();
+    format!("{}, under {}", names.join(" "), workloads.join(", "))
 }
 
 /// Leaves out one fault after another, the last one first, as long as the rule is still broken.
@@ -113,7 +129,7 @@ fn run_seed(options: &Options, seed: u64, totals: &Mutex<Totals>) -> Result<(Rep
     command.stderr(fs::File::create(&errors).map_err(Error::file("create", &errors))?);
     let ending = wait(&mut command, TIME_LIMIT.mul_f64(options.minutes.max(1.0)))
         .map_err(Error::file("run", &program))?;
-    let (Some(report), Some(Trace { seconds, .. })) =
+    let (Some(report), Some(Trace { seconds, paths, .. })) =
         (read(out.path(), "report.json"), read(out.path(), TRACE_FILE))
     else {
         let evidence =
@@ -122,7 +138,11 @@ fn run_seed(options: &Options, seed: u64, totals: &Mutex<Totals>) -> Result<(Rep
             Violation { rule: "completes".into(), message: format!("the run {ending}"), evidence };
         return Ok((Report { violations: vec![violation], ..Report::default() }, 0.0));
     };
-    totals.lock().simulated_seconds += seconds;
+    let mut totals = totals.lock();
+    totals.simulated_seconds += seconds;
+    for (path, count) in paths {
+        *totals.paths.entry(path).or_default() += count;
+    }
     Ok((report, seconds))
 }
 

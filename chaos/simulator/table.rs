@@ -12,6 +12,7 @@ const COLUMNS: [&str; 5] = ["write", "client", "scheduler", "controllers", "heal
 #[derive(Deserialize)]
 pub(super) struct FaultGaps {
     kind: String,
+    pub(super) verified: bool,
     gaps_ms: BTreeMap<String, f64>,
 }
 

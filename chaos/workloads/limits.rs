@@ -27,11 +27,14 @@ async fn race(client: &Client, query: impl Fn(usize) -> Query) {
     let rivals = client.rivals();
     // The first request of a connection takes longer, so it is not part of the race.
     join_all(rivals.iter().map(|api| api.object("/version"))).await;
-    for _ in 0..ATTEMPTS {
-        let send = async |(index, api): (usize, &Api)| api.json(&query(index)).await;
-        join_all(rivals.iter().enumerate().map(send)).await;
-        sleep(POLL_INTERVAL).await;
-    }
+    // No rival waits for another, so a slow request meets the others' next ones.
+    let send = async |(index, api): (usize, &Api)| {
+        for _ in 0..ATTEMPTS {
+            let _ = api.json(&query(index)).await;
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    join_all(rivals.iter().enumerate().map(send)).await;
 }
 
 /// Creates more Services than a quota allows, counts them, deletes them, and waits until the quota is free again.

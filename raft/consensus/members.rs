@@ -234,6 +234,7 @@ impl Local {
         if change == Change::Remove(self.id) {
             return self.step_down().await;
         }
+        tracing::info!(?change, "changing the membership");
         match self.raft.change_membership(step, false).await {
             Ok(_) => Reply::Done,
             Err(error) => Reply::Refused(refusal(&error)),

@@ -299,6 +299,7 @@ async fn install(local: &Local, vote: Vote, meta: SnapshotMeta, spool: Option<Sp
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
+    tracing::info!("installing a snapshot of the leader");
     match local.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
         Ok(response) => Reply::Snapshot(response),
         Err(error) => failed(&error),

@@ -90,7 +90,8 @@ async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Res
     let disk_latency = log.disk_latency();
     let raft = real::start(config.id, settings, peers.clone(), log, applier).await;
     let raft = raft.map_err(|error| Error::Stopped(error.to_string()))?;
-    let local = Arc::new(Local::new(&identity, raft, machine, &peers, disk_latency));
+    let is_witness = host == INITIAL_MEMBERS - 1 && world.seed % 4 == 3 && !world.failover.get();
+    let local = Arc::new(Local::new(&identity, raft, machine, &peers, disk_latency).with_witness(is_witness));
     let removed = peers.removed().clone();
     let (node, reads) = Node::new(local.clone(), peers, REQUEST_TIMEOUT);
     let stop = CancellationToken::new();

@@ -148,7 +148,7 @@ async fn handle_when_ready(
     verb: &'static str,
     request: Request,
 ) -> api::Result<Response> {
-    let is_filled = chain.server.has_synced() || crate::planted::Bug::EmptyStart.is_planted();
+    let is_filled = chain.server.has_synced() || platform::planted::Bug::EmptyStart.is_planted();
     let is_early_probe = !is_filled && gate::is_probe(info);
     if !is_filled && !is_early_probe {
         Box::pin(gate::wait_for_cache(&chain.server)).await?;

@@ -27,7 +27,6 @@ mod health;
 mod heartbeat;
 mod kubelet;
 mod metrics;
-mod planted;
 mod pod_addresses;
 mod protocol;
 mod registry;

@@ -229,7 +229,7 @@ impl WatchCache {
     /// Waits until the cache contains every write acknowledged before the call. Fails if the store is
     /// unreachable or the cache does not catch up in time; the caller should then read from the store.
     pub(crate) async fn wait_until_fresh(&self) -> Result<u64, KvError> {
-        if crate::planted::Bug::StaleCache.is_planted() {
+        if platform::planted::Bug::StaleCache.is_planted() {
             return Ok(self.applied());
         }
         let revision = self.fresh.revision().await?;
@@ -243,7 +243,8 @@ impl WatchCache {
 
     /// Waits until the cache is filled and has reached a revision. Returns `false` on timeout.
     pub(crate) async fn wait_for_revision(&self, revision: u64) -> bool {
-        let revision = if crate::planted::Bug::EmptyStart.is_planted() { revision } else { revision.max(1) };
+        let revision =
+            if platform::planted::Bug::EmptyStart.is_planted() { revision } else { revision.max(1) };
         if self.applied() >= revision {
             return true;
         }

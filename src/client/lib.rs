@@ -39,7 +39,7 @@ pub use flags::{ElectionFlags, ServingFlags};
 pub use informer::{Change, Informer, SyncState, inform};
 pub use kinds::Decode;
 pub use metrics::register;
-pub use platform::tasks;
+pub use platform::{planted, tasks};
 pub use queue::{Backoff, WorkQueue};
 pub use reviews::{Attributes, Reviews, User};
 pub use scrapers::Scrapers;

@@ -7,10 +7,11 @@
 pub mod disk;
 pub mod hash;
 pub mod net;
+pub mod planted;
 pub mod tasks;
 pub mod threads;
 
-use std::{cell::Cell, io, net::SocketAddr, path::Path, sync::Arc};
+use std::{cell::Cell, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
@@ -59,6 +60,11 @@ pub trait Platform {
     /// The size and free space of the file system that holds a path.
     fn disk_space(&self, path: &Path) -> io::Result<Space> {
         disk::file_system_space(path)
+    }
+
+    /// The time that a task loses at a [`tasks::preemption_point`].
+    fn preemption(&self) -> Option<Duration> {
+        None
     }
 
     /// The host's name; empty if it cannot be read.

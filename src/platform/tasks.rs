@@ -136,6 +136,14 @@ pub async fn first_panic(tasks: &mut JoinSet<()>) {
     std::future::pending().await
 }
 
+/// Marks a place between a check and its commit, at which a simulation may delay the task as a busy machine would.
+pub async fn preemption_point() {
+    let delay = crate::current().preemption();
+    if let Some(delay) = delay {
+        Box::pin(tokio::time::sleep(delay)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

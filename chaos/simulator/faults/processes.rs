@@ -85,7 +85,9 @@ pub(super) async fn jump_clock(it: &mut Injection<'_>) -> Result<String> {
     let offset = *CLOCK_JUMPS.choose(&mut it.random).expect("there are jumps");
     it.machine().set_clock_offset(offset);
     sleep(it.hold).await;
-    it.machine().set_clock_offset(0);
+    if !it.cluster.is_dense.get() {
+        it.machine().set_clock_offset(0);
+    }
     Ok(format!("{offset:+} s"))
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct LiveDefinitions(pub(crate) RwLock<BTreeMap<String, u64>>);
 /// The compares for the create of `name`. The first attempt trusts the cache, and later ones read the store.
 pub(crate) async fn compares(scope: &Scope<'_>, name: &str, is_first: bool) -> api::Result<Vec<Compare>> {
     let all = [namespace(scope, name, is_first).await?, definition(scope, is_first).await?];
-    Ok(all.into_iter().flatten().collect())
+    Ok(all.into_iter().flatten().filter(|_| !platform::planted::Bug::LateCreate.is_planted()).collect())
 }
 
 async fn namespace(scope: &Scope<'_>, name: &str, is_first: bool) -> api::Result<Option<Compare>> {

@@ -16,7 +16,7 @@ use super::{
 };
 use etcd::pb;
 use futures::{StreamExt, stream};
-use platform::tasks::vital;
+use platform::tasks::{preemption_point, vital};
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -128,6 +128,7 @@ impl Kv for Etcd {
     }
 
     async fn txn(&self, txn: Txn) -> KvResult<Done> {
+        preemption_point().await;
         let reads = |op: &super::Op| matches!(op, super::Op::Get { .. });
         let is_idempotent = txn.then.iter().chain(&txn.otherwise).all(reads);
         let request = Arc::new(wire::txn(txn));

@@ -51,7 +51,7 @@ fn decide(binding: &Object, pod: &Object) -> api::Result<Value> {
         return conflict(format!("pod {} is being deleted, cannot be assigned to a host", pod.name()));
     }
     let node = pod.str_at("spec.nodeName");
-    if !node.is_empty() && !crate::planted::Bug::DoubleBinding.is_planted() {
+    if !node.is_empty() && !platform::planted::Bug::DoubleBinding.is_planted() {
         return conflict(format!("pod {} is already assigned to node {node:?}", pod.name()));
     }
     if !pod.list_at("spec.schedulingGates").is_empty() {

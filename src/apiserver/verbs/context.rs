@@ -76,7 +76,7 @@ impl Context {
         if matches!(accept.shape, Shape::Partial(_)) {
             check_metadata_shape(&headers, info.verb)?;
         }
-        let fence = if info.read_only() || crate::planted::Bug::NoFence.is_planted() {
+        let fence = if info.read_only() || platform::planted::Bug::NoFence.is_planted() {
             None
         } else {
             Fence::from_headers(&headers)?

@@ -35,7 +35,10 @@ impl WatchCache {
                     Err(error) => error,
                 };
                 tracing::info!(%error, revision = self.applied(), "lost the watch on the store, resuming");
-                listed &= !matches!(error, KvError::Compacted(_) | KvError::Future);
+                if matches!(error, KvError::Compacted(_) | KvError::Future) {
+                    tracing::info!("the watch cannot be resumed: listing the store again");
+                    listed = false;
+                }
                 pause = if self.applied() > before { INITIAL_BACKOFF } else { (pause * 2).min(MAX_BACKOFF) };
                 tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
             }

@@ -204,8 +204,8 @@ fn disrupted(
     for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let Some(at) = granted.and_then(|granted| granted.get(name)) else { continue };
-        let left =
-            DELETION_TIMEOUT.saturating_sub(ages.observed_for(context, &Key::of_meta(&pod.metadata), at.0));
+        let age = if client::planted::Bug::ForeignClock.is_planted() { Ages::of } else { Ages::observed_for };
+        let left = DELETION_TIMEOUT.saturating_sub(age(ages, context, &Key::of_meta(&pod.metadata), at.0));
         if left.is_zero() {
             let key = Key::of_meta(&budget.metadata);
             let text = format!("Pod was expected by PDB {key} to be deleted but it wasn't");

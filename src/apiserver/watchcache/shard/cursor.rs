@@ -103,7 +103,7 @@ impl Cursor {
         {
             trigger.unread.store(NONE, Ordering::Relaxed);
         }
-        if crate::planted::Bug::LostEvent.is_planted() && state.resource.kind == "ConfigMap" {
+        if platform::planted::Bug::LostEvent.is_planted() && state.resource.kind == "ConfigMap" {
             events.retain(|event| !event.revision.is_multiple_of(100));
         }
         Ok(events)

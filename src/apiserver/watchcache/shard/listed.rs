@@ -50,8 +50,11 @@ impl Shard {
                 }
             }
         }
-        (state.start, state.version) = (revision, revision);
-        self.end_watches(state);
+        state.version = revision;
+        if state.start == 0 || !platform::planted::Bug::OvertakenWatch.is_planted() {
+            state.start = revision;
+            self.end_watches(state);
+        }
     }
 }
 
