@@ -146,6 +146,8 @@ impl Driver {
         let info = self.info.clone();
         let changed = self.changed.clone();
         let hosts = self.hosts.subscribe();
+        // This comes first, because a node behind NAT pings addresses of the pod network.
+        routes.prepare().await;
         tokio::join!(
             self.sync_loop(&replaced),
             info.resolve_loop(&changed, period),

@@ -121,6 +121,15 @@ impl Routes {
         self.tunnel_ends.subscribe()
     }
 
+    /// Keeps traffic for pods off the default route until the first sync. Pods may run before the API answers.
+    pub(crate) async fn prepare(&self) {
+        if self.wireguard.is_some()
+            && let Err(error) = self.route_into_wireguard().await
+        {
+            tracing::warn!(error = &error as &dyn std::error::Error, "cannot create the WireGuard interface");
+        }
+    }
+
     /// Syncs whenever `changed` is notified, the silent nodes change or the kernel reports a loss, until dropped.
     pub(crate) async fn sync_loop(
         mut self,
@@ -128,12 +137,6 @@ impl Routes {
         changed: &Notify,
         mut findings: watch::Receiver<Findings>,
     ) {
-        // Pods may run before the API answers, and their traffic must not take the default route meanwhile.
-        if self.wireguard.is_some()
-            && let Err(error) = self.route_into_wireguard().await
-        {
-            tracing::warn!(error = &error as &dyn std::error::Error, "cannot create the WireGuard interface");
-        }
         if self.tunnels.standby.is_none() {
             ip::remove_rules(STANDBY, STANDBY).await;
         }

@@ -53,8 +53,10 @@ surroundings() {
         echo "StrictHostKeyChecking accept-new" >"$shared/ssh/config" &&
         start_balancer && { [ "${cluster[nat]}" = no ] || start_nat; } && each prepare_host h1 h2 h3 h4 &&
         ip netns exec "$switch" nft "table bridge watch { counter clear {}
+            set recent { type ipv4_addr . ipv4_addr . inet_proto; flags dynamic; timeout 3m; }
             chain in { type filter hook prerouting priority 0; udp dport 4789 counter name clear
-                ip daddr 10.244.0.0/16 counter name clear; ip6 daddr fd00:244::/56 counter name clear; }
+                ip daddr 10.244.0.0/16 counter name clear update @recent { ip saddr . ip daddr . ip protocol }
+                ip6 daddr fd00:244::/56 counter name clear; }
         }"
 }
 
@@ -109,6 +111,7 @@ is_encrypted() { # is_encrypted FORMER-TUNNEL
     encoded=$(printf %s "$secret" | base64) && gives "$encoded" k get secret canary --output 'jsonpath={.data.value}' || return 1
     for host in $(masters); do greps_none "$host" -rlsF -e "$secret" -e "$encoded" /var/lib/trireme/store || return 1; done
     if [ "${cluster[tunnel]}" = wireguard ]; then
+        ip netns exec "$switch" nft list set bridge watch recent
         { [ "$1" = wireguard ] || { clear_packets && pods_connect; }; } && gives 0 clear_packets
     else
         [[ $(nodes) != *' '* ]] || differs_from 0 clear_packets
