@@ -19,7 +19,7 @@ use crate::workloads::{Api, Query};
 
 const TIMEOUTS: Timeouts = Timeouts::MASTER;
 /// `timeout check`.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of a check that follows an answer.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first attempt to connect, and `retries`.

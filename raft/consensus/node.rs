@@ -391,12 +391,10 @@ impl Node {
         if !self.compared.is_cancelled() {
             timeout(self.timeout, self.compared.cancelled()).await.map_err(|_| NodeError::Timeout)?;
         }
-        self.catch_up().await?;
         if self.differs.is_cancelled() {
-            Err(NodeError::Failed("this member's data differ".into()))
-        } else {
-            Ok(())
+            return Err(NodeError::Failed("this member's data differ".into()));
         }
+        self.catch_up().await
     }
 
     /// Returns when everything acknowledged before the call is applied here.

@@ -49,6 +49,8 @@ pub(crate) async fn watch(node: &Node, interval: Duration) {
         () = watch_keys(node, if interval.is_zero() { HASH_INTERVAL } else { interval }) => {}
     }
     node.differs.cancel();
+    // Reads that wait fail now. They would keep the databases open.
+    node.compared.cancel();
 }
 
 async fn watch_writes(node: &Node) {

@@ -162,7 +162,7 @@ impl Balancer {
         let relay = format!("abns@trireme-{}", address.replace([':', '[', ']'], "-"));
         format!(
             "global\n  maxconn 8192\n  log stdout format raw local0 notice\n{global}defaults\n  mode tcp\n  log global\n  \
-             timeout connect {connect}\n  timeout check 3s\n  timeout client 24h\n  timeout server 24h\n  \
+             timeout connect {connect}\n  timeout check 4s\n  timeout client 24h\n  timeout server 24h\n  \
              timeout tunnel 24h\n  timeout client-fin 5s\n  timeout server-fin 5s\n  retries 3\n  option redispatch 1\n  \
              option clitcpka\n  option srvtcpka\n  srvtcpka-idle {keep_alive}\n  srvtcpka-intvl {keep_alive}\n  \
              srvtcpka-cnt 2\nfrontend api\n{binds}  default_backend masters\nbackend masters\n  balance roundrobin\n  \
@@ -171,7 +171,7 @@ impl Balancer {
              on-marked-down shutdown-sessions\n{servers}backend ports\n  \
              default-server check inter {inter} fastinter {fast_inter} downinter {fast_inter} fall {fall} rise 1\n\
              {plain}listen checks\n  mode http\n  no log\n  bind {relay}\n  \
-             timeout connect 3s\n  timeout server 3s\n  retries 0\n  http-reuse always\n{freeze}  \
+             timeout connect 4s\n  timeout server 4s\n  retries 0\n  http-reuse always\n{freeze}  \
              use-server %[req.hdr(server)] if TRUE\n  http-response set-header Connection close if {{ status 404 }}\n  \
              default-server ssl verify required verifyhost kubernetes ca-file {ca}\n{plain}",
             global = self.global,
