@@ -1,4 +1,4 @@
-//! What each client sees of a master that freezes, loses power, or has a wrong value.
+//! The clients' view of a master that freezes, loses power, or has a wrong value.
 
 use std::time::Duration;
 
