@@ -5,14 +5,12 @@
 
 use crate::{
     Error, Leadership,
-    deadline::Deadline,
-    metrics::Instrumented,
+    pools::Pools,
     retry::{OutageLog, Retries},
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use http::{HeaderName, HeaderValue, header::USER_AGENT};
 use hyper::body::Incoming;
-use hyper_timeout::TimeoutConnector;
 use hyper_util::rt::TokioExecutor;
 use kube::{
     client::ConfigExt,
@@ -150,26 +148,20 @@ impl Client {
     }
 }
 
-/// Builds the client as kube-rs does, but with our own TCP connector, because kube-rs does not expose the TCP
-/// settings, and with our own retry policy.
+/// Builds the client as kube-rs does, but with our own connections, because kube-rs has neither HTTP/2 nor settings
+/// for TCP, and with our own retry policy.
 fn build_kube_client(config: &Config, outages: Arc<OutageLog>) -> kube::Result<kube::Client> {
     if CryptoProvider::get_default().is_none() {
         // Fails only if another thread has just installed a provider.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     }
-    let tcp = Connector(Some(KEEP_ALIVE));
-    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
-    connector.set_connect_timeout(config.connect_timeout);
-    connector.set_write_timeout(config.write_timeout);
-    let http = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector);
+    let pools = Arc::new(Pools::new(config, Connector(Some(KEEP_ALIVE)))?);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.default_retry.then(|| RetryLayer::new(Retries::default())))
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
         .map_result(move |result| outages.record(result))
-        .layer_fn(Deadline)
-        .map_err(BoxError::from)
-        .service(Instrumented(http));
+        .service_fn(move |request| pools.clone().send(request).boxed());
     Ok(kube::Client::new(service, config.default_namespace.clone()))
 }

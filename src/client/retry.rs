@@ -26,7 +26,7 @@ const LOG_AFTER: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The meaning of a status after which the same request may succeed.
-fn temporary(status: StatusCode) -> Option<&'static str> {
+pub(crate) fn temporary(status: StatusCode) -> Option<&'static str> {
     match status {
         StatusCode::TOO_MANY_REQUESTS => Some("it is starting, overloaded or without its store (429)"),
         StatusCode::SERVICE_UNAVAILABLE => Some("its store or an extension API is unavailable (503)"),

@@ -5,6 +5,7 @@
 //! `.clippy.toml` forbids the ways around both.
 
 pub mod disk;
+pub mod files;
 pub mod hash;
 pub mod net;
 pub mod planted;

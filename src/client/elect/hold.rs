@@ -3,16 +3,16 @@
 //! configured.
 
 use super::{
-    Candidate, MAX_REQUESTS_IN_FLIGHT,
+    Candidate, MAX_REQUESTS_IN_FLIGHT, decode_lease,
     fields::is_fenced,
     probe::location,
     quiet::{self, is_quiet},
 };
 use crate::RequestError;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use jiff::Timestamp;
 use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::MicroTime};
-use kube::api::PostParams;
+use kube::api::{GetParams, PostParams};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -71,6 +71,14 @@ enum Attempt {
     RenewQuietly,
     /// Only checks that the quiet Lease is unchanged.
     Read,
+    /// Checks that in the API server's cache, which spares the store a round of messages.
+    ReadCached,
+}
+
+/// The times of a holder's last requests that have involved the store.
+struct Contact {
+    written: Instant,
+    confirmed: Instant,
 }
 
 enum Outcome {
@@ -107,15 +115,19 @@ impl Candidate {
     pub(super) async fn hold(&self, mut held: Held) {
         let mut attempts = FuturesUnordered::new();
         let mut next = held.next;
-        let (mut written, mut quiet_from) = (Instant::now(), Instant::now());
+        let mut contact = Contact { written: Instant::now(), confirmed: Instant::now() };
+        let mut quiet_from = Instant::now();
         loop {
             tokio::select! {
                 biased;
-                Some(outcome) = attempts.next() => match outcome {
+                Some((attempt, outcome)) = attempts.next() => match outcome {
                     Outcome::Renewed(renewed) => {
                         self.heartbeats.send_replace(());
                         if renewed.lease.metadata.resource_version != held.lease.metadata.resource_version {
-                            written = Instant::now();
+                            contact.written = Instant::now();
+                        }
+                        if attempt != Attempt::ReadCached {
+                            contact.confirmed = Instant::now();
                         }
                         held = renewed;
                         attempts.clear();
@@ -140,8 +152,8 @@ impl Candidate {
                     let patience = self.config.renew.max(self.term() / 2);
                     let deadline = if attempts.is_empty() { held.until } else { Instant::now() + patience };
                     let is_calm = attempts.is_empty() && quiet_from <= Instant::now();
-                    let attempt = if is_calm { self.calm_attempt(&held.lease, written) } else { Attempt::Renew };
-                    attempts.push(self.attempt(attempt, held.lease.clone(), deadline));
+                    let attempt = if is_calm { self.calm_attempt(&held.lease, &contact) } else { Attempt::Renew };
+                    attempts.push(self.attempt(attempt, held.lease.clone(), deadline).map(move |outcome| (attempt, outcome)));
                     // Retry without waiting for the response: its API server may have died.
                     next = Instant::now() + self.config.retry / 2;
                 }
@@ -151,14 +163,16 @@ impl Candidate {
 
     /// The attempt to make while no response is late and no standby has asked for renewals. Only a fenced holder is
     /// quiet, because a standby may then take over before the Lease expires.
-    fn calm_attempt(&self, lease: &Lease, written: Instant) -> Attempt {
+    fn calm_attempt(&self, lease: &Lease, contact: &Contact) -> Attempt {
         if !is_fenced(lease) || location(&self.config.identity).is_none() || self.term() != self.config.lease
         {
             Attempt::Renew
-        } else if is_quiet(lease) && written.elapsed() + self.config.retry <= quiet::WRITE_INTERVAL {
+        } else if !is_quiet(lease) || contact.written.elapsed() + self.config.retry > quiet::WRITE_INTERVAL {
+            Attempt::RenewQuietly
+        } else if contact.confirmed.elapsed() + self.config.retry / 2 > quiet::CONFIRM_INTERVAL {
             Attempt::Read
         } else {
-            Attempt::RenewQuietly
+            Attempt::ReadCached
         }
     }
 
@@ -182,7 +196,8 @@ impl Candidate {
             self.record(sent.elapsed());
             Outcome::Renewed(self.held(lease, sent, term))
         };
-        if attempt != Attempt::Read {
+        let is_read = matches!(attempt, Attempt::Read | Attempt::ReadCached);
+        if !is_read {
             lease.spec.get_or_insert_default().renew_time = Some(MicroTime(Timestamp::now()));
             match attempt {
                 Attempt::RenewQuietly => quiet::begin(&mut lease, &self.config),
@@ -193,10 +208,15 @@ impl Candidate {
                 answer => return answer.map(renewed),
             }
         }
-        Ok(match self.read().await?.filter(|current| self.holds(current)) {
+        let current = match (attempt, &lease.metadata.resource_version) {
+            (Attempt::ReadCached, Some(version)) => {
+                Some(decode_lease(self.stored.get_with(&self.config.name, &GetParams::at(version)).await?))
+            }
+            _ => self.read().await?,
+        };
+        Ok(match current.filter(|current| self.holds(current)) {
             Some(current)
-                if attempt == Attempt::Read
-                    && current.metadata.resource_version == lease.metadata.resource_version =>
+                if is_read && current.metadata.resource_version == lease.metadata.resource_version =>
             {
                 renewed(current)
             }

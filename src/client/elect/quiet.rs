@@ -1,6 +1,6 @@
 //! Quiet Leases, which spare the disks of an idle cluster. The holder writes such a Lease only every ten seconds. In
 //! between it reads the Lease in the place of each renewal, and sends a heartbeat from its health port. A standby takes
-//! a heartbeat for a renewal, so failover is as fast as with renewals.
+//! a heartbeat for a renewal, so it notices a dead holder as fast as with renewals.
 //!
 //! Invariant: a standby that misses heartbeats, as behind a firewall, asks for renewals before it takes over.
 
@@ -24,6 +24,8 @@ use tokio::time::{sleep, timeout};
 
 /// The time between two writes of a quiet Lease.
 pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between two linearizable reads. The reads in between do not show that the store has lost its quorum.
+pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// The duration of a quiet Lease, equal to upstream's default.
 const DURATION: Duration = Duration::from_secs(15);
 /// The time for which a holder writes every renewal after a standby has asked for that.

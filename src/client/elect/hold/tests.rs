@@ -15,12 +15,16 @@ struct Server {
     delay: Duration,
     /// The number of responses still to drop.
     losing: usize,
+    /// Without a quorum, only reads from the cache are answered.
+    has_quorum: bool,
+    store_requests: usize,
 }
 
 type Shared = Arc<Mutex<Server>>;
 
 async fn serve(server: Shared, request: http::Request<Body>) -> http::Response<Body> {
     let put = request.method() == http::Method::PUT;
+    let is_cached = request.uri().query().is_some_and(|query| query.contains("resourceVersion="));
     let body = request.into_body().collect_bytes().await.unwrap();
     let delay = server.lock().delay;
     tokio::time::sleep(delay / 2).await;
@@ -40,7 +44,8 @@ async fn serve(server: Shared, request: http::Request<Body>) -> http::Response<B
                     (409, json!({"kind": "Status", "status": "Failure", "reason": "Conflict", "code": 409}));
             }
         }
-        let lost = server.losing > 0;
+        server.store_requests += usize::from(!is_cached);
+        let lost = server.losing > 0 || !(is_cached || server.has_quorum);
         server.losing = server.losing.saturating_sub(1);
         (answer.0, answer.1, lost)
     };
@@ -55,7 +60,14 @@ fn world(holder: &str) -> (Shared, Candidate) {
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {"name": "x", "namespace": "kube-system", "resourceVersion": "1"},
         "spec": {"holderIdentity": holder, "leaseDurationSeconds": 2}});
-    let server = Server { lease, version: 1, delay: Duration::from_millis(4), losing: 0 };
+    let server = Server {
+        lease,
+        version: 1,
+        delay: Duration::from_millis(4),
+        losing: 0,
+        has_quorum: true,
+        store_requests: 0,
+    };
     let server = Arc::new(Mutex::new(server));
     let shared = server.clone();
     let service = tower::service_fn(move |request| {
@@ -171,4 +183,16 @@ async fn the_lease_duration_follows_renewal_latency() {
     check(&latency, 11, 2);
     latency.record(Duration::from_secs(10), now);
     check(&latency, 0, 15);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_leader_asks_the_store_every_two_seconds_and_notices_its_loss() {
+    let identity = "me_1@10.0.0.1:10259";
+    let (server, mut candidate) = world(identity);
+    candidate.config.identity = identity.into();
+    server.lock().lease["metadata"]["annotations"] = json!({meta::epoch::EPOCH_ANNOTATION: "7"});
+    assert_eq!(holds(&server, &candidate).await, 60);
+    assert_eq!(server.lock().store_requests, 30);
+    server.lock().has_quorum = false;
+    assert_eq!(holds(&server, &candidate).await, 6);
 }
