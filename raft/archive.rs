@@ -37,6 +37,8 @@ use writer::{FolderWriter, Limits};
 /// Timeout for confirming with a quorum that this member has all entries, and for archiving the last entries
 /// at shutdown.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+/// An entry that is younger than this gives a mark its time, so no quorum is asked.
+const MAX_ENTRY_AGE: Duration = Duration::from_secs(1);
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(4);
 /// How often files that `--archive-retention` and `--archive-max-bytes` no longer allow are removed.
@@ -94,22 +96,26 @@ impl Archiver {
     pub(crate) async fn run(archiver: &mut Option<Self>) {
         let Some(archiver) = archiver else { return std::future::pending().await };
         loop {
-            let pause = match archiver.archive_new_entries(true).await {
-                Ok(()) => archiver.config.flags.archive_interval,
+            let next = match archiver.archive_new_entries(true).await {
+                Ok(()) => archiver.node.local.next_tick(archiver.config.flags.archive_interval),
                 Err(error) => {
                     tracing::warn!(%error, folder = %archiver.folder.display(), "cannot write the archive");
                     archiver.metrics.archive_failed();
-                    RETRY_INTERVAL
+                    tokio::time::Instant::now() + RETRY_INTERVAL
                 }
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep_until(next).await;
         }
     }
 
     /// Archives the last entries at shutdown.
     pub(crate) async fn finish(archiver: Option<Self>) {
         let Some(mut archiver) = archiver else { return };
-        if !matches!(timeout(SYNC_TIMEOUT, archiver.archive_new_entries(false)).await, Ok(Ok(()))) {
+        let last = async {
+            archiver.archive_new_entries(false).await?;
+            archiver.run_job(|writer| writer.sync(Duration::ZERO)).await
+        };
+        if !matches!(timeout(SYNC_TIMEOUT, last).await, Ok(Ok(()))) {
             tracing::warn!(
                 "the archive lacks the last entries: they are added when this member starts again"
             );
@@ -125,8 +131,12 @@ impl Archiver {
         let (folder, head) = (self.folder.clone(), self.head);
         let flags = &self.config.flags;
         let limits = Limits { max_size: flags.archive_max_bytes, min_free: flags.archive_min_free_bytes };
+        let data_dir = flags.data_dir.clone();
         let job: Job = Box::new(move |writer| {
-            let result = match writer.take().map_or_else(|| FolderWriter::open(&folder, head, limits), Ok) {
+            let result = match writer
+                .take()
+                .map_or_else(|| FolderWriter::open(&folder, &data_dir, head, limits), Ok)
+            {
                 Ok(mut open) => what(&mut open).inspect(|_| *writer = Some(open)),
                 Err(error) => Err(error),
             };
@@ -141,6 +151,8 @@ impl Archiver {
     /// Archives the new entries. With `ask`, first confirms with a quorum that this member is current.
     async fn archive_new_entries(&mut self, ask: bool) -> io::Result<()> {
         let asked = work::now();
+        let age = u64::try_from(asked - self.position().await?.time).map(Duration::from_millis);
+        let ask = ask && !age.is_ok_and(|age| age < self.config.flags.archive_interval.min(MAX_ENTRY_AGE));
         let confirmed = ask && matches!(timeout(SYNC_TIMEOUT, self.node.linearize()).await, Ok(Ok(())));
         let at = self.position().await?;
         // An empty store has no time of its own. Only a quorum can confirm that the cluster is still empty.
@@ -170,7 +182,11 @@ impl Archiver {
 
     async fn position(&self) -> io::Result<Position> {
         let machine = self.node.local.machine.clone();
-        threads::blocking(move || machine.position()).await
+        if machine.is_idle() {
+            Ok(machine.position())
+        } else {
+            threads::blocking(move || machine.position()).await
+        }
     }
 
     /// Writes a base. If the store is empty, the base gets the time `asked`. Returns the last archived index.

@@ -126,8 +126,8 @@ pub struct Flags {
     /// Time between progress notifications to watches that request them.
     #[arg(long, env = "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL", alias = "experimental-watch-progress-notify-interval", value_parser = duration, default_value = "10m")]
     pub watch_progress_notify_interval: Duration,
-    /// Time between comparisons of this member's keys with those of the others. 0 means the default.
-    #[arg(long, env = "ETCD_CORRUPT_CHECK_TIME", alias = "experimental-corrupt-check-time", value_parser = duration, default_value = "1h")]
+    /// Time between comparisons of this member's keys with those of the others. 0 means one hour.
+    #[arg(long, env = "ETCD_CORRUPT_CHECK_TIME", alias = "experimental-corrupt-check-time", value_parser = duration, default_value = "0s")]
     pub corrupt_check_time: Duration,
     /// Directory in which to archive every change, for point-in-time restore with `trireme store restore`.
     /// Use another disk or a network mount. Members may share the directory.

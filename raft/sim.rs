@@ -37,10 +37,6 @@ use parking_lot::Mutex;
 const SEED_VARIABLE: &str = "TRIREME_SIM_SEED";
 /// The command that replays one seed.
 const REPLAY_COMMAND: &str = "deploy/cargo test -p raft --lib -- sim::one_seed --exact --ignored --nocapture";
-/// Seeds that once found a bug, and always run: a log that ended before the state (6), stale IDs for re-added
-/// members (20, 38), a leader that removed itself (142), a leadership transfer to a learner (685). A seed
-/// reproduces its scenario only until the code draws random numbers differently.
-const REGRESSION_SEEDS: [u64; 5] = [6, 20, 38, 142, 685];
 
 /// Events that must occur at least once per ten seeds.
 const RARE_EVENTS: [&str; 19] = [
@@ -151,9 +147,7 @@ fn seeds_break_no_promise() {
     let (first, count) = (env_number("TRIREME_SIM_FIRST", 0), env_number("TRIREME_SIM_SEEDS", 10));
     let sums: Mutex<BTreeMap<String, u64>> = Mutex::default();
     let failures = Mutex::new(Vec::new());
-    let seeds = (first..first + count)
-        .chain(REGRESSION_SEEDS.into_iter().filter(|seed| !(first..first + count).contains(seed)));
-    for_each_parallel(seeds, |seed| match run_seed(seed, None) {
+    for_each_parallel(first..first + count, |seed| match run_seed(seed, None) {
         Ok(line) => {
             let mut sums = sums.lock();
             for (name, value) in line.split_whitespace().filter_map(|part| part.split_once('=')) {

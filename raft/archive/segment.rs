@@ -14,9 +14,12 @@ use std::{
     io::{self, BufReader, BufWriter, Read, Write},
     os::unix::fs::OpenOptionsExt,
     path::Path,
+    time::{Duration, Instant},
 };
 
 const MAGIC: &[u8; 16] = b"trireme archive\n";
+/// More than this is synced without delay, because a busy store soon purges its log.
+const MAX_UNSYNCED_BYTES: u64 = 64 << 10;
 
 /// The member that wrote a segment.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -41,37 +44,42 @@ pub(crate) enum Record {
 pub(crate) struct Writer {
     file: BufWriter<File>,
     pub(crate) bytes: u64,
-    /// Whether a record other than a mark has not been synced yet.
-    needs_sync: bool,
+    /// The time and the offset of the first unsynced record that is not a mark.
+    unsynced: Option<(Instant, u64)>,
 }
 
 impl Writer {
     pub(crate) fn create(path: &Path, head: Header) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        let mut writer = Self { file: BufWriter::new(file), bytes: 0, needs_sync: false };
+        let mut writer = Self { file: BufWriter::new(file), bytes: 0, unsynced: None };
         writer.file.write_all(MAGIC)?;
         writer.add(&Record::Header(head))?;
+        writer.sync()?;
         Ok(writer)
     }
 
     pub(crate) fn add(&mut self, record: &Record) -> io::Result<()> {
         let bytes = framed(record)?;
+        if !matches!(record, Record::Mark(_)) {
+            self.unsynced.get_or_insert((Instant::now(), self.bytes));
+        }
         self.bytes += bytes.len() as u64;
-        self.needs_sync |= !matches!(record, Record::Mark(_));
         self.file.write_all(&bytes)
     }
 
     /// Flushes and syncs the file.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.file.flush()?;
-        self.needs_sync = false;
+        self.unsynced = None;
         self.file.get_ref().sync_data()
     }
 
-    /// Like [`Writer::sync`], but marks alone are only flushed: they hold no data, and an idle store would write a
-    /// block to its disk for each.
-    pub(crate) fn sync_entries(&mut self) -> io::Result<()> {
-        if self.needs_sync { self.sync() } else { self.file.flush() }
+    /// Flushes the file, and syncs it if an entry is older than `delay`. Marks hold no data, and need no sync.
+    pub(crate) fn sync_entries(&mut self, delay: Duration) -> io::Result<()> {
+        let is_due = |(since, offset): (Instant, u64)| {
+            since.elapsed() >= delay || self.bytes - offset > MAX_UNSYNCED_BYTES
+        };
+        if self.unsynced.is_some_and(is_due) { self.sync() } else { self.file.flush() }
     }
 }
 
@@ -205,6 +213,22 @@ mod tests {
                 let (found, _) = read(&path);
                 prop_assert!(records.starts_with(&found) && found.len() < records.len());
             }
+        }
+    }
+
+    #[test]
+    fn entries_are_readable_at_once_and_synced_when_old_or_many() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("segment");
+        let mut writer = Writer::create(&path, Header { cluster: 1, member: 2, instance: 3 }).unwrap();
+        for (index, bytes, delay, is_synced) in
+            [(1, 1, 3600, false), (2, 1, 0, true), (3, 40_000, 3600, false), (4, 40_000, 3600, true)]
+        {
+            let record = Record::Entry(entry(index, vec![0; bytes]));
+            writer.add(&record).unwrap();
+            writer.sync_entries(Duration::from_secs(delay)).unwrap();
+            assert_eq!(read(&path).0.last(), Some(&record));
+            assert_eq!(writer.unsynced.is_none(), is_synced, "entry {index}");
         }
     }
 }

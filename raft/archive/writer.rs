@@ -17,7 +17,7 @@ use openraft::entry::RaftEntry;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, BufWriter, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -25,6 +25,9 @@ use tokio::sync::mpsc;
 
 /// Size after which a segment is closed.
 const MAX_SEGMENT_BYTES: u64 = 16 << 20;
+/// The time for which entries stay unsynced beside the Raft log, from which they are archived again after a power loss.
+/// On another disk they are synced at once, because that disk may outlive the log.
+const SYNC_DELAY: Duration = Duration::from_secs(30);
 const PARTIAL_BASE: &str = "base.part";
 
 /// Limits of an archive's disk usage, in bytes. 0 is no limit.
@@ -38,6 +41,7 @@ pub(crate) struct Limits {
 pub(crate) struct FolderWriter {
     folder: PathBuf,
     limits: Limits,
+    sync_delay: Duration,
     head: Header,
     segment: Option<(u64, Writer)>,
     /// The last archived index. `None` until there is a base.
@@ -48,7 +52,7 @@ pub(crate) struct FolderWriter {
 
 impl FolderWriter {
     /// Opens or creates a folder, and repairs what a crash left.
-    pub(crate) fn open(folder: &Path, head: Header, limits: Limits) -> io::Result<Self> {
+    pub(crate) fn open(folder: &Path, data_dir: &Path, head: Header, limits: Limits) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let lock = OpenOptions::new().create(true).append(true).mode(0o600).open(folder.join("lock"))?;
         // Other errors are ignored, so a file system without locks works. The data directory's lock already
@@ -64,7 +68,9 @@ impl FolderWriter {
             repair_segment(folder, &segment.path, segment.first)?;
         }
         let end = Listing::read(folder)?.end();
-        Ok(Self { folder: folder.into(), limits, head, segment: None, end, _lock: lock })
+        let is_beside_log = fs::metadata(folder)?.dev() == fs::metadata(data_dir)?.dev();
+        let sync_delay = if is_beside_log { SYNC_DELAY } else { Duration::ZERO };
+        Ok(Self { folder: folder.into(), limits, sync_delay, head, segment: None, end, _lock: lock })
     }
 
     /// The last archived index. `None` until there is a base.
@@ -118,20 +124,21 @@ impl FolderWriter {
         Ok(())
     }
 
-    /// Records the time up to which the archive is complete, and syncs the entries.
+    /// Records the time up to which the archive is complete, and syncs the entries that are due.
     pub(crate) fn mark(&mut self, at: Position) -> io::Result<()> {
         if self.end != Some(at.index) {
-            return self.sync();
+            return self.sync(self.sync_delay);
         }
         let writer = self.segment(at.index + 1)?;
         writer.add(&Record::Mark(at))?;
-        self.sync()?;
+        self.sync(self.sync_delay)?;
         let full = self.segment.as_ref().is_some_and(|(_, writer)| writer.bytes > MAX_SEGMENT_BYTES);
         if full { self.close_segment() } else { Ok(()) }
     }
 
-    fn sync(&mut self) -> io::Result<()> {
-        self.segment.as_mut().map_or(Ok(()), |(_, writer)| writer.sync_entries())
+    /// Syncs the entries if one is older than `delay`.
+    pub(crate) fn sync(&mut self, delay: Duration) -> io::Result<()> {
+        self.segment.as_mut().map_or(Ok(()), |(_, writer)| writer.sync_entries(delay))
     }
 
     /// Returns the segment that is being written. If there is none, starts one at log index `first`.

@@ -188,6 +188,10 @@ impl Local {
             Request::KeepAlive(id) => self.keep_alive(id).await,
             Request::TimeToLive(id) => self.time_to_live(id).await,
             Request::Change(change) => self.change(change).await,
+            // An unconfirmed copy has no vote, or the sender of its snapshot would have two.
+            Request::Sums if self.machine.copy_mark.is_set() => {
+                Reply::Sums { format: sums::FORMAT, sums: Vec::new() }
+            }
             Request::Sums => {
                 let sums = self.machine.with_state(|state| state.sums.kept()).await;
                 sums.map_or_else(|error| failed(&error), |sums| Reply::Sums { format: sums::FORMAT, sums })

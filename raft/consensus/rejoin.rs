@@ -19,6 +19,7 @@ use crate::{
         messages::{Hello, Listed, Refusal, Replacement, Reply, Roster},
         transport::Transport,
     },
+    work::mutant,
 };
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -72,7 +73,7 @@ pub(crate) async fn fetch_member_id(config: &Config, transport: &Transport) -> R
         for url in others.clone() {
             match connection::roster(transport, &url).await {
                 Ok(roster) => match member_with_own_url(config, &roster).map(|this| this.id) {
-                    Some(id) if roster.certain => return Ok((roster, id)),
+                    Some(id) if roster.certain || mutant!(TrustsFollower) => return Ok((roster, id)),
                     _ => others.extend(roster_peer_urls(config, &roster)),
                 },
                 Err(error) => tracing::debug!(url, %error, "waiting for a member"),

@@ -27,7 +27,10 @@ use std::{
     pin::pin,
     time::Duration,
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 /// The interval of the checksums' comparison, and the timeout for each peer.
 const CHECK_INTERVAL: Duration = if cfg!(test) { Duration::from_secs(1) } else { Duration::from_secs(5) };
@@ -44,26 +47,37 @@ const MARKER_FILE: &str = "differs";
 
 /// Repeats the check. Returns when this member differs from the majority. `interval` is `--corrupt-check-time`.
 pub(crate) async fn watch(node: &Node, interval: Duration) {
+    let decidable = Notify::new();
     tokio::select! {
-        () = watch_writes(node) => {}
-        () = watch_keys(node, if interval.is_zero() { HASH_INTERVAL } else { interval }) => {}
+        () = watch_writes(node, &decidable) => {}
+        () = watch_keys(node, &decidable, if interval.is_zero() { HASH_INTERVAL } else { interval }) => {}
     }
     node.differs.cancel();
     // Reads that wait fail now. They would keep the databases open.
     node.compared.cancel();
 }
 
-async fn watch_writes(node: &Node) {
+/// Compares the checksums. Notifies `decidable` when more voters answer than before, or the alarm is disarmed.
+async fn watch_writes(node: &Node, decidable: &Notify) {
+    let mut answered = 0;
+    let mut had_alarm = false;
     loop {
         sleep(CHECK_INTERVAL).await;
         let voters = node.local.voters();
         let mut all = ask_others(node, &voters).await;
+        let has_alarm = node.local.machine.is_corrupt();
+        if all.len() > answered || (had_alarm && !has_alarm) {
+            decidable.notify_one();
+        }
+        answered = all.len();
+        had_alarm = has_alarm;
         let Ok(own) = node.local.machine.with_state(|state| state.sums.kept()).await else { continue };
         all.insert(node.local.id, own.clone());
+        let copies = Vec::from_iter(node.local.machine.copy_mark.is_set().then_some(node.local.id));
         let compare = |(number, _): &Sum| {
             let at = |sums: &[Sum]| sums.iter().find(|sum| sum.0 == *number).map(|sum| sum.1);
             let answers = all.iter().filter_map(|(id, sums)| Some((*id, at(sums)?))).collect();
-            Ballot { this: node.local.id, copies: Vec::new(), voters: &voters, answers }.verdict()
+            Ballot { this: node.local.id, copies: copies.clone(), voters: &voters, answers }.verdict()
         };
         if must_leave(node, &own.iter().map(compare).max().unwrap_or(Verdict::Unknown)).await {
             return;
@@ -71,7 +85,7 @@ async fn watch_writes(node: &Node) {
     }
 }
 
-async fn watch_keys(node: &Node, interval: Duration) {
+async fn watch_keys(node: &Node, decidable: &Notify, interval: Duration) {
     let mark = &node.local.machine.copy_mark;
     let mut backoff = CHECK_INTERVAL;
     loop {
@@ -103,7 +117,7 @@ async fn watch_keys(node: &Node, interval: Duration) {
         tokio::select! {
             () = sleep(pause) => {}
             _ = installs.changed() => {}
-            () = until_decidable(node), if verdict != Verdict::Consistent => {}
+            () = decidable.notified(), if verdict != Verdict::Consistent => {}
         }
     }
 }
@@ -139,22 +153,6 @@ async fn compare_keys(node: &Node) -> Verdict {
     let verdict = ballot.verdict();
     tracing::info!(revision = at.revision, ?verdict, "compared the keys with those of the other members");
     verdict
-}
-
-/// Returns once more voters answer than before, or the alarm is disarmed.
-async fn until_decidable(node: &Node) {
-    let mut before = usize::MAX;
-    let mut had_alarm = false;
-    loop {
-        let count = ask_others(node, &node.local.voters()).await.len();
-        let has_alarm = node.local.machine.is_corrupt();
-        if count > before || (had_alarm && !has_alarm) {
-            return;
-        }
-        before = count;
-        had_alarm = has_alarm;
-        sleep(CHECK_INTERVAL).await;
-    }
 }
 
 /// Logs a difference, and raises the alarm if no majority agrees. Returns whether this member must be replaced.

@@ -6,7 +6,7 @@
 use crate::{consensus::node::Node, maintenance::disk_space, storage::log::Log};
 use platform::threads;
 use std::{path::Path, time::Duration};
-use tokio::time::sleep;
+use tokio::time::sleep_until;
 
 /// Maximum size of the log, in bytes.
 const MAX_LOG_BYTES: u64 = 512 << 20;
@@ -20,7 +20,7 @@ pub(crate) async fn watch(folder: &Path, node: &Node, log: &Log) {
     let most =
         disk_space::total(folder).map_or(MAX_LOG_BYTES, |total| MAX_LOG_BYTES.min(total / DISK_DIVISOR));
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep_until(node.local.next_tick(POLL_INTERVAL)).await;
         let size = log.size();
         if size <= most {
             continue;

@@ -10,6 +10,7 @@ use crate::{
     network::transport::Transport,
     storage::log::Log,
     types::PeerNode,
+    work::mutant,
 };
 use platform::disk::OpenGuard;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub(crate) fn open(
     let behind = applied > last;
     // The log is purged only after the state is on disk, so a state older than the purge has lost data.
     let lacks_state = applied < log.purged().map_err(disk)?;
-    if lacks_vote || lacks_state || (behind && !log.is_marked()) {
+    if lacks_vote || lacks_state || (behind && (!log.is_marked() || mutant!(RefusesShortLog))) {
         return Err(Error::LostLog { path: path.clone() });
     }
     if behind {

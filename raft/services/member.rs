@@ -105,7 +105,7 @@ impl Member {
     pub(crate) async fn measure_periodically(&self) {
         loop {
             self.measure();
-            tokio::time::sleep(MEASURE_INTERVAL).await;
+            tokio::time::sleep_until(self.node.local.next_tick(MEASURE_INTERVAL)).await;
         }
     }
 

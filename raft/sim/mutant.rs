@@ -66,6 +66,10 @@ mutants! {
     LeasesEndEarly,
     /// An expired lease is renewed while its revocation is in flight.
     RenewsEnded,
+    /// A member whose log ends before its state does not start.
+    RefusesShortLog,
+    /// A member that was added again takes its ID from a follower, which may still list its predecessor.
+    TrustsFollower,
 }
 
 /// Seeds to try first for the mutants that need rare timing. A seed loses its timing when the code draws random
