@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{EventType, Recorder};
+use client::{Change, EventType, Recorder, version};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::RwLock;
 
@@ -85,18 +85,22 @@ impl Context {
 
     /// Stores the Node object unless a newer one is known: the watch may lag behind the responses to patches.
     pub fn set_node(&self, node: Arc<Node>) {
-        let version = |node: &Node| {
-            node.metadata
-                .resource_version
-                .as_ref()
-                .and_then(|text| text.parse::<u64>().ok())
-                .unwrap_or_default()
+        let is_newer = |known: &Arc<Node>| {
+            known.metadata.uid == node.metadata.uid && version(&known.metadata) > version(&node.metadata)
         };
-        let is_newer =
-            |known: &Arc<Node>| known.metadata.uid == node.metadata.uid && version(known) > version(&node);
         let mut known = self.node.write();
         if !known.as_ref().is_some_and(is_newer) {
             *known = Some(node);
+        }
+    }
+
+    /// Stores the Node of a watch event. A watch moves backwards only after a restore, and then the older Node is current.
+    pub fn follow_node(&self, Change { old, new }: Change<Node>) {
+        let Some(new) = new else { return };
+        if old.is_some_and(|old| version(&old.metadata) > version(&new.metadata)) {
+            *self.node.write() = Some(new);
+        } else {
+            self.set_node(new);
         }
     }
 

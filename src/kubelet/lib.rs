@@ -312,7 +312,8 @@ fn watch_node(
     let renumbered = Arc::new(Notify::new());
     tasks.spawn(vital(renumber_pods(context.clone(), renumbered.clone())));
     let (of, changed) = (context.clone(), changed.clone());
-    let take = move |node: Arc<Node>| {
+    let take = move |change: client::Change<Node>| {
+        let Some(node) = &change.new else { return };
         let spec = node.spec.clone().unwrap_or_default();
         let cidrs = spec.pod_cidrs.filter(|list| !list.is_empty());
         let cidrs = cidrs.or(spec.pod_cidr.map(|one| vec![one])).unwrap_or_default();
@@ -321,18 +322,12 @@ fn watch_node(
             Some(Err(error)) => tracing::error!(error = error.chain(), "cannot configure CNI"),
             Some(Ok(false)) | None => {}
         }
-        of.set_node(node);
+        of.follow_node(change);
         changed.notify_one();
     };
-    if let Some(node) = context.node() {
-        take(node);
-    }
+    take(client::Change { old: None, new: context.node() });
     let api: Api<Node> = Api::all(client.kube());
-    Informer::start(api, by_name("metadata.name", &context.config.node), tasks, move |change| {
-        if let Some(node) = change.new {
-            take(node);
-        }
-    })
+    Informer::start(api, by_name("metadata.name", &context.config.node), tasks, take)
 }
 
 /// Gives the pods new addresses whenever the node's pod CIDRs have `changed`.

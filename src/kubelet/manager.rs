@@ -3,7 +3,7 @@
 //! Invariants:
 //! - There is one worker per pod UID, and a pod runs only if it passes admission.
 //! - Orphaned pods, which the API server does not know, are killed, but only after the initial list of pods.
-//! - A change in the runtime reaches the pod's worker within a second.
+//! - A change in the runtime reaches the pod's worker within a second, or within ten if the runtime loses its event.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use platform::tasks::{contain, contained, spawn_restarting, vital};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     task::JoinSet,
     time::{Instant, MissedTickBehavior},
 };
@@ -41,6 +41,7 @@ pub(crate) mod admission;
 mod arrivals;
 mod manifest;
 pub(crate) mod manifests;
+mod pace;
 mod resizes;
 mod static_pods;
 
@@ -65,6 +66,7 @@ pub struct Manager {
     killed: Arc<Mutex<HashSet<String>>>,
     /// The mirror pods of this node.
     mirrors: Mutex<Vec<Arc<Pod>>>,
+    mirror_changed: Notify,
     /// The last reason for which each static pod was rejected, by UID.
     rejected_static_pods: Mutex<HashMap<String, String>>,
 }
@@ -85,6 +87,7 @@ impl Manager {
             killed: Arc::default(),
             ledger: Mutex::default(),
             mirrors: Mutex::default(),
+            mirror_changed: Notify::new(),
             rejected_static_pods: Mutex::default(),
         })
     }
@@ -174,6 +177,7 @@ impl Manager {
         beside.spawn(vital(forward_events(self.context.runtime.clone(), send)));
         spawn_restarting(&mut beside, "log rotation", self.clone(), Self::log_rotation_loop);
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
+        let mut pace = pace::Pace::new(Instant::now());
         let mut known = BTreeMap::new();
         let mut orphans = HashSet::new();
         relist.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -182,10 +186,21 @@ impl Manager {
             tokio::select! {
                 () = stop.cancelled() => break,
                 () = &mut synced, if !is_synced => is_synced = true,
-                _ = relist.tick() => self.relist(&mut known, &mut orphans, is_synced).await,
-                Some(uid) = events.recv() => if let Some(handle) = self.handles().get(&uid) {
-                    handle.send(Input::Inspect);
-                },
+                _ = relist.tick() => {
+                    if !is_synced || !orphans.is_empty() || self.pods.lock().values().any(Handle::is_closed) {
+                        pace.record_work(Instant::now());
+                    }
+                    if pace.begin_relist(Instant::now()) {
+                        self.relist(&mut known, &mut orphans, is_synced).await;
+                    }
+                }
+                Some(event) = events.recv() => {
+                    pace.has_events = event.is_some();
+                    pace.record_work(Instant::now());
+                    if let Some(uid) = event {
+                        self.send(&uid, Input::Inspect);
+                    }
+                }
             }
         }
         // Only the workers stop; containers keep running.
@@ -311,15 +326,17 @@ pub fn log_path(context: &Context, pod: &Pod, container: &str, restarts: u32) ->
 }
 
 /// Forwards the pod UIDs of the runtime's container events until dropped, and resubscribes after a runtime restart.
-async fn forward_events(runtime: Arc<dyn Runtime>, pods: mpsc::Sender<String>) {
+/// `None` is the end of a subscription.
+async fn forward_events(runtime: Arc<dyn Runtime>, pods: mpsc::Sender<Option<String>>) {
     loop {
         match runtime.events().await {
             Ok(mut stream) => {
                 while let Some(uid) = stream.recv().await {
-                    if pods.send(uid).await.is_err() {
+                    if pods.send(Some(uid)).await.is_err() {
                         return;
                     }
                 }
+                let _ = pods.send(None).await;
             }
             Err(RuntimeError::Unimplemented { .. }) => return,
             Err(error) => tracing::debug!(%error, "cannot subscribe to container events"),
@@ -372,7 +389,8 @@ mod tests {
         }
         let (send, mut pods) = mpsc::channel(4);
         forward_events(Arc::new(runtime), send).await;
-        assert_eq!(pods.recv().await.as_deref(), Some("before"));
-        assert_eq!(pods.recv().await.as_deref(), Some("after"));
+        for expect in [Some("before"), None, Some("after"), None] {
+            assert_eq!(pods.recv().await.unwrap().as_deref(), expect);
+        }
     }
 }

@@ -14,7 +14,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use platform::tasks::restarting;
+use platform::{files::FileWatch, tasks::restarting};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Response, Status};
 
@@ -30,8 +30,8 @@ mod proto {
 
 /// The registration directory, below the kubelet's root directory.
 const REGISTRY_DIR: &str = "plugins_registry";
-/// Polling interval of the directory.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the directory is read without an event.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(20);
 /// Maximum depth of a socket in the directory.
 const MAX_DEPTH: usize = 3;
 /// Timeout of a call to the registration service.
@@ -84,9 +84,10 @@ pub async fn watch(root: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
     let registry = Arc::new(Registry(handlers));
     let mut known: BTreeMap<PathBuf, (SocketId, AbortHandle)> = BTreeMap::new();
     let mut tasks = JoinSet::new();
+    let mut watch = FileWatch::default();
     loop {
         let mut found = BTreeMap::new();
-        find(&folder, MAX_DEPTH, &mut found);
+        find(&folder, MAX_DEPTH, &mut watch, &mut found);
         let gone = known.extract_if(.., |path, (identity, _)| found.get(path) != Some(identity));
         let mut before: BTreeMap<PathBuf, AbortHandle> = gone.map(|(path, (_, task))| (path, task)).collect();
         for (path, identity) in found {
@@ -103,17 +104,18 @@ pub async fn watch(root: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
             tasks.spawn(async move { registry.remove(&path, &task).await });
         }
         while tasks.try_join_next().is_some() {}
-        tokio::time::sleep(POLL_INTERVAL).await;
+        watch.changed(RESYNC_INTERVAL).await;
     }
 }
 
-fn find(folder: &Path, depth: usize, found: &mut BTreeMap<PathBuf, SocketId>) {
+fn find(folder: &Path, depth: usize, watch: &mut FileWatch, found: &mut BTreeMap<PathBuf, SocketId>) {
+    watch.add(folder);
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
         let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         let Ok(metadata) = entry.metadata() else { continue };
         if metadata.is_dir() && depth > 0 && !is_hidden {
-            find(&path, depth - 1, found);
+            find(&path, depth - 1, watch, found);
         } else if metadata.file_type().is_socket() && !is_hidden {
             let identity = (metadata.dev(), metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
             found.insert(path, identity);

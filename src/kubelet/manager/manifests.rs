@@ -15,6 +15,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use platform::files::FileWatch;
 use sha2::{Digest, Sha256};
 
 use super::manifest::{self, Manifest};
@@ -25,7 +26,9 @@ use crate::{
     podspec::{name, namespace, uid},
 };
 
-/// Polling interval of the manifests.
+/// The interval at which a folder without manifests is read without an event.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(20);
+/// The interval while there are static pods, which may wait for a mirror pod, for admission or for a predecessor.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay of the scan that confirms a change.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -230,9 +233,22 @@ fn read(path: &Path) -> io::Result<String> {
 
 /// Passes the current manifests to the manager until dropped.
 pub(crate) async fn run(mut manifests: Manifests, manager: Arc<Manager>) {
+    let mut watch = FileWatch::default();
+    let mut pause = SETTLE_INTERVAL;
     loop {
-        tokio::time::sleep(if manifests.is_settling { SETTLE_INTERVAL } else { POLL_INTERVAL }).await;
+        tokio::select! {
+            () = watch.changed(pause) => {}
+            () = manager.mirror_changed.notified(), if pause == RESYNC_INTERVAL => {}
+        }
+        manifests.path.iter().for_each(|path| watch.add(path));
         sync(&mut manifests, &manager).await;
+        pause = if manifests.is_settling {
+            SETTLE_INTERVAL
+        } else if manifests.files.is_empty() && !manager.has_static_pods() {
+            RESYNC_INTERVAL
+        } else {
+            POLL_INTERVAL
+        };
     }
 }
 

@@ -39,6 +39,11 @@ impl Manager {
         all.filter(|(_, pod)| is_static(pod)).collect()
     }
 
+    /// Whether a static pod or a mirror pod is left.
+    pub(super) fn has_static_pods(&self) -> bool {
+        !self.static_pods().is_empty() || !self.mirrors.lock().is_empty()
+    }
+
     /// Runs exactly these static pods. A pod whose manifest changed starts after its predecessor has terminated.
     pub async fn sync_static_pods(&self, wanted: &[Arc<Pod>]) {
         self.remove_finished_workers();
@@ -116,6 +121,7 @@ impl Manager {
         mirrors.retain(|known| !is_same(known, newest));
         mirrors.extend(change.new.clone());
         drop(mirrors);
+        self.mirror_changed.notify_one();
         for (handle, pod) in self.static_pods().into_iter().filter(|(_, pod)| is_same(pod, newest)) {
             // A terminal phase from a shutdown, or from anybody else, must not end the pod.
             let is_current =

@@ -175,3 +175,19 @@ async fn a_label_that_the_scheduler_saw_first_admits_the_pod() {
     until("it runs", TIMEOUT, || phase(&node.api, "early") == "Running").await;
     node.kubelet.stop().await;
 }
+
+#[tokio::test]
+async fn an_older_node_counts_only_after_a_restore() {
+    let node = Node::start().await;
+    let at = |version: u64| {
+        Arc::new(
+            serde_json::from_value(json!({"metadata": {"resourceVersion": version.to_string()}})).unwrap(),
+        )
+    };
+    node.context.set_node(at(12));
+    for (old, new, expect) in [(10, 11, 12), (11, 13, 13), (13, 7, 7)] {
+        node.context.follow_node(client::Change { old: Some(at(old)), new: Some(at(new)) });
+        assert_eq!(node.context.node(), Some(at(expect)));
+    }
+    node.kubelet.stop().await;
+}
