@@ -5,10 +5,12 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use socket2::{Domain, Protocol, Socket, Type};
+use nix::libc;
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::{
+    io::Interest,
     net::UdpSocket,
-    time::{Instant, sleep_until},
+    time::{Instant, timeout_at},
 };
 
 use crate::FULL;
@@ -24,8 +26,8 @@ const HEADER_V6: usize = 40;
 
 /// A raw ICMP socket, and the request that it sends.
 pub struct Echo {
-    /// A raw socket has the same calls as one for UDP.
-    socket: UdpSocket,
+    /// A raw socket has the same calls as one for UDP. It is not tokio's, so a packet wakes no thread.
+    socket: std::net::UdpSocket,
     request: [u8; 16],
 }
 
@@ -43,7 +45,9 @@ impl Echo {
         let source = SocketAddr::new(source, 0);
         let raw = Socket::new(Domain::for_address(source), Type::RAW.nonblocking(), Some(protocol))?;
         raw.bind(&source.into())?;
-        Ok(Self { socket: UdpSocket::from_std(raw.into())?, request: request(kind, rand::random()) })
+        let request = request(kind, rand::random());
+        raw.attach_filter(&filter(&request))?;
+        Ok(Self { socket: raw.into(), request })
     }
 
     /// Sends a packet of `size` bytes. Returns false if the socket's buffer is full, which says nothing about the target.
@@ -55,21 +59,39 @@ impl Echo {
         !sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
-    /// The sender and the size of the next reply; `None` at the deadline.
-    pub async fn receive_until(&self, deadline: Instant) -> Option<(IpAddr, usize)> {
+    /// The sender and the size of the next reply that has arrived.
+    pub fn try_receive(&self) -> Option<(IpAddr, usize)> {
         let mut packet = [0; FULL];
         loop {
-            let received = tokio::select! {
-                received = self.socket.recv_from(&mut packet) => received,
-                () = sleep_until(deadline) => return None,
-            };
-            if let Ok((length, from)) = received
-                && is_reply(&packet[..length], &self.request)
-            {
+            let (length, from) = self.socket.recv_from(&mut packet).ok()?;
+            if is_reply(&packet[..length], &self.request) {
                 return Some((from.ip(), if from.is_ipv4() { length } else { length + HEADER_V6 }));
             }
         }
     }
+
+    /// Waits for the next reply; `None` at the deadline.
+    pub(crate) async fn receive_until(&self, deadline: Instant) -> Option<(IpAddr, usize)> {
+        let socket = self.socket.try_clone().and_then(UdpSocket::from_std).ok()?;
+        let receive = || self.try_receive().ok_or(io::ErrorKind::WouldBlock.into());
+        timeout_at(deadline, socket.async_io(Interest::READABLE, receive)).await.ok()?.ok()
+    }
+}
+
+/// The BPF program that passes only packets with the request's identifier and sequence number. Without it, other ICMP
+/// packets could fill the socket's buffer between two reads.
+fn filter(request: &[u8; 16]) -> [SockFilter; 5] {
+    let &[kind, _, _, _, a, b, c, d, ..] = request;
+    let step = |code: u32, skipped_if_false, value| SockFilter::new(code as u16, 0, skipped_if_false, value);
+    // The register X gets the length of the IP header.
+    let header = if kind == ECHO_REQUEST { libc::BPF_B | libc::BPF_MSH } else { libc::BPF_IMM };
+    [
+        step(libc::BPF_LDX | header, 0, 0),
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_IND, 0, 4),
+        step(libc::BPF_JMP | libc::BPF_JEQ, 1, u32::from_be_bytes([a, b, c, d])),
+        step(libc::BPF_RET, 0, u32::MAX),
+        step(libc::BPF_RET, 0, 0),
+    ]
 }
 
 /// An echo request. Its identifier, sequence number and data are random, so that a pod cannot answer for a dead node.

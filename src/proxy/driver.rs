@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Change, Client, Informer, Recorder};
+use client::{Change, Client, Informer, NamespacedName, Recorder, tasks::contain};
 use futures::future::join_all;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -29,6 +29,7 @@ use crate::hosts::{HostSources, Hosts};
 use crate::interfaces::local_addresses;
 use crate::liveness::{self, Findings, Silent, Target};
 use crate::nft::{Applied, drops_forwarded};
+use crate::partial::{Inputs, Patch};
 use crate::refusals::Reported;
 use crate::routes::{self, Routes};
 use crate::ruleset::Ruleset;
@@ -52,6 +53,8 @@ pub(crate) struct Driver {
     changed: Arc<Notify>,
     nodes_changed: Arc<Notify>,
     tables: Tables,
+    /// The inputs of the last sync if it has succeeded, and the time of the last full sync.
+    last: Option<(Inputs, Instant)>,
     checks: ServiceHealthServer,
     /// The frontends at the time of the last deletion of stale conntrack entries.
     cleaned: BTreeMap<Family, Frontends>,
@@ -116,6 +119,7 @@ impl Driver {
             changed,
             nodes_changed,
             checks: ServiceHealthServer::new(health.clone()),
+            last: None,
             cleaned: BTreeMap::new(),
             findings: watch::Sender::default(),
             recorder,
@@ -172,11 +176,12 @@ impl Driver {
                 continue;
             }
             tokio::time::sleep(self.config.min_sync_period.unwrap_or_else(|| started.elapsed())).await;
+            let age = self.last.as_ref().map(|(_, fully_synced)| fully_synced.elapsed()).unwrap_or_default();
             tokio::select! {
                 biased;
                 () = self.tables.wait_until_lost() => tracing::warn!("the rules were removed from the kernel, restoring them"),
                 _ = findings.changed() => {}
-                _ = tokio::time::timeout(self.config.sync_period, self.changed.notified()) => {}
+                _ = tokio::time::timeout(self.config.sync_period.saturating_sub(age), self.changed.notified()) => {}
             }
         }
     }
@@ -229,36 +234,61 @@ impl Driver {
         let node = self.node_view(own, sources);
         let lost = self.names(&nodes, &self.findings.borrow().lost);
         let mut checks = service_health::plan(&services, &slices, &node.name);
-        let mut refusals = service_health::remove_refused(&mut checks, &node.hosts);
+        let refusals = service_health::remove_refused(&mut checks, &node.hosts);
+        let inputs = Inputs { services, slices, node, options };
+        let (applied, fully_synced) = match self.apply_partially(&inputs).await {
+            Some((frontends, time)) => (Ok((Applied::Difference, frontends)), time),
+            None => (self.apply_fully(&inputs, refusals).await, Instant::now()),
+        };
+        // A health check passes only after the rules are there.
+        self.checks.sync(&checks, &places).await;
+        for (family, view) in self.views.iter().filter(|_| applied.is_ok()) {
+            view.send_replace(View::new(*family, &inputs.services, &inputs.slices, &nodes, own, &lost));
+        }
+        if self.config.proxy_services {
+            self.hosts.send_replace(inputs.node.hosts.clone());
+        }
+        let is_done = self.finish(applied, replaced).await;
+        self.last = is_done.then_some((inputs, fully_synced));
+        is_done
+    }
+
+    /// Returns all frontends and the time of the last full sync; `None` if a full sync is needed or due.
+    async fn apply_partially(&mut self, inputs: &Inputs) -> Option<(Vec<(Family, Frontends)>, Instant)> {
+        let (last, time) = self.last.take().filter(|(_, time)| time.elapsed() < self.config.sync_period)?;
+        let mut all = Vec::new();
+        for (family, Patch { before, after }) in contain(|| inputs.patches_since(&last))?? {
+            self.tables.patch(&before.table, after.table).await.then_some(())?;
+            let mut frontends = self.cleaned.get(&family)?.clone();
+            frontends.0.extend(after.frontends.0);
+            all.push((family, frontends));
+        }
+        Some((all, time))
+    }
+
+    async fn apply_fully(
+        &mut self,
+        Inputs { services, slices, node, options }: &Inputs,
+        mut refusals: BTreeMap<NamespacedName, String>,
+    ) -> Result<(Applied, Vec<(Family, Frontends)>), Error> {
         let plan = |family, services: &[_]| {
             let Ruleset { mut table, frontends, refusals } = if self.config.proxy_services {
-                rules::plan(services, &slices, &node, &options[&family])
+                rules::plan(services, slices, node, &options[&family])
             } else {
                 Ruleset { table: base_chains::pod_table(&options[&family]), ..Ruleset::default() }
             };
             guard(&mut table, &self.config, &node.hosts);
             (table, (frontends, refusals))
         };
-        let applied = self.tables.apply(&services, plan).await;
-        // A health check passes only after the rules are there.
-        self.checks.sync(&checks, &places).await;
-        for (family, view) in self.views.iter().filter(|_| applied.is_ok()) {
-            view.send_replace(View::new(*family, &services, &slices, &nodes, own, &lost));
+        let (done, families) = self.tables.apply(services, plan).await?;
+        let mut all = Vec::new();
+        for (family, (frontends, refused)) in families {
+            all.push((family, frontends));
+            refusals.extend(refused);
         }
-        let applied = applied.map(|(done, families)| {
-            let mut all = Vec::new();
-            for (family, (frontends, refused)) in families {
-                all.push((family, frontends));
-                refusals.extend(refused);
-            }
-            let about = |(name, message)| Some((client::reference(&*self.services.find(&name)?), message));
-            self.reported.update(&self.recorder, refusals.into_iter().filter_map(about));
-            (done, all)
-        });
-        if self.config.proxy_services {
-            self.hosts.send_replace(node.hosts);
-        }
-        self.finish(applied, replaced).await
+        let about = |(name, message)| Some((client::reference(&*self.services.find(&name)?), message));
+        self.reported.update(&self.recorder, refusals.into_iter().filter_map(about));
+        Ok((done, all))
     }
 
     /// Does the work that follows the rules; returns false if the sync must be retried.

@@ -35,6 +35,7 @@ mod liveness;
 mod netlink;
 mod nft;
 mod notices;
+mod partial;
 mod policy;
 mod quarantine;
 mod refusals;

@@ -20,8 +20,10 @@ use tokio::time::{Instant, timeout};
 
 /// The time between two requests to one node.
 const ROUND: Duration = Duration::from_millis(300);
-/// The shortest time between the requests to two nodes. With more than 60 nodes, a round takes longer.
-const MIN_PAUSE: Duration = Duration::from_millis(5);
+/// The number of nodes that get their requests at once. Their replies must fit into the socket's buffer.
+const BATCH: usize = 10;
+/// The shortest time between two batches. With more than 60 nodes, a round takes longer.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// The number of unanswered requests in a row after which a node is silent.
 const MAX_MISSES: u8 = 4;
 /// The time for which a node that answers again still counts as silent: after a reboot, its kubelet must first report
@@ -109,11 +111,12 @@ pub(crate) async fn run(
             all.lost.retain(|node| targets.contains_key(node));
             all.silent.extract_if(.., |node| !targets.contains_key(node)).count() > 0
         });
-        let pause = MIN_PAUSE.max(ROUND / u32::try_from(targets.len().max(1)).unwrap_or(u32::MAX));
+        let pause =
+            MIN_PAUSE.max(ROUND / u32::try_from(targets.len().div_ceil(BATCH).max(1)).unwrap_or(u32::MAX));
         if targets.is_empty() {
             tokio::time::sleep(ROUND).await;
         }
-        for target in targets.values() {
+        for (number, target) in (1..).zip(targets.values()) {
             for address in target.addresses() {
                 let peer = peers.entry(address).or_default();
                 if peer.requests > Some(0) {
@@ -124,8 +127,11 @@ pub(crate) async fn run(
                 }
             }
             publish(findings, target.node, &silences(target, &peers, Instant::now()));
-            let next = Instant::now() + pause;
-            while let Some((from, _)) = echo.receive_until(next).await {
+            if number % BATCH != 0 && number < targets.len() {
+                continue;
+            }
+            tokio::time::sleep(pause).await;
+            while let Some((from, _)) = echo.try_receive() {
                 peers.entry(from).and_modify(|peer| peer.record_answer(Instant::now()));
             }
             for from in std::iter::from_fn(|| connections.try_join_next()).flatten().flatten() {

@@ -58,6 +58,21 @@ impl KernelTable {
         Ok(done)
     }
 
+    /// Replaces a part of the table. Returns false if the table lacks `old` or nft fails, and then needs [`Self::apply`].
+    pub(crate) async fn patch(&mut self, old: &Table, new: Table) -> bool {
+        let Some(mut table) = self.applied.take_if(|table| table.contains(old)) else { return false };
+        let script = new.difference(old);
+        if !script.is_empty()
+            && let Err(error) = run(&["-f", "-"], &script).await
+        {
+            tracing::warn!(%error, "cannot change the rules of some Services, applying all rules");
+            return false;
+        }
+        table.replace(old, new);
+        self.applied = Some(table);
+        true
+    }
+
     /// Whether the table is intact: not deleted, flushed or replaced. If it is not, the next
     /// [`KernelTable::apply`] recreates it.
     pub fn check(&mut self) -> bool {
@@ -81,8 +96,8 @@ async fn run_with_clients(script: &str, clients: &str) -> Result<(), Error> {
     }
 }
 
-/// The handle of a table, if its `chain` exists and has rules. Uses netlink, which is cheap enough to poll
-/// every second.
+/// The handle of a table, if its `chain` exists and has rules. Uses netlink, which is cheap enough to ask after
+/// each change of nftables.
 pub(crate) fn handle(family: Family, table: &str, chain: &str) -> Option<u64> {
     let socket = Socket::open(family).ok()?;
     let filter = [string_attribute(RULE_TABLE, table)?, string_attribute(RULE_CHAIN, chain)?].concat();

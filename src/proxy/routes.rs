@@ -35,7 +35,7 @@ use wireguard::WireGuard;
 pub(crate) use wireguard::{own_addresses, published};
 
 /// Longest time between two syncs.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Retry interval after a failure, and minimum interval between two syncs.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(100);

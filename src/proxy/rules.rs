@@ -71,20 +71,14 @@ pub fn plan(
 ) -> Ruleset {
     let mut by_service: HashMap<(&str, &str), Vec<&EndpointSlice>> = HashMap::new();
     for slice in slices {
-        let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-        let labels = slice.metadata.labels.as_ref();
-        if let Some(name) = labels.and_then(|l| l.get("kubernetes.io/service-name")) {
-            by_service.entry((namespace, name)).or_default().push(slice);
+        if let Some(service) = service_of(slice) {
+            by_service.entry(service).or_default().push(slice);
         }
     }
     let assigned = AssignedAddresses::to(services, options.family);
     let mut rules = Ruleset::new(options.family, base(options));
     for service in services.iter().filter(|s| is_proxied(s)) {
-        let key = (
-            service.metadata.namespace.as_deref().unwrap_or_default(),
-            service.metadata.name.as_deref().unwrap_or_default(),
-        );
-        let mine = by_service.get(&key).map(Vec::as_slice).unwrap_or_default();
+        let mine = by_service.get(&key_of(service)).map(Vec::as_slice).unwrap_or_default();
         let Some(spec) = service.spec.as_ref().filter(|spec| cluster_ip(spec, options.family).is_some())
         else {
             continue;
@@ -99,6 +93,18 @@ pub fn plan(
         }
     }
     rules
+}
+
+/// The namespace and the name of a Service.
+pub(crate) fn key_of(service: &Service) -> (&str, &str) {
+    let metadata = &service.metadata;
+    (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default())
+}
+
+/// The [`key_of`] a slice's Service.
+pub(crate) fn service_of(slice: &EndpointSlice) -> Option<(&str, &str)> {
+    let name = slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
+    Some((slice.metadata.namespace.as_deref().unwrap_or_default(), name))
 }
 
 impl Source for Service {

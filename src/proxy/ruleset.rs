@@ -85,6 +85,12 @@ impl Ruleset {
         Self { table, ..Self::default() }
     }
 
+    pub(crate) fn forget_hairpins(&mut self) {
+        if let Some(set) = self.table.sets.get_mut(Map::Hairpins.name()) {
+            set.elements.clear();
+        }
+    }
+
     /// Inserts an element with its verdict into a map; elements of sets have none.
     pub(crate) fn put(&mut self, map: Map, element: String, verdict: &str) {
         self.table.put(map.name(), element, verdict);

@@ -24,7 +24,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::frontends::{Frontend, Protocol};
 use crate::health::Health;
 use crate::hosts::Hosts;
-use crate::rules::is_proxied;
+use crate::rules::{is_proxied, service_of};
 
 /// A Service's health check port, and the number of its ready endpoints on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,11 +55,7 @@ pub(crate) fn plan(
     });
     let mut ports: BTreeMap<NamespacedName, (u16, Family, BTreeSet<&str>)> = asking.collect();
     for slice in slices {
-        let labels = slice.metadata.labels.as_ref();
-        let Some(service) = labels.and_then(|labels| labels.get("kubernetes.io/service-name")) else {
-            continue;
-        };
-        let namespace = slice.metadata.namespace.clone().unwrap_or_default();
+        let Some((namespace, service)) = service_of(slice) else { continue };
         let known = ports.get_mut(&NamespacedName::new(namespace, service));
         let Some((.., found)) = known.filter(|(_, family, _)| slice.address_type == family.name()) else {
             continue;

@@ -90,6 +90,35 @@ impl Table {
         }
     }
 
+    /// Whether it has all chains and elements of `part`.
+    pub(crate) fn contains(&self, part: &Self) -> bool {
+        let has_all = |own: &Set, set: &Set| {
+            set.elements.iter().all(|(key, value)| own.elements.get(key) == Some(value))
+        };
+        part.chains.iter().all(|(name, rules)| self.chains.get(name) == Some(rules))
+            && part.sets.iter().all(|(name, set)| self.sets.get(name).is_some_and(|own| has_all(own, set)))
+    }
+
+    /// Replaces a part that it contains, as the script `new.difference(old)` does in the kernel.
+    pub(crate) fn replace(&mut self, old: &Self, new: Self) {
+        for name in old.chains.keys() {
+            self.chains.remove(name);
+        }
+        for (name, set) in &old.sets {
+            match self.sets.get_mut(name).filter(|_| new.sets.contains_key(name)) {
+                Some(own) => set.elements.keys().for_each(|key| _ = own.elements.remove(key)),
+                None => _ = self.sets.remove(name),
+            }
+            self.client_timeouts.remove(name);
+        }
+        self.chains.extend(new.chains);
+        self.client_timeouts.extend(new.client_timeouts);
+        for (name, mut set) in new.sets {
+            let elements = std::mem::take(&mut set.elements);
+            self.sets.entry(name).or_insert(set).elements.extend(elements);
+        }
+    }
+
     /// The script that replaces the whole table.
     #[must_use]
     pub fn render(&self) -> String {

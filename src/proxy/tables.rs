@@ -14,7 +14,7 @@ use crate::table::Table;
 
 /// The shortest and the longest time between two checks that the tables are still in the kernel.
 const MIN_CHECK_PERIOD: Duration = Duration::from_millis(20);
-const CHECK_PERIOD: Duration = Duration::from_secs(1);
+const CHECK_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) struct Tables(Vec<(Family, KernelTable, Quarantine)>);
 
@@ -40,6 +40,14 @@ impl Tables {
             }));
         }
         Ok((most, values.into_iter().collect::<Result<_, _>>()?))
+    }
+
+    /// See [`KernelTable::patch`].
+    pub(crate) async fn patch(&mut self, old: &Table, new: Table) -> bool {
+        let Some((_, kernel, _)) = self.0.iter_mut().find(|(family, ..)| *family == new.family) else {
+            return false;
+        };
+        kernel.patch(old, new).await
     }
 
     /// Waits until [`KernelTable::check`] fails for a table.
