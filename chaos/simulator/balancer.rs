@@ -117,7 +117,7 @@ impl Server {
 impl Servers {
     fn answered(&mut self, index: usize, headers: &http::HeaderMap) {
         self.all[index].request = Request::Answered;
-        let named = Vec::from_iter(headers.get_all("trireme-silent-master"));
+        let named = Vec::from_iter(headers.get_all(meta::rules::hosts::SILENT_MASTER_HEADER));
         for server in
             self.all.iter_mut().filter(|server| server.request != Request::Answered && !named.is_empty())
         {

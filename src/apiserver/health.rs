@@ -9,19 +9,20 @@ use crate::{
     protocol::{request::RequestInfo, respond},
     server::Server,
 };
+use api::meta::rules::hosts::SILENT_MASTER_HEADER;
 use axum::response::Response;
 use http::StatusCode;
 use serve::slis::ENDPOINTS;
 use std::{sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// How long the store may be unresponsive before readiness fails.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between probes of the store.
+/// The silence of the store after which it is probed. A watch event counts as a response.
+const PROBE_AFTER: Duration = Duration::from_millis(1500);
+/// The interval between probes while the store is silent, and their timeout.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// For the load balancer: the address of each master that the store's leader does not hear, or `none`. Only the
-/// leader's process sends it.
-const SILENT_HEADER: &str = "trireme-silent-master";
 
 type Check = (&'static str, fn(&Server) -> Result<(), String>);
 
@@ -73,14 +74,17 @@ fn stopping(server: &Server) -> Result<(), String> {
 
 /// Probes the store whenever it has been silent for a while, until `stop` is cancelled.
 pub(crate) async fn watch_store(server: Arc<Server>, stop: CancellationToken) {
-    let mut tick = tokio::time::interval(PROBE_INTERVAL);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while stop.run_until_cancelled(tick.tick()).await.is_some() {
-        if server.cache().since_last_response() >= PROBE_INTERVAL / 2 {
-            let _ =
-                stop.run_until_cancelled(tokio::time::timeout(PROBE_INTERVAL, server.cache().probe())).await;
+    let probes = async {
+        loop {
+            let rest = PROBE_AFTER.saturating_sub(server.cache().since_last_response());
+            if rest.is_zero() {
+                let _ = tokio::join!(timeout(PROBE_INTERVAL, server.cache().probe()), sleep(PROBE_INTERVAL));
+            } else {
+                sleep(rest).await;
+            }
         }
-    }
+    };
+    stop.run_until_cancelled(probes).await;
 }
 
 fn checks(server: &Server, endpoint: &str) -> impl Iterator<Item = &'static Check> + use<> {
@@ -108,7 +112,7 @@ pub(crate) fn answer(server: &Server, info: &RequestInfo) -> Response {
     if let Some(silent) = server.kv().silent_members() {
         let words = silent.iter().map(ToString::to_string).chain(silent.is_empty().then(|| "none".into()));
         for value in words.filter_map(|word| word.parse().ok()) {
-            response.headers_mut().append(SILENT_HEADER, value);
+            response.headers_mut().append(SILENT_MASTER_HEADER, value);
         }
     }
     response

@@ -36,11 +36,16 @@ pub(crate) struct GarbageCollector {
     woken: Mutex<Vec<String>>,
     /// Notified when an object is being deleted, which may need a new round of API discovery.
     deleting: Notify,
+    /// Notified when a CustomResourceDefinition or an APIService changes.
+    apis_changed: Notify,
 }
 
 impl Controller for GarbageCollector {
     fn observe(&self, _: &Stores, change: &Change, _: Duration) {
         let (resource, old, new) = change.meta();
+        if matches!(&*resource.kind, "CustomResourceDefinition" | "APIService") {
+            self.apis_changed.notify_one();
+        }
         let woken = self.graph().apply(resource, old, change.object());
         self.woken.lock().extend(woken);
         if new.is_some_and(|new| new.deletion_timestamp.is_some()) {

@@ -19,6 +19,7 @@ use host_base::{
     Error, Result,
     os::{address, exec},
 };
+use meta::rules::hosts::SILENT_MASTER_HEADER;
 
 use crate::{
     components::{API_PORT, Host, Master, Role, host_of},
@@ -62,8 +63,8 @@ fn freeze_rules((index, (name, rest)): (usize, &(String, String))) -> Option<Str
   http-request set-timeout server 2s if {is_asked} !{{ {state} -m found }}
   http-request set-{state} int(1) if {is_asked}
   http-response unset-{state} if {{ srv_name -m str {name} }}
-  http-response set-{state} int(1) if {{ {state} -m found }} {{ res.hdr(trireme-silent-master) -m found }}
-  http-response set-{state} int(2) if {{ {state} -m found }} {{ res.hdr_ip(trireme-silent-master) {address} }}
+  http-response set-{state} int(1) if {{ {state} -m found }} {{ res.hdr({SILENT_MASTER_HEADER}) -m found }}
+  http-response set-{state} int(2) if {{ {state} -m found }} {{ res.hdr_ip({SILENT_MASTER_HEADER}) {address} }}
 "
     ))
 }
@@ -232,19 +233,18 @@ pub(crate) fn router_id(address: IpAddr) -> u8 {
 }
 
 /// keepalived's configuration. A master that sends no VRRP advertisement for 0.75 s loses the virtual IP.
-/// The check of HAProxy may take long, because systemd does not answer while it reloads.
+/// So does one whose HAProxy stops. `vrrp_track_process` cannot show that, because it fails in a container.
 fn keepalived(addresses: &[IpAddr], interface: &str) -> String {
     let instance = |address: &IpAddr| {
         format!(
             "vrrp_instance endpoint-{id} {{\n  state BACKUP\n  interface {interface}\n  virtual_router_id {id}\n  \
-             priority 100\n  advert_int 0.25\n  virtual_ipaddress {{\n    {address}\n  }}\n  track_script {{\n    \
+             priority 100\n  advert_int 0.25\n  virtual_ipaddress {{\n    {address}\n  }}\n  track_file {{\n    \
              haproxy\n  }}\n}}\n",
             id = router_id(*address),
         )
     };
     format!(
-        "global_defs {{\n  vrrp_version 3\n  enable_script_security\n  script_user root\n}}\nvrrp_script haproxy {{\n  \
-         script \"/usr/bin/systemctl is-active --quiet {HAPROXY_UNIT}\"\n  interval 1\n  timeout 30\n}}\n{}",
+        "global_defs {{\n  vrrp_version 3\n}}\ntrack_file haproxy {{\n  file {HAPROXY_STATE}\n  weight 0\n  init_file 1\n}}\n{}",
         addresses.iter().map(instance).collect::<String>()
     )
 }
@@ -253,6 +253,10 @@ fn keepalived(addresses: &[IpAddr], interface: &str) -> String {
 pub const HAPROXY_UNIT: &str = "trireme-haproxy.service";
 /// The unit of keepalived.
 pub const KEEPALIVED_UNIT: &str = "trireme-keepalived.service";
+/// The file that keepalived watches: 0 while HAProxy runs, and 1 otherwise.
+const HAPROXY_STATE: &str = "/run/trireme-haproxy.state";
+/// The commands that write that file. 0.2.0 leaves a drop-in alone, so keepalived still follows HAProxy after a rollback.
+pub const HAPROXY_DROP_IN: &str = "/etc/systemd/system/trireme-haproxy.service.d/keepalived.conf";
 pub const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
 pub const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
 
@@ -285,9 +289,13 @@ pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
          {HAPROXY_CONFIG}\nExecReload=/bin/kill -USR2 $MAINPID\nKillMode=mixed\nSuccessExitStatus=143\n"
     );
     let run = "/run/trireme-keepalived";
+    // HAProxy may have started with the unit of an earlier release.
+    let record =
+        format!("-/bin/sh -c 'systemctl is-active --quiet {HAPROXY_UNIT} && echo 0 >{HAPROXY_STATE}'");
     let keepalived = format!(
-        "ExecStart=/usr/sbin/keepalived --vrrp --dont-fork --log-console --use-file {KEEPALIVED_CONFIG} --pid {run}.pid \
-         --vrrp_pid {run}-vrrp.pid\nExecReload=/bin/kill -HUP $MAINPID\n"
+        "ExecStartPre={record}\n\
+         ExecStart=/usr/sbin/keepalived --vrrp --dont-fork --log-console --use-file {KEEPALIVED_CONFIG} --pid {run}.pid \
+         --vrrp_pid {run}-vrrp.pid\nExecReload={record}\nExecReload=/bin/kill -HUP $MAINPID\n"
     );
     let all = [
         (HAPROXY_UNIT, unit("the balancer in front of the masters", &haproxy, Service::Haproxy)),
@@ -303,11 +311,16 @@ pub fn files(setup: &Setup, interface: &str, authority: &str) -> Vec<(&'static s
     let addresses = setup.cluster.virtual_addresses();
     let haproxy =
         |balancer: Balancer| (HAPROXY_CONFIG, format!("# CA bundle: {authority}\n{}", balancer.config()));
+    let record = |state: u8| format!("-+/bin/sh -c 'echo {state} >{HAPROXY_STATE}'");
     match setup.host.role {
         _ if unit_names(setup).is_empty() => Vec::new(),
         Role::Master => vec![
             haproxy(master_config(&addresses, &masters, &setup.host)),
             (KEEPALIVED_CONFIG, keepalived(&addresses, interface)),
+            (
+                HAPROXY_DROP_IN,
+                format!("[Service]\nExecStartPost={}\nExecStopPost={}\n", record(0), record(1)),
+            ),
         ],
         Role::Worker => vec![haproxy(worker_config(&masters, &setup.host))],
     }

@@ -37,6 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which a host with outdated settings looks for its turn.
 const TURN_POLL_INTERVAL: Duration = Duration::from_secs(3);
+const FIREWALL_RECHECK_PASSES: u64 = 6;
 const REWATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the agent until `stop` is cancelled. `is_kubelet` means that it runs in the systemd unit of a
@@ -87,9 +88,15 @@ async fn mark_config_good(unit: &str) {
 
 async fn firewall_loop(pods: meta::network::Ranges) {
     let mut last_error = String::new();
-    loop {
+    let mut opened = None;
+    for pass in 0_u64.. {
+        // A listing that fails looks like an open chain, so an unchanged firewall is checked again now and then.
+        let generation = firewall::generation().map(|number| (number, pass / FIREWALL_RECHECK_PASSES));
         // On another thread: iptables may wait for its lock, and the other loops share this task.
-        if let Ok(done) = tokio::task::spawn_blocking(move || firewall::open(pods)).await {
+        if (generation.is_none() || generation != opened)
+            && let Ok(done) = tokio::task::spawn_blocking(move || firewall::open(pods)).await
+        {
+            opened = generation.filter(|_| done.is_ok());
             warn_once(done, &mut last_error);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -16,12 +16,14 @@ use meta::network::{Family, Ranges};
 use serde_json::Value;
 
 mod flows;
+mod generation;
 mod iptables;
 mod nftables;
 mod rules;
 
 pub use flows::Blocked;
 use flows::{Flow, Manager};
+pub use generation::generation;
 use rules::Table;
 
 /// The interface that exists while the cluster has nodes in another subnet.

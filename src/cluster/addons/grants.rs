@@ -16,7 +16,7 @@ use k8s_openapi::api::{
 };
 use kube::{
     Api, Client, ResourceExt,
-    api::{DeleteParams, ListParams, PostParams},
+    api::{DeleteParams, GetParams, ListParams, PostParams},
 };
 use serde_json::json;
 
@@ -34,7 +34,7 @@ const ACTION: &str = "withdraw the permission of nodes to read all pods";
 pub async fn withdraw(client: &Client, setup: &Setup) -> Result<()> {
     let roles = Api::<ClusterRole>::all(client.clone());
     for name in [DNS_ROLE, NODES_ROLE] {
-        let role = roles.get_opt(name).await.map_err(Error::api(ACTION))?;
+        let role = found(roles.get_with(name, &GetParams::any()).await).map_err(Error::api(ACTION))?;
         let Some(role) = role.and_then(without_pods) else { continue };
         if name == NODES_ROLE {
             if !are_servers_upgraded(setup).await {
@@ -49,10 +49,17 @@ pub async fn withdraw(client: &Client, setup: &Setup) -> Result<()> {
     shrink(client).await.map_err(Error::api(ACTION))
 }
 
+fn found<K>(answer: kube::Result<K>) -> kube::Result<Option<K>> {
+    match answer {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
 /// Removes the upgraded and the deleted nodes from the binding, and at last the binding itself.
 async fn shrink(client: &Client) -> kube::Result<()> {
     let bindings = Api::<ClusterRoleBinding>::all(client.clone());
-    let Some(mut binding) = bindings.get_opt(FORMER).await? else { return Ok(()) };
+    let Some(mut binding) = found(bindings.get_with(FORMER, &GetParams::any()).await)? else { return Ok(()) };
     let users = former_users(client).await?;
     let subjects = binding.subjects.get_or_insert_default();
     let before = subjects.len();

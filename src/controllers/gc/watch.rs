@@ -28,8 +28,10 @@ use crate::framework::{
     store::{Change, MetaDelta, Stores},
 };
 
-/// Interval between discoveries.
+/// The interval between discoveries while APIs change or fail.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval otherwise. An extension API server may get new resources without a change of its APIService.
+const IDLE_DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval between discoveries while some resource is not yet listed.
 const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two discoveries, and the interval at which the deletion of an owner checks whether its
@@ -61,6 +63,7 @@ pub(crate) async fn watch_all(
 ) {
     let mut watches: HashMap<Resource, Watch> = HashMap::new();
     let mut failing_since = None;
+    let mut has_changed = false;
     loop {
         let discovery = collector.graph().begin_discovery();
         let Ok((found, failed)) = api
@@ -104,11 +107,13 @@ pub(crate) async fn watch_all(
             let resources: Vec<String> = unlisted.map(|(resource, _)| resource.group_resource()).collect();
             tracing::warn!(?resources, groups = ?failed, "garbage collection continues without the resources that cannot be listed");
         }
-        wait_for_next_discovery(
-            &collector,
-            if is_listed { DISCOVERY_INTERVAL } else { DISCOVERY_RETRY_INTERVAL },
-        )
-        .await;
+        let longest = match state {
+            // An API server that lags may have answered the discovery after a change.
+            InitialList::Done if !has_changed => IDLE_DISCOVERY_INTERVAL,
+            _ if is_listed => DISCOVERY_INTERVAL,
+            _ => DISCOVERY_RETRY_INTERVAL,
+        };
+        has_changed = wait_for_next_discovery(&collector, longest).await;
     }
 }
 
@@ -136,15 +141,23 @@ fn is_listed(state: InitialList, failing_since: &mut Option<Instant>, now: Insta
     }
 }
 
-/// Sleeps for `longest`, or until the deletion of an owner needs a new round of API discovery.
-async fn wait_for_next_discovery(collector: &GarbageCollector, longest: Duration) {
+/// Sleeps for `longest`, or until a changed API or the deletion of an owner needs a new round of API discovery.
+/// Returns whether an API has changed.
+async fn wait_for_next_discovery(collector: &GarbageCollector, longest: Duration) -> bool {
     let needed = async {
         tokio::time::sleep(POLL_INTERVAL).await;
         while !collector.graph().needs_discovery() {
             collector.deleting.notified().await;
         }
     };
-    let _ = tokio::time::timeout(longest, needed).await;
+    let changed = async {
+        tokio::time::sleep(DISCOVERY_INTERVAL).await;
+        collector.apis_changed.notified().await;
+    };
+    tokio::select! {
+        _ = tokio::time::timeout(longest, needed) => false,
+        () = changed => true,
+    }
 }
 
 /// Whether a resource needs a metadata watch. Fully cached resources do not, nor do Events, which own nothing

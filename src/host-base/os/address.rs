@@ -8,6 +8,7 @@ use std::{
 
 use ipnet::IpNet;
 use meta::network::Family;
+use nix::{ifaddrs::getifaddrs, sys::socket::SockaddrStorage};
 use serde_json::Value;
 
 use crate::{Error, Result, os::exec};
@@ -173,9 +174,13 @@ pub fn interface(address: IpAddr) -> Result<String> {
     found.map(|one| one.interface).ok_or_else(missing)
 }
 
-/// Whether an interface has the address. Returns `true` if `ip` fails.
+/// Whether an interface has the address. Returns `true` if the kernel does not answer.
 pub fn is_local(address: IpAddr) -> bool {
-    interface_addresses().ok().is_none_or(|all| all.iter().any(|one| one.address() == address))
+    let is_it = |one: SockaddrStorage| match address {
+        IpAddr::V4(address) => one.as_sockaddr_in().is_some_and(|one| one.ip() == address),
+        IpAddr::V6(address) => one.as_sockaddr_in6().is_some_and(|one| one.ip() == address),
+    };
+    getifaddrs().ok().is_none_or(|all| all.filter_map(|one| one.address).any(is_it))
 }
 
 /// This host's address in the subnet of another address.

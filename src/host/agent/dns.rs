@@ -13,7 +13,7 @@ use machine::images;
 /// Deletes one DNS pod if all run on one node and another node could run one.
 pub(super) async fn spread(client: &Client) -> Result<()> {
     let api: Api<Pod> = Api::namespaced(client.clone(), "kube-system");
-    let pods = api.list(&ListParams::default().labels("k8s-app=kube-dns")).await;
+    let pods = api.list(&ListParams::default().labels("k8s-app=kube-dns").match_any()).await;
     let mut pods = pods.map_err(Error::api("list the pods of cluster DNS"))?.items;
     // CoreDNS has the same label, and its pods are not Trireme's to move.
     pods.retain(|pod| {

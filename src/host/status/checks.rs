@@ -151,7 +151,7 @@ fn own_units(context: &Context) -> Result<Outcome> {
     }
     own_faults(context, |setup| {
         let difference = faults::of_settings(setup).or_else(|| faults::of_description(setup));
-        Ok(difference.into_iter().chain(faults::of_units(setup)?).collect())
+        Ok(difference.into_iter().chain(faults::of_units(setup)?).chain(faults::of_proxy(setup)).collect())
     })
 }
 

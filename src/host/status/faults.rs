@@ -159,10 +159,12 @@ pub(super) fn of_units(setup: &Setup) -> Result<Vec<Fault>> {
     let balancer = balancer::units(setup).into_iter().map(|(name, _)| name);
     let names: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
     let shown = exec::run("systemctl", &[&["show", "--property=SubState", "--value"], &names[..]].concat())?;
+    Ok(stopped(&names, &shown).collect())
+}
+
+pub(super) fn of_proxy(setup: &Setup) -> Option<Fault> {
     let has_stale_rules = setup.cluster.settings.service_proxy && is_proxy_unhealthy().is_some();
-    let of_proxy =
-        units::proxy_failure().map(Fault::ProxyFailure).or(has_stale_rules.then_some(Fault::StaleRules));
-    Ok(stopped(&names, &shown).chain(of_proxy).collect())
+    units::proxy_failure().map(Fault::ProxyFailure).or(has_stale_rules.then_some(Fault::StaleRules))
 }
 
 /// The units among `names` that neither run nor start or stop now. `shown` has their states, in the same order.

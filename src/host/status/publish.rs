@@ -6,9 +6,10 @@
 use std::{
     collections::BTreeMap,
     fs,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
+use client::files::FileWatch;
 use cluster::{api::connect_as_agent, turns::OUTDATED_LABEL};
 use futures::future::select_ok;
 use host_base::{Error, Result};
@@ -18,6 +19,7 @@ use kube::{
     Api, Client, ResourceExt,
     api::{ObjectMeta, Patch, PatchParams, PostParams},
 };
+use machine::firewall;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -34,11 +36,10 @@ const ANNOTATION: &str = "trireme.io/faults";
 /// The ConfigMap in kube-system.
 const CONFIG_MAP: &str = "trireme-faults";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval for comparing a host that had no fault with its description.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
-/// systemd changes this folder when a unit starts or stops. A master's agent then checks at once.
+/// The interval for repeating a check that runs programs, if it has found nothing and its subject seems unchanged.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// systemd changes this folder when a unit starts or stops.
 const UNITS_FOLDER: &str = "/run/systemd/units";
-const UNITS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval for reading the published record, which a restore may have replaced.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 /// A fault that comes and goes is published at this interval, after a burst of changes.
@@ -56,16 +57,56 @@ pub(super) struct Record {
     pub(super) faults: Vec<Fault>,
 }
 
+/// The version of a check's subject when the check last found no fault, and the time of that.
+#[derive(Clone, Copy)]
+pub(super) struct Passed<V>(Option<(V, Instant)>);
+
+impl<V> Default for Passed<V> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<V: Copy + PartialEq> Passed<V> {
+    /// Runs the check, unless it has recently passed for this version.
+    pub(super) fn or_check(
+        &mut self,
+        version: Option<V>,
+        check: impl FnOnce() -> Result<Vec<Fault>>,
+    ) -> Result<Vec<Fault>> {
+        if self.0.is_some_and(|(passed, at)| Some(passed) == version && at.elapsed() < RECHECK_INTERVAL) {
+            return Ok(Vec::new());
+        }
+        let faults = check()?;
+        self.0 = version.filter(|_| faults.is_empty()).map(|version| (version, Instant::now()));
+        Ok(faults)
+    }
+}
+
+/// The checks that run programs.
+#[derive(Clone, Copy, Default)]
+struct CostlyChecks {
+    description: Passed<()>,
+    units: Passed<SystemTime>,
+    firewall: Passed<u32>,
+}
+
 impl Record {
-    fn of(setup: &Setup, compares: bool) -> Result<Self> {
-        let difference = || if compares { faults::of_description(setup) } else { None };
+    fn of(setup: &Setup, passed: &mut CostlyChecks) -> Result<Self> {
+        let units_changed_at = fs::metadata(UNITS_FOLDER).and_then(|folder| folder.modified()).ok();
         let is_rejected =
             Unit::of(&setup.host).iter().any(|unit| LastKnownGood::read(unit.name()).rejected.is_some());
         let mut faults = [
-            Vec::from_iter(faults::of_settings(setup).or_else(difference)),
+            match faults::of_settings(setup) {
+                Some(fault) => vec![fault],
+                None => passed
+                    .description
+                    .or_check(Some(()), || Ok(Vec::from_iter(faults::of_description(setup))))?,
+            },
             faults::of_machine(setup),
-            faults::of_units(setup)?,
-            faults::of_firewall(setup)?,
+            passed.units.or_check(units_changed_at, || faults::of_units(setup))?,
+            Vec::from_iter(faults::of_proxy(setup)),
+            passed.firewall.or_check(firewall::generation(), || faults::of_firewall(setup))?,
             faults::of_files(setup),
         ]
         .concat();
@@ -83,34 +124,31 @@ impl Record {
 /// Keeps this host's published record up to date. It never returns.
 pub(crate) async fn publish_faults() {
     let (mut publisher, mut last_error) = (Publisher::default(), String::new());
-    let units_changed_at = || fs::metadata(UNITS_FOLDER).and_then(|folder| folder.modified()).ok();
-    let mut next_comparison = Instant::now();
+    let mut passed = CostlyChecks::default();
+    let mut units = FileWatch::default();
     loop {
-        let before = units_changed_at();
-        let compares = Instant::now() >= next_comparison;
-        let inspect = move || Setup::read().and_then(|setup| Ok((Record::of(&setup, compares)?, setup)));
-        let (failure, is_watching) = match tokio::task::spawn_blocking(inspect).await {
-            Ok(Ok((record, setup))) => {
-                if compares && record.faults.is_empty() {
-                    next_comparison = Instant::now() + COMPARE_INTERVAL;
+        let inspect =
+            move || Setup::read().and_then(|setup| Ok((Record::of(&setup, &mut passed)?, setup, passed)));
+        let failure = match tokio::task::spawn_blocking(inspect).await {
+            Ok(Ok((record, setup, now_passed))) => {
+                passed = now_passed;
+                // A stopped balancer is published at once.
+                if setup.cluster.virtual_address.is_some() {
+                    units.add(UNITS_FOLDER.as_ref());
                 }
                 let done = ask(QUERY_TIMEOUT, publisher.publish(&setup, &record, Instant::now())).await;
                 // Other loops log an API that does not answer.
                 let _ = done.inspect_err(|why| tracing::debug!("cannot publish this host's faults: {why}"));
-                (String::new(), setup.cluster.virtual_address.is_some())
+                String::new()
             }
-            Ok(Err(error)) => (reason(&error), false),
-            Err(error) => (error.to_string(), false),
+            Ok(Err(error)) => reason(&error),
+            Err(error) => error.to_string(),
         };
         if !failure.is_empty() && failure != last_error {
             tracing::warn!("cannot check this host for trireme doctor: {failure}");
         }
         last_error = failure;
-        let next = Instant::now() + CHECK_INTERVAL;
-        tokio::time::sleep(if is_watching { UNITS_POLL_INTERVAL } else { CHECK_INTERVAL }).await;
-        while Instant::now() < next && units_changed_at() == before {
-            tokio::time::sleep(UNITS_POLL_INTERVAL).await;
-        }
+        units.changed(CHECK_INTERVAL).await;
     }
 }
 

@@ -184,3 +184,13 @@ fn only_current_records_of_other_hosts_count() {
     assert_eq!(places, ["m1", "m2", "m2", "w1"], "both masters lack their Nodes");
     assert!(found.problems[2].what.contains("no Node") && found.untested[0].contains("of w2,"), "{found:?}");
 }
+
+#[test]
+fn a_check_is_skipped_only_after_it_has_passed_for_the_same_version() {
+    let mut passed = publish::Passed::default();
+    let mut count = |version, found| {
+        passed.or_check(version, || Ok(vec![faults::Fault::StaleRules; found])).unwrap().len()
+    };
+    assert_eq!([count(Some(1), 1), count(Some(1), 1), count(Some(1), 0), count(Some(1), 1)], [1, 1, 0, 0]);
+    assert_eq!([count(Some(2), 1), count(None, 0), count(None, 1)], [1, 0, 1]);
+}

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use host_base::os::files::KERNEL_FILES;
 use host_config::{
-    balancer::{self, HAPROXY_CONFIG, HAPROXY_UNIT, KEEPALIVED_CONFIG, KEEPALIVED_UNIT},
+    balancer::{self, HAPROXY_CONFIG, HAPROXY_DROP_IN, HAPROXY_UNIT, KEEPALIVED_CONFIG, KEEPALIVED_UNIT},
     components::Host,
     kubelet,
     settings::Hardening,
@@ -110,6 +110,7 @@ pub(super) fn nothing(host: &Host) -> Description {
     files.push(file(HAPROXY_CONFIG, Part::Haproxy, Some(Reader::Unit(HAPROXY_UNIT))));
     files.push(file(KEEPALIVED_CONFIG, Part::Keepalived, Some(Reader::Unit(KEEPALIVED_UNIT))));
     files.push(file(units::file(SLICE.0), Part::Slice, Some(Reader::Systemd)));
+    files.push(file(HAPROXY_DROP_IN, Part::Unit, Some(Reader::Systemd)));
     for name in &stopped {
         files.push(file(units::file(name), Part::Unit, Some(Reader::Systemd)));
     }

@@ -127,7 +127,7 @@ fn a_new_authority_reloads_haproxy_and_a_new_timeout_does_not_move_the_virtual_i
         .state
         .files
         .entry(KEEPALIVED_CONFIG.into())
-        .and_modify(|text| *text = text.replace("timeout 30", ""));
+        .and_modify(|text| *text = text.replace("advert_int 0.25", "advert_int 1"));
     assert_eq!(
         lines(&model, &setup, Goal::Running(&[])),
         [

@@ -11,6 +11,9 @@ use crate::network::{VXLAN_PORT, WIREGUARD_PORT};
 pub const MASTER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// The annotation in which a node publishes its public key for WireGuard.
 pub const WIREGUARD_KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
+/// A header of `/readyz` for the load balancer: the address of each master that the store's leader does not hear, or
+/// `none`. Only the leader's process sends it.
+pub const SILENT_MASTER_HEADER: &str = "trireme-silent-master";
 /// The API group of Trireme's own permissions for the network.
 pub const NETWORK_GROUP: &str = "networking.trireme.io";
 /// The resource in [`NETWORK_GROUP`] that shows hosts the labels, addresses and ports of all pods.

@@ -91,6 +91,17 @@ step "a kubelet's port is closed" eval 'rule h4 input accept "tcp dport 10250 dr
 step "only for one master" eval 'rule h4 input accept "ip saddr ${address[h2]} tcp dport 10250 reject" &&
     finds h1 "^h4: its kubelet at ${address[h4]} does not answer h2," && no_rules h4 && content'
 
+follows_haproxy() { # each master in turn is the only one whose HAProxy runs
+    local host other
+    for host in h1 h2 h3; do
+        on $host systemctl start trireme-haproxy || return 1
+        for other in h1 h2 h3; do [ $other = $host ] || on $other systemctl stop trireme-haproxy || return 1; done
+        until_true 5 prints "inet $endpoint/" on $host ip address && until_true 10 k --request-timeout 2s get nodes || return 1
+    done
+    on h1 systemctl start trireme-haproxy && on h2 systemctl start trireme-haproxy && content
+}
+step "the virtual IP follows HAProxy" follows_haproxy
+
 balancer=(trireme-keepalived trireme-haproxy)
 step "the virtual IP cannot move" eval 'on h2 systemctl stop "${balancer[@]}" && on h3 systemctl stop "${balancer[@]}" &&
     until_true 5 finds h1 "^h2: the unit trireme-keepalived does not run" "^h3: the unit trireme-haproxy does not run"'
