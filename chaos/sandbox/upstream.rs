@@ -33,7 +33,12 @@ const ELECTION_TIMERS: &[&str] = &["--leader-elect-"];
 
 const REPLACEMENTS: [Replacement; 6] = [
     Replacement { component: "store", program: "etcd", without: &["--metrics-"], with: |_| Vec::new() },
-    Replacement { component: "apiserver", program: "kube-apiserver", without: &[], with: apiserver_flags },
+    Replacement {
+        component: "apiserver",
+        program: "kube-apiserver",
+        without: &["--etcd-servers="],
+        with: apiserver_flags,
+    },
     Replacement {
         component: "scheduler",
         program: "kube-scheduler",
@@ -136,9 +141,10 @@ fn words(flags: &[&str]) -> Vec<String> {
     flags.iter().map(|flag| (*flag).to_owned()).collect()
 }
 
-/// kubeadm's flags where our API server has them as defaults.
-fn apiserver_flags(_: &Host) -> Vec<String> {
+/// kubeadm's flags where our API server has them as defaults. kubeadm also names only the local member of the store.
+fn apiserver_flags(host: &Host) -> Vec<String> {
     words(&[
+        &format!("--etcd-servers=https://{}:2379", host.address),
         "--authorization-mode=Node,RBAC",
         "--allow-privileged",
         "--kubelet-preferred-address-types=InternalIP",

@@ -24,9 +24,9 @@ upstream_files() { # fills /shared with the programs, kubeadm's configuration an
 
 image() { # image NAME…: writes /shared/image.tar
     local root="$work/image/root" name
-    mkdir -p "$root"/{usr/bin,tmp} && cp "$debian/bin/busybox" "$root/usr/bin/" || return 1
+    mkdir -p "$root"/{usr/bin,tmp,www} && cp "$debian/bin/busybox" "$root/usr/bin/" || return 1
     for name in bin sbin lib lib64; do ln -s "usr/$name" "$root/$name"; done
-    for name in sh sleep true tee httpd cat; do ln -s busybox "$root/usr/bin/$name"; done
+    for name in sh sleep true tee httpd cat hostname; do ln -s busybox "$root/usr/bin/$name"; done
     tar -C "$root" -cf "$work/image/layer.tar" . || return 1
     cat >"$work/image/config.json" <<JSON
 {"architecture": "$(dpkg --print-architecture)", "os": "linux",
@@ -42,12 +42,12 @@ with_upstream() { # with_upstream HOST: the host gets the programs and the image
     on "$1" mount --bind /shared/bin /usr/local/bin && on "$1" ctr --namespace k8s.io images import /shared/image.tar
 }
 
-prepare_kubelet() { # what kubeadm's packages and a network plug-in would install on h1
-    kernel_for_kubelet h1 && on h1 bash -e <<'SCRIPT'
+prepare_kubelet() { # prepare_kubelet HOST: what kubeadm's packages and a network plug-in would install
+    kernel_for_kubelet "$1" && on "$1" range=10.200.$((${1#h} - 1)).0/24 bash -e <<'SCRIPT'
 ctr --namespace k8s.io images tag test.local/busybox:1 "$(containerd config dump | sed -n "s/^ *sandbox\(_image\)\? = .\(.*\).$/\2/p")"
 mkdir -p /etc/cni/net.d /etc/kubernetes/encryption
 echo '{"cniVersion": "1.0.0", "name": "old", "plugins": [{"type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
-    "ipam": {"type": "host-local", "subnet": "10.200.0.0/24"}}]}' >/etc/cni/net.d/10-old.conflist
+    "ipam": {"type": "host-local", "subnet": "'$range'"}}]}' >/etc/cni/net.d/10-old.conflist
 cat >/etc/kubernetes/encryption/config.yaml <<TEXT
 apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
@@ -67,11 +67,26 @@ SCRIPT
 }
 
 kubeadm_init() { # afterwards root's kubectl on h1 has the kubeconfig that kubeadm wrote
-    with_upstream h1 && prepare_kubelet && on h1 kubeadm init --config /shared/kubeadm/config.yaml &&
+    with_upstream h1 && prepare_kubelet h1 && on h1 kubeadm init --config /shared/kubeadm/config.yaml &&
         on h1 install -D /etc/kubernetes/admin.conf /root/.kube/config &&
         on h1 kubectl --namespace kube-system patch daemonset kube-proxy \
             --patch "{\"spec\": {\"template\": {\"spec\": ${mount_usr/NAME/kube-proxy}}}}" &&
         on h1 kubectl --namespace kube-system rollout status daemonset kube-proxy --timeout=5m
+}
+
+kubeadm_join() { # kubeadm_join HOST, as a master
+    local join
+    with_upstream "$1" && prepare_kubelet "$1" && join=$(on h1 kubeadm token create --print-join-command) &&
+        on h1 tar -C /etc/kubernetes -c encryption pki/{ca,front-proxy-ca,etcd/ca}.{crt,key} pki/sa.{pub,key} | on "$1" tar -C /etc/kubernetes -x &&
+        on "$1" $join --control-plane --apiserver-advertise-address "${address[$1]}" --patches /shared/kubeadm/patches --skip-phases preflight &&
+        on h1 kubectl taint node "$1" node-role.kubernetes.io/control-plane-
+}
+
+with_demo_image() { on "$1" ctr --namespace k8s.io images tag test.local/busybox:1 trireme.local/pause:1; } # with_demo_image HOST
+
+kubeadm_masters() { # h1, h2 and h3 are masters and nodes. h1's address stands for a load balancer
+    sed -i "/^imageRepository:/a controlPlaneEndpoint: ${address[h1]}:6443" "$shared/kubeadm/config.yaml" &&
+        kubeadm_init && kubeadm_join h2 && kubeadm_join h3 && each with_demo_image h1 h2 h3
 }
 
 etcdctl_h1() {

@@ -5,14 +5,17 @@ use std::net::Ipv4Addr;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
+/// The number of nodes to which [`pod`] binds.
+pub(crate) const NODES: usize = 1_000;
+
 /// A typical pod spec: a port, six environment variables, resources and two probes.
-fn pod_spec() -> Value {
+fn pod_spec(app: &str) -> Value {
     let setting =
-        |number: u8| json!({"name": format!("SETTING_{number}"), "value": format!("value-{number}")});
+        |number: u8| json!({"name": format!("SETTING_{number}"), "value": format!("{app}-{number}")});
     let probe = |path: &str| json!({"httpGet": {"path": path, "port": "http"}});
     json!({"containers": [{
         "name": "web",
-        "image": "demo.local/web:1",
+        "image": format!("demo.local/{app}:1"),
         "ports": [{"name": "http", "containerPort": 8080}],
         "env": Value::from_iter((0..6).map(setting)),
         "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}, "limits": {"memory": "256Mi"}},
@@ -21,11 +24,12 @@ fn pod_spec() -> Value {
     }]})
 }
 
-/// A pod that no scheduler takes up.
+/// A bound pod of an application with three replicas. Each application has its own image, labels and settings.
 pub(crate) fn pod(number: usize) -> Value {
-    let mut spec = pod_spec();
-    spec["schedulerName"] = "none".into();
-    json!({"metadata": {"name": format!("web-{number}"), "labels": {"app": "web"}}, "spec": spec})
+    let app = format!("app-{}", number / 3);
+    let mut spec = pod_spec(&app);
+    spec["nodeName"] = node_name(number % NODES).into();
+    json!({"metadata": {"name": format!("web-{number}"), "labels": {"app": app}}, "spec": spec})
 }
 
 /// A pod for a real node, as `kubectl run` creates it. With `has_probe`, it is Ready only when it serves.
@@ -37,7 +41,7 @@ pub(crate) fn running_pod(app: &str, number: usize, has_probe: bool) -> Value {
 }
 
 pub(crate) fn deployment(name: &str, replicas: usize) -> Value {
-    let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod_spec()});
+    let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod_spec(name)});
     let spec =
         json!({"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template});
     json!({"metadata": {"name": name}, "spec": spec})

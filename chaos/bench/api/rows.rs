@@ -9,14 +9,15 @@ use kube::Client;
 use serde_json::json;
 
 use crate::load::{self, Latencies, Requests};
-use crate::objects;
+use crate::objects::{self, NODES};
 use crate::request::{
     JSON, PROTOBUF, Result, clients, connections, events, get, namespace, open, post, read, until, write,
 };
 use crate::round::{RATE, Round};
 
 const PODS: usize = 10_000;
-const NODES: usize = 1_000;
+/// The number of pods that reads and patches go to in turn.
+const FEW_PODS: usize = 256;
 const REPLICAS: usize = 2_000;
 /// The numbers of concurrent requests.
 const CONCURRENCY_LEVELS: [usize; 3] = [1, 16, 200];
@@ -37,6 +38,7 @@ pub(crate) enum Part {
 pub(crate) async fn run(round: &mut Round, parts: &[Part]) -> Result<()> {
     tokio::time::sleep(WARM_UP_TIME).await;
     round.memory("Memory, idle")?;
+    round.nodes().await?;
     for part in parts {
         match part {
             Part::Reads => round.reads().await?,
@@ -75,12 +77,19 @@ impl Round {
         self.cluster.cpu_seconds().map(|after| self.record(&work, "CPU, µs", (after - before) * 1e6 / done))
     }
 
+    /// Creates a namespace with [`FEW_PODS`], and returns their path.
+    async fn few_pods(&self, name: &str) -> Result<String> {
+        let pods = namespace(&self.cluster.client, name).await? + "/pods";
+        let create = |number: usize| write(Method::POST, &pods, &objects::pod(number));
+        load::closed_loop(&self.connections(16).await?, 16, |number| number < FEW_PODS, &create).await?;
+        Ok(pods)
+    }
+
     async fn reads(&mut self) -> Result<()> {
-        let pods = namespace(&self.cluster.client, "reads").await? + "/pods";
-        post(&self.cluster.client, &pods, &objects::pod(0)).await?;
-        let path = format!("{pods}/web-0");
+        let pods = self.few_pods("reads").await?;
+        let read = |number: usize| get(&format!("{pods}/web-{}", number % FEW_PODS), PROTOBUF);
         for at_once in CONCURRENCY_LEVELS {
-            self.closed_loop("GET pod", at_once, None, &|_| get(&path, PROTOBUF)).await?;
+            self.closed_loop("GET pod", at_once, None, &read).await?;
         }
         Ok(())
     }
@@ -101,15 +110,16 @@ impl Round {
 
     /// Measures what kubelets write most. Each pod has one request in flight at most.
     async fn statuses(&mut self) -> Result<()> {
-        const COUNT: usize = 256;
-        let pods = namespace(&self.cluster.client, "statuses").await? + "/pods";
-        let create = |number: usize| write(Method::POST, &pods, &objects::pod(number));
-        load::closed_loop(&self.connections(16).await?, 16, |number| number < COUNT, &create).await?;
+        let pods = self.few_pods("statuses").await?;
         let patch = |number: usize| {
             let status = objects::running((0x0a00_0001 + number as u32).into());
-            write(Method::PATCH, &format!("{pods}/web-{}/status", number % COUNT), &json!({"status": status}))
+            write(
+                Method::PATCH,
+                &format!("{pods}/web-{}/status", number % FEW_PODS),
+                &json!({"status": status}),
+            )
         };
-        self.closed_loop("Patch a pod's status", 16, Some(8 * COUNT), &patch).await
+        self.closed_loop("Patch a pod's status", 16, Some(8 * FEW_PODS), &patch).await
     }
 
     /// Measures the time from the start of a write until a watcher has its event.
@@ -167,7 +177,7 @@ impl Round {
         Ok(())
     }
 
-    async fn rollout(&mut self) -> Result<()> {
+    async fn nodes(&self) -> Result<()> {
         let connections = self.connections(64).await?;
         let create = |number: usize| write(Method::POST, "/api/v1/nodes", &objects::node(number));
         let untaint = |number: usize| {
@@ -175,7 +185,10 @@ impl Round {
             write(Method::PATCH, &path, &json!({"spec": {"taints": null}}))
         };
         load::closed_loop(&connections, 64, |number| number < NODES, &create).await?;
-        load::closed_loop(&connections, 64, |number| number < NODES, &untaint).await?;
+        load::closed_loop(&connections, 64, |number| number < NODES, &untaint).await.map(drop)
+    }
+
+    async fn rollout(&mut self) -> Result<()> {
         namespace(&self.cluster.client, "rollout").await?;
         self.deploy("warm-up", 1).await?;
         let (begun, before) = (Instant::now(), self.cluster.cpu_seconds()?);
