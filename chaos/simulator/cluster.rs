@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use platform::threads::{Priority, RuntimeThread};
+use rand::seq::IndexedRandom;
 use sandbox::component::{self, Component};
 use sandbox::layout::Layout;
 use sandbox::{Host, Role};
@@ -24,7 +25,7 @@ use super::containers::Containers;
 use super::store::Store;
 use super::{balancer, credentials, faults, kubelet, paths};
 use crate::history::{LeaderRole, Recorder, Restart};
-use crate::plan::{Event, Step};
+use crate::plan::{CLOCK_JUMPS, Event, Step};
 use crate::script::{self, RESTART_DELAY, SUPERVISOR_INTERVAL, Script, Settings};
 use crate::workloads::Workloads;
 use crate::workloads::goals::GoalResult;
@@ -121,11 +122,15 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// While this is set, commits are delayed, and a clock that has jumped stays wrong.
+    /// While this is set, commits are delayed, the hosts' clocks differ, and a clock that has jumped stays wrong.
     pub(super) fn set_dense(&self, is_dense: bool) {
         self.is_dense.set(is_dense);
         simulation::set_preemption(is_dense);
-        self.machines.values().for_each(|machine| machine.set_clock_offset(0));
+        for host in &self.script.hosts {
+            let is_wrong = is_dense && rand::random_bool(0.7);
+            let offset = CLOCK_JUMPS.choose(&mut rand::rng()).filter(|_| is_wrong);
+            self.machine(host).set_clock_offset(offset.copied().unwrap_or_default());
+        }
     }
 
     pub(super) fn machine(&self, host: &Host) -> simulation::Host {

@@ -1,6 +1,8 @@
 //! Requests at all API servers at once for more than there is: objects under a quota, evictions under a disruption
 //! budget, and claims for volumes and devices. No pod of theirs runs.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use http::Method;
 use serde_json::{Value, json};
@@ -19,8 +21,8 @@ const BUDGETS: &str = "/apis/policy/v1/namespaces/chaos/poddisruptionbudgets";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 const CLAIMS: &str = "/api/v1/namespaces/chaos/persistentvolumeclaims";
 const DEVICE_CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/chaos/resourceclaims";
-/// How often each race is run in a round, so that it also meets controllers that have seen part of its result.
-const ATTEMPTS: usize = 3;
+/// The pause after each attempt of a race, in milliseconds. Later attempts meet controllers that have seen part of its result.
+const PAUSES: [u64; 5] = [40, 80, 160, 320, 400];
 
 /// Sends one request to each API server at once, several times. `query` gets the server's index.
 async fn race(client: &Client, query: impl Fn(usize) -> Query) {
@@ -29,9 +31,9 @@ async fn race(client: &Client, query: impl Fn(usize) -> Query) {
     join_all(rivals.iter().map(|api| api.object("/version"))).await;
     // No rival waits for another, so a slow request meets the others' next ones.
     let send = async |(index, api): (usize, &Api)| {
-        for _ in 0..ATTEMPTS {
+        for pause in PAUSES {
             let _ = api.json(&query(index)).await;
-            sleep(POLL_INTERVAL).await;
+            sleep(Duration::from_millis(pause)).await;
         }
     };
     join_all(rivals.iter().enumerate().map(send)).await;
