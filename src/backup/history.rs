@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use volume_model::backups::Lineage;
 
-/// The number of revisions that a restore or a recovery of the store skips.
+/// The least number of revisions that a restore or a recovery of the store skips.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
 
 /// The event with which a history began.

@@ -317,12 +317,13 @@ fn watch_node(
         let spec = node.spec.clone().unwrap_or_default();
         let cidrs = spec.pod_cidrs.filter(|list| !list.is_empty());
         let cidrs = cidrs.or(spec.pod_cidr.map(|one| vec![one])).unwrap_or_default();
-        match (!cidrs.is_empty()).then(|| node::cni::configure(&of.config, &cidrs)) {
+        let configured = (!cidrs.is_empty()).then(|| node::cni::configure(&of.config, &cidrs));
+        of.follow_node(change);
+        match configured {
             Some(Ok(true)) => renumbered.notify_one(),
             Some(Err(error)) => tracing::error!(error = error.chain(), "cannot configure CNI"),
             Some(Ok(false)) | None => {}
         }
-        of.follow_node(change);
         changed.notify_one();
     };
     take(client::Change { old: None, new: context.node() });
@@ -334,8 +335,11 @@ fn watch_node(
 async fn renumber_pods(context: Arc<Context>, changed: Arc<Notify>) {
     loop {
         changed.notified().await;
-        tracing::warn!("the node has another pod CIDR, restarting its pods with new addresses");
-        while let Err(error) = node::cni::renumber_pods(context.runtime.as_ref(), &context.host.ips).await {
+        let node = || context.node().unwrap_or_default();
+        node::cni::renumber_bridge(&node()).await;
+        while let Err(error) =
+            node::cni::renumber_pods(context.runtime.as_ref(), &node(), &context.host.ips).await
+        {
             tracing::warn!(%error, "cannot list the pods to restart, trying again");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

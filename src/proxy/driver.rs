@@ -26,7 +26,7 @@ use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
 use crate::health::{Health, Metrics};
 use crate::hosts::{HostSources, Hosts};
-use crate::interfaces::local_addresses;
+use crate::interfaces::{is_link_local, local_addresses};
 use crate::liveness::{self, Findings, Silent, Target};
 use crate::nft::{Applied, drops_forwarded};
 use crate::partial::{Inputs, Patch};
@@ -417,8 +417,6 @@ fn options(config: &Config, own: Option<&Node>) -> BTreeMap<Family, Options> {
 /// The local addresses on which node ports are open. An unspecified address means all; that of IPv6 includes IPv4.
 fn node_port_addresses(options: &BTreeMap<Family, Options>, local: &BTreeSet<IpAddr>) -> Vec<IpAddr> {
     let networks = || options.values().flat_map(|options| &options.node_port_networks);
-    let is_link_local =
-        |address: &IpAddr| matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
     let open =
         |address: &IpAddr| !is_link_local(address) && networks().any(|network| network.contains(address));
     let found: Vec<IpAddr> = local.iter().copied().filter(open).collect();

@@ -131,8 +131,11 @@ all_states() {
     for host in $(members); do state_of "$host" || return 1; done
 }
 
+is_settled() { greps_none "$1" transition /etc/trireme/host.json; } # is_settled HOST: it has saved the end of the last change
+
 refusals() {
-    local before
+    local before host
+    for host in $(members); do until_true 90 is_settled "$host" || return 1; done
     before=$(all_states) && refused "belongs to a cluster" trireme init && refused "h9" trireme remove h9 &&
         refused "can only gain" trireme change --pod-network 10.245.0.0/16 --service-network 10.96.0.0/12 &&
         refused "nothing to finish" trireme certs rotate-ca --finish && refused "no interface" trireme move --address 192.0.2.9 &&

@@ -3,11 +3,12 @@
 use std::{fs, path::Path};
 
 use admin::{Kubeconfig, Mode};
-use cluster::info;
+use cluster::{api, info};
+use futures::{FutureExt, future::select_ok};
 use host_base::{Error, Result, os::exec};
 use host_config::{
     balancer,
-    components::{Role, unnamed_masters},
+    components::{API_PORT, Master, Role, is_master_address, unnamed_masters, url},
     setup::Setup,
 };
 use machine::{converge::Goal, preflight};
@@ -28,6 +29,15 @@ pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
     if masters.is_empty() {
         return Ok(());
     }
+    // For some seconds after a restore, cluster-info has the masters of the backup.
+    let has_endpoint = api::shared_endpoint(setup)?
+        .is_some_and(|url| url != balancer::LOCAL_URL && !is_master_address(&url, &masters));
+    if has_endpoint {
+        return Ok(());
+    }
+    if masters != setup.cluster.masters {
+        reach_any(&config, &masters).await?;
+    }
     if setup.cluster.masters.is_empty() {
         block_in_place(|| preflight::check_balancer(Role::Worker))?;
         local_state::save_masters(&lock, setup, masters, Goal::Running(&[]))?;
@@ -35,6 +45,17 @@ pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
         local_state::save_masters(&lock, setup, masters, Goal::Masters)?;
     }
     block_in_place(|| use_local_balancer(&config, setup.unit()))
+}
+
+/// Fails unless one of the masters is ready. A worker that lists only dead ones would never learn of others.
+async fn reach_any(config: &Path, masters: &[Master]) -> Result<()> {
+    let reach = |master: &Master| {
+        let server = url(master.address, API_PORT);
+        let kubeconfig = config.join("kubelet.conf");
+        async move { api::is_serving(&api::connect_to(&kubeconfig, &server).await?).await.map_err(Error::Refused) }.boxed()
+    };
+    let reached = api::within_timeout(select_ok(Vec::from_iter(masters.iter().map(reach)))).await;
+    reached.map(drop).map_err(Error::api("reach a master that cluster-info names"))
 }
 
 /// Points this worker's kubeconfigs at its local load balancer. Workers that joined with an earlier release

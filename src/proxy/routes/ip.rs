@@ -7,7 +7,11 @@ use meta::network::{Family, range_or_address};
 use serde::Deserialize;
 use tokio::process::Command;
 
-use crate::{Error, exec, netlink::ROUTE_PROTOCOL};
+use crate::{
+    Error, exec,
+    interfaces::{addresses_of, is_link_local},
+    netlink::ROUTE_PROTOCOL,
+};
 
 /// The routing table of the host.
 pub(super) const MAIN: &str = "main";
@@ -132,10 +136,22 @@ pub(super) async fn remove_rules(priority: &str, table: &str) {
 
 /// Gives a tunnel the first address of this node's pod CIDR, so that replies to the node's own traffic return through it.
 pub(super) async fn address_tunnel(device: &str, own: IpNet) -> Result<(), Error> {
-    let at_once: &[&str] = if Family::of(own) == Family::V6 { &["nodad", "noprefixroute"] } else { &[] };
-    ip(&[&["address", "replace", &own.network().to_string(), "dev", device], at_once].concat())
-        .await
-        .map(drop)
+    let present = addresses_of(device);
+    // The address of a former pod CIDR may be another node's by now.
+    let is_former = |address: &&IpAddr| {
+        Family::of(**address) == Family::of(own) && **address != own.network() && !is_link_local(address)
+    };
+    let former =
+        Vec::from_iter(present.iter().filter(is_former).map(|address| IpNet::from(*address).to_string()));
+    // The new one comes first, because the kernel removes an interface's routes with its last address.
+    if !present.contains(&own.network()) {
+        let at_once: &[&str] = if Family::of(own) == Family::V6 { &["nodad", "noprefixroute"] } else { &[] };
+        ip(&[&["address", "replace", &own.network().to_string(), "dev", device], at_once].concat()).await?;
+    }
+    for address in former {
+        ip(&["address", "delete", &address, "dev", device]).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn ip(arguments: &[&str]) -> Result<String, Error> {

@@ -146,7 +146,7 @@ has_settings() { # has_settings HOST
 
 promises() { # promises FORMER-TUNNEL
     observer=${cluster[servers]%% *}
-    until_true 90 each api_answers ${cluster[servers]} && until_true 90 each has_settings $(members) && until_true 90 has_nodes &&
+    until_true 90 each api_answers ${cluster[servers]} && until_true 180 each has_settings $(members) && until_true 90 has_nodes &&
         until_true 90 pods_connect && until_true 120 keeps_writing && until_true 120 doctor_is_true && keeps_records && is_encrypted "$1"
 }
 

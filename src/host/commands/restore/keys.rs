@@ -1,6 +1,6 @@
 //! Compares the keys in a backup with those on this host.
 
-use std::{fs, path::Path};
+use std::{cmp::Reverse, fs, path::Path};
 
 use admin::Kubeconfig;
 use backup::file::PkiFiles;
@@ -30,15 +30,19 @@ pub(super) fn is_trusted_by(kubeconfig: &Path, saved: &PkiFiles) -> bool {
     cluster.is_some_and(|(_, bundle)| admin::ca_certificates(&bundle).any(|(hash, _)| hashes.contains(&hash)))
 }
 
-/// The keys for a backup that predates a CA rotation: this host's CAs, which the workers trust, with the backup's keys
+/// The keys for a backup that predates the end of a CA rotation: this host's CAs, which the workers trust, with the backup's keys
 /// for Secrets and tokens. `None` for any other backup, or if this host lacks a CA.
 pub(super) fn after_rotation(saved: &PkiFiles, own: &PkiFiles) -> Option<PkiFiles> {
-    let expiry = |files| admin::not_after(text(files, "ca.crt").as_bytes());
+    // A rotation first puts a newer CA in front, and then removes the old one.
+    let progress = |files| {
+        let bundle = text(files, "ca.crt");
+        Some((admin::not_after(bundle.as_bytes())?, Reverse(admin::ca_certificates(bundle).count())))
+    };
     let is_of_data = |file: &str| file == admin::ENCRYPTION_CONFIG_FILE || file.starts_with("sa.");
     let is_whole = saved.iter().all(|(file, _)| is_of_data(file) || !text(own, file).is_empty());
     let authorities = own.iter().filter(|(file, _)| !is_of_data(file));
     let all = authorities.chain(saved.iter().filter(|(file, _)| is_of_data(file)));
-    (is_whole && expiry(own)? > expiry(saved)?).then(|| all.cloned().collect())
+    (is_whole && progress(own)? > progress(saved)?).then(|| all.cloned().collect())
 }
 
 #[cfg(test)]
@@ -78,5 +82,15 @@ mod tests {
         assert_eq!(after_rotation(&own, &saved), None, "this host has missed the rotation");
         assert_eq!(after_rotation(&own, &own), None);
         assert_eq!(after_rotation(&saved, &without(&own, &["ca.key"])), None);
+    }
+
+    #[test]
+    fn a_backup_from_the_middle_of_a_rotation_does_not_bring_the_old_ca_back() {
+        let own = new_cluster();
+        let mut saved = own.clone();
+        let old = include_str!("../../takeover/testdata/pki/ca.crt");
+        saved.iter_mut().filter(|(file, _)| file == "ca.crt").for_each(|(_, text)| *text += old);
+        assert_eq!(text(&after_rotation(&saved, &own).unwrap(), "ca.crt"), text(&own, "ca.crt"));
+        assert_eq!(after_rotation(&own, &saved), None);
     }
 }

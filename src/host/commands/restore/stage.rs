@@ -130,6 +130,8 @@ impl Stage {
             format!("--initial-cluster={}={peer}", host.name),
             format!("--initial-cluster-token={}", cluster.token),
             format!("--initial-advertise-peer-urls={peer}"),
+            // With a fixed number, a second restore would repeat the revisions of the first, and old watches would go on.
+            format!("--bump-revision={}", jiff::Timestamp::now().as_millisecond().max(backup::REVISION_BUMP)),
         ];
         exec::run(&program.display().to_string(), &[&["store".into()], tool, &member].concat()).map(drop)
     }

@@ -35,6 +35,7 @@ fn one_sync_repairs_the_overlay() {
     for (damage, address) in [
         ("ip link set trireme-vxlan down", "10.90.0.1"),
         ("ip address flush dev trireme-vxlan", "10.90.0.1"),
+        ("ip address add 10.244.2.0 dev trireme-vxlan", "10.90.0.1"),
         ("ip link delete trireme-vxlan", "10.90.0.1"),
         ("ip address flush dev eth0 && ip address add 10.90.0.7/24 dev eth0", "10.90.0.7"),
         ("ip address add 10.90.0.8/24 dev eth0", "10.90.0.8"),
