@@ -37,6 +37,7 @@ mod volume;
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, EventType, Informer, Recorder};
+use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::{Api, runtime::watcher};
 use parking_lot::RwLock;
@@ -66,6 +67,8 @@ use crate::{
 
 /// Retry interval for reaching the runtime or the API server at startup.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// The limit of the doubling pause between two searches for pods with former addresses.
+const MAX_RENUMBER_PAUSE: Duration = Duration::from_secs(240);
 
 /// Runs a kubelet until `stop` is cancelled. Unless the machine is shutting down, containers keep running when it
 /// exits, and are adopted at the next start.
@@ -331,17 +334,23 @@ fn watch_node(
     Informer::start(api, by_name("metadata.name", &context.config.node), tasks, take)
 }
 
-/// Gives the pods new addresses whenever the node's pod CIDRs have `changed`.
+/// Gives the pods new addresses whenever the node's pod CIDRs have `changed`. It looks again for some minutes, because a
+/// sandbox whose creation had begun still gets a former address.
 async fn renumber_pods(context: Arc<Context>, changed: Arc<Notify>) {
+    let mut pause: Option<Duration> = None;
     loop {
-        changed.notified().await;
-        let node = || context.node().unwrap_or_default();
-        node::cni::renumber_bridge(&node()).await;
-        while let Err(error) =
-            node::cni::renumber_pods(context.runtime.as_ref(), &node(), &context.host.ips).await
+        pause = tokio::select! {
+            () = changed.notified() => Some(RETRY_INTERVAL),
+            Some(()) = OptionFuture::from(pause.map(tokio::time::sleep)) => {
+                pause.map(|pause| pause * 2).filter(|pause| *pause < MAX_RENUMBER_PAUSE)
+            }
+        };
+        let node = context.node().unwrap_or_default();
+        node::cni::renumber_bridge(&node).await;
+        if let Err(error) = node::cni::renumber_pods(context.runtime.as_ref(), &node, &context.host.ips).await
         {
             tracing::warn!(%error, "cannot list the pods to restart, trying again");
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            pause = Some(RETRY_INTERVAL);
         }
     }
 }
