@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -90,7 +91,19 @@ struct Listener {
     at: BTreeSet<SocketAddr>,
     endpoints: Arc<AtomicUsize>,
     servers: JoinSet<()>,
+    /// Copies of the servers' sockets.
+    sockets: Vec<OwnedFd>,
     _stop: DropGuard,
+}
+
+impl Listener {
+    /// Frees the ports. Closing a socket is not enough, because a program that another thread is starting has a copy.
+    async fn close(mut self) {
+        self.servers.shutdown().await;
+        for socket in self.sockets {
+            let _ = rustix::net::shutdown(socket, rustix::net::Shutdown::Both);
+        }
+    }
 }
 
 /// The open ports.
@@ -112,11 +125,11 @@ impl ServiceHealthServer {
             addresses.iter().map(|address| SocketAddr::new(*address, check.port)).collect()
         };
         // Wait until the ports are closed: another Service, or another address, may need the same port below.
-        for (name, mut open) in std::mem::take(&mut self.open) {
+        for (name, open) in std::mem::take(&mut self.open) {
             if wanted.get(&name).is_some_and(|check| open.at == places(check)) {
                 self.open.insert(name, open);
             } else {
-                open.servers.shutdown().await;
+                open.close().await;
             }
         }
         for (name, check) in wanted {
@@ -148,6 +161,7 @@ impl ServiceHealthServer {
         }
         self.refused.retain(|address| !at.contains(address));
         let (endpoints, stop) = (Arc::new(AtomicUsize::new(count)), CancellationToken::new());
+        let sockets = listeners.iter().filter_map(|one| one.as_fd().try_clone_to_owned().ok()).collect();
         let mut servers = JoinSet::new();
         for listener in listeners {
             let router = router(name.clone(), endpoints.clone(), self.health.clone());
@@ -161,7 +175,7 @@ impl ServiceHealthServer {
                 }
             }));
         }
-        Some(Listener { at, endpoints, servers, _stop: stop.drop_guard() })
+        Some(Listener { at, endpoints, servers, sockets, _stop: stop.drop_guard() })
     }
 }
 
@@ -243,6 +257,7 @@ mod tests {
             checks.sync(&wanted, &[Ipv4Addr::LOCALHOST.into()]).await;
             assert_eq!(status(port).await.as_deref(), Some(expect));
         }
+        let _inherited = checks.open[&name].sockets[0].try_clone().unwrap();
         let successor = [(NamespacedName::new("shop", "next"), Check { port, endpoints: 0 })].into();
         checks.sync(&successor, &[Ipv4Addr::LOCALHOST.into()]).await;
         assert_eq!(status(port).await.as_deref(), Some("503"), "a port changes hands in one sync");

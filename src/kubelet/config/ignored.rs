@@ -26,7 +26,7 @@ const IGNORED: [(&str, &str); 21] = [
     ("kernelMemcgNotification=false", "Memory is checked every 10 s"),
     ("userNamespaces=65536", "A pod gets 65,536 IDs"),
     ("staticPodURL staticPodURLHeader httpCheckFrequency=20s fileCheckFrequency=20s runOnce=false",
-        "Static pods come from files, which are read every second"),
+        "Static pods come from files, which inotify watches. Without an event, they are read at least every 20 s"),
     ("syncFrequency=1m configMapAndSecretChangeDetectionStrategy=Watch|Get", "ConfigMaps and Secrets are requested every 30 s"),
     ("imageServiceEndpoint runtimeRequestTimeout=2m", "Images are the container runtime's, and its requests time out after 2 minutes"),
     ("containerLogMaxWorkers=1", "Logs are rotated one at a time"),
