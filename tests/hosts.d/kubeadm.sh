@@ -76,9 +76,9 @@ kubeadm_init() { # afterwards root's kubectl on h1 has the kubeconfig that kubea
 
 kubeadm_join() { # kubeadm_join HOST, as a master
     local join
-    with_upstream "$1" && prepare_kubelet "$1" && join=$(on h1 kubeadm token create --print-join-command) &&
+    with_upstream "$1" && prepare_kubelet "$1" && read -ra join < <(on h1 kubeadm token create --print-join-command) &&
         on h1 tar -C /etc/kubernetes -c encryption pki/{ca,front-proxy-ca,etcd/ca}.{crt,key} pki/sa.{pub,key} | on "$1" tar -C /etc/kubernetes -x &&
-        on "$1" $join --control-plane --apiserver-advertise-address "${address[$1]}" --patches /shared/kubeadm/patches --skip-phases preflight &&
+        on "$1" "${join[@]}" --control-plane --apiserver-advertise-address "${address[$1]}" --patches /shared/kubeadm/patches --skip-phases preflight &&
         on h1 kubectl taint node "$1" node-role.kubernetes.io/control-plane-
 }
 
