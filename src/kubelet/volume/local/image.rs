@@ -87,6 +87,16 @@ impl Image<'_> {
         }
     }
 
+    /// Empties an image that is about to be deleted, unless it has another link. Deleting alone frees nothing while a loop
+    /// device or a starting child process still has the file open.
+    pub(super) fn free_blocks(&self) {
+        if let Ok(file) = File::options().write(true).open(self.0.join(FILE))
+            && file.metadata().is_ok_and(|found| found.nlink() == 1)
+        {
+            let _ = file.set_len(0);
+        }
+    }
+
     /// Makes an empty file system in the allocated file, and mounts it.
     pub(super) fn format(&self) -> Result<()> {
         program::output("mkfs.btrfs", &FORMAT_OPTIONS, &[&self.0.join(FILE)])?;

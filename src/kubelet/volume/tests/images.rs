@@ -294,8 +294,11 @@ fn a_claim_does_not_displace_its_predecessor() {
             ("b.image", "other/b", Role::Current),
             ("c.image", "n/c", moved),
         ];
+        // A file that is still open must not cost the data of the next volume.
+        let mut open = Vec::new();
         for (name, claim, role) in all.clone() {
             local::tests::create(&space.root, name).unwrap();
+            open.push(File::open(local::folder(&space.root, name).join("image")).unwrap());
             let expected = local::labels::read(&space.root, name).unwrap();
             local::lifecycle::relabel(
                 &space.root,

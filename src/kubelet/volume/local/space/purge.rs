@@ -10,6 +10,7 @@ use super::{folders, label, name_of};
 use crate::volume::{
     local::{
         FOLDER, HELD,
+        image::Image,
         target::CLAIM_FILE,
         trash::{Entry, Trash},
     },
@@ -81,9 +82,18 @@ pub(super) fn purge(
     is_needed: impl Fn(Worth) -> bool,
 ) -> io::Result<()> {
     let all = root.join(FOLDER);
+    let mut is_synced = true;
     while let Some((worth, entry)) = ranked(root, now, owner).into_iter().min() {
-        if worth != Worth::Expired && !is_needed(worth) {
-            break;
+        if worth != Worth::Expired {
+            if !is_needed(worth) {
+                break;
+            }
+            // Btrfs counts the space of deleted files as free only after a commit.
+            if !is_synced {
+                rustix::fs::syncfs(fs::File::open(&all)?)?;
+                is_synced = true;
+                continue;
+            }
         }
         let turn = HELD.lock();
         let doomed = match Trash::of(&all).condemn(&entry) {
@@ -93,7 +103,11 @@ pub(super) fn purge(
         };
         drop(turn);
         tracing::info!(volume = entry.name, expires = %entry.expires, "deleting the data of a deleted local volume");
+        if Kind::of(&entry.name) == Kind::Image {
+            Image(&doomed).free_blocks();
+        }
         tree::remove(&doomed)?;
+        is_synced = false;
     }
     Ok(())
 }
