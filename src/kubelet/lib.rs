@@ -37,7 +37,6 @@ mod volume;
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, EventType, Informer, Recorder};
-use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::{Api, runtime::watcher};
 use parking_lot::RwLock;
@@ -67,8 +66,6 @@ use crate::{
 
 /// Retry interval for reaching the runtime or the API server at startup.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// The limit of the doubling pause between two searches for pods with former addresses.
-const MAX_RENUMBER_PAUSE: Duration = Duration::from_secs(240);
 
 /// Runs a kubelet until `stop` is cancelled. Unless the machine is shutting down, containers keep running when it
 /// exits, and are adopted at the next start.
@@ -313,7 +310,7 @@ fn watch_node(
     tasks: &mut JoinSet<()>,
 ) -> Informer<Node> {
     let renumbered = Arc::new(Notify::new());
-    tasks.spawn(vital(renumber_pods(context.clone(), renumbered.clone())));
+    tasks.spawn(vital(node::renumber::run(context.clone(), renumbered.clone())));
     let (of, changed) = (context.clone(), changed.clone());
     let take = move |change: client::Change<Node>| {
         let Some(node) = &change.new else { return };
@@ -332,27 +329,6 @@ fn watch_node(
     take(client::Change { old: None, new: context.node() });
     let api: Api<Node> = Api::all(client.kube());
     Informer::start(api, by_name("metadata.name", &context.config.node), tasks, take)
-}
-
-/// Gives the pods new addresses whenever the node's pod CIDRs have `changed`. It looks again for some minutes, because a
-/// sandbox whose creation had begun still gets a former address.
-async fn renumber_pods(context: Arc<Context>, changed: Arc<Notify>) {
-    let mut pause: Option<Duration> = None;
-    loop {
-        pause = tokio::select! {
-            () = changed.notified() => Some(RETRY_INTERVAL),
-            Some(()) = OptionFuture::from(pause.map(tokio::time::sleep)) => {
-                pause.map(|pause| pause * 2).filter(|pause| *pause < MAX_RENUMBER_PAUSE)
-            }
-        };
-        let node = context.node().unwrap_or_default();
-        node::cni::renumber_bridge(&node).await;
-        if let Err(error) = node::cni::renumber_pods(context.runtime.as_ref(), &node, &context.host.ips).await
-        {
-            tracing::warn!(%error, "cannot list the pods to restart, trying again");
-            pause = Some(RETRY_INTERVAL);
-        }
-    }
 }
 
 fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {

@@ -8,6 +8,7 @@ mod events;
 pub(crate) mod health;
 pub(crate) mod lease;
 pub(crate) mod machine;
+pub(crate) mod renumber;
 pub(crate) mod reservations;
 pub(crate) mod reserved;
 pub(crate) mod resources;

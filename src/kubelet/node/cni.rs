@@ -5,23 +5,17 @@
 
 use std::{fs, io::ErrorKind, net::IpAddr, path::Path, time::Duration};
 
-use k8s_openapi::api::core::v1::Node;
-use meta::network::{Family, pod_cidr};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use crate::{
-    Config, Error,
-    error::Result,
-    runtime::{Runtime, cri},
-};
+use crate::{Config, Error, error::Result};
 
 /// The runtime uses the first file in lexical order.
 const FILE: &str = "10-trireme.conflist";
 /// The name of the built-in network.
 pub(super) const NETWORK: &str = "trireme";
 /// The bridge of the node's pods.
-const BRIDGE: &str = "cni0";
+pub(super) const BRIDGE: &str = "cni0";
 /// Ethernet's MTU, and the maximum for pods, because other nodes may not have jumbo frames.
 const MTU: u64 = 1500;
 /// The network sysctls.
@@ -73,7 +67,7 @@ fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
 }
 
 /// The interfaces of this network namespace; /sys may show those of another.
-fn interfaces() -> Option<Vec<Value>> {
+pub(super) fn interfaces() -> Option<Vec<Value>> {
     let shown = std::process::Command::new("ip").args(["-j", "address", "show"]).output();
     serde_json::from_slice(&shown.ok()?.stdout).ok()
 }
@@ -101,69 +95,10 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<bool> {
     if known == text {
         return Ok(false);
     }
-    if !fs::read_to_string(&file).is_ok_and(|known| known == text) {
-        crate::os::atomic_file::write_private(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
-    }
+    crate::os::atomic_file::write_private(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
     tracing::info!(file = %file.display(), ?cidrs, "CNI configured");
     let ranges = |list: &Value| list["plugins"][0]["ipam"]["ranges"].as_array().cloned().unwrap_or_default();
     Ok(serde_json::from_str::<Value>(&known).is_ok_and(|known| ranges(&list) != ranges(&known)))
-}
-
-/// Whether an address is outside the node's CIDR of its family. A restored Node may lack its second family for a moment.
-fn is_former(address: &str, node: &Node) -> bool {
-    let is_outside =
-        |address: IpAddr| pod_cidr(node, Family::of(address)).is_some_and(|cidr| !cidr.contains(&address));
-    address.parse().is_ok_and(is_outside)
-}
-
-/// Removes the addresses of a former CIDR from the bridge, whose routes would hide the node that has that CIDR now.
-pub(crate) async fn renumber_bridge(node: &Node) {
-    let all = interfaces().unwrap_or_default();
-    let bridge = all.iter().find(|one| one["ifname"] == BRIDGE);
-    let Some(addresses) = bridge.and_then(|one| one["addr_info"].as_array()) else { return };
-    for info in addresses {
-        if info["scope"] == "global"
-            && let Some(address) = info["local"].as_str()
-            && is_former(address, node)
-        {
-            let address = format!("{address}/{}", info["prefixlen"]);
-            // This fails if the CNI plugin was faster.
-            let _ = Command::new("ip").args(["address", "delete", &address, "dev", BRIDGE]).output().await;
-        }
-    }
-}
-
-/// Stops the sandboxes with an address of a former CIDR, so that their pods get new ones. A Node that was registered again
-/// or restored may have another CIDR. `host` are the addresses of pods in the host's network.
-pub(crate) async fn renumber_pods(
-    runtime: &dyn Runtime,
-    node: &Node,
-    host: &[String],
-) -> crate::runtime::Result<()> {
-    let mut sandboxes = runtime.list_sandboxes(None).await?;
-    sandboxes.retain(|one| one.state() == cri::PodSandboxState::SandboxReady);
-    for sandbox in &sandboxes {
-        if let Err(error) = stop_if_former(runtime, &sandbox.id, node, host).await {
-            tracing::error!(sandbox = sandbox.id, %error, "a pod keeps an address of the former CIDR: delete it");
-        }
-    }
-    Ok(())
-}
-
-async fn stop_if_former(
-    runtime: &dyn Runtime,
-    id: &str,
-    node: &Node,
-    host: &[String],
-) -> crate::runtime::Result<()> {
-    let network = runtime.sandbox_status(id).await?.network.unwrap_or_default();
-    let has_former =
-        network.additional_ips.iter().map(|one| &one.ip).chain([&network.ip]).any(|ip| is_former(ip, node));
-    if has_former && !host.contains(&network.ip) {
-        tracing::warn!(sandbox = id, "the node has another pod CIDR, restarting a pod with a new address");
-        runtime.stop_sandbox(id).await?;
-    }
-    Ok(())
 }
 
 /// Loads `br_netfilter` if the bridge needs it. A failure is reported by [`enable_forwarding`].
@@ -247,17 +182,5 @@ mod tests {
         fs::write(&bridges, "1\n").unwrap();
         assert_eq!(enable_all(settings.path()), Ok(()));
         assert_eq!(fs::read_to_string(&bridges).unwrap(), "1\n");
-    }
-
-    #[test]
-    fn an_address_is_former_only_beside_another_cidr_of_its_family() {
-        for (cidrs, expect) in [
-            (json!(["10.244.1.0/24"]), [false, false, false]),
-            (json!(["10.244.2.0/24", "fd00:0:0:1::/64"]), [true, false, false]),
-            (json!(["10.244.1.0/24", "fd00:0:0:2::/64"]), [false, true, false]),
-        ] {
-            let node = serde_json::from_value(json!({"spec": {"podCIDRs": cidrs}})).unwrap();
-            assert_eq!(["10.244.1.7", "fd00:0:0:1::7", ""].map(|address| is_former(address, &node)), expect);
-        }
     }
 }

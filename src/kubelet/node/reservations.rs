@@ -19,22 +19,23 @@ use crate::{
 };
 
 /// A time longer than the creation of a sandbox, during which it has an address and is not listed.
-const CREATION_TIME: Duration = Duration::from_secs(300);
+pub(super) const CREATION_TIME: Duration = Duration::from_secs(300);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const LOCK_ATTEMPTS: u32 = 100;
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct Reservation {
     file: PathBuf,
+    pub(super) address: IpAddr,
     /// The sandbox's ID; empty if it was lost.
-    owner: String,
+    pub(super) owner: String,
 }
 
 impl Reservation {
     fn read(file: PathBuf) -> Option<Self> {
-        file.file_name()?.to_str()?.parse::<IpAddr>().ok()?;
+        let address = file.file_name()?.to_str()?.parse().ok()?;
         let text = fs::read_to_string(&file).ok()?;
-        Some(Self { file, owner: text.split(['\r', '\n', '\0']).next()?.to_owned() })
+        Some(Self { file, address, owner: text.split(['\r', '\n', '\0']).next()?.to_owned() })
     }
 
     /// Removes the file under the plugin's lock, unless it has changed since it was read.
@@ -49,6 +50,14 @@ impl Reservation {
             Err(error) => tracing::warn!(%file, %error, "cannot release an address that no pod has"),
         }
     }
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|one| one.path())
+}
+
+pub(super) fn of_network(folder: &Path) -> Vec<Reservation> {
+    entries(folder).filter_map(Reservation::read).collect()
 }
 
 async fn lock(path: &Path) -> Option<File> {
@@ -75,10 +84,7 @@ async fn release_unused(
     runtime: &dyn Runtime,
     is_bridge_unused: impl FnOnce() -> bool,
 ) -> Vec<Reservation> {
-    let entries =
-        |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|one| one.path());
-    let mut found: Vec<_> =
-        entries(networks.to_owned()).flat_map(entries).filter_map(Reservation::read).collect();
+    let mut found: Vec<_> = entries(networks).flat_map(|network| of_network(&network)).collect();
     found.retain(|one| one.owner.is_empty() || one.file.parent() == own);
     let Ok(live) = live_sandboxes(runtime).await else { return found };
     found.retain(|one| !live.contains(&one.owner));
@@ -116,7 +122,7 @@ async fn release_dead(mut doubtful: Vec<Reservation>, runtime: &dyn Runtime) -> 
     left
 }
 
-async fn live_sandboxes(runtime: &dyn Runtime) -> runtime::Result<HashSet<String>> {
+pub(super) async fn live_sandboxes(runtime: &dyn Runtime) -> runtime::Result<HashSet<String>> {
     let (mut sandboxes, mut containers) =
         tokio::try_join!(runtime.list_sandboxes(None), runtime.list_containers(None))?;
     sandboxes.retain(|one| one.state() == cri::PodSandboxState::SandboxReady);
