@@ -225,9 +225,11 @@ fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
 fn init_logging(verbosity: u8) {
     let level = match verbosity {
         0 => "warn",
-        // The kube client's connection errors are muted, because its callers log them. hickory logs every DNS query.
+        // The kube client's connection errors are muted, because its callers log them. hickory logs every DNS query, and
+        // openraft every heartbeat that a member misses.
         1..=3 => {
-            "info,tower=warn,hyper=warn,h2=warn,openraft=warn,hickory_server=warn,kube_client::client::builder=off"
+            "info,tower=warn,hyper=warn,h2=warn,openraft=warn,hickory_server=warn,kube_client::client::builder=off,\
+             openraft::core::heartbeat=error,openraft::engine::handler::replication_handler=error"
         }
         4..=5 => "debug,hyper=info,h2=info,openraft=info",
         _ => "trace",
