@@ -11,7 +11,7 @@ use cluster::{
 use futures::future::{join_all, select_ok, try_join_all};
 use host_base::{Error, Result};
 use host_config::{
-    components::{API_PORT, Master, Role, url},
+    components::{API_PORT, Host, Master, Role, url},
     setup::Setup,
 };
 use jiff::Timestamp;
@@ -49,7 +49,9 @@ pub(crate) async fn full_report(setup: &Setup) -> Report {
 
 /// Collects the full report, with the result of [`list_nodes`]. It takes at most the sum of the two timeouts.
 pub(super) async fn report(setup: &Setup, nodes: impl Future<Output = Answer<Vec<Node>>>) -> Report {
-    let nodes = async { Ok::<_, String>(join_all(nodes.await?.iter().map(node_report)).await) };
+    let nodes = async {
+        Ok::<_, String>(join_all(nodes.await?.iter().map(|node| node_report(node, &setup.host))).await)
+    };
     let (mut report, nodes, leaders) =
         tokio::join!(Box::pin(masters(setup)), Box::pin(nodes), ask(QUERY_TIMEOUT, leaders(setup)));
     let endpoint = std::fs::read_to_string(admin_kubeconfig(setup)).ok();
@@ -220,7 +222,7 @@ pub(super) fn node_address(node: &Node) -> String {
         .unwrap_or_default()
 }
 
-async fn node_report(node: &Node) -> HostReport {
+async fn node_report(node: &Node, own: &Host) -> HostReport {
     let status = node.status.clone().unwrap_or_default();
     let address = node_address(node);
     let conditions = status.conditions.unwrap_or_default();
@@ -229,9 +231,10 @@ async fn node_report(node: &Node) -> HostReport {
     let pressing =
         conditions.iter().find(|condition| condition.type_ != "Ready" && condition.status == "True");
     let told: Option<&NodeCondition> = if is_ready { pressing } else { ready };
+    // A witness has no tunnel, so its packets to a node behind NAT would take the default route.
     let certificate = match address.parse() {
-        Ok(address) => expiry(address, KUBELET_PORT).await,
-        Err(_) => None,
+        Ok(address) if own.is_node() || !is_behind_nat(node) => expiry(address, KUBELET_PORT).await,
+        _ => None,
     };
     let since =
         told.or(ready).and_then(|condition| condition.last_transition_time.as_ref()).map(|time| time.0);
