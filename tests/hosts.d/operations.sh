@@ -26,11 +26,12 @@ endpoint_value() {
 
 init() {
     local options=(--pod-tunnel "${cluster[tunnel]}")
-    [ "${cluster[endpoint]}" = none ] || options+=(--endpoint "$(endpoint_value)")
+    [ "${cluster[endpoint]}" = none ] || options+=(--endpoint "$(endpoint_value | tr a-f A-F)")
     case ${cluster[family]} in
         dual) options+=("${dual_stack[@]}") ;;
         ipv6) options+=(--pod-network fd00:244::/56 --service-network fd00:96::/112) ;;
     esac
+    [ "${cluster[family]}" != ipv6 ] || refused "give an IPv4 address" trireme init --address "${address[h1]}" || return 1
     trireme init "${options[@]}"
 }
 
@@ -120,10 +121,15 @@ off_meanwhile() { # off_meanwhile HOST OPERATION
     lose_power "$1" && until_true 90 names_host "$1" && "$2" && boot "$1"
 }
 
+advises_move() { # the observer's log, doctor and status
+    until_true 30 prints "trireme move" on "$observer" journalctl --boot --unit trireme && refused "trireme move" trireme doctor &&
+        prints "trireme move" trireme status
+}
+
 new_address() { # new_address HOST: its last number changes between N and 1N
     local number=${address[$1]##*[.:]}
     lose_power "$1" && address[$1]=${address[$1]%"$number"}$(((number + 10) % 20)) && boot "$1" || return 1
-    [ "$1" = "${cluster[worker]}" ] || { observer=$1 && tells_worker move; }
+    [ "$1" = "${cluster[worker]}" ] || { observer=$1 && advises_move && tells_worker move; }
 }
 
 all_states() {

@@ -81,13 +81,13 @@ has_nodes() {
     [ "$(k get nodes --no-headers | tee -a /dev/stderr | awk '{ print $1, $2 }')" = "$(nodes | xargs printf '%s Ready\n' | sort)" ]
 }
 
-pods_connect() { # each node's pod reaches those of all nodes, and the Service by its name
+pods_connect() { # each node's pod reaches those of all nodes, and the Service by its name and by its node port
     local node pods urls=(http://web.default.svc.cluster.local)
     pods=$(k get pods --selector app=web --output 'jsonpath={range .items[*]}{.spec.nodeName} {.metadata.name} {.status.podIP}{"\n"}{end}') || return 1
     for node in $(nodes); do urls+=("$(url "$(awk -v node="$node" '$1 == node { print $3 }' <<<"$pods")" 8080)/large"); done
     for node in $(nodes); do
         k exec "$(awk -v node="$node" '$1 == node { print $2 }' <<<"$pods")" -- \
-            sh -exc 'for url; do timeout 5 wget -qO /dev/null $url; done' "$node" "${urls[@]}" || return 1
+            sh -exc 'for url; do timeout 5 wget -qO /dev/null $url; done' "$node" "${urls[@]}" "$(url "${address[$node]}" 30080)" || return 1
     done
 }
 
