@@ -9,9 +9,11 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
+    pin::pin,
 };
 
 use admin::Kubeconfig;
+use futures::TryStreamExt;
 use host_base::{Error, Result};
 use host_config::{
     components::{API_PORT, Cluster, Host, Master, Role, is_master_address},
@@ -23,6 +25,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{
     Api, Client,
     api::{ObjectMeta, PostParams},
+    runtime::watcher::watch_object,
 };
 use serde_json::json;
 
@@ -33,6 +36,9 @@ const NAMESPACE: &str = "kube-public";
 
 /// The ConfigMap in kube-system with the plan of an unfinished `trireme change`.
 pub const CHANGE: &str = "trireme-change";
+
+pub const INVALID: &str = "the ConfigMap kube-public/cluster-info is missing or invalid";
+pub const INVALID_REMEDY: &str = "run trireme config apply --force on a master, which writes it again";
 
 /// Keys in addition to kubeadm's `kubeconfig`. A value is empty if it does not apply to the cluster.
 const VIRTUAL_ADDRESS: &str = "virtualAddress";
@@ -105,12 +111,7 @@ impl ClusterInfo {
     }
 
     pub fn of(info: &ConfigMap) -> Result<Self> {
-        Self::parse(info).ok_or_else(|| {
-            Error::Refused(
-                "the ConfigMap kube-public/cluster-info names no cluster, or has invalid settings: trireme init creates \
-                 it".into(),
-            )
-        })
+        Self::parse(info).ok_or_else(|| Error::Refused(format!("{INVALID}: {INVALID_REMEDY}")))
     }
 
     fn parse(info: &ConfigMap) -> Option<Self> {
@@ -218,6 +219,37 @@ pub async fn get_as_host(host: &Host) -> Result<ClusterInfo> {
         Role::Worker => anonymous(config(&host.paths.config.join("kubelet.conf")).await?)?,
     };
     ClusterInfo::get(&client).await
+}
+
+/// Passes each valid version of cluster-info to `take`, until the watch fails.
+pub async fn watch(client: &Client, mut take: impl FnMut(ClusterInfo)) {
+    let mut versions = pin!(watch_object(api(client), NAME));
+    while let Ok(Some(map)) = versions.try_next().await {
+        if let Some(info) = map.as_ref().and_then(ClusterInfo::parse) {
+            take(info);
+        }
+    }
+}
+
+/// Writes cluster-info as a master knows it, if it is missing or invalid.
+pub async fn repair(client: &Client, setup: &Setup) -> Result<()> {
+    let config = &setup.host.paths.config;
+    let file = config.join("pki/ca.crt");
+    let authority = std::fs::read_to_string(&file).map_err(Error::file("read", &file))?;
+    let own = ClusterInfo::new(&crate::api::endpoint(config)?, &authority, &setup.cluster);
+    write(client, |map| Ok(ClusterInfo::parse(map).unwrap_or_else(|| own.clone()))).await.map(drop)
+}
+
+/// The plan of an unfinished `trireme change`.
+pub async fn change(client: &Client) -> Result<Option<ConfigMap>> {
+    let maps = Api::namespaced(client.clone(), "kube-system");
+    maps.get_opt(CHANGE).await.map_err(Error::api("read the plan of a change"))
+}
+
+/// Reads cluster-info; `None` if it is missing or invalid.
+pub async fn find(client: &Client) -> Result<Option<ClusterInfo>> {
+    let map = api(client).get_opt(NAME).await.map_err(Error::api("read kube-public/cluster-info"))?;
+    Ok(map.as_ref().and_then(ClusterInfo::parse))
 }
 
 /// Publishes the masters as one of them knows them, and returns the result.

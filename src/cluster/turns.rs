@@ -14,7 +14,7 @@ use std::{
 
 use host_base::{Error, Result, StepProgress};
 use host_config::components::Host;
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use machine::converge::state_lock;
 
@@ -42,9 +42,9 @@ pub struct View {
 }
 
 impl View {
-    /// Whether this master needs a restart, and the quorum can spare it. With one or two masters, none keeps the quorum.
+    /// Whether this master needs a restart, and the quorum can spare it.
     pub fn may_restart(&self, masters: &[String]) -> bool {
-        self.is_outdated && (self.ready_others > masters.len() / 2 || self.ready_others + 1 >= masters.len())
+        self.is_outdated && spares_master(self.ready_others, masters.len())
     }
 
     /// The turns that are unfinished, or else that of the next host.
@@ -73,9 +73,7 @@ impl View {
             return Ok(None);
         }
         // `trireme change` restarts the hosts in its own order.
-        let maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
-        let has_change =
-            maps.get_opt(info::CHANGE).await.map_err(Error::api("read the plan of a change"))?.is_some();
+        let has_change = info::change(client).await?.is_some();
         if has_change {
             next.retain(|name| info.turns.contains(name));
         }
@@ -86,6 +84,11 @@ impl View {
         };
         Ok(info::update(client, pass).await?.turns.into_iter().next().filter(|_| !has_change))
     }
+}
+
+/// Whether a master can restart while `ready_others` work. With one or two masters, none keeps the quorum.
+pub fn spares_master(ready_others: usize, masters: usize) -> bool {
+    ready_others > masters / 2 || ready_others + 1 >= masters
 }
 
 /// Lists [`View::workers`].

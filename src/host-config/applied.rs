@@ -24,6 +24,9 @@ pub struct Applied {
     token: String,
     /// The settings with which the host's units were last seen to work.
     pub settings: Settings,
+    /// Other settings with which a unit has started since, as at a boot before the host's turn.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started: Option<Settings>,
     /// Whether a restart has begun, and the units were not yet seen to work.
     pub is_restarting: bool,
     /// Whether the agent refuses the cluster's settings, because they lack the WireGuard that this host uses.
@@ -49,12 +52,18 @@ impl Applied {
         })
     }
 
-    /// Begins the record at a host's first start.
+    /// Records the start of a unit. A host's first start begins the record.
     pub fn begin(setup: &Setup, sources: &Sources) -> Result<()> {
         if Self::saved(setup).is_some() {
-            return Ok(());
+            return Self::update(setup, |applied| applied.start_with(&setup.cluster.settings));
         }
         Self { file: published_keys(sources), ..Self::read(setup) }.write()
+    }
+
+    fn start_with(&mut self, settings: &Settings) {
+        if !needing_restart(&self.settings, settings).is_empty() {
+            self.started = Some(settings.clone());
+        }
     }
 
     pub fn update(setup: &Setup, change: impl FnOnce(&mut Self)) -> Result<()> {
@@ -71,14 +80,9 @@ impl Applied {
 
     /// The changes to `wanted` that need a restart of this host.
     pub fn pending(&self, wanted: &Settings) -> Vec<Difference> {
-        let mut own = self.settings.clone();
-        // A host that has missed the last stage of a change still has the other tunnel.
-        if own.pod_tunnel == wanted.pod_tunnel && wanted.transition.is_none() {
-            own.pod_tunnel = own.standby_tunnel().unwrap_or(own.pod_tunnel);
-        }
-        let mut all = table::differences(&own, wanted);
-        all.retain(|one| matches!(one.key.change, Change::Restart | Change::ByCommand(_)));
-        all
+        let mut all =
+            [&self.settings].into_iter().chain(&self.started).map(|own| needing_restart(own, wanted));
+        all.find(|changes| !changes.is_empty()).unwrap_or_default()
     }
 
     pub fn is_outdated(&self, wanted: &Settings) -> bool {
@@ -92,6 +96,17 @@ impl Applied {
             .filter(|key| now.contains_key(key.name) && now.get(key.name) != self.file.get(key.name))
             .collect()
     }
+}
+
+fn needing_restart(own: &Settings, wanted: &Settings) -> Vec<Difference> {
+    let mut own = own.clone();
+    // A host that has missed the last stage of a change still has the other tunnel.
+    if own.pod_tunnel == wanted.pod_tunnel && wanted.transition.is_none() {
+        own.pod_tunnel = own.standby_tunnel().unwrap_or(own.pod_tunnel);
+    }
+    let mut all = table::differences(&own, wanted);
+    all.retain(|one| matches!(one.key.change, Change::Restart | Change::ByCommand(_)));
+    all
 }
 
 /// The keys of `config.yaml` that a master publishes. An empty list is `null` here, and removes the cluster's values.
@@ -143,5 +158,14 @@ mod tests {
         };
         assert!(is_outdated("hardening: cis") && is_outdated("pod-failover: 1m"));
         assert!(!is_outdated("tls-san: a\ningress: traefik\nload-balancer-addresses: 10.0.0.9"));
+    }
+
+    #[test]
+    fn a_host_that_has_booted_with_a_withdrawn_setting_is_outdated() {
+        let mut applied = Applied::default();
+        applied.start_with(&Settings::default());
+        assert!(!applied.is_outdated(&Settings::default()));
+        applied.start_with(&Settings { pod_failover_seconds: Some(86_400), ..Settings::default() });
+        assert!(applied.is_outdated(&Settings::default()));
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! This file has the loops; the modules below have one pass of each job.
 
+mod cluster_info;
 mod dns;
 mod images;
 mod local_state;
@@ -18,6 +19,7 @@ mod worker;
 use std::time::{Duration, Instant};
 
 use client::tasks::restarting;
+use cluster::api::connect_as_agent;
 use host_base::{Result, error::warn_once};
 use host_config::{
     components::{Host, Role},
@@ -26,6 +28,7 @@ use host_config::{
     units::Unit,
 };
 use machine::firewall;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use volume_manager::manager;
 
@@ -33,12 +36,13 @@ use crate::{launch::own_address, status};
 
 /// The interval for checking the masters, their health, the firewall and this host's address.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval for polling cluster-info on a worker without a local load balancer.
+/// The interval at which a worker without a local load balancer looks for changes that its watch has missed.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which a host with outdated settings looks for its turn.
 const TURN_POLL_INTERVAL: Duration = Duration::from_secs(3);
 const FIREWALL_RECHECK_PASSES: u64 = 6;
-const REWATCH_DELAY: Duration = Duration::from_secs(1);
+/// The shortest pause between two watches, or between two syncs.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs the agent until `stop` is cancelled. `is_kubelet` means that it runs in the systemd unit of a
 /// master's kubelet, where it only imports images and records that the configuration works.
@@ -53,20 +57,21 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         return Ok(());
     }
     let (is_master, is_server) = (setup.host.role == Role::Master, setup.host.is_server());
+    let info_changed = Notify::new();
     // The loops run concurrently, because tracking the masters hangs while the store has no quorum.
     tokio::join!(
         stop.run_until_cancelled(mark_config_good(setup.unit())),
         job("firewall", &stop, || firewall_loop(setup.cluster.settings.pod_network)),
         job("address", &stop, address_loop),
         job("certificate approval", &stop, || approval_loop(is_server)),
-        job("requests", &stop, request_loop),
+        job("watches", &stop, || watch_loop(&info_changed)),
         job("faults", &stop, status::publish_faults),
         job("history", &stop, || history_loop(is_master)),
         job("backups", &stop, backup::schedule::run),
         job("volumes", &stop, || volume_loop(is_server)),
         job("manifests", &stop, || manifest_loop(is_server)),
         async { if is_master { None } else { images.await } },
-        job("host", &stop, || sync_loop(setup.clone(), &stop)),
+        job("host", &stop, || sync_loop(setup.clone(), &info_changed)),
     );
     Ok(())
 }
@@ -111,11 +116,21 @@ async fn address_loop() {
     }
 }
 
-async fn request_loop() {
+/// Watches the requests to this host, and cluster-info.
+async fn watch_loop(info_changed: &Notify) {
     let mut last_error = String::new();
+    let mut last_info = None;
     loop {
-        warn_once(Box::pin(requests::watch()).await, &mut last_error);
-        tokio::time::sleep(REWATCH_DELAY).await;
+        let watch = async {
+            let host = Setup::read()?.host;
+            let client = connect_as_agent(&host).await?;
+            tokio::select! {
+                done = requests::watch(&client, &host.name) => done,
+                never = cluster_info::watch(&client, host.role, &mut last_info, info_changed) => match never {},
+            }
+        };
+        warn_once(Box::pin(watch).await, &mut last_error);
+        tokio::time::sleep(MIN_PAUSE).await;
     }
 }
 
@@ -174,10 +189,12 @@ async fn history_loop(is_master: bool) {
 }
 
 /// Keeps this host in line with the cluster: its masters and its settings.
-async fn sync_loop(mut setup: Setup, stop: &CancellationToken) {
+async fn sync_loop(mut setup: Setup, info_changed: &Notify) {
     let (mut certs_checked_at, mut last_error): (Option<Instant>, _) = (None, String::new());
     let mut pause = POLL_INTERVAL;
-    while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+    loop {
+        let (woken, ()) =
+            tokio::join!(tokio::time::timeout(pause, info_changed.notified()), tokio::time::sleep(MIN_PAUSE));
         let work = async {
             // A command may have changed the setup.
             setup = Setup::read()?;
@@ -186,13 +203,12 @@ async fn sync_loop(mut setup: Setup, stop: &CancellationToken) {
                 Role::Worker => worker::sync(&mut setup).await,
             }
         };
-        // The work must be cancellable: requests hang without a quorum, and the other components stop only
-        // after the agent.
-        let Some(done) = stop.run_until_cancelled(Box::pin(work)).await else { break };
+        let done = Box::pin(work).await;
         let has_nothing_to_follow = setup.host.role == Role::Worker && setup.cluster.masters.is_empty();
         pause = match done {
             Ok(()) if local_state::is_outdated(&setup) => TURN_POLL_INTERVAL,
-            Ok(()) if has_nothing_to_follow => SLOW_POLL_INTERVAL,
+            // A sync does nothing while a command has the lock, so a change gets a second one.
+            Ok(()) if has_nothing_to_follow && woken.is_err() => SLOW_POLL_INTERVAL,
             _ => POLL_INTERVAL,
         };
         warn_once(done, &mut last_error);

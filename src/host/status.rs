@@ -34,7 +34,7 @@ mod tests;
 mod volumes;
 
 pub(crate) use bundle::{bundle, redact::Redactor};
-pub(crate) use collect::full_report;
+pub(crate) use collect::{full_report, other_ready_masters};
 use context::Context;
 use deadline::{LIMIT, Task};
 pub(crate) use history::FILE as HISTORY;

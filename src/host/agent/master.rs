@@ -12,11 +12,7 @@ use cluster::{
     turns,
 };
 use host_base::Result;
-use host_config::{
-    components::{Role, is_master_address},
-    setup::Setup,
-    store_folder,
-};
+use host_config::{components::is_master_address, setup::Setup, store_folder};
 use kube::Client;
 use machine::converge::Goal;
 use tokio::task::block_in_place;
@@ -36,8 +32,9 @@ const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instant>) -> Result<()> {
     let confirmed = store_folder::confirm(&store_folder::of(&setup.host));
     let names = setup.cluster.settings.tls_san.clone();
-    let mut done = confirmed.and(sync_members(setup).await);
-    let reconciled = reconcile_cluster(setup).await;
+    let members = sync_members(setup).await;
+    let reconciled = reconcile_cluster(setup, matches!(members, Ok(true))).await;
+    let mut done = confirmed.and(members.map(drop));
     if reconciled.is_err() && is_admin_revoked(setup).await {
         tracing::info!("renewing this master's certificates, because the API refuses that of admin.conf");
         done = done.and(block_in_place(|| certs::renew(setup, true)));
@@ -58,25 +55,25 @@ async fn is_admin_revoked(setup: &Setup) -> bool {
     matches!(answer, Ok(Err(kube::Error::Api(status))) if status.code == 401)
 }
 
-/// Updates the local list of masters, and the load balancer, from the store's member list.
-async fn sync_members(setup: &mut Setup) -> Result<()> {
+/// Updates the local list of masters, and the load balancer, from the store's member list. Returns whether it is current.
+async fn sync_members(setup: &mut Setup) -> Result<bool> {
     let pki = setup.host.paths.config.join("pki");
     let masters = StoreClient::connect_any(&pki, &[setup.host.address]).await?.masters().await?;
     if masters == setup.cluster.masters {
-        return Ok(());
+        return Ok(true);
     }
     // A new master may be a witness, which the load balancer must leave out.
     if let Ok(info) = within_timeout(info::get_as_host(&setup.host)).await {
         save_settings(setup, &info)?;
     }
-    let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
+    let Some(lock) = local_state::lock(setup)? else { return Ok(false) };
     // The master that a witness's kubeconfigs name may have left.
     if setup.host.witness && is_master_address(&endpoint(&setup.host.paths.config)?, &setup.cluster.masters) {
         let mut next = setup.clone();
         next.cluster.masters.clone_from(&masters);
         block_in_place(|| certs::renew_for(&next, &next.nearest_server(), false))?;
     }
-    local_state::save_masters(&lock, setup, masters, Goal::Masters)
+    local_state::save_masters(&lock, setup, masters, Goal::Masters).map(|()| true)
 }
 
 /// Does this master's share of the rollout of settings.
@@ -92,9 +89,7 @@ async fn roll_out(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<
         ready_others: 0,
     };
     if view.is_outdated {
-        let hosts = status::full_report(setup).await.hosts;
-        let others = hosts.iter().filter(|host| host.role == Role::Master && host.name != view.own_name);
-        view.ready_others = others.filter(|host| host.ready).count();
+        view.ready_others = status::other_ready_masters(setup).await;
     }
     if view.advance(client, info).await?.as_ref() == Some(&view.own_name) && view.may_restart(&info.names) {
         local_state::restart(&lock, setup)?;
@@ -104,10 +99,14 @@ async fn roll_out(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<
 
 /// Publishes the list of masters, follows the cluster's settings, labels this master's Node, merges the
 /// revocations, spreads the DNS pods, creates the RuntimeClass of NVIDIA's runtime, and withdraws the grants of earlier releases.
-async fn reconcile_cluster(setup: &mut Setup) -> Result<()> {
+async fn reconcile_cluster(setup: &mut Setup, knows_masters: bool) -> Result<()> {
     let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
     let work = async {
-        let info = info::publish_masters(&client, setup).await?;
+        let info = if knows_masters {
+            info::publish_masters(&client, setup).await?
+        } else {
+            ClusterInfo::get(&client).await?
+        };
         save_settings(setup, &info)?;
         if setup.host.node {
             nodes::label_master(&client, &setup.host.name).await?;

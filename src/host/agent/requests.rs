@@ -2,29 +2,24 @@
 
 use std::{fs, pin::pin};
 
-use cluster::{
-    api::connect_as_agent,
-    requests::{CONFIG_MAP, Request},
-};
+use cluster::requests::{CONFIG_MAP, Request};
 use futures::TryStreamExt;
 use host_base::{Error, Result};
-use host_config::setup::Setup;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, runtime::watcher::watch_object};
+use kube::{Api, Client, runtime::watcher::watch_object};
 use machine::converge::Lock;
 
 use super::local_state;
 use crate::commands::change::request_file;
 
 /// Watches for requests until the API fails, or until one must wait for another command. The next call finds it again.
-pub(super) async fn watch() -> Result<()> {
-    let host = Setup::read()?.host;
-    let maps = Api::<ConfigMap>::namespaced(connect_as_agent(&host).await?, "kube-system");
+pub(super) async fn watch(client: &Client, host: &str) -> Result<()> {
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
     let mut versions = pin!(watch_object(maps, CONFIG_MAP));
     // Other loops log an API that does not answer.
     while let Ok(Some(map)) = versions.try_next().await {
-        let Some(request) = map.and_then(|map| Request::due(&map, &host.name, Timestamp::now())) else {
+        let Some(request) = map.and_then(|map| Request::due(&map, host, Timestamp::now())) else {
             continue;
         };
         let text = serde_json::json!(request).to_string();

@@ -21,8 +21,10 @@ use super::local_state::{self, save_settings};
 pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
     let (config, info) = (setup.host.paths.config.clone(), info::get_as_host(&setup.host).await?);
     save_settings(setup, &info)?;
-    let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
-    if info.turns.first() == Some(&setup.host.name) && local_state::is_outdated(setup) {
+    if info.turns.first() == Some(&setup.host.name)
+        && local_state::is_outdated(setup)
+        && let Some(lock) = local_state::lock(setup)?
+    {
         local_state::restart(&lock, setup)?;
     }
     let masters = unnamed_masters(&info.masters);
@@ -38,6 +40,7 @@ pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
     if masters != setup.cluster.masters {
         reach_any(&config, &masters).await?;
     }
+    let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
     if setup.cluster.masters.is_empty() {
         block_in_place(|| preflight::check_balancer(Role::Worker))?;
         local_state::save_masters(&lock, setup, masters, Goal::Running(&[]))?;

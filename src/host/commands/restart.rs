@@ -39,6 +39,7 @@ pub(crate) fn units(
     lock.converge_and_restart(setup, units, &|unit| one(unit, setup, steps, handle))?;
     warn(Applied::update(setup, |applied| {
         applied.settings = settings.clone();
+        applied.started = None;
         applied.is_restarting = false;
         applied.keeps_wireguard = false;
     }));

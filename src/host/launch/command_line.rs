@@ -89,9 +89,14 @@ fn implied_flags(options: &Options, program: &str, settings: &Settings) -> Vec<S
     }
 }
 
-fn kubelet_flags(options: &Options) -> Vec<String> {
+/// The taints with which a Node registers.
+pub(crate) fn taints(options: &Options) -> Vec<String> {
     let dedicated = (options.dedicated == Some(true)).then(|| format!("{MASTER_LABEL}:NoSchedule"));
-    let taints = options.node_taint.iter().chain(&dedicated);
+    options.node_taint.iter().cloned().chain(dedicated).collect()
+}
+
+fn kubelet_flags(options: &Options) -> Vec<String> {
+    let taints = taints(options).into_iter();
     let labels = options.node_label.iter().map(|label| format!("--node-labels={label}"));
     let external = options.external_address.map(|address| format!("--node-external-ip={address}"));
     labels.chain(taints.map(|taint| format!("--register-with-taints={taint}"))).chain(external).collect()

@@ -9,7 +9,7 @@ use std::{
 
 use backup::health;
 use cluster::{copies, info, membership::is_known_removed};
-use host_base::{Error, Result, interrupt};
+use host_base::{Result, interrupt};
 use host_config::{
     components::Role,
     last_known_good::LastKnownGood,
@@ -20,8 +20,7 @@ use host_config::{
     units::Unit,
 };
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use machine::kubectl;
 
 use super::{
@@ -51,7 +50,7 @@ pub(super) enum Check {
 const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid)";
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 20] = [
+const CHECKS: [(&str, Check); 21] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
@@ -66,6 +65,7 @@ const CHECKS: [(&str, Check); 20] = [
     ("this host's firewall", Check::AnyHost(|context| own_faults(context, faults::of_firewall))),
     ("the other hosts' own reports", Check::Master(publish::examine)),
     ("unfinished changes", Check::Api(unfinished_change)),
+    ("the cluster's settings", Check::Api(rollout)),
     ("copies of hosts", Check::Api(copies)),
     ("the kubelets", Check::Api(kubelets::examine)),
     ("the network between the nodes", Check::Api(network::links::examine)),
@@ -172,12 +172,20 @@ fn hosts(context: &Context) -> Result<Outcome> {
 }
 
 fn unfinished_change(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
-    let maps = Api::<ConfigMap>::namespaced(cluster.client.clone(), "kube-system");
-    let plan =
-        context.block_on(maps.get_opt(info::CHANGE)).map_err(Error::api("read the plan of a change"))?;
+    let plan = context.block_on(info::change(&cluster.client))?;
     let remedy = "if it no longer runs, run trireme change with --resume or --roll-back";
     let since = plan.iter().map(|plan| plan.creation_timestamp().map(|time| time.0));
     Ok(since.map(|since| problem("cluster", "a trireme change is unfinished", since, remedy)).collect())
+}
+
+/// Reports what keeps hosts from following the cluster's settings.
+fn rollout(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+    let Some(info) = context.block_on(info::find(&cluster.client))? else {
+        return Ok(Outcome::from_iter([problem("cluster", info::INVALID, None, info::INVALID_REMEDY)]));
+    };
+    let lost = context.report().hosts.iter().filter(|host| !host.ready && info.turns.contains(&host.name));
+    let what = "has not come back in its turn to restart, and later hosts wait for it";
+    Ok(lost.map(|host| problem(&host.name, what, None, "bring it back, or run trireme remove")).collect())
 }
 
 /// Reports the machines that try to start with the identity of a running host.

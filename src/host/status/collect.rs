@@ -47,6 +47,14 @@ pub(crate) async fn full_report(setup: &Setup) -> Report {
     Box::pin(report(setup, list_nodes(setup))).await
 }
 
+pub(crate) async fn other_ready_masters(setup: &Setup) -> usize {
+    let hosts = full_report(setup).await.hosts;
+    hosts
+        .iter()
+        .filter(|host| host.role == Role::Master && host.ready && host.name != setup.host.name)
+        .count()
+}
+
 /// Collects the full report, with the result of [`list_nodes`]. It takes at most the sum of the two timeouts.
 pub(super) async fn report(setup: &Setup, nodes: impl Future<Output = Answer<Vec<Node>>>) -> Report {
     let nodes = async {

@@ -19,16 +19,18 @@ use host_config::{
 use machine::converge::{self, Goal, Lock};
 use tokio::runtime::Handle;
 
-use super::check::{node_addresses, unapplied, validate, warnings};
+use super::check::{missing_taints, node_addresses, unapplied, validate, warnings};
 use crate::{
     commands::restart,
     launch::{check, request::Request},
+    status,
 };
 
 /// The flags of `trireme config apply`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ApplyFlags {
     /// On a master, apply all cluster options of the file, and not only those that were edited since the last time.
+    /// Also write kube-public/cluster-info again if it is missing or invalid.
     #[arg(short, long)]
     pub force: bool,
     /// Whether to print the plan only.
@@ -39,20 +41,21 @@ pub struct ApplyFlags {
 pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let sources = Sources::for_command()?;
     let setup = Setup::read()?;
+    let keys = match setup.host.role {
+        Role::Worker => Vec::new(),
+        Role::Master if flags.force => Applied::default().edited(&sources),
+        Role::Master => Applied::read(&setup).edited(&sources),
+    };
     steps.step("checks", |progress| {
         let options = sources.options().unwrap_or_default();
         let has_pool = !options.load_balancer_addresses.is_empty();
         let nodes = has_pool.then(|| handle.block_on(node_addresses(&setup))).flatten();
         warnings(&options, &setup).iter().for_each(|text| progress.note(text));
         check::ensure_valid(&validate(&sources, &setup, &nodes.unwrap_or_default()))?;
-        restart::check(&setup)
+        restart::check(&setup)?;
+        handle.block_on(check_cluster(&setup, &keys, progress))
     })?;
-    let keys = match setup.host.role {
-        Role::Worker => Vec::new(),
-        Role::Master if flags.force => Applied::default().edited(&sources),
-        Role::Master => Applied::read(&setup).edited(&sources),
-    };
-    let edits = Edits { sources, keys };
+    let edits = Edits { sources, keys, repairs: flags.force };
     if flags.plan.dry_run {
         return preview(&edits, setup, handle);
     }
@@ -71,7 +74,12 @@ pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Resul
     }
     end_turn(&setup, handle);
     check_accepted(&setup, &edits.sources)?;
+    if changes.is_none() && !edits.keys.is_empty() {
+        let why = "the cluster's settings are unchanged: remove the cause of the warning above, and run this command again";
+        return Err(Error::Refused(why.into()));
+    }
     let mut text = format!("\n{} runs with its configuration.\n", setup.host.name);
+    text.extend(handle.block_on(missing_taints(&edits.sources.options().unwrap_or_default(), &setup)));
     text.extend(changes.iter().flatten().map(|one| format!("The cluster has changed {one}.\n")));
     if needs_restarts(&changes.unwrap_or_default()) {
         text += "The other hosts restart by themselves, one at a time. trireme doctor names those that still wait.\n";
@@ -79,14 +87,36 @@ pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Resul
     Ok(text)
 }
 
+/// Checks that the cluster is ready for a master's edits and for its restart. An API that does not answer prevents neither.
+async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgress) -> Result<()> {
+    if setup.host.role == Role::Worker {
+        return Ok(());
+    }
+    let change = api::within_timeout(async { info::change(&api::connect_locally(&setup.host).await?).await });
+    if edited.iter().any(|key| key.name == "tls-san") && matches!(change.await, Ok(Some(_))) {
+        let why = "an unfinished change would revert tls-san: first run trireme change with --resume or --roll-back";
+        return Err(Error::Refused(why.into()));
+    }
+    let masters = setup.cluster.masters.len();
+    if masters > 2 && !turns::spares_master(status::other_ready_masters(setup).await, masters) {
+        progress.note(
+            "warning: another master is not ready, so the store may have no quorum while this one restarts",
+        );
+    }
+    Ok(())
+}
+
 fn preview(edits: &Edits, mut setup: Setup, handle: &Handle) -> Result<String> {
-    let former = handle.block_on(read(&setup)).unwrap_or_else(|_| setup.cluster.settings.clone());
+    let (former, warning) = match handle.block_on(read(&setup)) {
+        Ok(settings) => (settings, String::new()),
+        Err(error) => (setup.cluster.settings.clone(), format!("warning: {}\n", error.with_cause())),
+    };
     setup.cluster.settings = edits.apply_to(&former);
     let changes = table::differences(&former, &setup.cluster.settings);
     let mut actions: Vec<String> = changes.iter().map(|one| format!("change the cluster's {one}")).collect();
     actions.extend(converge::preview(&setup, Goal::Running(Unit::of(&setup.host)))?);
     actions.extend(needs_restarts(&changes).then(|| "restart the other hosts, one at a time".into()));
-    Ok(DryRun::report(actions))
+    Ok(warning + &DryRun::report(actions))
 }
 
 fn needs_restarts(changes: &[Difference]) -> bool {
@@ -121,6 +151,8 @@ async fn read(setup: &Setup) -> Result<Settings> {
 struct Edits {
     sources: Sources,
     keys: Vec<&'static Key>,
+    /// Whether a missing or invalid cluster-info is written again.
+    repairs: bool,
 }
 
 impl Edits {
@@ -145,6 +177,9 @@ impl Edits {
     /// Takes the turn in the same write, so that this master tries the settings first. Returns the former ones.
     async fn publish(&self, setup: &Setup, progress: &mut StepProgress) -> Result<Settings> {
         let client = api::connect(&setup.host.paths.config.join("admin.conf")).await?;
+        if self.repairs {
+            api::within_timeout(info::repair(&client, setup)).await?;
+        }
         let mut former = Settings::default();
         let change = |info: &mut ClusterInfo| {
             former = info.settings.take().unwrap_or_else(|| setup.cluster.settings.clone());

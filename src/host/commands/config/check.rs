@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use cluster::api;
+use cluster::{api, nodes};
 use host_base::{Error, Result, os::address};
 use host_config::{
     applied::Applied,
@@ -18,7 +18,7 @@ use host_config::{
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt, api::ListParams};
 
-use crate::launch::check;
+use crate::launch::{check, command_line};
 
 pub(super) fn check_files(file: Option<&Path>) -> Result<String> {
     let sources = file.map_or_else(Sources::for_command, Sources::with_config)?;
@@ -48,6 +48,9 @@ pub(super) fn unapplied(sources: &Sources, setup: &Setup) -> Vec<String> {
         let remedy = match setup.host.role {
             Role::Worker => "Only a master can change it",
             Role::Master if edited.iter().any(|key| key.name == name) => "trireme config apply changes it",
+            Role::Master if name == "tls-san" => {
+                "This master's certificate has both. Only an edited key is applied to the cluster"
+            }
             Role::Master => "Only an edited key is applied: remove it, or run trireme config apply --force",
         };
         format!("note: the file has {name} {}, and the cluster has {}. {remedy}", one.new, one.old)
@@ -80,6 +83,22 @@ pub(super) fn warnings(options: &Options, setup: &Setup) -> Vec<String> {
     let ignored = ignored.map(|key| format!("note: {} has no effect on a host with this role", key.name));
     let far = check::pool::unreachable(options, &address::subnets());
     far.iter().map(|text| format!("warning: {text}")).chain(ignored).collect()
+}
+
+/// A note for each taint of the options that this host's Node lacks. A kubelet may not change its Node's taints.
+pub(super) async fn missing_taints(options: &Options, setup: &Setup) -> Vec<String> {
+    let mut wanted = command_line::taints(options);
+    if wanted.is_empty() || !setup.host.is_node() {
+        return Vec::new();
+    }
+    let Ok(node) = nodes::ready_node(setup).await else { return Vec::new() };
+    let present = node.spec.and_then(|spec| spec.taints).unwrap_or_default();
+    wanted.retain(|taint| present.iter().all(|one| taint.split(['=', ':']).next() != Some(&one.key)));
+    let name = &setup.host.name;
+    let note = |taint| {
+        format!("note: a Node gets taints only when it registers: run kubectl taint node {name} {taint}\n")
+    };
+    wanted.iter().map(note).collect()
 }
 
 /// The names and addresses of the Nodes; none if the API does not answer, or if this host is no master.

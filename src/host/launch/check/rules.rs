@@ -36,13 +36,25 @@ pub(super) fn validate_each<'a, T: Display + 'a>(
     values.into_iter().filter_map(|value| Some(invalid_option(key, value, rule(value)?))).collect()
 }
 
+/// TLS clients refuse a certificate above 64 KiB, and a master's has the names of its file and those of the cluster.
+const MAX_NAMES_BYTES: usize = 25_000;
+
 /// The values that are invalid on any host.
 pub(super) fn validate_values(options: &Options) -> Vec<InvalidOption> {
     let given = set_keys(options);
     let of_table =
         KEYS.iter().flat_map(|key| validate_each(key.name, &key.items(&given), |text| (key.check)(text)));
     let of_backup = options.backup.invalid_values().into_iter();
-    of_table.chain(of_backup.map(|(value, why)| invalid_option("backup", value, why))).collect()
+    let too_many = (options.tls_san.join(",").len() > MAX_NAMES_BYTES).then(|| {
+        let why = format!(
+            "must have at most {MAX_NAMES_BYTES} bytes together: use wildcards, such as *.example.com"
+        );
+        invalid_option("tls-san", format!("{} names", options.tls_san.len()), why)
+    });
+    of_table
+        .chain(of_backup.map(|(value, why)| invalid_option("backup", value, why)))
+        .chain(too_many)
+        .collect()
 }
 
 fn other_families(pods: Ranges, services: Ranges) -> Option<String> {
