@@ -122,6 +122,25 @@ impl Round {
         Ok((member.settle(Some(&remote.seen(&ledger.history.id, member.id())))?, survey))
     }
 
+    /// Writes a new master's first record, before its first round. The archive of a master that leaves without one would look
+    /// like a rival history.
+    pub fn claim_archive(&self, handle: &Handle) -> Result<()> {
+        if self.policy.interval.is_none() {
+            return Ok(());
+        }
+        disks::check(self.options.backup.dir())?;
+        let member = Member::connect(&self.setup.host, handle)?;
+        let history = member.settle(None)?.history;
+        let claimant = member.claimant(&self.folder, &history.store);
+        let record =
+            Record { updated: Timestamp::now(), ..Local::default().claim(&history, &claimant, &self.policy) };
+        let file = self.folder.path.join(record.key());
+        if record.archive.is_some() && !file.exists() {
+            admin::write(&file, &record.text(), Mode::Secret)?;
+        }
+        Ok(())
+    }
+
     /// Makes a backup (with `if_due`, only if one is due), checks it, applies the retention, and uploads. Returns the
     /// text to print.
     pub fn run(&self, if_due: bool, steps: &Steps, handle: &Handle) -> Result<String> {

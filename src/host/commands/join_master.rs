@@ -7,6 +7,7 @@
 
 use std::net::IpAddr;
 
+use backup::round::Round;
 use cluster::{
     api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
     ca_transfer,
@@ -147,6 +148,8 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
         let _ = handle.block_on(api::within_timeout(Box::pin(publish)));
     }
     store_folder::confirm(&store_folder::of(&setup.host))?;
+    // After a failure, the agent's first round does it, and doctor reports the cause.
+    let _ = Round::read().and_then(|round| round.claim_archive(handle));
     let kubectl = init::install_root_kubeconfig(&config.join("admin.conf"));
     let role = if setup.host.witness { "witness" } else { "master" };
     Ok(format!("\n{name} is a {role} of the cluster at {} now.{kubectl}\n", api::endpoint(config)?))
