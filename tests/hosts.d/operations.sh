@@ -75,7 +75,10 @@ tells_worker() {
 }
 
 stop_master() { on "$1" sh -c 'cd /etc/systemd/system && systemctl disable --now trireme*.service'; } # stop_master HOST
-reset_host() { on "$1" trireme reset --force; }                                                       # reset_host HOST
+
+reset_host() { # reset_host HOST: a connection that stays would go on without WireGuard
+    on "$1" trireme reset --force && { [ "${cluster[tunnel]}" != wireguard ] || prints_no . on "$1" ss -Htn dst 10.244.0.0/16; }
+}
 
 worker_reconnects() {
     [ -n "${cluster[worker]}" ] || return 0

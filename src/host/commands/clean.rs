@@ -24,6 +24,7 @@ use host_config::{
     kubelet,
     leaving::{Departure, Leaving},
     previous_cluster,
+    settings::{Settings, Tunnel},
     setup::{self, Setup},
     sources::CONFIG,
     units::{PROXY_FAILURE_FILE, Unit},
@@ -105,6 +106,14 @@ pub(crate) fn preview(setup: &Setup, first: &[&str]) -> Result<String> {
     Ok(DryRun::report(actions))
 }
 
+/// Closes this host's connections through WireGuard, whose last data the kernel would send again without the tunnel. Not
+/// every kernel can do that.
+fn close_encrypted_connections(settings: &Settings) {
+    for range in settings.pod_network.iter().filter(|_| settings.pod_tunnel == Tunnel::Wireguard) {
+        let _ = exec::output("ss", &["--kill", "--tcp", "--numeric", "dst", &range.to_string()]);
+    }
+}
+
 /// Stops the components and pods on this host and deletes their data. Returns notes on what is left. A forced run
 /// never fails.
 pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &Handle) -> Result<String> {
@@ -121,6 +130,7 @@ pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &
         }
     }
     steps.step("rules and routes", |_| {
+        close_encrypted_connections(&setup.cluster.settings);
         let program = std::env::current_exe().map_err(Error::file("find", "this program"));
         failures.pass(
             program.and_then(|program| exec::run(&program.to_string_lossy(), &["kube-proxy", "--cleanup"])),
