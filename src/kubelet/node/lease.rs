@@ -87,7 +87,9 @@ impl Holder {
     }
 
     async fn renew(self, api: Api<Lease>) {
-        let (mut known, mut renewed) = (None, Instant::now());
+        let mut known = None;
+        let mut renewed = Instant::now();
+        let mut logged: Option<Instant> = None;
         let mut interval = tokio::time::interval(self.period());
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -95,7 +97,10 @@ impl Holder {
             match self.renew_once(&api, known.take(), renewed).await {
                 Ok(lease) => (known, renewed) = (Some(lease), Instant::now()),
                 Err(error) => {
-                    tracing::warn!(error, "cannot renew the node's lease");
+                    if logged.is_none_or(|time| time.elapsed() >= self.period()) {
+                        tracing::warn!(error, "cannot renew the node's lease");
+                        logged = Some(Instant::now());
+                    }
                     interval.reset_after(RETRY_INTERVAL.min(self.period()));
                 }
             }
