@@ -47,6 +47,16 @@ const DEFAULT_PACE: u32 = 8;
 /// The file of a seed's [`Trace`].
 const TRACE_FILE: &str = "trace.json";
 
+/// A component, its flag, and the seeds that have it.
+type DrawnFlag = (&'static str, &'static str, fn(u64) -> bool);
+
+/// With a short log and a short history, a member that was away for seconds needs a snapshot, and its API server a new list.
+const DENSE_FLAGS: [DrawnFlag; 3] = [
+    ("store", "--snapshot-count=40", |seed| seed % 2 == 0),
+    ("store", "--witness", |seed| seed % 3 == 2),
+    ("apiserver", "--etcd-compaction-interval=1s", |seed| seed % 4 < 2),
+];
+
 /// The options of `chaos/run simulate`.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
@@ -140,13 +150,11 @@ impl Options {
     /// The hosts of a plan, whose files lie in `folder`.
     fn layout(&self, plan: &Plan, folder: &Path) -> Result<Layout> {
         let masters = self.masters.unwrap_or(if plan.seed % 5 == 4 { 5 } else { 3 });
-        // With a short log, a member that was away for seconds needs a snapshot.
-        let of_store =
-            [("--snapshot-count=40", plan.seed.is_multiple_of(2)), ("--witness", plan.seed % 3 == 2)];
-        let drawn = of_store.into_iter().filter(|(_, is_drawn)| self.dense && *is_drawn);
+        let drawn = DENSE_FLAGS.iter().filter(|(.., is_drawn)| self.dense && is_drawn(plan.seed));
+        let drawn = drawn.map(|&(component, flag, _)| (component.into(), flag.into()));
         let spec = Spec {
             one_process: plan.separation.is_none(),
-            flags: drawn.map(|(flag, _)| ("store".into(), flag.into())).chain(self.flags.clone()).collect(),
+            flags: drawn.chain(self.flags.clone()).collect(),
             chaos: Some(ChaosConfig::default()),
             ..Spec::new(masters, WORKERS, 0, PathBuf::new())
         };

@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use std::time::Duration;
 
 use clap::Parser;
 use platform::threads::{Priority, RuntimeThread};
-use rand::seq::IndexedRandom;
 use sandbox::component::{self, Component};
 use sandbox::layout::Layout;
 use sandbox::{Host, Role};
@@ -25,7 +25,7 @@ use super::containers::Containers;
 use super::store::Store;
 use super::{balancer, credentials, faults, kubelet, paths};
 use crate::history::{LeaderRole, Recorder, Restart};
-use crate::plan::{CLOCK_JUMPS, Event, Step};
+use crate::plan::{Event, Step};
 use crate::script::{self, RESTART_DELAY, SUPERVISOR_INTERVAL, Script, Settings};
 use crate::workloads::Workloads;
 use crate::workloads::goals::GoalResult;
@@ -35,6 +35,9 @@ use crate::{Error, Result};
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of the unit that stands for a node's containers and its packet rules.
 pub(super) const CONTAINERS: &str = "containers";
+
+/// The errors of clocks in a dense plan, in seconds. A clock further behind would refuse the new certificates.
+const CLOCK_ERRORS: Range<i64> = -60..3600;
 
 /// The only master that gets the flag `--witness`, if the stores have it. It keeps its API server.
 const WITNESS: &str = "m3";
@@ -127,9 +130,8 @@ impl Cluster {
         self.is_dense.set(is_dense);
         simulation::set_preemption(is_dense);
         for host in &self.script.hosts {
-            let is_wrong = is_dense && rand::random_bool(0.7);
-            let offset = CLOCK_JUMPS.choose(&mut rand::rng()).filter(|_| is_wrong);
-            self.machine(host).set_clock_offset(offset.copied().unwrap_or_default());
+            let offset = if is_dense { rand::random_range(CLOCK_ERRORS) } else { 0 };
+            self.machine(host).set_clock_offset(offset);
         }
     }
 

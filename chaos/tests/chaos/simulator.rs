@@ -73,6 +73,24 @@ fn planted_bugs_are_caught() {
     assert_caught("DoubleBinding", "kill-scheduler --minutes 0.1 --no-shrink", "unique-assignment");
 }
 
+/// Real runs found these bugs first. A change of the product gives a seed another course, so the search goes on from it.
+#[test]
+#[ignore = "takes minutes; tests/run judge runs it"]
+fn planted_bugs_of_real_runs_are_caught_by_dense_plans() {
+    for (bug, first, rule) in [
+        ("ForeignClock", 1000, "disruption-budget"),
+        ("OvertakenWatch", 2005, "watch-replay"),
+        ("LateCreate", 3002, "no-leftovers"),
+    ] {
+        let is_caught = |seed| {
+            let (_, text) =
+                simulate(&format!("--dense --minutes 0.5 --no-shrink --seed {seed} --seeds 1"), bug);
+            text.contains(&format!("FAILED {rule}:"))
+        };
+        assert!((first..first + 40).any(is_caught), "{bug} is not caught by {rule}");
+    }
+}
+
 /// Commit 737672f had this bug. It shows only when an API server starts.
 #[test]
 #[ignore = "takes minutes; tests/run judge runs it"]
