@@ -236,9 +236,9 @@ async fn simulate(
     let course = async {
         script.deploy(Path::new("/volumes")).await?;
         script.begin(plan, setup).await?;
-        cluster.set_dense(plan.is_dense());
+        cluster.set_dense(plan.max_clock_error());
         let last_fault = script.inject_all(&*cluster, plan).await;
-        cluster.set_dense(false);
+        cluster.set_dense(None);
         for (goal, _) in Goal::ALL {
             // The history has the result.
             let _ = script.reach(&*cluster, goal, last_fault).await;

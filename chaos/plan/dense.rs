@@ -18,8 +18,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 const HOLD_MILLISECONDS: [u64; 6] = [200, 500, 1000, 2000, 3000, 5000];
 
 impl Plan {
-    pub(crate) fn is_dense(&self) -> bool {
-        self.workloads.is_some()
+    /// The seconds that a clock may be ahead; `None` unless the plan is dense. A CronJob has one Job for each time only while
+    /// the masters' clocks are within five minutes of each other, and one may be a minute behind.
+    pub(crate) fn max_clock_error(&self) -> Option<i64> {
+        Some(if self.workloads.as_ref()?.contains(&"CronJob") { 230 } else { 3600 })
     }
 
     pub(crate) fn dense(selection: Selection<'_>, seed: u64, length: Duration) -> Result<Self> {

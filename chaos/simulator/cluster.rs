@@ -5,7 +5,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,9 +35,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of the unit that stands for a node's containers and its packet rules.
 pub(super) const CONTAINERS: &str = "containers";
 
-/// The errors of clocks in a dense plan, in seconds. A clock further behind would refuse the new certificates.
-const CLOCK_ERRORS: Range<i64> = -60..3600;
-
 /// The only master that gets the flag `--witness`, if the stores have it. It keeps its API server.
 const WITNESS: &str = "m3";
 
@@ -51,8 +47,8 @@ pub(super) struct Cluster {
     pub(super) store: Store,
     /// The time that [`simulation::skip`] has passed.
     pub(super) skipped: Cell<Duration>,
-    /// Whether the faults of a dense plan are under way.
-    pub(super) is_dense: Cell<bool>,
+    /// The seconds that a clock may be ahead, while the faults of a dense plan are under way.
+    pub(super) max_clock_error: Cell<Option<i64>>,
     machines: BTreeMap<String, simulation::Host>,
     containers: Rc<Containers>,
     /// The last process of each unit.
@@ -113,7 +109,7 @@ impl Cluster {
         let cluster = Self {
             store: Store::new(&hosts)?,
             skipped: Cell::default(),
-            is_dense: Cell::default(),
+            max_clock_error: Cell::default(),
             machines: hosts.iter().map(machine).collect(),
             containers: Rc::new(Containers::new(recorder.clone())),
             units: RefCell::default(),
@@ -126,11 +122,11 @@ impl Cluster {
     }
 
     /// While this is set, commits are delayed, the hosts' clocks differ, and a clock that has jumped stays wrong.
-    pub(super) fn set_dense(&self, is_dense: bool) {
-        self.is_dense.set(is_dense);
-        simulation::set_preemption(is_dense);
+    pub(super) fn set_dense(&self, max_clock_error: Option<i64>) {
+        self.max_clock_error.set(max_clock_error);
+        simulation::set_preemption(max_clock_error.is_some());
         for host in &self.script.hosts {
-            let offset = if is_dense { rand::random_range(CLOCK_ERRORS) } else { 0 };
+            let offset = max_clock_error.map(|max| rand::random_range(-60..max)).unwrap_or_default();
             self.machine(host).set_clock_offset(offset);
         }
     }

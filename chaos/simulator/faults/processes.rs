@@ -82,10 +82,12 @@ pub(super) async fn outage(it: &mut Injection<'_>, lasts_days: bool) -> Result<S
 }
 
 pub(super) async fn jump_clock(it: &mut Injection<'_>) -> Result<String> {
-    let offset = *CLOCK_JUMPS.choose(&mut it.random).expect("there are jumps");
+    let jump = *CLOCK_JUMPS.choose(&mut it.random).expect("there are jumps");
+    let dense_limit = it.cluster.max_clock_error.get();
+    let offset = jump.min(dense_limit.unwrap_or(jump));
     it.machine().set_clock_offset(offset);
     sleep(it.hold).await;
-    if !it.cluster.is_dense.get() {
+    if dense_limit.is_none() {
         it.machine().set_clock_offset(0);
     }
     Ok(format!("{offset:+} s"))

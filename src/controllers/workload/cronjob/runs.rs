@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - Of several missed runs, only the latest is started.
-//! - After the clock is set back, past runs are not repeated, and the schedule does not stall until the clock catches
-//!   up.
+//! - After the clock is set back, the schedule does not stall until the clock catches up. A run is repeated only if the
+//!   step exceeds `MAX_CLOCK_SKEW`, and its Job was deleted.
 
 use std::time::Duration;
 
