@@ -3,6 +3,8 @@
 #     TRIREME_SEED     the story, as tests/stories/plan.py prints it (1)
 #     TRIREME_STORY    a file with some of those lines, to run instead
 #     TRIREME_RELEASE  with the value previous, the hosts begin with the last release also in a story without an upgrade
+#
+# With release 0.2.0, the seed 5 and the file tests/stories/tunnel-after-backup.txt must fail at their restores.
 
 . tests/hosts.d/operations.sh
 
