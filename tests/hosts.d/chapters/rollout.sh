@@ -86,7 +86,7 @@ mistyped() {
         refused 'settings are unchanged' on h1 trireme config apply && on h1 trireme config apply --force && prints late.test info settings
 }
 
-many_names() { write h1 "tls-san:\n$(seq -f '- n%g.example.test' 3000)\n" && refused 'use wildcards' on h1 trireme config check; }
+many_names() { write h1 "tls-san:\n$(seq -f '- n%g.example.test' 4000)\n" && refused 'use wildcards' on h1 trireme config check; }
 
 hosts h1 h2 h3 h4
 step "h1: trireme init" on h1 trireme init --endpoint $endpoint --tls-san old.test

@@ -36,8 +36,8 @@ pub(super) fn validate_each<'a, T: Display + 'a>(
     values.into_iter().filter_map(|value| Some(invalid_option(key, value, rule(value)?))).collect()
 }
 
-/// TLS clients refuse a certificate above 64 KiB, and a master's has the names of its file and those of the cluster.
-const MAX_NAMES_BYTES: usize = 25_000;
+/// TLS clients refuse a certificate above 64 KiB. Each name takes two more bytes there.
+const MAX_NAMES_BYTES: usize = 64_000;
 
 /// The values that are invalid on any host.
 pub(super) fn validate_values(options: &Options) -> Vec<InvalidOption> {
@@ -45,10 +45,9 @@ pub(super) fn validate_values(options: &Options) -> Vec<InvalidOption> {
     let of_table =
         KEYS.iter().flat_map(|key| validate_each(key.name, &key.items(&given), |text| (key.check)(text)));
     let of_backup = options.backup.invalid_values().into_iter();
-    let too_many = (options.tls_san.join(",").len() > MAX_NAMES_BYTES).then(|| {
-        let why = format!(
-            "must have at most {MAX_NAMES_BYTES} bytes together: use wildcards, such as *.example.com"
-        );
+    let names_bytes: usize = options.tls_san.iter().map(|name| name.len() + 2).sum();
+    let too_many = (names_bytes > MAX_NAMES_BYTES).then(|| {
+        let why = "do not fit into a certificate of 64 KiB: use wildcards, such as *.example.com";
         invalid_option("tls-san", format!("{} names", options.tls_san.len()), why)
     });
     of_table
