@@ -52,6 +52,12 @@ pub fn endpoint(config: &Path) -> Result<String> {
     server_in(&config.join("admin.conf"))
 }
 
+/// The cluster's CA bundle on this host.
+pub fn authority(config: &Path) -> Result<String> {
+    let file = config.join("pki/ca.crt");
+    std::fs::read_to_string(&file).map_err(Error::file("read", &file))
+}
+
 /// The endpoint that a host uses; `None` if its cluster has none.
 pub fn shared_endpoint(Setup { cluster, host }: &Setup) -> Result<Option<String>> {
     let url = match host.role {

@@ -29,7 +29,7 @@ use kube::{
 };
 use serde_json::json;
 
-use crate::api::{anonymous, config, connect};
+use crate::api::{anonymous, authority, config, connect, endpoint};
 
 const NAME: &str = "cluster-info";
 const NAMESPACE: &str = "kube-public";
@@ -221,22 +221,18 @@ pub async fn get_as_host(host: &Host) -> Result<ClusterInfo> {
     ClusterInfo::get(&client).await
 }
 
-/// Passes each valid version of cluster-info to `take`, until the watch fails.
-pub async fn watch(client: &Client, mut take: impl FnMut(ClusterInfo)) {
+/// Passes each version of cluster-info to `take`, until the watch fails; `None` if it is missing or invalid.
+pub async fn watch(client: &Client, mut take: impl FnMut(Option<ClusterInfo>)) {
     let mut versions = pin!(watch_object(api(client), NAME));
     while let Ok(Some(map)) = versions.try_next().await {
-        if let Some(info) = map.as_ref().and_then(ClusterInfo::parse) {
-            take(info);
-        }
+        take(map.as_ref().and_then(ClusterInfo::parse));
     }
 }
 
 /// Writes cluster-info as a master knows it, if it is missing or invalid.
 pub async fn repair(client: &Client, setup: &Setup) -> Result<()> {
     let config = &setup.host.paths.config;
-    let file = config.join("pki/ca.crt");
-    let authority = std::fs::read_to_string(&file).map_err(Error::file("read", &file))?;
-    let own = ClusterInfo::new(&crate::api::endpoint(config)?, &authority, &setup.cluster);
+    let own = ClusterInfo::new(&endpoint(config)?, &authority(config)?, &setup.cluster);
     write(client, |map| Ok(ClusterInfo::parse(map).unwrap_or_else(|| own.clone()))).await.map(drop)
 }
 
@@ -254,7 +250,7 @@ pub async fn find(client: &Client) -> Result<Option<ClusterInfo>> {
 
 /// Publishes the masters as one of them knows them, and returns the result.
 pub async fn publish_masters(client: &Client, setup: &Setup) -> Result<ClusterInfo> {
-    let endpoint = crate::api::endpoint(&setup.host.paths.config)?;
+    let endpoint = endpoint(&setup.host.paths.config)?;
     let change = |info: &mut ClusterInfo| {
         info.set_masters(&endpoint, &setup.cluster);
         info.set_witness(&setup.host);

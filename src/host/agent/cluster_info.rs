@@ -17,8 +17,8 @@ pub(super) async fn watch(
     changed: &Notify,
 ) -> Infallible {
     loop {
-        let take = |info: ClusterInfo| {
-            if last.replace(info.clone()).is_some_and(|last| needs_sync(role, last, &info)) {
+        let take = |info| {
+            if needs_sync(role, last, info) {
                 changed.notify_one();
             }
         };
@@ -27,13 +27,22 @@ pub(super) async fn watch(
     }
 }
 
-fn needs_sync(role: Role, mut last: ClusterInfo, info: &ClusterInfo) -> bool {
+/// Compares a version with the one `seen` before, which it replaces.
+fn needs_sync(role: Role, seen: &mut Option<ClusterInfo>, info: Option<ClusterInfo>) -> bool {
+    let Some(info) = info else {
+        // A repair counts the generations from 0.
+        if let Some(last) = seen {
+            last.generation = 0;
+        }
+        return false;
+    };
+    let Some(mut last) = seen.replace(info.clone()) else { return false };
     // Only a worker that waits for its turn looks at the turns, or each would wake all workers.
     if role == Role::Worker {
         last.turns.clone_from(&info.turns);
     }
     // An earlier generation is that of a backup, which the restore is about to replace.
-    last != *info && info.generation >= last.generation
+    last != info && info.generation >= last.generation
 }
 
 #[cfg(test)]
@@ -47,12 +56,21 @@ mod tests {
         let wakes = |edit: fn(&mut ClusterInfo)| {
             let mut info = last.clone();
             edit(&mut info);
-            [Role::Master, Role::Worker].map(|role| needs_sync(role, last.clone(), &info))
+            [Role::Master, Role::Worker]
+                .map(|role| needs_sync(role, &mut Some(last.clone()), Some(info.clone())))
         };
         assert_eq!(wakes(|_| {}), [false; 2]);
         assert_eq!(wakes(|info| info.generation = 6), [true; 2]);
         assert_eq!(wakes(|info| info.masters.push([10, 0, 0, 2].into())), [true; 2]);
         assert_eq!(wakes(|info| info.generation = 4), [false; 2]);
         assert_eq!(wakes(|info| info.turns.push("other".into())), [true, false]);
+    }
+
+    #[test]
+    fn a_repair_is_not_taken_for_a_backup() {
+        let info = |endpoint| ClusterInfo::new(endpoint, "", &Default::default());
+        let mut seen = Some(ClusterInfo { generation: 5, ..info("https://old.test") });
+        assert!(!needs_sync(Role::Worker, &mut seen, None));
+        assert!(needs_sync(Role::Worker, &mut seen, Some(info("https://new.test"))));
     }
 }

@@ -174,14 +174,14 @@ pub(crate) fn bootstrap_cluster(
     runtime: &Handle,
 ) -> Result<String> {
     let config = &setup.host.paths.config;
-    let (admin, authority) = (config.join("admin.conf"), config.join("pki/ca.crt"));
+    let admin = config.join("admin.conf");
     let here = url(setup.host.address, API_PORT);
     steps.step("API server", |progress| {
         runtime.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
         store_folder::confirm(&store_folder::of(&setup.host))
     })?;
     let (invitation, key) = steps.step("add-ons and join token", |_| {
-        let authority = fs::read_to_string(&authority).map_err(Error::file("read", &authority))?;
+        let authority = cluster::api::authority(config)?;
         let info = ClusterInfo::new(endpoint, &authority, &setup.cluster);
         runtime.block_on(async {
             let client = connect_to(&admin, &here).await?;

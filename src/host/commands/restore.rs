@@ -18,7 +18,7 @@ mod text;
 mod volume_backups;
 mod volumes;
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use backup::lineage::Replaced;
 use cluster::{
@@ -141,8 +141,7 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
         handle.block_on(connect_to(&admin, &here))
     })?;
     let (deleted, is_reachable) = steps.step("cluster-info and former masters", |progress| {
-        let file = setup.host.paths.config.join("pki/ca.crt");
-        let authority = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
+        let authority = cluster::api::authority(&setup.host.paths.config)?;
         let info = ClusterInfo::new(&journal.endpoint.url(), &authority, &setup.cluster);
         handle.block_on(info.publish(&client))?;
         let deleted = handle.block_on(update_objects(&client, journal, progress));

@@ -184,8 +184,10 @@ fn rollout(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
         return Ok(Outcome::from_iter([problem("cluster", info::INVALID, None, info::INVALID_REMEDY)]));
     };
     let lost = context.report().hosts.iter().filter(|host| !host.ready && info.turns.contains(&host.name));
-    let what = "has not come back in its turn to restart, and later hosts wait for it";
-    Ok(lost.map(|host| problem(&host.name, what, None, "bring it back, or run trireme remove")).collect())
+    let what = "is down in its turn to restart, and later hosts wait for it";
+    let remedy =
+        "a restart takes up to a minute. If the host stays down, bring it back, or run trireme remove";
+    Ok(lost.map(|host| problem(&host.name, what, host.since, remedy)).collect())
 }
 
 /// Reports the machines that try to start with the identity of a running host.

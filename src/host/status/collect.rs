@@ -48,11 +48,8 @@ pub(crate) async fn full_report(setup: &Setup) -> Report {
 }
 
 pub(crate) async fn other_ready_masters(setup: &Setup) -> usize {
-    let hosts = full_report(setup).await.hosts;
-    hosts
-        .iter()
-        .filter(|host| host.role == Role::Master && host.ready && host.name != setup.host.name)
-        .count()
+    let hosts = Box::pin(masters(setup)).await.hosts;
+    hosts.iter().filter(|host| host.ready && host.name != setup.host.name).count()
 }
 
 /// Collects the full report, with the result of [`list_nodes`]. It takes at most the sum of the two timeouts.

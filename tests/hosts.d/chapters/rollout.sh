@@ -67,7 +67,7 @@ cut_in_turn() {
     write h1 'pod-failover: 2m\n' && killed_after "the cluster's settings" h1 trireme config apply &&
         until_true 60 is_turn_of_other_master && sleep 2 && lose_power "$victim" && until_true 20 gives "$victim" info turn &&
         on h1 trireme config apply --dry-run && prints "wait until \"$victim\"" on h1 trireme config show &&
-        refused "$victim: has not come back in its turn" on h1 trireme doctor &&
+        refused "$victim: is down in its turn" on h1 trireme doctor &&
         boot "$victim" && until_true 90 applied 120 h1 h2 h3 h4 && gives 30 toleration h2 && gives 30 toleration h3
 }
 

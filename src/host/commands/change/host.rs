@@ -1,6 +1,6 @@
 //! The part of `trireme change` that runs on each host.
 
-use std::{fs, net::IpAddr, path::Path, time::Duration};
+use std::{net::IpAddr, path::Path, time::Duration};
 
 use cluster::{
     api::{connect_locally, retry, within_timeout},
@@ -150,8 +150,7 @@ async fn eventually(mut test: impl AsyncFnMut() -> Option<String>) -> Result<()>
 }
 
 async fn test_endpoint(setup: &Setup, url: &str) -> Result<()> {
-    let file = setup.host.paths.config.join("pki/ca.crt");
-    let authority = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
+    let authority = cluster::api::authority(&setup.host.paths.config)?;
     let why = || format!("the cluster does not answer at {url}: make that lead to port 6443 of the masters");
     eventually(async || (server_at(url, &authority).await != Server::Ours).then(why)).await
 }

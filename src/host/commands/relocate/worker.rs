@@ -91,8 +91,7 @@ async fn find_route(
     master: Option<IpAddr>,
     progress: &mut StepProgress,
 ) -> Result<Route> {
-    let file = setup.host.paths.config.join("pki/ca.crt");
-    let authority = std::fs::read_to_string(&file).map_err(Error::file("read", &file))?;
+    let authority = cluster::api::authority(&setup.host.paths.config)?;
     ensure_answers(url, &authority, progress).await?;
     let kubeconfigs = KUBECONFIGS.map(|file| setup.host.paths.config.join(file));
     let mut config = config(kubeconfigs.iter().find(|file| file.exists()).unwrap_or(&kubeconfigs[0])).await?;
