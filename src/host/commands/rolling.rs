@@ -55,6 +55,8 @@ pub(crate) struct Target {
     pub(crate) is_ready: bool,
     /// Whether it runs a kubelet.
     is_node: bool,
+    /// Whether it runs the same release as this program.
+    is_current: bool,
     /// `None` for this host. Nodes report their own addresses, so the value is parsed before it is passed to
     /// SSH.
     address: Option<IpAddr>,
@@ -68,6 +70,7 @@ impl Target {
             role: setup.host.role,
             is_ready: true,
             is_node: setup.host.is_node(),
+            is_current: true,
             address: None,
         }
     }
@@ -79,6 +82,8 @@ pub(crate) struct Rollout {
     setup: Setup,
     targets: Vec<Target>,
     ready: BTreeSet<String>,
+    /// Whether the work on each host ends with a restart of its kubelet by the program that it runs now.
+    pub(crate) restarts_kubelets: bool,
 }
 
 impl Rollout {
@@ -103,7 +108,12 @@ impl Rollout {
         own_address::refuse_copy(setup, handle)?;
         targets(setup, &handle.block_on(wait_for_hosts(setup))?)?.iter().try_for_each(ping)?;
         let hosts = handle.block_on(wait_for_hosts(setup))?;
-        Ok(Self { setup: setup.clone(), targets: targets(setup, &hosts)?, ready: ready(&hosts) })
+        Ok(Self {
+            setup: setup.clone(),
+            targets: targets(setup, &hosts)?,
+            ready: ready(&hosts),
+            restarts_kubelets: false,
+        })
     }
 
     pub(crate) fn targets(&self) -> &[Target] {
@@ -152,12 +162,12 @@ impl Rollout {
                 };
                 warn(handle.block_on(take));
                 work(target)?;
-                // The host's own report is not enough: earlier releases report success while the kubelet is
-                // dead.
-                let (admin, mut heartbeat) =
-                    (self.setup.host.paths.config.join("admin.conf"), Heartbeat::default());
+                // This release has waited for the heartbeat itself. Earlier ones report success while the kubelet is dead.
+                let has_waited = self.restarts_kubelets && target.is_current;
+                let admin = host.paths.config.join("admin.conf");
+                let mut heartbeat = Heartbeat::default();
                 let ready = async || {
-                    if target.is_node {
+                    if target.is_node && !has_waited {
                         heartbeat.check(&admin, &target.name).await?;
                     }
                     self.check_ready().await
@@ -238,6 +248,7 @@ fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
             role: host.role,
             is_ready: host.ready,
             is_node: host.node.is_some(),
+            is_current: host.version.as_deref() == Some(serve::version::git_version()),
             address,
         })
     };

@@ -66,7 +66,8 @@ struct HostPayload {
 /// Runs the remaining stages, or with `--finish` the last one, on all hosts.
 pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
-    let hosts = Rollout::begin(&setup, &flags.ssh, "", handle)?;
+    let mut hosts = Rollout::begin(&setup, &flags.ssh, "", handle)?;
+    hosts.restarts_kubelets = true;
     restart::check(&setup)?;
     let mut stages = plan(&setup.host.paths.config.join("pki"), flags.finish)?;
     if flags.plan.dry_run {
