@@ -185,17 +185,26 @@ pub async fn is_serving(client: &Client) -> std::result::Result<(), String> {
 
 /// Creates the objects of a manifest, or merge-patches those that exist.
 pub async fn apply(client: &Client, manifest: &str) -> Result<()> {
+    write_manifest(client, manifest, true).await
+}
+
+/// As [`apply`], but leaves an object alone if it exists.
+pub async fn create_missing(client: &Client, manifest: &str) -> Result<()> {
+    write_manifest(client, manifest, false).await
+}
+
+async fn write_manifest(client: &Client, manifest: &str, may_update: bool) -> Result<()> {
     for document in manifest.split("\n---\n") {
         let value: Value =
             serde_saphyr::from_str(document).map_err(Error::api("parse a built-in manifest"))?;
         let object: DynamicObject =
             serde_json::from_value(value).map_err(Error::api("parse a built-in manifest"))?;
-        apply_one(client, &object).await?;
+        apply_one(client, &object, may_update).await?;
     }
     Ok(())
 }
 
-async fn apply_one(client: &Client, object: &DynamicObject) -> Result<()> {
+async fn apply_one(client: &Client, object: &DynamicObject, may_update: bool) -> Result<()> {
     let name = object.metadata.name.clone().unwrap_or_default();
     let types = object.types.clone().unwrap_or_default();
     let kind = GroupVersionKind::try_from(&types).map_err(Error::api(format!("parse the kind of {name}")))?;
@@ -206,6 +215,7 @@ async fn apply_one(client: &Client, object: &DynamicObject) -> Result<()> {
         _ => Api::all_with(client.clone(), &resource),
     };
     match api.create(&PostParams::default(), object).await {
+        Err(kube::Error::Api(status)) if status.is_already_exists() && !may_update => Ok(()),
         Err(kube::Error::Api(status)) if status.is_already_exists() => {
             api.patch(&name, &PatchParams::default(), &Patch::Merge(object))
                 .await

@@ -15,10 +15,14 @@ use host_base::{Error, Result, os::exec::shorten};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
+use jiff::Timestamp;
 use kube::Client;
 use meta::rules::local_volume::{Location, is_name};
 use parking_lot::Mutex;
-use volume_model::disk::{Inventory, Relabel, Usage};
+use volume_model::{
+    disk::{Inventory, Relabel, Usage},
+    replication::Peers,
+};
 
 /// The longest pause within an archive. A node that has lost power does not close its connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -86,6 +90,33 @@ pub async fn relabel(client: &Client, at: &Location, change: &Relabel) -> Result
 pub async fn usage(client: &Client, at: &Location) -> Result<Usage> {
     let request = build(Method::GET, url(at, "/usage"), Vec::new())?;
     client.request::<Usage>(request).await.map_err(|error| failure(&at.host, error))
+}
+
+/// A value that changes whenever one of a folder's files does; `None` if one has just changed.
+pub async fn digest(client: &Client, at: &Location) -> Result<Option<String>> {
+    let request = build(Method::GET, url(at, "/digest"), Vec::new())?;
+    let digest = client.request::<Option<String>>(request).await.map_err(|error| failure(&at.host, error))?;
+    // A node has written it, and it is stored.
+    Ok(digest.filter(|text| is_name(text)))
+}
+
+/// Tells a kubelet how to reach the other ends of its standbys.
+pub async fn set_peers(client: &Client, host: &str, peers: &Peers) -> Result<()> {
+    let body = serde_json::to_vec(peers).map_err(Error::api("encode a node's peers"))?;
+    let request = build(Method::PUT, format!("/api/v1/nodes/{host}/proxy/local-volumes"), body)?;
+    client.request_text(request).await.map(drop).map_err(|error| failure(host, error))
+}
+
+/// Has a folder's node update its standby now, and returns the moment. For the last time, the folder must be closed and unused.
+pub async fn flush(client: &client::Client, at: &Location, is_last: bool) -> Result<Timestamp> {
+    let answer = post(client, at, &format!("/standby/flush?last={is_last}"), no_body()).await?;
+    serde_json::from_str(&message(answer.into_body()).await)
+        .map_err(Error::api(format!("understand node {}", at.host)))
+}
+
+/// Chooses the data that a standby has when it takes over.
+pub async fn promote(client: &client::Client, at: &Location, moment: Timestamp) -> Result<()> {
+    post_in_time(client, at, &format!("/standby/promote?moment={moment}"), no_body()).await.map(drop)
 }
 
 fn build(method: Method, path: String, body: Vec<u8>) -> Result<Request<Vec<u8>>> {

@@ -303,10 +303,7 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("tls-private-key-file", pki("apiserver.key")),
         ("kubelet-client-certificate", pki("apiserver-kubelet-client.crt")),
         ("kubelet-client-key", pki("apiserver-kubelet-client.key")),
-        (
-            "kubelet-certificate-authority",
-            if has_kubelet_ca(host) { pki(KUBELET_CA_BUNDLE) } else { pki("ca.crt") },
-        ),
+        ("kubelet-certificate-authority", kubelet_authority(host)),
         (
             "service-account-issuer",
             format!("https://kubernetes.default.svc.{}", cluster.settings.cluster_domain),
@@ -420,6 +417,11 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
 
 /// The CA bundle with which the API server verifies kubelets.
 const KUBELET_CA_BUNDLE: &str = "kubelet-ca-bundle.crt";
+
+/// The file with the CAs of the kubelets' serving certificates.
+pub fn kubelet_authority(host: &Host) -> String {
+    host.pki(if has_kubelet_ca(host) { KUBELET_CA_BUNDLE } else { "ca.crt" })
+}
 
 /// Whether the host has the separate kubelet CA, which earlier releases did not generate.
 fn has_kubelet_ca(host: &Host) -> bool {

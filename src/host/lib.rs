@@ -45,7 +45,9 @@ pub use commands::takeover::TakeoverFlags;
 pub use commands::token::TokenCommand;
 pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
-pub use commands::volume::{ClaimFlags, ClaimName, VolumeCommand, VolumeMoveFlags, VolumeRestoreFlags};
+pub use commands::volume::{
+    ClaimFlags, ClaimName, VolumeCommand, VolumeFailoverFlags, VolumeMoveFlags, VolumeRestoreFlags,
+};
 
 /// The operator's commands.
 #[derive(Subcommand, Clone, Debug)]

@@ -62,6 +62,7 @@ use crate::{
     manager::{Manager, manifests::Manifests},
     node::lease::Heartbeat,
     runtime::Runtime,
+    volume::local::space::Space,
 };
 
 /// Retry interval for reaching the runtime or the API server at startup.
@@ -135,6 +136,7 @@ async fn run_session(
     let services: Api<Service> = Api::all(client.kube());
     let services = Informer::start(services, watcher::Config::default(), &mut tasks, |_| {});
     let context = Arc::new(context(config, &client, runtime, &version, services.clone(), fence, &mut tasks));
+    context.cgroups.thaw(&config.pods());
     node::reserved::enforce(&context).await;
     let manager = Manager::new(context.clone());
     let inner = stop.child_token();
@@ -334,6 +336,9 @@ fn watch_node(
 fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {
     let state = (context.clone(), client.kube(), changed.clone());
     spawn_restarting(tasks, "plugins", state.clone(), |(of, kube, _)| watch_plugins(of, kube));
+    spawn_restarting(tasks, "standbys", (context.clone(), client.config().clone()), |(of, config)| {
+        volume::replication::run(Space::of(&of.config), of.cgroups.clone(), config)
+    });
     spawn_restarting(tasks, "node status", state, |(of, kube, notify)| async move {
         // The first volumes would otherwise be directories.
         node::volumes::publish(&of, &kube).await;

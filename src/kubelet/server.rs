@@ -152,7 +152,10 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         debugging = debugging.route_layer(middleware::from_fn(refuse));
     }
     let space = Space::of(&app.context.config);
-    debugging
+    let access = Arc::new(access);
+    let for_peers = local_volumes::standbys::router(space.clone())
+        .route_layer(middleware::from_fn_with_state(access.clone(), access::check_peer));
+    let for_users = debugging
         .route("/pods", get(pods))
         .route("/pods/", get(pods))
         .route("/metrics", get(metrics::kubelet_metrics))
@@ -165,7 +168,8 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .merge(local_volumes::router(space))
         .merge(health::slis_router(checks.clone()))
         .merge(health::router(checks))
-        .layer(middleware::from_fn_with_state(Arc::new(access), access::check))
+        .layer(middleware::from_fn_with_state(access, access::check));
+    for_peers.fallback_service(for_users)
 }
 
 /// Tests the network for `trireme doctor`.

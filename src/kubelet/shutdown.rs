@@ -64,6 +64,11 @@ async fn watch_logind(
         changed.notify_one();
         if begins {
             terminate_pods(context, manager).await;
+            if let Err(error) =
+                crate::volume::replication::progress::flush_for(&context.config.root, None).await
+            {
+                tracing::warn!(error = error.chain(), "a standby lacks the last writes before the shutdown");
+            }
             lock = None;
         } else if lock.is_none() {
             lock = Some(logind.lock().await?);

@@ -26,6 +26,7 @@ mod payload;
 pub(crate) mod persistent;
 mod program;
 mod provisioned;
+pub(crate) mod replication;
 mod setup;
 mod sharing;
 pub(crate) mod subpath;

@@ -27,7 +27,7 @@ use volume_model::{
 use super::{
     checks::{self, Verdict},
     context::{Bound, Context, get, list},
-    notes::{self, BACKUP_INTERVAL, BACKUP_REQUEST, LAST_BACKUP, LAST_ERROR},
+    notes::{self, BACKUP_INTERVAL, BACKUP_REQUEST, LAST_BACKUP, LAST_ERROR, UNCHANGED, Unchanged},
     survey::readiness,
 };
 
@@ -63,14 +63,29 @@ pub fn interval(options: &BackupOptions, claim: &PersistentVolumeClaim) -> Resul
     Ok((!interval.is_zero()).then(|| interval.clamp(MIN_INTERVAL, MAX_INTERVAL)))
 }
 
+/// Whether a volume's last backup is of its current copy, and can be restored.
+fn has_sound_backup(record: &Record, verdict: &Verdict) -> bool {
+    record.last_backup.as_ref().is_some_and(|last| {
+        last.generation == record.generation && verdict.health(&last.id, last.time) != Health::Damaged
+    })
+}
+
 /// The time until a volume's next scheduled backup; `None` if that is due.
-fn time_left(record: &Record, interval: Duration, verdict: &Verdict, now: Timestamp) -> Option<Duration> {
-    let last = record.last_backup.as_ref()?;
-    if last.generation != record.generation || verdict.health(&last.id, last.time) == Health::Damaged {
-        return None;
-    }
+fn time_left(
+    volume: &PersistentVolume,
+    interval: Duration,
+    verdict: &Verdict,
+    now: Timestamp,
+) -> Option<Duration> {
+    notes::record(volume).filter(|record| has_sound_backup(record, verdict))?;
     // A time in the future comes from a wrong clock, and must not delay the backup.
-    interval.checked_sub(Duration::try_from(now.duration_since(last.time)).ok()?)
+    interval.checked_sub(Duration::try_from(now.duration_since(notes::backed_up_until(volume)?)).ok()?)
+}
+
+/// The backup that has a volume's present files.
+struct Saved {
+    backup: BackupRef,
+    unchanged: Option<Unchanged>,
 }
 
 impl Backups {
@@ -114,14 +129,16 @@ impl Backups {
         let warn =
             |error: &Error| self.context.event(name, EventType::Warning, "BackupFailed", error.with_cause());
         let interval = interval(&self.options, &claim).inspect_err(warn).unwrap_or_default();
+        let mut known = None;
         if !is_requested {
             let Some(interval) = interval else { return Ok(None) };
-            if let Some(left) = time_left(&record, interval, &Verdict::read(&client).await?, Timestamp::now())
-            {
+            let verdict = Verdict::read(&client).await?;
+            if let Some(left) = time_left(&volume, interval, &verdict, Timestamp::now()) {
                 return Ok(Some(left));
             }
+            known = notes::unchanged(&volume).filter(|_| has_sound_backup(&record, &verdict));
         }
-        let saved = self.save(&volume, &claim, &record).await.inspect_err(warn);
+        let saved = self.save_if_changed(&volume, &claim, &record, known).await.inspect_err(warn);
         notes::edit(&client, name, |latest| Ok(notes::annotations(&outcome(&volume, latest, &saved))))
             .await?;
         saved?;
@@ -130,12 +147,14 @@ impl Backups {
         Ok(interval)
     }
 
-    async fn save(
+    /// Reads only the files' metadata if they are as `known`.
+    async fn save_if_changed(
         &self,
         volume: &PersistentVolume,
         claim: &PersistentVolumeClaim,
         record: &Record,
-    ) -> Result<BackupRef> {
+        known: Option<Unchanged>,
+    ) -> Result<Saved> {
         let client = self.context.kube();
         let at = &record.at;
         // The other volumes' backups would wait for a timeout.
@@ -145,6 +164,36 @@ impl Backups {
         }
         let repository = Repository::open().await?;
         repository.prepare().await?;
+        let until = Timestamp::now();
+        // A kubelet of release 0.2 has no digests.
+        let digest = tokio::time::timeout(KUBELET_TIMEOUT, volumes::digest(&client, at)).await;
+        let digest = digest.ok().and_then(Result::ok).flatten();
+        let is_same = known.is_some_and(|known| Some(known.digest) == digest);
+        let backup = match record.last_backup.clone() {
+            Some(last) if is_same && self.is_stored(&last).await? => last,
+            _ => self.save(&repository, volume, claim, record).await?,
+        };
+        Ok(Saved {
+            unchanged: digest.map(|digest| Unchanged { backup: backup.id.clone(), digest, until }),
+            backup,
+        })
+    }
+
+    /// Whether the repository has a backup in this history. The original of a restored cluster may expire any other.
+    async fn is_stored(&self, backup: &BackupRef) -> Result<bool> {
+        let catalog = checks::catalog(&self.context.kube()).await?;
+        Ok(catalog.find(&backup.id).is_some_and(|found| found.history == catalog.lineage.own))
+    }
+
+    async fn save(
+        &self,
+        repository: &Repository,
+        volume: &PersistentVolume,
+        claim: &PersistentVolumeClaim,
+        record: &Record,
+    ) -> Result<BackupRef> {
+        let client = self.context.kube();
+        let at = &record.at;
         let listed = tokio::time::timeout(KUBELET_TIMEOUT, volumes::inventory(&client, &at.host)).await;
         let inventory = listed.map_err(Error::api(format!("reach node {}", at.host)))??.unwrap_or_default();
         let label = inventory.folders.get(&at.folder).and_then(|folder| folder.label.as_ref());
@@ -210,10 +259,12 @@ impl Backups {
 }
 
 /// The annotations with the outcome of a backup of `volume`, which has become `latest` meanwhile.
-fn outcome(volume: &PersistentVolume, latest: &PersistentVolume, saved: &Result<BackupRef>) -> Value {
+fn outcome(volume: &PersistentVolume, latest: &PersistentVolume, saved: &Result<Saved>) -> Value {
     let mut changes = match saved {
         _ if Location::of(latest) != Location::of(volume) => return json!({}),
-        Ok(backup) => json!({LAST_BACKUP: notes::text(backup), LAST_ERROR: null}),
+        Ok(Saved { backup, unchanged }) => {
+            json!({LAST_BACKUP: notes::text(backup), UNCHANGED: unchanged.as_ref().map(notes::text), LAST_ERROR: null})
+        }
         Err(error) => json!({LAST_ERROR: error.with_cause()}),
     };
     // A later request wants later data.
@@ -247,10 +298,13 @@ mod tests {
             Verdict { damaged: [("shop/db".into(), vec!["bad".into()])].into(), ..Verdict::default() };
         let check = |id: &str, generation, now| {
             let last = notes::text(&BackupRef { time: at(100), id: id.into(), generation, chosen_in: None });
-            let record = notes::record(&volume(json!({LAST_BACKUP: last}))).unwrap();
-            time_left(&record, Duration::from_secs(60), &verdict, at(now)).map(|left| left.as_secs())
+            let unchanged =
+                notes::text(&Unchanged { backup: "idle".into(), digest: "1".into(), until: at(500) });
+            let volume = volume(json!({LAST_BACKUP: last, UNCHANGED: unchanged}));
+            time_left(&volume, Duration::from_secs(60), &verdict, at(now)).map(|left| left.as_secs())
         };
         assert_eq!(check("good", 0, 110), Some(50));
+        assert_eq!(check("idle", 0, 520), Some(40));
         assert_eq!(
             [check("good", 0, 161), check("good", 0, 99), check("good", 1, 110), check("bad", 0, 110)],
             [None; 4]

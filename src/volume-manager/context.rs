@@ -1,6 +1,6 @@
 //! The clients, caches and requests that the manager's jobs share.
 
-use std::{fmt::Debug, sync::Arc};
+use std::{fmt::Debug, path::PathBuf, sync::Arc};
 
 use client::{EventType, Informer, Recorder, reference};
 use host_base::{Error, Result};
@@ -21,6 +21,8 @@ pub(super) struct Context {
     pub(super) recorder: Recorder,
     pub(super) volumes: Informer<PersistentVolume>,
     pub(super) claims: Informer<PersistentVolumeClaim>,
+    /// The file with the CAs of the kubelets' serving certificates.
+    pub(super) kubelet_authority: PathBuf,
 }
 
 /// A local volume with its claim.

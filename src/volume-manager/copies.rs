@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use meta::{
     quantity::Quantity,
     rules::{
-        local_volume::{FILL, Location, image_bytes},
+        local_volume::{FILL, Location},
         storage::{annotation, capacity, volume_name},
     },
 };
@@ -31,7 +31,7 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
     let Job { source, to, .. } = &job;
     let client = &context.client;
     let from = &volume.record.at;
-    let bytes = image_bytes(Quantity::from_bytes(volume.capacity.cast_signed()));
+    let bytes = volume.image_bytes();
     context.event(
         &volume.name,
         EventType::Normal,
@@ -39,6 +39,14 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
         format!("copying {source} to node {}", to.host),
     );
     match source {
+        Source::Standby(moment) => retry(|| volumes::promote(client, to, *moment)).await?,
+        Source::Present if volume.record.is_standby(to) => {
+            let moment = retry(|| volumes::flush(client, from, job.is_final)).await?;
+            if !job.is_final {
+                return Ok(());
+            }
+            retry(|| volumes::promote(client, to, moment)).await?;
+        }
         Source::Present if job.is_final => retry(|| complete_move(client, from, to, bytes)).await?,
         Source::Present => {
             return catch_up(|| retry(|| volumes::send_changes(client, from, to, bytes))).await;

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use cluster::api::connect;
-use host_base::{Error, Result, os::files};
+use host_base::{Error, Result, StepProgress, os::files};
 use host_config::setup::Setup;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, Client};
@@ -18,6 +18,8 @@ use volume_model::{
 use super::{context::list, notes};
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A claim with its data on the host.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -25,6 +27,7 @@ pub struct Resident {
     namespace: String,
     name: String,
     last_backup: Option<BackupRef>,
+    has_standby: bool,
 }
 
 impl Resident {
@@ -32,7 +35,7 @@ impl Resident {
     fn new(claim: &str, last_backup: Option<BackupRef>) -> Option<Self> {
         let (namespace, name) =
             claim.split_once('/').filter(|(namespace, name)| is_name(namespace) && is_name(name))?;
-        Some(Self { namespace: namespace.into(), name: name.into(), last_backup })
+        Some(Self { namespace: namespace.into(), name: name.into(), last_backup, has_standby: false })
     }
 }
 
@@ -44,7 +47,10 @@ pub async fn claims_on(client: &Client, host: &str) -> Result<Vec<Resident>> {
     let resident = |volume: &PersistentVolume| {
         let record =
             notes::record(volume).filter(|record| record.at.host == host && notes::is_bound(volume))?;
-        Resident::new(&notes::claim_name(volume)?, record.last_backup)
+        Some(Resident {
+            has_standby: record.standby().is_some(),
+            ..Resident::new(&notes::claim_name(volume)?, record.last_backup)?
+        })
     };
     Ok(listed.iter().filter_map(resident).collect())
 }
@@ -54,7 +60,8 @@ fn claims_in(volumes: &Path) -> Vec<Resident> {
     let resident = |folder: &Path| {
         let name = folder.file_name()?.to_str().filter(|name| Kind::of(name) != Kind::Snapshot)?;
         let label: Label = serde_json::from_slice(&fs::read(volumes.join(LABELS).join(name)).ok()?).ok()?;
-        Resident::new(label.claim.as_ref().filter(|_| label.is_current())?, None)
+        let claim = label.claim.as_ref().filter(|_| label.is_current())?;
+        Some(Resident { has_standby: label.standby.is_some(), ..Resident::new(claim, None)? })
     };
     let mut found: Vec<_> =
         files::entries(volumes).iter().flatten().filter_map(|folder| resident(folder)).collect();
@@ -71,14 +78,27 @@ pub fn before_leaving(setup: &Setup, handle: &Handle) -> String {
     moves(&host.name, &listed.unwrap_or_else(|_| claims_in(&host.paths.kubelet.join(LOCAL_VOLUMES))))
 }
 
+/// Waits until the claims with standbys have followed their evicted pods. One without a pod stays.
+pub async fn wait_for_standbys(setup: &Setup, progress: &mut StepProgress) {
+    let volumes = setup.host.paths.kubelet.join(LOCAL_VOLUMES);
+    let moved = async {
+        while let Some(claim) = claims_in(&volumes).iter().find(|claim| claim.has_standby) {
+            progress.waiting(&format!("the claim {}/{} moves to its standby", claim.namespace, claim.name));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(MOVE_TIMEOUT, moved).await;
+}
+
 /// The notice for a host that still works; empty without claims.
 pub fn moves(host: &str, claims: &[Resident]) -> String {
     let heading = format!(
         "These claims have their data on {host}. The data stay on its disk, and their pods wait until it joins again under \
          that name. To keep the pods running, first move each claim, on a master:"
     );
-    notice(&heading, claims, |Resident { namespace, name, .. }| {
-        format!("trireme volume move {name} --namespace {namespace}")
+    notice(&heading, claims, |Resident { namespace, name, has_standby, .. }| {
+        let remark = if *has_standby { "    # it also follows its evicted pods to its standby" } else { "" };
+        format!("trireme volume move {name} --namespace {namespace}{remark}")
     })
 }
 
@@ -88,7 +108,8 @@ pub fn restores(host: &str, claims: &[Resident]) -> String {
         "These claims have their data on {host}. Unless they fail over, their pods wait until it joins again under that \
          name; trireme volume move then takes them elsewhere. If its disk is lost:"
     );
-    notice(&heading, claims, |Resident { namespace, name, last_backup }| match last_backup {
+    notice(&heading, claims, |Resident { namespace, name, last_backup, has_standby }| match last_backup {
+        _ if *has_standby => format!("trireme volume failover {name} --namespace {namespace}"),
         Some(backup) => format!(
             "trireme volume restore {name} --namespace {namespace}    # its backup of {:.0}",
             backup.time

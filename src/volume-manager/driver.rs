@@ -14,14 +14,16 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::task::AbortOnDropHandle;
-use volume_model::{Job, Phase, Site, Source, Stage, Step, Volume, World, backups::Catalog, disk::Presence};
+use volume_model::{
+    Job, Phase, Site, Source, Stage, Step, Volume, World, backups::Catalog, disk::Presence, protection,
+};
 
 use super::{
     backups, checks,
     context::{Context, is_conflict},
     copies,
     executor::Executor,
-    snapshots,
+    snapshots, standbys,
     survey::Survey,
 };
 
@@ -87,6 +89,8 @@ struct Driver {
     catalog: Option<Task<Catalog>>,
     /// The reports and the failed steps of the last pass, which are not announced again.
     announced: Vec<Step>,
+    /// The last failure to publish peers or conditions.
+    last_error: String,
     /// When something last happened.
     active: Instant,
 }
@@ -109,6 +113,7 @@ pub(super) async fn run(
         turns: Semaphore::new(MAX_COPIES).into(),
         catalog: None,
         announced: Vec::new(),
+        last_error: String::new(),
         active: Instant::now(),
     };
     let mut set_back = None;
@@ -136,6 +141,7 @@ impl Driver {
     /// Performs the steps that are due. Returns the pause before the next pass.
     async fn pass(&mut self, set_back: Option<Timestamp>) -> Result<Duration> {
         let survey = Box::pin(self.survey(set_back)).await?;
+        let has_peers = standbys::publish_peers(&self.context, &survey).await;
         let known = std::mem::take(&mut self.announced);
         let mut requests = Vec::new();
         for step in volume_model::plan(&survey.world) {
@@ -169,6 +175,8 @@ impl Driver {
             self.active = Instant::now();
             return Ok(Duration::ZERO);
         }
+        let has_conditions = standbys::publish_conditions(&self.context, &survey.world).await;
+        warn_once(has_peers.and(has_conditions), &mut self.last_error);
         self.keep_snapshots(&survey.world).await?;
         Ok(pause(&survey.world, !requests.is_empty(), self.active.elapsed()))
     }
@@ -198,11 +206,11 @@ impl Driver {
         }
         let needs_node = |volume: &&Volume| match world.transition_of(&volume.name) {
             Some((_, transition)) => transition.is_automatic || transition.stage == Stage::Copying,
-            None => world.is_lost(volume),
+            None => world.is_lost(volume) || volume.wants_standby(),
         };
         let to_place: Vec<String> =
             world.volumes.values().filter(needs_node).map(|volume| volume.name.clone()).collect();
-        if world.volumes.values().any(|volume| world.is_busy(volume)) {
+        if world.needs_pods() {
             survey.add_pods(&client, &to_place).await?;
         }
         Ok(survey)
@@ -226,7 +234,8 @@ impl Driver {
             return;
         }
         let work = copies::run(self.context.clone(), job.clone(), world.volumes[&job.volume].clone());
-        let is_urgent = job.source == Source::Present && job.is_final;
+        let is_urgent = job.source == Source::Present && job.is_final
+            || world.volumes[&job.volume].record.is_standby(&job.to);
         let turn = (!is_urgent).then(|| self.turns.clone().acquire_owned());
         let checks = matches!(job.source, Source::Backup(_)).then(|| self.backups.clone());
         let task = Task::start(async move {
@@ -272,20 +281,29 @@ fn bystanders(world: &World) -> Vec<String> {
 /// down as the time since the last change, `quiet`, grows.
 fn pause(world: &World, has_failed: bool, quiet: Duration) -> Duration {
     let is_timed = |volume: &Volume| {
-        let is_down =
-            matches!(world.sites.get(&volume.record.at.host), Some(Site::Silent(_) | Site::Absent(_)));
-        is_down
-            && volume.claim.as_ref().is_some_and(|claim| claim.failover_after.is_some())
-            && !world.is_lost(volume)
+        let home = &volume.record.at.host;
+        let may_restore = volume.claim.as_ref().is_some_and(|claim| claim.failover_after.is_some());
+        match world.sites.get(home) {
+            Some(Site::Silent(_) | Site::Absent(_)) => {
+                may_restore && !world.is_lost(volume) || volume.wants_standby() && !world.is_abandoned(volume)
+            }
+            // Its pods may be evicted at any time.
+            _ => volume.wants_standby() && world.is_closed(home),
+        }
     };
-    let is_waiting = |volume: &Volume| world.is_busy(volume) || volume.record.phase != Phase::Open;
+    let is_waiting = |volume: &Volume| {
+        world.is_busy(volume)
+            || volume.record.phase != Phase::Open
+            || matches!(protection(world, volume), Some(Err(_)))
+    };
     let is_unknown = |site: &Site| matches!(site, Site::Unlisted(_) | Site::Unconfirmed);
     let limit = Duration::from_secs(if world.volumes.values().any(is_timed) { 5 } else { 30 });
+    let idle = if world.volumes.values().any(Volume::wants_standby) { limit } else { IDLE_PAUSE };
     if has_failed || world.volumes.values().any(|volume| is_timed(volume) || is_waiting(volume)) {
         (quiet / 10).clamp(Duration::from_millis(100), limit)
     } else if world.sites.values().any(is_unknown) {
-        (quiet / 4).clamp(Duration::from_secs(1), IDLE_PAUSE)
+        (quiet / 4).clamp(Duration::from_secs(1), idle)
     } else {
-        IDLE_PAUSE
+        idle
     }
 }

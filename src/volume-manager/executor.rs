@@ -11,7 +11,7 @@ use kube::{
     api::{DeleteParams, PostParams, Preconditions},
 };
 use meta::rules::local_volume::Location;
-use volume_model::{Phase, Record, Step};
+use volume_model::{Part, Phase, Record, Step};
 
 use super::{
     context::{Context, update},
@@ -63,11 +63,18 @@ impl Executor<'_> {
         };
         if let Some(begun) = new.transition.as_ref().filter(|_| old.transition.is_none()) {
             for part in &begun.parts {
-                let text = format!(
-                    "the data on node {} are lost: restoring {} on node {}",
-                    part.from.host, part.source, part.to.host
-                );
-                tell(&part.volume, EventType::Warning, "VolumeFailover", text);
+                let Part { volume, from, to, source, .. } = part;
+                if begun.is_for_drain {
+                    let text =
+                        format!("the pods cannot run on node {}: moving to node {}", from.host, to.host);
+                    tell(volume, EventType::Normal, "VolumeMoving", text);
+                } else {
+                    let text = format!(
+                        "the data on node {} are lost: restoring {source} on node {}",
+                        from.host, to.host
+                    );
+                    tell(volume, EventType::Warning, "VolumeFailover", text);
+                }
             }
         }
         if let Some(failure) = new.failure.as_ref().filter(|_| new.failure != old.failure) {

@@ -2,7 +2,7 @@
 //! node has the bucket's credentials.
 //!
 //! ```text
-//! manager ─┬─ driver ───── survey ─► volume_model::plan ─► executor, copies
+//! manager ─┬─ driver ───── survey ─► volume_model::plan ─► executor, copies, standbys
 //!          ├─ backups ──── kubelet's export ─► restic ─► bucket ─► checks
 //!          └─ snapshots ── a folder ─► a snapshot's folder on the same node
 //! ```
@@ -27,4 +27,5 @@ mod pods;
 mod snapshot_api;
 mod snapshot_quota;
 mod snapshots;
+pub mod standbys;
 pub mod survey;

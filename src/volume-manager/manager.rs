@@ -10,7 +10,7 @@ use cluster::{api, store_members::StoreClient};
 use futures::StreamExt;
 use host_base::{Error, Result};
 use host_config::{
-    components::{API_PORT, url},
+    components::{API_PORT, kubelet_authority, url},
     options::Options,
     setup::Setup,
 };
@@ -34,9 +34,11 @@ use super::{
     backups::{self, Backups},
     context::Context,
     driver,
-    notes::{BACKUP_REQUEST, FAILOVER_AFTER, RESTORE_IF_LOST, STATE},
+    notes::{self, BACKUP_REQUEST, FAILOVER_AFTER, RESTORE_IF_LOST, STATE},
     snapshot_api::{Content, Snapshot},
-    snapshots, survey,
+    snapshots,
+    standbys::{MAX_LAG, STANDBY},
+    survey,
 };
 
 /// How often a master checks whether its store member is the leader.
@@ -87,7 +89,7 @@ async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
         backups: WorkQueue::new(BACKUP_BACKOFF),
     };
     let mut tasks = JoinSet::new();
-    let context = Arc::new(watch_volumes(client, &queues, &mut tasks));
+    let context = Arc::new(watch_volumes(setup, client, &queues, &mut tasks));
     let backups = Arc::new(Backups::new(context.clone(), options.clone(), queues.backups.clone()));
     tasks.spawn(driver::run(context.clone(), queues.changes, queues.backups.clone(), keep));
     tasks.spawn(work(context.clone(), queues.backups, move |job| backups.clone().perform(job)));
@@ -132,7 +134,13 @@ impl Queues {
 
     fn on_claim(&self, change: &Change<PersistentVolumeClaim>) {
         let claim = change.latest();
-        if change.differs(|claim| (volume_name(claim), annotation(&claim.metadata, FAILOVER_AFTER))) {
+        if change.differs(|claim| {
+            (
+                volume_name(claim),
+                [FAILOVER_AFTER, STANDBY, MAX_LAG].map(|key| annotation(&claim.metadata, key)),
+                notes::is_created(claim),
+            )
+        }) {
             self.changes.notify_one();
         }
         if let Some(name) = volume_name(claim) {
@@ -154,7 +162,7 @@ impl Queues {
     }
 }
 
-fn watch_volumes(client: client::Client, queues: &Queues, tasks: &mut JoinSet<()>) -> Context {
+fn watch_volumes(setup: &Setup, client: client::Client, queues: &Queues, tasks: &mut JoinSet<()>) -> Context {
     let all = watcher::Config::default;
     let [volumes, claims, nodes] = std::array::from_fn(|_| queues.clone());
     Informer::start(Api::all(client.kube()), all(), tasks, move |change| nodes.on_node(&change));
@@ -166,6 +174,7 @@ fn watch_volumes(client: client::Client, queues: &Queues, tasks: &mut JoinSet<()
             claims.on_claim(&change)
         }),
         recorder: Recorder::new(&client, "trireme-volumes", "", tasks),
+        kubelet_authority: kubelet_authority(&setup.host).into(),
         client,
     }
 }

@@ -13,7 +13,7 @@ use meta::rules::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use volume_model::{BackupRef, Failure, Former, Phase, Record, Source, Transition};
+use volume_model::{BackupRef, Failure, Former, Phase, Record, Source, Standby, Transition};
 
 use super::context::{is_conflict, update};
 
@@ -23,6 +23,8 @@ pub const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 pub const FAILOVER_AFTER: &str = "trireme.io/failover-after";
 /// Annotation of a volume: its [`BackupRef`].
 pub const LAST_BACKUP: &str = "trireme.io/last-backup";
+/// Annotation of a volume: its [`Unchanged`].
+pub const UNCHANGED: &str = "trireme.io/unchanged";
 /// Annotation of a volume: the error of its last backup.
 pub const LAST_ERROR: &str = "trireme.io/last-error";
 /// Annotation of a volume in a restored cluster: the last backup is restored if the data are lost.
@@ -48,6 +50,8 @@ struct State {
     transition: Option<Transition>,
     #[serde(skip_serializing_if = "Option::is_none")]
     failure: Option<Failure>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby: Option<Standby>,
 }
 
 /// The value of [`FILL`] for a clone, or for a restore that release 0.2 has begun.
@@ -65,7 +69,8 @@ fn parsed<T: DeserializeOwned>(volume: &PersistentVolume, key: &str) -> Option<T
 
 /// The state of a volume; `None` for one of another provisioner. The labels on the disks correct a damaged annotation.
 pub fn record(volume: &PersistentVolume) -> Option<Record> {
-    let State { generation, former, transition, failure } = parsed(volume, STATE).unwrap_or_default();
+    let State { generation, former, transition, failure, standby } =
+        parsed(volume, STATE).unwrap_or_default();
     let phase = match annotation(&volume.metadata, FILL) {
         None => Phase::Open,
         Some(LEAVING) => Phase::Leaving,
@@ -77,6 +82,7 @@ pub fn record(volume: &PersistentVolume) -> Option<Record> {
         phase,
         transition,
         failure,
+        standby,
         last_backup: parsed(volume, LAST_BACKUP),
         is_in_doubt: annotation(&volume.metadata, RESTORE_IF_LOST).is_some(),
     };
@@ -102,10 +108,11 @@ pub fn patch(volume: &PersistentVolume, record: &Record) -> Value {
         Phase::Leaving => (Some(LEAVING), None),
         Phase::Switching(former) => (Some(SWITCHING), former.clone()),
     };
-    let Record { at, generation, transition, failure, last_backup, is_in_doubt, .. } = record.clone();
+    let Record { at, generation, transition, failure, last_backup, is_in_doubt, standby, .. } =
+        record.clone();
     let mut patch = annotations(&json!({
         FILL: fill,
-        STATE: text(&State { generation, former, transition, failure }),
+        STATE: text(&State { generation, former, transition, failure, standby }),
         LAST_BACKUP: last_backup.as_ref().map(text),
         RESTORE_IF_LOST: is_in_doubt.then_some("true"),
     }));
@@ -161,9 +168,36 @@ pub fn has_data(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> boo
 
 /// Whether a volume still waits for its first pod, which gets an empty folder.
 pub(super) fn is_unused(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    annotation(&volume.metadata, PROVISIONED_FOR) == claim.metadata.uid.as_deref() && !is_created(claim)
+}
+
+/// Whether a kubelet has created a claim's folder.
+pub(super) fn is_created(claim: &PersistentVolumeClaim) -> bool {
     let mut conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    annotation(&volume.metadata, PROVISIONED_FOR) == claim.metadata.uid.as_deref()
-        && !conditions.any(|condition| condition.type_ == CREATED)
+    conditions.any(|condition| condition.type_ == CREATED)
+}
+
+/// The finding that a volume's files are still those of a backup.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Unchanged {
+    /// The backup's ID.
+    pub backup: String,
+    /// The kubelet's digest of the files, from just before the backup.
+    pub digest: String,
+    /// The last time that they had this digest.
+    pub until: Timestamp,
+}
+
+/// The finding about a volume's last backup.
+pub(super) fn unchanged(volume: &PersistentVolume) -> Option<Unchanged> {
+    let last: BackupRef = parsed(volume, LAST_BACKUP)?;
+    parsed(volume, UNCHANGED).filter(|found: &Unchanged| found.backup == last.id)
+}
+
+/// The last time at which a backup had all of a volume's writes.
+pub fn backed_up_until(volume: &PersistentVolume) -> Option<Timestamp> {
+    let last: BackupRef = parsed(volume, LAST_BACKUP)?;
+    Some(unchanged(volume).map_or(last.time, |found| found.until))
 }
 
 /// A merge patch of annotations.

@@ -16,6 +16,7 @@ use k8s_openapi::api::{
 };
 use kube::{Api, Client, ResourceExt};
 use meta::rules::{
+    fencing,
     local_volume::{Disk, Kind},
     storage::{capacity, class_of_volume, has_claim_ref_to, has_foreign_kubelet, volume_name},
 };
@@ -25,13 +26,15 @@ use super::{
     context::list,
     kept,
     notes::{self, FAILOVER_AFTER},
-    pods,
+    pods, standbys,
 };
 
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for measuring a volume. A kubelet has to walk through a directory.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(15);
 const CONCURRENCY: usize = 64;
+const ZONE: &str = "topology.kubernetes.io/zone";
+const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
 
 /// A world, with the objects that it was read from.
 pub struct Survey {
@@ -88,7 +91,15 @@ impl Survey {
             volumes.insert(volume.name.clone(), volume);
         }
         Ok(Self {
-            world: World { now, revision, stale_revision, volumes, sites, ..World::default() },
+            world: World {
+                now,
+                revision,
+                stale_revision,
+                volumes,
+                sites,
+                nodes: facts(&nodes.items, &leases.items),
+                ..World::default()
+            },
             objects: objects.into_iter().map(|object| (object.name_any(), object)).collect(),
             pods: Vec::new(),
             nodes: nodes.items,
@@ -107,21 +118,47 @@ impl Survey {
         self.world.used.extend(measured.into_iter().flatten());
     }
 
+    /// Reads the pods that decide whether claims are protected by their standbys.
+    pub async fn add_pods_of_standbys(&mut self, client: &Client) -> Result<()> {
+        let volumes = self.world.volumes.values().filter(|volume| volume.wants_standby());
+        let names: Vec<String> = volumes.map(|volume| volume.name.clone()).collect();
+        if names.is_empty() { Ok(()) } else { self.add_pods(client, &names).await }
+    }
+
     /// Reads the pods. Those that are tied to one of the volumes `to_place` get their obstacles.
     pub async fn add_pods(&mut self, client: &Client, to_place: &[String]) -> Result<()> {
         self.pods = list(Api::all(client.clone())).await?.into_iter().filter(pods::is_active).collect();
         self.world.pods = pods::users(self);
         let world = &self.world;
-        let groups =
-            to_place.iter().filter_map(|name| world.claimed(name)).flat_map(|volume| world.group(volume));
-        let tied: Vec<&String> =
-            groups.flat_map(|volume| world.pods_of(&volume.name)).map(|pod| &pod.uid).collect();
-        let mut obstacles = pods::obstacles(self, &tied);
+        let mut obstacles = BTreeMap::new();
+        // The pods of other volumes stay where they are, and may have an anti-affinity to these.
+        for volume in to_place.iter().filter_map(|name| world.claimed(name)) {
+            let tied = world.group(volume).into_iter().flat_map(|member| world.pods_of(&member.name));
+            let tied: Vec<&String> =
+                tied.map(|pod| &pod.uid).filter(|uid| !obstacles.contains_key(*uid)).collect();
+            obstacles.extend(pods::obstacles(self, &tied));
+        }
         for pod in &mut self.world.pods {
             pod.obstacles = obstacles.remove(&pod.uid).unwrap_or_default();
         }
         Ok(())
     }
+}
+
+fn facts(nodes: &[Node], leases: &[Lease]) -> BTreeMap<String, volume_model::Node> {
+    let mut all: BTreeMap<String, volume_model::Node> = BTreeMap::new();
+    for node in nodes {
+        let facts = all.entry(node.name_any()).or_default();
+        facts.zone = node.labels().get(ZONE).cloned();
+        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+        facts.evicts = taints.any(|taint| taint.effect == "NoExecute" || taint.key == DISK_PRESSURE);
+    }
+    for lease in leases {
+        let facts = all.entry(lease.name_any()).or_default();
+        facts.renewed = lease.spec.as_ref().and_then(|spec| Some(spec.renew_time.as_ref()?.0));
+        facts.fences_after = fencing::promise(&lease.metadata);
+    }
+    all
 }
 
 fn number(revision: Option<String>) -> u64 {
@@ -183,6 +220,8 @@ fn claim(
     }
     let class = classes.iter().find(|class| class.name_any() == class_of_volume(volume));
     let disk_with_images = Disk { size: None, space: Some(0) };
+    let has_standby = notes::record(volume).is_some_and(|record| record.standby.is_some());
+    let max_lag = standbys::max_lag(claim, class, has_standby);
     Some(Claim {
         name: full_name(claim),
         is_ephemeral: notes::is_ephemeral(claim),
@@ -191,5 +230,8 @@ fn claim(
         wants_directory: class.is_some_and(|class| Kind::for_new(class, disk_with_images) == Kind::Directory),
         // `trireme doctor` reports a wrong value.
         failover_after: notes::duration(claim, FAILOVER_AFTER).unwrap_or_default(),
+        // A typing error deletes no standby, and leaves a failover to a person.
+        max_lag: max_lag.clone().unwrap_or(has_standby.then_some(Duration::ZERO)),
+        setting_error: max_lag.err(),
     })
 }

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use meta::rules::local_volume::Location;
 use serde::{Deserialize, Serialize};
 
-use crate::mutant::Mutant;
+use crate::{
+    mutant::Mutant,
+    replication::{Peers, Replication},
+};
 
 /// The directory of the labels, beside the folders. A label is a JSON file with its folder's name.
 pub const LABELS: &str = ".labels";
@@ -26,6 +29,9 @@ pub struct Label {
     pub generation: u64,
     /// The folder's role in that generation.
     pub role: Role,
+    /// The standby to which a current copy sends its changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Location>,
 }
 
 /// The role of one copy of a volume.
@@ -34,6 +40,8 @@ pub struct Label {
 pub enum Role {
     /// The target of a copy. No pod has used it.
     Staged,
+    /// A copy that gets the changes of this folder, and of no other. No pod has used it.
+    Standby(Location),
     /// The copy that pods use.
     Current,
     /// The current copy, closed to new pods while its last changes are sent to another node.
@@ -49,6 +57,7 @@ impl Label {
     /// a former copy's own volume to another claim.
     pub fn admit(&self, volume: &str) -> Result<(), String> {
         match &self.role {
+            Role::Standby(_) => Err("this copy of the volume is a standby".into()),
             _ if self.volume != volume || Mutant::IgnoresLabels.is_on() => Ok(()),
             Role::Current => Ok(()),
             Role::Staged => Err("the volume's new copy is not in use yet".into()),
@@ -58,6 +67,18 @@ impl Label {
                 next.host
             )),
         }
+    }
+
+    /// Whether the folder is a standby.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        matches!(self.role, Role::Standby(_))
+    }
+
+    /// Whether the folder is a standby of this one.
+    #[must_use]
+    pub fn follows(&self, at: &Location) -> bool {
+        matches!(&self.role, Role::Standby(of) if of == at || Mutant::IgnoresEpoch.is_on())
     }
 
     /// Whether the folder was its volume's current copy, as far as its disk knows.
@@ -101,6 +122,8 @@ pub struct Folder {
     pub users: Vec<String>,
     /// The size of its image or archive; 0 for a directory.
     pub bytes: u64,
+    /// Empty unless it is a standby or has one.
+    pub replication: Replication,
 }
 
 /// The answer to `GET /local-volumes`.
@@ -113,6 +136,8 @@ pub struct Inventory {
     pub available: u64,
     /// Whether the node can hold images.
     pub has_images: bool,
+    /// The other kubelets that it knows.
+    pub peers: Peers,
 }
 
 /// The answer to `GET /local-volumes/NAME/usage`.
@@ -156,6 +181,7 @@ mod tests {
             capacity: 1,
             generation: 0,
             role: Role::Current,
+            standby: None,
         };
         let trash = [label("1", "shop/db"), label("2", "shop/log"), label("3", "blog/db")];
         let check = |new| trash.each_ref().map(|old| may_displace(Some(old), &trash, &[label("4", new)]));
@@ -172,8 +198,14 @@ mod tests {
             (Role::Replaced(next()), json!({"replaced": "w2/v.image"}), false),
             (Role::Moved(next()), json!({"moved": "w2/v.image"}), false),
         ] {
-            let label =
-                Label { volume: "v".into(), claim: Some("shop/db".into()), capacity: 1, generation: 2, role };
+            let label = Label {
+                volume: "v".into(),
+                claim: Some("shop/db".into()),
+                capacity: 1,
+                generation: 2,
+                role,
+                standby: None,
+            };
             let stored =
                 json!({"volume": "v", "claim": "shop/db", "capacity": 1, "generation": 2, "role": stored});
             assert_eq!(

@@ -10,7 +10,9 @@ pub mod backups;
 pub mod disk;
 mod mutant;
 mod plan;
+mod protection;
 mod record;
+pub mod replication;
 mod request;
 #[cfg(test)]
 mod simulation;
@@ -18,7 +20,8 @@ mod step;
 mod world;
 
 pub use plan::{newer_copy, plan};
-pub use record::{BackupRef, Failure, Former, Part, Phase, Record, Source, Stage, Transition};
-pub use request::{Wanted, cancel, choose_backup, request};
+pub use protection::{DEFAULT_MAX_LAG, protection};
+pub use record::{BackupRef, Failure, Former, Part, Phase, Record, Source, Stage, Standby, Transition};
+pub use request::{Wanted, cancel, choose_backup, failover, request};
 pub use step::{Job, Step};
-pub use world::{Claim, Pod, Site, Volume, World};
+pub use world::{Claim, Node, Pod, Site, Volume, World};

@@ -1,4 +1,4 @@
-//! Bugs that a test can switch on, to show that the simulation finds them. Release 0.2 had each of them.
+//! Bugs that a test can switch on, to show that the simulation finds them.
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Mutant {
@@ -21,6 +21,12 @@ pub(crate) enum Mutant {
     ExpiresLastBackup,
     /// A lost volume gets the backup that the store names.
     TrustsNamedBackup,
+    /// A standby records a snapshot that is not on its disk yet.
+    AcknowledgesBeforeSync,
+    /// A standby records a snapshot whose stream can still be cut.
+    PromotesPartialCopy,
+    /// The standby of a former copy counts as that of the current one.
+    IgnoresEpoch,
 }
 
 #[cfg(test)]

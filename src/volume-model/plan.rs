@@ -3,11 +3,13 @@
 //! ```text
 //! transition   makes new copies, and points the volumes at them
 //! settle       brings a volume's labels and pods in line with its record, or the record in line with newer labels
+//! standby      keeps a standby on the best node
 //! leftovers    gives each other folder a label and an object
 //! ```
 
 mod leftovers;
 mod settle;
+mod standby;
 mod transition;
 
 use meta::rules::local_volume::Location;
@@ -15,7 +17,7 @@ use meta::rules::local_volume::Location;
 use crate::{
     Pod, Record, Step, Volume, World,
     disk::{Label, Relabel},
-    request::recovery,
+    request::{drain, recovery},
 };
 
 pub use self::settle::newer_copy;
@@ -26,32 +28,44 @@ pub fn plan(world: &World) -> Vec<Step> {
     let mut steps = leftovers::plan(world);
     steps
         .extend(world.transitions().flat_map(|(lead, transition)| transition::plan(world, lead, transition)));
-    // Each recovery takes space and volumes that the next one must know of, so a plan begins only one.
+    // Each transition or standby takes space and volumes that the next one must know of, so a plan begins only one.
     let mut may_begin = true;
     for volume in world.volumes.values() {
         if volume.claim.is_none() || world.transition_of(&volume.name).is_some() {
             continue;
         }
-        if !world.is_lost(volume) || newer_copy(world, volume).is_some() {
-            steps.extend(settle::plan(world, volume));
+        if let Some(step) = standby::fall_back(world, volume) {
+            steps.push(step);
             continue;
         }
-        match recovery(world, volume) {
+        let home = &volume.record.at.host;
+        let is_lost = world.is_lost(volume) || world.is_abandoned(volume);
+        let wanted = if is_lost && newer_copy(world, volume).is_none() {
+            recovery(world, volume)
+                .map_err(|why| format!("the volume is lost on node {home}, and is not restored: {why}"))
+        } else if let due @ [_, ..] = &settle::plan(world, volume)[..] {
+            if !adds_standby(volume, due) || std::mem::take(&mut may_begin) {
+                steps.extend_from_slice(due);
+            }
+            continue;
+        } else {
+            drain(world, volume)
+                .map_err(|why| format!("the volume cannot leave node {home} with its pods: {why}"))
+        };
+        match wanted {
             Ok(Some(transition)) if may_begin => {
                 steps.push(write(volume, volume.record.beginning(transition)));
                 may_begin = false;
             }
             Ok(_) => {}
-            Err(why) => {
-                let text = format!(
-                    "the volume is lost on node {}, and is not restored: {why}",
-                    volume.record.at.host
-                );
-                steps.push(Step::Report(volume.name.clone(), text));
-            }
+            Err(text) => steps.push(Step::Report(volume.name.clone(), text)),
         }
     }
     steps
+}
+
+fn adds_standby(volume: &Volume, steps: &[Step]) -> bool {
+    matches!(steps, [Step::Write(_, new)] if new.standby().is_some_and(|standby| !volume.record.is_standby(&standby.at)))
 }
 
 /// The result of one requirement of a sequence. The error has the steps that meet it; none if it takes only time.

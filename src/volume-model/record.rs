@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use meta::rules::local_volume::Location;
 use serde::{Deserialize, Serialize};
 
-use crate::backups::Backup;
+use crate::{backups::Backup, mutant::Mutant};
 
 /// The part of a volume that the state machine changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -26,6 +26,24 @@ pub struct Record {
     pub last_backup: Option<BackupRef>,
     /// Whether the cluster was restored on a new host, and the copy has not been seen since.
     pub is_in_doubt: bool,
+    /// The last standby that was chosen. It outlasts a switch, which can be given up.
+    pub standby: Option<Standby>,
+}
+
+/// A copy on another node that follows a volume's changes.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Standby {
+    /// The folder.
+    pub at: Location,
+    /// The copy that it follows. Each switch gives a volume another one, so this is the standby's epoch.
+    pub of: Location,
+    /// The time since which there is a better place for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inferior_since: Option<Timestamp>,
+    /// The standby that it replaces, until it has data itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub predecessor: Option<Location>,
 }
 
 /// Whether pods may use a volume's current copy.
@@ -72,6 +90,9 @@ pub struct Transition {
     pub revision: u64,
     /// Whether it replaces lost data, without a person's request.
     pub is_automatic: bool,
+    /// Whether it follows pods that were evicted, without a person's request.
+    #[serde(default)]
+    pub is_for_drain: bool,
     /// How far it has come.
     pub stage: Stage,
     /// One part for each volume.
@@ -123,6 +144,8 @@ pub enum Source {
     Volume(String),
     /// The volume's own data, with all writes until its pods stop.
     Present,
+    /// The data that the volume's standby has of this moment.
+    Standby(Timestamp),
     /// A former copy, which is used where it is.
     Former,
     /// No data, because no pod has used the volume yet.
@@ -156,7 +179,28 @@ impl Record {
             failure: None,
             last_backup: None,
             is_in_doubt: false,
+            standby: None,
         }
+    }
+
+    /// The standby of the current copy.
+    #[must_use]
+    pub fn standby(&self) -> Option<&Standby> {
+        let standby = self.standby.as_ref()?;
+        (standby.of == self.at || Mutant::IgnoresEpoch.is_on() && standby.at.host != self.at.host)
+            .then_some(standby)
+    }
+
+    /// The host of that standby.
+    #[must_use]
+    pub fn standby_host(&self) -> Option<&str> {
+        self.standby().map(|standby| standby.at.host.as_str())
+    }
+
+    /// Whether a folder is that standby.
+    #[must_use]
+    pub fn is_standby(&self, at: &Location) -> bool {
+        self.standby().is_some_and(|standby| standby.at == *at)
     }
 
     /// The IDs of the backups that the volume has last made or is getting.
@@ -173,7 +217,7 @@ impl Record {
     /// The record with a new transition.
     #[must_use]
     pub fn beginning(&self, transition: Transition) -> Self {
-        let failure = self.failure.clone().filter(|_| transition.is_automatic);
+        let failure = self.failure.clone().filter(|_| transition.is_automatic || transition.is_for_drain);
         Self { transition: Some(transition), failure, ..self.clone() }
     }
 
@@ -217,6 +261,7 @@ impl fmt::Display for Source {
             Self::Backup(backup) => write!(f, "its backup of {:.0}", backup.time),
             Self::Volume(name) => write!(f, "a copy of the volume {name}"),
             Self::Present => write!(f, "its present data"),
+            Self::Standby(moment) => write!(f, "its standby's data of {moment:.3}"),
             Self::Former => write!(f, "its former data"),
             Self::Empty => write!(f, "an empty volume"),
         }

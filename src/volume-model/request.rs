@@ -1,5 +1,7 @@
 //! Builds the transition for a person's request or for lost data: which volumes take part, with which data, on which node.
 
+mod standby;
+
 use std::{cmp::Reverse, time::Duration};
 
 use jiff::Timestamp;
@@ -16,6 +18,11 @@ use crate::{
     plan::newer_copy,
 };
 
+pub(crate) use self::standby::drain;
+pub use self::standby::failover;
+
+/// The most nodes whose reasons a message lists.
+pub(crate) const MAX_REASONS: usize = 5;
 /// For how long a restore of a claim that was created again needs a choice between its backups and its predecessor's.
 const SUCCESSION_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -118,7 +125,7 @@ pub fn request(
     };
     match node.or(former.map(|at| &*at.host)) {
         Some(host) => attempt(host).map_err(|why| format!("node {host} cannot take the volume: {why}")),
-        None => anywhere(world, home, attempt),
+        None => anywhere(world, volume, attempt),
     }
 }
 
@@ -132,17 +139,20 @@ pub fn cancel<'a>(world: &'a World, volume: &Volume) -> Result<(&'a Volume, Reco
     }
 }
 
-/// The transition that gives a lost volume its newest backup; `None` if it is too early for that.
+/// The transition that gives a lost volume its standby or its newest backup; `None` if it is too early for that.
 pub(crate) fn recovery(world: &World, volume: &Volume) -> Result<Option<Transition>, String> {
     let home = &*volume.record.at.host;
     let group = if Mutant::FailsOverAlone.is_on() { vec![volume] } else { world.group(volume) };
     // A node that has yet to report may have a newer copy.
     let is_early = world.sites.values().any(|site| *site == Site::Unconfirmed);
-    if is_early
-        || world.catalog.is_none()
-        || group.iter().any(|member| world.rests(member) || is_switching(world, member))
-    {
+    if is_early || group.iter().any(|member| world.rests(member) || is_switching(world, member)) {
         return Ok(None);
+    }
+    match standby::recovery(world, volume) {
+        Ok(transition) => return Ok(Some(Transition { is_automatic: true, ..transition })),
+        Err(why) if !world.is_lost(volume) || standby::is_expected(world, volume) => return Err(why),
+        Err(_) if world.catalog.is_none() => return Ok(None),
+        Err(_) => {}
     }
     let source = lost_data(world, volume)?;
     let attempt = |host: &str| {
@@ -155,7 +165,7 @@ pub(crate) fn recovery(world: &World, volume: &Volume) -> Result<Option<Transiti
         }
         place(world, &members, host, None)
     };
-    anywhere(world, home, attempt).map(|transition| Some(Transition { is_automatic: true, ..transition }))
+    anywhere(world, volume, attempt).map(|transition| Some(Transition { is_automatic: true, ..transition }))
 }
 
 fn catalog(world: &World) -> Result<&Catalog, String> {
@@ -199,12 +209,12 @@ fn present_data(world: &World, volume: &Volume) -> Result<Source, String> {
     }
 }
 
-/// The data of a volume that follows another. It gets a backup only if the other does, and its own data are away.
+/// The data of a volume that follows another. It gets a backup only if the other loses writes too, and its own data are away.
 fn companion_data(world: &World, volume: &Volume, leading: &Source) -> Result<Source, String> {
     let at = &volume.record.at;
     let is_away = world.is_down(&at.host) || world.folder(at).is_some() && !world.is_present(at);
     present_data(world, volume).or_else(|why| {
-        if !is_away || !matches!(leading, Source::Backup(_)) {
+        if !is_away || !matches!(leading, Source::Backup(_) | Source::Standby(_)) {
             return Err(why);
         }
         match catalog(world)?.newest(&volume.subject()) {
@@ -234,7 +244,7 @@ fn check_source<'a>(
     Ok((other.kept_for.as_deref() == Some(volume.claim_name())).then_some(at))
 }
 
-fn listed<'a>(world: &'a World, host: &str) -> Result<&'a Inventory, String> {
+pub(crate) fn listed<'a>(world: &'a World, host: &str) -> Result<&'a Inventory, String> {
     match world.sites.get(host) {
         Some(Site::Up { inventory, .. }) => Ok(inventory),
         Some(Site::Unlisted(why)) => Err(why.clone()),
@@ -243,15 +253,17 @@ fn listed<'a>(world: &'a World, host: &str) -> Result<&'a Inventory, String> {
     }
 }
 
-/// The first transition that is possible: on `home`, or else on the schedulable node with the most space.
+/// The first transition that is possible: on the volume's node, on that of its standby, or on the one with the most space.
 fn anywhere(
     world: &World,
-    home: &str,
+    volume: &Volume,
     attempt: impl Fn(&str) -> Result<Transition, String>,
 ) -> Result<Transition, String> {
-    const MAX_REASONS: usize = 5;
+    let home = &volume.record.at.host;
     let mut sites: Vec<(&String, &Site)> = world.sites.iter().collect();
-    sites.sort_by_cached_key(|(host, _)| (*host != home, Reverse(available(world, host))));
+    sites.sort_by_cached_key(|(host, _)| {
+        (*host != home, volume.record.standby_host() != Some(host), Reverse(available(world, host)))
+    });
     let mut reasons = Vec::new();
     for (host, site) in sites {
         let is_closed = host != home && matches!(site, Site::Up { is_cordoned: true, .. });
@@ -265,11 +277,16 @@ fn anywhere(
 }
 
 /// The space of a host, without that of the copies that are about to begin.
-fn available(world: &World, host: &str) -> u64 {
+pub(crate) fn available(world: &World, host: &str) -> u64 {
     let parts = world.transitions().flat_map(|(_, transition)| &transition.parts);
     let promised = parts.filter(|part| part.to.host == host && world.label(&part.to).is_none());
     let free = world.inventory(host).map_or(0, |inventory| inventory.available);
-    promised.fold(free, |free, part| free.saturating_sub(part.bytes))
+    let is_coming = |volume: &&Volume| {
+        let standby = volume.record.standby().filter(|_| volume.wants_standby());
+        standby.is_some_and(|standby| standby.at.host == host && !world.is_present(&standby.at))
+    };
+    let standbys = world.volumes.values().filter(is_coming).map(Volume::image_bytes);
+    promised.map(|part| part.bytes).chain(standbys).fold(free, u64::saturating_sub)
 }
 
 /// The transition of `members` to one host. `former` is the folder for [`Source::Former`].
@@ -288,13 +305,20 @@ fn place(
         let kind = kind(volume, source, inventory)?;
         let new =
             Location { host: host.into(), folder: kind.folder(&format!("{}-{generation:x}", volume.name)) };
+        let existing = match source {
+            Source::Former => former,
+            Source::Standby(_) => standby_on(world, volume, host),
+            // A master relays the data if the nodes cannot reach each other.
+            Source::Present if world.sending_error(volume).is_none() => standby_on(world, volume, host),
+            _ => None,
+        };
         parts.push(Part {
             volume: volume.name.clone(),
             generation: volume.record.generation,
             from: volume.record.at.clone(),
-            to: former.filter(|_| *source == Source::Former).cloned().unwrap_or(new),
+            to: existing.cloned().unwrap_or(new),
             source: source.clone(),
-            bytes: needed(world, volume, source, kind),
+            bytes: if existing.is_some() { 0 } else { needed(world, volume, source, kind) },
         });
     }
     let needed = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.bytes));
@@ -306,7 +330,19 @@ fn place(
             available >> 20
         ));
     }
-    Ok(Transition { generation, revision: world.revision, is_automatic: false, stage: Stage::Copying, parts })
+    Ok(Transition {
+        generation,
+        revision: world.revision,
+        is_automatic: false,
+        is_for_drain: false,
+        stage: Stage::Copying,
+        parts,
+    })
+}
+
+fn standby_on<'a>(world: &World, volume: &'a Volume, host: &str) -> Option<&'a Location> {
+    world.standby_report(volume)?;
+    Some(&volume.record.standby()?.at).filter(|at| at.host == host)
 }
 
 fn check_member(world: &World, volume: &Volume, host: &str) -> Result<(), String> {
@@ -357,7 +393,6 @@ fn needed(world: &World, volume: &Volume, source: &Source, kind: Kind) -> u64 {
     let files = files.unwrap_or_default();
     let image = image_bytes(Quantity::from_bytes(volume.capacity.max(files).cast_signed()));
     match (source, kind) {
-        (Source::Former, _) => 0,
         // A moved image begins as a snapshot, so the first overwrite of each block takes a new one.
         (Source::Present, Kind::Image) => image.saturating_add(files),
         (_, Kind::Image) => image,

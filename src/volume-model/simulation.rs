@@ -7,6 +7,7 @@ mod cluster;
 mod events;
 mod executor;
 mod rules;
+mod standbys;
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -47,9 +48,9 @@ fn no_sequence_breaks_a_rule() {
         broken[..broken.len().min(20)].join("\n")
     );
     println!("sequences that reached each path: {reached:#?}");
-    for path in
-        ["move", "restore", "going back", "failover", "return", "clone", "newer copy", "take back", "found"]
-    {
+    let paths =
+        ["move", "restore", "going back", "failover", "return", "clone", "newer copy", "take back", "found"];
+    for path in paths.into_iter().chain(["drain", "standby", "standbys together", "standby by hand"]) {
         assert!(
             reached.get(path).copied().unwrap_or(0) >= seeds().count() / 1000,
             "too few sequences reach {path:?}"
@@ -69,6 +70,9 @@ fn planted_bugs_are_found() {
         (Mutant::DisplacesPredecessor, "last copy"),
         (Mutant::ExpiresLastBackup, "last backup"),
         (Mutant::TrustsNamedBackup, "newer backup"),
+        (Mutant::AcknowledgesBeforeSync, "incomplete snapshot"),
+        (Mutant::PromotesPartialCopy, "incomplete snapshot"),
+        (Mutant::IgnoresEpoch, "its current copy did not have"),
     ];
     for (mutant, rule) in bugs {
         PLANTED.set(Some(mutant));

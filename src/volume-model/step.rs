@@ -24,7 +24,7 @@ pub enum Step {
     },
     /// Takes a folder out of the trash.
     TakeBack(Location),
-    /// Moves a folder to the trash whose data are elsewhere too.
+    /// Moves a folder to the trash whose data are elsewhere too. A standby is deleted at once.
     Discard(Location),
     /// Creates a Released volume for a folder that has none.
     Keep {
@@ -44,6 +44,8 @@ pub enum Step {
 pub struct Job {
     /// The volume's name.
     pub volume: String,
+    /// The generation that the copy is for. Two transitions can have the same standby as their target.
+    pub generation: u64,
     /// The data.
     pub source: Source,
     /// The new folder.

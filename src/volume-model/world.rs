@@ -2,17 +2,24 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
     time::Duration,
 };
 
 use jiff::Timestamp;
-use meta::rules::local_volume::Location;
+use meta::{
+    quantity::Quantity,
+    rules::local_volume::{Location, image_bytes},
+};
 
 use crate::{
     Failure, Job, Phase, Record, Transition,
     backups::{Catalog, Subject},
     disk::{Folder, Inventory, Label, Presence, Role},
 };
+
+/// The time for which a node is down before its volumes fail over to their standbys.
+const FAILOVER_DELAY: Duration = Duration::from_secs(10);
 
 /// The state of a cluster's local volumes at one time.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +36,9 @@ pub struct World {
     pub volumes: BTreeMap<String, Volume>,
     /// The nodes, and all other hosts that a volume names.
     pub sites: BTreeMap<String, Site>,
-    /// The pods that use local volumes, or will. They are needed only if a volume [is busy](Self::is_busy).
+    /// Further facts about the nodes.
+    pub nodes: BTreeMap<String, Node>,
+    /// The pods that use local volumes, or will, if the plan [needs them](Self::needs_pods).
     pub pods: Vec<Pod>,
     /// The backups, or why they are unknown. They are needed only if a volume [is lost](Self::is_lost).
     pub catalog: Option<Result<Catalog, String>>,
@@ -71,6 +80,23 @@ pub struct Claim {
     pub wants_directory: bool,
     /// The time for which its node may be down before a backup takes the place of its data.
     pub failover_after: Option<Duration>,
+    /// The writes that a failover to its standby may lose without a person's consent; `None` if it wants no standby.
+    pub max_lag: Option<Duration>,
+    /// The fault in its settings for a standby.
+    pub setting_error: Option<String>,
+}
+
+/// The facts about a node that are also known while it is down.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Node {
+    /// The label `topology.kubernetes.io/zone`.
+    pub zone: Option<String>,
+    /// Whether it has a taint that evicts pods and keeps their replacements away.
+    pub evicts: bool,
+    /// The last renewal of its Lease.
+    pub renewed: Option<Timestamp>,
+    /// The time after which it stops its pods by self-fencing.
+    pub fences_after: Option<Duration>,
 }
 
 /// The state of a host.
@@ -119,6 +145,22 @@ impl Volume {
         self.claim.as_ref().map_or("", |claim| &claim.name)
     }
 
+    pub(crate) fn max_lag(&self) -> Option<Duration> {
+        self.claim.as_ref().filter(|claim| !claim.is_ephemeral)?.max_lag
+    }
+
+    /// Whether its claim asks for a standby.
+    #[must_use]
+    pub fn wants_standby(&self) -> bool {
+        self.max_lag().is_some()
+    }
+
+    /// The size of an image of its capacity.
+    #[must_use]
+    pub fn image_bytes(&self) -> u64 {
+        image_bytes(Quantity::from_bytes(self.capacity.cast_signed()))
+    }
+
     pub(crate) fn is_terminating(&self) -> bool {
         self.claim.as_ref().is_some_and(|claim| claim.is_terminating)
     }
@@ -139,12 +181,14 @@ impl Volume {
 
     /// The label of one of its copies, in its present generation.
     pub(crate) fn label(&self, role: Role) -> Label {
+        let standby = self.record.standby().filter(|_| matches!(role, Role::Current | Role::Closed));
         Label {
             volume: self.name.clone(),
             claim: self.claim.as_ref().filter(|claim| !claim.is_ephemeral).map(|claim| claim.name.clone()),
             capacity: self.capacity,
             generation: self.record.generation,
             role,
+            standby: standby.map(|standby| standby.at.clone()),
         }
     }
 }
@@ -176,8 +220,7 @@ impl World {
     /// A folder, which may be missing; `None` if its host is not up.
     #[must_use]
     pub fn folder(&self, at: &Location) -> Option<&Folder> {
-        static MISSING: Folder =
-            Folder { presence: Presence::Missing, label: None, users: Vec::new(), bytes: 0 };
+        static MISSING: LazyLock<Folder> = LazyLock::new(Folder::default);
         Some(self.inventory(&at.host)?.folders.get(&at.folder).unwrap_or(&MISSING))
     }
 
@@ -241,15 +284,31 @@ impl World {
         match self.sites.get(&at.host) {
             Some(Site::Up { .. }) => *is_in_doubt && self.presence(at) == Some(Presence::Missing),
             Some(Site::Absent(_)) if *is_in_doubt => true,
-            Some(Site::Silent(since) | Site::Absent(since)) => {
-                // The node may have returned after the time that the store was set back to.
-                let since = self.set_back.unwrap_or(*since).max(*since);
-                claim
-                    .failover_after
-                    .is_some_and(|limit| self.has_lasted(since, limit) && self.has_witness(limit))
-            }
-            _ => false,
+            _ => claim.failover_after.is_some_and(|limit| self.is_down_for(&at.host, limit)),
         }
+    }
+
+    /// Whether a volume has a standby, and its node has been down for long enough to use that.
+    #[must_use]
+    pub fn is_abandoned(&self, volume: &Volume) -> bool {
+        let home = &volume.record.at.host;
+        // Deleting a pod earlier would break the promise of self-fencing. A tenth allows for the rates of clocks.
+        let fencing = self.nodes.get(home).and_then(|node| node.fences_after).unwrap_or_default();
+        let delay = FAILOVER_DELAY.max(fencing + fencing / 10);
+        volume.wants_standby() && volume.record.standby().is_some() && self.is_down_for(home, delay)
+    }
+
+    fn is_down_for(&self, host: &str, limit: Duration) -> bool {
+        let Some(&(Site::Silent(since) | Site::Absent(since))) = self.sites.get(host) else { return false };
+        // The node may have returned after the time that the store was set back to.
+        self.has_lasted(self.set_back.unwrap_or(since).max(since), limit) && self.has_witness(limit)
+    }
+
+    /// Whether a host is up, but cordoned, not ready, or evicting pods.
+    #[must_use]
+    pub fn is_closed(&self, host: &str) -> bool {
+        let Some(Site::Up { is_cordoned, ready_since, .. }) = self.sites.get(host) else { return false };
+        *is_cordoned || ready_since.is_none() || self.nodes.get(host).is_some_and(|node| node.evicts)
     }
 
     /// Whether a node has been ready throughout `limit`. Otherwise the masters were cut off, and all nodes may return.
@@ -263,11 +322,20 @@ impl World {
         since.checked_add(limit).is_ok_and(|end| end <= self.now)
     }
 
-    /// Whether the plan for a volume depends on its pods.
+    /// Whether the plan depends on the pods.
+    #[must_use]
+    pub fn needs_pods(&self) -> bool {
+        self.volumes.values().any(|volume| self.is_busy(volume) || volume.wants_standby())
+    }
+
+    /// Whether a volume is getting another copy, or needs one.
     #[must_use]
     pub fn is_busy(&self, volume: &Volume) -> bool {
         let is_switching = volume.claim.is_some() && matches!(volume.record.phase, Phase::Switching(_));
-        is_switching || self.is_lost(volume) || self.transition_of(&volume.name).is_some()
+        is_switching
+            || self.is_lost(volume)
+            || self.is_abandoned(volume)
+            || self.transition_of(&volume.name).is_some()
     }
 
     /// Whether a copy is still of use. One that is not is ended, and its outcome is forgotten.
@@ -278,7 +346,8 @@ impl World {
                 && volume.record.at == job.to
                 && !self.rests(volume)
         };
-        let mut parts = self.transitions().flat_map(|(_, transition)| &transition.parts);
+        let own = self.transitions().filter(|(_, transition)| transition.generation == job.generation);
+        let mut parts = own.flat_map(|(_, transition)| &transition.parts);
         parts.any(|part| part.to == job.to) || self.claimed(&job.volume).is_some_and(is_filled)
     }
 

@@ -11,8 +11,9 @@ from table import FIRST_TIME, INT32, INT64, LAST_TIME, REPOSITORY
 
 # The annotations by the object on which they are read.
 ANNOTATIONS = {
-    "claim": "io/backup-interval io/failover-after",
-    "volume": "io/backup-request io/last-error io/last-backup io/state io/restore-if-lost io/provisioned-for io/fill",
+    "claim": "io/backup-interval io/failover-after io/standby io/standby-max-lag",
+    "volume": "io/backup-request io/last-error io/last-backup io/state io/restore-if-lost io/provisioned-for io/fill "
+    "io/unchanged",
     "snapshot content": "io/restore-size io/storage-class io/max-size",
     "node": "io/behind-nat io/faults io/kubelet-server io/local-volume-space io/local-volumes-unsized "
     "io/wireguard-endpoints io/wireguard-public-key io/answer",
@@ -26,7 +27,7 @@ ANNOTATIONS = {
 OTHER_NAMES = """
     io/AddressAssigned io/DirectoryCreated io/PortsReserved io/local io/node io/nvidia-runtime io/pool io/snapshot-data
     io/snapshot-source io/volume-is-moving local/addons local/dns local/pause io/certificate io/node-name io/v1
-    io/outdated-settings
+    io/outdated-settings io/Protected
 """
 # Kubernetes' annotations with numbers.
 FOREIGN = {
@@ -42,9 +43,11 @@ def documents(time: str, number: int) -> list[Any]:
     backup = {"time": time, "id": "0", "generation": number, "chosenIn": number}
     transition = {"generation": number, "revision": number, "isAutomatic": True, "stage": "copying", "parts": []}
     failure = {"time": time, "repeats": number % 2**32, "why": ""}
+    standby = {"at": "a/a.image", "of": "b/b.image", "inferiorSince": time}
     return [
         backup,
-        {"generation": number, "failure": failure, "transition": transition},
+        {"backup": "0", "digest": "", "until": time},
+        {"generation": number, "failure": failure, "transition": transition, "standby": standby},
         {"from": {"backup": backup}, "unplacedSince": time},
     ]
 

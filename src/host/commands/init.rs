@@ -55,6 +55,8 @@ pub(crate) const RBAC_MANIFEST: &str = include_str!("../../../deploy/addons/boot
 const DNS_MANIFEST: &str = include_str!("../../../deploy/addons/dns.yaml");
 /// The default StorageClass.
 const STORAGE_MANIFEST: &str = include_str!("../../../deploy/addons/storage.yaml");
+/// The StorageClass with standbys. Upgrades add it too.
+pub(crate) const REPLICATED_MANIFEST: &str = include_str!("../../../deploy/addons/replicated.yaml");
 
 /// Makes cluster DNS forward external names to the nodes' name servers.
 const DNS_FORWARD_MANIFEST: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dns, namespace: kube-system}\n\
@@ -232,7 +234,7 @@ fn addons(settings: &Settings, has_resolver: bool) -> Vec<String> {
     has_resolver
         .then_some(DNS_FORWARD_MANIFEST)
         .into_iter()
-        .chain([RBAC_MANIFEST, &dns, STORAGE_MANIFEST])
+        .chain([RBAC_MANIFEST, &dns, STORAGE_MANIFEST, REPLICATED_MANIFEST])
         .map(str::to_owned)
         .collect()
 }

@@ -89,7 +89,9 @@ fn depart(setup: Setup, drain_timeout: Option<Duration>, steps: &Steps, handle: 
         let kubeconfig = setup.host.paths.config.join(if is_master { "admin.conf" } else { "kubelet.conf" });
         steps.step("drain the node", |progress| {
             handle.block_on(async {
-                drain(&connect(&kubeconfig).await?, &setup.host.name, timeout, progress).await
+                drain(&connect(&kubeconfig).await?, &setup.host.name, timeout, progress).await?;
+                departure::wait_for_standbys(&setup, progress).await;
+                Ok::<_, Error>(())
             })
         })?;
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use cluster::{
-    api::{apply, connect, connect_locally},
+    api::{apply, connect, connect_locally, create_missing},
     skew,
 };
 use host_base::{DryRun, Error, Result, Steps};
@@ -240,6 +240,7 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
     if setup.host.is_server() {
         let client = handle.block_on(connect_locally(&setup.host))?;
         steps.step("RBAC rules for hosts", |_| handle.block_on(apply(&client, init::RBAC_MANIFEST)))?;
+        handle.block_on(create_missing(&client, init::REPLICATED_MANIFEST))?;
         handle.block_on(set_rollback(client, None))?;
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);

@@ -6,16 +6,15 @@ mod list;
 mod switch;
 
 use ::backup::{archive, restic::Repository};
-use cluster::api::{JOURNAL_HINT, apply, connect, wait};
-use host_base::{DryRun, Error, OutputFlags, Result, StepProgress, Steps};
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::{Api, Client, ResourceExt};
+use cluster::api::{JOURNAL_HINT, apply, connect, create_missing, wait};
+use host_base::{DryRun, OutputFlags, Result, StepProgress, Steps};
+use kube::Client;
 use tokio::runtime::Handle;
 
 use self::switch::Switch;
 pub use self::{
     claim::{ClaimFlags, ClaimName},
-    switch::{VolumeMoveFlags, VolumeRestoreFlags},
+    switch::{VolumeFailoverFlags, VolumeMoveFlags, VolumeRestoreFlags},
 };
 
 const SNAPSHOT_DEFINITIONS: &str = include_str!("../../../deploy/snapshots/definitions.yaml");
@@ -24,7 +23,7 @@ const SNAPSHOT_CLASS: &str = include_str!("../../../deploy/snapshots/class.yaml"
 /// `trireme volume …`
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum VolumeCommand {
-    /// List the local volumes with their nodes, their use and their last verified backups.
+    /// List the local volumes with their nodes, their use, their last verified backups and their standbys.
     List {
         /// List only the volumes of this namespace.
         #[arg(short, long)]
@@ -50,6 +49,9 @@ pub enum VolumeCommand {
     /// Move a claim to another node, with the other claims of its pods. The pods run during the copy, and are then
     /// deleted. No write is lost.
     Move(VolumeMoveFlags),
+    /// Give a claim the data of its standby, when its node or its folder is lost. Later writes are lost to its pods. Make
+    /// sure that they no longer run.
+    Failover(VolumeFailoverFlags),
     /// Give up the restore, move or failover of a claim.
     Cancel(ClaimFlags),
     /// Remove all locks of the backups' repository. Make sure that no restic is working on it.
@@ -89,6 +91,9 @@ pub(crate) fn volume(command: &VolumeCommand, steps: &Steps, handle: &Handle) ->
         VolumeCommand::Move(flags) => {
             perform(handle.block_on(switch::plan_move(client, flags))?, flags.plan, flags.yes)
         }
+        VolumeCommand::Failover(flags) => {
+            perform(handle.block_on(switch::plan_failover(client, &flags.claim))?, flags.plan, flags.yes)
+        }
         VolumeCommand::Cancel(ClaimFlags { claim, plan }) => {
             handle.block_on(switch::cancel(client, claim, *plan))
         }
@@ -107,15 +112,7 @@ pub(crate) fn volume(command: &VolumeCommand, steps: &Steps, handle: &Handle) ->
 }
 
 async fn enable_snapshots(client: &Client, progress: &mut StepProgress) -> Result<String> {
-    let definitions = Api::<CustomResourceDefinition>::all(client.clone());
-    for document in SNAPSHOT_DEFINITIONS.split("\n---\n") {
-        let definition: CustomResourceDefinition =
-            serde_saphyr::from_str(document).map_err(Error::api("parse a built-in manifest"))?;
-        match definitions.create(&kube::api::PostParams::default(), &definition).await {
-            Err(kube::Error::Api(status)) if status.is_already_exists() => {}
-            created => drop(created.map_err(Error::api(format!("create {}", definition.name_any())))?),
-        }
-    }
+    create_missing(client, SNAPSHOT_DEFINITIONS).await?;
     let create = async || apply(client, SNAPSHOT_CLASS).await.map_err(|error| error.with_cause());
     wait("the API of snapshots", JOURNAL_HINT, progress, create).await?;
     Ok("Local volumes can have VolumeSnapshots. Their default VolumeSnapshotClass is local.\n".into())

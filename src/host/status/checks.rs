@@ -50,7 +50,7 @@ pub(super) enum Check {
 const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid)";
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 21] = [
+const CHECKS: [(&str, Check); 22] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
@@ -71,6 +71,7 @@ const CHECKS: [(&str, Check); 21] = [
     ("the network between the nodes", Check::Api(network::links::examine)),
     ("cluster DNS, Services and the pod network", Check::Api(network::examine)),
     ("local volumes", Check::Api(volumes::examine)),
+    ("the standbys of volumes", Check::Api(volumes::standbys::examine)),
     ("dependencies on a single master", Check::Api(dependents)),
     ("this host's configuration", Check::AnyHost(configuration)),
     ("this master's backups", Check::Master(backups)),

@@ -1,6 +1,7 @@
 //! Checks bound local volumes: whether their folders exist and have space, and whether their backups are recent and sound.
 
 mod repository;
+pub(super) mod standbys;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -171,10 +172,8 @@ fn backup_problem(volume: &Volume<'_>, options: &BackupOptions, now: Timestamp) 
         }
         Ok((interval, _)) => interval?,
     };
-    let (last, error) = (
-        notes::record(volume.object)?.last_backup.map(|last| last.time),
-        annotation(&volume.object.metadata, LAST_ERROR),
-    );
+    let last = notes::backed_up_until(volume.object);
+    let error = annotation(&volume.object.metadata, LAST_ERROR);
     let due = last.map_or_else(
         || volume.object.creation_timestamp().map(|time| time.0),
         |time| time.checked_add(interval).ok(),

@@ -4,6 +4,7 @@
 //! - A pod's cgroup has its limits before any process runs in it, and is removed with the pod.
 //! - The parent cgroup of all pods excludes the reserved resources.
 
+pub(crate) mod freezer;
 mod hugetlb;
 pub(crate) mod names;
 mod slice;

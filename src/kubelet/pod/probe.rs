@@ -23,6 +23,7 @@ use super::{
 use crate::{
     context::Context,
     metrics::probes::Series,
+    os::cgroup::freezer::unpaused,
     podspec::{find, init_containers, name, namespace, resources::is_sidecar, spec, uid},
 };
 use handlers::Outcome;
@@ -176,7 +177,7 @@ impl ProbeWorker {
         loop {
             interval.tick().await;
             let begun = Instant::now();
-            let outcome = self.probe_once().await;
+            let outcome = unpaused(uid(&self.pod), Box::pin(self.probe_once())).await;
             self.record_failure_event(&outcome);
             let fine = match outcome {
                 Outcome::Success(_) | Outcome::Warning(_) => Some(true),

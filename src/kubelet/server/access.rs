@@ -1,7 +1,7 @@
 //! Authentication and authorization of kubelet API requests, delegated to the API server. Streaming requests need the
 //! verb `create`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -12,6 +12,7 @@ use axum::{
 };
 use client::{Attributes, Reviews, User};
 use futures::future::OptionFuture;
+use tokio::time::timeout;
 
 use super::app::text;
 use crate::config::{Config, Server};
@@ -27,6 +28,14 @@ const SUBRESOURCES: [(&str, &[&str]); 8] = [
     ("/healthz", &["healthz", "proxy"]),
     ("/configz", &["configz", "proxy"]),
 ];
+
+/// The timeout of a review of another kubelet. Standbys go on while the masters are down.
+const PEER_REVIEW_TIMEOUT: Duration = Duration::from_secs(1);
+const LATE_REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The name of the node that has sent a request.
+#[derive(Clone)]
+pub(super) struct PeerNode(pub(super) String);
 
 /// Authenticates and authorizes requests.
 pub(super) struct Access {
@@ -73,6 +82,42 @@ fn token(request: &Request) -> Option<String> {
     value.strip_prefix("Bearer ").map(str::to_owned)
 }
 
+/// Passes on a request with a node's certificate, unless the API server no longer accepts that. The handler authorizes it.
+pub(super) async fn check_peer(
+    State(access): State<Arc<Access>>,
+    mut request: Request<Body>,
+    next: Next,
+) -> Response {
+    let Some(user) = access.certificate_user(&request) else {
+        return text(StatusCode::UNAUTHORIZED, "Unauthorized");
+    };
+    let is_node = user.groups.iter().any(|group| group == "system:nodes");
+    let Some(name) = user.name.strip_prefix("system:node:").filter(|_| is_node) else {
+        return text(StatusCode::FORBIDDEN, "only a node may update a standby");
+    };
+    let own_node = Attributes::Node { verb: "get", name: name.into(), subresource: "" };
+    let reviewed = user.clone();
+    // A slow review goes on, and its cached result applies to the next request.
+    let review = tokio::spawn(timeout(LATE_REVIEW_TIMEOUT, async move {
+        access.reviews.allows(&reviewed, own_node).await
+    }));
+    if matches!(timeout(PEER_REVIEW_TIMEOUT, review).await, Ok(Ok(Ok(Some(false))))) {
+        return text(
+            StatusCode::FORBIDDEN,
+            format!("the API server does not accept this certificate of node {name}"),
+        );
+    }
+    mark_authenticated(&request);
+    request.extensions_mut().insert(PeerNode(name.into()));
+    next.run(request).await
+}
+
+fn mark_authenticated(request: &Request) {
+    if let Some(peer) = request.extensions().get::<serve::Peer>() {
+        peer.connection.mark_authenticated();
+    }
+}
+
 /// Passes a request on, or responds 401 or 403; 500 if the API server cannot be queried.
 pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Body>, next: Next) -> Response {
     let (certified, token) =
@@ -95,9 +140,7 @@ pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Bo
     for subresource in subresources {
         match access.allows(&user, verb, subresource).await {
             Some(true) => {
-                if let Some(peer) = request.extensions().get::<serve::Peer>() {
-                    peer.connection.mark_authenticated();
-                }
+                mark_authenticated(&request);
                 return next.run(request).await;
             }
             Some(false) => {}

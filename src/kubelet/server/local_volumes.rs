@@ -7,6 +7,7 @@
 //! PUT                              takes it out of the trash
 //! PATCH ?bytes=N                   enlarges it
 //! GET /usage                       measures it
+//! GET /digest                      answers with a value that changes with its files, or null
 //! PUT /label                       changes its label; 409 if it has another one than expected
 //! POST /export[?live=true]         answers with a tar archive; `live` is for backups, also of a directory in use
 //! POST /export/failure             answers with the reason why the last archive broke off
@@ -17,8 +18,9 @@
 //! ```
 
 mod bodies;
+pub(super) mod standbys;
 
-use std::{collections::BTreeMap, io, os::unix::net::UnixStream, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
@@ -41,13 +43,16 @@ use crate::{
     Error,
     error::Result,
     os::blocking,
-    volume::local::{
-        self,
-        copy::{self, Size, Source},
-        inventory,
-        lifecycle::{self, RemoveError},
-        space::Space,
-        transfer::{source::Round, target},
+    volume::{
+        local::{
+            self,
+            copy::{self, Size, Source},
+            inventory,
+            lifecycle::{self, RemoveError},
+            space::Space,
+            transfer::{self, source::Round, target},
+        },
+        replication::progress,
     },
 };
 
@@ -56,8 +61,6 @@ const BUFFER_BYTES: usize = 64 << 10;
 const IN_USE_HEADER: &str = "trireme-in-use";
 /// The longest pause in an archive, which is longer than the master's own limit.
 const IMPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
-/// The longest pause in a round. A master that has lost power does not close its connections.
-const ROUND_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The purpose of all requests that fill a folder.
 const FILLING: (&str, Duration) = ("import", Duration::MAX);
 
@@ -65,6 +68,12 @@ struct Volumes {
     space: Space,
     /// The reason why a folder's last export broke off, until it is queried.
     export_failures: Mutex<BTreeMap<String, String>>,
+}
+
+impl Volumes {
+    fn new(space: Space) -> Arc<Self> {
+        Arc::new(Self { space, export_failures: Mutex::default() })
+    }
 }
 
 type Shared = State<Arc<Volumes>>;
@@ -84,6 +93,9 @@ pub(super) fn router(space: Space) -> Router {
     let folder = Router::new()
         .route("/", get(check).put(restore).delete(remove).patch(grow))
         .route("/usage", get(usage))
+        .route("/digest", get(digest))
+        .route("/standby/flush", post(standbys::flush))
+        .route("/standby/promote", post(standbys::promote))
         .route("/label", put(relabel))
         .route("/export", post(export))
         .route("/export/failure", post(export_failure))
@@ -92,9 +104,9 @@ pub(super) fn router(space: Space) -> Router {
         .route("/transfer/send", post(send_round))
         .route("/transfer/receive", post(receive_round));
     Router::new()
-        .route("/local-volumes", get(list))
+        .route("/local-volumes", get(list).put(standbys::set_peers))
         .nest("/local-volumes/{name}", folder)
-        .with_state(Arc::new(Volumes { space, export_failures: Mutex::default() }))
+        .with_state(Volumes::new(space))
 }
 
 /// Runs `work` on a folder, on a thread of its own. Requests with the same `purpose` take turns.
@@ -191,12 +203,26 @@ fn respond(outcome: Result<impl IntoResponse>) -> Response {
 
 async fn list(State(volumes): Shared) -> Response {
     let all = local::folder(&volumes.space.root, "");
-    let read = blocking::call(&all, "inventory", blocking::TIMEOUT, move |_| inventory::read(&volumes.space));
+    let read = blocking::call(&all, "inventory", blocking::TIMEOUT, move |_| {
+        let root = &volumes.space.root;
+        let mut inventory = inventory::read(&volumes.space)?;
+        let mut sending = progress::list(root);
+        for (name, folder) in &mut inventory.folders {
+            if let Some(progress) = sending.remove(&local::folder(root, name)) {
+                folder.replication.error = progress.error;
+            }
+        }
+        Ok(inventory)
+    });
     respond(read.await.map_err(Error::file("reach", &all)).flatten().map(Json))
 }
 
 async fn usage(State(volumes): Shared, Path(name): Path<String>) -> Response {
     respond(on_folder(volumes, name, ("usage", blocking::TIMEOUT), inventory::usage).await.map(Json))
+}
+
+async fn digest(State(volumes): Shared, Path(name): Path<String>) -> Response {
+    respond(on_folder(volumes, name, ("digest", Duration::MAX), inventory::digest).await.map(Json))
 }
 
 async fn relabel(State(volumes): Shared, Path(name): Path<String>, body: Bytes) -> Response {
@@ -279,7 +305,7 @@ async fn send_round(
     body: Body,
 ) -> Response {
     let start = |request| start_round(volumes, name, request, options.last);
-    respond(bodies::read_with(body, ROUND_IDLE_TIMEOUT, start).await)
+    respond(bodies::read_with(body, transfer::IDLE_TIMEOUT, start).await)
 }
 
 /// A failure after the start is part of the stream.
@@ -289,7 +315,8 @@ async fn start_round(
     request: bodies::Input,
     is_last: bool,
 ) -> Result<Body> {
-    let (output, changes) = socket_pair().map_err(Error::file("open a socket in", &volumes.space.root))?;
+    let (output, changes) =
+        transfer::stream().map_err(Error::file("open a socket in", &volumes.space.root))?;
     let (start, started) = oneshot::channel();
     let send = move |space: &Space, name: &str| {
         let round = Round::open(space, name, request, is_last)?;
@@ -299,15 +326,7 @@ async fn start_round(
     let work = on_folder(volumes, name, ("send", Duration::MAX), send).boxed();
     // The thread goes on without its future.
     drop(bodies::wait_for_start(started, work).await?);
-    Ok(Body::from_stream(ReaderStream::with_capacity(changes, BUFFER_BYTES)))
-}
-
-/// A writer that blocks, with its reader. Unlike a pipe, a socket has a timeout.
-fn socket_pair() -> io::Result<(UnixStream, tokio::net::UnixStream)> {
-    let (writer, reader) = UnixStream::pair()?;
-    writer.set_write_timeout(Some(ROUND_IDLE_TIMEOUT))?;
-    reader.set_nonblocking(true)?;
-    Ok((writer, tokio::net::UnixStream::from_std(reader)?))
+    Ok(changes)
 }
 
 async fn receive_round(
@@ -321,7 +340,7 @@ async fn receive_round(
             target::receive(space, name, options.bytes, changes).inspect_err(|error| log_failure(name, error))
         })
     };
-    done(bodies::read_with(body, ROUND_IDLE_TIMEOUT, receive).await)
+    done(bodies::read_with(body, transfer::IDLE_TIMEOUT, receive).await)
 }
 
 #[cfg(test)]

@@ -100,6 +100,7 @@ pub(super) async fn kubelet_metrics(State(app): Shared) -> Response {
         page.sample("kubelet_evictions", &[("eviction_signal", signal)], count, None);
     }
     write_volumes(&mut page, &disks::claims(&app.context, &snapshots).await);
+    write_standbys(&mut page, &app.context);
     let pods = snapshots.iter().filter(|one| !one.terminated);
     let pods = pods.map(|one| (&*one.allocated, one.view.ready_sandbox().is_some()));
     page.metric("volume_manager_total_volumes", "gauge");
@@ -152,6 +153,16 @@ fn write_volumes(page: &mut Exposition, claims: &disks::Claims) {
                 page.sample(&name, &labels, values[place], None);
             }
         }
+    }
+}
+
+fn write_standbys(page: &mut Exposition, context: &Context) {
+    let name = "kubelet_volume_standby_lag_seconds";
+    page.metric(name, "gauge");
+    for progress in volume::replication::progress::list(&context.config.root).values() {
+        let (namespace, claim) = progress.claim.split_once('/').unwrap_or_default();
+        let lag = progress.lag().map_or("+Inf".into(), |seconds| format!("{seconds:.3}"));
+        page.sample(name, &[("namespace", namespace), ("persistentvolumeclaim", claim)], lag, None);
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use super::app::{Pairs, Shared, flag, text};
 use crate::{
     manager::Manager,
+    os::cgroup::freezer::delay_pause,
     podspec::{find_any, spec, uid},
     runtime::{Runtime, cri, label},
 };
@@ -77,6 +78,7 @@ impl Target {
         let missing = || failure(format!("container not found (\"{}\")", self.container));
         let container_id = self.running(runtime, pod).await?.ok_or_else(missing)?;
         let cmd = pairs.iter().filter(|(key, _)| key == "command").map(|(_, value)| value.clone()).collect();
+        delay_pause(uid(pod)).await;
         runtime
             .exec(cri::ExecRequest { container_id, cmd, tty, stdin, stdout, stderr })
             .await

@@ -14,6 +14,7 @@ pub(crate) mod image;
 pub(crate) mod inventory;
 pub(crate) mod labels;
 pub(crate) mod lifecycle;
+pub(crate) mod peers;
 mod records;
 pub(crate) mod space;
 mod target;
@@ -127,7 +128,7 @@ fn names(directory: &Path, has_type: fn(&fs::FileType) -> bool) -> Result<Vec<St
     Ok(names)
 }
 
-fn check_disk(root: &Path) -> Result<()> {
+pub(super) fn check_disk(root: &Path) -> Result<()> {
     disk::check_local(root, &root.join(FOLDER))
 }
 

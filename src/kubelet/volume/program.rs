@@ -32,6 +32,10 @@ pub(super) struct Exit {
 }
 
 impl Exit {
+    pub(super) fn named(self, name: &str) -> Self {
+        Self { name: name.into(), ..self }
+    }
+
     pub(super) fn into_result(self) -> Result<()> {
         let Self { status, message, name } = self;
         if status.success() {

@@ -85,6 +85,7 @@ fn first_label(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Labe
         capacity: capacity(volume).value().unsigned_abs(),
         generation: 0,
         role: Role::Current,
+        standby: None,
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meta::rules::local_volume::{Kind, Location};
 
-use super::{Progress, first, labelled, newer_copy, owner, unkept, until};
+use super::{Progress, first, labelled, newer_copy, owner, standby, unkept, until};
 use crate::{
     Phase, Site, Step, Volume, World,
     disk::{Folder, Label, Presence, Role},
@@ -25,11 +25,19 @@ pub(super) fn plan(world: &World) -> Vec<Step> {
         kept.intersection(&taken).filter_map(|at| unkept(world, at).err()).flatten().collect();
     let parts = world.transitions().flat_map(|(_, transition)| &transition.parts);
     taken.extend(parts.flat_map(|part| [&part.from, &part.to]));
+    let claimed = others.iter().filter(|volume| volume.claim.is_some());
+    let standbys = claimed.filter_map(|volume| Some(&volume.record.standby.as_ref()?.at));
+    // A record that was set back can name a folder that has had another role since.
+    taken.extend(standbys.filter(|at| world.label(at).is_some_and(Label::is_standby)));
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for at in &kept {
         *counts.entry(at.host.clone()).or_default() += 1;
     }
     for (at, folder) in world.folders() {
+        if let Err(due) = end_sending(world, &at, folder) {
+            steps.extend(due);
+            continue;
+        }
         if taken.contains(&at) || Kind::of(&at.folder) == Kind::Snapshot {
             continue;
         }
@@ -48,6 +56,16 @@ pub(super) fn plan(world: &World) -> Vec<Step> {
     steps
 }
 
+/// Takes the standby out of the label of a folder that has lost its claim.
+fn end_sending(world: &World, at: &Location, folder: &Folder) -> Progress {
+    match &folder.label {
+        Some(label) if folder.presence == Presence::Present && owner(world, at).is_none() => {
+            labelled(world, at, Label { standby: None, ..label.clone() })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Whether the current copy `at` is lost, or is being replaced while its node is down. The copy that it was moved from is then
 /// no longer a spare one.
 fn is_given_up(world: &World, volume: &Volume, at: &Location) -> bool {
@@ -61,6 +79,11 @@ fn is_given_up(world: &World, volume: &Volume, at: &Location) -> bool {
 
 /// Labels or discards a folder. It is to be kept if nothing is left to do.
 fn tidy(world: &World, at: &Location, folder: &Folder, owner: Option<&Volume>, is_kept: bool) -> Progress {
+    if let Some(label @ Label { role: Role::Standby(of), .. }) = &folder.label {
+        // A record that was set back may not know yet that this standby has taken over.
+        until(owner.is_none_or(|volume| newer_copy(world, volume).is_none()))?;
+        return standby::end(world, at, label, of);
+    }
     let role = folder.label.as_ref().map(|label| &label.role);
     if let (Some(Role::Moved(next)), Presence::Trashed, Some(volume)) = (role, folder.presence, owner) {
         first(is_given_up(world, volume, next).then(|| Step::TakeBack(at.clone())))?;
@@ -81,7 +104,7 @@ fn tidy(world: &World, at: &Location, folder: &Folder, owner: Option<&Volume>, i
     match role {
         Some(Role::Staged) => discard(),
         Some(Role::Moved(next)) if *next == record.at => discard(),
-        Some(Role::Moved(_) | Role::Replaced(_)) => Ok(()),
+        Some(Role::Moved(_) | Role::Replaced(_) | Role::Standby(_)) => Ok(()),
         None | Some(Role::Current | Role::Closed) => {
             labelled(world, at, volume.label(Role::Replaced(record.at.clone())))
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use meta::rules::local_volume::Location;
 
-use super::{Progress, first, labelled, owner, stopped, unkept, until, write};
+use super::{Progress, first, labelled, owner, standby, stopped, unkept, until, write};
 use crate::{
     Former, Job, Phase, Pod, Record, Site, Source, Step, Volume, World,
     disk::{Label, Presence, Role},
@@ -38,7 +38,7 @@ fn settle(world: &World, volume: &Volume) -> Progress {
         (Phase::Filling(source), _) => fill(world, volume, source),
         (_, None | Some(Presence::Missing)) => Ok(()),
         (Phase::Switching(former), _) => switch(world, volume, former.as_ref()),
-        (Phase::Open, _) => open(world, volume),
+        (Phase::Open, _) => open(world, volume).and_then(|()| standby::maintain(world, volume)),
     }
 }
 
@@ -48,7 +48,7 @@ pub fn newer_copy(world: &World, volume: &Volume) -> Option<(u64, Location)> {
     let record = &volume.record;
     let testimony = |at: &Location, label: &Label| match &label.role {
         _ if label.volume != volume.name || Mutant::IgnoresLabels.is_on() => None,
-        Role::Staged => None,
+        Role::Staged | Role::Standby(_) => None,
         Role::Current | Role::Closed => Some((label.generation, at.clone())),
         Role::Replaced(next) | Role::Moved(next) => Some((label.generation, next.clone())),
     };
@@ -75,8 +75,13 @@ fn fill(world: &World, volume: &Volume, source: &Source) -> Progress {
     if world.presence(&record.at) == Some(Presence::Missing) {
         labelled(world, &record.at, volume.label(Role::Staged))?;
     }
-    let job =
-        Job { volume: volume.name.clone(), source: source.clone(), to: record.at.clone(), is_final: true };
+    let job = Job {
+        volume: volume.name.clone(),
+        generation: record.generation,
+        source: source.clone(),
+        to: record.at.clone(),
+        is_final: true,
+    };
     let filled = || write(volume, Record { phase: Phase::Open, failure: None, ..record.clone() });
     first([match world.outcomes.get(&job) {
         _ if world.is_present(&record.at) => filled(),
@@ -100,13 +105,15 @@ fn switch(world: &World, volume: &Volume, former: Option<&Former>) -> Progress {
     if let Some(former) = former {
         retire(world, volume, former)?;
     }
-    let is_other_copy = |place: &Location, label: &Label| place != at && label.volume == volume.name;
     let mut users = Vec::new();
-    for (place, folder) in world.folders() {
-        if let Some(label) = folder.label.as_ref().filter(|label| is_other_copy(&place, label)) {
-            if label.is_current() {
-                labelled(world, &place, volume.label(Role::Replaced(at.clone())))?;
-            }
+    for (place, folder) in world.folders().filter(|(place, _)| place != at) {
+        let Some(label) = &folder.label else { continue };
+        let is_own = label.volume == volume.name;
+        if is_own && label.is_current() {
+            labelled(world, &place, volume.label(Role::Replaced(at.clone())))?;
+        }
+        // Before the store was set back, a later volume of the claim may have taken a former copy.
+        if is_own || label.claim.as_deref() == Some(volume.claim_name()) {
             users.extend(&folder.users);
         }
     }

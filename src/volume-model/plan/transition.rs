@@ -32,11 +32,12 @@ pub(super) fn plan(world: &World, lead: &Volume, transition: &Transition) -> Vec
     }
 }
 
-fn job(part: &Part, is_final: bool) -> Job {
-    Job { volume: part.volume.clone(), source: part.source.clone(), to: part.to.clone(), is_final }
-}
-
 impl Planner<'_> {
+    fn job(&self, part: &Part, is_final: bool) -> Job {
+        let Part { volume, source, to, .. } = part.clone();
+        Job { volume, generation: self.transition.generation, source, to, is_final }
+    }
+
     /// The parts whose volumes still have their claims.
     fn parts(&self) -> impl Iterator<Item = (&Part, &Volume)> {
         self.transition.parts.iter().filter_map(|part| Some((part, self.world.claimed(&part.volume)?)))
@@ -77,15 +78,22 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether pods may have used the new copies before the store was set back.
+    /// Whether a new copy was opened. That happens if the leader is deleted, which `trireme undo` can bring back.
+    fn is_opened(&self, part: &Part, volume: &Volume) -> bool {
+        let is_current = self.world.label(&part.to).is_some_and(Label::is_current);
+        volume.record.at == part.to && (volume.record.phase == Phase::Open || is_current)
+    }
+
+    /// Whether pods may have used the new copies, as before the store was set back.
     fn may_have_ended(&self) -> bool {
         let world = self.world;
         let is_unused = |part: &Part| match world.label(&part.to) {
-            Some(label) => label.role == Role::Staged,
+            Some(label) => matches!(label.role, Role::Staged | Role::Standby(_)),
             // The old copy would name its successor.
             None => world.is_down(&part.to.host) && world.label(&part.from).is_some_and(Label::is_current),
         };
         self.is_stale() && !self.transition.parts.iter().all(is_unused)
+            || self.parts().any(|(part, volume)| self.is_opened(part, volume))
     }
 
     fn obstacle_to_copy(&self, part: &Part) -> Option<String> {
@@ -99,7 +107,11 @@ impl Planner<'_> {
         {
             return Some(format!("the claim {} has got other data meanwhile", volume.claim_name()));
         }
-        let failure = |is_final| world.outcomes.get(&job(part, is_final))?.clone().err();
+        let is_wanted_here = !world.is_closed(&part.from.host) && world.inventory(&part.from.host).is_some();
+        if self.transition.is_for_drain && self.transition.stage == Stage::Copying && is_wanted_here {
+            return Some(format!("node {} takes pods again", part.from.host));
+        }
+        let failure = |is_final| world.outcomes.get(&self.job(part, is_final))?.clone().err();
         let is_gone = |at| world.presence(at).is_some_and(|presence| presence != Presence::Present);
         match part.source {
             Source::Present if world.is_down(&part.from.host) => {
@@ -125,7 +137,7 @@ impl Planner<'_> {
         if world.is_down(host) {
             return Some(format!("node {host} is down"));
         }
-        let is_made = self.transition.is_committed() || world.outcomes.contains_key(&job(part, true));
+        let is_made = self.transition.is_committed() || world.outcomes.contains_key(&self.job(part, true));
         let is_gone = |folder: &Folder| folder.presence != Presence::Present || folder.label.is_none();
         if is_made && world.folder(&part.to).is_some_and(is_gone) && !Mutant::SwitchesFirst.is_on() {
             return Some(format!("the folder {} is missing", part.to));
@@ -172,12 +184,12 @@ impl Planner<'_> {
                 // The folder may be that of the claim's predecessor.
                 return labelled(world, &part.to, volume.label(Role::Replaced(part.from.clone())));
             }
-            labelled(
-                world,
-                &part.to,
-                Label { generation: self.transition.generation, ..volume.label(Role::Staged) },
-            )?;
-            self.run(job(part, part.source != Source::Present))
+            // A standby keeps its role until the switch, so that it is still there if the transition is given up.
+            if !volume.record.is_standby(&part.to) {
+                let staged = Label { generation: self.transition.generation, ..volume.label(Role::Staged) };
+                labelled(world, &part.to, staged)?;
+            }
+            self.run(self.job(part, part.source != Source::Present))
         }))
     }
 
@@ -193,7 +205,7 @@ impl Planner<'_> {
         let users: Vec<&String> = folders.flat_map(|folder| &folder.users).collect();
         stopped(world, world.pods.iter().filter(|pod| users.contains(&&pod.uid)))?;
         until(users.is_empty())?;
-        all(self.moves().map(|(part, _)| self.run(job(part, true))))
+        all(self.moves().map(|(part, _)| self.run(self.job(part, true))))
     }
 
     fn confirm(&self) -> Progress {
@@ -211,6 +223,7 @@ impl Planner<'_> {
                 }
                 Source::Backup(backup) => Some(BackupRef { chosen_in: Some(generation), ..backup.clone() }),
                 Source::Present => named,
+                Source::Standby(moment) => named.filter(|named| named.time <= *moment),
                 _ => None,
             };
             let former = Former { at: part.from.clone(), is_moved: part.source == Source::Present };
@@ -237,8 +250,9 @@ impl Planner<'_> {
     }
 
     fn point_back(&self) -> Progress {
-        let pointed =
-            self.parts().filter(|(_, volume)| volume.record.generation == self.transition.generation);
+        let pointed = self.parts().filter(|(part, volume)| {
+            volume.record.generation == self.transition.generation && !self.is_opened(part, volume)
+        });
         all(pointed.map(|(part, volume)| {
             unkept(self.world, &part.from)?;
             let phase = Phase::Switching(None);

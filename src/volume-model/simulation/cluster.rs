@@ -15,6 +15,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 use super::{
     Checked,
     rules::{Data, Judge},
+    standbys::{MAX_LAG, Replica},
 };
 use crate::{
     Claim, Job, Phase, Pod, Record, Site, Source, Volume, World,
@@ -42,6 +43,8 @@ pub(super) struct Node {
     /// The number of folders that its disk can hold.
     pub(super) slots: usize,
     pub(super) is_cordoned: bool,
+    /// Whether its kubelet reaches the other kubelets.
+    pub(super) has_link: bool,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +52,7 @@ pub(super) struct Stored {
     pub(super) presence: Presence,
     pub(super) label: Option<Label>,
     pub(super) data: Data,
+    pub(super) replica: Replica,
 }
 
 /// The pod of an application.
@@ -85,6 +89,8 @@ pub(super) struct Cluster {
     pub(super) outcomes: BTreeMap<Job, Result<(), String>>,
     pub(super) judge: Judge,
     pub(super) reached: BTreeSet<&'static str>,
+    /// Whether claims may ask for standbys.
+    pub(super) has_standbys: bool,
     is_logged: bool,
     counter: u64,
 }
@@ -92,7 +98,13 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(seed: u64, is_logged: bool) -> Self {
         let now = Timestamp::from_second(1000).unwrap();
-        let node = || Node { power: Power::On, since: Timestamp::UNIX_EPOCH, slots: 12, is_cordoned: false };
+        let node = || Node {
+            power: Power::On,
+            since: Timestamp::UNIX_EPOCH,
+            slots: 12,
+            is_cordoned: false,
+            has_link: true,
+        };
         Self {
             random: SmallRng::seed_from_u64(seed),
             now,
@@ -108,6 +120,7 @@ impl Cluster {
             outcomes: BTreeMap::new(),
             judge: Judge::default(),
             reached: BTreeSet::new(),
+            has_standbys: seed % 2 == 1,
             is_logged,
             counter: 1,
         }
@@ -179,7 +192,7 @@ impl Cluster {
         if is_full || world.volumes.values().any(|volume| world.is_lost(volume)) {
             world.catalog = Some(Ok(self.catalog()));
         }
-        if is_full || world.volumes.values().any(|volume| world.is_busy(volume)) {
+        if is_full || world.needs_pods() {
             world.pods = self.apps.iter().zip(APPS).map(|(app, claims)| self.pod(app, claims)).collect();
         }
         world
@@ -199,13 +212,18 @@ impl Cluster {
                 label: stored.label.clone(),
                 users: self.users(at),
                 bytes: 0,
+                replication: self.replication(at),
             };
             (at.folder.clone(), folder)
         };
         let free = node.slots.saturating_sub(self.count(host, Presence::Present)) as u64;
         let available = free * image_bytes(Quantity::from_bytes(CAPACITY));
-        let inventory =
-            Inventory { folders: self.on(host).map(folder).collect(), available, has_images: true };
+        let inventory = Inventory {
+            folders: self.on(host).map(folder).collect(),
+            available,
+            has_images: true,
+            ..Inventory::default()
+        };
         Site::Up { ready_since: Some(node.since), is_cordoned: node.is_cordoned, inventory }
     }
 
@@ -266,9 +284,16 @@ impl Cluster {
         let phase = if is_clone { Phase::Filling(Source::Claim) } else { Phase::Open };
         let record =
             Record { phase, ..Record::new(Location { host: host.into(), folder: format!("{name}.image") }) };
-        let failover_after = self.chance(80).then_some(Duration::from_secs(10));
-        let claim =
-            Some(Claim { name: claim.into(), is_unused: !is_clone, failover_after, ..Claim::default() });
+        let max_lag = (self.has_standbys && self.chance(85)).then_some(MAX_LAG);
+        let failover_after =
+            self.chance(if max_lag.is_some() { 20 } else { 80 }).then_some(Duration::from_secs(10));
+        let claim = Some(Claim {
+            name: claim.into(),
+            is_unused: !is_clone,
+            failover_after,
+            max_lag,
+            ..Claim::default()
+        });
         let volume = Volume {
             name: name.clone(),
             created: self.now,
@@ -311,6 +336,7 @@ impl Cluster {
         for (volume, at) in &self.apps[app].mounts {
             let stored = self.disks.get_mut(at).unwrap();
             stored.data = self.judge.write(volume, stored.data);
+            self.judge.written.insert(at.clone(), self.now);
         }
     }
 
@@ -342,7 +368,8 @@ impl Cluster {
                 self.accept_loss();
             }
         }
-        self.disks.insert(at.clone(), Stored { presence: Presence::Present, label, data });
+        self.disks
+            .insert(at.clone(), Stored { presence: Presence::Present, label, data, ..Stored::default() });
         Ok(())
     }
 

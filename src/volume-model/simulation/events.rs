@@ -8,12 +8,14 @@ use rand::Rng;
 use super::{
     Checked,
     cluster::{APPS, Cluster, HOSTS, Power},
+    standbys::MAX_LAG,
 };
 use crate::{
     Phase, Source, Volume, Wanted,
     backups::{Backup, Health},
     cancel, choose_backup,
     disk::{Label, Presence},
+    failover,
     mutant::Mutant,
     request,
 };
@@ -43,6 +45,12 @@ const EVENTS: &[(&str, usize, Event)] = &[
     ("fill or free the disk", 2, Cluster::fill),
     ("cordon or uncordon", 1, |cluster, _, host| {
         cluster.nodes.get_mut(host).map(|node| node.is_cordoned ^= true)
+    }),
+    ("drain", 2, Cluster::drain),
+    ("fail over by hand", 1, Cluster::fail_over),
+    ("gain or lose a standby", 1, Cluster::toggle_standby),
+    ("cut or mend a link", 1, |cluster, _, host| {
+        cluster.nodes.get_mut(host).map(|node| node.has_link ^= true)
     }),
     ("an hour passes", 1, |cluster, _, _| {
         cluster.now.checked_add(Duration::from_secs(3600)).ok().map(|later| cluster.now = later)
@@ -82,6 +90,25 @@ impl Cluster {
         let transition = request(&self.world(true), volume, source, node).ok()?;
         self.log(format_args!("requested: {transition:?}"));
         self.store.volumes.get_mut(&volume.name)?.record = volume.record.beginning(transition);
+        Some(())
+    }
+
+    fn drain(&mut self, volume: &Volume, _: &str) -> Option<()> {
+        let home = &volume.record.at.host;
+        self.nodes.iter_mut().for_each(|(host, node)| node.is_cordoned = host == home);
+        self.apps.iter_mut().for_each(|app| app.is_terminating |= app.host.as_ref() == Some(home));
+        Some(())
+    }
+
+    fn fail_over(&mut self, volume: &Volume, _: &str) -> Option<()> {
+        let transition = failover(&self.world(true), volume).ok()?;
+        self.store.volumes.get_mut(&volume.name)?.record = volume.record.beginning(transition);
+        Some(())
+    }
+
+    fn toggle_standby(&mut self, volume: &Volume, _: &str) -> Option<()> {
+        let claim = self.store.volumes.get_mut(&volume.name)?.claim.as_mut().filter(|_| self.has_standbys)?;
+        claim.max_lag = claim.max_lag.xor(Some(MAX_LAG));
         Some(())
     }
 

@@ -41,6 +41,7 @@ impl Cluster {
                 self.advance(app)?;
             }
         }
+        self.replicate(has_faults);
         for step in &steps {
             self.log(format_args!("{step:?}"));
             let fails = has_faults && self.chance(5);
@@ -74,9 +75,8 @@ impl Cluster {
                 volume.record = Record::clone(record);
             }
             Step::Relabel(at, change) => {
-                let stored = self.disks.entry(at.clone()).or_default();
-                if stored.label == change.expected {
-                    stored.label = Some(change.label.clone());
+                if self.disks.get(at).and_then(|stored| stored.label.as_ref()) == change.expected.as_ref() {
+                    self.relabel(at, &change.label);
                 }
             }
             Step::Stop { pod, is_forced } => {
@@ -90,6 +90,7 @@ impl Cluster {
                 self.reached.insert("take back");
                 self.take_back(at);
             }
+            Step::Discard(at) if matches!(self.role(at), Some(Role::Standby(_))) => self.purge(at),
             Step::Discard(at) if self.read(at).is_none() => self.purge(at),
             Step::Discard(at) => {
                 self.check_discard(at)?;
@@ -115,6 +116,10 @@ impl Cluster {
     }
 
     fn copy(&mut self, job: &Job) -> Result<(), String> {
+        let record = self.store.volumes[&job.volume].record.clone();
+        if record.is_standby(&job.to) {
+            return self.copy_to_standby(job, &record.at);
+        }
         if self.read(&job.to).is_some() {
             return Ok(());
         }
@@ -142,7 +147,7 @@ impl Cluster {
                 sound.find(|(backup, _)| backup.id == named.id).map(|(_, data)| *data)
             }
             Source::Empty => Some(Data::EMPTY),
-            Source::Former => None,
+            Source::Former | Source::Standby(_) => None,
         }
     }
 

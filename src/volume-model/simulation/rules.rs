@@ -21,6 +21,8 @@ pub(super) struct Data(usize);
 impl Data {
     pub(super) const EMPTY: Self = Self(0);
     pub(super) const DRILL: Self = Self(usize::MAX);
+    /// The content of an incomplete snapshot.
+    pub(super) const TORN: Self = Self(usize::MAX - 1);
 }
 
 #[derive(Default)]
@@ -36,15 +38,20 @@ pub(super) struct Judge {
     chosen: BTreeMap<String, jiff::Timestamp>,
     /// The last states of all lines of writes. Each must stay on a disk.
     precious: BTreeSet<Data>,
-    /// The folders that could not be told that their volume went on elsewhere, because their node was off or its disk is new.
+    /// The folders that could not be told that their volume went on elsewhere, because their node was off or its disk is new,
+    /// and those that a later volume of the claim has taken.
     pub(super) uninformed: BTreeSet<Location>,
     /// The volumes that ran on such a folder after the store was set back. Neither line of their writes is the newest.
     forked: BTreeSet<String>,
+    /// The data of each folder with a standby, at the times of its cycles.
+    pub(super) moments: BTreeMap<(Location, jiff::Timestamp), Data>,
+    /// The time of each folder's last write.
+    pub(super) written: BTreeMap<Location, jiff::Timestamp>,
     /// The ID of each volume's last backup.
     pub(super) last_backups: BTreeMap<String, String>,
 }
 
-fn require(holds: bool, broken: impl FnOnce() -> String) -> Checked {
+pub(super) fn require(holds: bool, broken: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(broken()) }
 }
 
@@ -64,7 +71,7 @@ impl Judge {
 
     /// Whether `later` has all writes of `earlier`.
     fn follows(&self, mut later: Data, earlier: Data) -> bool {
-        while later > earlier && later != Data::DRILL {
+        while later > earlier && later < Data::TORN {
             later = self.parents[later.0 - 1];
         }
         later == earlier
@@ -117,8 +124,8 @@ impl Cluster {
             self.judge.uninformed.contains(at) && label.is_none_or(|label| label.role == Role::Current);
         let judge = &mut self.judge;
         let seen = judge.seen.insert(volume.into(), data).unwrap_or(data);
-        judge.folders.insert(volume.into(), at.clone());
-        if is_uninformed && self.set_back.is_some() && data != seen {
+        let is_elsewhere = judge.folders.insert(volume.into(), at.clone()).is_some_and(|last| last != *at);
+        if is_uninformed && self.set_back.is_some() && (data != seen || is_elsewhere) {
             judge.forked.insert(volume.into());
         }
         let is_allowed = judge.allowed.remove(&(at.clone(), data)) || judge.forked.contains(volume);
@@ -157,6 +164,7 @@ impl Cluster {
                     let data = self
                         .read(&part.to)
                         .ok_or_else(|| format!("{} is switched before its data are there", part.volume))?;
+                    self.check_standby(transition, part, data)?;
                     let is_chosen = !transition.is_automatic && part.source != Source::Present;
                     if part.source == Source::Present && self.judge.uninformed.contains(&part.from) {
                         self.judge.uninformed.insert(part.to.clone());
@@ -177,6 +185,10 @@ impl Cluster {
 
     fn note_switch(&mut self, transition: &Transition, part: &Part) {
         self.reached.insert(match part.source {
+            Source::Standby(_) if !transition.is_automatic => "standby by hand",
+            Source::Standby(_) if transition.parts.len() > 1 => "standbys together",
+            Source::Standby(_) => "standby",
+            _ if transition.is_for_drain => "drain",
             _ if transition.is_automatic => "failover",
             Source::Present | Source::Empty => "move",
             Source::Former => "going back",
@@ -202,7 +214,11 @@ impl Cluster {
             format!("{} leaves without the pod's other claim", part.volume)
         })?;
 
-        let Source::Backup(named) = &part.source else { return Err("a recovery has no backup".into()) };
+        let named = match &part.source {
+            Source::Backup(named) => named,
+            Source::Standby(_) => return Ok(()),
+            _ => return require(transition.is_for_drain, || "a recovery has no data".into()),
+        };
         let (chosen, data) = self.bucket.iter().find(|(backup, _)| backup.id == named.id).unwrap();
         let seen = self.judge.seen.get(&part.volume).copied().unwrap_or_default();
         let given_up = self.judge.chosen.get(&part.volume);
@@ -230,6 +246,7 @@ impl Cluster {
         for node in self.nodes.values_mut() {
             node.slots = 100;
             node.is_cordoned = false;
+            node.has_link = true;
         }
         self.now += std::time::Duration::from_secs(300);
         let mut idle = 0;
@@ -240,6 +257,9 @@ impl Cluster {
             }
         }
         for (at, stored) in self.disks.iter().filter(|(_, stored)| stored.presence == Presence::Present) {
+            if matches!(self.role(at), Some(Role::Standby(_))) {
+                continue;
+            }
             let objects: Vec<_> =
                 self.store.volumes.values().filter(|volume| volume.record.at == *at).collect();
             require(objects.len() == 1, || format!("{at} has the volumes {objects:?}: {stored:?}"))?;
@@ -264,6 +284,7 @@ impl Cluster {
                 format!("{app:?} does not run on {records:?}")
             })?;
         }
+        self.check_protection()?;
         let is_cloning =
             self.store.volumes.values().any(|volume| matches!(volume.record.phase, Phase::Filling(_)));
         require(idle == 7 || is_cloning, || "the executor never comes to rest".into())

@@ -20,7 +20,9 @@ balanced() { # balanced CLAIM LEAST [MOST]: all sums agree, and the number of tr
             select sum(delta) from pgbench_history) sums')" = 1 ] && [ "$count" -ge "$2" ] && [ "$count" -le "${3:-$count}" ]
 }
 
-next_backup() { local known && known=$(last_backup) && until_true 90 eval 'last_backup | grep -vxF "$known"'; }
+# A backup that finds no change only notes that.
+backup_notes() { last_backup && k get pv "$(volume_of db)" --output 'jsonpath={.metadata.annotations.trireme\.io/unchanged}'; }
+next_backup() { local known && known=$(backup_notes) && until_true 90 eval 'backup_notes | grep -vxF "$known"'; }
 
 backed_up() { # waits for a backup that has the $least transactions of now. The first one may have begun already
     least=$(transactions db) && next_backup && next_backup

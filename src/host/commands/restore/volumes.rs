@@ -73,7 +73,8 @@ pub(super) async fn report(client: &Client, own: &str, is_fresh: bool) -> Result
         used.push(at.folder);
     }
     for (at, folder) in world.folders().filter(|(at, _)| !used.contains(&at.folder)) {
-        if folder.presence == Presence::Present && Kind::of(&at.folder) != Kind::Snapshot {
+        let is_standby = folder.label.as_ref().is_some_and(|label| label.is_standby());
+        if folder.presence == Presence::Present && !is_standby && Kind::of(&at.folder) != Kind::Snapshot {
             let claim = folder.label.as_ref().and_then(|label| label.claim.as_deref());
             lines.push((line(claim.unwrap_or("an unknown claim"), &at), State::Unclaimed));
         }

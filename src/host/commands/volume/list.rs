@@ -10,12 +10,14 @@ use volume_model::{
     Phase, Source, Volume, World,
     backups::{Backup, Catalog, Health},
     disk::Presence,
+    protection,
 };
 
 use super::claim::ClaimName;
 
 pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Output) -> Result<String> {
     let mut survey = Survey::take(client).await?;
+    survey.add_pods_of_standbys(client).await?;
     let objects = std::mem::take(&mut survey.objects);
     let owner = |volume: &Volume| {
         volume
@@ -38,6 +40,9 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
                 "claim": owner(volume),
                 "node": volume.record.at.host,
                 "status": status(&world, volume),
+                "standbyNode": volume.record.standby_host(),
+                "standbyLagSeconds": world.lag(volume).map(|lag| lag.as_secs_f64()),
+                "unprotected": protection(&world, volume).and_then(|verdict| verdict.err()),
                 "sizeBytes": volume.capacity,
                 "usedBytes": world.used.get(&volume.name),
                 "verifiedBackup": catalog.as_ref().ok().and_then(|all| Some(verified(all, volume)?.time)),
@@ -55,11 +60,13 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
             Quantity::from_bytes(volume.capacity.cast_signed()).to_string(),
             size(world.used.get(&volume.name).copied()),
             catalog.as_ref().map_or_else(|_| "unknown".into(), |catalog| last_verified(catalog, volume)),
+            standby(&world, volume),
             volume.name.clone(),
         ]
     };
     let rows = listed.into_iter().map(row);
-    let mut text = table(["CLAIM", "NODE", "STATUS", "SIZE", "USED", "VERIFIED BACKUP", "VOLUME"], rows);
+    let mut text =
+        table(["CLAIM", "NODE", "STATUS", "SIZE", "USED", "VERIFIED BACKUP", "STANDBY", "VOLUME"], rows);
     text.extend(catalog.err().map(|error| format!("\nThe backups are unknown: {}.\n", error.with_cause())));
     Ok(text)
 }
@@ -80,6 +87,16 @@ fn status(world: &World, volume: &Volume) -> String {
         (Phase::Open, _) => "Bound",
     };
     word.into()
+}
+
+fn standby(world: &World, volume: &Volume) -> String {
+    let Some(verdict) = protection(world, volume) else { return "-".into() };
+    let parts = [
+        volume.record.standby_host().map(str::to_owned),
+        world.lag(volume).map(|lag| format!("{} s behind", lag.as_secs())),
+        verdict.is_err().then(|| "UNPROTECTED".into()),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(", ")
 }
 
 fn verified<'a>(catalog: &'a Catalog, volume: &Volume) -> Option<&'a Backup> {

@@ -1,4 +1,4 @@
-//! `trireme volume restore`, `move` and `cancel`: write a transition for the volume manager, and follow it.
+//! `trireme volume restore`, `move`, `failover` and `cancel`: write a transition for the volume manager, and follow it.
 
 use backup::source::{TargetTime, parse_target_time};
 use host_base::{DryRun, Error, Result, StepProgress, consent::confirm, os::exec::shorten, print};
@@ -7,7 +7,7 @@ use kube::{Api, Client, ResourceExt};
 use meta::{quantity::Quantity, rules::local_volume::Kind};
 use volume_manager::{checks, context::get, notes, survey::Survey};
 use volume_model::{
-    Part, Phase, Record, Site, Source, Stage, Transition, Volume, Wanted, World, backups::Health,
+    Part, Phase, Record, Site, Source, Stage, Transition, Volume, Wanted, World, backups::Health, request,
 };
 
 use super::claim::{ClaimName, POLL_INTERVAL, poll};
@@ -46,7 +46,7 @@ pub struct VolumeMoveFlags {
     /// The claim.
     #[command(flatten)]
     pub claim: ClaimName,
-    /// Node to move to. The default is the node with the most space on which the claim's pods can run.
+    /// Node to move to. The default is that of its standby, or else the node with the most space on which the claim's pods can run.
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Do not ask for confirmation.
@@ -57,7 +57,21 @@ pub struct VolumeMoveFlags {
     pub plan: DryRun,
 }
 
-/// A restore or a move that has passed its checks.
+/// The flags of `trireme volume failover`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct VolumeFailoverFlags {
+    /// The claim.
+    #[command(flatten)]
+    pub claim: ClaimName,
+    /// Do not ask for confirmation.
+    #[arg(short, long, alias = "force")]
+    pub yes: bool,
+    /// Whether to print the plan only.
+    #[command(flatten)]
+    pub plan: DryRun,
+}
+
+/// A restore, a move or a failover that has passed its checks.
 pub(super) struct Switch {
     transition: Transition,
     /// The volume that gets the transition; `None` if an earlier run has begun it.
@@ -102,7 +116,7 @@ pub(super) async fn plan_restore(client: &Client, flags: &VolumeRestoreFlags) ->
             )
         }
     };
-    plan(client, survey, &volume, source, flags.node.as_deref()).await
+    plan(client, survey, &volume, |world| request(world, &volume, source, flags.node.as_deref())).await
 }
 
 pub(super) async fn plan_move(client: &Client, flags: &VolumeMoveFlags) -> Result<Switch> {
@@ -117,21 +131,33 @@ pub(super) async fn plan_move(client: &Client, flags: &VolumeMoveFlags) -> Resul
             volume: None,
             effects: vec!["The move has begun already.".into()],
         }),
-        _ => plan(client, survey, &volume, Source::Present, flags.node.as_deref()).await,
+        _ => {
+            plan(client, survey, &volume, |world| {
+                request(world, &volume, Source::Present, flags.node.as_deref())
+            })
+            .await
+        }
     }
+}
+
+pub(super) async fn plan_failover(client: &Client, claim: &ClaimName) -> Result<Switch> {
+    // Another claim of its pods may have no standby, and need its backup.
+    let catalog = checks::catalog(client).await.map_err(|error| error.with_cause());
+    let (mut survey, volume) = claim.find(client).await?;
+    survey.world.catalog = Some(catalog);
+    plan(client, survey, &volume, |world| volume_model::failover(world, &volume)).await
 }
 
 async fn plan(
     client: &Client,
     mut survey: Survey,
     volume: &Volume,
-    source: Source,
-    node: Option<&str>,
+    decide: impl FnOnce(&World) -> std::result::Result<Transition, String>,
 ) -> Result<Switch> {
     survey.add_pods(client, std::slice::from_ref(&volume.name)).await?;
     let group = survey.world.group(volume).iter().map(|member| member.name.clone()).collect();
     survey.add_usage(client, group).await;
-    let transition = volume_model::request(&survey.world, volume, source, node).map_err(Error::Refused)?;
+    let transition = decide(&survey.world).map_err(Error::Refused)?;
     let mut lines: Vec<String> = transition.parts.iter().map(|part| describe(&survey.world, part)).collect();
     lines.extend(describe_pods(&survey, &transition));
     let host = &transition.parts[0].to.host;

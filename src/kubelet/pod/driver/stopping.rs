@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 
 use super::shared::{Outcome, Shared};
 use crate::{
+    os::cgroup::freezer::unpaused,
     pod::{
         events::record_event,
         machine::{Failure, MIN_GRACE_SECONDS},
@@ -43,7 +44,8 @@ pub(super) async fn run_hook(
     let action = async {
         if let Some(exec) = &hook.exec {
             let command = exec.command.as_deref().unwrap_or_default();
-            let done = handlers::exec_hook(runtime, target.id, command, limit).await;
+            let done =
+                unpaused(uid(target.pod), handlers::exec_hook(runtime, target.id, command, limit)).await;
             return done.map_err(|why| failed("Exec", &format!("[{}]", command.join(" ")), why));
         }
         if let Some(get) = &hook.http_get {

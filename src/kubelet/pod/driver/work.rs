@@ -20,8 +20,10 @@ use super::{
     shared::{Input, Outcome, Shared},
 };
 use crate::{
+    context::Context,
     error::Error,
     logs::log_dir,
+    os::cgroup::freezer::unpaused,
     pod::{
         cri_config::{
             container::{self, ConfigInputs},
@@ -77,7 +79,7 @@ pub(super) async fn create_sandbox(shared: Shared, pod: Arc<Pod>, attempt: u32) 
     devices::prepare(&shared, &pod).await?;
     wait_until_allowed(&shared, &pod).await.map_err(isolation::sandbox_failure)?;
     let config = sandboxes::config(&pod, &context.config, &shared.volumes.lock(), attempt);
-    let made = context.runtime.run_sandbox(config, &handler).await;
+    let made = unpaused(uid(&pod), context.runtime.run_sandbox(config, &handler)).await;
     made.map(drop).map_err(|error| failed(error.to_string()))
 }
 
@@ -217,7 +219,7 @@ impl Start {
             .await
             .map_err(|message| Failure::new("RunContainerError", message))?;
         post_start::mark_due(shared, pod, container, &id);
-        let started = context.runtime.start_container(&id).await;
+        let started = unpaused(uid(pod), context.runtime.start_container(&id)).await;
         started.map_err(|error| Failure::new("RunContainerError", error.description()))?;
         crate::logs::link(&context.config, pod, &self.name, self.restarts, &id);
         record_event(
@@ -354,7 +356,17 @@ pub(super) async fn tear_down(shared: Shared, pod: Arc<Pod>) -> Outcome {
 }
 
 pub(super) async fn delete(shared: Shared, pod: Arc<Pod>, patch: Option<Value>) -> Outcome {
-    let cluster = &shared.context.cluster;
+    let Context { cluster, config, .. } = &*shared.context;
+    // `kubectl drain` returns when the pod is deleted.
+    if shared.context.node().and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
+        && let Err(error) = volume::replication::progress::flush_for(&config.root, Some(uid(&pod))).await
+    {
+        let text = format!(
+            "A standby lacks the pod's last writes. Keep the node on until its volume has moved: {}",
+            error.chain()
+        );
+        record_event(&shared.context, &pod, None, true, "StandbyBehind", text);
+    }
     if let Some(patch) = patch {
         let sent = cluster.patch_status(&pod, &patch).await;
         sent.map_err(|error| Failure::new("FailedDelete", error.chain()))?;

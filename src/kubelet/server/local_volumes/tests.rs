@@ -72,7 +72,8 @@ async fn a_label_is_compared_and_swapped() {
     let inventory: Inventory =
         serde_json::from_slice(&content(node.check("GET", (), 200).await).await).unwrap();
     let label = Some(label(Role::Closed));
-    let expect = Folder { presence: Presence::Present, label, users: vec!["pod".into()], bytes: 0 };
+    let expect =
+        Folder { presence: Presence::Present, label, users: vec!["pod".into()], ..Folder::default() };
     assert_eq!(inventory.folders, [("a".to_owned(), expect)].into());
     let usage: Usage =
         serde_json::from_slice(&content(node.check("GET /a/usage", (), 200).await).await).unwrap();

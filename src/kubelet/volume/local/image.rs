@@ -5,10 +5,12 @@
 //! FOLDER/size.json         its `sizing::Record`
 //! FOLDER/mount/data        the subvolume that pods get
 //! FOLDER/mount/copy-*      snapshots of it, each for as long as it is being copied
+//! FOLDER/mount/moment-*    snapshots that a volume and its standby share, named by their times
 //! FOLDER/mount/ballast-*   headroom that pods must not use
 //! ```
 
-mod resize;
+mod moments;
+pub(super) mod resize;
 pub(super) mod sizing;
 pub(crate) mod usage;
 
@@ -24,8 +26,12 @@ use std::{
     },
 };
 
+use jiff::Timestamp;
 use meta::rules::local_volume::IMAGE_DATA;
-use nix::sys::statfs::{self, statfs};
+use nix::sys::{
+    statfs::{self, statfs},
+    statvfs::{FsFlags, statvfs},
+};
 use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
 
 use self::sizing::Record;
@@ -53,9 +59,11 @@ const MOUNT_OPTIONS: &str = "nodatacow,nodiscard,noatime,user_subvol_rm_allowed"
 /// The image in a folder.
 pub(super) struct Image<'a>(pub(super) &'a Path);
 
-/// A read-only snapshot of an image's data, which is deleted on drop.
+/// A read-only snapshot of an image's data.
 pub(crate) struct Snapshot {
     path: PathBuf,
+    /// Whether it is deleted on drop.
+    is_temporary: bool,
     /// Set when the volume's pods need its space.
     is_revoked: Arc<AtomicBool>,
 }
@@ -156,9 +164,7 @@ impl Image<'_> {
 
     /// Whether the pods' subvolume was made as a snapshot of another, as after a move.
     pub(super) fn began_as_snapshot(&self) -> Result<bool> {
-        let shown = program::output("btrfs", &["subvolume", "show"], &[&self.0.join(IMAGE_DATA)])?;
-        let parent = shown.lines().find_map(|line| line.trim().strip_prefix("Parent UUID:"));
-        Ok(parent.is_some_and(|uuid| uuid.trim() != "-"))
+        Ok(moments::Subvolume::read(&self.0.join(IMAGE_DATA))?.parent.is_some())
     }
 
     fn mount_column(&self, column: &str) -> Result<String> {
@@ -177,18 +183,40 @@ impl Image<'_> {
         File::open(&point).and_then(|open| Ok(rustix::fs::syncfs(open)?)).map_err(Error::file("sync", &point))
     }
 
-    /// Takes a snapshot, for which `Space::snapshot` has reserved the space.
-    pub(super) fn snapshot(&self) -> Result<Snapshot> {
-        let path = self.new_entry(SNAPSHOT_PREFIX);
-        program::output("btrfs", &["subvolume", "snapshot", "-r"], &[&self.0.join(IMAGE_DATA), &path])?;
-        Ok(Snapshot { path, is_revoked: Arc::default() })
+    /// Takes a snapshot, for which `Space` has reserved the space. One without a `moment` is temporary.
+    pub(super) fn snapshot(&self, moment: Option<Timestamp>) -> Result<Snapshot> {
+        let snapshot = match moment {
+            Some(time) => self.moment(time),
+            None => Snapshot {
+                path: self.new_entry(SNAPSHOT_PREFIX),
+                is_temporary: true,
+                is_revoked: Arc::default(),
+            },
+        };
+        program::output(
+            "btrfs",
+            &["subvolume", "snapshot", "-r"],
+            &[&self.0.join(IMAGE_DATA), &snapshot.path],
+        )?;
+        Ok(snapshot)
+    }
+
+    /// Sets whether the device files in the mounted image can be opened.
+    pub(super) fn allow_devices(&self, is_allowed: bool) -> Result<()> {
+        let point = self.0.join(MOUNT);
+        let flags = statvfs(&point).map_err(Error::errno("read", &point))?.flags();
+        if flags.contains(FsFlags::ST_NODEV) != is_allowed {
+            return Ok(());
+        }
+        let option = format!("--options=remount,bind,{}", if is_allowed { "dev" } else { "nodev" });
+        program::output("mount", &[&option], &[&point]).map(drop)
     }
 
     pub(super) fn snapshots(&self) -> impl Iterator<Item = PathBuf> {
         self.entries_with(SNAPSHOT_PREFIX)
     }
 
-    /// Deletes all snapshots, such as those that a former kubelet has left.
+    /// Deletes all temporary snapshots, such as those that a former kubelet has left.
     pub(super) fn remove_snapshots(&self) -> Result<()> {
         self.snapshots().try_for_each(|path| delete_snapshot(&path))
     }
@@ -229,7 +257,8 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        if self.path.exists()
+        if self.is_temporary
+            && self.path.exists()
             && let Err(error) = delete_snapshot(&self.path)
         {
             tracing::warn!(%error, "a temporary snapshot of a local volume is deleted later");
@@ -238,7 +267,7 @@ impl Drop for Snapshot {
 }
 
 /// Btrfs' own sync wakes the kernel's thread that frees the space.
-fn delete_snapshot(path: &Path) -> Result<()> {
+pub(super) fn delete_snapshot(path: &Path) -> Result<()> {
     program::output("btrfs", &["subvolume", "delete"], &[path])?;
     program::output("btrfs", &["filesystem", "sync"], &[path.parent().unwrap_or(path)]).map(drop)
 }

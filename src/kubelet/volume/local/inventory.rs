@@ -13,8 +13,9 @@ use super::{
     copy::ARCHIVE,
     data, folder,
     image::{self, Image},
-    labels, names,
+    labels, names, peers,
     space::Space,
+    transfer::{standby::Standby, walk},
     trash::Trash,
 };
 use crate::{
@@ -30,10 +31,10 @@ pub(crate) fn read(space: &Space) -> Result<Inventory> {
     // The disk may have been unmounted in the meantime.
     check_disk(&space.root)?;
     let has_images = image::obstacle(&space.root.join(FOLDER)).is_none();
-    Ok(Inventory { folders, available: space.available(), has_images })
+    Ok(Inventory { folders, available: space.available(), has_images, peers: peers::read(&space.root) })
 }
 
-fn folders(root: &Path, pods: &Path) -> Result<BTreeMap<String, Folder>> {
+pub(crate) fn folders(root: &Path, pods: &Path) -> Result<BTreeMap<String, Folder>> {
     let _turn = HELD.lock();
     let mut presences = presences(root)?;
     for name in names(&folder(root, LABELS), fs::FileType::is_file)? {
@@ -48,7 +49,9 @@ fn folders(root: &Path, pods: &Path) -> Result<BTreeMap<String, Folder>> {
         users.dedup();
         let label = labels::read(root, &name)?;
         let bytes = bytes(root, &name, presence).unwrap_or_default();
-        folders.insert(name, Folder { presence, label, users, bytes });
+        let replication =
+            Standby::find(root, &name)?.map(|standby| standby.report()).transpose()?.unwrap_or_default();
+        folders.insert(name, Folder { presence, label, users, bytes, replication });
     }
     Ok(folders)
 }
@@ -80,6 +83,12 @@ fn bytes(root: &Path, name: &str, presence: Presence) -> Option<u64> {
         Kind::Snapshot => Some(fs::metadata(path()?.join(ARCHIVE)).ok()?.len()),
         Kind::Directory => None,
     }
+}
+
+/// A value that changes whenever one of a folder's files does; `None` if one has just changed.
+pub(crate) fn digest(space: &Space, name: &str) -> Result<Option<String>> {
+    let hold = Hold::open(&space.root, name)?;
+    walk::digest(&data(&hold.0))
 }
 
 /// Measures a folder. An image is mounted for that, and a directory is walked.

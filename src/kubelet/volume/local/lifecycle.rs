@@ -8,11 +8,17 @@ use std::{
 
 use jiff::Timestamp;
 use meta::rules::local_volume::Kind;
-use volume_model::disk::{LABELS, Relabel, Role};
+use volume_model::disk::{LABELS, Label, Relabel, Role};
 
 use super::{
     CHANGED, CREATING_DIR, FOLDER, HELD, HOLD_ENDED, Hold, REMOVING_DIR, check_disk, data, entries, folder,
-    image::Image, inventory, kind, labels, names, record_disk, records, target, transfer, trash::Trash,
+    image::Image,
+    inventory, kind, labels, names, record_disk, records, target,
+    transfer::{
+        self,
+        standby::{Standby, record::Record},
+    },
+    trash::Trash,
 };
 use crate::{
     Error,
@@ -25,9 +31,22 @@ use crate::{
 const DISCARDED_DIR: &str = ".discarded";
 /// The longest time that a removal waits for the end of a round that it has cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which a standby that has taken over keeps its last snapshot, which the next standby may have too.
+const SUCCESSION_PERIOD: Duration = Duration::from_secs(120);
 
 /// Changes a label if it is the expected one. The folder need not exist.
 pub(crate) fn relabel(root: &Path, name: &str, request: &Relabel) -> Result<()> {
+    let write = || replace_label(root, name, request);
+    let stays_standby = request.label.is_standby();
+    match Standby::find(root, name)? {
+        Some(standby) if !stays_standby && labels::read(root, name)? == request.expected => {
+            standby.retire(&request.label, write)
+        }
+        _ => write(),
+    }
+}
+
+fn replace_label(root: &Path, name: &str, request: &Relabel) -> Result<()> {
     let turn = HELD.lock();
     check_disk(root)?;
     let present = labels::read(root, name)?;
@@ -35,6 +54,12 @@ pub(crate) fn relabel(root: &Path, name: &str, request: &Relabel) -> Result<()> 
         // The kubelet may have been killed before the first request was synced.
         records::sync(&labels::path(root, name))?;
     } else if present == request.expected {
+        let is_new_standby = request.label.is_standby() && !present.is_some_and(|label| label.is_standby());
+        if is_new_standby && inventory::presences(root)?.contains_key(name) {
+            return Err(Error::Volume(format!(
+                "local volume {name} has data, which a standby would overwrite"
+            )));
+        }
         labels::write(root, name, &request.label)?;
         record_disk(root);
         transfer::target::cancel(&folder(root, name));
@@ -45,6 +70,10 @@ pub(crate) fn relabel(root: &Path, name: &str, request: &Relabel) -> Result<()> 
         return Err(Error::Volume(format!("local volume {name} has another label than expected: {present}")));
     }
     records::remove(&discard_mark(root, name))?;
+    if request.label.is_current() && Kind::of(name) == Kind::Image {
+        // Pods may write, or have written, more than the recorded snapshot has.
+        Record::remove(&folder(root, name))?;
+    }
     drop(turn);
     if request.label.role != Role::Closed {
         transfer::source::release(&folder(root, name));
@@ -65,7 +94,7 @@ pub(crate) enum RemoveError {
 }
 
 /// Moves a folder to the trash for the time `keep`. If that is zero, removes it with its content. An incomplete
-/// folder is never kept.
+/// folder or a standby is never kept.
 ///
 /// # Errors
 /// When a pod uses it, or the removal fails partway; the next call then continues.
@@ -76,6 +105,22 @@ pub(crate) fn remove(
     keep: Duration,
 ) -> std::result::Result<(), RemoveError> {
     check_disk(root).map_err(RemoveError::Disk)?;
+    let find = || Standby::find(root, name).map_err(RemoveError::Disk);
+    let Some(standby) = find()? else { return remove_folder(root, pods, name, keep) };
+    standby.end(|| {
+        find()?.ok_or_else(|| RemoveError::InUse("a claim that has failed over to it".into()))?;
+        remove_folder(root, pods, name, Duration::ZERO)?;
+        let _turn = HELD.lock();
+        remove_label(root, name).map_err(RemoveError::Disk)
+    })
+}
+
+fn remove_folder(
+    root: &Path,
+    pods: &Path,
+    name: &str,
+    keep: Duration,
+) -> std::result::Result<(), RemoveError> {
     let doomed = folder(root, REMOVING_DIR).join(name);
     let folder = folder(root, name);
     // The remains of an earlier call would block the rename. Removing them may be slow, so the lock is not held.
@@ -153,7 +198,7 @@ pub(crate) fn tidy(root: &Path, pods: &Path) -> Result<()> {
     }
     for folder in entries(&root.join(FOLDER)) {
         if kind(&folder) == Kind::Image && data(&folder).exists() {
-            outcome = outcome.and(tidy_image(&folder, pods));
+            outcome = outcome.and(tidy_image(root, &folder, pods));
         }
     }
     outcome
@@ -170,8 +215,22 @@ fn tidy_incomplete(root: &Path, name: &str) -> Result<()> {
     target::discard(root, name)
 }
 
-fn tidy_image(folder: &Path, pods: &Path) -> Result<()> {
-    let is_unused = || links::users(pods, &data(folder)).is_ok_and(|users| users.is_empty());
+/// A volume and its standby stay mounted, because each cycle would mount them again, and that writes to the disk.
+fn tidy_image(root: &Path, folder: &Path, pods: &Path) -> Result<()> {
+    let name = folder.file_name().unwrap_or_default().to_string_lossy();
+    let label = labels::read(root, &name)?;
+    let is_settled = fs::metadata(labels::path(root, &name))
+        .and_then(|found| found.modified())
+        .is_ok_and(|time| time.elapsed().is_ok_and(|age| age > SUCCESSION_PERIOD));
+    match &label {
+        Some(Label { role: Role::Standby(_), .. }) => return Ok(()),
+        Some(Label { role: Role::Current, standby: None, .. }) if is_settled => {
+            Image(folder).remove_moments(None)?
+        }
+        _ => {}
+    }
+    let has_standby = label.is_some_and(|label| label.standby.is_some());
+    let is_unused = || !has_standby && links::users(pods, &data(folder)).is_ok_and(|users| users.is_empty());
     let was_unused = is_unused();
     if was_unused {
         // Otherwise the unmount would write the data while it has the lock.
@@ -198,6 +257,7 @@ fn tidy_labels(root: &Path) -> Result<()> {
         let is_obsolete = match labels::read(root, &name)?.map(|label| label.role) {
             Some(Role::Current | Role::Closed) => true,
             Some(Role::Staged) => discard_mark(root, &name).exists(),
+            Some(Role::Standby(_)) => false,
             // A store that was set back can refer to a former copy again.
             Some(Role::Replaced(_) | Role::Moved(_)) | None => false,
         };

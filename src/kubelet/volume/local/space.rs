@@ -218,7 +218,7 @@ fn label(root: &Path, name: &str) -> Option<Label> {
 /// The part of an image of `bytes` that the scheduler subtracts for a PersistentVolume.
 fn scheduled_bytes(bytes: u64, recorded: u64, label: Option<&Label>) -> u64 {
     match label {
-        Some(Label { role: Role::Staged | Role::Moved(_), .. }) => 0,
+        Some(Label { role: Role::Staged | Role::Standby(_) | Role::Moved(_), .. }) => 0,
         _ if recorded > 0 => bytes.min(recorded),
         Some(label) => bytes.min(image_bytes(Quantity::from_bytes(label.capacity.cast_signed()))),
         None => bytes,
@@ -267,6 +267,7 @@ mod tests {
                 capacity: 100 << 20,
                 generation: 0,
                 role,
+                standby: None,
             });
             assert_eq!(scheduled_bytes(500 << 20, recorded << 20, label.as_ref()), expect << 20, "{label:?}");
         }

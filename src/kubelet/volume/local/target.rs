@@ -14,8 +14,10 @@ use meta::rules::local_volume::Kind;
 use volume_model::disk::Label;
 
 use super::{
-    CHANGED, CREATING_DIR, FOLDER, HELD, Hold, data, entries, folder, image::Image, kind, record_disk,
-    records, space::Space,
+    CHANGED, CREATING_DIR, FOLDER, HELD, Hold, data, entries, folder,
+    image::{Image, sizing::MAX_FACTOR},
+    kind, record_disk, records,
+    space::Space,
 };
 use crate::{
     Error,
@@ -53,6 +55,8 @@ pub(super) struct Target<'a> {
     name: &'a str,
     size: Size,
     owner: Option<Label>,
+    /// The size beyond which the image is not enlarged.
+    max_bytes: u64,
     /// The bytes that may be written before the next check of the free space.
     allowance: usize,
     written: u64,
@@ -91,11 +95,26 @@ impl<'a> Target<'a> {
             name,
             size,
             owner,
+            max_bytes: u64::MAX,
             allowance: 0,
             written: 0,
             growth_failure: None,
             hold,
         }
+    }
+
+    /// Takes the complete image of a standby, to add a snapshot. Another node decides how much is written.
+    pub(super) fn of_standby(space: &'a Space, name: &'a str, bytes: u64, hold: Hold) -> Self {
+        let mut target = Self::resume(space, name, Size { bytes, may_grow: true }, None, hold);
+        target.partial = target.hold.0.clone();
+        target.is_kept = true;
+        target.max_bytes = bytes.saturating_mul(MAX_FACTOR);
+        target
+    }
+
+    /// Whether the image lacks space.
+    pub(super) fn cannot_grow(&self) -> bool {
+        self.growth_failure.is_some()
     }
 
     /// Replaces the incomplete folder with an empty one.
@@ -129,6 +148,9 @@ impl<'a> Target<'a> {
         if bytes > self.allowance {
             if kind(&self.partial) != Kind::Image {
                 self.space.with(STEP_SPACE, self.owner.as_ref(), || self.check_inodes())?;
+            } else if Image(&self.partial).bytes() >= self.max_bytes {
+                let why = format!("the copy takes {MAX_FACTOR} times its claim's size: enlarge the claim");
+                self.growth_failure = Some(Error::Volume(why));
             } else if self.size.may_grow {
                 // The rest may still fit.
                 self.growth_failure = self.space.extend(&self.partial, STEP_SPACE).err();
@@ -161,7 +183,10 @@ impl<'a> Target<'a> {
 
     /// Writes the files to the disk.
     pub(super) fn sync(&self) -> Result<()> {
-        let files = File::open(data(&self.partial));
+        if kind(&self.partial) == Kind::Image {
+            return Image(&self.partial).sync();
+        }
+        let files = File::open(&self.partial);
         files.and_then(|files| Ok(rustix::fs::syncfs(files)?)).map_err(Error::file("sync", &self.partial))
     }
 

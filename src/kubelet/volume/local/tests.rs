@@ -47,7 +47,7 @@ pub(crate) fn locally(space: &Space, from: &str, to: &str, bytes: u64) -> Result
 }
 
 pub(crate) fn label(role: Role) -> Label {
-    Label { volume: "pv".into(), claim: None, capacity: 96 * MIB, generation: 0, role }
+    Label { volume: "pv".into(), claim: None, capacity: 96 * MIB, generation: 0, role, standby: None }
 }
 
 pub(super) fn set_role(root: &Path, name: &str, role: Role) {

@@ -287,6 +287,7 @@ fn a_claim_does_not_displace_its_predecessor() {
             capacity: 96 * MIB,
             generation: 0,
             role,
+            standby: None,
         };
         let moved = Role::Moved("h2/c.image".to_owned().try_into().unwrap());
         let all = [

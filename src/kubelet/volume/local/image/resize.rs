@@ -25,7 +25,7 @@ use crate::{
 };
 
 const RECORD: &str = "size.json";
-const BALLAST_PREFIX: &str = "ballast-";
+pub(crate) const BALLAST_PREFIX: &str = "ballast-";
 
 impl Image<'_> {
     /// The image's record. Release 0.2 wrote none, and gave no headroom.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const MIB: u64 = 1 << 20;
 /// The claim, partly overwritten extents, two snapshots, and their metadata.
-const MAX_FACTOR: u64 = 5;
+pub(crate) const MAX_FACTOR: u64 = 5;
 /// The overhead that fits into the bytes that an image has beyond its claim.
 const INCLUDED_BYTES: u64 = 16 * MIB;
 /// The free space with which Btrfs can take a snapshot.

@@ -88,7 +88,8 @@ impl Image<'_> {
         self.walk()
     }
 
-    fn modified(&self) -> Option<SystemTime> {
+    /// The time of the last write to the image's file.
+    pub(super) fn modified(&self) -> Option<SystemTime> {
         fs::metadata(self.0.join(FILE)).ok()?.modified().ok()
     }
 

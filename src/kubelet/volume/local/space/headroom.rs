@@ -68,9 +68,14 @@ impl History {
     fn permits(&self, image: &Image, facts: Facts) -> Permits {
         let is_undisturbed = image.snapshots().next().is_none() && self.lasting_overhead < u64::MAX;
         let has_risen = facts.content.overhead.saturating_sub(self.lasting_overhead) > facts.record.limit / 4;
+        // Defragmenting frees nothing until the snapshot of a standby is replaced.
+        let is_pinned = image.has_moments() && !is_within(self.shrink_delayed, RETRY_INTERVAL);
         Permits {
             relief: !self.was_relieved,
-            defragment: is_undisturbed && has_risen && !is_within(self.defragmented, DEFRAGMENT_INTERVAL),
+            defragment: is_undisturbed
+                && !is_pinned
+                && has_risen
+                && !is_within(self.defragmented, DEFRAGMENT_INTERVAL),
             shrink: is_undisturbed && !is_within(self.shrink_delayed, SHRINK_DELAY),
         }
     }
@@ -86,15 +91,31 @@ impl Space {
         let image = Image(folder);
         let history = History::of(folder);
         let mut history = history.lock();
+        self.before_snapshot(&image, &mut history)?;
+        let snapshot = image.snapshot(None)?;
+        self.after_snapshot(&image, &mut history, &snapshot).map(|()| snapshot)
+    }
+
+    /// Reserves the headroom for a standby's snapshot: before it, and again once it is `taken`. Pods may be paused in between.
+    pub(crate) fn reserve_for_moment(&self, folder: &Path, taken: Option<&Snapshot>) -> Result<()> {
+        let history = History::of(folder);
+        match taken {
+            None => self.before_snapshot(&Image(folder), &mut history.lock()),
+            Some(snapshot) => self.after_snapshot(&Image(folder), &mut history.lock(), snapshot),
+        }
+    }
+
+    fn before_snapshot(&self, image: &Image, history: &mut History) -> Result<()> {
         history.shrink_delayed = Some(Instant::now());
         image.sync()?;
-        self.reserve_for_snapshot(&image)?;
-        let snapshot = image.snapshot()?;
-        // Pods may have written more in between.
-        self.reserve_for_snapshot(&image)?;
+        self.reserve_for_snapshot(image)
+    }
+
+    /// Pods may have written more in between.
+    fn after_snapshot(&self, image: &Image, history: &mut History, snapshot: &Snapshot) -> Result<()> {
         history.snapshots.retain(|flag| flag.strong_count() > 0);
         history.snapshots.push(snapshot.revocation());
-        Ok(snapshot)
+        self.reserve_for_snapshot(image)
     }
 
     fn reserve_for_snapshot(&self, image: &Image) -> Result<()> {
@@ -299,7 +320,7 @@ fn revoke_snapshots(image: &Image, history: &mut History) -> Result<()> {
     for flag in history.snapshots.drain(..).filter_map(|flag| flag.upgrade()) {
         flag.store(true, Ordering::Relaxed);
     }
-    image.remove_snapshots()
+    image.remove_snapshots().and(image.remove_moments(None))
 }
 
 /// Starts slow work, for which the other images must not wait.

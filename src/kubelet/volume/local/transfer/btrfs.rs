@@ -1,5 +1,8 @@
-//! Moves an image with `btrfs send` and `btrfs receive`. The snapshots arrive beside the target's empty subvolume for
+//! Copies an image with `btrfs send` and `btrfs receive`. The snapshots arrive beside the target's empty subvolume for
 //! pods, which the last one replaces.
+//!
+//! Invariant: a stream can change anything in its target's image, and nothing else. The receiver is confined to it, and
+//! no link that it leaves there is followed.
 
 use std::{
     collections::VecDeque,
@@ -10,6 +13,7 @@ use std::{
 };
 
 use meta::rules::local_volume::is_name;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use sha2::{Digest, Sha256};
 
 use super::wire::{self, CHUNK_BYTES, Data, Frame, Reader, Writer};
@@ -18,8 +22,12 @@ use crate::{
     error::Result,
     volume::{
         links,
-        local::{data, image::Snapshot, target::Target},
-        program::{self, Exit},
+        local::{
+            data,
+            image::{Image, Snapshot, delete_snapshot, resize::BALLAST_PREFIX},
+            target::Target,
+        },
+        program, tree,
     },
 };
 
@@ -27,6 +35,14 @@ use crate::{
 const SUBVOLUME_INODE: u64 = 256;
 /// The number of files that are compared after a round. The stream itself has checksums.
 const FINGERPRINT_FILES: usize = 2000;
+/// The options of setpriv(1) for the receiver. It must create any file for any owner, and search the file system's trees.
+const CONFINEMENT: [&str; 3] = [
+    "--no-new-privs",
+    "--inh-caps=-all",
+    "--bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+mknod,+setfcap,+sys_admin,+sys_chroot",
+];
+/// The subvolume that is about to replace the pods'.
+const NEXT: &str = "next";
 
 pub(super) fn name(snapshot: &Snapshot) -> String {
     snapshot.path().file_name().unwrap_or_default().to_string_lossy().into_owned()
@@ -45,7 +61,7 @@ pub(super) fn check_not_nested(folder: &Path) -> Result<()> {
     let Some(line) = list.lines().next() else { return Ok(()) };
     let (_, path) = line.split_once('/').unwrap_or_default();
     Err(Error::Volume(format!(
-        "the volume contains the Btrfs subvolume {path:?}, which a move would lose: replace it with a plain directory"
+        "the volume contains the Btrfs subvolume {path:?}, which a copy would lack: replace it with a plain directory"
     )))
 }
 
@@ -84,14 +100,20 @@ pub(super) fn receive(target: &mut Target<'_>, name: &str, reader: &mut Reader<'
     }
     let top = top(&target.partial);
     let (input, output) = program::pipe()?;
-    let mut command = program::command("btrfs");
-    command.args(["--quiet", "receive", "--chroot"]).arg(&top).stdin(input);
-    let receive = || program::run_ignoring(command, |line| line.starts_with("Chroot to "), || Ok(()));
+    // The stream could otherwise create a file for the node's disk, and write to that.
+    Image(&target.partial).allow_devices(false)?;
+    let mut command = program::command("setpriv");
+    command.args(CONFINEMENT).args(["btrfs", "--quiet", "receive", "--chroot"]).arg(&top).stdin(input);
+    let check = reader.check;
+    let receive = || program::run_ignoring(command, |line| line.starts_with("Chroot to "), check);
     let (exit, expected) = program::together(receive, || unframe(reader, output, target));
+    check().inspect_err(|_| reader.is_cut = true)?;
     let expected = expected?;
-    exit.and_then(Exit::into_result).map_err(|error| target.explain(error))?;
+    exit.and_then(|exit| exit.named("btrfs receive").into_result()).map_err(|error| target.explain(error))?;
     let received = top.join(name);
-    if expected != Some(fingerprint(&received).map_err(Error::file("read", &received))?) {
+    if !is_subvolume(&received)
+        || expected != Some(fingerprint(&received).map_err(Error::file("read", &received))?)
+    {
         return Err(Error::Volume(
             "the copy differs from the volume, so the next round starts afresh".into(),
         ));
@@ -143,19 +165,45 @@ fn fingerprint(snapshot: &Path) -> io::Result<Vec<u8>> {
     Ok(hash.finalize().to_vec())
 }
 
-/// Makes a received snapshot the data of its image.
-pub(super) fn promote(folder: &Path, name: &str) -> Result<()> {
-    program::output("btrfs", &["subvolume", "delete"], &[&data(folder)])?;
-    program::output("btrfs", &["subvolume", "snapshot"], &[&top(folder).join(name), &data(folder)])?;
-    delete_snapshots(folder, None)
+pub(super) fn is_subvolume(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|found| found.is_dir() && found.ino() == SUBVOLUME_INODE)
 }
 
-/// Deletes the received snapshots, complete or not, except the one to `keep`.
-pub(super) fn delete_snapshots(folder: &Path, keep: Option<&str>) -> Result<()> {
+/// Replaces the pods' subvolume in one step: with a received snapshot, or else with an empty one. [`prune`] comes before
+/// and after it.
+pub(super) fn replace_data(folder: &Path, snapshot: Option<&str>) -> Result<()> {
+    let next = top(folder).join(NEXT);
+    match snapshot.map(|name| top(folder).join(name)) {
+        Some(path) if is_subvolume(&path) => {
+            program::output("btrfs", &["subvolume", "snapshot"], &[&path, &next])?
+        }
+        Some(path) => return Err(Error::Volume(format!("the snapshot {} is missing", path.display()))),
+        None => program::output("btrfs", &["subvolume", "create"], &[&next])?,
+    };
+    let flags = if is_subvolume(&data(folder)) { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
+    let exchanged = renameat_with(CWD, &next, CWD, data(folder), flags);
+    exchanged.map_err(io::Error::from).map_err(Error::file("replace the data in", folder))
+}
+
+/// Makes the last snapshot of a move the data of its image.
+pub(super) fn promote(folder: &Path, name: &str) -> Result<()> {
+    prune(folder, &[name.into()])?;
+    replace_data(folder, Some(name))?;
+    prune(folder, &[])
+}
+
+/// Deletes the received snapshots, complete or not, except those to `keep`. Of all other entries, only ballast stays.
+pub(super) fn prune(folder: &Path, keep: &[String]) -> Result<()> {
     for entry in links::list(&top(folder)).map_err(Error::file("read", folder))? {
-        let is_kept = entry.path() == data(folder) || keep.is_some_and(|name| entry.file_name() == name);
-        if !is_kept && entry.metadata().map_err(Error::file("read", folder))?.ino() == SUBVOLUME_INODE {
-            program::output("btrfs", &["subvolume", "delete"], &[&entry.path()])?;
+        let path = entry.path();
+        if is_subvolume(&path) {
+            if path != data(folder) && keep.iter().all(|name| entry.file_name() != **name) {
+                delete_snapshot(&path)?;
+            }
+        } else if !entry.file_type().is_ok_and(|kind| kind.is_file())
+            || !entry.file_name().as_bytes().starts_with(BALLAST_PREFIX.as_bytes())
+        {
+            tree::remove(&path).map_err(Error::file("remove", &path))?;
         }
     }
     Ok(())

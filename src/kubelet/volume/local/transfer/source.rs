@@ -23,7 +23,7 @@ use crate::{
     error::Result,
     volume::{
         links,
-        local::{HELD, Hold, data, image::Snapshot, labels, space::Space},
+        local::{HELD, Hold, data, folder, image::Snapshot, labels, space::Space},
     },
 };
 
@@ -115,21 +115,7 @@ impl<'a> Round<'a> {
 
     /// Checks that no pod can write during the last round.
     fn check_closed(&self) -> Result<()> {
-        if !self.is_last {
-            return Ok(());
-        }
-        let _turn = HELD.lock();
-        let name = self.name;
-        if !labels::has_role(&self.space.root, name, &Role::Closed)? {
-            return Err(Error::Volume(format!("local volume {name} is not closed to new pods")));
-        }
-        let pods = &self.space.pods;
-        match links::users(pods, &data(&self.folder)).map_err(Error::file("read", pods))?.pop() {
-            Some((pod, _)) => {
-                Err(Error::Volume(format!("local volume {name} is used by the pod with uid {pod}")))
-            }
-            None => Ok(()),
-        }
+        if self.is_last { check_closed(self.space, self.name, || Ok(())) } else { Ok(()) }
     }
 
     /// Writes the changes. The reason of a failure is written too, for the target to report.
@@ -178,6 +164,21 @@ impl Drop for Round<'_> {
             let base = Base { snapshots: std::mem::take(&mut self.snapshots), _hold: hold };
             moves.insert(self.folder.clone(), Move::Idle { base, since: Instant::now() });
         }
+    }
+}
+
+/// Checks that no pod can write to a folder. It stays so during `then`.
+pub(super) fn check_closed(space: &Space, name: &str, then: impl FnOnce() -> Result<()>) -> Result<()> {
+    let _turn = HELD.lock();
+    if !labels::has_role(&space.root, name, &Role::Closed)? {
+        return Err(Error::Volume(format!("local volume {name} is not closed to new pods")));
+    }
+    let pods = &space.pods;
+    match links::users(pods, &data(&folder(&space.root, name))).map_err(Error::file("read", pods))?.pop() {
+        Some((pod, _)) => {
+            Err(Error::Volume(format!("local volume {name} is used by the pod with uid {pod}")))
+        }
+        None => then(),
     }
 }
 

@@ -153,7 +153,7 @@ impl Round<'_> {
         }
         self.keep(target, &Progress { base: Some(snapshot.clone()), files: Vec::new() })?;
         if base.is_some() {
-            return btrfs::delete_snapshots(&target.partial, Some(snapshot));
+            return btrfs::prune(&target.partial, std::slice::from_ref(snapshot));
         }
         // This drops the whole volume from the page cache, which would otherwise delay the last round.
         mountpoints::unmount(&target.partial)
@@ -165,7 +165,7 @@ impl Round<'_> {
             return Err(Error::Volume("the snapshot to which these changes apply is lost".into()));
         }
         Image(partial).mount()?;
-        btrfs::delete_snapshots(partial, Some(base))
+        btrfs::prune(partial, &[base.into()])
     }
 
     fn receive_directory(&self, target: &mut Target<'_>, reader: &mut Reader<'_>) -> Result<()> {

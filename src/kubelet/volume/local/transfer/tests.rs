@@ -1,5 +1,6 @@
 //! Moves between two root directories, with the test in the master's place. `TRIREME_MOVE_SEEDS` tries more changes.
 
+mod standbys;
 mod trees;
 
 use std::{
@@ -208,6 +209,26 @@ fn a_file_that_has_just_changed_gets_no_stamp() {
             }
         }
     });
+}
+
+#[test]
+fn a_digest_changes_with_any_file_and_not_with_a_mount() {
+    for name in [DIRECTORY, IMAGE] {
+        with_move(name, |moving| {
+            let digest = || {
+                std::thread::sleep(walk::TICK);
+                local::inventory::digest(&moving.from, name).unwrap().unwrap()
+            };
+            fs::create_dir(moving.files.join("deep")).unwrap();
+            moving.write("deep/file", 9);
+            let first = digest();
+            mountpoints::unmount(&folder(&moving.from.root, name)).unwrap();
+            assert_eq!(digest(), first);
+            let file = File::options().write(true).open(moving.files.join("deep/file")).unwrap();
+            trees::overwrite_keeping_time(&file, 2).unwrap();
+            assert_ne!(digest(), first);
+        });
+    }
 }
 
 #[test]

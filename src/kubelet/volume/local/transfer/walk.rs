@@ -59,16 +59,32 @@ pub(super) fn send(
     is_last: bool,
     writer: &mut Writer<'_>,
 ) -> Result<()> {
-    let root = File::open(folder).map_err(Error::file("open", folder))?;
-    let known = known.iter().map(Vec::as_slice).collect();
-    let mut walk =
-        Walk { root, known, settled, is_last, linked: HashMap::new(), pending: vec![PathBuf::new()] };
+    let mut walk = Walk::new(folder, known, settled, is_last)?;
     while let Some(path) = walk.pending.pop() {
         if let Some(file) = walk.open(&path)? {
             walk.send(&path, &file, writer)?;
         }
     }
     Ok(())
+}
+
+/// A value that changes whenever a file in a directory does; `None` if one has just changed. No content is read.
+pub(in crate::volume::local) fn digest(directory: &Path) -> Result<Option<String>> {
+    let mut walk = Walk::new(directory, &[], settle(directory)?, false)?;
+    let mut hash = Sha256::new();
+    while let Some(path) = walk.pending.pop() {
+        let Some(file) = walk.open(&path)? else { return Ok(None) };
+        let found = fs::metadata(fd_path(&file)).map_err(Error::file("read", &path))?;
+        if !walk.is_settled(&found) {
+            return Ok(None);
+        }
+        // The number of an image's device changes with each mount.
+        hash.update(stamp_on(0, &path, &found));
+        if found.is_dir() {
+            walk.enter(&path, &names(&file).map_err(Error::file("read", &path))?);
+        }
+    }
+    Ok(Some(hex::encode(&hash.finalize()[..STAMP_BYTES])))
 }
 
 struct Walk<'a> {
@@ -82,7 +98,17 @@ struct Walk<'a> {
     pending: Vec<PathBuf>,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    fn new(folder: &Path, known: &'a [Vec<u8>], settled: Option<SystemTime>, is_last: bool) -> Result<Self> {
+        let root = File::open(folder).map_err(Error::file("open", folder))?;
+        let known = known.iter().map(Vec::as_slice).collect();
+        Ok(Self { root, known, settled, is_last, linked: HashMap::new(), pending: vec![PathBuf::new()] })
+    }
+
+    fn enter(&mut self, directory: &Path, names: &[Vec<u8>]) {
+        self.pending.extend(names.iter().rev().map(|name| directory.join(OsStr::from_bytes(name))));
+    }
+
     /// `None` if a pod has removed the file, or replaced a directory above it.
     fn open(&self, path: &Path) -> Result<Option<OwnedFd>> {
         match tree::open(&self.root, Path::new(".").join(path).as_os_str(), OFlag::O_PATH) {
@@ -99,7 +125,7 @@ impl Walk<'_> {
         let stat = || fs::metadata(fd_path(file)).map_err(Error::file("read", path));
         let found = stat()?;
         let entry = self.describe(path, file, &found).map_err(Error::file("read", path))?;
-        self.pending.extend(entry.names.iter().rev().map(|name| path.join(OsStr::from_bytes(name))));
+        self.enter(path, &entry.names);
         let has_content = found.is_file() && entry.attributes.is_some();
         writer.write(Frame::Entry(entry))?;
         if !has_content {
@@ -161,10 +187,14 @@ fn names(directory: &OwnedFd) -> io::Result<Vec<Vec<u8>>> {
 }
 
 fn stamp(path: &Path, found: &Metadata) -> Vec<u8> {
+    stamp_on(found.dev(), path, found)
+}
+
+fn stamp_on(device: u64, path: &Path, found: &Metadata) -> Vec<u8> {
     let mut hash = Sha256::new();
     let times =
         [found.ctime(), found.ctime_nsec(), found.mtime(), found.mtime_nsec()].map(i64::cast_unsigned);
-    for number in [found.dev(), found.ino(), found.len()].into_iter().chain(times) {
+    for number in [device, found.ino(), found.len()].into_iter().chain(times) {
         hash.update(number.to_be_bytes());
     }
     hash.update(path.as_os_str().as_bytes());

@@ -160,18 +160,22 @@ impl<'a> Writer<'a> {
 
 pub(super) struct Reader<'a> {
     input: &'a mut (dyn Read + Send),
-    check: Check<'a>,
+    pub(super) check: Check<'a>,
     /// Whether the round has failed for a reason outside the target.
     pub(super) is_cut: bool,
+    /// Whether the source has stated that reason.
+    pub(super) has_source_failed: bool,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(input: &'a mut (dyn Read + Send), check: Check<'a>) -> Self {
-        Self { input, check, is_cut: false }
+        Self { input, check, is_cut: false, has_source_failed: false }
     }
 
     pub(super) fn read(&mut self) -> Result<Frame> {
-        let frame = (self.check)().and_then(|()| read(self.input));
+        let frame = (self.check)().and_then(|()| decode(self.input));
+        self.has_source_failed |= matches!(frame, Ok(Frame::Failure(_)));
+        let frame = frame.and_then(unless_failure);
         self.is_cut |= frame.is_err();
         frame
     }
@@ -179,6 +183,17 @@ impl<'a> Reader<'a> {
 
 /// The next frame. A `Failure` becomes an error.
 pub(super) fn read(input: &mut dyn Read) -> Result<Frame> {
+    decode(input).and_then(unless_failure)
+}
+
+fn unless_failure(frame: Frame) -> Result<Frame> {
+    match frame {
+        Frame::Failure(why) => Err(Error::Volume(format!("the source has ended the copy: {why}"))),
+        frame => Ok(frame),
+    }
+}
+
+fn decode(input: &mut dyn Read) -> Result<Frame> {
     let cut = |error: io::Error| match error.kind() {
         io::ErrorKind::UnexpectedEof => Error::Volume("the changes have not arrived completely".into()),
         _ => Error::Volume(format!("the changes have not arrived completely: {error}")),
@@ -191,11 +206,10 @@ pub(super) fn read(input: &mut dyn Read) -> Result<Frame> {
     }
     let mut bytes = vec![0; length as usize];
     input.read_exact(&mut bytes).map_err(cut)?;
-    match Envelope::decode(bytes.as_slice()).map_err(invalid)?.frame {
-        Some(Frame::Failure(why)) => Err(Error::Volume(format!("the source has ended the copy: {why}"))),
-        Some(frame) => Ok(frame),
-        None => Err(invalid("a frame has an unknown type")),
-    }
+    Envelope::decode(bytes.as_slice())
+        .map_err(invalid)?
+        .frame
+        .ok_or_else(|| invalid("a frame has an unknown type"))
 }
 
 pub(super) fn invalid(why: impl std::fmt::Display) -> Error {

@@ -1,0 +1,106 @@
+//! The client of another kubelet's `/standbys`. Both ends show their nodes' certificates.
+
+use std::{net::SocketAddr, time::Duration};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{Method, Request};
+use http_body_util::{BodyExt, Limited};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use jiff::Timestamp;
+use kube::client::ConfigExt;
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use tokio::time::{sleep, timeout};
+use tower::{BoxError, ServiceExt, util::BoxCloneSyncService};
+use volume_model::replication::{Peers, Span};
+
+use super::Member;
+use crate::{Error, error::Result, volume::local::transfer::standby::State};
+
+/// The timeout of a cycle's start, for which a standby may have to create its image.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time from the end of a stream until the standby has verified and synced it. It completes that in any case.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_ANSWER_BYTES: usize = 4096;
+
+pub(super) struct Peer {
+    host: String,
+    address: SocketAddr,
+    client: BoxCloneSyncService<Request<Body>, http::Response<hyper::body::Incoming>, BoxError>,
+}
+
+impl Peer {
+    /// Of `own`, only the client certificate is used. A token must not reach another node.
+    pub(super) fn new(own: &kube::Config, peers: &Peers, host: &str) -> Result<Self> {
+        let unknown = || Error::Volume(format!("no master has published the address of node {host} yet"));
+        let address = *peers.addresses.get(host).ok_or_else(unknown)?;
+        let authorities = CertificateDer::pem_slice_iter(peers.authority.as_bytes()).flatten();
+        let mut config = kube::Config::new(own.cluster_url.clone());
+        config.auth_info = own.auth_info.clone();
+        config.root_cert = Some(authorities.map(|certificate| certificate.to_vec()).collect());
+        config.tls_server_name = Some(host.into());
+        let connector =
+            config.rustls_https_connector().map_err(Error::api(format!("set up a client of node {host}")))?;
+        let client = Client::builder(TokioExecutor::new()).build(connector).map_err(BoxError::from);
+        Ok(Self { host: host.into(), address, client: BoxCloneSyncService::new(client) })
+    }
+
+    pub(super) async fn begin(&self, member: &Member) -> Result<State> {
+        let answer = timeout(BEGIN_TIMEOUT, self.request(Method::POST, member, "", Body::empty())).await;
+        let answer = answer.map_err(|_| self.unreachable("no answer"))??;
+        serde_json::from_slice(&answer).map_err(|error| self.unreachable(error))
+    }
+
+    /// `written` fills the body, and gives up if the standby stops reading.
+    pub(super) async fn complete(
+        &self,
+        member: &Member,
+        span: Span,
+        keep: Option<Timestamp>,
+        body: Body,
+        written: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let mut query = format!("?from={}&to={}", span.from, span.to);
+        query.extend(keep.map(|moment| format!("&keep={moment}")));
+        let deadline = async {
+            written.await?;
+            sleep(ANSWER_TIMEOUT).await;
+            Err(self.unreachable("no answer"))
+        };
+        tokio::select! {
+            answer = self.request(Method::PUT, member, &query, body) => answer.map(drop),
+            failure = deadline => failure,
+        }
+    }
+
+    async fn request(&self, method: Method, member: &Member, query: &str, body: Body) -> Result<Bytes> {
+        let url =
+            format!("https://{}/standbys/{}/of/{}{query}", self.address, member.standby.folder, member.name);
+        let exchange = async {
+            let answer =
+                self.client.clone().oneshot(Request::builder().method(method).uri(url).body(body)?).await?;
+            let status = answer.status();
+            Ok::<_, BoxError>((
+                status,
+                Limited::new(answer.into_body(), MAX_ANSWER_BYTES).collect().await?.to_bytes(),
+            ))
+        };
+        match exchange.await {
+            Ok((status, answer)) if status.is_success() => Ok(answer),
+            Ok((_, answer)) => {
+                let why = String::from_utf8_lossy(&answer).replace(char::is_control, " ");
+                Err(Error::Volume(format!("node {}: {why}", self.host)))
+            }
+            Err(error) => {
+                let outer: &dyn std::error::Error = &*error;
+                Err(self.unreachable(
+                    std::iter::successors(Some(outer), |error| error.source()).last().unwrap_or(outer),
+                ))
+            }
+        }
+    }
+
+    fn unreachable(&self, why: impl std::fmt::Display) -> Error {
+        Error::Volume(format!("cannot reach the kubelet of node {} at {}: {why}", self.host, self.address))
+    }
+}

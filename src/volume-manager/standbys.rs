@@ -1,0 +1,195 @@
+//! The masters' work for standbys outside the state machine: claims' settings, the kubelets' peers, and claims' conditions.
+
+use std::{net::SocketAddr, time::Duration};
+
+use client::EventType;
+use cluster::volumes;
+use futures::future::join_all;
+use host_base::{Error, Result, os::exec::shorten};
+use host_config::time::Period;
+use k8s_openapi::api::{
+    core::v1::{Node, PersistentVolumeClaim, PersistentVolumeClaimCondition},
+    storage::v1::StorageClass,
+};
+use kube::{
+    Api, ResourceExt,
+    api::{Patch, PatchParams},
+};
+use meta::{
+    network::{is_behind_nat, tunnel_address},
+    rules::storage::annotation,
+};
+use serde_json::json;
+use volume_model::{DEFAULT_MAX_LAG, Volume, World, protection, replication::Peers};
+
+use super::{context::Context, survey::Survey};
+
+/// Annotation of a claim or of its StorageClass: whether the volume has a standby.
+pub const STANDBY: &str = "trireme.io/standby";
+/// Annotation of a claim or of its StorageClass: the writes that a failover may lose without a person's consent.
+pub const MAX_LAG: &str = "trireme.io/standby-max-lag";
+/// The condition of a claim that wants a standby.
+const PROTECTED: &str = "trireme.io/Protected";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The accepted lag of a claim that wants a standby, or the fault in its settings. One that `has_standby` keeps it while
+/// its class is missing.
+pub(super) fn max_lag(
+    claim: &PersistentVolumeClaim,
+    class: Option<&StorageClass>,
+    has_standby: bool,
+) -> std::result::Result<Option<Duration>, String> {
+    let setting =
+        |key| annotation(&claim.metadata, key).or_else(|| annotation(&class?.metadata, key)).map(str::trim);
+    let is_wanted = match setting(STANDBY) {
+        Some(text) => text
+            .to_lowercase()
+            .parse()
+            .map_err(|_| format!("the annotation {STANDBY} must be true or false"))?,
+        None => has_standby && class.is_none(),
+    };
+    let of_class = class.and_then(|class| annotation(&class.metadata, STANDBY));
+    let is_forbidden = of_class.is_some_and(|text| text.trim().eq_ignore_ascii_case("false"));
+    match setting(MAX_LAG).map(str::parse::<Period>) {
+        _ if !is_wanted => Ok(None),
+        _ if is_forbidden => Err("its StorageClass forbids standbys".into()),
+        None => Ok(Some(DEFAULT_MAX_LAG)),
+        Some(Ok(period)) => Ok(Some(period.duration)),
+        Some(Err(why)) => Err(format!("the annotation {MAX_LAG}: {why}")),
+    }
+}
+
+/// Brings the kubelets' peers up to date.
+pub(super) async fn publish_peers(context: &Context, survey: &Survey) -> Result<()> {
+    let file = &context.kubelet_authority;
+    let authority = std::fs::read_to_string(file).map_err(Error::file("read", file))?;
+    let client = context.kube();
+    let mut outdated = Vec::new();
+    for node in &survey.nodes {
+        let wanted = peers(survey, node, &authority);
+        if survey.world.inventory(&node.name_any()).is_some_and(|inventory| inventory.peers != wanted) {
+            outdated.push((node.name_any(), wanted));
+        }
+    }
+    let requests = join_all(outdated.iter().map(|(host, peers)| volumes::set_peers(&client, host, peers)));
+    let results = tokio::time::timeout(REQUEST_TIMEOUT, requests).await;
+    results.map_err(Error::api("give the nodes their peers"))?.into_iter().collect()
+}
+
+fn peers(survey: &Survey, own: &Node, authority: &str) -> Peers {
+    let standbys = survey.world.volumes.values().filter_map(|volume| volume.record.standby.as_ref());
+    let pairs = standbys
+        .flat_map(|standby| standby.predecessor.iter().chain([&standby.at]).map(|at| [at, &standby.of]));
+    let pairs = pairs.flat_map(|[one, other]| [[one, other], [other, one]]);
+    let mut peers = Peers::default();
+    for [_, other] in pairs.filter(|[end, _]| own.metadata.name.as_ref() == Some(&end.host)) {
+        let node = survey.nodes.iter().find(|node| node.metadata.name.as_ref() == Some(&other.host));
+        peers
+            .addresses
+            .extend(node.and_then(|node| address(own, node)).map(|found| (other.host.clone(), found)));
+        peers.authority = authority.into();
+    }
+    peers
+}
+
+/// The address at which one node reaches the kubelet of another. A node behind NAT has only its tunnels.
+fn address(from: &Node, to: &Node) -> Option<SocketAddr> {
+    let status = to.status.as_ref()?;
+    let address = if is_behind_nat(from) || is_behind_nat(to) {
+        tunnel_address(to)?
+    } else {
+        status.addresses.as_ref()?.iter().find(|one| one.type_ == "InternalIP")?.address.parse().ok()?
+    };
+    let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
+    Some(SocketAddr::new(address, port.try_into().ok()?))
+}
+
+/// The condition that says whether a claim is protected; `None` if it wants no standby.
+pub fn condition(claim: &PersistentVolumeClaim) -> Option<&PersistentVolumeClaimCondition> {
+    claim.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == PROTECTED)
+}
+
+/// Brings the claims' conditions up to date. A failure does not keep the other claims from theirs.
+pub(super) async fn publish_conditions(context: &Context, world: &World) -> Result<()> {
+    let mut outcome = Ok(());
+    for volume in world.volumes.values() {
+        outcome = outcome.and(publish_condition(context, world, volume).await);
+    }
+    outcome
+}
+
+async fn publish_condition(context: &Context, world: &World, volume: &Volume) -> Result<()> {
+    let Some(claim) = context.bound(&volume.name).map(|bound| bound.claim) else { return Ok(()) };
+    let old = condition(&claim);
+    let wanted = protection(world, volume).map(|verdict| match verdict {
+        Ok(host) => ("True", "StandbyReady", format!("the standby is on node {host}")),
+        Err(why) => ("False", "Unprotected", shorten(&why)),
+    });
+    if old.and_then(|old| old.message.as_ref()) == wanted.as_ref().map(|(_, _, message)| message) {
+        return Ok(());
+    }
+    let mut condition = json!({"type": PROTECTED, "$patch": "delete"});
+    if let Some((status, reason, message)) = wanted {
+        condition = json!({"type": PROTECTED, "status": status, "reason": reason, "message": message});
+        if old.is_none_or(|old| old.status != status) {
+            condition["lastTransitionTime"] = format!("{:.0}", world.now).into();
+            // Every claim is unprotected until its first copy is complete.
+            let kind =
+                if status == "False" && old.is_some() { EventType::Warning } else { EventType::Normal };
+            context.event(&volume.name, kind, reason, message);
+        }
+    }
+    let claims =
+        Api::<PersistentVolumeClaim>::namespaced(context.kube(), &claim.namespace().unwrap_or_default());
+    let patch =
+        Patch::Strategic(json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [condition]}}));
+    let patched = claims.patch_status(&claim.name_any(), &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(Error::api(format!("set a condition of the claim {}", volume.claim_name())))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value};
+
+    use super::*;
+
+    #[test]
+    fn a_claims_settings_override_those_of_its_class() {
+        let check = |claim: Value, class: Option<Value>| {
+            let object = |annotations| json!({"metadata": {"annotations": annotations}, "provisioner": ""});
+            let class = class.map(|class| from_value(object(class)).unwrap());
+            max_lag(&from_value(object(claim)).unwrap(), class.as_ref(), true)
+                .map(|lag| lag.map(|lag| lag.as_secs()))
+        };
+        let replicated = || Some(json!({STANDBY: "true", MAX_LAG: "5m"}));
+        assert_eq!(check(json!({}), Some(json!({}))), Ok(None));
+        assert_eq!(check(json!({}), None), Ok(Some(60)));
+        assert_eq!(check(json!({}), replicated()), Ok(Some(300)));
+        assert_eq!(check(json!({MAX_LAG: "20s\n"}), replicated()), Ok(Some(20)));
+        assert_eq!(check(json!({STANDBY: "False"}), replicated()), Ok(None));
+        assert!(
+            check(json!({STANDBY: "true"}), Some(json!({STANDBY: "false"}))).unwrap_err().contains("forbids")
+        );
+        assert!(check(json!({STANDBY: "2"}), replicated()).unwrap_err().contains("true or false"));
+        assert!(check(json!({MAX_LAG: "soon"}), replicated()).unwrap_err().contains(MAX_LAG));
+    }
+
+    #[test]
+    fn a_node_behind_nat_uses_its_tunnels_in_both_directions() {
+        let node = |annotations: Value| -> Node {
+            let status = json!({"addresses": [{"type": "InternalIP", "address": "fd00::2"}],
+                "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}});
+            let spec = json!({"podCIDR": "10.244.2.0/24"});
+            from_value(json!({"metadata": {"annotations": annotations}, "spec": spec, "status": status}))
+                .unwrap()
+        };
+        let open = node(json!({}));
+        let hidden = node(json!({meta::network::BEHIND_NAT: "true"}));
+        let found =
+            [(&open, &open), (&open, &hidden), (&hidden, &open)].map(|(from, to)| address(from, to).unwrap());
+        assert_eq!(
+            found.map(|address| address.to_string()),
+            ["[fd00::2]:10250", "10.244.2.0:10250", "10.244.2.0:10250"]
+        );
+    }
+}

@@ -1,0 +1,128 @@
+//! The transitions to a standby: with every write when a node is drained, and with the data of one moment when it dies.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::{Member, is_switching, listed, place, request};
+use crate::{Site, Source, Transition, Volume, World};
+
+const BY_HAND: &str = "To use the standby anyway, run trireme volume failover";
+/// The time for which a standby's node is down before a backup is restored instead.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The move of a volume whose pods were evicted, and cannot return to its node; `None` if it stays.
+pub(crate) fn drain(world: &World, volume: &Volume) -> Result<Option<Transition>, String> {
+    let home = &volume.record.at.host;
+    if !volume.wants_standby() || !world.is_closed(home) {
+        return Ok(None);
+    }
+    let group = world.group(volume);
+    let is_free = |member: &&Volume| {
+        let is_unused = world.folder(&member.record.at).is_some_and(|folder| folder.users.is_empty());
+        is_unused && !world.rests(member) && !is_switching(world, member)
+    };
+    let is_needed =
+        world.pods_of(&volume.name).any(|pod| pod.host.is_none() && pod.obstacles.contains_key(home));
+    if !is_needed || !group.iter().all(is_free) {
+        return Ok(None);
+    }
+    Ok(Some(Transition { is_for_drain: true, ..request(world, volume, Source::Present, None)? }))
+}
+
+/// The transition with which a person gives a volume and its pods' other volumes the data of their standbys.
+pub fn failover(world: &World, volume: &Volume) -> Result<Transition, String> {
+    if world.is_present(&volume.record.at) {
+        return Err("the volume's node has its data: run trireme volume move, which loses no write".into());
+    }
+    let (host, group) = leaving(world, volume)?;
+    let (covered, others): (Vec<&Volume>, Vec<&Volume>) = group
+        .iter()
+        .partition(|member| !world.is_present(&member.record.at) && moment_on(world, member, host).is_ok());
+    let common = world.standby_moment(&covered);
+    let leading = Source::Standby(moment_on(world, volume, host)?);
+    let mut members = Vec::new();
+    for member in covered {
+        members.push((member, Source::Standby(common.unwrap_or(moment_on(world, member, host)?))));
+    }
+    for member in others {
+        members.push((member, super::companion_data(world, member, &leading)?));
+    }
+    take_over(world, &members, host)
+}
+
+/// The failover of a volume whose node is down, without a person's request.
+pub(super) fn recovery(world: &World, volume: &Volume) -> Result<Transition, String> {
+    let (host, group) = leaving(world, volume)?;
+    for member in &group {
+        moment_on(world, member, host)?;
+    }
+    let moment = world
+        .standby_moment(&group)
+        .ok_or_else(|| format!("the standbys of its pod's claims are of different moments. {BY_HAND}"))?;
+    for member in group.iter().filter(|member| !replaces_backup(world, member, moment)) {
+        check_loss(world, member, moment).map_err(|why| format!("{why}. {BY_HAND}"))?;
+    }
+    world.pods_of(&volume.name).next().ok_or("no pod needs the volume yet")?;
+    let members: Vec<Member<'_>> =
+        group.into_iter().map(|member| (member, Source::Standby(moment))).collect();
+    take_over(world, &members, host)
+}
+
+/// Whether a volume's standby may be back soon, with newer data than any backup.
+pub(super) fn is_expected(world: &World, volume: &Volume) -> bool {
+    match volume.record.standby_host().and_then(|host| world.sites.get(host)) {
+        Some(Site::Unlisted(_) | Site::Up { ready_since: None, .. }) => true,
+        Some(Site::Silent(since)) => !world.has_lasted(*since, RETURN_TIMEOUT),
+        _ => false,
+    }
+}
+
+/// The host of a volume's standby, and the volumes that would have to go there.
+fn leaving<'a>(world: &'a World, volume: &'a Volume) -> Result<(&'a str, Vec<&'a Volume>), String> {
+    let host = volume.record.standby_host().ok_or("the claim has no standby")?;
+    listed(world, host).map_err(|why| format!("the standby is on node {host}, and {why}"))?;
+    let mut group = world.group(volume);
+    group.retain(|member| member.record.at.host != host);
+    Ok((host, group))
+}
+
+fn moment_on(world: &World, volume: &Volume, host: &str) -> Result<Timestamp, String> {
+    let moment = world.standby_moment(&[volume]).filter(|_| volume.record.standby_host() == Some(host));
+    moment.ok_or_else(|| format!("the claim {} has no complete standby on node {host}", volume.claim_name()))
+}
+
+fn take_over(world: &World, members: &[Member<'_>], host: &str) -> Result<Transition, String> {
+    place(world, members, host, None).map_err(|why| format!("the standby is on node {host}, and {why}"))
+}
+
+/// Whether a volume would otherwise get a backup, which is older than its standby.
+fn replaces_backup(world: &World, volume: &Volume, moment: Timestamp) -> bool {
+    let newest = || super::catalog(world).ok()?.newest(&volume.subject());
+    world.is_lost(volume) && newest().is_some_and(|backup| backup.time <= moment)
+}
+
+/// Checks that a volume's pods have stopped, and that they wrote for no longer after `moment` than its claim accepts.
+fn check_loss(world: &World, volume: &Volume, moment: Timestamp) -> Result<(), String> {
+    let home = &volume.record.at.host;
+    let max_lag = volume.max_lag().filter(|_| world.is_abandoned(volume));
+    let max_lag =
+        max_lag.ok_or_else(|| format!("the claim {} does not fail over yet", volume.claim_name()))?;
+    let silent_since = world.standby_report(volume).and_then(|report| report.silent_since);
+    let answered = match (silent_since, world.sites.get(home)) {
+        (Some(since), _) | (None, Some(&Site::Absent(since))) => since,
+        _ => {
+            return Err(format!("the machine {home} still answers, so its pods may be running. Turn it off"));
+        }
+    };
+    let renewed = world.nodes.get(home).and_then(|node| node.renewed);
+    let lag = answered.max(renewed.unwrap_or(answered)).duration_since(moment);
+    if max_lag.is_zero() || lag.is_positive() && lag.unsigned_abs() > max_lag {
+        return Err(format!(
+            "the standby has the data of {moment:.0}, and may lack {} s of writes, whereas the claim accepts {} s",
+            lag.as_secs(),
+            max_lag.as_secs()
+        ));
+    }
+    Ok(())
+}
