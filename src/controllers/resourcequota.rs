@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -47,11 +48,18 @@ pub(crate) struct ResourceQuotas {
     /// Period after which every quota is counted again.
     pub(crate) period: Duration,
     counted: Mutex<HashMap<Key, Duration>>,
+    /// The highest resourceVersion of a change that may have lowered some usage.
+    lowered: AtomicU64,
 }
 
 impl ResourceQuotas {
     pub(crate) fn new(period: Duration) -> Self {
-        Self { period, counted: Mutex::default() }
+        Self { period, counted: Mutex::default(), lowered: AtomicU64::default() }
+    }
+
+    /// Whether a charge arrives after a later deletion, whose count has then been compared with an outdated status.
+    fn is_late(&self, quota: &ResourceQuota) -> bool {
+        (1..=self.lowered.load(Ordering::Relaxed)).contains(&version(&quota.metadata))
     }
 
     /// Returns the time until the quota may be counted again. `None` means that it may be counted now, and
@@ -72,13 +80,23 @@ impl ResourceQuotas {
 }
 
 impl Controller for ResourceQuotas {
+    fn observe(&self, _: &Stores, change: &Change, _: Duration) {
+        if let (_, Some(old), new) = change.meta()
+            && may_lower_usage(change)
+        {
+            self.lowered.fetch_max(version(new.unwrap_or(old)), Ordering::Relaxed);
+        }
+    }
+
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         stores.resource_quotas.keys()
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
         let own = match change {
-            Change::ResourceQuota(d) if d.new.as_deref().is_none_or(|quota| !is_current(quota)) => {
+            Change::ResourceQuota(d)
+                if d.new.as_deref().is_none_or(|quota| !is_current(quota) || self.is_late(quota)) =>
+            {
                 Some(d.key())
             }
             _ => None,

@@ -154,6 +154,25 @@ fn changes_that_enqueue_a_quota() {
 }
 
 #[test]
+fn a_charge_that_arrives_after_its_objects_deletion_is_counted_again() {
+    let stores = Stores::default();
+    let controller = ResourceQuotas::new(MIN_RECOUNT_INTERVAL);
+    let at_version = |name, version: &str| json!({"namespace": "ns", "name": name, "uid": name, "resourceVersion": version});
+    let deleted: Service = serde_json::from_value(json!({"metadata": at_version("s", "20")})).unwrap();
+    controller.observe(
+        &stores,
+        &Change::Service(Delta { old: Some(deleted.into()), new: None }),
+        Duration::ZERO,
+    );
+    let wakes = ["10", "30"].map(|version| {
+        let hard = json!({"services": "2"});
+        let charged = json!({"metadata": at_version("q", version), "spec": {"hard": hard}, "status": {"hard": hard, "used": hard}});
+        controller.wake(&stores, &stores.put(serde_json::from_value::<ResourceQuota>(charged).unwrap())).len()
+    });
+    assert_eq!(wakes, [1, 0]);
+}
+
+#[test]
 fn a_deleted_quota_frees_the_quota_of_quotas() {
     let (stores, hard) = (Stores::default(), json!({"resourcequotas": "2"}));
     let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": hard}));
