@@ -29,6 +29,7 @@ mod network;
 mod problem;
 mod publish;
 mod report;
+mod standbys;
 #[cfg(test)]
 mod tests;
 mod volumes;

@@ -34,11 +34,9 @@ use super::{
     backups::{self, Backups},
     context::Context,
     driver,
-    notes::{self, BACKUP_REQUEST, FAILOVER_AFTER, RESTORE_IF_LOST, STATE},
+    notes::{self, BACKUP_REQUEST, FAILOVER_AFTER, MAX_LAG, RESTORE_IF_LOST, STANDBY, STATE},
     snapshot_api::{Content, Snapshot},
-    snapshots,
-    standbys::{MAX_LAG, STANDBY},
-    survey,
+    snapshots, survey,
 };
 
 /// How often a master checks whether its store member is the leader.

@@ -5,7 +5,10 @@ use std::time::Duration;
 use host_base::{Error, Result};
 use host_config::time::Period;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::{
+    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    storage::v1::StorageClass,
+};
 use kube::{Api, Client};
 use meta::rules::{
     local_volume::{CREATED, FILL, Location, PROVISIONED_FOR, affinity, path},
@@ -13,7 +16,7 @@ use meta::rules::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use volume_model::{BackupRef, Failure, Former, Phase, Record, Source, Standby, Transition};
+use volume_model::{BackupRef, DEFAULT_MAX_LAG, Failure, Former, Phase, Record, Source, Standby, Transition};
 
 use super::context::{is_conflict, update};
 
@@ -21,6 +24,10 @@ use super::context::{is_conflict, update};
 pub const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 /// Annotation of a claim: the time for which its node may be Unknown before the volume is restored on another one.
 pub const FAILOVER_AFTER: &str = "trireme.io/failover-after";
+/// Annotation of a claim or of its StorageClass: whether the volume has a standby.
+pub const STANDBY: &str = "trireme.io/standby";
+/// Annotation of a claim or of its StorageClass: the writes that a failover may lose without a person's consent.
+pub const MAX_LAG: &str = "trireme.io/standby-max-lag";
 /// Annotation of a volume: its [`BackupRef`].
 pub const LAST_BACKUP: &str = "trireme.io/last-backup";
 /// Annotation of a volume: its [`Unchanged`].
@@ -161,6 +168,33 @@ pub fn duration(claim: &PersistentVolumeClaim, key: &str) -> Result<Option<Durat
         .map_err(|why| Error::Refused(format!("the claim's annotation {key}: {why}")))
 }
 
+/// The accepted lag of a claim that wants a standby, or the fault in its settings. One that `has_standby` keeps it while
+/// its class is missing.
+pub(super) fn max_lag(
+    claim: &PersistentVolumeClaim,
+    class: Option<&StorageClass>,
+    has_standby: bool,
+) -> std::result::Result<Option<Duration>, String> {
+    let setting =
+        |key| annotation(&claim.metadata, key).or_else(|| annotation(&class?.metadata, key)).map(str::trim);
+    let is_wanted = match setting(STANDBY) {
+        Some(text) => text
+            .to_lowercase()
+            .parse()
+            .map_err(|_| format!("the annotation {STANDBY} must be true or false"))?,
+        None => has_standby && class.is_none(),
+    };
+    let of_class = class.and_then(|class| annotation(&class.metadata, STANDBY));
+    let is_forbidden = of_class.is_some_and(|text| text.trim().eq_ignore_ascii_case("false"));
+    match setting(MAX_LAG).map(str::parse::<Period>) {
+        _ if !is_wanted => Ok(None),
+        _ if is_forbidden => Err("its StorageClass forbids standbys".into()),
+        None => Ok(Some(DEFAULT_MAX_LAG)),
+        Some(Ok(period)) => Ok(Some(period.duration)),
+        Some(Err(why)) => Err(format!("the annotation {MAX_LAG}: {why}")),
+    }
+}
+
 /// Whether the folder of a bound volume must exist. Otherwise it is made on its first use, or is being filled.
 pub fn has_data(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     !is_unused(volume, claim) && annotation(&volume.metadata, FILL).is_none()
@@ -258,5 +292,26 @@ mod tests {
         assert_eq!(record(&volume(leaving["metadata"]["annotations"].take())).unwrap().phase, Phase::Leaving);
         let moved = patch(&stored, &Record { at: Location::parse("w3/b").unwrap(), ..read });
         assert_eq!(moved["spec"], json!({"local": {"path": path("b")}, "nodeAffinity": affinity(&["w3"])}));
+    }
+
+    #[test]
+    fn a_claims_settings_override_those_of_its_class() {
+        let check = |claim: Value, class: Option<Value>| {
+            let object = |annotations| json!({"metadata": {"annotations": annotations}, "provisioner": ""});
+            let class = class.map(|class| serde_json::from_value(object(class)).unwrap());
+            max_lag(&serde_json::from_value(object(claim)).unwrap(), class.as_ref(), true)
+                .map(|lag| lag.map(|lag| lag.as_secs()))
+        };
+        let replicated = || Some(json!({STANDBY: "true", MAX_LAG: "5m"}));
+        assert_eq!(check(json!({}), Some(json!({}))), Ok(None));
+        assert_eq!(check(json!({}), None), Ok(Some(60)));
+        assert_eq!(check(json!({}), replicated()), Ok(Some(300)));
+        assert_eq!(check(json!({MAX_LAG: "20s\n"}), replicated()), Ok(Some(20)));
+        assert_eq!(check(json!({STANDBY: "False"}), replicated()), Ok(None));
+        assert!(
+            check(json!({STANDBY: "true"}), Some(json!({STANDBY: "false"}))).unwrap_err().contains("forbids")
+        );
+        assert!(check(json!({STANDBY: "2"}), replicated()).unwrap_err().contains("true or false"));
+        assert!(check(json!({MAX_LAG: "soon"}), replicated()).unwrap_err().contains(MAX_LAG));
     }
 }

@@ -1,4 +1,4 @@
-//! The masters' work for standbys outside the state machine: claims' settings, the kubelets' peers, and claims' conditions.
+//! The masters' work for standbys outside the state machine: the kubelets' peers and claims' conditions.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -6,58 +6,20 @@ use client::EventType;
 use cluster::volumes;
 use futures::future::join_all;
 use host_base::{Error, Result, os::exec::shorten};
-use host_config::time::Period;
-use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolumeClaim, PersistentVolumeClaimCondition},
-    storage::v1::StorageClass,
-};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use kube::{
     Api, ResourceExt,
     api::{Patch, PatchParams},
 };
-use meta::{
-    network::{is_behind_nat, tunnel_address},
-    rules::storage::annotation,
-};
+use meta::network::{is_behind_nat, tunnel_address};
 use serde_json::json;
-use volume_model::{DEFAULT_MAX_LAG, Volume, World, protection, replication::Peers};
+use volume_model::{Volume, World, protection, replication::Peers};
 
 use super::{context::Context, survey::Survey};
 
-/// Annotation of a claim or of its StorageClass: whether the volume has a standby.
-pub const STANDBY: &str = "trireme.io/standby";
-/// Annotation of a claim or of its StorageClass: the writes that a failover may lose without a person's consent.
-pub const MAX_LAG: &str = "trireme.io/standby-max-lag";
 /// The condition of a claim that wants a standby.
 const PROTECTED: &str = "trireme.io/Protected";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The accepted lag of a claim that wants a standby, or the fault in its settings. One that `has_standby` keeps it while
-/// its class is missing.
-pub(super) fn max_lag(
-    claim: &PersistentVolumeClaim,
-    class: Option<&StorageClass>,
-    has_standby: bool,
-) -> std::result::Result<Option<Duration>, String> {
-    let setting =
-        |key| annotation(&claim.metadata, key).or_else(|| annotation(&class?.metadata, key)).map(str::trim);
-    let is_wanted = match setting(STANDBY) {
-        Some(text) => text
-            .to_lowercase()
-            .parse()
-            .map_err(|_| format!("the annotation {STANDBY} must be true or false"))?,
-        None => has_standby && class.is_none(),
-    };
-    let of_class = class.and_then(|class| annotation(&class.metadata, STANDBY));
-    let is_forbidden = of_class.is_some_and(|text| text.trim().eq_ignore_ascii_case("false"));
-    match setting(MAX_LAG).map(str::parse::<Period>) {
-        _ if !is_wanted => Ok(None),
-        _ if is_forbidden => Err("its StorageClass forbids standbys".into()),
-        None => Ok(Some(DEFAULT_MAX_LAG)),
-        Some(Ok(period)) => Ok(Some(period.duration)),
-        Some(Err(why)) => Err(format!("the annotation {MAX_LAG}: {why}")),
-    }
-}
 
 /// Brings the kubelets' peers up to date.
 pub(super) async fn publish_peers(context: &Context, survey: &Survey) -> Result<()> {
@@ -152,27 +114,6 @@ mod tests {
     use serde_json::{Value, from_value};
 
     use super::*;
-
-    #[test]
-    fn a_claims_settings_override_those_of_its_class() {
-        let check = |claim: Value, class: Option<Value>| {
-            let object = |annotations| json!({"metadata": {"annotations": annotations}, "provisioner": ""});
-            let class = class.map(|class| from_value(object(class)).unwrap());
-            max_lag(&from_value(object(claim)).unwrap(), class.as_ref(), true)
-                .map(|lag| lag.map(|lag| lag.as_secs()))
-        };
-        let replicated = || Some(json!({STANDBY: "true", MAX_LAG: "5m"}));
-        assert_eq!(check(json!({}), Some(json!({}))), Ok(None));
-        assert_eq!(check(json!({}), None), Ok(Some(60)));
-        assert_eq!(check(json!({}), replicated()), Ok(Some(300)));
-        assert_eq!(check(json!({MAX_LAG: "20s\n"}), replicated()), Ok(Some(20)));
-        assert_eq!(check(json!({STANDBY: "False"}), replicated()), Ok(None));
-        assert!(
-            check(json!({STANDBY: "true"}), Some(json!({STANDBY: "false"}))).unwrap_err().contains("forbids")
-        );
-        assert!(check(json!({STANDBY: "2"}), replicated()).unwrap_err().contains("true or false"));
-        assert!(check(json!({MAX_LAG: "soon"}), replicated()).unwrap_err().contains(MAX_LAG));
-    }
 
     #[test]
     fn a_node_behind_nat_uses_its_tunnels_in_both_directions() {

@@ -26,7 +26,7 @@ use super::{
     context::list,
     kept,
     notes::{self, FAILOVER_AFTER},
-    pods, standbys,
+    pods,
 };
 
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -221,7 +221,7 @@ fn claim(
     let class = classes.iter().find(|class| class.name_any() == class_of_volume(volume));
     let disk_with_images = Disk { size: None, space: Some(0) };
     let has_standby = notes::record(volume).is_some_and(|record| record.standby.is_some());
-    let max_lag = standbys::max_lag(claim, class, has_standby);
+    let max_lag = notes::max_lag(claim, class, has_standby);
     Some(Claim {
         name: full_name(claim),
         is_ephemeral: notes::is_ephemeral(claim),

@@ -32,12 +32,16 @@ use meta::network::Family;
 use serde_json::json;
 use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
+use volume_manager::{context::list, notes};
 
 use crate::commands::{
     init, restart,
     rolling::{self, Rollout, Ssh, Target},
     token,
 };
+
+/// The first `Host-Format` with standbys of volumes.
+const STANDBY_FORMAT: u8 = 4;
 
 /// The flags of `trireme upgrade`.
 #[derive(clap::Args, Clone, Debug)]
@@ -73,6 +77,12 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     let package = Package::open(file)?;
     fits(&package.kubernetes)?;
     check_features(&package, &setup, setup.host.node)?;
+    if package.format < STANDBY_FORMAT && handle.block_on(has_standbys(&setup)) {
+        return Err(unsupported(
+            &package,
+            "standbys of volumes. Give their claims the annotation trireme.io/standby=false",
+        ));
+    }
     if !flags.here {
         return upgrade_all(&package, &setup, flags, steps, handle);
     }
@@ -157,12 +167,28 @@ async fn set_rollback(client: kube::Client, version: Option<&str>) -> Result<()>
 /// Fails if the package is too old for a feature that the cluster uses.
 fn check_features(package: &Package, setup: &Setup, has_master_node: bool) -> Result<()> {
     match unknown_to_format(package.format, setup, has_master_node) {
-        Some(what) => Err(Error::Refused(format!(
-            "{} cannot run this cluster, and nothing was changed: that release does not support {what}",
-            package.file.display()
-        ))),
+        Some(what) => Err(unsupported(package, what)),
         None => Ok(()),
     }
+}
+
+fn unsupported(package: &Package, what: &str) -> Error {
+    let file = package.file.display();
+    Error::Refused(format!(
+        "{file} cannot run this cluster, and nothing was changed: that release does not support {what}"
+    ))
+}
+
+/// Whether a claim has a standby. Without the API, the answer is no, because the rollback may be what repairs it.
+async fn has_standbys(setup: &Setup) -> bool {
+    let listed =
+        async { list(kube::Api::all(connect(&setup.host.paths.config.join("admin.conf")).await?)).await };
+    let Ok(Ok(volumes)) = tokio::time::timeout(Duration::from_secs(5), listed).await else { return false };
+    volumes
+        .iter()
+        .filter(|volume| notes::is_bound(volume))
+        .filter_map(notes::record)
+        .any(|record| record.standby.is_some())
 }
 
 /// Fails if a host lacks packages that `package` depends on. Returns the hosts that have its version already.

@@ -31,7 +31,7 @@ use super::{
     invalid_objects::InvalidObjects,
     kubelets, network,
     problem::{Outcome, Problem, printable, problem},
-    publish, volumes,
+    publish, standbys, volumes,
 };
 use crate::{
     launch::{check, obstacles},
@@ -71,7 +71,7 @@ const CHECKS: [(&str, Check); 22] = [
     ("the network between the nodes", Check::Api(network::links::examine)),
     ("cluster DNS, Services and the pod network", Check::Api(network::examine)),
     ("local volumes", Check::Api(volumes::examine)),
-    ("the standbys of volumes", Check::Api(volumes::standbys::examine)),
+    ("the standbys of volumes", Check::Api(standbys::examine)),
     ("dependencies on a single master", Check::Api(dependents)),
     ("this host's configuration", Check::AnyHost(configuration)),
     ("this master's backups", Check::Master(backups)),

@@ -1,7 +1,6 @@
 //! Checks bound local volumes: whether their folders exist and have space, and whether their backups are recent and sound.
 
 mod repository;
-pub(super) mod standbys;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +45,7 @@ const MAX_CONCURRENT_REQUESTS: usize = 100;
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// The free space below which an image counts as full.
 const MIN_FREE_BYTES: u64 = 12 << 20;
-const RETRY: &str = "fix the cause; a master retries automatically";
+pub(super) const RETRY: &str = "fix the cause; a master retries automatically";
 
 /// A bound local volume.
 struct Volume<'a> {

@@ -152,3 +152,6 @@ pub(super) fn end(world: &World, at: &Location, label: &Label, of: &Location) ->
     until(!owner.is_some_and(awaits_successor))?;
     first([Step::Discard(at.clone())])
 }
+
+#[cfg(test)]
+mod tests;

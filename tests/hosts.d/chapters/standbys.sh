@@ -63,6 +63,15 @@ shows_lag() {
         prints '^kubelet_volume_standby_lag_seconds.*"db"\} [0-9]+\.' k get --raw /api/v1/nodes/h2/proxy/metrics
 }
 
+status_at_standby() { # status_at_standby [HOST]: h3's answer to a cycle of db that begins with this host's certificate
+    local pv identity=()
+    [ -z "${1:-}" ] || { on "$1" cat /var/lib/kubelet/pki/kubelet-client-current.pem >"$work/node.pem" && identity=(--cert "$work/node.pem"); }
+    pv=$(volume_of db) && ip netns exec "$switch" curl --silent --noproxy '*' --insecure "${identity[@]}" --request POST --output /dev/null \
+        --write-out '%{http_code}' "https://${address[h3]}:10250/standbys/$(standby_folder h2 "$pv")/of/$pv.image"
+}
+
+admits_only_its_node() { gives 401 status_at_standby && gives 403 status_at_standby h1 && gives 200 status_at_standby h2; }
+
 drain() { k drain "$1" --ignore-daemonsets --pod-selector 'app in (db, data)' --timeout 90s; }
 runs_on() { goes_on && gives "$1" node_of db && has_commits && pair_is_of_one_moment; }
 
@@ -162,6 +171,7 @@ step "one standby does not protect two claims" is_unprotected data "also uses th
 step "but two do" eval 'k annotate pvc log trireme.io/standby=true && are_protected'
 step "a client commits numbers" client
 step "the lag is in volume list, doctor and the metrics" shows_lag
+step "the standby refuses all but its volume's node" admits_only_its_node
 step "a volume whose node is up does not fail over" refused "run trireme volume move" volume failover db --yes
 for number in $(seq "${TRIREME_DRAINS:-20}"); do step "drain $number" drained; done
 for number in $(seq "${TRIREME_CUTS:-50}"); do step "power cut $number" unplugged; done

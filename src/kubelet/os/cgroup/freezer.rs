@@ -191,3 +191,29 @@ fn too_long() -> Error {
         "the snapshots of a pod's claims take more than the {limit} s for which it may be paused"
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::{Names, podspec::resources::Qos};
+
+    /// An ordinary file behaves as `freezer.state` does for a cgroup without processes.
+    #[tokio::test]
+    async fn a_pod_goes_on_when_its_kubelet_dies_and_other_work_waits_for_the_pause() {
+        let mount = tempfile::tempdir().unwrap();
+        let cgroups = Cgroups::at(mount.path(), &Names::default());
+        let directory = mount.path().join(format!("freezer/{}", cgroups.names.pod(Qos::Burstable, "paused")));
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(V1.control), V1.thaw).unwrap();
+        let mut pause = cgroups.freeze(&["paused".into()].into()).await.unwrap();
+        assert_eq!(unpaused("paused", async {}).now_or_never(), None);
+        assert_eq!(unpaused("other", async {}).now_or_never(), Some(()));
+        // This closes the guard's input.
+        pause.guard.as_mut().unwrap().wait().await.unwrap();
+        assert_eq!(fs::read_to_string(directory.join(V1.control)).unwrap().trim(), V1.thaw);
+        assert!(pause.end().is_err());
+        assert_eq!(unpaused("paused", async {}).now_or_never(), Some(()));
+    }
+}

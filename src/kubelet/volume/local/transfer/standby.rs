@@ -6,7 +6,7 @@
 //! - A cycle without changes writes nothing.
 
 mod creation;
-pub(in crate::volume::local) mod record;
+pub(crate) mod record;
 
 use std::{
     collections::BTreeMap,
@@ -129,14 +129,14 @@ impl Standby {
         Ok(record)
     }
 
-    pub(crate) fn report(&self) -> Result<Replication> {
-        let spans = self.record()?.spans;
+    pub(crate) fn report(&self) -> Replication {
+        let spans = self.record().inspect_err(|error| self.note_fault(error)).unwrap_or_default().spans;
         let memory = self.memory.lock();
-        Ok(Replication {
+        Replication {
             spans,
             silent_since: memory.is_silent.then_some(memory.answered),
             error: memory.error.clone(),
-        })
+        }
     }
 
     pub(crate) fn answered(&self) -> Timestamp {

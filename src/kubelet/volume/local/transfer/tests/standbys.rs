@@ -69,7 +69,7 @@ impl Pair {
     }
 
     fn span(&self) -> Span {
-        *self.standby().report().unwrap().spans.last().unwrap()
+        *self.standby().report().spans.last().unwrap()
     }
 
     fn write(&self, name: &str, bytes: u64) {

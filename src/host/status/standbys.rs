@@ -6,12 +6,13 @@ use kube::Api;
 use volume_manager::{context::list, standbys::condition, survey::Survey};
 use volume_model::{World, protection};
 
-use crate::status::{
+use super::{
     context::{Cluster, Context},
     problem::{Outcome, printable, problem, some_of},
+    volumes::RETRY,
 };
 
-pub(in crate::status) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     let client = &cluster.client;
     // A survey queries every kubelet.
     let claims = context.block_on(list(Api::<PersistentVolumeClaim>::all(client.clone())))?;
@@ -31,7 +32,7 @@ fn evaluate(world: &World) -> Outcome {
         lags.extend(world.lag(volume).map(|lag| (lag, claim)));
         if let Some(Err(why)) = protection(world, volume) {
             let what = printable(&format!("the claim {claim} is unprotected: {why}"));
-            outcome.problems.push(problem(&volume.record.at.host, what, None, super::RETRY));
+            outcome.problems.push(problem(&volume.record.at.host, what, None, RETRY));
         }
     }
     lags.sort();

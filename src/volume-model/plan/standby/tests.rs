@@ -1,0 +1,159 @@
+//! The cases that the simulation lacks: zones, messages, timers, and machines that are down only in part.
+
+use super::*;
+use crate::{Claim, Node, Pod, Source, disk::Inventory, plan, protection, replication::Span};
+
+fn at(second: i64) -> Timestamp {
+    Timestamp::from_second(second).unwrap()
+}
+
+/// A volume with a pod on n1, at the second 1000. n2 has more space than n3.
+fn cluster() -> World {
+    let claim = Claim { name: "shop/db".into(), max_lag: Some(Duration::from_secs(60)), ..Claim::default() };
+    let record = Record::new(Location::parse("n1/v.image").unwrap());
+    let volume =
+        Volume { name: "v".into(), created: at(0), capacity: 1, claim: Some(claim), kept_for: None, record };
+    let site = |(host, available): (&str, u64)| {
+        let inventory = Inventory { available, has_images: true, ..Inventory::default() };
+        (host.into(), Site::Up { ready_since: Some(at(0)), is_cordoned: false, inventory })
+    };
+    let mut world = World {
+        now: at(1000),
+        revision: 1,
+        sites: [("n1", 0), ("n2", 2 << 30), ("n3", 1 << 30)].map(site).into(),
+        pods: vec![Pod { volumes: vec!["v".into()], host: Some("n1".into()), ..Pod::default() }],
+        ..World::default()
+    };
+    folder(&mut world, &volume.record.at);
+    world.volumes.insert("v".into(), volume);
+    world
+}
+
+fn inventory<'a>(world: &'a mut World, host: &str) -> &'a mut Inventory {
+    let Some(Site::Up { inventory, .. }) = world.sites.get_mut(host) else { panic!("{host} is not up") };
+    inventory
+}
+
+fn folder<'a>(world: &'a mut World, at: &Location) -> &'a mut Folder {
+    let new = Folder { presence: Presence::Present, ..Folder::default() };
+    inventory(world, &at.host).folders.entry(at.folder.clone()).or_insert(new)
+}
+
+/// Performs the plan's writes and labels. Returns the steps that are left.
+fn settle(world: &mut World) -> Vec<Step> {
+    loop {
+        match &plan(world)[..] {
+            [Step::Write(name, record), ..] => {
+                world.volumes.get_mut(name).unwrap().record = Record::clone(record)
+            }
+            [Step::Relabel(at, change), ..] => folder(world, at).label = Some(change.label.clone()),
+            rest => return rest.to_vec(),
+        }
+    }
+}
+
+fn standby(world: &World) -> Location {
+    world.volumes["v"].record.standby().unwrap().at.clone()
+}
+
+/// Gives the volume a standby with the data of this moment, if it can have one.
+fn protect(world: &mut World) -> Result<String, String> {
+    settle(world);
+    if world.volumes["v"].record.standby().is_some() {
+        folder(world, &standby(world)).replication.spans = vec![Span { from: world.now, to: world.now }];
+    }
+    protection(world, &world.volumes["v"]).unwrap().map(str::to_owned)
+}
+
+#[test]
+fn a_standby_goes_where_the_pod_can_run_and_then_to_another_zone() {
+    assert_eq!(protect(&mut cluster()).unwrap(), "n2");
+    let mut world = cluster();
+    let zones = [("n1", "a"), ("n2", "a"), ("n3", "b")];
+    world.nodes =
+        zones.map(|(host, zone)| (host.into(), Node { zone: Some(zone.into()), ..Node::default() })).into();
+    assert_eq!(protect(&mut world.clone()).unwrap(), "n3");
+    world.pods[0].obstacles.insert("n3".into(), "too little memory".into());
+    assert_eq!(protect(&mut world).unwrap(), "n2");
+}
+
+#[test]
+fn an_unprotected_claim_says_why() {
+    let check = |edit: fn(&mut World), expect: &str| {
+        let mut world = cluster();
+        world.sites.remove("n3");
+        edit(&mut world);
+        let why = protect(&mut world).unwrap_err();
+        assert!(why.contains(expect), "{why}");
+    };
+    check(|world| drop(world.sites.remove("n2")), "the cluster has no other node");
+    check(|world| inventory(world, "n2").available = 1, "n2: the node lacks 128 MiB");
+    check(
+        |world| drop(world.sites.insert("n2".into(), Site::Unlisted("upgrade it".into()))),
+        "n2: upgrade it",
+    );
+    check(
+        |world| drop(world.pods[0].obstacles.insert("n2".into(), "a taint".into())),
+        "not start on node n2: a taint",
+    );
+    let mut world = cluster();
+    protect(&mut world).unwrap();
+    world.now = at(1060);
+    assert!(
+        protection(&world, &world.volumes["v"])
+            .unwrap()
+            .unwrap_err()
+            .contains("slower than the pods' writes")
+    );
+}
+
+#[test]
+fn a_failover_needs_a_silent_machine_a_small_lag_and_the_end_of_self_fencing() {
+    let check = |silent_since: Option<i64>, node: Node| {
+        let mut world = cluster();
+        protect(&mut world).unwrap();
+        let standby = standby(&world);
+        folder(&mut world, &standby).replication.silent_since = silent_since.map(at);
+        world.sites.insert("n1".into(), Site::Silent(at(1100)));
+        world.nodes.insert("n1".into(), node);
+        world.now = at(1110);
+        match &settle(&mut world)[..] {
+            [Step::Copy(job)] if job.source == Source::Standby(at(1000)) && job.to == standby => {
+                "fails over".into()
+            }
+            [Step::Report(_, text)] => text.clone(),
+            other => format!("{other:?}"),
+        }
+    };
+    assert_eq!(check(Some(1060), Node::default()), "fails over");
+    assert!(check(None, Node::default()).contains("still answers"));
+    assert!(check(Some(1061), Node::default()).contains("may lack 61 s"));
+    assert!(check(Some(1000), Node { renewed: Some(at(1080)), ..Node::default() }).contains("may lack 80 s"));
+    assert_eq!(
+        check(Some(1000), Node { fences_after: Some(Duration::from_secs(20)), ..Node::default() }),
+        "[]"
+    );
+}
+
+#[test]
+fn a_standby_is_replaced_after_a_delay_and_counts_until_its_successor_has_data() {
+    let mut world = cluster();
+    protect(&mut world).unwrap();
+    let first = standby(&world);
+    let up = world.sites.insert("n2".into(), Site::Silent(world.now)).unwrap();
+    for (second, host) in [(1000, "n2"), (1299, "n2"), (1300, "n3")] {
+        world.now = at(second);
+        settle(&mut world);
+        assert_eq!(standby(&world).host, host);
+    }
+    world.sites.insert("n2".into(), up);
+    assert_eq!(settle(&mut world), []);
+
+    let mut lost = world.clone();
+    lost.sites.insert("n1".into(), Site::Silent(world.now));
+    settle(&mut lost);
+    assert_eq!(standby(&lost), first);
+
+    protect(&mut world).unwrap();
+    assert!(settle(&mut world).contains(&Step::Discard(first)));
+}
