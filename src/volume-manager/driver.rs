@@ -287,7 +287,7 @@ fn pause(world: &World, has_failed: bool, quiet: Duration) -> Duration {
             Some(Site::Silent(_) | Site::Absent(_)) => {
                 may_restore && !world.is_lost(volume) || volume.wants_standby() && !world.is_abandoned(volume)
             }
-            // Its pods may be evicted at any time.
+            // The eviction of a pod sends no notice.
             _ => volume.wants_standby() && world.is_closed(home),
         }
     };

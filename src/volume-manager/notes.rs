@@ -314,4 +314,12 @@ mod tests {
         assert!(check(json!({STANDBY: "2"}), replicated()).unwrap_err().contains("true or false"));
         assert!(check(json!({MAX_LAG: "soon"}), replicated()).unwrap_err().contains(MAX_LAG));
     }
+
+    #[test]
+    fn the_format_of_a_standby_is_frozen() {
+        let stored = json!({"at": "w2/s.image", "of": "w1/v.image", "inferiorSince": "2027-01-02T00:00:00Z",
+            "predecessor": "w3/p.image"});
+        let state: State = serde_json::from_value(json!({"standby": stored})).unwrap();
+        assert_eq!(json!(state), json!({"generation": 0, "standby": stored}));
+    }
 }

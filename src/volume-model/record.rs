@@ -91,7 +91,7 @@ pub struct Transition {
     /// Whether it replaces lost data, without a person's request.
     pub is_automatic: bool,
     /// Whether it follows pods that were evicted, without a person's request.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_for_drain: bool,
     /// How far it has come.
     pub stage: Stage,

@@ -30,7 +30,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Of `own`, only the client certificate is used. A token must not reach another node.
+    /// The client takes only the certificate from `own`, because a token must not reach another node.
     pub(super) fn new(own: &kube::Config, peers: &Peers, host: &str) -> Result<Self> {
         let unknown = || Error::Volume(format!("no master has published the address of node {host} yet"));
         let address = *peers.addresses.get(host).ok_or_else(unknown)?;
