@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! - A process becomes ready and joins the election only after its informers have synced.
+//! - A term's work starts only when the informers have the writes of earlier terms. A standby's watches can lag or hang.
 //! - Health and metrics are served until the Lease has been released.
 
 use crate::{Client, ElectionConfig, ElectionFlags, Error, Leadership, Scrapers, SyncState};
+use futures::{StreamExt, stream};
 use platform::tasks::vital;
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -15,6 +17,9 @@ use serve::{flags::ConfigError, health::Checks};
 use std::path::Path;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+/// The lists that a new leader requests at a time. Each needs a connection of its own.
+const CONCURRENT_LISTS: usize = 4;
 
 /// Why a leader-elected component failed.
 #[derive(Debug, thiserror::Error)]
@@ -79,22 +84,24 @@ where
     let checks = checks(informers.clone()).with_heartbeats(heartbeats.subscribe());
     let server = config.status.clone().serve(checks, registry, tokens, serving_stop.clone()).await;
     let server = tokio::spawn(vital(server.map_err(|source| ElectedError::Serve { source })?));
-    let term = move |client: Client| {
-        let (leading, work) = (Leading::new(gauge.clone()), Box::pin(lead(client)));
+    let is_synced = stop.run_until_cancelled(synced(&informers)).await.is_some();
+    let term = move |client: Client, lagging: Vec<SyncState>| {
+        let leading = Leading::new(gauge.clone());
+        let work = Box::pin(lead(client));
         async move {
+            stream::iter(lagging).for_each_concurrent(CONCURRENT_LISTS, SyncState::catch_up).await;
             work.await;
             drop(leading);
         }
     };
-    let is_synced = stop.run_until_cancelled(synced(informers)).await.is_some();
     let result = match config.election.clone() {
         _ if !is_synced => Ok(()),
         Some(election) => {
-            let term = move |fenced: Client, _: Leadership| term(fenced);
+            let term = move |fenced: Client, _: Leadership| term(fenced, informers.clone());
             Box::pin(crate::elect(election, client, heartbeats.clone(), stop, term)).await
         }
         None => {
-            stop.run_until_cancelled(term(client)).await;
+            stop.run_until_cancelled(term(client, Vec::new())).await;
             Ok(())
         }
     };
@@ -107,7 +114,7 @@ where
     result.map_err(|source| ElectedError::Client { source })
 }
 
-async fn synced(informers: Vec<SyncState>) {
+async fn synced(informers: &[SyncState]) {
     for informer in informers {
         informer.wait().await;
     }

@@ -6,20 +6,18 @@
 //! - An object that becomes undecodable keeps its last decodable state.
 //! - A panic over one object does not keep the others from being reported.
 
-use crate::{
-    Decode, Decoded, NamespacedName, RawObject, Store, Undecodable,
-    backoff::Cause,
-    raw_api,
-    watch::{describe_error, map_event, with_backoff},
-};
-use futures::StreamExt;
+mod task;
+
+pub use task::SyncState;
+
+use crate::{Decode, Decoded, NamespacedName, RawObject, Store, Undecodable, raw_api, watch::map_event};
 use kube::{
     Api, Resource,
     runtime::watcher::{self, Event},
 };
-use platform::tasks::{contain, vital};
+use platform::tasks::contain;
 use std::{collections::HashMap, hash::Hash, sync::Arc};
-use tokio::{sync::watch, task::JoinSet};
+use tokio::task::JoinSet;
 
 /// A change to one object: added (`old` is `None`), updated (both set), or deleted (`new` is `None`).
 #[derive(Clone, Debug)]
@@ -54,49 +52,6 @@ impl<K> Change<K> {
     /// Whether a part of the object changed, or the object was created or deleted.
     pub fn differs<'a, T: PartialEq>(&'a self, part: impl Fn(&'a K) -> T) -> bool {
         self.old.as_deref().map(&part) != self.new.as_deref().map(&part)
-    }
-}
-
-#[derive(Clone, Copy, Default)]
-struct Progress {
-    is_synced: bool,
-    /// Whether the last error since the last complete list was 403.
-    is_forbidden: bool,
-    /// Whether the API server has answered 403 or 404 since the last complete list.
-    is_refused: bool,
-}
-
-const SYNCED: Progress = Progress { is_synced: true, is_forbidden: false, is_refused: false };
-
-/// Whether an informer of any kind has received its initial list.
-#[derive(Clone)]
-pub struct SyncState {
-    progress: watch::Receiver<Progress>,
-    is_optional: bool,
-}
-
-impl SyncState {
-    /// For a kind that an API server may lack or have turned off: a refused list counts as an empty one. The informer
-    /// keeps trying.
-    #[must_use]
-    pub fn optional(self) -> Self {
-        Self { is_optional: true, ..self }
-    }
-
-    fn is_done(&self, progress: &Progress) -> bool {
-        progress.is_synced || (self.is_optional && progress.is_refused)
-    }
-
-    /// Waits until the informer has synced.
-    pub async fn wait(&self) {
-        // The sender is dropped only with the informer's task, at shutdown.
-        let _ = self.progress.clone().wait_for(|progress| self.is_done(progress)).await;
-    }
-
-    /// Whether the informer has synced.
-    #[must_use]
-    pub fn is_synced(&self) -> bool {
-        self.is_done(&self.progress.borrow())
     }
 }
 
@@ -141,7 +96,7 @@ impl<K> Informer<K> {
         for object in objects {
             store.put(Arc::new(object));
         }
-        Self { objects: store, synced: SyncState { progress: watch::channel(SYNCED).1, is_optional: false } }
+        Self { objects: store, synced: SyncState::fixed() }
     }
 
     /// Waits until the first complete list has arrived.
@@ -158,7 +113,7 @@ impl<K> Informer<K> {
     /// Whether the last error since the last complete list was a missing permission, and not an outage.
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
-        self.synced.progress.borrow().is_forbidden
+        self.synced.is_forbidden()
     }
 
     /// The object of this name; `namespace` is empty for cluster-scoped kinds.
@@ -208,49 +163,7 @@ where
     let mut reflector = Reflector::new(store, on_change);
     let handle = Box::new(move |event| reflector.handle(map_event(event, |raw: RawObject| raw.decode())));
     let kind = K::kind(&K::DynamicType::default()).into_owned();
-    spawn_watch(kind, raw_api(api), config, tasks, handle)
-}
-
-/// Spawns an informer's task. `handle` returns true if its event completed a list. This function is not
-/// generic, so that the task is compiled once for all kinds.
-fn spawn_watch(
-    kind: String,
-    api: Api<RawObject>,
-    config: watcher::Config,
-    tasks: &mut JoinSet<()>,
-    mut handle: Box<dyn FnMut(Event<RawObject>) -> bool + Send>,
-) -> SyncState {
-    let (progress, synced) = watch::channel(Progress::default());
-    let mut events = with_backoff(crate::watch::watch(api, config));
-    tasks.spawn(vital(async move {
-        let mut warned = None;
-        while let Some(event) = events.next().await {
-            match event {
-                Ok(event) => {
-                    if contain(|| handle(event)) == Some(true) {
-                        progress.send_replace(SYNCED);
-                        warned = None;
-                    }
-                }
-                Err(error) => {
-                    let (cause, error) = (Cause::of(&error), describe_error(error));
-                    progress.send_modify(|progress| {
-                        progress.is_forbidden = cause == Cause::Forbidden;
-                        progress.is_refused |= matches!(cause, Cause::Forbidden | Cause::NotServed);
-                    });
-                    // The connection logs outages, and kube-rs logs missing permissions.
-                    if matches!(cause, Cause::Internal | Cause::NotServed | Cause::Rejected)
-                        && warned.replace(cause) != Some(cause)
-                    {
-                        tracing::warn!(%kind, error, "cannot list or watch, trying again");
-                    } else {
-                        tracing::debug!(%kind, error, "watch interrupted, trying again");
-                    }
-                }
-            }
-        }
-    }));
-    SyncState { progress: synced, is_optional: false }
+    task::spawn(kind, raw_api(api), config, tasks, handle)
 }
 
 /// The resourceVersions of undecodable objects, so that each version is logged only once.

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - Every write of a leadership term uses that term's fenced client.
-//! - A standby's state is as current as the leader's.
+//! - A standby keeps its state up to date as the leader does.
 //! - A pod whose binding failed is no longer assumed and is retried. So is a pod whose status was not written.
 
 mod devices;

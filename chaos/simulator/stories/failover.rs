@@ -6,7 +6,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SCHEDULER_LEASE, Setting, Story, replicated};
+use super::{PODS, SCHEDULER_LEASE, Setting, Story, replicated};
 use crate::plan::CONTROL_PLANE;
 use crate::workloads::Query;
 
@@ -117,5 +117,34 @@ fn a_deposed_leader_binds_nothing() {
         sleep(Duration::from_secs(2)).await;
         assert!(!story.is_bound("late").await);
         assert_eq!(story.bound("late").await, "w1");
+    });
+}
+
+#[test]
+fn a_standby_whose_watch_lags_knows_the_last_binding_when_it_leads() {
+    const ROLE: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:kube-scheduler";
+    Setting::default().play(async |story| {
+        let master = story.leader().await;
+        story.node("w1", "2").await;
+        story.cluster.processes(master, Some(&["scheduler"])).into_iter().for_each(simulation::Process::kill);
+        let taken = json!({"spec": {"holderIdentity": "other", "leaseDurationSeconds": 5}});
+        story.send(Method::PATCH, SCHEDULER_LEASE, &taken).await;
+        story.pod("waiting", "2", json!({})).await;
+
+        // Without the permission to watch, the standby's cache stays as it was at the start.
+        let mut role = story.get(ROLE).await;
+        for rule in role["rules"].as_array_mut().unwrap() {
+            if rule["resources"].as_array().unwrap().contains(&json!("pods")) {
+                rule["verbs"].as_array_mut().unwrap().retain(|verb| verb != "watch");
+            }
+        }
+        story.send(Method::PUT, ROLE, &role).await;
+        story.cluster.boot(master).unwrap();
+        sleep(Duration::from_secs(2)).await;
+        story.pod("bound", "2", json!({"nodeName": "w1"})).await;
+
+        let is_decided = |pod: &Value| pod["status"]["conditions"].is_array();
+        let waiting = story.until(&format!("{PODS}/waiting"), is_decided).await;
+        assert_eq!(waiting["status"]["conditions"][0]["reason"], "Unschedulable");
     });
 }
