@@ -90,7 +90,7 @@ impl Component {
     }
 }
 
-/// What the components of one process share.
+/// The state that the components of one process share.
 #[derive(Clone, Default)]
 pub struct Shared {
     /// The handle through which the API server calls the store member.

@@ -1,7 +1,7 @@
 //! The client of another kubelet's `/standbys`. Both ends show their nodes' certificates.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr, UdpSocket},
     time::Duration,
 };
 
@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use jiff::Timestamp;
 use kube::client::ConfigExt;
+use meta::network::Family;
 use platform::net::{Connector, KeepAlive};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio::time::{sleep, timeout};
@@ -54,10 +55,8 @@ impl Route {
     /// Whether its tunnel exists, if it needs one. Until kube-proxy has made that, packets would take the default route.
     pub(super) fn is_up(self) -> bool {
         let Some(source) = self.source else { return true };
-        let any: IpAddr =
-            if source.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         // Connecting sends nothing, but lets the kernel choose the source.
-        let chosen = UdpSocket::bind((any, 0)).and_then(|socket| {
+        let chosen = UdpSocket::bind((Family::of(source).unspecified(), 0)).and_then(|socket| {
             socket.connect(self.address)?;
             socket.local_addr()
         });
