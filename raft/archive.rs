@@ -5,10 +5,13 @@
 //!   archive holds only committed entries, and a leader change leaves no gap.
 //! - The archive never blocks the store. Failures are logged and counted, and if the log is purged past the
 //!   archive's end, a new base follows.
+//! - A folder holds one history. If the store does not continue it, it stays as it is, and
+//!   `MEMBER-INSTANCE-1` follows. No path is used twice, so a copy in a bucket cannot mix them either.
 //! - Times are the leader's proposal times, so they are equal in all members' folders.
 
 pub(crate) mod folder;
 pub(crate) mod segment;
+mod tip;
 mod writer;
 
 use crate::{
@@ -31,6 +34,7 @@ use std::{
     sync::{Arc, mpsc},
     time::Duration,
 };
+use tip::Verdict;
 use tokio::{sync::oneshot, time::timeout};
 use writer::{FolderWriter, Limits};
 
@@ -52,6 +56,7 @@ pub(crate) struct Archiver {
     node: Arc<Node>,
     log: Log,
     metrics: Metrics,
+    /// The member's first folder.
     folder: PathBuf,
     head: Header,
     /// Jobs for the thread that writes the archive.
@@ -61,6 +66,8 @@ pub(crate) struct Archiver {
     /// record of how far the archive is complete) carries at least this time, because a restore from a new
     /// base does not read the marks before that base.
     confirmed: i64,
+    /// Whether the store is known to continue the history in the folder.
+    is_checked: bool,
 }
 
 impl Archiver {
@@ -89,7 +96,18 @@ impl Archiver {
             return None;
         }
         let (config, node, metrics) = (config.clone(), node.clone(), metrics.clone());
-        Some(Self { config, node, log, metrics, folder, head, jobs, retained: None, confirmed: 0 })
+        Some(Self {
+            config,
+            node,
+            log,
+            metrics,
+            folder,
+            head,
+            jobs,
+            retained: None,
+            confirmed: 0,
+            is_checked: false,
+        })
     }
 
     /// Archives new entries at every interval. Never returns.
@@ -152,11 +170,16 @@ impl Archiver {
     async fn archive_new_entries(&mut self, ask: bool) -> io::Result<()> {
         let asked = work::now();
         let age = u64::try_from(asked - self.position().await?.time).map(Duration::from_millis);
-        let ask = ask && !age.is_ok_and(|age| age < self.config.flags.archive_interval.min(MAX_ENTRY_AGE));
+        let is_recent = age.is_ok_and(|age| age < self.config.flags.archive_interval.min(MAX_ENTRY_AGE));
+        let ask = ask && !(is_recent && self.is_checked);
         let confirmed = ask && matches!(timeout(SYNC_TIMEOUT, self.node.linearize()).await, Ok(Ok(())));
         let at = self.position().await?;
         // An empty store has no time of its own. Only a quorum can confirm that the cluster is still empty.
         if at.index == 0 || (at.time == 0 && !confirmed) {
+            return Ok(());
+        }
+        self.is_checked = self.is_checked || self.check_history(at.index, confirmed).await?;
+        if !self.is_checked {
             return Ok(());
         }
         // Remove outdated files first, because that may free the space needed for the writes below.
@@ -178,6 +201,21 @@ impl Archiver {
             self.metrics.archived(Position { time, ..at });
         }
         Ok(())
+    }
+
+    /// Begins another folder if the store does not continue the present one. Returns `false` while that is undecided.
+    async fn check_history(&self, applied: u64, is_current: bool) -> io::Result<bool> {
+        let Some(tip) = self.run_job(|writer| writer.tip()).await? else { return Ok(true) };
+        let index = tip.index();
+        let entries = self.log.read_limited(index, index + 1).await?;
+        let verdict = tip.verdict(entries.iter().find(|entry| entry.index() == index), applied, is_current);
+        if verdict == Verdict::Diverged {
+            let data_dir = self.config.flags.data_dir.clone();
+            let first = self.folder.clone();
+            let former = self.run_job(move |writer| writer.begin_next_folder(&first, &data_dir)).await?;
+            tracing::warn!(former = %former.display(), "the store was set back: its archive continues in a new folder");
+        }
+        Ok(verdict != Verdict::Undecided)
     }
 
     async fn position(&self) -> io::Result<Position> {

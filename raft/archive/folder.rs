@@ -49,6 +49,26 @@ pub(crate) fn segment_name(first: u64, last: Option<u64>) -> String {
     )
 }
 
+/// The folder of a member whose store was set back `generation` times.
+pub(super) fn of_generation(first: &Path, generation: u64) -> PathBuf {
+    let mut path = first.as_os_str().to_owned();
+    if generation > 0 {
+        path.push(format!("-{generation}"));
+    }
+    path.into()
+}
+
+/// The highest generation among a member's folders. The earlier ones may have expired.
+pub(super) fn last_generation(first: &Path) -> io::Result<u64> {
+    let entries = match fs::read_dir(first.parent().unwrap_or(first)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let prefix = format!("{}-", first.file_name().unwrap_or_default().to_string_lossy());
+    let names = entries.iter().map(fs::DirEntry::file_name);
+    Ok(names.filter_map(|name| name.to_str()?.strip_prefix(&prefix)?.parse::<u64>().ok()).max().unwrap_or(0))
+}
+
 impl Listing {
     pub(crate) fn read(folder: &Path) -> io::Result<Self> {
         let paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path()));

@@ -4,8 +4,9 @@
 //! reopened, and a torn tail is removed before anything is appended.
 
 use super::{
-    folder::{Listing, base_name, segment_name},
+    folder::{Listing, base_name, last_generation, of_generation, segment_name},
     segment::{Header, Reader, Record, Writer},
+    tip::Tip,
 };
 use crate::{
     backup::file::{Framing, SnapshotFile},
@@ -40,6 +41,8 @@ pub(crate) struct Limits {
 /// A folder that is open for writing.
 pub(crate) struct FolderWriter {
     folder: PathBuf,
+    /// How often the store was set back.
+    generation: u64,
     limits: Limits,
     sync_delay: Duration,
     head: Header,
@@ -51,8 +54,11 @@ pub(crate) struct FolderWriter {
 }
 
 impl FolderWriter {
-    /// Opens or creates a folder, and repairs what a crash left.
-    pub(crate) fn open(folder: &Path, data_dir: &Path, head: Header, limits: Limits) -> io::Result<Self> {
+    /// Opens a member's newest folder or creates its `first`, and repairs what a crash left.
+    pub(crate) fn open(first: &Path, data_dir: &Path, head: Header, limits: Limits) -> io::Result<Self> {
+        let generation = last_generation(first)?;
+        let path = of_generation(first, generation);
+        let folder = path.as_path();
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let lock = OpenOptions::new().create(true).append(true).mode(0o600).open(folder.join("lock"))?;
         // Other errors are ignored, so a file system without locks works. The data directory's lock already
@@ -70,12 +76,26 @@ impl FolderWriter {
         let end = Listing::read(folder)?.end();
         let is_beside_log = fs::metadata(folder)?.dev() == fs::metadata(data_dir)?.dev();
         let sync_delay = if is_beside_log { SYNC_DELAY } else { Duration::ZERO };
-        Ok(Self { folder: folder.into(), limits, sync_delay, head, segment: None, end, _lock: lock })
+        Ok(Self { folder: path, generation, limits, sync_delay, head, segment: None, end, _lock: lock })
     }
 
     /// The last archived index. `None` until there is a base.
     pub(crate) fn end(&self) -> Option<u64> {
         self.end
+    }
+
+    pub(super) fn tip(&self) -> io::Result<Option<Tip>> {
+        Ok(Tip::read(&Listing::read(&self.folder)?))
+    }
+
+    /// Continues in an empty folder, and returns the former one.
+    pub(super) fn begin_next_folder(&mut self, first: &Path, data_dir: &Path) -> io::Result<PathBuf> {
+        // On a file system without locks, this file marks the folder that a master uploads.
+        fs::remove_file(self.folder.join("lock"))?;
+        DirBuilder::new().mode(0o700).create(of_generation(first, self.generation + 1))?;
+        sync(first.parent().unwrap_or(first))?;
+        let next = Self::open(first, data_dir, self.head, self.limits)?;
+        Ok(std::mem::replace(self, next).folder)
     }
 
     /// Fails if the file system has less free space than the archive must leave.
@@ -159,12 +179,12 @@ impl FolderWriter {
         rename(&self.folder, first, self.end.filter(|end| *end >= first))
     }
 
-    /// Writes a base and verifies the file. An empty store has no time, so its base gets `empty_at`. That time must
+    /// Writes a base and verifies the file. An empty store has no time, so its base gets `asked`. That time must
     /// precede the snapshot, or the base would seem to hold later writes.
     pub(crate) fn base(
         &mut self,
         mut chunks: mpsc::Receiver<io::Result<Bytes>>,
-        empty_at: i64,
+        asked: i64,
     ) -> io::Result<Position> {
         let part = self.folder.join(PARTIAL_BASE);
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
@@ -178,7 +198,9 @@ impl FolderWriter {
         file.get_ref().sync_all()?;
         let status = SnapshotFile::open(&part, false).map_err(io::Error::other)?.status;
         let index = status.saved.applied.map_or(0, |id| id.index);
-        let time = if status.time == 0 { empty_at } else { status.time };
+        // The time between a set-back store's last write and now belongs to the former folder.
+        let is_set_back = self.generation > 0 && Listing::read(&self.folder)?.bases.is_empty();
+        let time = if status.time == 0 || is_set_back { status.time.max(asked) } else { status.time };
         let at = Position { index, revision: status.saved.revision, time };
         self.close_segment()?;
         fs::rename(&part, self.folder.join(base_name(at)))?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DIR/CLUSTER/backups/20261125T174000Z-HOST.tar
-//! DIR/CLUSTER/archive/STORE/MEMBER-INSTANCE/…
+//! DIR/CLUSTER/archive/STORE/MEMBER-INSTANCE[-GENERATION]/…
 //! DIR/CLUSTER/masters/HISTORY-MEMBER.json
 //! ```
 //!

@@ -114,3 +114,44 @@ async fn the_oldest_files_are_deleted_above_the_size_limit() {
     let newest = locate(&[place.path()], None).unwrap();
     assert_eq!(newest.keys(place.path(), |_| true).unwrap(), [("k".into(), "last".into())]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_is_set_back_begins_a_new_archive() {
+    let place = tempfile::tempdir_in(fast_temp_dir()).unwrap();
+    let archive = place.path().join("archive");
+    let (mut cluster, metrics) = archiving(&archive, "").await;
+    write(&cluster, metrics, "a", "early").await;
+    cluster.stop(0).await;
+    let copy = cluster.folder.path().join("copy");
+    let copied = tokio::process::Command::new("cp").arg("-a").arg(cluster.data(0)).arg(&copy).status().await;
+    assert!(copied.unwrap().success());
+    cluster.start(0);
+    cluster.leader().await;
+    write(&cluster, metrics, "b", "lost").await;
+    let then = Timestamp::now();
+    for _ in 0..5 {
+        write(&cluster, metrics, "b", "lost").await;
+    }
+    cluster.stop(0).await;
+    let former = locate(&[&archive], None).unwrap().folder;
+    let folders = || std::fs::read_dir(former.parent().unwrap()).unwrap().count();
+    assert_eq!(folders(), 1, "a restart continues the archive");
+
+    super::put_aside(&cluster, 0);
+    std::fs::rename(&copy, cluster.data(0)).unwrap();
+    cluster.start(0);
+    cluster.leader().await;
+    until_archived(metrics, 2).await;
+    write(&cluster, metrics, "c", "new").await;
+    cluster.stop(0).await;
+    cluster.start(0);
+    cluster.leader().await;
+    write(&cluster, metrics, "d", "new").await;
+    let keys = |time: Option<Timestamp>| {
+        let found = locate(&[&archive], time).unwrap().keys(place.path(), |_| true).unwrap();
+        Vec::from_iter(found.into_iter().map(|(key, _)| key))
+    };
+    assert_eq!(keys(None), ["a", "c", "d"]);
+    assert_eq!(keys(Some(then)), ["a", "b"]);
+    assert_eq!(folders(), 2);
+}
