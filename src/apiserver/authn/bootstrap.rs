@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
+use super::revocation::is_token_revoked;
 use crate::{
     registry::Reads,
     server::Server,
@@ -34,6 +35,10 @@ pub(crate) async fn user(server: &Server, token: &str) -> Option<UserInfo> {
     let (id, secret) = split(token)?;
     let secrets = server.resource("", "secrets");
     let object = server.get(&secrets, "kube-system", &format!("bootstrap-token-{id}")).await.ok()?;
+    // A restore brings the Secret of a revoked token back.
+    if is_token_revoked(server, object.str_at("metadata.uid")) {
+        return None;
+    }
     check(&object, id, secret, Timestamp::now())
 }
 

@@ -58,6 +58,11 @@ pub(crate) fn is_revoked(server: &Server, user: &UserInfo) -> bool {
     user.credential.as_ref().is_some_and(|credential| current(server).contains(credential))
 }
 
+/// Whether the bootstrap token whose Secret has this UID is revoked. The list has such UIDs among the certificates.
+pub(super) fn is_token_revoked(server: &Server, uid: &str) -> bool {
+    current(server).certificates.contains_key(uid)
+}
+
 /// Arranges for the connection to be closed when the user's credential is revoked.
 pub(crate) fn track(server: &Server, user: &UserInfo, connection: &Connection) {
     let Some(credential) = user.credential.clone() else { return };

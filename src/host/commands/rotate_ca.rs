@@ -171,7 +171,7 @@ fn run_stage(
         let client = handle.block_on(client())?;
         let token = handle.block_on(token::create_for_node(&client, TOKEN_TTL, &target.name))?;
         install(Some(&token))?;
-        handle.block_on(token::revoke(&client, token.id(), DryRun::default()))
+        handle.block_on(token::delete(&client, token.id(), DryRun::default()))
     })?;
     handle.block_on(async {
         let client = client().await?;

@@ -12,6 +12,7 @@ use cluster::{
     ca_transfer::{self, Key},
     info::{self, ClusterInfo},
     join_secret::{self, MasterSecret},
+    revocations,
 };
 use host_base::{DryRun, Error, Output, OutputFlags, Result};
 use host_config::{
@@ -97,8 +98,21 @@ pub(crate) fn token(command: &TokenCommand, kubeconfig: &Path, handle: &Handle) 
         TokenCommand::List(flags) => handle.block_on(list(&client()?, flags.output)),
         TokenCommand::Revoke { token, plan } => {
             let id = token.split('.').next().unwrap_or_default();
-            handle.block_on(revoke(&client()?, id, *plan))?;
-            plan.perform(&format!("delete the token {id}"), || Ok(String::new()))
+            let client = &client()?;
+            let recorded = if plan.dry_run {
+                Ok(())
+            } else {
+                handle.block_on(record_revocation(client, id, kubeconfig))
+            };
+            // The token is also deleted if the list cannot be written, as in a full store.
+            handle.block_on(delete(client, id, *plan))?;
+            let warning = recorded.err().map(|error| {
+                format!(
+                    "warning: the token is deleted, but a restore may bring it back: {}\n",
+                    error.with_cause()
+                )
+            });
+            plan.perform(&format!("delete the token {id}"), || Ok(warning.unwrap_or_default()))
         }
     }
 }
@@ -126,7 +140,9 @@ fn generate(output: Output) -> Result<String> {
 pub(crate) async fn activate(client: &Client, secret: &MasterSecret, ttl: Duration) -> Result<()> {
     let config = HostPaths::standard().config;
     let signature = secret.sign(&authority(&config)?)?;
-    let owner = store(client, &secret.of_workers()?.token, ttl, None).await?.owner_ref(&());
+    let workers = secret.of_workers()?;
+    delete_if_revoked(client, workers.token.id()).await?;
+    let owner = store(client, &workers.token, ttl, None).await?.owner_ref(&());
     ca_transfer::publish(client, &config.join("pki"), &secret.certificate_key()?, owner).await?;
     info::update(client, |info| info.ca_signature.clone_from(&signature)).await.map(drop)
 }
@@ -212,7 +228,9 @@ async fn list(client: &Client, output: Output) -> Result<String> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let tokens = ListParams::default().fields(&format!("type={}", Token::SECRET_TYPE));
     let found = api.list(&tokens).await.map_err(Error::api("list bootstrap tokens"))?;
-    let rows = found.items.iter().map(|secret| {
+    let revoked = revocations::revoked_ids(client).await;
+    let valid = found.items.iter().filter(|secret| !revoked.contains(&secret.uid().unwrap_or_default()));
+    let rows = valid.map(|secret| {
         let text = |key: &str| {
             let value = secret.data.as_ref().and_then(|data| data.get(key));
             value.map(|value| String::from_utf8_lossy(&value.0).into_owned())
@@ -226,7 +244,33 @@ async fn list(client: &Client, output: Output) -> Result<String> {
     Ok(format!("{:<8}EXPIRES\n{}", "TOKEN", rows.collect::<String>()))
 }
 
-pub(crate) async fn revoke(client: &Client, id: &str, DryRun { dry_run }: DryRun) -> Result<()> {
+async fn secret_uid(client: &Client, id: &str) -> Result<Option<String>> {
+    let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    let found = api.get_opt(&Token::secret_name(id)).await;
+    Ok(found.map_err(Error::api(format!("read the token {id}")))?.and_then(|secret| secret.metadata.uid))
+}
+
+/// Adds a token to the revocations, which outlast a restore.
+async fn record_revocation(client: &Client, id: &str, kubeconfig: &Path) -> Result<()> {
+    let Some(uid) = secret_uid(client, id).await? else { return Ok(()) };
+    revocations::revoke_token(client, &uid).await?;
+    // Another kubeconfig may be of another cluster. The masters' agents then update their copies.
+    let own = HostPaths::standard().config.join("admin.conf");
+    if kubeconfig == own.as_path() { revocations::sync(client).await } else { Ok(()) }
+}
+
+/// Deletes a revoked token that a restore has brought back. An update would keep its revoked UID.
+async fn delete_if_revoked(client: &Client, id: &str) -> Result<()> {
+    let Some(uid) = secret_uid(client, id).await? else { return Ok(()) };
+    if !revocations::revoked_ids(client).await.contains(&uid) {
+        return Ok(());
+    }
+    // The garbage collector would delete the token's CA keys during the next upload.
+    ca_transfer::delete_secret(client).await?;
+    delete(client, id, DryRun::default()).await
+}
+
+pub(crate) async fn delete(client: &Client, id: &str, DryRun { dry_run }: DryRun) -> Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     match api.delete(&Token::secret_name(id), &DeleteParams { dry_run, ..DeleteParams::default() }).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => {

@@ -94,8 +94,12 @@ master() {
 }
 
 restored() {
-    on h1 trireme backup /root/backup && issued late && on h1 trireme kubeconfig revoke alice && destroy h2 &&
-        on h1 trireme restore /root/backup --force && masters=(h1) && is_locked_out late
+    local valid revoked
+    valid=$(on h1 trireme token create) && revoked=$(on h1 trireme token create) || return 1
+    on h1 trireme backup /root/backup && issued late && on h1 trireme kubeconfig revoke alice &&
+        on h1 trireme token revoke "$(cut -d' ' -f5 <<<"$revoked")" && destroy h2 &&
+        on h1 trireme restore /root/backup --force && masters=(h1) && is_locked_out late &&
+        keep_join_token "$revoked" && gets 401 join "$api/api" && keep_join_token "$valid" && gets 200 join "$api/api"
 }
 
 masters=(h1 h2 h3)

@@ -110,6 +110,24 @@ async fn a_masters_copy_counts_from_the_start_in_its_own_cluster() {
 }
 
 #[tokio::test]
+async fn a_revoked_join_token_is_refused_until_its_secret_is_created_again() {
+    let api = open().await;
+    let secrets = "/api/v1/namespaces/kube-system/secrets";
+    let data = json!({"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true"});
+    let secret = json!({"metadata": {"name": "bootstrap-token-abcdef"},
+        "type": "bootstrap.kubernetes.io/token", "stringData": data});
+    let headers = [("authorization", "Bearer abcdef.0123456789abcdef")];
+    let created = done(&api, "POST", secrets, &secret).await;
+    let uid = created["metadata"]["uid"].as_str().unwrap();
+    revoke(&api, json!({"certificates": format!("2026-01-01T00:00:00Z {uid}\n")})).await;
+    assert_eq!(call(&nobody(&api), "GET", "/api", &headers, "").await.0, 401);
+
+    assert_eq!(api.call("DELETE", &format!("{secrets}/bootstrap-token-abcdef"), "", "").await.0, 200);
+    done(&api, "POST", secrets, &secret).await;
+    assert_eq!(call(&nobody(&api), "GET", "/api", &headers, "").await.0, 200);
+}
+
+#[tokio::test]
 async fn a_token_takes_only_a_free_node_name() {
     let api = open().await;
     let trusted = json!({"node-restriction.kubernetes.io/ingress": "true"});
