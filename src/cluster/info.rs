@@ -13,10 +13,10 @@ use std::{
 };
 
 use admin::Kubeconfig;
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::select_ok};
 use host_base::{Error, Result};
 use host_config::{
-    components::{API_PORT, Cluster, Host, Master, Role, is_master_address},
+    components::{API_PORT, Cluster, Host, Master, Role, is_master_address, url},
     settings::{Part, Settings},
     setup::Setup,
 };
@@ -234,6 +234,22 @@ pub async fn get_as_host(host: &Host) -> Result<ClusterInfo> {
         Role::Worker => anonymous(config(&host.paths.config.join("kubelet.conf")).await?)?,
     };
     ClusterInfo::get(&client).await
+}
+
+/// Reads cluster-info on a worker whose load balancer may not run yet. `None` if all servers fail.
+pub async fn get_from_any_server(setup: &Setup) -> Option<ClusterInfo> {
+    let own = config(&setup.host.paths.config.join("kubelet.conf")).await.ok()?;
+    let get = async |master: Option<IpAddr>| {
+        let mut server = own.clone();
+        if let Some(master) = master {
+            server.cluster_url = url(master, API_PORT).parse().map_err(drop)?;
+        }
+        let client = anonymous(server).map_err(drop)?;
+        ClusterInfo::get(&client).await.map_err(drop)
+    };
+    let servers = [None].into_iter().chain(setup.cluster.masters.iter().map(|master| Some(master.address)));
+    let (info, _) = select_ok(servers.map(|server| Box::pin(get(server)))).await.ok()?;
+    Some(info)
 }
 
 /// Passes each version of cluster-info to `take`, until the watch fails; `None` if it is missing or invalid.

@@ -9,7 +9,6 @@
 mod cluster_info;
 mod dns;
 mod images;
-mod local_state;
 mod loopback;
 mod manifests;
 mod master;
@@ -36,7 +35,10 @@ use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use volume_manager::manager;
 
-use crate::{launch::own_address, status};
+use crate::{
+    launch::{local_state, own_address},
+    status,
+};
 
 /// The interval for checking the masters, their health, the firewall and this host's address.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

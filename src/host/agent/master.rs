@@ -17,11 +17,12 @@ use kube::Client;
 use machine::converge::Goal;
 use tokio::task::block_in_place;
 
-use super::{
-    dns,
-    local_state::{self, save_settings},
+use super::dns;
+use crate::{
+    commands::certs,
+    launch::local_state::{self, save_settings},
+    status,
 };
-use crate::{commands::certs, status};
 
 /// The timeout for a request to this master's own API server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,8 +10,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, runtime::watcher::watch_object};
 use machine::converge::Lock;
 
-use super::local_state;
-use crate::commands::change::request_file;
+use crate::{commands::change::request_file, launch::local_state};
 
 /// Watches for requests until the API fails, or until one must wait for another command. The next call finds it again.
 pub(super) async fn watch(client: &Client, host: &str) -> Result<()> {

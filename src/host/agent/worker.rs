@@ -14,7 +14,7 @@ use host_config::{
 use machine::{converge::Goal, preflight};
 use tokio::task::block_in_place;
 
-use super::local_state::{self, save_settings};
+use crate::launch::local_state::{self, save_settings};
 
 /// Updates a worker's list of masters from cluster-info. cluster-info lists no masters if the cluster has an
 /// endpoint, or if the masters have not published their addresses yet.

@@ -14,7 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::store_members::{self, StoreClient};
+use cluster::{
+    info::{self, ClusterInfo},
+    store_members::{self, StoreClient},
+};
 use host_base::{
     Error, Result,
     error::warn,
@@ -25,6 +28,7 @@ use host_config::{
     components::COMPONENTS,
     hardening,
     last_known_good::LastKnownGood,
+    settings::Tunnel,
     setup::Setup,
     sources::Sources,
     store_folder,
@@ -35,13 +39,13 @@ use tokio::runtime::Handle;
 
 use crate::{
     commands::certs,
-    launch::{check, command_line, obstacles, own_address},
+    launch::{check, command_line, local_state::save_settings, obstacles, own_address},
 };
 
 /// How long a unit waits for missing files before it fails. This keeps the message from flooding the journal.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout for asking another master for the store's members.
+/// Timeout for asking a master for the store's members, or for cluster-info.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A link to the store's archive, which leads nowhere while the disk of the backups is missing.
 const ARCHIVE_LINK: &str = "/run/trireme-archive";
@@ -65,7 +69,11 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     let unit = if flags.kubelet { Unit::MasterKubelet } else { Unit::of(&setup.host)[0] };
     obstacles::required_folders(&setup.host, unit).iter().for_each(|folder| disks::request_mount(folder));
     wait_for(|| obstacles::check(&setup, unit))?;
-    own_address::update_before_start(&mut setup, flags.kubelet, handle)?;
+    if may_have_missed_wireguard(unit, setup.cluster.settings.pod_tunnel) {
+        update_address_and_tunnel(&mut setup, handle)?;
+    } else {
+        own_address::update_before_start(&mut setup, flags.kubelet, handle)?;
+    }
     if unit == Unit::ControlPlane {
         prepare_store(&mut setup, handle)?;
     }
@@ -104,6 +112,34 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         Unit::MasterKubelet | Unit::Worker => command.arg0(&words[0]).args(&words[1..]),
     };
     Err(Error::Program { program: program.display().to_string(), source: command.exec() })
+}
+
+/// A change of the tunnel needs all masters, but goes on without a worker that is off.
+fn may_have_missed_wireguard(unit: Unit, tunnel: Tunnel) -> bool {
+    unit == Unit::Worker && tunnel != Tunnel::Wireguard
+}
+
+/// Takes the cluster's WireGuard before a worker's pods start. The query adds no time to a boot, because it runs beside
+/// the query for the worker's Node, which has the same timeout.
+fn update_address_and_tunnel(setup: &mut Setup, handle: &Handle) -> Result<()> {
+    let saved = setup.clone();
+    let (updated, found) = std::thread::scope(|scope| {
+        let query = scope.spawn(|| handle.block_on(info_with_wireguard(&saved)));
+        let updated = own_address::update_before_start(setup, false, handle);
+        (updated, query.join().ok().flatten())
+    });
+    updated?;
+    if let Some(info) = found {
+        warn(save_settings(setup, &info));
+    }
+    Ok(())
+}
+
+async fn info_with_wireguard(setup: &Setup) -> Option<ClusterInfo> {
+    let info =
+        tokio::time::timeout(QUERY_TIMEOUT, Box::pin(info::get_from_any_server(setup))).await.ok()??;
+    let tunnel = info.settings.as_ref()?.pod_tunnel;
+    (tunnel == Tunnel::Wireguard).then_some(info)
 }
 
 /// Repeats a check until it succeeds or times out.
@@ -197,4 +233,16 @@ fn configuration(unit: Unit, setup: &Setup) -> Sources {
     }
     warn(trial.write(unit.name()));
     sources
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_worker_without_wireguard_asks_for_the_tunnel() {
+        assert!(may_have_missed_wireguard(Unit::Worker, Tunnel::Auto));
+        assert!(!may_have_missed_wireguard(Unit::Worker, Tunnel::Wireguard));
+        assert!(!may_have_missed_wireguard(Unit::MasterKubelet, Tunnel::Vxlan));
+    }
 }

@@ -12,14 +12,14 @@ use machine::converge::{Goal, Lock, STATE_DIR};
 use tokio::task::block_in_place;
 
 /// Takes the lock, unless a command has it, or has changed the setup since it was read.
-pub(super) fn lock(setup: &Setup) -> Result<Option<Lock>> {
+pub(crate) fn lock(setup: &Setup) -> Result<Option<Lock>> {
     let lock = Lock::try_take()?;
     Ok(if Setup::read()? == *setup { lock } else { None })
 }
 
 /// Saves the cluster's settings for this host's next start. WireGuard stays unless a command has replaced it, because
 /// the cluster also loses it by the restore of an earlier backup.
-pub(super) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
+pub(crate) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
     let Some(settings) = &info.settings else { return Ok(()) };
     // A restored store has the backup's settings until the command publishes its own.
     if Entry::Restore.exists() {
@@ -45,7 +45,7 @@ pub(super) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()>
 }
 
 /// Saves another list of masters, and gives it to the load balancer. After a failure, the next call tries again.
-pub(super) fn save_masters(
+pub(crate) fn save_masters(
     lock: &Lock,
     setup: &mut Setup,
     masters: Vec<Master>,
@@ -60,12 +60,12 @@ pub(super) fn save_masters(
     Ok(())
 }
 
-pub(super) fn is_outdated(setup: &Setup) -> bool {
+pub(crate) fn is_outdated(setup: &Setup) -> bool {
     Applied::read(setup).is_outdated(&setup.cluster.settings)
 }
 
 /// Restarts this host in its turn. A restart that has failed is repeated only for other settings, or after a boot.
-pub(super) fn restart(lock: &Lock, setup: &Setup) -> Result<()> {
+pub(crate) fn restart(lock: &Lock, setup: &Setup) -> Result<()> {
     let attempt = Path::new(STATE_DIR).join("attempt");
     let settings = serde_json::json!(setup.cluster.settings).to_string();
     if Applied::read(setup).is_restarting && fs::read_to_string(&attempt).is_ok_and(|last| last == settings) {
@@ -78,7 +78,7 @@ pub(super) fn restart(lock: &Lock, setup: &Setup) -> Result<()> {
 }
 
 /// Starts a command in a unit that outlives the agent. It fails while the last one runs.
-pub(super) fn start_command(_: &Lock, arguments: &[&str]) -> Result<()> {
+pub(crate) fn start_command(_: &Lock, arguments: &[&str]) -> Result<()> {
     let program = exec::installed_program()?.display().to_string();
     let words = ["--quiet", "--collect", "--no-block", "--unit", FOLLOW_UNIT, &program];
     block_in_place(|| exec::run("systemd-run", &[&words, arguments].concat())).map(drop)
