@@ -46,6 +46,10 @@ spec:
         scalar(max(trireme_doctor_run_timestamp_seconds))
           - max by (claim) (max_over_time(trireme_volume_backup_verified_timestamp_seconds[1d]))
           > 2 * max by (claim) (trireme_volume_backup_interval_seconds)
+        or (
+          max by (claim) (max_over_time(trireme_volume_backup_damaged[1d])) == 1
+            and max by (claim) (trireme_volume_backup_verified_timestamp_seconds) == 0
+        )
       for: 2h
       labels: {severity: critical}
       annotations:

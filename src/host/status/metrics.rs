@@ -33,6 +33,7 @@ pub(super) enum Metric {
     BackupInterval,
     VolumeBackupVerified,
     VolumeBackupInterval,
+    VolumeBackupDamaged,
 }
 
 impl Metric {
@@ -61,6 +62,9 @@ impl Metric {
                 &["claim"],
                 "Time of a volume's last backup if that is verified, or 0.",
             ),
+            Self::VolumeBackupDamaged => {
+                ("volume_backup_damaged", &["claim"], "1 if a volume's last backup is damaged.")
+            }
             Self::VolumeBackupInterval => {
                 ("volume_backup_interval_seconds", &["claim"], "Time between two backups of a volume.")
             }

@@ -127,14 +127,16 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
 }
 
 /// The metrics of a volume with scheduled backups.
-fn samples(volume: &Volume<'_>, options: &BackupOptions, verdict: &Verdict) -> Option<[Sample; 2]> {
+fn samples(volume: &Volume<'_>, options: &BackupOptions, verdict: &Verdict) -> Option<[Sample; 3]> {
     let interval = backups::interval(options, volume.claim).ok()??;
     let last = notes::record(volume.object)?.last_backup;
-    let is_verified = last.is_some_and(|last| verdict.health(&last.id, last.time) == Health::Verified);
+    let health = last.map(|last| verdict.health(&last.id, last.time));
+    let is_verified = health == Some(Health::Verified);
     let time = notes::backed_up_until(volume.object).filter(|_| is_verified).unwrap_or_default();
     let claim = volume.claim_name();
     Some([
         Metric::VolumeBackupVerified.of(&[&claim], time.as_second()),
+        Metric::VolumeBackupDamaged.of(&[&claim], i64::from(health == Some(Health::Damaged))),
         Metric::VolumeBackupInterval.of(&[&claim], interval.as_secs()),
     ])
 }

@@ -50,6 +50,7 @@ step "a claim with a verified backup" backed_up
 step "each master has one too" until_true 90 prints "known to be possible" on h3 trireme doctor
 step "Prometheus, with the package's rules" start_prometheus
 step "no alert fires" is_quiet
+step "the claim's backup is not damaged" prints default/db query 'trireme_volume_backup_damaged == 0'
 step "four faults" faults
 step "TriremeProblem" fires Problem 'at="h3"'
 step "TriremeMemberDown" fires MemberDown
