@@ -5,7 +5,10 @@
 use std::{path::Path, time::Duration};
 
 use futures::future::join_all;
-use tokio::{process::Command, time::timeout};
+use tokio::{
+    process::Command,
+    time::{sleep, timeout},
+};
 
 use crate::runtime::{Result, Runtime, cri, label};
 
@@ -13,6 +16,7 @@ use crate::runtime::{Result, Runtime, cri, label};
 const MAX_GRACE_SECONDS: i64 = 75;
 /// Timeout of the query to systemd, and of the sandboxes' stop, whose network plugin may need the API server.
 const TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether systemd is shutting the machine down.
 pub(crate) async fn is_machine_stopping() -> bool {
@@ -27,6 +31,7 @@ pub(crate) async fn is_machine_stopping() -> bool {
             if state.status.code().is_some() {
                 return std::io::Result::Ok(state.stdout);
             }
+            sleep(RETRY_INTERVAL).await;
         }
     };
     matches!(timeout(TIMEOUT, query).await, Ok(Ok(state)) if state.trim_ascii() == b"stopping")
