@@ -29,8 +29,8 @@ use crate::{
 const NODE_PREFIX: &str = "system:node:";
 /// The time after which a master counts as down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The list takes no join tokens above this length, so that its ConfigMap keeps space for other credentials.
-const MAX_ENTRIES_FOR_TOKENS: usize = 5000;
+/// The list takes no more join tokens than this, so that its ConfigMap keeps space for other credentials.
+const MAX_TOKENS: usize = 5000;
 
 pub async fn read(client: &Client) -> Result<Revocations> {
     records::read(client, CONFIG_MAP).await.map(|data| Revocations::from_data(&data))
@@ -81,26 +81,24 @@ async fn drop_tunnel_key(client: &Client, node: &str) -> Result<()> {
     nodes::patch(client, node, change, "remove the WireGuard key of").await.map(drop)
 }
 
-/// Adds a join token to the cluster's list, among the certificates. The entry is the UID of the token's Secret, which a
-/// restore keeps, and which changes when the same token is activated again.
+/// Adds the UID of a join token's Secret to the cluster's list.
 pub async fn revoke_token(client: &Client, uid: &str) -> Result<()> {
-    if read(client).await?.certificates.len() >= MAX_ENTRIES_FOR_TOKENS {
+    if read(client).await?.tokens.len() >= MAX_TOKENS {
         return Err(Error::Refused("the list of revocations takes no more tokens".into()));
     }
     records::update(client, CONFIG_MAP, |data| {
         let mut list = Revocations::from_data(data);
-        list.certificates.insert(uid.to_owned(), Timestamp::now());
+        list.tokens.insert(uid.to_owned(), Timestamp::now());
         data.extend(list.to_data());
     })
     .await
 }
 
-/// The hashes of revoked certificates and the UIDs of revoked tokens, as far as the caller may read them. Just after a
-/// restore, only this master's copy has them all.
-pub async fn revoked_ids(client: &Client) -> BTreeSet<String> {
+/// The UIDs of revoked tokens, as far as the caller may read them. Just after a restore, only this master's copy has them all.
+pub async fn revoked_tokens(client: &Client) -> BTreeSet<String> {
     let mut list = read(client).await.unwrap_or_default();
     list.merge(&Revocations::from_data(&local_copy().data));
-    list.certificates.into_keys().collect()
+    list.tokens.into_keys().collect()
 }
 
 /// Revokes the certificates of a node, and the tokens of its pods.

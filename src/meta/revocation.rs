@@ -19,6 +19,7 @@ pub const CERTIFICATE_EXTRA: &str = "authentication.trireme.io/certificate";
 /// The keys of the ConfigMap. Each line of a value has a time, a space and a name.
 const USERS: &str = "users";
 const CERTIFICATES: &str = "certificates";
+const TOKENS: &str = "tokens";
 
 /// A client certificate, or the token of a pod.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -69,6 +70,8 @@ pub struct Revocations {
     pub users: BTreeMap<String, Timestamp>,
     /// The hashes of single certificates, each with the time of its revocation.
     pub certificates: BTreeMap<String, Timestamp>,
+    /// The same for the UIDs of join tokens' Secrets. A restore keeps a UID; a token that is activated again gets another.
+    pub tokens: BTreeMap<String, Timestamp>,
 }
 
 impl Revocations {
@@ -81,7 +84,7 @@ impl Revocations {
         };
         let entries =
             |key| data.get(key).into_iter().flat_map(|text| text.lines()).filter_map(entry).collect();
-        Self { users: entries(USERS), certificates: entries(CERTIFICATES) }
+        Self { users: entries(USERS), certificates: entries(CERTIFICATES), tokens: entries(TOKENS) }
     }
 
     /// The ConfigMap's data.
@@ -90,13 +93,17 @@ impl Revocations {
         let lines = |entries: &BTreeMap<String, Timestamp>| {
             entries.iter().map(|(name, time)| format!("{time:.0} {name}\n")).collect()
         };
-        [(USERS.into(), lines(&self.users)), (CERTIFICATES.into(), lines(&self.certificates))].into()
+        let parts = [(USERS, &self.users), (CERTIFICATES, &self.certificates), (TOKENS, &self.tokens)];
+        parts.map(|(key, entries)| (key.into(), lines(entries))).into()
     }
 
     /// Adds the entries of another list.
     pub fn merge(&mut self, other: &Self) {
-        for (own, others) in [(&mut self.users, &other.users), (&mut self.certificates, &other.certificates)]
-        {
+        for (own, others) in [
+            (&mut self.users, &other.users),
+            (&mut self.certificates, &other.certificates),
+            (&mut self.tokens, &other.tokens),
+        ] {
             for (name, time) in others {
                 let latest = own.entry(name.clone()).or_insert(*time);
                 *latest = (*latest).max(*time);

@@ -58,9 +58,9 @@ pub(crate) fn is_revoked(server: &Server, user: &UserInfo) -> bool {
     user.credential.as_ref().is_some_and(|credential| current(server).contains(credential))
 }
 
-/// Whether the bootstrap token whose Secret has this UID is revoked. The list has such UIDs among the certificates.
+/// Whether the bootstrap token whose Secret has this UID is revoked.
 pub(super) fn is_token_revoked(server: &Server, uid: &str) -> bool {
-    current(server).certificates.contains_key(uid)
+    current(server).tokens.contains_key(uid)
 }
 
 /// Arranges for the connection to be closed when the user's credential is revoked.

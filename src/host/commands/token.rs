@@ -228,7 +228,7 @@ async fn list(client: &Client, output: Output) -> Result<String> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let tokens = ListParams::default().fields(&format!("type={}", Token::SECRET_TYPE));
     let found = api.list(&tokens).await.map_err(Error::api("list bootstrap tokens"))?;
-    let revoked = revocations::revoked_ids(client).await;
+    let revoked = revocations::revoked_tokens(client).await;
     let valid = found.items.iter().filter(|secret| !revoked.contains(&secret.uid().unwrap_or_default()));
     let rows = valid.map(|secret| {
         let text = |key: &str| {
@@ -262,7 +262,7 @@ async fn record_revocation(client: &Client, id: &str, kubeconfig: &Path) -> Resu
 /// Deletes a revoked token that a restore has brought back. An update would keep its revoked UID.
 async fn delete_if_revoked(client: &Client, id: &str) -> Result<()> {
     let Some(uid) = secret_uid(client, id).await? else { return Ok(()) };
-    if !revocations::revoked_ids(client).await.contains(&uid) {
+    if !revocations::revoked_tokens(client).await.contains(&uid) {
         return Ok(());
     }
     // The garbage collector would delete the token's CA keys during the next upload.

@@ -119,7 +119,7 @@ async fn a_revoked_join_token_is_refused_until_its_secret_is_created_again() {
     let headers = [("authorization", "Bearer abcdef.0123456789abcdef")];
     let created = done(&api, "POST", secrets, &secret).await;
     let uid = created["metadata"]["uid"].as_str().unwrap();
-    revoke(&api, json!({"certificates": format!("2026-01-01T00:00:00Z {uid}\n")})).await;
+    revoke(&api, json!({"tokens": format!("2026-01-01T00:00:00Z {uid}\n")})).await;
     assert_eq!(call(&nobody(&api), "GET", "/api", &headers, "").await.0, 401);
 
     assert_eq!(api.call("DELETE", &format!("{secrets}/bootstrap-token-abcdef"), "", "").await.0, 200);
