@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use admin::Mode;
-use host_base::{Error, Result, Steps};
+use host_base::{Error, Result, Steps, printable};
 use host_config::{previous_cluster::sha256_hex, sources::CONFIG};
 
 use crate::{
     file::{ClusterFile, Entry, Keys, Role},
     kubeconfig::USER,
     plan::{Action, check_volumes},
-    remote::{Ssh, in_parallel, printable, quote},
+    remote::{Ssh, in_parallel, quote},
     survey::{DNS_MARK, Site, Status, Survey, UPGRADE_MARK, Volume, query},
 };
 

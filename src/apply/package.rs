@@ -2,13 +2,10 @@
 
 use std::{fs, path::Path};
 
-use host_base::{Error, Result};
+use host_base::{Error, Result, printable};
 use host_config::previous_cluster::sha256_hex;
 
-use crate::{
-    file::Entry,
-    remote::{Ssh, printable},
-};
+use crate::{file::Entry, remote::Ssh};
 
 /// The beginning of a package, which has its fields.
 const HEAD_BYTES: usize = 1 << 20;

@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use host_base::{Error, Result, os::address};
+use host_base::{Error, Result, os::address, printable};
 use jiff::Timestamp;
 
 use crate::file::Entry;
@@ -136,11 +136,6 @@ fn failure(host: &Entry, errors: &[u8], remedies: &[(&str, &str)]) -> Error {
         }
         None => format!("{}: {said}", host.address),
     })
-}
-
-/// Replaces the control characters in a host's text.
-pub(crate) fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 /// One word of a script.

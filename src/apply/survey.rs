@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use admin::Kubeconfig;
-use host_base::{Error, Result};
+use host_base::{Error, Result, printable};
 use host_config::{
     components, journal,
     last_known_good::{LastKnownGood, UNITS},
@@ -18,7 +18,7 @@ use crate::{
     kubeconfig,
     package::Package,
     refusal,
-    remote::{Lock, Ssh, in_parallel, printable},
+    remote::{Lock, Ssh, in_parallel},
 };
 
 /// The file that a host has from the beginning of its upgrade until that has succeeded.

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use host_base::{Error, Result, os::exec::shorten};
+use host_base::{Error, Result, os::exec::shorten, printable};
 use host_config::components::{Host, Role};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -83,7 +83,7 @@ pub async fn send(own: &Host, name: &str, role: Role, body: Value, timeout: Dura
     };
     // A request that stays expires, and the next answer replaces this one.
     let _ = retry(own, Duration::ZERO, clear).await;
-    answer?.result.map_err(|why| Error::Refused(shorten(&why.replace(char::is_control, " "))))
+    answer?.result.map_err(|why| Error::Refused(shorten(&printable(&why))))
 }
 
 async fn retry<T>(host: &Host, timeout: Duration, work: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {

@@ -10,4 +10,4 @@ pub mod steps;
 
 pub use consent::{Consent, DryRun};
 pub use error::{Error, Result};
-pub use steps::{Output, OutputFlags, StepProgress, Steps, print};
+pub use steps::{Output, OutputFlags, StepProgress, Steps, print, printable};

@@ -43,6 +43,11 @@ pub fn print(text: &str) -> crate::Result<()> {
     Ok(admin::print(text)?)
 }
 
+/// Replaces control characters in text that a host or a user wrote, so that a terminal does not interpret them.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
 /// Rows below a heading, in aligned columns. A cell may have the text of a user or a node.
 pub fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let rows: Vec<_> = std::iter::once(head.map(str::to_owned)).chain(rows).collect();
@@ -50,7 +55,7 @@ pub fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [St
     let widths: [usize; N] = std::array::from_fn(width);
     let line = |row: &[String; N]| {
         let cells: String = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        cells.trim_end().replace(char::is_control, " ") + "\n"
+        printable(cells.trim_end()) + "\n"
     };
     rows.iter().map(line).collect()
 }

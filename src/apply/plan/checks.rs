@@ -1,12 +1,12 @@
 //! Finds the reasons why a file cannot be applied. Pure.
 
+use host_base::printable;
 use host_config::table::{Change, Home, KEYS, Key, NONE, Scope};
 use serde_json::{Value, json};
 
 use super::{can_leave, differences};
 use crate::{
     file::{ClusterFile, Role, rows},
-    remote::printable,
     survey::{Site, Survey, Volume},
 };
 

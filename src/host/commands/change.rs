@@ -13,7 +13,7 @@ use cluster::{
     info::{self, CHANGE, ClusterInfo},
     records,
 };
-use host_base::{Consent, DryRun, Error, Result, Steps, os::address};
+use host_base::{Consent, DryRun, Error, Result, Steps, os::address, printable};
 use host_config::{
     balancer,
     change::{ChangeRequest, Plan, State},
@@ -325,9 +325,7 @@ impl Run<'_> {
                 .link
                 .send(target, &request)
                 .map_err(|error| Error::Refused(format!("{}: {error}", target.name)))?;
-            lines.extend(
-                text.lines().map(|line| format!("{}: {}", target.name, line.replace(char::is_control, " "))),
-            );
+            lines.extend(text.lines().map(|line| format!("{}: {}", target.name, printable(line))));
         }
         Ok(lines)
     }

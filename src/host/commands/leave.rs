@@ -13,7 +13,7 @@ use cluster::{
     drain::{Pace, drain},
     membership,
 };
-use host_base::{DryRun, Error, Result, Steps, consent, steps};
+use host_base::{DryRun, Error, Result, Steps, consent, printable, steps};
 use host_config::{
     components::{Role, host_of, is_master_address},
     leaving::{Departure, Leaving},
@@ -136,9 +136,8 @@ async fn check_may_leave(setup: &Setup) -> Result<bool> {
     let all: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
     let dependents = takeover::dependents(&connect(&config.join("admin.conf")).await?, &all).await?;
     let problems = dependents.iter().filter(|dependent| dependent.master == own);
-    let problems: String = problems
-        .map(|problem| format!("\n- {}", problem.to_string().replace(char::is_control, " ")))
-        .collect();
+    let problems: String =
+        problems.map(|problem| format!("\n- {}", printable(&problem.to_string()))).collect();
     if problems.is_empty() {
         return Ok(true);
     }

@@ -1,7 +1,7 @@
 //! `trireme doctor`'s check of add-ons: the masters' manifests, Traefik's nodes, and the grant for nodes of earlier releases.
 
 use cluster::addons::{Records, grants, ingress::TRUSTED_WORKERS};
-use host_base::{Error, Result};
+use host_base::{Error, Result, printable};
 use host_config::settings::{Hardening, Ingress};
 use k8s_openapi::api::{core::v1::Node, rbac::v1::ClusterRoleBinding};
 use kube::{Api, Client, api::ListParams};
@@ -10,7 +10,7 @@ use meta::rules::{hosts::MASTER_LABEL, load_balancer::EXCLUDED};
 use super::{
     context::{Cluster, Context},
     doctor,
-    problem::{Outcome, printable, problem},
+    problem::{Outcome, problem},
 };
 
 pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {

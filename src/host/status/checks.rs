@@ -9,7 +9,7 @@ use std::{
 
 use backup::health;
 use cluster::{copies, info, membership::is_known_removed};
-use host_base::{Result, interrupt};
+use host_base::{Result, interrupt, printable};
 use host_config::{
     components::Role,
     last_known_good::LastKnownGood,
@@ -32,7 +32,7 @@ use super::{
     kubelets,
     metrics::Metric,
     network,
-    problem::{Outcome, Problem, printable, problem},
+    problem::{Outcome, Problem, problem},
     publish, standbys, volumes,
 };
 use crate::{

@@ -9,7 +9,7 @@ use cluster::{
     store_members::{self, StoreClient},
 };
 use futures::future::{join_all, select_ok, try_join_all};
-use host_base::{Error, Result};
+use host_base::{Error, Result, printable};
 use host_config::{
     components::{API_PORT, Host, Master, Role, url},
     setup::{Setup, spares_master},
@@ -30,7 +30,6 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     deadline::{Answer, ask},
-    problem::printable,
     report::{HostReport, Leader, NodeReport, Report},
 };
 

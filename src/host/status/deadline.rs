@@ -9,9 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use host_base::{Result, os::exec::shorten};
-
-use super::problem::printable;
+use host_base::{Result, os::exec::shorten, printable};
 
 /// The time for all tasks. It leaves 2 s of the promised 10 s for starting and printing on a busy host.
 pub(super) const LIMIT: Duration = Duration::from_secs(8);

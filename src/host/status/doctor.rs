@@ -6,6 +6,7 @@ use cluster::{
     addons::{FOLDER, Overridden, Records, ingress},
     membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
 };
+use host_base::printable;
 use host_config::{
     components::{Host, Role},
     journal::{self, Entry},
@@ -15,7 +16,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     history::Finding,
-    problem::{Problem, printable, problem},
+    problem::{Problem, problem},
     report::{HostReport, Report, days},
 };
 use crate::launch::own_address;

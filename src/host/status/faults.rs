@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use host_base::{Result, os::exec};
+use host_base::{Result, os::exec, printable};
 use host_config::{
     applied::Applied,
     balancer,
@@ -28,7 +28,7 @@ use machine::{
 use meta::network::Ranges;
 use serde::{Deserialize, Serialize};
 
-use super::problem::{Problem, printable, problem, some_of};
+use super::problem::{Problem, problem, some_of};
 
 /// The port of kube-proxy's health endpoints.
 const PROXY_HEALTH_PORT: u16 = 10256;

@@ -1,11 +1,11 @@
 //! The part of `trireme doctor` about stored objects: those that an earlier release accepted and today's rules
 //! refuse, and those that cannot be read. The API server finds them.
 
-use host_base::{Error, Result};
+use host_base::{Error, Result, printable};
 use kube::Client;
 use serde::Deserialize;
 
-use super::problem::{Problem, printable, problem};
+use super::problem::{Problem, problem};
 
 /// The answer of `/trireme/invalid`.
 #[derive(Debug, Default, Deserialize)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster::{api::is_serving, conflicts::is_ready};
 use futures::{StreamExt, future::join_all, stream};
-use host_base::{Error, Result};
+use host_base::{Error, Result, printable};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
 
@@ -12,7 +12,7 @@ use super::{
     collect::{KUBELET_PORT, node_address},
     context::{Cluster, Context},
     deadline::{Answer, ask},
-    problem::{Outcome, Problem, printable, problem},
+    problem::{Outcome, Problem, problem},
 };
 
 /// The time for one kubelet, including repeated requests.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use cluster::nodes::is_schedulable;
-use host_base::{Error, Result, os::address};
+use host_base::{Error, Result, os::address, printable};
 use host_config::{settings::NetworkPlugin, setup::Setup};
 use kube::ResourceExt;
 
@@ -22,7 +22,7 @@ use super::{
     collect::node_address,
     context::{Cluster, Context},
     deadline::Answer,
-    problem::{Outcome, printable, problem, some_of},
+    problem::{Outcome, problem, some_of},
 };
 
 pub(super) mod links;

@@ -66,11 +66,6 @@ impl FromIterator<Problem> for Outcome {
     }
 }
 
-/// Replaces control characters in text that a node or a user wrote, so that a terminal does not interpret them.
-pub(super) fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
-}
-
 /// The first few names, and the number of the others.
 pub(super) fn some_of(names: &[impl AsRef<str>]) -> String {
     let (shown, others) = names.split_at(names.len().min(5));

@@ -1,6 +1,6 @@
 //! Checks that the claims which want a standby are protected, and reports their lags.
 
-use host_base::Result;
+use host_base::{Result, printable};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Api;
 use volume_manager::{context::list, standbys::condition, survey::Survey};
@@ -8,7 +8,7 @@ use volume_model::{World, protection};
 
 use super::{
     context::{Cluster, Context},
-    problem::{Outcome, printable, problem, some_of},
+    problem::{Outcome, problem, some_of},
     volumes::RETRY,
 };
 

@@ -12,7 +12,7 @@ use cluster::{
     volumes::{Directory, directory, omitted, usage},
 };
 use futures::{StreamExt, stream};
-use host_base::{Error, Result};
+use host_base::{Error, Result, printable};
 use host_config::{
     backup::BackupOptions,
     options::Options,
@@ -38,7 +38,7 @@ use super::{
     context::{Cluster, Context},
     deadline::{Answer, ask},
     metrics::{Metric, Sample},
-    problem::{Outcome, Problem, printable, problem, some_of},
+    problem::{Outcome, Problem, problem, some_of},
 };
 
 const MAX_CONCURRENT_REQUESTS: usize = 100;

@@ -2,7 +2,7 @@
 
 use admin::Kubeconfig;
 use cluster::records;
-use host_base::{Output, Result};
+use host_base::{Output, Result, printable};
 use jiff::Timestamp;
 use kube::Client;
 use meta::revocation::{Credential, Revocations};
@@ -83,7 +83,7 @@ pub(super) fn format(all: &[Issued], revoked: &Revocations, output: Output) -> S
     let width = all.iter().map(|one| one.user.chars().count()).fold("USER".len(), usize::max);
     let line = |[id, user, issued, expires, state, groups]: [&str; 6]| {
         let text = format!("{id:ID_LENGTH$}  {user:width$}  {issued:20}  {expires:20}  {state:7}  {groups}");
-        text.trim_end().replace(char::is_control, " ") + "\n"
+        printable(text.trim_end()) + "\n"
     };
     let rows = all.iter().map(|one| {
         let state = if one.is_in(revoked) { "revoked" } else { "issued" };

@@ -1,10 +1,11 @@
 //! The problems that the checks of the volumes' backups have found.
 
+use host_base::printable;
 use host_config::time::{age, before};
 use jiff::Timestamp;
 use volume_manager::{backups::CHECK_INTERVAL, checks::Verdict};
 
-use crate::status::problem::{Outcome, printable, problem, some_of};
+use crate::status::problem::{Outcome, problem, some_of};
 
 const PLACE: &str = "cluster";
 
