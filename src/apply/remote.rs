@@ -138,9 +138,11 @@ fn failure(host: &Entry, errors: &[u8], remedies: &[(&str, &str)]) -> Error {
     })
 }
 
-/// One word of a script.
+/// One word of a script, or of the command for a login shell. Backslashes stay outside the quotes, because fish
+/// interprets them inside. `shlex` writes escapes in double quotes, which tcsh lacks.
 pub(crate) fn quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
+    let parts: Vec<String> = text.split('\\').map(|part| part.replace('\'', r"'\''")).collect();
+    format!("'{}'", parts.join(r"'\\'"))
 }
 
 /// The results for all items, in their order.
@@ -156,4 +158,16 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R 
         })
     };
     items.chunks(MAX_PARALLEL).flat_map(batch).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_backslash_is_inside_quotes() {
+        assert_eq!(quote(r"a\b'c"), r"'a'\\'b'\''c'");
+        let nested = quote(r#"printf '\0' "$x" \\"#);
+        assert_eq!(shlex::split(&quote(&nested)).unwrap(), [nested]);
+    }
 }
