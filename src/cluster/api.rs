@@ -140,14 +140,32 @@ pub async fn wait<T>(
     what: &str,
     hint: &str,
     progress: &mut StepProgress,
+    check: impl AsyncFnMut() -> std::result::Result<T, String>,
+) -> Result<T> {
+    let mut done = poll(what, WAIT_TIMEOUT, POLL_INTERVAL, progress, check).await;
+    if let Err(Error::Late { hint: why, .. }) = &mut done {
+        *why = format!("{why}; {hint}");
+    }
+    done
+}
+
+/// As [`wait`], with the caller's time limit and interval.
+pub async fn poll<T>(
+    what: &str,
+    limit: Duration,
+    interval: Duration,
+    progress: &mut StepProgress,
     mut check: impl AsyncFnMut() -> std::result::Result<T, String>,
 ) -> Result<T> {
-    let noted = async || check().await.inspect_err(|why| progress.waiting(why));
-    retry(WAIT_TIMEOUT, noted).await.map_err(|why| Error::Late {
-        what: what.to_owned(),
-        seconds: WAIT_TIMEOUT.as_secs(),
-        hint: format!("{why}; {hint}"),
-    })
+    let begun = tokio::time::Instant::now();
+    loop {
+        match check().await {
+            Ok(found) => return Ok(found),
+            Err(why) if begun.elapsed() < limit => progress.waiting(&why),
+            Err(hint) => return Err(Error::Late { what: what.into(), seconds: limit.as_secs(), hint }),
+        }
+        tokio::time::sleep(interval).await;
+    }
 }
 
 /// Repeats `attempt` until it succeeds, or returns its first error after `limit`.
@@ -223,5 +241,23 @@ async fn apply_one(client: &Client, object: &DynamicObject, may_update: bool) ->
             Ok(())
         }
         made => made.map(drop).map_err(Error::api(action)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_poll_ends_with_its_result_or_its_last_reason() {
+        for (limit, expect) in
+            [(Duration::MAX, "done"), (Duration::ZERO, "timed out after 0 s waiting for it: busy")]
+        {
+            let mut answers = vec![Ok("done".to_owned()), Err("busy".to_owned())];
+            let mut progress = host_base::Steps::quiet().progress();
+            let done =
+                poll("it", limit, Duration::ZERO, &mut progress, async || answers.pop().unwrap()).await;
+            assert_eq!(done.unwrap_or_else(|error| error.to_string()), expect);
+        }
     }
 }

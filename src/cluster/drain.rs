@@ -10,7 +10,7 @@ use kube::{
 };
 use tokio::time::Instant;
 
-use crate::nodes;
+use crate::{api::poll, nodes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -33,30 +33,29 @@ pub async fn drain(
         return Ok(());
     }
     let begun = Instant::now();
-    loop {
+    let check = async || {
         let is_careful = pace == Pace::KeepingOneReady && begun.elapsed() < limit / 2;
-        let pods = if is_careful { all_pods(client).await? } else { nodes::pods(client, node).await? };
-        let left: Vec<&Pod> =
-            pods.iter().filter(|pod| node_of(pod) == Some(node) && is_evictable(pod)).collect();
-        let Some(first) = left.first() else { return Ok(()) };
-        let mut why = format!("{} is still terminating", full_name(first));
-        for pod in left.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
-            if is_careful && must_wait(pod, &pods) {
-                why = format!("{} stays until another replica is ready", full_name(pod));
-            } else if let Err(refused) = evict(client, pod).await? {
-                why = format!("{}: {refused}", full_name(pod));
-            }
+        match evict_all(client, node, is_careful).await {
+            Ok(Some(why)) => Err(why),
+            done => Ok(done.map(drop)),
         }
-        if begun.elapsed() > limit {
-            return Err(Error::Late {
-                what: format!("{} pods to terminate", left.len()),
-                seconds: limit.as_secs(),
-                hint: why,
-            });
+    };
+    poll("the pods to terminate", limit, POLL_INTERVAL, progress, check).await?
+}
+
+/// One round of a drain. Returns the reason to wait, if a pod is left.
+async fn evict_all(client: &Client, node: &str, is_careful: bool) -> Result<Option<String>> {
+    let pods = if is_careful { all_pods(client).await? } else { nodes::pods(client, node).await? };
+    let left: Vec<&Pod> = pods.iter().filter(|pod| node_of(pod) == Some(node) && is_evictable(pod)).collect();
+    let mut why = left.first().map(|pod| format!("{} is still terminating", full_name(pod)));
+    for pod in left.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+        if is_careful && must_wait(pod, &pods) {
+            why = Some(format!("{} stays until another replica is ready", full_name(pod)));
+        } else if let Err(refused) = evict(client, pod).await? {
+            why = Some(format!("{}: {refused}", full_name(pod)));
         }
-        progress.waiting(&why);
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    Ok(why)
 }
 
 /// The pods that have not ended.

@@ -4,13 +4,10 @@
 //! - No master is rebooted while the quorum depends on it because another is down.
 //! - The next host follows only when all hosts and all controllers' pods that were ready are ready again.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use cluster::{
-    api::{connect_locally, retry},
+    api::{connect_locally, poll, retry},
     drain::{self, Pace},
     reboot::{self, Boot},
     turns,
@@ -18,7 +15,7 @@ use cluster::{
 use host_base::{DryRun, Error, Result, Steps, consent::confirm, error::warn};
 use host_config::{components::Role, setup::Setup};
 use kube::{Client, ResourceExt};
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, task::block_in_place};
 use volume_manager::departure::{MOVE_TIMEOUT, claims_on};
 
 use crate::{
@@ -201,15 +198,9 @@ impl Run<'_> {
     }
 
     fn wait(&self, what: &str, check: impl Fn() -> std::result::Result<(), String>) -> Result<()> {
-        let begun = Instant::now();
         let mut progress = self.steps.progress();
-        while let Err(hint) = check() {
-            if begun.elapsed() > self.timeout {
-                return Err(Error::Late { what: what.into(), seconds: self.timeout.as_secs(), hint });
-            }
-            progress.waiting(&hint);
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
+        // A check blocks on requests of its own.
+        let attempt = async || block_in_place(&check);
+        self.link.handle.block_on(poll(what, self.timeout, POLL_INTERVAL, &mut progress, attempt))
     }
 }

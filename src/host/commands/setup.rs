@@ -9,7 +9,7 @@ use std::{
 };
 
 use cluster::{
-    api::retry,
+    api::{poll, retry},
     join_secret::{self, WorkerSecret},
     rendezvous::{self, Founders, PORT},
 };
@@ -178,24 +178,10 @@ impl Wish {
     }
 
     async fn wait(&self, limit: Duration, progress: &mut StepProgress) -> Result<Way> {
-        let begun = Instant::now();
+        let limit = if limit.is_zero() { Duration::MAX } else { limit };
         let mut found_at = None;
-        let search = async {
-            loop {
-                match self.look(&mut found_at).await {
-                    Ok(way) => return Ok(way),
-                    Err(why) if limit.is_zero() || begun.elapsed() < limit => progress.waiting(&why),
-                    Err(hint) => {
-                        return Err(Error::Late {
-                            what: "the other hosts".into(),
-                            seconds: limit.as_secs(),
-                            hint,
-                        });
-                    }
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
+        let look = async || self.look(&mut found_at).await;
+        let search = poll("the other hosts", limit, POLL_INTERVAL, progress, look);
         let waiting = self.master.as_ref().filter(|_| !Setup::exists());
         tokio::select! {
             way = search => way,
