@@ -13,11 +13,15 @@ use tokio::time::Instant;
 use crate::{api::poll, nodes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The field selector of the pods that have not ended.
+const ACTIVE: &str = "status.phase!=Succeeded,status.phase!=Failed";
+/// The label that all pods of a Deployment's ReplicaSet share.
+const TEMPLATE_LABEL: &str = "pod-template-hash";
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Pace {
     AtOnce,
-    /// A controller's last ready pod waits for the replacement of another, for half of the time limit. This reads all pods.
+    /// A controller's last ready pod waits for the replacement of another, for half of the time limit.
     KeepingOneReady,
 }
 
@@ -45,11 +49,12 @@ pub async fn drain(
 
 /// One round of a drain. Returns the reason to wait, if a pod is left.
 async fn evict_all(client: &Client, node: &str, is_careful: bool) -> Result<Option<String>> {
-    let pods = if is_careful { all_pods(client).await? } else { nodes::pods(client, node).await? };
-    let left: Vec<&Pod> = pods.iter().filter(|pod| node_of(pod) == Some(node) && is_evictable(pod)).collect();
+    let mut left = nodes::pods(client, node).await?;
+    left.retain(is_evictable);
+    let replicas = if is_careful { replicas_of(client, &left).await? } else { Vec::new() };
     let mut why = left.first().map(|pod| format!("{} is still terminating", full_name(pod)));
     for pod in left.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
-        if is_careful && must_wait(pod, &pods) {
+        if must_wait(pod, &replicas) {
             why = Some(format!("{} stays until another replica is ready", full_name(pod)));
         } else if let Err(refused) = evict(client, pod).await? {
             why = Some(format!("{}: {refused}", full_name(pod)));
@@ -60,8 +65,26 @@ async fn evict_all(client: &Client, node: &str, is_careful: bool) -> Result<Opti
 
 /// The pods that have not ended.
 pub async fn all_pods(client: &Client) -> Result<Vec<Pod>> {
-    let active = ListParams::default().fields("status.phase!=Succeeded,status.phase!=Failed");
+    let active = ListParams::default().fields(ACTIVE);
     Ok(Api::all(client.clone()).list(&active).await.map_err(Error::api("list pods"))?.items)
+}
+
+/// A list of pods that includes all replicas for which these pods may have to wait.
+async fn replicas_of(client: &Client, pods: &[Pod]) -> Result<Vec<Pod>> {
+    let queries: BTreeSet<_> = pods.iter().filter_map(replica_query).collect();
+    let mut found = Vec::new();
+    for (namespace, label_selector) in queries {
+        let api = Api::<Pod>::namespaced(client.clone(), &namespace);
+        let active = ListParams { label_selector, ..ListParams::default().fields(ACTIVE) };
+        found.extend(api.list(&active).await.map_err(Error::api("list pods"))?.items);
+    }
+    Ok(found)
+}
+
+/// The namespace and the label selector that find a pod's replicas; `None` if it waits for none.
+fn replica_query(pod: &Pod) -> Option<(String, Option<String>)> {
+    let namespace = pod.namespace().filter(|_| controller(pod).is_some() && is_ready(pod))?;
+    Some((namespace, pod.labels().get(TEMPLATE_LABEL).map(|hash| format!("{TEMPLATE_LABEL}={hash}"))))
 }
 
 /// Whether a pod is the one that serves while the other replicas move.
@@ -169,5 +192,22 @@ mod tests {
             let waiting = pods.iter().filter(|pod| must_wait(pod, &pods)).map(ResourceExt::name_any);
             assert_eq!(waiting.collect::<String>(), expect, "{replicas:?}");
         }
+    }
+
+    fn replica(uid: &str, owner: &str, node: &str) -> Pod {
+        let owners = json!([{"uid": owner, "controller": true}]);
+        let metadata = json!({"namespace": "shop", "name": "web", "uid": uid, "ownerReferences": owners});
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        from_value(json!({"metadata": metadata, "spec": {"nodeName": node}, "status": status})).unwrap()
+    }
+
+    #[test]
+    fn only_the_replicas_of_a_ready_pod_are_listed() {
+        let mut pod = replica("a", "set", "n");
+        assert_eq!(replica_query(&pod), Some(("shop".into(), None)));
+        pod.labels_mut().insert(TEMPLATE_LABEL.into(), "x".into());
+        assert_eq!(replica_query(&pod).unwrap().1.as_deref(), Some("pod-template-hash=x"));
+        pod.status = None;
+        assert_eq!(replica_query(&pod), None);
     }
 }
