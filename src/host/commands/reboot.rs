@@ -4,19 +4,25 @@
 //! - No master is rebooted while the quorum depends on it because another is down.
 //! - The next host follows only when all hosts and all controllers' pods that were ready are ready again.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use cluster::{
-    api::{connect_locally, poll, retry},
+    api::{connect_locally, poll, within_timeout},
     drain::{self, Pace},
+    nodes,
     reboot::{self, Boot},
     turns,
 };
 use host_base::{DryRun, Error, Result, Steps, consent::confirm, error::warn};
 use host_config::{components::Role, setup::Setup};
-use kube::{Client, ResourceExt};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kube::{Api, Client, ResourceExt};
+use meta::rules::storage::claims_of_pod;
 use tokio::{runtime::Handle, task::block_in_place};
-use volume_manager::departure::{MOVE_TIMEOUT, claims_on};
+use volume_manager::{context::list, departure::MOVE_TIMEOUT, notes};
 
 use crate::{
     commands::{
@@ -164,26 +170,21 @@ impl Run<'_> {
     fn shut_down(&self, target: &Target, boot: &str) -> Result<()> {
         let handle = self.link.handle;
         handle.block_on(reboot::cordon(&self.client, &target.name, boot))?;
-        let drained = self.drain(&target.name).and_then(|()| self.check_quorum(target));
+        let drained = handle.block_on(self.drain(&target.name)).and_then(|()| self.check_quorum(target));
         drained
             .inspect_err(|_| warn(handle.block_on(reboot::uncordon(&self.client, &target.name, |_| true))))?;
         self.link.send(target, &HostRequest::Reboot(boot.into())).map(drop)
     }
 
-    fn drain(&self, name: &str) -> Result<()> {
-        let Self { client, link, .. } = self;
-        link.handle.block_on(drain::drain(
-            client,
-            name,
-            Pace::KeepingOneReady,
-            self.timeout,
-            &mut self.steps.progress(),
-        ))?;
-        // A claim without a pod stays.
-        let have_moved = async || {
-            claims_on(client, name).await.ok().filter(|all| all.iter().all(|one| !one.has_standby)).ok_or(())
-        };
-        let _ = link.handle.block_on(retry(MOVE_TIMEOUT, have_moved));
+    async fn drain(&self, name: &str) -> Result<()> {
+        let (client, mut progress) = (&self.client, self.steps.progress());
+        let mut pods = nodes::pods(client, name).await?;
+        Box::pin(drain::drain(client, name, Pace::KeepingOneReady, self.timeout, &mut progress)).await?;
+        // An interrupted run may have evicted a pod whose replacement still waits for its claim.
+        pods.extend(drain::all_pods(client).await?);
+        let claims = following_claims(&pods);
+        let have_moved = async || check_moved(client, name, &claims).await;
+        let _ = poll("the claims", MOVE_TIMEOUT, POLL_INTERVAL, &mut progress, have_moved).await;
         Ok(())
     }
 
@@ -202,5 +203,51 @@ impl Run<'_> {
         // A check blocks on requests of its own.
         let attempt = async || block_in_place(&check);
         self.link.handle.block_on(poll(what, self.timeout, POLL_INTERVAL, &mut progress, attempt))
+    }
+}
+
+/// `NAMESPACE/NAME` of the claims that may follow these pods. A claim without an evicted pod stays.
+fn following_claims(pods: &[Pod]) -> BTreeSet<String> {
+    let mut claims = BTreeSet::new();
+    for pod in pods.iter().filter(|pod| drain::is_evictable(pod)) {
+        let namespace = pod.namespace().unwrap_or_default();
+        claims.extend(claims_of_pod(pod).iter().map(|claim| format!("{namespace}/{}", claim.name)));
+    }
+    claims
+}
+
+/// Fails if one of these claims has a standby, and is still on the host.
+async fn check_moved(
+    client: &Client,
+    host: &str,
+    claims: &BTreeSet<String>,
+) -> std::result::Result<(), String> {
+    let listed = within_timeout(Box::pin(list(Api::<PersistentVolume>::all(client.clone())))).await;
+    for volume in listed.map_err(|error| error.with_cause())? {
+        if notes::is_bound(&volume)
+            && notes::record(&volume)
+                .is_some_and(|record| record.at.host == host && record.standby().is_some())
+            && let Some(claim) = notes::claim_name(&volume).filter(|claim| claims.contains(claim))
+        {
+            return Err(format!("the claim {claim} moves to its standby"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_the_claim_of_an_evicted_pod_is_waited_for() {
+        let pods = [("db", "Running"), ("report", "Succeeded")].map(|(claim, phase)| {
+            let spec = json!({"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]});
+            let pod = json!({"metadata": {"namespace": "shop"}, "spec": spec, "status": {"phase": phase}});
+            from_value::<Pod>(pod).unwrap()
+        });
+        assert_eq!(Vec::from_iter(following_claims(&pods)), ["shop/db"]);
     }
 }
