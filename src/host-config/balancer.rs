@@ -189,6 +189,8 @@ impl Balancer {
 /// The URL of a worker's local load balancer, in a cluster without an endpoint. Every API server's
 /// certificate includes this address, also in clusters of earlier releases.
 pub const LOCAL_URL: &str = "https://127.0.0.1:6443";
+/// The port of the API on every host's loopback address. k3s has the same, so a plug-in's settings carry over.
+pub const LOOPBACK_PORT: u16 = 6444;
 
 fn servers(masters: &[Master]) -> Vec<(String, String)> {
     let server =

@@ -10,15 +10,14 @@ use std::{
 use cluster::api::shared_endpoint;
 use host_base::{Error, Result};
 use host_config::{
-    balancer::LOCAL_URL,
+    balancer::{LOCAL_URL, LOOPBACK_PORT},
     components::{API_PORT, Role, host_of, url},
     setup::Setup,
 };
 use platform::net::{KeepAlive, Socket, connect};
 use tokio::{io::copy_bidirectional, task::JoinSet, time::timeout};
 
-/// k3s has the same address, so a plug-in's settings carry over.
-const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6444);
+const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), LOOPBACK_PORT);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The client's own keepalive reaches only this host.
 const KEEP_ALIVE: KeepAlive = KeepAlive {
