@@ -36,10 +36,11 @@ pub async fn drain(
     if !nodes::cordon(client, node).await? {
         return Ok(());
     }
+    let first = nodes::pods(client, node).await?;
     let begun = Instant::now();
     let check = async || {
         let is_careful = pace == Pace::KeepingOneReady && begun.elapsed() < limit / 2;
-        match evict_all(client, node, is_careful).await {
+        match evict_all(client, node, &first, is_careful).await {
             Ok(Some(why)) => Err(why),
             done => Ok(done.map(drop)),
         }
@@ -48,10 +49,11 @@ pub async fn drain(
 }
 
 /// One round of a drain. Returns the reason to wait, if a pod is left.
-async fn evict_all(client: &Client, node: &str, is_careful: bool) -> Result<Option<String>> {
+async fn evict_all(client: &Client, node: &str, first: &[Pod], is_careful: bool) -> Result<Option<String>> {
     let mut left = nodes::pods(client, node).await?;
-    left.retain(is_evictable);
-    let replicas = if is_careful { replicas_of(client, &left).await? } else { Vec::new() };
+    left.retain(|pod| is_evictable(pod) && !has_returned(pod, first));
+    let mut replicas = if is_careful { replicas_of(client, &left).await? } else { Vec::new() };
+    replicas.retain(|pod| !has_returned(pod, first));
     let mut why = left.first().map(|pod| format!("{} is still terminating", full_name(pod)));
     for pod in left.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         if must_wait(pod, &replicas) {
@@ -61,6 +63,15 @@ async fn evict_all(client: &Client, node: &str, is_careful: bool) -> Result<Opti
         }
     }
     Ok(why)
+}
+
+/// Whether a pod replaces one of the node's `first` pods there, in spite of the cordon. Its own replacement would too.
+fn has_returned(pod: &Pod, first: &[Pod]) -> bool {
+    let replaces =
+        |old: &Pod| node_of(old) == node_of(pod) && old.owner_references() == pod.owner_references();
+    !pod.owner_references().is_empty()
+        && first.iter().all(|old| old.metadata.uid != pod.metadata.uid)
+        && first.iter().any(replaces)
 }
 
 /// The pods that have not ended.
@@ -209,5 +220,14 @@ mod tests {
         assert_eq!(replica_query(&pod).unwrap().1.as_deref(), Some("pod-template-hash=x"));
         pod.status = None;
         assert_eq!(replica_query(&pod), None);
+    }
+
+    #[test]
+    fn a_replacement_on_the_drained_node_is_not_evicted_again() {
+        let first = [replica("a", "set", "n")];
+        assert!(has_returned(&replica("b", "set", "n"), &first));
+        for (uid, owner, node) in [("a", "set", "n"), ("b", "set", "other"), ("b", "late", "n")] {
+            assert!(!has_returned(&replica(uid, owner, node), &first), "{uid} {owner} {node}");
+        }
     }
 }
