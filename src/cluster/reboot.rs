@@ -59,14 +59,46 @@ pub async fn finish(host: &Host) -> Result<()> {
 
 /// Takes back a [`cordon`] whose boot `is_chosen`.
 pub async fn uncordon(client: &Client, name: &str, is_chosen: fn(&str) -> bool) -> Result<()> {
-    let boot = read(client, name).await?.and_then(|node| node.annotations().get(ANNOTATION).cloned());
-    if boot.is_none_or(|boot| !is_chosen(&boot)) {
-        return Ok(());
+    let is_due = |node: &Node| node.annotations().get(ANNOTATION).is_some_and(|boot| is_chosen(boot));
+    let Some(node) = read(client, name).await?.filter(is_due) else { return Ok(()) };
+    let mut change = json!({"metadata": {"annotations": {ANNOTATION: null}}});
+    if is_cordoned(&node) {
+        change["spec"] = json!({"unschedulable": null});
     }
-    let change = json!({"metadata": {"annotations": {ANNOTATION: null}}, "spec": {"unschedulable": null}});
     nodes::patch(client, name, change, "uncordon").await.map(drop)
+}
+
+/// Whether a Node has a [`cordon`]. The annotation outlasts `kubectl uncordon`, but a later cordon has another field manager.
+pub fn is_cordoned(node: &Node) -> bool {
+    let key = format!("f:{ANNOTATION}");
+    let is_operators =
+        node.managed_fields().iter().filter_map(|entry| entry.fields_v1.as_ref()).any(|fields| {
+            fields.0["f:spec"]["f:unschedulable"].is_object()
+                && fields.0["f:metadata"]["f:annotations"][&key].is_null()
+        });
+    node.annotations().contains_key(ANNOTATION)
+        && node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+        && !is_operators
 }
 
 async fn read(client: &Client, name: &str) -> Result<Option<Node>> {
     Api::all(client.clone()).get_opt(name).await.map_err(Error::api(format!("read the Node {name}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operators_later_cordon_is_not_that_of_a_reboot() {
+        let check = |unschedulable: bool, fields: &serde_json::Value| {
+            let metadata = json!({"annotations": {ANNOTATION: "1"}, "managedFields": [{"fieldsV1": fields}]});
+            let node = json!({"metadata": metadata, "spec": {"unschedulable": unschedulable}});
+            is_cordoned(&serde_json::from_value(node).unwrap())
+        };
+        let mut fields = json!({"f:spec": {"f:unschedulable": {}}});
+        assert!(!check(true, &fields));
+        fields["f:metadata"] = json!({"f:annotations": {"f:trireme.io/reboot": {}}});
+        assert!(check(true, &fields) && !check(false, &fields));
+    }
 }
