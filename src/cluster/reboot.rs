@@ -9,7 +9,7 @@ use std::path::Path;
 use host_base::{Error, Result, os::exec};
 use host_config::components::Host;
 use k8s_openapi::api::core::v1::Node;
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, Client, ResourceExt, api::ListParams};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -66,6 +66,23 @@ pub async fn uncordon(client: &Client, name: &str, is_chosen: fn(&str) -> bool) 
         change["spec"] = json!({"unschedulable": null});
     }
     nodes::patch(client, name, change, "uncordon").await.map(drop)
+}
+
+/// Takes back every [`cordon`] of a restored cluster. A worker looks at its own only when it starts.
+pub async fn uncordon_all(client: &Client) -> Result<()> {
+    for name in cordoned(client).await? {
+        uncordon(client, &name, |_| true).await?;
+    }
+    Ok(())
+}
+
+/// The names of the Nodes that have a [`cordon`].
+pub async fn cordoned(client: &Client) -> Result<Vec<String>> {
+    let all = Api::<Node>::all(client.clone())
+        .list(&ListParams::default())
+        .await
+        .map_err(Error::api("list nodes"))?;
+    Ok(all.iter().filter(|node| is_cordoned(node)).map(ResourceExt::name_any).collect())
 }
 
 /// Whether a Node has a [`cordon`]. The annotation outlasts `kubectl uncordon`, but a later cordon has another field manager.

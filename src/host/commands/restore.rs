@@ -172,6 +172,9 @@ async fn update_objects(client: &Client, journal: &Journal, progress: &mut StepP
     if let Err(error) = objects::redirect_kube_proxy(client, &journal.former.urls(), &endpoint).await {
         warn(error, &format!("Put {endpoint} into that ConfigMap, and restart its pods"));
     }
+    if let Err(error) = Box::pin(cluster::reboot::uncordon_all(client)).await {
+        warn(error, "Run kubectl uncordon for a node that trireme reboot had cordoned");
+    }
     objects::delete_dead_masters(client, &journal.setup.host).await.unwrap_or_else(|error| {
         warn(error, "Run trireme remove for each former master that does not join again");
         Vec::new()

@@ -8,7 +8,7 @@ use std::{
 };
 
 use backup::health;
-use cluster::{copies, info, membership::is_known_removed};
+use cluster::{copies, info, membership::is_known_removed, reboot};
 use host_base::{Result, interrupt, printable};
 use host_config::{
     components::Role,
@@ -208,7 +208,13 @@ fn unfinished_change(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome
     let plan = context.block_on(info::change(&cluster.client))?;
     let remedy = "if it no longer runs, run trireme change with --resume or --roll-back";
     let since = plan.iter().map(|plan| plan.creation_timestamp().map(|time| time.0));
-    Ok(since.map(|since| problem("cluster", "a trireme change is unfinished", since, remedy)).collect())
+    let changes = since.map(|since| problem("cluster", "a trireme change is unfinished", since, remedy));
+    let reboots = cluster.nodes.iter().filter(|node| reboot::is_cordoned(node)).map(|node| {
+        let name = node.name_any();
+        let remedy = format!("if that no longer runs, run trireme reboot {name}, or kubectl uncordon {name}");
+        problem(&name, "is cordoned by an unfinished trireme reboot", None, remedy)
+    });
+    Ok(changes.chain(reboots).collect())
 }
 
 /// Reports what keeps hosts from following the cluster's settings.
