@@ -115,6 +115,10 @@ impl Run<'_> {
                 "the cluster has no ready host {name}: trireme status shows its hosts"
             )));
         }
+        if flags.hosts.is_empty() {
+            let down = targets.iter().filter(|one| !one.is_ready).map(|one| &*one.name);
+            check_returned(down, &self.link.handle.block_on(reboot::cordoned(&self.client))?)?;
+        }
         let mut boots = BTreeMap::new();
         for target in targets.iter().filter(|one| flags.hosts.is_empty() || flags.hosts.contains(&one.name)) {
             let name = &target.name;
@@ -206,6 +210,17 @@ impl Run<'_> {
     }
 }
 
+/// Fails if a host is down since an earlier run. With an update that does not boot, each run would lose another one.
+fn check_returned<'a>(down: impl IntoIterator<Item = &'a str>, cordoned: &[String]) -> Result<()> {
+    match down.into_iter().find(|name| cordoned.iter().any(|one| one == name)) {
+        Some(name) => Err(Error::Refused(format!(
+            "{name} is not back from its reboot, and nothing was changed: wait for it or repair it, or name the hosts \
+             to reboot"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// `NAMESPACE/NAME` of the claims that may follow these pods. A claim without an evicted pod stays.
 fn following_claims(pods: &[Pod]) -> BTreeSet<String> {
     let mut claims = BTreeSet::new();
@@ -249,5 +264,14 @@ mod tests {
             from_value::<Pod>(pod).unwrap()
         });
         assert_eq!(Vec::from_iter(following_claims(&pods)), ["shop/db"]);
+    }
+
+    #[test]
+    fn only_a_host_that_is_down_since_its_reboot_stops_a_run() {
+        let cordoned = ["h2".to_owned()];
+        check_returned(["h3"], &cordoned).unwrap();
+        assert!(
+            check_returned(["h3", "h2"], &cordoned).unwrap_err().to_string().starts_with("h2 is not back")
+        );
     }
 }
