@@ -71,24 +71,44 @@ pub fn runs_dns(pod: &PodSpec) -> bool {
     pod.containers.iter().any(|container| container.image.as_deref() == Some(images::DNS))
 }
 
-/// Switches the parts whose setting has changed, and records that.
+/// The parts that differ from their setting.
+pub fn pending(info: &ClusterInfo) -> Vec<Part> {
+    info.settings
+        .iter()
+        .flat_map(|settings| settings.disable.symmetric_difference(&info.disabled))
+        .copied()
+        .collect()
+}
+
+/// Switches each pending part, even after another has failed, and returns the first error.
 pub async fn follow(client: &Client, info: &ClusterInfo) -> Result<()> {
-    let Some(settings) = info.settings.as_ref().filter(|settings| settings.disable != info.disabled) else {
-        return Ok(());
-    };
-    for part in settings.disable.symmetric_difference(&info.disabled) {
-        let failed = Error::api(format!("switch the built-in part {}", part.name()));
-        match (part, !settings.disable.contains(part)) {
-            (Part::Dns, true) => create_missing(client, &dns(settings, address::has_resolver())).await?,
-            (Part::Dns, false) => remove_dns(client).await.map_err(failed)?,
-            (Part::DefaultStorageClass, is_on) => mark_default(client, is_on).await.map_err(failed)?,
-            (Part::LocalPath, true) => create_missing(client, LOCAL_PATH).await?,
-            (Part::LocalPath, false) => remove_class(client, "local-path").await.map_err(failed)?,
-            // The controller manager reads the setting.
-            (Part::LoadBalancer, _) => {}
-        }
+    let Some(settings) = &info.settings else { return Ok(()) };
+    let mut done = Ok(());
+    for part in pending(info) {
+        let switched = switch(client, settings, part).await;
+        done = done.and(switched);
     }
-    info::update(client, |info| info.disabled.clone_from(&settings.disable)).await.map(drop)
+    done
+}
+
+/// Brings a part to its setting, and records that.
+async fn switch(client: &Client, settings: &Settings, part: Part) -> Result<()> {
+    let failed = Error::api(format!("switch the built-in part {}", part.name()));
+    let is_on = !settings.disable.contains(&part);
+    match (part, is_on) {
+        (Part::Dns, true) => create_missing(client, &dns(settings, address::has_resolver())).await?,
+        (Part::Dns, false) => remove_dns(client).await.map_err(failed)?,
+        (Part::DefaultStorageClass, _) => mark_default(client, is_on).await.map_err(failed)?,
+        (Part::LocalPath, true) => create_missing(client, LOCAL_PATH).await?,
+        (Part::LocalPath, false) => remove_class(client, "local-path").await.map_err(failed)?,
+        // The controller manager reads the setting.
+        (Part::LoadBalancer, _) => {}
+    }
+    let record = |info: &mut ClusterInfo| {
+        info.disabled.remove(&part);
+        info.disabled.extend((!is_on).then_some(part));
+    };
+    info::update(client, record).await.map(drop)
 }
 
 /// The Deployment is deleted last, because it shows that the Service is Trireme's.
@@ -184,5 +204,15 @@ mod tests {
                 "{disabled:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_part_is_pending_until_its_switch_is_recorded() {
+        let mut info = ClusterInfo::new("https://api.test", "", &Default::default());
+        info.settings = Some(Settings { disable: [Part::LocalPath].into(), ..Settings::default() });
+        info.disabled = [Part::Dns].into();
+        assert_eq!(pending(&info), [Part::Dns, Part::LocalPath]);
+        info.disabled.insert(Part::LocalPath);
+        assert_eq!(pending(&info), [Part::Dns]);
     }
 }

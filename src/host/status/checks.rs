@@ -8,7 +8,7 @@ use std::{
 };
 
 use backup::health;
-use cluster::{copies, info, membership::is_known_removed, reboot};
+use cluster::{addons::built_in, copies, info, membership::is_known_removed, reboot};
 use host_base::{Result, interrupt, printable};
 use host_config::{
     components::Role,
@@ -217,7 +217,7 @@ fn unfinished_change(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome
     Ok(changes.chain(reboots).collect())
 }
 
-/// Reports what keeps hosts from following the cluster's settings.
+/// Reports what keeps hosts and built-in parts from following the cluster's settings.
 fn rollout(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     let Some(info) = context.block_on(info::find(&cluster.client))? else {
         return Ok(Outcome::from_iter([problem("cluster", info::INVALID, None, info::INVALID_REMEDY)]));
@@ -226,7 +226,11 @@ fn rollout(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     let what = "is down in its turn to restart, and later hosts wait for it";
     let remedy =
         "a restart takes up to a minute. If the host stays down, bring it back, or run trireme remove";
-    Ok(lost.map(|host| problem(&host.name, what, host.since, remedy)).collect())
+    let parts = built_in::pending(&info).into_iter().map(|part| {
+        let what = format!("the built-in part {} has not followed the setting disable", part.name());
+        problem("cluster", what, None, "if that stays, see journalctl -u trireme on a master")
+    });
+    Ok(lost.map(|host| problem(&host.name, what, host.since, remedy)).chain(parts).collect())
 }
 
 /// Reports the machines that try to start with the identity of a running host.
