@@ -119,7 +119,7 @@ impl ClusterFile {
         if count(Role::Master) <= count(Role::Witness) {
             return Err("a cluster needs a host with the role master, and more masters than witnesses".into());
         }
-        let beside = |file: PathBuf| path.with_file_name("").join(file);
+        let beside = |file: PathBuf| path.with_file_name("").join(in_home(&file).unwrap_or(file));
         Ok(Self {
             package: written.package.map(beside),
             kubeconfig: written.kubeconfig.map(beside).unwrap_or_else(|| path.with_extension("kubeconfig")),
@@ -150,6 +150,11 @@ impl Entry {
         let witness = self.role == Role::Witness;
         Host { witness, node: host.node && !witness, ..host }
     }
+}
+
+/// The meaning of a path that begins with `~/`.
+fn in_home(file: &Path) -> Option<PathBuf> {
+    Some(std::env::home_dir()?.join(file.strip_prefix("~").ok()?))
 }
 
 fn is_for_all(key: &Key) -> bool {
@@ -227,4 +232,17 @@ pub fn schema() -> Value {
     }));
     all["required"] = json!(["hosts"]);
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_beside_the_file_or_in_the_home_folder() {
+        let text = "package: a.deb\nkubeconfig: ~/k\nhosts: [{address: 10.0.0.1, role: master}]";
+        let file = ClusterFile::parse(text, "site/c.yaml".as_ref()).unwrap();
+        assert_eq!(file.package.unwrap(), Path::new("site/a.deb"));
+        assert_eq!(file.kubeconfig, std::env::home_dir().unwrap().join("k"));
+    }
 }
