@@ -13,6 +13,7 @@ k3s_files() {
 
 adopted() {
     k create namespace shop && from_manual k3s 4 && refused "waits for the claim" from_manual k3s 4 &&
+        prints 'shop/data +h1 +Reserved' volume list &&
         k config set-context --current --namespace shop && claim data 2Gi "storageClassName: local-path" &&
         k annotate pvc data volume.kubernetes.io/selected-node=h1 && until_true 30 says pvc data "does not fit" && k delete pvc data &&
         claim data 1Gi "storageClassName: local-path" && workload h1 data && holds data sales &&
@@ -22,7 +23,7 @@ adopted() {
 
 adopted_as_image() {
     claim image 100Mi && volume adopt image --from $old --node h2 && workload h2 image && holds image sales && prints image/mount folder_of image &&
-        refused "has a volume already" volume adopt image --from $old && until_true 30 prints_no Released volume list
+        refused "has a volume already" volume adopt image --from $old && until_true 30 prints_no 'Released|Reserved' volume list
 }
 
 new_claim() { claim new 1Mi "storageClassName: local-path" && workload h1 new; }

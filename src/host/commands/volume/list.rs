@@ -2,6 +2,7 @@
 
 use host_base::{Error, Output, Result, steps::table};
 use host_config::options::Options;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::Client;
 use meta::quantity::Quantity;
 use serde_json::json;
@@ -13,7 +14,7 @@ use volume_model::{
     protection,
 };
 
-use super::claim::ClaimName;
+use super::{adopt::is_reserved, claim::ClaimName};
 
 pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Output) -> Result<String> {
     let mut survey = Survey::take(client).await?;
@@ -39,7 +40,7 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
             json!({
                 "claim": owner(volume),
                 "node": volume.record.at.host,
-                "status": status(&world, volume),
+                "status": status(&world, volume, &objects[&volume.name]),
                 "standbyNode": volume.record.standby_host(),
                 "standbyLagSeconds": world.lag(volume).map(|lag| lag.as_secs_f64()),
                 "unprotected": protection(&world, volume).and_then(|verdict| verdict.err()),
@@ -56,7 +57,7 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
         [
             owner(volume),
             volume.record.at.host.clone(),
-            status(&world, volume),
+            status(&world, volume, &objects[&volume.name]),
             Quantity::from_bytes(volume.capacity.cast_signed()).to_string(),
             size(world.used.get(&volume.name).copied()),
             catalog.as_ref().map_or_else(|_| "unknown".into(), |catalog| last_verified(catalog, volume)),
@@ -71,8 +72,10 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
     Ok(text)
 }
 
-fn status(world: &World, volume: &Volume) -> String {
-    let Some(claim) = &volume.claim else { return "Released".into() };
+fn status(world: &World, volume: &Volume, object: &PersistentVolume) -> String {
+    let Some(claim) = &volume.claim else {
+        return if is_reserved(object) { "Reserved" } else { "Released" }.into();
+    };
     let mut parts =
         world.transition_of(&volume.name).into_iter().flat_map(|(_, transition)| &transition.parts);
     if let Some(part) = parts.find(|part| part.volume == volume.name) {
