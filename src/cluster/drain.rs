@@ -124,6 +124,10 @@ pub fn check_healthy(pods: &[Pod], controllers: &BTreeSet<String>) -> std::resul
         .iter()
         .find(|pod| !is_ready(pod) && controller(pod).is_some_and(|uid| controllers.contains(uid)))
     {
+        Some(pod) if has_condition(pod, "PodScheduled", "False") => Err(format!(
+            "the pod {} fits on no node: uncordon one, or see kubectl describe pod",
+            full_name(pod)
+        )),
         Some(pod) => Err(format!("the pod {} is not ready", full_name(pod))),
         None => Ok(()),
     }
@@ -158,7 +162,9 @@ async fn evict(client: &Client, pod: &Pod) -> Result<std::result::Result<(), Str
     };
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     match pods.evict(name, &EvictParams::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 429 => Ok(Err(status.message.clone())),
+        Err(kube::Error::Api(status)) if status.code == 429 => {
+            Ok(Err(status.message.trim_end_matches('.').to_owned()))
+        }
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(Ok(())),
         asked => asked.map(|_| Ok(())).map_err(Error::api(format!("evict {}", full_name(pod)))),
     }
@@ -229,5 +235,14 @@ mod tests {
         for (uid, owner, node) in [("a", "set", "n"), ("b", "set", "other"), ("b", "late", "n")] {
             assert!(!has_returned(&replica(uid, owner, node), &first), "{uid} {owner} {node}");
         }
+    }
+
+    #[test]
+    fn a_pod_that_cannot_be_scheduled_is_named_with_that_cause() {
+        let mut pods = [replica("a", "set", "n")];
+        let healthy = healthy_controllers(&pods);
+        pods[0].status =
+            from_value(json!({"conditions": [{"type": "PodScheduled", "status": "False"}]})).unwrap();
+        assert!(check_healthy(&pods, &healthy).unwrap_err().contains("shop/web fits on no node"));
     }
 }
