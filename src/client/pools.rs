@@ -83,7 +83,7 @@ impl Pools {
         let limit = limit(request.uri());
         let response = within(limit, Instrumented(Pool::clone(&pool)).oneshot(request)).await;
         // A new connection may lead to another server.
-        if response.as_ref().ok().is_none_or(|response| temporary(response.status()).is_some()) {
+        if response.as_ref().ok().is_none_or(|response| temporary(response).is_some()) {
             self.watches.lock().retain(|other| other.as_ptr() != Arc::as_ptr(&pool));
         }
         let hold_pool = move |frame| {

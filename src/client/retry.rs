@@ -25,10 +25,13 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(2);
 const LOG_AFTER: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The meaning of a status after which the same request may succeed.
-pub(crate) fn temporary(status: StatusCode) -> Option<&'static str> {
-    match status {
-        StatusCode::TOO_MANY_REQUESTS => Some("it is starting, overloaded or without its store (429)"),
+/// The meaning of a response after which the same request may succeed.
+pub(crate) fn temporary<B>(response: &Response<B>) -> Option<&'static str> {
+    match response.status() {
+        // Without the header, a disruption budget refuses an eviction.
+        StatusCode::TOO_MANY_REQUESTS if response.headers().contains_key(RETRY_AFTER) => {
+            Some("it is starting, overloaded or without its store (429)")
+        }
         StatusCode::SERVICE_UNAVAILABLE => Some("its store or an extension API is unavailable (503)"),
         StatusCode::GATEWAY_TIMEOUT => Some("requests time out (504)"),
         _ => None,
@@ -44,7 +47,7 @@ impl<B> Policy<Request<Body>, Response<B>, BoxError> for Retries {
 
     fn retry(&mut self, _: &mut Request<Body>, result: &mut Result<Response<B>, BoxError>) -> Option<Sleep> {
         let response = result.as_ref().ok()?;
-        temporary(response.status())?;
+        temporary(response)?;
         let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let requested = Duration::from_secs(seconds.unwrap_or(0));
         if self.0 >= MAX_RETRIES || requested > MAX_RETRY_AFTER {
@@ -84,7 +87,7 @@ impl OutageLog {
     pub(crate) fn record<B>(&self, result: Result<Response<B>, BoxError>) -> Result<Response<B>, BoxError> {
         let (component, server) = (&self.component, &self.server);
         let why = match &result {
-            Ok(response) => temporary(response.status()).map(str::to_owned),
+            Ok(response) => temporary(response).map(str::to_owned),
             Err(error) => Some(serve::error::chain(&**error)),
         };
         let Some(lasted) = self.outage.lock().record(why.is_some(), Instant::now()) else { return result };

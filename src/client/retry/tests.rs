@@ -106,7 +106,12 @@ async fn a_request_is_repeated_for_seconds_and_not_for_minutes() {
     let short = || Duration::ZERO..=SECOND * 11 / 10;
     check(Fault::Status(503, None), 16, short()).await;
     check(Fault::Status(429, Some(2)), 16, SECOND * 2..=SECOND * 21 / 10).await;
-    for fault in [Fault::Status(429, Some(10)), Fault::Status(500, None), Fault::Unreachable(0)] {
+    for fault in [
+        Fault::Status(429, Some(10)),
+        Fault::Status(429, None),
+        Fault::Status(500, None),
+        Fault::Unreachable(0),
+    ] {
         check(fault, 1, short()).await;
     }
 }
