@@ -90,14 +90,11 @@ pub(crate) fn reboot(flags: &RebootFlags, steps: &Steps, handle: &Handle) -> Res
     let take_turn = || handle.block_on(turns::take_if_free(&run.client, &own.name));
     take_turn()?;
     hosts.for_each_host("is rebooted", steps, handle, |target| {
-        run.reboot_other(target, &boots[&target.name]).map_err(|error| {
-            let later: Vec<&str> = names.iter().copied().skip_while(|name| *name != target.name).collect();
-            Error::Refused(format!(
-                "{}. To go on with this host, run trireme reboot {}",
-                error.with_cause(),
-                later.join(" ")
-            ))
-        })
+        let later: Vec<&str> = names.iter().copied().skip_while(|name| *name != target.name).collect();
+        let healthy =
+            run.reboot_other(target, &boots[&target.name]).map_err(|error| stopped(&error, &later))?;
+        let are_ready = || drain::check_healthy(&run.pods().map_err(|error| error.with_cause())?, &healthy);
+        run.wait("the pods", are_ready).map_err(|error| stopped(&error, &later[1..]))
     })?;
     let Some(boot) = boots.get(&own.name) else { return Ok("\nThe hosts are rebooted.\n".into()) };
     take_turn()?;
@@ -158,7 +155,7 @@ impl Run<'_> {
         if masters.len() < 3 && masters.iter().any(|master| names.contains(&&*master.name)) {
             lines.push("The API is down while a master reboots, because there are fewer than three.".into());
         }
-        for pod in &self.link.handle.block_on(drain::all_pods(&self.client))? {
+        for pod in &self.pods()? {
             let is_evicted =
                 drain::node_of(pod).is_some_and(|node| names.contains(&node)) && drain::is_evictable(pod);
             if is_evicted && pod.owner_references().is_empty() {
@@ -192,14 +189,18 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn reboot_other(&self, target: &Target, boot: &str) -> Result<()> {
-        let pods = || self.link.handle.block_on(drain::all_pods(&self.client));
-        let healthy = drain::healthy_controllers(&pods()?);
+    fn pods(&self) -> Result<Vec<Pod>> {
+        self.link.handle.block_on(drain::all_pods(&self.client))
+    }
+
+    /// Returns the controllers whose pods were ready before.
+    fn reboot_other(&self, target: &Target, boot: &str) -> Result<BTreeSet<String>> {
+        let healthy = drain::healthy_controllers(&self.pods()?);
         self.shut_down(target, boot)?;
         self.wait("its next boot", || {
             if self.boot(target)?.id == boot { Err("it has not shut down".into()) } else { Ok(()) }
         })?;
-        self.wait("the pods", || drain::check_healthy(&pods().map_err(|error| error.with_cause())?, &healthy))
+        Ok(healthy)
     }
 
     fn wait(&self, what: &str, check: impl Fn() -> std::result::Result<(), String>) -> Result<()> {
@@ -208,6 +209,15 @@ impl Run<'_> {
         let attempt = async || block_in_place(&check);
         self.link.handle.block_on(poll(what, self.timeout, POLL_INTERVAL, &mut progress, attempt))
     }
+}
+
+/// Adds the command for the remaining hosts to an error.
+fn stopped(error: &Error, remaining: &[&str]) -> Error {
+    let why = error.with_cause();
+    Error::Refused(match remaining {
+        [] => format!("{why}. All hosts are rebooted"),
+        _ => format!("{why}. To go on, run trireme reboot {}", remaining.join(" ")),
+    })
 }
 
 /// Fails if a host is down since an earlier run. With an update that does not boot, each run would lose another one.
