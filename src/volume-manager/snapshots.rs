@@ -169,7 +169,9 @@ async fn reconcile(context: &Context, namespace: &str, name: &str) -> Result<Opt
         return Ok(None);
     };
     let content_name = content_name(&snapshot);
-    let status = match get(&contents, &content_name).await? {
+    let content = get(&contents, &content_name).await?;
+    let class = content.as_ref().and_then(|content| class_patch(&snapshot, content));
+    let status = match content {
         Some(content) if belongs_to(&content, &snapshot) => {
             if content.spec.volume_snapshot_ref.uid.is_none() {
                 update(&contents, &content, json!({"spec": {"volumeSnapshotRef": {"uid": snapshot.uid()}}}))
@@ -203,7 +205,20 @@ async fn reconcile(context: &Context, namespace: &str, name: &str) -> Result<Opt
             again => return again,
         },
     };
-    set_status(&snapshots, &snapshot, &snapshot.status, status).await.map(|()| None)
+    set_status(&snapshots, &snapshot, &snapshot.status, status).await?;
+    if let Some(patch) = class {
+        let patched = snapshots.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
+        patched.map_err(Error::api(format!("set the class of {name}")))?;
+    }
+    Ok(None)
+}
+
+/// The patch that names the default class in a snapshot. The snapshot controller finds a default only for CSI volumes,
+/// and reports an error for as long as the name is missing.
+fn class_patch(snapshot: &Snapshot, content: &Content) -> Option<Value> {
+    let (spec, class) = (&snapshot.spec, content.spec.volume_snapshot_class_name.as_ref()?);
+    (spec.volume_snapshot_class_name.is_none() && spec.source.persistent_volume_claim_name.is_some())
+        .then(|| json!({"metadata": {"uid": snapshot.uid()}, "spec": {"volumeSnapshotClassName": class}}))
 }
 
 async fn create_content(context: &Context, snapshot: &Snapshot) -> Result<Option<Duration>> {
@@ -400,6 +415,16 @@ mod tests {
         for handle in ["w1/pvc-1.image", "w1/../x.snapshot", "x.snapshot"] {
             assert_eq!(check(json!({"snapshotHandle": handle})), None);
         }
+    }
+
+    #[test]
+    fn a_snapshot_of_a_claim_gets_the_class_of_its_content() {
+        let content: Content = from_value(json!({"spec": {"volumeSnapshotClassName": "local"}})).unwrap();
+        let check = |spec: Value| class_patch(&from_value(json!({"spec": spec})).unwrap(), &content);
+        let claim = json!({"persistentVolumeClaimName": "data"});
+        assert_eq!(check(json!({"source": claim})).unwrap()["spec"]["volumeSnapshotClassName"], "local");
+        assert_eq!(check(json!({"source": claim, "volumeSnapshotClassName": "own"})), None);
+        assert_eq!(check(json!({"source": {"volumeSnapshotContentName": "c"}})), None);
     }
 
     #[test]

@@ -30,6 +30,7 @@ new_claim() { claim new 1Mi "storageClassName: local-path" && workload h1 new; }
 
 snapshot_deleted() { # the finalizer is that of the Kubernetes project's controller
     volume enable-snapshots && snapshot noon image && k wait --for 'jsonpath={.status.readyToUse}=true' volumesnapshot/noon &&
+        k wait --for 'jsonpath={.spec.volumeSnapshotClassName}=local' volumesnapshot/noon &&
         k patch "$(k get volumesnapshotcontents --output name)" --type json --patch '[{"op": "add", "path": "/metadata/finalizers/-",
             "value": "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection"}]' &&
         k delete volumesnapshot noon && until_true 30 prints_no . k get volumesnapshotcontents --output name
