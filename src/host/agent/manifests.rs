@@ -24,12 +24,13 @@ use host_base::{Error, Result};
 use host_config::{settings::Ingress, setup::Setup};
 use jiff::Timestamp;
 use kube::{
-    Api, Client, ResourceExt,
-    api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
+    Api, Client,
+    api::{ApiResource, DeleteParams, DynamicObject, ObjectMeta, Patch, PatchParams},
     core::GroupVersionKind,
     discovery::{Scope, pinned_kind},
 };
 use machine::watched_dir::{self, FileVersion};
+use serde_json::{Value, json, value::to_raw_value};
 use tokio::time::timeout;
 
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
@@ -97,10 +98,7 @@ impl Addons {
         self.applied.retain(|key, _| plan.claims.contains_key(key));
         let mut stale = Vec::new();
         for (key, object) in std::mem::take(&mut plan.objects) {
-            let is_built_in = plan.claims[&key].file == ingress::FILE;
-            if !(self.is_current(&key, object, &mut kinds).await
-                || is_built_in && is_official(object, &mut kinds).await)
-            {
+            if !self.is_current(&key, object, &mut kinds).await {
                 stale.push((key, object));
             }
         }
@@ -119,7 +117,8 @@ impl Addons {
         with_timeout(records.publish(&client, &host.name, &claimed)).await?;
         for (key, object) in stale {
             let wins = records.winner(&key).is_some_and(|(_, claim)| claim.digest == object.digest);
-            if wins && let Err(error) = self.apply(&key, object, &mut kinds).await {
+            let is_fallback = plan.claims[&key].file == ingress::FILE && ingress::is_definition(object);
+            if wins && let Err(error) = self.apply(&key, object, is_fallback, &mut kinds).await {
                 plan.failures.push((plan.claims[&key].file.clone(), format!("{key}: {error}")));
             }
         }
@@ -139,16 +138,31 @@ impl Addons {
         matches!(found, Ok(Ok(found)) if found.metadata.resource_version == *version)
     }
 
+    /// `is_fallback` marks a built-in definition, which must not replace an official one.
     async fn apply(
         &mut self,
         key: &str,
         object: &Object,
+        is_fallback: bool,
         kinds: &mut DiscoveryCache,
     ) -> std::result::Result<(), String> {
         let api = kinds.api(object).await?;
         let parameters = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
-        let patch = Patch::Apply(&object.json);
+        let patch = Patch::Apply(if is_fallback {
+            let found = timeout(REQUEST_TIMEOUT, api.get_metadata_opt(&object.name)).await;
+            let found =
+                found.map_err(|_| "no answer in time")?.map_err(|error| redacted_message(error, object))?;
+            let found = found.map(|found| found.metadata).unwrap_or_default();
+            let Some(patch) = definition_patch(object, &found) else { return Ok(()) };
+            to_raw_value(&patch).map_err(|error| error.to_string())?
+        } else {
+            object.json.clone()
+        });
         let answer = timeout(REQUEST_TIMEOUT, api.patch_metadata(&object.name, &parameters, &patch)).await;
+        if is_fallback && matches!(&answer, Ok(Err(kube::Error::Api(status))) if status.is_conflict()) {
+            // The next pass reads the definition again.
+            return Ok(());
+        }
         let applied =
             answer.map_err(|_| "no answer in time")?.map_err(|error| redacted_message(error, object))?;
         let former =
@@ -160,15 +174,17 @@ impl Addons {
     }
 }
 
-/// Whether the object is a definition that the operator has installed from the Gateway API's release, or may be one.
-async fn is_official(object: &Object, kinds: &mut DiscoveryCache) -> bool {
-    let (true, Ok(api)) = (ingress::is_definition(object), kinds.api(object).await) else { return false };
-    match timeout(REQUEST_TIMEOUT, api.get_metadata_opt(&object.name)).await {
-        Ok(Ok(found)) => {
-            found.is_some_and(|found| found.annotations().contains_key(ingress::OFFICIAL_DEFINITION))
-        }
-        _ => true,
+/// The patch for a built-in definition; `None` if the cluster has the Gateway API's own. It carries the resourceVersion of
+/// `found`, so that it cannot replace an official definition that has been installed since.
+fn definition_patch(object: &Object, found: &ObjectMeta) -> Option<Value> {
+    if found.annotations.as_ref().is_some_and(|all| all.contains_key(ingress::OFFICIAL_DEFINITION)) {
+        return None;
     }
+    let mut patch = json!(object.json);
+    if let Some(version) = &found.resource_version {
+        patch["metadata"]["resourceVersion"] = json!(version);
+    }
+    Some(patch)
 }
 
 /// Deletes the objects of the built-in Ingress controller, except for those whose key `is_wanted`.
@@ -359,6 +375,18 @@ mod tests {
             ["z.yaml", ingress::FILE]
         );
         assert_eq!(plan.failures, []);
+    }
+
+    #[test]
+    fn a_built_in_definition_replaces_only_the_unofficial_one_that_was_read() {
+        let manifest = Manifest::parse(object("CustomResourceDefinition", "c", "").as_bytes());
+        let check = |found: Value| {
+            let patch = definition_patch(&manifest.objects[0], &serde_json::from_value(found).unwrap());
+            patch.map(|patch| patch["metadata"]["resourceVersion"].clone())
+        };
+        assert_eq!(check(json!({})), Some(Value::Null));
+        assert_eq!(check(json!({"resourceVersion": "7"})), Some(json!("7")));
+        assert_eq!(check(json!({"annotations": {ingress::OFFICIAL_DEFINITION: "v1.6.1"}})), None);
     }
 
     #[test]
