@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -18,9 +17,10 @@ use meta::{
         resources::{Amounts, amounts},
     },
 };
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde_json::{Value, json};
 
+use self::schedule::{MIN_RECOUNT_INTERVAL, RECOUNT_DELAY, Schedule};
 use crate::{
     common::{pods::is_finished, slim_pod::Pod},
     framework::{
@@ -32,59 +32,43 @@ use crate::{
     },
 };
 
+mod schedule;
 #[cfg(test)]
 mod tests;
 
-/// Minimum interval between counts of a quota, however many objects are deleted.
-const MIN_RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before usage is counted a second time after `spec.hard` changes. During the first count, an API
-/// server's cache may not have had the new limits yet.
-const RECOUNT_DELAY: Duration = Duration::from_secs(5);
 /// Retry delay when the quota changed during the count, or the API server did not answer.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// The controller, with the uptime at which each quota was last counted.
+/// The controller.
 pub(crate) struct ResourceQuotas {
     /// Period after which every quota is counted again.
     pub(crate) period: Duration,
-    counted: Mutex<HashMap<Key, Duration>>,
-    /// The highest resourceVersion of a change that may have lowered some usage.
-    lowered: AtomicU64,
+    schedules: Mutex<HashMap<Key, Schedule>>,
 }
 
 impl ResourceQuotas {
     pub(crate) fn new(period: Duration) -> Self {
-        Self { period, counted: Mutex::default(), lowered: AtomicU64::default() }
+        Self { period, schedules: Mutex::default() }
     }
 
-    /// Whether a charge arrives after a later deletion, whose count has then been compared with an outdated status.
-    fn is_late(&self, quota: &ResourceQuota) -> bool {
-        (1..=self.lowered.load(Ordering::Relaxed)).contains(&version(&quota.metadata))
-    }
-
-    /// Returns the time until the quota may be counted again. `None` means that it may be counted now, and
-    /// this call records the count.
-    fn time_until_recount(&self, key: &Key, uptime: Duration) -> Option<Duration> {
-        let mut counted = self.counted.lock();
-        let next = counted.get(key).map_or(Duration::ZERO, |last| *last + MIN_RECOUNT_INTERVAL);
-        if next > uptime {
-            return Some(next - uptime);
-        }
-        counted.insert(key.clone(), uptime);
-        None
+    fn schedule(&self, key: &Key) -> MappedMutexGuard<'_, Schedule> {
+        MutexGuard::map(self.schedules.lock(), |all| all.entry(key.clone()).or_default())
     }
 
     fn forget(&self, key: &Key) {
-        self.counted.lock().remove(key);
+        self.schedules.lock().remove(key);
     }
 }
 
 impl Controller for ResourceQuotas {
-    fn observe(&self, _: &Stores, change: &Change, _: Duration) {
-        if let (_, Some(old), new) = change.meta()
-            && may_lower_usage(change)
-        {
-            self.lowered.fetch_max(version(new.unwrap_or(old)), Ordering::Relaxed);
+    fn observe(&self, stores: &Stores, change: &Change, uptime: Duration) {
+        match change {
+            Change::ResourceQuota(d) if d.new.is_none() => self.forget(&d.key()),
+            Change::ResourceQuota(d) => self.schedule(&d.key()).changed = Some(uptime),
+            _ => {}
+        }
+        for key in lowered_by(stores, change) {
+            self.schedule(&key).lowered = Some(uptime);
         }
     }
 
@@ -93,24 +77,11 @@ impl Controller for ResourceQuotas {
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
-        let own = match change {
-            Change::ResourceQuota(d)
-                if d.new.as_deref().is_none_or(|quota| !is_current(quota) || self.is_late(quota)) =>
-            {
-                Some(d.key())
-            }
-            _ => None,
-        };
-        let (resource, old, _) = change.meta();
-        let Some(namespace) =
-            old.and_then(|old| old.namespace.as_deref()).filter(|_| may_lower_usage(change))
-        else {
-            return Vec::from_iter(own);
-        };
-        let name = resource.group_resource();
-        let quotas = stores.resource_quotas.within(namespace).into_iter();
-        let concerned = quotas.filter(|quota| limits(quota).any(|limit| resource_of(limit) == name));
-        concerned.map(|quota| Key::of_meta(&quota.metadata)).chain(own).collect()
+        let mut keys = lowered_by(stores, change);
+        if let Change::ResourceQuota(d) = change {
+            keys.push(d.key());
+        }
+        keys
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
@@ -120,10 +91,12 @@ impl Controller for ResourceQuotas {
             return Plan::none();
         };
         let is_current = is_current(&quota);
-        if context.answers.is_empty()
-            && let Some(pause) = self.time_until_recount(key, context.uptime).filter(|_| is_current)
-        {
-            return Plan { requeue: Some(pause), ..Plan::none() };
+        if context.answers.is_empty() {
+            let mut schedule = self.schedule(key);
+            if is_current && let Some(pause) = schedule.pause(context.uptime) {
+                return Plan { requeue: Some(pause), ..Plan::none() };
+            }
+            schedule.counted = Some(context.uptime);
         }
         let object = Object::try_from(json(&*quota)).unwrap_or_default();
         let used = match count(context, &object, version(&quota.metadata)) {
@@ -133,7 +106,9 @@ impl Controller for ResourceQuotas {
         let texts = |all: &Amounts| -> Value {
             all.iter().map(|(name, amount)| (name.clone(), Value::from(amount.to_string()))).collect()
         };
-        let period = if is_current { self.period } else { RECOUNT_DELAY };
+        // During the first count, an API server's cache may not have had the new limits yet.
+        let period =
+            if is_current { self.schedule(key).interval(context.uptime, self.period) } else { RECOUNT_DELAY };
         let requeue = Some(next_release(context, &key.namespace).map_or(period, |next| next.min(period)));
         if is_current && used == amounts(object.map_at("status.used")) {
             return Plan { requeue, ..Plan::none() };
@@ -160,6 +135,19 @@ fn is_current(quota: &ResourceQuota) -> bool {
     let limited = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     status.and_then(|status| status.hard.as_ref()) == limited
         && limits(quota).all(|name| used.is_some_and(|used| used.contains_key(name)))
+}
+
+/// The quotas whose usage a change may have lowered.
+fn lowered_by(stores: &Stores, change: &Change) -> Vec<Key> {
+    if !may_lower_usage(change) {
+        return Vec::new();
+    }
+    let (resource, old, _) = change.meta();
+    let Some(namespace) = old.and_then(|old| old.namespace.as_deref()) else { return Vec::new() };
+    let name = resource.group_resource();
+    let quotas = stores.resource_quotas.within(namespace).into_iter();
+    let concerned = quotas.filter(|quota| limits(quota).any(|limit| resource_of(limit) == name));
+    concerned.map(|quota| Key::of_meta(&quota.metadata)).collect()
 }
 
 /// Whether a change may lower the usage of some quota. The API server charges only increases.

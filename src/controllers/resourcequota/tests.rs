@@ -111,11 +111,7 @@ fn a_current_status_is_not_rewritten() {
     let plan = decide(&controller, &stores, &key, &there);
     assert_eq!(plan, Plan { requeue: Some(controller.period), ..Plan::none() });
     let plan = decide(&controller, &stores, &key, &there);
-    assert_eq!(
-        plan,
-        Plan { requeue: Some(MIN_RECOUNT_INTERVAL), ..Plan::none() },
-        "it was counted a moment ago"
-    );
+    assert_eq!(plan, Plan { requeue: Some(RECOUNT_DELAY), ..Plan::none() }, "it was counted a moment ago");
 }
 
 #[test]
@@ -154,22 +150,27 @@ fn changes_that_enqueue_a_quota() {
 }
 
 #[test]
-fn a_charge_that_arrives_after_its_objects_deletion_is_counted_again() {
+fn a_charge_is_counted_again_although_no_deletion_is_seen() {
     let stores = Stores::default();
-    let controller = ResourceQuotas::new(MIN_RECOUNT_INTERVAL);
-    let at_version = |name, version: &str| json!({"namespace": "ns", "name": name, "uid": name, "resourceVersion": version});
-    let deleted: Service = serde_json::from_value(json!({"metadata": at_version("s", "20")})).unwrap();
+    let controller = ResourceQuotas::new(Duration::from_secs(300));
+    let hard = json!({"services": "2"});
+    let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": hard}));
+    let charge = Change::ResourceQuota(Delta { old: None, new: stores.resource_quotas.get(&key) });
+    controller.observe(&stores, &charge, Duration::ZERO);
+    assert_eq!(controller.wake(&stores, &charge), std::slice::from_ref(&key));
+    let interval =
+        |now| controller.schedule(&key).interval(Duration::from_secs(now), controller.period).as_secs();
+    assert_eq!([0, 5, 10, 20, 320].map(interval), [5, 5, 10, 20, 300]);
+
+    controller.schedule(&key).counted = Some(Duration::ZERO);
+    assert_eq!(controller.schedule(&key).pause(Duration::ZERO), Some(RECOUNT_DELAY));
+    let deleted: Service = serde_json::from_value(json!({"metadata": meta("s")})).unwrap();
     controller.observe(
         &stores,
         &Change::Service(Delta { old: Some(deleted.into()), new: None }),
         Duration::ZERO,
     );
-    let wakes = ["10", "30"].map(|version| {
-        let hard = json!({"services": "2"});
-        let charged = json!({"metadata": at_version("q", version), "spec": {"hard": hard}, "status": {"hard": hard, "used": hard}});
-        controller.wake(&stores, &stores.put(serde_json::from_value::<ResourceQuota>(charged).unwrap())).len()
-    });
-    assert_eq!(wakes, [1, 0]);
+    assert_eq!(controller.schedule(&key).pause(Duration::ZERO), Some(MIN_RECOUNT_INTERVAL));
 }
 
 #[test]
