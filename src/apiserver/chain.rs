@@ -19,6 +19,7 @@ mod connections;
 mod dispatch;
 mod gate;
 mod impersonate;
+mod reconnect;
 mod unread;
 
 use crate::{
@@ -47,6 +48,7 @@ use std::{
     },
     time::Instant,
 };
+use tokio_util::sync::CancellationToken;
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const FLOW_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -74,6 +76,10 @@ impl Chain {
 impl Routes for Chain {
     fn answer(&self, peer: Peer, request: Request) -> Answer {
         Box::pin(catch_panics(self.clone(), peer, request))
+    }
+
+    fn reconnect_signal(&self, shutdown: CancellationToken) -> CancellationToken {
+        reconnect::signal(&self.server, &shutdown)
     }
 }
 

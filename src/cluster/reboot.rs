@@ -4,14 +4,17 @@
 //! - A request names the boot that is to end, so it reboots a host only once.
 //! - A host ends its own cordon, because the command may be interrupted, and does not outlive the reboot of its own host.
 
+mod handover;
+
 use std::path::Path;
 
-use host_base::{Error, Result, os::exec};
-use host_config::components::Host;
+use host_base::{Error, Result, error::warn, os::exec};
+use host_config::{components::Host, setup::Setup};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::runtime::Handle;
 
 use crate::{api::connect_as_agent, conflicts::machine_ids, nodes};
 
@@ -34,10 +37,11 @@ impl Boot {
 }
 
 /// Reboots this host if it still has that boot. The delay lets the caller report that.
-pub fn schedule(boot: &str) -> Result<()> {
+pub fn schedule(setup: &Setup, boot: &str, handle: &Handle) -> Result<()> {
     if Boot::current().id != boot {
         return Ok(());
     }
+    warn(handle.block_on(handover::hand_over(setup)));
     let words = ["--quiet", "--on-active=2s", "--timer-property=AccuracySec=100ms", "systemctl", "reboot"];
     exec::run("systemd-run", &words).map(drop)
 }

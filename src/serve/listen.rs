@@ -29,6 +29,11 @@ const LATE_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 pub trait Routes: Clone + Send + Sync + 'static {
     /// Handles a request from `peer`.
     fn answer(&self, peer: Peer, request: Request) -> Answer;
+
+    /// The signal at which the client of a new TLS connection is asked to reconnect: `shutdown`, or a child of it.
+    fn reconnect_signal(&self, shutdown: CancellationToken) -> CancellationToken {
+        shutdown
+    }
 }
 
 /// The future of a response.
@@ -73,6 +78,7 @@ pub async fn https(
 ) -> Result<(), Error> {
     accept(listener.into(), shutdown.into(), grace, move |stream, address, handle, stop| {
         let (tls, router) = (tls.clone(), router.clone());
+        let stop = router.reconnect_signal(stop);
         async move {
             let acceptor = tokio_rustls::TlsAcceptor::from(tls.current());
             match acceptor.accept(stream).await {

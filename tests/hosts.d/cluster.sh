@@ -147,7 +147,7 @@ answered() { # answered FILE RATE URL [OPTION…] -- COMMAND…: no request fail
 
 polled() { # polled COMMAND…: meanwhile the endpoint answers every request, on one connection and on new ones
     local url="https://$endpoint:6443/version?[1-100000]"
-    answered reused 100 "$url" -- answered new 100 "$url" --header 'Connection: close' -- "$@"
+    answered reused 100 "$url" -- answered new 20 "$url" --http1.1 --header 'Connection: close' -- "$@"
 }
 
 app_polled() { # app_polled HOST COMMAND…: meanwhile the demo app answers every request to that host's node port

@@ -1,6 +1,6 @@
 //! Routes an authorized request to its handler.
 
-use super::gate;
+use super::{gate, reconnect};
 use crate::{
     aggregator, authn, health, pod_addresses,
     protocol::request::RequestInfo,
@@ -136,6 +136,7 @@ async fn own_path(
         [".well-known" | "openid", ..] => authn::openid::answer(server, &info.path),
         ["trireme", "callback"] => tunnel::callback::answer(info).await,
         ["trireme", "invalid"] => stored::answer(server, user).await,
+        ["trireme", "reconnect"] => reconnect::answer(server, info),
         _ => Err(Status::not_found_path()),
     }
 }

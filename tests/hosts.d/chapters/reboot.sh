@@ -17,6 +17,12 @@ all_rebooted() {
         until_true 60 prints_only ' Ready ' k get nodes --no-headers
 }
 
+holder_rebooted() { # a client that never pauses has an open request when the virtual IP moves
+    local holder
+    holder=$(for host in h2 h3; do on $host ip address show to "$endpoint" | sed -n "/inet/s/.*/$host/p"; done) && [ -n "$holder" ] &&
+        answered busy 1000 "https://$endpoint:6443/version?[1-1000000]" -- on h1 trireme reboot --yes "$holder"
+}
+
 only_required() {
     each mark h2 h4 && prints "No host needs a reboot" on h1 trireme reboot --if-required --yes && on h4 touch /run/reboot-required &&
         k cordon h4 && on h1 trireme reboot --if-required --yes && has_rebooted h4 && on h2 test -e /run/last-boot && is_cordoned h4
@@ -31,5 +37,6 @@ step "an application at an address that moves" application
 step "an unknown host is refused" refused "no ready host h9" on h1 trireme reboot --yes h9
 step "trireme reboot, no request fails" polled answered app 20 "http://$shop/?[1-100000]" -- all_rebooted
 step "trireme doctor finds nothing" until_true 60 well
+step "the virtual IP moves without cutting a request" holder_rebooted
 step "only the host that asks is rebooted, and its cordon stays" only_required
 step "a master that the quorum needs is refused" keeps_quorum

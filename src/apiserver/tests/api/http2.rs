@@ -142,3 +142,19 @@ async fn streams_resets_and_continuations_are_limited() {
     assert_eq!(answers(&api, continued(500)).await, None);
     api.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_is_asked_to_reconnect_finishes_its_requests() {
+    let api = Api::start(Arc::new(Memory::new()), &[]).await;
+    let mut old = Connection::open(&api).await;
+    let mut watch = old.send("GET", "?watch=true&fieldSelector=metadata.name%3Da", Body::empty()).await;
+    assert_eq!(api.call("GET", "/trireme/reconnect", "", "").await.0, 405);
+    assert_eq!(api.call("POST", "/trireme/reconnect", "", "").await.0, 204);
+
+    let mut new = Connection::open(&api).await;
+    new.create("a", 1).await;
+    assert_eq!(event(&mut watch).await["type"], "ADDED");
+    drop(watch);
+    let _ = tokio::time::timeout(TIMEOUT, old.task).await.expect("the old connection ends");
+    new.create("b", 1).await;
+}

@@ -66,7 +66,7 @@ pub(super) fn perform(request: HostRequest, handle: &Handle) -> Result<String> {
         HostRequest::DescribeBoot => {
             return restart::check(&setup).map(|()| serde_json::json!(Boot::current()).to_string());
         }
-        HostRequest::Reboot(boot) => reboot::schedule(&boot)?,
+        HostRequest::Reboot(boot) => reboot::schedule(&setup, &boot, handle)?,
     }
     Ok(String::new())
 }
