@@ -48,15 +48,19 @@ const MIN_FREE_MB: u64 = 2048;
 
 const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 const K3S_CONFIG: &str = "/etc/rancher/k3s";
+/// The folder of a k3s agent. The removal of k3s may leave it, so it counts only together with the agent's data.
+const K3S_NODE: &str = "/etc/rancher/node";
+const K3S_AGENT_DATA: &str = "/var/lib/rancher/k3s/agent";
 const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 
 /// Files that show another Kubernetes installation, each with the command that removes it.
-const OTHER_INSTALLATIONS: [(&str, &str); 5] = [
+const OTHER_INSTALLATIONS: [(&str, &str); 6] = [
     (APISERVER_MANIFEST, "kubeadm reset"),
     (KUBELET_CONFIG, "kubeadm reset"),
     // This drop-in would make our `kubelet.service` run kubeadm's kubelet.
     ("/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf", "apt-get purge kubeadm kubelet"),
     (K3S_CONFIG, ""),
+    (K3S_NODE, ""),
     ("/etc/k0s", "k0s reset"),
 ];
 
@@ -329,7 +333,10 @@ fn inspect(host: &Host, wanted: &[Role]) -> Machine {
 
 /// A file of another Kubernetes installation below `root`, and the command that removes it.
 fn other_installation(root: &Path) -> Option<(&'static str, &'static str)> {
-    OTHER_INSTALLATIONS.into_iter().find(|(file, _)| root.join(file.trim_start_matches('/')).exists())
+    let exists = |file: &str| root.join(file.trim_start_matches('/')).exists();
+    OTHER_INSTALLATIONS
+        .into_iter()
+        .find(|&(file, _)| exists(file) && (file != K3S_NODE || exists(K3S_AGENT_DATA)))
 }
 
 /// The problems, each with its remedy.
@@ -351,9 +358,9 @@ fn problems(machine: &Machine) -> Vec<String> {
              pods. trireme restore with a backup of that cluster keeps them. For anything else, first drain and \
              convert this node (docs/takeover.md)"
         ));
-    } else if machine.other.is_some_and(|(file, _)| file == K3S_CONFIG) {
+    } else if let Some((file @ (K3S_CONFIG | K3S_NODE), _)) = machine.other {
         found.push(format!(
-            "{K3S_CONFIG} is another Kubernetes installation's file. Do not uninstall k3s, because that deletes its \
+            "{file} is another Kubernetes installation's file. Do not uninstall k3s, because that deletes its \
              datastore and the data of its volumes. /usr/share/doc/trireme/docs/k3s.md has the steps that keep both"
         ));
     } else if let Some((file, remove)) = machine.other {
@@ -413,7 +420,7 @@ mod tests {
     fn another_kubernetes_is_found_by_its_files() {
         let check = |folder: &str, expect: Option<&str>| {
             let root = tempfile::tempdir().unwrap();
-            fs::create_dir_all(root.path().join(folder)).unwrap();
+            folder.split(' ').for_each(|one| fs::create_dir_all(root.path().join(one)).unwrap());
             let other = other_installation(root.path());
             let machine =
                 Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, other, ..Machine::default() };
@@ -431,6 +438,9 @@ mod tests {
             Some("/var/lib/kubelet/config.yaml is another Kubernetes installation's file"),
         );
         check("etc/rancher/k3s", Some("Do not uninstall k3s"));
+        check("etc/rancher/node var/lib/rancher/k3s/agent", Some("Do not uninstall k3s"));
+        check("etc/rancher/node", None);
+        check("var/lib/rancher/k3s/agent", None);
         check("etc/k0s", Some("k0s reset"));
     }
 

@@ -124,7 +124,7 @@ fn check_host(flags: &InitFlags, request: &Request, job: &Job, steps: &Steps) ->
     };
     let pki = setup.host.paths.config.join("pki");
     steps.step("checks", |progress| {
-        leftovers::check_other_programs(progress)?;
+        leftovers::warn_of_loopback_port(progress);
         preflight::check(&setup.host, progress)?;
         leftovers::check_store(&setup.host, options)?;
         // The keys of an interrupted init were never used.

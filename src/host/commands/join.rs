@@ -143,7 +143,7 @@ fn check(
     host.node = host.node && !flags.witness;
     steps.step("checks", |progress| {
         check_role_options(role, &request.options)?;
-        leftovers::check_other_programs(progress)?;
+        leftovers::warn_of_loopback_port(progress);
         preflight::check(&host, progress)?;
         leftovers::check_store(&host, &request.options)?;
         if role == Role::Worker {

@@ -1,4 +1,4 @@
-//! Checks that `init` and `join` find no store and no keys of an earlier cluster, which may be their only copy, and no k3s agent.
+//! Checks that `init` and `join` find no store and no keys of an earlier cluster, which may be their only copy.
 
 use std::{fs, path::Path};
 
@@ -17,28 +17,15 @@ use crate::launch::obstacles;
 
 /// The files below `pki/` that only a cluster has. CAs alone may be the operator's, for `init` to use.
 const CLUSTER_KEYS: [&str; 2] = ["sa.key", admin::ENCRYPTION_CONFIG_FILE];
-/// The folders of a k3s agent. One alone is harmless: k3s's removal may leave the first, and docs/k3s.md keeps the second.
-const K3S_AGENT: [&str; 2] = ["etc/rancher/node", "var/lib/rancher/k3s/agent"];
 
-/// Fails on a k3s agent. A program at the API's loopback port gets only a warning, because the host works without it.
-pub(crate) fn check_other_programs(progress: &mut StepProgress) -> Result<()> {
-    check_k3s_agent(Path::new("/"))?;
+/// A program at the API's loopback port gets only a warning, because the host works without that port.
+pub(crate) fn warn_of_loopback_port(progress: &mut StepProgress) {
     if !Setup::exists() && is_port_in_use(&LOOPBACK_PORT) {
         progress.note(&format!(
             "warning: port {LOOPBACK_PORT} is in use, so network plug-ins will not find the API on loopback. Find the \
              process with: ss -tlnp sport = :{LOOPBACK_PORT}"
-));
+        ));
     }
-    Ok(())
-}
-
-fn check_k3s_agent(root: &Path) -> Result<()> {
-    if !K3S_AGENT.iter().all(|folder| root.join(folder).exists()) {
-        return Ok(());
-    }
-    let problem = "/etc/rancher/node is another Kubernetes installation's file. Do not uninstall k3s, because that \
-        deletes the data of its volumes. /usr/share/doc/trireme/docs/k3s.md has the steps that keep them";
-    Err(Error::NotReady { problems: vec![problem.into()] })
 }
 
 /// Fails if a disk is missing, which may hold such data, or if a new master has a store.
@@ -131,17 +118,5 @@ mod tests {
         check_keys_for_join(pki.path(), &[("ca.key", "ours".into())]).unwrap();
         assert!(check_keys_for_join(pki.path(), &[("ca.key", "theirs".into())]).is_err());
         assert!(check_keys_for_join(pki.path(), &[]).is_err(), "a worker would replace ca.crt");
-    }
-
-    #[test]
-    fn a_k3s_agent_is_refused_until_its_files_are_set_aside() {
-        let root = tempfile::tempdir().unwrap();
-        for folder in K3S_AGENT {
-            check_k3s_agent(root.path()).unwrap();
-            fs::create_dir_all(root.path().join(folder)).unwrap();
-        }
-        assert!(check_k3s_agent(root.path()).unwrap_err().to_string().contains("Do not uninstall k3s"));
-        fs::rename(root.path().join("etc/rancher"), root.path().join("etc/rancher.k3s")).unwrap();
-        check_k3s_agent(root.path()).unwrap();
     }
 }
