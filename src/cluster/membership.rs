@@ -24,11 +24,6 @@ pub const REMOVED_FILE: &str = "/var/lib/trireme/removed";
 /// Timeout for asking whether a member runs.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// This master's address, and then those of the others.
-fn addresses(setup: &Setup) -> Vec<IpAddr> {
-    [vec![setup.host.address], setup.other_masters()].concat()
-}
-
 async fn list(setup: &Setup, at: IpAddr) -> Result<(StoreClient, Vec<pb::Member>)> {
     let mut client = StoreClient::connect(&setup.host.paths.config.join("pki"), at).await?;
     let members = client.members().await?;
@@ -37,7 +32,21 @@ async fn list(setup: &Setup, at: IpAddr) -> Result<(StoreClient, Vec<pb::Member>
 
 /// The first member that answers with a majority, and its list of members. All masters are asked at once.
 pub async fn majority(setup: &Setup) -> Result<(StoreClient, Vec<pb::Member>)> {
-    Ok(select_ok(addresses(setup).into_iter().map(|at| Box::pin(list(setup, at)))).await?.0)
+    majority_with(setup, setup.other_masters()).await
+}
+
+/// As [`majority`], but asks only this master and `others`.
+async fn majority_with(setup: &Setup, others: Vec<IpAddr>) -> Result<(StoreClient, Vec<pb::Member>)> {
+    let asked = [setup.host.address].into_iter().chain(others);
+    Ok(select_ok(asked.map(|at| Box::pin(list(setup, at)))).await?.0)
+}
+
+/// Removes another master's member. That one is not asked: it may be stolen, or be disconnected before it replies.
+pub async fn remove(setup: &Setup, address: IpAddr) -> Result<()> {
+    let mut others = setup.other_masters();
+    others.retain(|other| *other != address);
+    let (mut client, _) = majority_with(setup, others).await?;
+    client.remove(address).await.map(drop)
 }
 
 /// The status of the member at an address, with or without a majority; `None` if it does not answer.

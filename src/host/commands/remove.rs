@@ -58,7 +58,7 @@ async fn remove_host(setup: &Setup, name: &str, force: bool, plan: DryRun) -> Re
     }
     if is_master {
         let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
-        membership::majority(setup).await?.0.remove(address).await?;
+        membership::remove(setup, address).await?;
     }
     // This comes before the Node's deletion, so that the host cannot register again.
     revoke().await?;
