@@ -2,28 +2,13 @@
 # restarts, an upgrade and losses of power. At the end, a hook moves the addresses in a mock cloud.
 
 . tests/hosts.d/cluster.sh
+. tests/hosts.d/traefik.sh
 
 site=10.92.0.200 plain=10.92.0.210 taken=10.92.0.211
 
 configure() { # configure POOL INGRESS: h1's file
     printf 'load-balancer-addresses: [%s]\ningress: %s\n' "$1" "$2" | on h1 install -D --mode 600 /dev/stdin /etc/trireme/config.yaml &&
         on h1 sync /etc/trireme/config.yaml
-}
-
-# An image with the name of Traefik's own, which has only the program, its loader and its libraries.
-traefik_image() {
-    local root=$work/image/root program=$TRIREME_TRAEFIK name host
-    name=$(sed -n 's/^ *image: //p' "$repository/deploy/ingress/traefik.yaml") &&
-        "$program" version | grep -F "${name##*:v}" && install -D "$program" "$root/traefik" &&
-        { ldd "$program"; readelf --program-headers "$program"; true; } | { grep -o '/lib[^] ]*' || true; } |
-        xargs -r cp --dereference --parents --target-directory "$root" &&
-        tar -C "$root" -cf "$work/image/layer.tar" . &&
-        printf '{"architecture": "%s", "os": "linux", "config": {"Entrypoint": ["/traefik"]}, "rootfs": {"type": "layers",
-            "diff_ids": ["sha256:%s"]}}' "$(dpkg --print-architecture)" "$(sha256sum <"$work/image/layer.tar" | cut -d' ' -f1)" \
-            >"$work/image/config.json" &&
-        echo "[{\"Config\": \"config.json\", \"Layers\": [\"layer.tar\"], \"RepoTags\": [\"$name\"]}]" >"$work/image/manifest.json" &&
-        tar -C "$work/image" -cf "$shared/traefik.tar" manifest.json config.json layer.tar || return 1
-    for host in $(booted); do on "$host" ctr --namespace k8s.io images import /shared/traefik.tar && synced "$host" || return 1; done
 }
 
 routes() {
