@@ -43,7 +43,7 @@ pub fn schedule(setup: &Setup, boot: &str, handle: &Handle) -> Result<()> {
     }
     warn(handle.block_on(handover::hand_over(setup)));
     let words = ["--quiet", "--on-active=2s", "--timer-property=AccuracySec=100ms", "systemctl", "reboot"];
-    exec::run("systemd-run", &words).map(drop)
+    exec::run("systemd-run", &words).map(drop).inspect_err(|_| warn(handover::cancel(setup)))
 }
 
 /// Cordons a Node until its next boot. An operator's own cordon stays after that.

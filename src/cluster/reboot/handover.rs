@@ -38,6 +38,14 @@ pub(super) async fn hand_over(setup: &Setup) -> Result<()> {
     block_in_place(|| exec::run("systemctl", &["stop", HAPROXY_UNIT])).map(drop)
 }
 
+/// Starts the load balancer of a host that does not reboot after all.
+pub(super) fn cancel(setup: &Setup) -> Result<()> {
+    if balancer::unit_names(setup).contains(&KEEPALIVED_UNIT) {
+        exec::run("systemctl", &["start", HAPROXY_UNIT, KEEPALIVED_UNIT])?;
+    }
+    Ok(())
+}
+
 /// The rules that hold new connections back. They expire, in case this process is killed.
 fn holding_rules(address: IpAddr) -> String {
     let family = if address.is_ipv4() { "ip" } else { "ip6" };
