@@ -97,9 +97,13 @@ pub fn client_from_config(config: Config) -> Result<Client> {
 
 /// Creates a client from a kubeconfig, but for the API server at `url`.
 pub async fn connect_to(kubeconfig: &Path, url: &str) -> Result<Client> {
-    let mut config = config(kubeconfig).await?;
+    client_from_config(with_server(config(kubeconfig).await?, url)?)
+}
+
+/// The same credentials, for the API server at `url`.
+pub fn with_server(mut config: Config, url: &str) -> Result<Config> {
     config.cluster_url = url.parse().map_err(Error::api(format!("call {url}")))?;
-    client_from_config(config)
+    Ok(config)
 }
 
 /// An administrator's client for this master's own API server, because the endpoint may be what has failed. A witness

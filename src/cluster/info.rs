@@ -29,7 +29,7 @@ use kube::{
 };
 use serde_json::json;
 
-use crate::api::{anonymous, authority, config, connect, endpoint};
+use crate::api::{anonymous, authority, config, connect, endpoint, with_server};
 
 const NAME: &str = "cluster-info";
 const NAMESPACE: &str = "kube-public";
@@ -242,7 +242,7 @@ pub async fn get_from_any_server(setup: &Setup) -> Option<ClusterInfo> {
     let get = async |master: Option<IpAddr>| {
         let mut server = own.clone();
         if let Some(master) = master {
-            server.cluster_url = url(master, API_PORT).parse().map_err(drop)?;
+            server = with_server(server, &url(master, API_PORT)).map_err(drop)?;
         }
         let client = anonymous(server).map_err(drop)?;
         ClusterInfo::get(&client).await.map_err(drop)

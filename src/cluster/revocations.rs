@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    api::{MAX_CLOCK_SKEW_SECONDS, client_from_config, clock_skew},
+    api::{MAX_CLOCK_SKEW_SECONDS, client_from_config, clock_skew, with_server},
     nodes, records,
 };
 
@@ -126,8 +126,7 @@ pub async fn revoke_user(config: &Config, masters: &[Master], user: &str) -> Res
 
 /// The seconds by which a master's clock is ahead of this host's.
 async fn lead_of(config: &Config, master: &Master) -> Option<i64> {
-    let mut config = config.clone();
-    config.cluster_url = url(master.address, API_PORT).parse().ok()?;
+    let config = with_server(config.clone(), &url(master.address, API_PORT)).ok()?;
     let skew = timeout(QUERY_TIMEOUT, clock_skew(&client_from_config(config).ok()?)).await.ok()??;
     Some(-skew.clamp(-MAX_CLOCK_SKEW_SECONDS, MAX_CLOCK_SKEW_SECONDS))
 }

@@ -76,8 +76,7 @@ async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // Copies go to this master's API server, because a load balancer ends connections that are silent for long.
-    let mut config = api::config(kubeconfig).await?;
-    config.cluster_url = url(setup.host.address, API_PORT).parse().map_err(Error::api("call the API"))?;
+    let config = api::with_server(api::config(kubeconfig).await?, &url(setup.host.address, API_PORT))?;
     let client = client::Client::new(config, "trireme-volumes").map_err(Error::api("set up a client"))?;
     let options = Options::current().backup;
     let keep = options.policy(&setup.cluster.settings).archive.unwrap_or_default();

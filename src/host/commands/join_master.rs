@@ -84,8 +84,7 @@ pub(crate) fn prepare(
 
 /// Revokes the node certificates that a join token may have obtained while this master's name was free.
 async fn claim_name(Setup { cluster, host }: &Setup, server: &str) -> Result<()> {
-    let mut config = api::config(&host.paths.config.join("admin.conf")).await?;
-    config.cluster_url = server.parse().map_err(Error::api(format!("call {server}")))?;
+    let mut config = api::with_server(api::config(&host.paths.config.join("admin.conf")).await?, server)?;
     // Without an endpoint, the server is an address from the command line, which its certificate may lack.
     let is_direct = is_master_address(&api::endpoint(&host.paths.config)?, &cluster.masters);
     config.tls_server_name = if is_direct { Some("kubernetes".into()) } else { None };

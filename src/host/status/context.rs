@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::api::{client_from_config, config, connect};
+use cluster::api::{client_from_config, config, connect, with_server};
 use host_base::{Error, Result};
 use host_config::{
     components::{API_PORT, url},
@@ -91,8 +91,8 @@ impl Context {
     /// A client for a master, or for the endpoint. It repeats no request, because a kubelet's 503 is an answer.
     pub(super) async fn client(&self, master: Option<IpAddr>) -> Result<Client> {
         let mut config = config(&admin_kubeconfig(&self.setup)).await?;
-        if let Some(url) = master.map(|address| url(address, API_PORT)) {
-            config.cluster_url = url.parse().map_err(Error::api(format!("call {url}")))?;
+        if let Some(address) = master {
+            config = with_server(config, &url(address, API_PORT))?;
         }
         config.default_retry = false;
         client_from_config(config)

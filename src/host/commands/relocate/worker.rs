@@ -3,7 +3,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use cluster::{
-    api::{anonymous, config},
+    api::{anonymous, config, with_server},
     info::ClusterInfo,
     probe::{Server, server_at},
 };
@@ -94,9 +94,8 @@ async fn find_route(
     let authority = cluster::api::authority(&setup.host.paths.config)?;
     ensure_answers(url, &authority, progress).await?;
     let kubeconfigs = KUBECONFIGS.map(|file| setup.host.paths.config.join(file));
-    let mut config = config(kubeconfigs.iter().find(|file| file.exists()).unwrap_or(&kubeconfigs[0])).await?;
-    config.cluster_url = url.parse().map_err(Error::api(format!("call {url}")))?;
-    let client = anonymous(config)?;
+    let config = config(kubeconfigs.iter().find(|file| file.exists()).unwrap_or(&kubeconfigs[0])).await?;
+    let client = anonymous(with_server(config, url)?)?;
     let info = tokio::time::timeout(ANSWER_TIMEOUT, ClusterInfo::get(&client)).await;
     let route = route(&info.map_err(Error::api(format!("read cluster-info at {url}")))??, url, master);
     if route.masters.is_empty() {
