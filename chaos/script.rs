@@ -218,6 +218,18 @@ impl Script {
         }
     }
 
+    /// Waits until the other members can outvote a wrong value. One that has just received a snapshot has no vote, so the
+    /// store would rightly raise its alarm.
+    pub(crate) async fn require_votes(&self, cluster: &impl Cluster) -> Result<()> {
+        self.require_redundancy(cluster).await?;
+        let is_unconfirmed = |host: &&Host| host.store_data().join("member/unconfirmed").exists();
+        let check = async || match self.masters().find(is_unconfirmed) {
+            Some(host) => Err(format!("the snapshot of {} is not confirmed", host.name)),
+            None => Ok(()),
+        };
+        self.wait("the votes of all members", check).await
+    }
+
     /// Waits until a new Deployment has a ready pod while the master `lost` is away, and records the result. That
     /// takes a store leader, an API server, a controller manager and a scheduler on the other masters.
     pub(crate) async fn check_failover(&self, lost: &str) {

@@ -84,7 +84,7 @@ pub(super) fn falsify(it: &Injection<'_>) -> Result<String> {
     if it.testbed.is_upstream() {
         return Err(Error::NoEffect("this harness cannot write etcd's files".into()));
     }
-    operations::require_redundancy(it)?;
+    it.testbed.block_on(it.testbed.script.require_votes(it.testbed))?;
     let down = it.testbed.supervisor.keep_down(it.victims, &["store"]);
     // After a kill, the member could apply the right value again from its log.
     processes::shut_down(it, it.victim(), &["store"])?;

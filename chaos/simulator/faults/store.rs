@@ -74,7 +74,7 @@ pub(super) async fn lose_data(it: &Injection<'_>, wipes: bool) -> Result<String>
 }
 
 pub(super) async fn falsify(it: &Injection<'_>) -> Result<String> {
-    it.cluster.script.require_redundancy(it.cluster).await?;
+    it.cluster.script.require_votes(it.cluster).await?;
     it.cluster.keep_down(it.victim(), &["store"]);
     let changed =
         it.machine().disk().rewrite(&it.victim().store_data().join("member/state"), keys::falsified);
