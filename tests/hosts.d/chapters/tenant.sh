@@ -112,6 +112,11 @@ labels() {
         k taint node h1 $control_plane:NoSchedule && k label node h2 $trusted=true && until_true 20 traefik_on 2
 }
 
+has_followed() { # no restart for the settings is left that could start h2's kubelet again
+    prints_no 'yet to change' on h2 trireme config show && gives yes on h2 systemctl show --value --property NoNewPrivileges kubelet &&
+        inactive h2 trireme-follow
+}
+
 has_peers() { on h1 wg show trireme-wg peers | gives "$1" wc -l; }
 deleted() { has_peers 1 && on h2 systemctl stop kubelet && k delete node h2 && until_true 5 has_peers 0; }
 
@@ -135,4 +140,5 @@ step "the pod learns why its hostPort is silent" until_true 40 says pod/git Port
 step "with hardening: none, Traefik is on both nodes" configure none 2
 step "with hardening: default, it leaves the worker" configure default 1
 step "only an administrator's label brings it back" labels
+step "the worker has followed the settings" until_true 120 has_followed
 step "a deleted Node is no peer" deleted
