@@ -3,9 +3,9 @@
 . tests/hosts.d/cluster.sh
 
 observer=h1
-# Hosts share this machine's disk, which may be nearly full. A Node with disk pressure would get no DNS pod.
-roomy="--kubelet-arg=--eviction-hard=memory.available<100Mi,nodefs.available<1Gi"
-init="trireme init --endpoint $endpoint $roomy"
+# An option that each command saves in config.yaml, where its next run finds it.
+option="--kubelet-arg=--eviction-hard=memory.available<100Mi,nodefs.available<1Gi"
+init="trireme init --endpoint $endpoint $option"
 
 taken_back() { # taken_back HOST: a reset leaves no keys, no store and no member
     on "$1" trireme reset --force | tee "$work/reset" && ! grep -F "still a member" "$work/reset" &&
@@ -25,11 +25,6 @@ without_dns() { # the host's firewall keeps pods from the API: init says so, and
         on h1 sh -c '"$@" >/run/init.log 2>&1 & until grep "does not reach the API" /run/init.log; do
             kill -0 $! || { cat /run/init.log; exit 1; }; sleep 0.2; done; kill $!; ! wait $!' init $init &&
         on h1 nft delete table ip closed
-}
-
-lower_package() { # /shared/lower.deb is this build under a lower version
-    dpkg-deb --raw-extract "$package" "$work/files" && sed -i 's/^Version: .*/&~lower/' "$work/files/DEBIAN/control" &&
-        dpkg-deb -Znone --root-owner-group --build "$work/files" "$shared/lower.deb"
 }
 
 bad_packages() { # an interrupted download, and a package that needs one that no host has
@@ -67,7 +62,7 @@ step "a reset takes it back" taken_back h1
 step "h1: init is killed at each step" killed_at_each_step h1 $init
 step "its DNS is ready when it ends" eval 'k -n kube-system get pods -l k8s-app=kube-dns | grep " 1/1 "'
 
-join="$(on h1 trireme token create) $roomy" master="$(on h1 trireme token create --master) $roomy"
+join="$(on h1 trireme token create) $option" master="$(on h1 trireme token create --master) $option"
 step "h2: join --master is killed when its member is added" killed_after "add the store member" h2 $master
 step "h1 keeps its majority" writes h1
 step "a reset takes it back" eval 'taken_back h2 && alone'
