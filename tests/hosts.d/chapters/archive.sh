@@ -2,9 +2,6 @@
 
 . tests/hosts.d/cluster.sh
 
-installed=${TRIREME_INSTALLED:?names a binary that cargo install has made}
-cargo_bin=/root/.cargo/bin
-
 without_package() { absent "$1" /usr/bin/trireme && { is_guest || fit_containerd "$1"; }; } # without_package HOST
 
 make_archive() {
@@ -29,8 +26,10 @@ step "deploy/package makes the archive" make_archive
 step "h1: it is installed below /usr/local" install_archive
 step "h1: trireme init" join_node h1 trireme init
 step "h1: a pod runs, and resolves a name" runs_pod
+step "h1: the archive replaces the running binary" install_archive
+step "h1: trireme upgrade --here" on h1 trireme upgrade --here
 
 observer=h2
-step "h2: the binary is where root's cargo install puts it" put h2 "$installed" $cargo_bin/trireme
-step "h2: trireme init" join_node h2 $cargo_bin/trireme init
+step "h2: the binary is copied" put h2 "$TRIREME_INSTALLED" /usr/local/bin/trireme
+step "h2: trireme init" join_node h2 trireme init
 step "h2: a pod runs, and resolves a name" runs_pod
