@@ -10,7 +10,7 @@ other_packages() {
 halted() { # h2's kubelet fails to restart: the upgrade stops there, and h3 keeps its process
     local folder=/run/systemd/system/kubelet.service.d before
     before=$(on h3 systemctl show --property MainPID kubelet) &&
-        on h2 sh -c "mkdir -p $folder && printf '[Service]\nExecStart=\nExecStart=/bin/false\n' >$folder/dead.conf" &&
+        on h2 sh -c "mkdir -p $folder && printf '[Service]\nExecStart=\nExecStart=/bin/false\n' >$folder/dead.conf && systemctl daemon-reload" &&
         refused "The hosts after it are as they were" on h1 trireme upgrade --ssh "$ssh" /shared/trireme.deb &&
         grep -F "error: h2: " "$work/refused" && [ "$(on h3 systemctl show --property MainPID kubelet)" = "$before" ] &&
         on h2 sh -c "rm -r $folder && systemctl daemon-reload && systemctl restart kubelet" && renews h2 && until_true 60 well
