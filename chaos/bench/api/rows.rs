@@ -24,6 +24,9 @@ const CONCURRENCY_LEVELS: [usize; 3] = [1, 16, 200];
 const MANY_PODS_PATH: &str = "/api/v1/namespaces/many/pods";
 /// Time for the controllers to start after the API is ready.
 const WARM_UP_TIME: Duration = Duration::from_secs(10);
+/// A cluster is at rest if it uses less than so many cores for that time.
+const REST_CORES: f64 = 0.6;
+const REST_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Part {
@@ -39,6 +42,7 @@ pub(crate) async fn run(round: &mut Round, parts: &[Part]) -> Result<()> {
     tokio::time::sleep(WARM_UP_TIME).await;
     round.memory("Memory, idle")?;
     round.nodes().await?;
+    round.come_to_rest().await?;
     for part in parts {
         match part {
             Part::Reads => round.reads().await?,
@@ -186,6 +190,16 @@ impl Round {
         };
         load::closed_loop(&connections, 64, |number| number < NODES, &create).await?;
         load::closed_loop(&connections, 64, |number| number < NODES, &untaint).await.map(drop)
+    }
+
+    /// Waits until the controllers have dealt with the new Nodes, so that their work does not count for the first rows.
+    async fn come_to_rest(&self) -> Result<()> {
+        let is_resting = async || {
+            let before = self.cluster.cpu_seconds()?;
+            tokio::time::sleep(REST_TIME).await;
+            Ok(self.cluster.cpu_seconds()? - before < REST_CORES * REST_TIME.as_secs_f64())
+        };
+        until("the cluster to come to rest", is_resting).await
     }
 
     async fn rollout(&mut self) -> Result<()> {
