@@ -3,7 +3,7 @@
 //! Invariant: the result equals that of a full sync, but for the hairpin entries of former endpoints. Another Service may
 //! have the same endpoint, so those stay until the next full sync.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
@@ -37,26 +37,40 @@ impl Inputs {
         if !has_same_services || self.node != last.node || self.options != last.options {
             return None;
         }
-        let changed: HashSet<_> =
-            self.slices_not_in(last).chain(last.slices_not_in(self)).filter_map(service_of).collect();
+        let (removed, added) = differing(&last.slices, &self.slices);
+        let changed: BTreeSet<_> =
+            missing(added, removed).chain(missing(removed, added)).filter_map(service_of).collect();
         let services =
             Vec::from_iter(self.services.iter().filter(|one| changed.contains(&key_of(one))).cloned());
         if changed.is_empty() || services.iter().any(|service| may_share_address(service)) {
             return None;
         }
+        let is_affected =
+            |slice: &&Arc<EndpointSlice>| service_of(slice).is_some_and(|key| changed.contains(&key));
+        let [old, new] =
+            [last, self].map(|inputs| Vec::from_iter(inputs.slices.iter().filter(is_affected).cloned()));
         let patch = |options| {
-            let mut before = plan(&services, &last.slices, &self.node, options);
+            let mut before = plan(&services, &old, &self.node, options);
             before.forget_hairpins();
-            Patch { before, after: plan(&services, &self.slices, &self.node, options) }
+            Patch { before, after: plan(&services, &new, &self.node, options) }
         };
         Some(self.options.iter().map(|(family, options)| (*family, patch(options))).collect())
     }
+}
 
-    /// An informer replaces each object that changes, so its address stands for its version.
-    fn slices_not_in(&self, other: &Self) -> impl Iterator<Item = &EndpointSlice> {
-        let known: HashSet<_> = other.slices.iter().map(Arc::as_ptr).collect();
-        self.slices.iter().filter(move |slice| !known.contains(&Arc::as_ptr(slice))).map(Arc::as_ref)
-    }
+/// Two lists without their common start and end. An informer replaces each object that changes, so its address stands
+/// for its version.
+fn differing<'a, T>(old: &'a [Arc<T>], new: &'a [Arc<T>]) -> (&'a [Arc<T>], &'a [Arc<T>]) {
+    let is_same = |(one, other): &(&Arc<T>, &Arc<T>)| Arc::ptr_eq(one, other);
+    let start = old.iter().zip(new).take_while(is_same).count();
+    let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(is_same).count();
+    (&old[start..old.len() - end], &new[start..new.len() - end])
+}
+
+/// The objects that `others` lacks.
+fn missing<'a, T>(objects: &'a [Arc<T>], others: &[Arc<T>]) -> impl Iterator<Item = &'a T> {
+    let known: HashSet<_> = others.iter().map(Arc::as_ptr).collect();
+    objects.iter().filter(move |object| !known.contains(&Arc::as_ptr(object))).map(Arc::as_ref)
 }
 
 /// Cluster IPs and node ports are unique. Which Service gets any other address depends on all Services.
@@ -118,6 +132,20 @@ mod tests {
                 assert_eq!(rules, full(&now), "{pair:o}");
             }
         }
+    }
+
+    #[test]
+    fn the_common_start_and_end_are_left_out() {
+        let objects = [0, 1, 2, 3].map(Arc::new);
+        let check = |old: &[usize], new: &[usize], expect: &str| {
+            let [old, new] =
+                [old, new].map(|list| Vec::from_iter(list.iter().map(|at| objects[*at].clone())));
+            assert_eq!(format!("{:?}", differing(&old, &new)), expect);
+        };
+        check(&[0, 1, 3], &[0, 2, 3], "([1], [2])");
+        check(&[0, 1], &[0, 1], "([], [])");
+        check(&[0, 1], &[0], "([1], [])");
+        check(&[1], &[0, 1, 2], "([1], [0, 1, 2])");
     }
 
     #[test]

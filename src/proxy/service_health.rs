@@ -55,6 +55,9 @@ pub(crate) fn plan(
         ))
     });
     let mut ports: BTreeMap<NamespacedName, (u16, Family, BTreeSet<&str>)> = asking.collect();
+    if ports.is_empty() {
+        return BTreeMap::new();
+    }
     for slice in slices {
         let Some((namespace, service)) = service_of(slice) else { continue };
         let known = ports.get_mut(&NamespacedName::new(namespace, service));
