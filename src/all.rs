@@ -81,10 +81,8 @@ fn start(
         if priority == Priority::High {
             raise_priority();
         }
-        let mut threads = Builder::new_multi_thread();
-        let runtime = threads.worker_threads(component.threads()).thread_name(name).enable_all().build();
-        let done =
-            runtime.map_err(BoxError::from).and_then(|runtime| runtime.block_on(component.run(shared, stop)));
+        let runtime = component.runtime().map_err(BoxError::from);
+        let done = runtime.and_then(|runtime| runtime.block_on(component.run(shared, stop)));
         let done = done.inspect_err(|failure| match serve::error::chain(failure.as_ref()) {
             text if is_command => eprintln!("error: {text}"),
             text => tracing::error!("{text}"),

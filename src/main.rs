@@ -16,6 +16,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use plane::BoxError;
+use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
@@ -123,6 +124,10 @@ impl Component {
     /// Runs the component until `stop` is cancelled.
     fn run(self, shared: plane::Shared, stop: CancellationToken) -> ComponentFuture {
         match self {
+            // As a task, it accepts connections on the worker that polls the socket, and wakes no second thread.
+            Self::Plane(server @ plane::Component::KubeApiserver(_)) => {
+                Box::pin(async { tokio::spawn(server.run(shared, stop)).await? })
+            }
             Self::Plane(component) => component.run(shared, stop),
             Self::Kubelet(flags) => boxed(kubelet::run(*flags, stop)),
             Self::KubeProxy(flags) => boxed(proxy::run(*flags, stop)),
@@ -167,9 +172,15 @@ impl Component {
         }
     }
 
-    /// The number of Tokio worker threads.
-    fn threads(&self) -> usize {
-        self.of_plane().map_or(1, plane::Component::threads)
+    /// The Tokio runtime for its tasks.
+    fn runtime(&self) -> std::io::Result<Runtime> {
+        let mut builder = match self {
+            // Its main future has nearly all of its timers, so a worker would only pass each wake-up on.
+            Self::KubeProxy(_) => Builder::new_current_thread(),
+            _ => Builder::new_multi_thread(),
+        };
+        let workers = self.of_plane().map_or(1, plane::Component::threads);
+        builder.worker_threads(workers).thread_name(self.thread_name()).enable_all().build()
     }
 }
 

@@ -74,10 +74,8 @@ impl Records {
     pub async fn read(client: &Client, host: &Host) -> Result<Self> {
         // The store is queried because the local list of masters lags, and a new master's claims must count
         // immediately.
-        let masters = StoreClient::connect_any(&host.paths.config.join("pki"), &[host.address])
-            .await?
-            .masters()
-            .await?;
+        let masters =
+            StoreClient::connect(&host.paths.config.join("pki"), host.address).await?.masters().await?;
         let secrets = secrets(client).list(&ListParams::default().labels(RECORD_TYPE)).await;
         let secrets = secrets.map_err(Error::api("read the masters' records of add-ons"))?.items;
         let record = |master: &Master| {

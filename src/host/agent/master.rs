@@ -59,7 +59,7 @@ async fn is_admin_revoked(setup: &Setup) -> bool {
 /// Updates the local list of masters, and the load balancer, from the store's member list. Returns whether it is current.
 async fn sync_members(setup: &mut Setup) -> Result<bool> {
     let pki = setup.host.paths.config.join("pki");
-    let masters = StoreClient::connect_any(&pki, &[setup.host.address]).await?.masters().await?;
+    let masters = StoreClient::connect(&pki, setup.host.address).await?.masters().await?;
     if masters == setup.cluster.masters {
         return Ok(true);
     }
