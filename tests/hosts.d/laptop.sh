@@ -1,6 +1,6 @@
 # Sourced, not run. Hosts without Trireme, and h5 as an operator's machine that reaches them as the user admin.
 
-[ -n "${control_plane:-}" ] || . tests/hosts.d/cluster.sh # unless the chapter has it from another file
+. tests/hosts.d/cluster.sh
 
 observer=h1
 with_packages ansible-core cloud-init curl python3-apt sudo

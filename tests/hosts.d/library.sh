@@ -202,6 +202,11 @@ make_package() { # packages the binary under test, uncompressed, unless the last
     [ -e "$shared/trireme.deb" ] || cp "$package" "$shared/trireme.deb"
 }
 
+make_archive() { # puts the archive for other distributions into $shared
+    TRIREME_BIN="$bin" DPKG_DEB_COMPRESSOR_TYPE=none TRIREME_PACKAGE_DIR="$work/package" "$repository/deploy/package" &&
+        mv "$work"/package/*.tar.gz "$shared"
+}
+
 # Disks
 
 format() { mkfs.ext4 -q -m 0 -J size=64 "$1" 32G; } # format FILE, which is sparse

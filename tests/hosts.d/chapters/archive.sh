@@ -4,11 +4,6 @@
 
 without_package() { absent "$1" /usr/bin/trireme && { is_guest || fit_containerd "$1"; }; } # without_package HOST
 
-make_archive() {
-    TRIREME_BIN="$bin" DPKG_DEB_COMPRESSOR_TYPE=none TRIREME_PACKAGE_DIR="$work/package" "$repository/deploy/package" &&
-        mv "$work"/package/*.tar.gz "$shared"
-}
-
 install_archive() { # the unpacked files are deleted, so that nothing can depend on them
     on h1 sh -ec 'cd /root; tar --extract --file /shared/trireme-*.tar.gz; (cd trireme-*; ./install); rm -r trireme-*' &&
         gives /usr/local/bin/trireme on h1 sh -c 'command -v trireme'

@@ -31,8 +31,7 @@ taken() {
 }
 
 archived() { # archived HOST: Trireme is installed from the archive for other distributions
-    TRIREME_BIN="$bin" DPKG_DEB_COMPRESSOR_TYPE=none TRIREME_PACKAGE_DIR="$work/package" "$repository/deploy/package" &&
-        cat "$work"/package/*.tar.gz | on "$1" sh -c 'tar -xz -C /root && /root/trireme-*/install /usr'
+    make_archive && on "$1" sh -c 'tar -xzf /shared/trireme-*.tar.gz -C /root && /root/trireme-*/install /usr'
 }
 
 purged() { on h3 dpkg --purge trireme && absent h3 /usr/bin/trireme /etc/trireme /var/lib/trireme; }
