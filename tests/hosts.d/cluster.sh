@@ -1,6 +1,5 @@
 # Sourced, not run. Clusters and checks that several chapters share.
 
-[ -z "${control_plane:-}" ] || return 0 # another file of the chapter has sourced it
 . tests/hosts.d/library.sh
 . tests/hosts.d/checks.sh
 

@@ -1,6 +1,5 @@
-# Sourced, not run. Hosts without Trireme, and h5 as an operator's machine that reaches them as the user admin.
-
-. tests/hosts.d/cluster.sh
+# Sourced, not run. It follows cluster.sh. Hosts without Trireme, and h5 as an operator's machine that reaches them as the user admin.
+# shellcheck disable=SC2154 # the variables are those of library.sh
 
 observer=h1
 with_packages ansible-core cloud-init curl python3-apt sudo

@@ -1,5 +1,6 @@
 # trireme apply takes bare hosts to the manual's cluster, changes and upgrades it, and removes hosts. Bad input changes nothing.
 
+. tests/hosts.d/cluster.sh
 . tests/hosts.d/laptop.sh
 
 applied() { laptop trireme apply --yes "${@:-cluster.yaml}" </dev/null; }

@@ -1,5 +1,6 @@
 # The manual's examples for cloud-init and Ansible form one cluster in any order, and a reinstalled first master makes no second one.
 
+. tests/hosts.d/cluster.sh
 . tests/hosts.d/laptop.sh
 
 secret() { grep "^$1:" "$work/secrets"; } # secret ROLE
