@@ -124,7 +124,7 @@ impl Component {
     /// Runs the component until `stop` is cancelled.
     fn run(self, shared: plane::Shared, stop: CancellationToken) -> ComponentFuture {
         match self {
-            // As a task, it accepts connections on the worker that polls the socket, and wakes no second thread.
+            // The API server runs as a task, so that a new connection wakes only the worker thread that polls the socket.
             Self::Plane(server @ plane::Component::KubeApiserver(_)) => {
                 Box::pin(async { tokio::spawn(server.run(shared, stop)).await? })
             }
@@ -172,10 +172,10 @@ impl Component {
         }
     }
 
-    /// The Tokio runtime for its tasks.
+    /// The component's Tokio runtime.
     fn runtime(&self) -> std::io::Result<Runtime> {
         let mut builder = match self {
-            // Its main future has nearly all of its timers, so a worker would only pass each wake-up on.
+            // kube-proxy runs its loops in one future. With a worker thread, each timer would wake two threads.
             Self::KubeProxy(_) => Builder::new_current_thread(),
             _ => Builder::new_multi_thread(),
         };
