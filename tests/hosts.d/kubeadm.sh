@@ -1,7 +1,6 @@
-# Sourced, not run. A cluster that kubeadm sets up on h1, from Kubernetes' own programs in the folder TRIREME_UPSTREAM.
+# Sourced, not run. It follows cluster.sh. A cluster that kubeadm sets up on h1, from Kubernetes' own programs in the folder TRIREME_UPSTREAM.
 # No registry is needed: one BusyBox image has all names, and the system pods mount the host's /usr with the programs.
-
-. tests/hosts.d/cluster.sh
+# shellcheck disable=SC2154 # the variables are those of library.sh
 
 upstream=${TRIREME_UPSTREAM:?names a folder with kubeadm, kubelet, kube-apiserver, kube-controller-manager, kube-scheduler, kube-proxy, etcd, etcdctl and helm}
 programs=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy)

@@ -1,5 +1,6 @@
 # A cluster of kubeadm, with Kubernetes' own programs (TRIREME_UPSTREAM), is taken over, goes back, and is taken over for good.
 
+. tests/hosts.d/cluster.sh
 . tests/hosts.d/kubeadm.sh
 observer=h1
 takeover="trireme takeover --without goaway-chance"
