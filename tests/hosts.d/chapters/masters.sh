@@ -86,6 +86,8 @@ step "CPU and memory are reserved for the control plane" each reserved h1 h2 h3
 step "h2's kubelet is killed: the store and the pods go on" undisturbed polled app_polled h1 kubelet_killed h2
 step "pods take all CPU and memory: no election, the API answers" undisturbed polled starved
 step "the nodes are Ready, and the app runs" until_true 30 eval 'master_nodes h1 h2 h3 && spread'
+# If the kubelet evicted a pod before the kernel killed it, the condition lasts for evictionPressureTransitionPeriod: five minutes.
+step "no node has MemoryPressure" k wait nodes --all --for condition=MemoryPressure=false --timeout 330s
 for host in h1 h2 h3; do
     [ $host = h1 ] && observer=h2 || observer=h1
     target=40 step "$host loses power: its pod is replaced" unplugged $host
