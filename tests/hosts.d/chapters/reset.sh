@@ -60,7 +60,8 @@ cleaned() { # cleaned HOST
 
 set_aside() { # the message names the places, which only root can read, and the store has stayed on its disk
     grep "set aside in /var/lib/trireme-set-aside/.*, and the store in /var/lib/trireme/store/trireme-set-aside/" "$work/output" &&
-        [ "$(on h1 sh -c 'stat -c %a /var/lib/trireme-set-aside/* /var/disks/store/trireme-set-aside/*' | xargs)" = "700 700" ]
+        on h1 sh -c 'stat -c "%a %n" /var/lib/trireme-set-aside/* /var/disks/store/trireme-set-aside/*' | tee "$work/modes" &&
+        [ "$(cut -d ' ' -f 1 "$work/modes" | xargs)" = "700 700" ]
 }
 
 put_back() { # as in docs/operations.md
