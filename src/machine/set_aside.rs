@@ -69,17 +69,19 @@ impl SetAside {
     /// [`Self::begin`] below another folder than `/var/lib`.
     pub fn begin_in(parent: &Path, command: &str) -> Result<Self> {
         let root = parent.join(SET_ASIDE);
+        let empty = || Contents { command: command.into(), ..Contents::default() };
         let open = |folder: PathBuf| {
-            let contents = serde_json::from_slice(&fs::read(folder.join(CONTENTS_FILE)).ok()?).ok()?;
-            Some(Self { folder, contents })
+            let contents = if is_just_created(&folder, command) {
+                empty()
+            } else {
+                serde_json::from_slice(&fs::read(folder.join(CONTENTS_FILE)).ok()?).ok()?
+            };
+            (contents.command == command || !contents.items.is_empty()).then_some(Self { folder, contents })
         };
         // A run that another command has followed is not continued.
         let last = files::entries(&root)?.into_iter().rev().find_map(open);
         let name = format!("{}-{command}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
-        let new = || Self {
-            folder: unused(&root.join(name)),
-            contents: Contents { command: command.into(), ..Contents::default() },
-        };
+        let new = || Self { folder: unused(&root.join(name)), contents: empty() };
         Ok(last
             .filter(|last| last.contents.command == command && !last.contents.finished)
             .unwrap_or_else(new))
@@ -95,9 +97,9 @@ impl SetAside {
     pub fn copy(&mut self, path: &Path) -> Result<()> {
         let Some(real) = with_content(path)? else { return Ok(()) };
         let to = self.folder.join(path.strip_prefix("/").unwrap_or(path));
+        self.create()?;
         // The folders in between get the usual mode, so that copying them back does not close /etc to other users.
-        create_private_folder(&self.folder)
-            .and_then(|()| fs::create_dir_all(to.parent().unwrap_or(&self.folder)))
+        fs::create_dir_all(to.parent().unwrap_or(&self.folder))
             .map_err(Error::file("create", &self.folder))?;
         self.copy_to(path, &real, &to)
     }
@@ -182,6 +184,12 @@ impl SetAside {
         })
     }
 
+    /// Creates the folder with its list, by which the next run finds the keys of an interrupted copy.
+    fn create(&self) -> Result<()> {
+        create_private_folder(&self.folder).map_err(Error::file("create", &self.folder))?;
+        if self.contents.items.is_empty() { self.save() } else { Ok(()) }
+    }
+
     fn copy_to(&mut self, path: &Path, real: &Path, to: &Path) -> Result<()> {
         let (to, part) = (unused(to), to.with_added_extension("part"));
         files::remove(&part)?;
@@ -199,7 +207,7 @@ impl SetAside {
 
     /// The place for a store on its own file system: in the dated folder, beside the store, or inside it.
     fn place_on_disk(&self, store: &Path, mounts: &Mounts) -> Result<PathBuf> {
-        create_private_folder(&self.folder).map_err(Error::file("create", &self.folder))?;
+        self.create()?;
         let disk = |path: &Path| {
             let real = fs::canonicalize(path).ok()?;
             Some((fs::metadata(&real).ok()?.dev(), mounts.holder(&real).map(Path::to_owned)))
@@ -226,6 +234,13 @@ impl SetAside {
             serde_json::to_string_pretty(&self.contents).map_err(Error::api("list what is set aside"))?;
         Ok(admin::write(&self.folder.join(CONTENTS_FILE), &text, Mode::Secret)?)
     }
+}
+
+/// Whether `command` created the folder, and was interrupted before it wrote the list or kept anything.
+fn is_just_created(folder: &Path, command: &str) -> bool {
+    let is_content = |entry: &PathBuf| entry.is_dir() || entry.ends_with(CONTENTS_FILE);
+    folder.to_string_lossy().ends_with(&format!("Z-{command}"))
+        && files::entries(folder).is_ok_and(|entries| !entries.iter().any(is_content))
 }
 
 /// The resolved path of a file, or of a folder that is not empty.
@@ -321,6 +336,25 @@ mod tests {
         assert_eq!([read(&store.join("member/log")), read(&pki.join("etcd/ca.key"))], ["old", "old"]);
         assert_eq!(read(&folder.join("store.2/member/log")), "interrupted");
         assert_ne!(run().folder, folder, "a finished folder is not continued");
+    }
+
+    #[test]
+    fn a_run_that_was_interrupted_before_its_first_copy_ended_is_continued() {
+        let root = tempfile::tempdir().unwrap();
+        let begin = |command| SetAside::begin_in(root.path(), command).unwrap();
+        let (pki, folder) =
+            (root.path().join("pki"), root.path().join(SET_ASIDE).join("20000101T000000Z-reset"));
+        write(&pki.join("ca.key"), "key");
+        create_private_folder(&folder).unwrap();
+        assert_ne!(begin("recover").folder, folder);
+        begin("reset").create().unwrap();
+        let copy = folder.join(pki.strip_prefix("/").unwrap());
+        write(&copy.with_extension("part").join("ca.key"), "key");
+        begin("recover").create().unwrap();
+        begin("reset").take(&pki).unwrap();
+        assert_eq!(files::entries(copy.parent().unwrap()).unwrap(), [copy]);
+        fs::remove_file(folder.join(CONTENTS_FILE)).unwrap();
+        assert_ne!(begin("reset").folder, folder, "putting back would delete what no list names");
     }
 
     #[test]
