@@ -25,7 +25,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::frontends::{Frontend, Protocol};
 use crate::health::Health;
 use crate::hosts::Hosts;
-use crate::rules::{is_proxied, service_of};
+use crate::rules::{is_proxied, key_of, service_of};
 
 /// A Service's health check port, and the number of its ready endpoints on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,18 +49,11 @@ pub(crate) fn plan(
     };
     let asking = services.iter().filter_map(|service| {
         // A pod is an endpoint in each family, so only one family counts.
-        Some((
-            NamespacedName::of(&**service),
-            (port(service)?, *service_families(service).first()?, BTreeSet::new()),
-        ))
+        Some((key_of(service), (port(service)?, *service_families(service).first()?, BTreeSet::new())))
     });
-    let mut ports: BTreeMap<NamespacedName, (u16, Family, BTreeSet<&str>)> = asking.collect();
-    if ports.is_empty() {
-        return BTreeMap::new();
-    }
+    let mut ports: BTreeMap<(&str, &str), (u16, Family, BTreeSet<&str>)> = asking.collect();
     for slice in slices {
-        let Some((namespace, service)) = service_of(slice) else { continue };
-        let known = ports.get_mut(&NamespacedName::new(namespace, service));
+        let known = service_of(slice).and_then(|key| ports.get_mut(&key));
         let Some((.., found)) = known.filter(|(_, family, _)| slice.address_type == family.name()) else {
             continue;
         };
@@ -70,7 +63,10 @@ pub(crate) fn plan(
         });
         found.extend(ready.flat_map(|endpoint| endpoint.addresses.first()).map(String::as_str));
     }
-    ports.into_iter().map(|(name, (port, _, found))| (name, Check { port, endpoints: found.len() })).collect()
+    let checks = ports.into_iter().map(|((namespace, name), (port, _, found))| {
+        (NamespacedName::new(namespace, name), Check { port, endpoints: found.len() })
+    });
+    checks.collect()
 }
 
 /// Removes the checks on this host's own ports, which they would take while their listener restarts. Returns the messages.
