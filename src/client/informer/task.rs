@@ -28,6 +28,9 @@ struct Progress {
 
 const SYNCED: Progress = Progress { is_synced: true, is_forbidden: false, is_refused: false };
 
+/// The failures after which a request to list again is given up, unless their cause is an outage.
+const RELIST_ATTEMPTS: u8 = 3;
+
 /// A request to list again. The task answers by dropping it.
 type Relist = oneshot::Sender<()>;
 
@@ -72,8 +75,8 @@ impl SyncState {
         self.progress.borrow().is_forbidden
     }
 
-    /// Lists again, and waits until the cache has all writes from before this call. A kind that the API server refuses
-    /// or cannot read keeps its cache, so that it does not hold up the work on other kinds.
+    /// Lists again, and waits until the cache has all writes from before this call. A kind that the API server refuses,
+    /// or repeatedly cannot read, keeps its cache, so that it does not hold up the work on other kinds.
     pub(crate) async fn catch_up(self) {
         let (request, answer) = oneshot::channel();
         if self.relists.send(request).is_ok() {
@@ -92,7 +95,8 @@ pub(super) fn spawn(
 ) -> SyncState {
     let (sender, progress) = watch::channel(Progress::default());
     let (relists, mut requests) = mpsc::unbounded_channel();
-    let mut reporter = Reporter { kind, progress: sender, waiting: Vec::new(), warned: None };
+    let mut reporter =
+        Reporter { kind, progress: sender, waiting: Vec::new(), attempts_left: 0, warned: None };
     let list_and_watch = move || with_backoff(crate::watch::watch(api.clone(), config.clone()));
     tasks.spawn(vital(async move {
         let mut events = list_and_watch();
@@ -101,6 +105,7 @@ pub(super) fn spawn(
                 biased;
                 Some(request) = requests.recv() => {
                     reporter.waiting.push(request);
+                    reporter.attempts_left = RELIST_ATTEMPTS;
                     events = list_and_watch();
                 }
                 event = events.next() => match event {
@@ -123,6 +128,7 @@ struct Reporter {
     kind: String,
     progress: watch::Sender<Progress>,
     waiting: Vec<Relist>,
+    attempts_left: u8,
     /// The cause of the last warning since the last complete list.
     warned: Option<Cause>,
 }
@@ -140,7 +146,12 @@ impl Reporter {
             progress.is_forbidden = cause == Cause::Forbidden;
             progress.is_refused |= matches!(cause, Cause::Forbidden | Cause::NotServed);
         });
-        if !matches!(cause, Cause::Outage | Cause::Expired) {
+        self.attempts_left = match cause {
+            Cause::Outage | Cause::Expired => self.attempts_left,
+            Cause::Internal | Cause::Rejected => self.attempts_left.saturating_sub(1),
+            Cause::Forbidden | Cause::NotServed => 0,
+        };
+        if self.attempts_left == 0 {
             self.waiting.clear();
         }
         let error = describe_error(error);
@@ -183,11 +194,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn catching_up_outlasts_a_silent_watch_and_an_outage_but_not_a_refusal() {
+    async fn catching_up_outlasts_a_silent_watch_an_outage_and_two_errors_but_not_a_refusal() {
         for (codes, cached) in [
             (vec![200, 200], "1"),
             (vec![200, 503, 429, 200], "3"),
-            (vec![200, 500, 200], "0"),
+            (vec![200, 500, 401, 200], "3"),
+            (vec![200, 500, 500, 500, 200], "0"),
             (vec![200, 403, 200], "0"),
         ] {
             let store = Store::<ConfigMap>::default();
