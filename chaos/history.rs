@@ -64,6 +64,7 @@ records! {
     probes: Probe,
     responders: Responders,
     leaders: Leader,
+    mark_downs: MarkDown,
     censuses: Census,
     holdings: Holdings,
     bindings: Binding,
@@ -182,6 +183,13 @@ pub(crate) struct Leader {
     /// The `leaseTransitions` of the leader's Lease. It also grows when the same process acquires the Lease again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) term: Option<i64>,
+}
+
+/// The load balancer has marked a master down, and closed its connections.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct MarkDown {
+    pub(crate) at: Time,
+    pub(crate) master: String,
 }
 
 /// A sample of the state of the pods and nodes, as the API reports it.

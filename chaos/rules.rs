@@ -81,7 +81,7 @@ pub(crate) static RULES: [Rule; 21] = [
     Rule::new("undisturbed-nodes", nodes::check, "Nodes that no fault touches stay Ready, and their Services answer."),
     Rule::new("one-holder", address::one_holder, "One node answers for a load balancer address while no node has a fault.").only_trireme(),
     Rule::new("address-gap", address::gap, "A load balancer address answers again within 5 s, unless all nodes have a fault.").only_trireme(),
-    Rule::new("calm", calm::check, "There is no election while all masters are merely slow.").only_trireme(),
+    Rule::new("calm", calm::check, "Masters that are all merely slow hold no election, and are not marked down.").only_trireme(),
     Rule::new("convergence", run::convergence, "After the last fault, all servers agree, the desired state is reached, and writes end."),
     Rule::new("no-panics", run::no_panics, "No component panics."),
     Rule::new("enough-load", run::enough_load, "The run has enough requests, observations and verified faults to prove something."),

@@ -4,6 +4,7 @@
 //! Invariants: the sandbox is removed also when the run fails or is interrupted.
 
 mod containers;
+mod mark_downs;
 mod responders;
 mod supervisor;
 pub(crate) mod testbed;
@@ -114,7 +115,8 @@ impl Run {
 
     fn run_on(&self, system: System, separation: Option<&str>, file: &Path) -> Result<()> {
         let System { name: system, upstream, upstream_timers } = system;
-        let (steps, is_upstream) = (Steps::printed(), upstream.is_some());
+        let steps = Steps::printed();
+        let is_upstream = upstream.is_some();
         let layout = separation.map_or("one process per host".into(), |reason| {
             format!("one process per component because of {reason}")
         });
@@ -170,7 +172,8 @@ impl Run {
     }
 
     fn run_plan(&self, testbed: &Arc<Testbed>, steps: &Steps, has_pool: bool) {
-        let (script, ended) = (&testbed.script, CancellationToken::new());
+        let script = &testbed.script;
+        let ended = CancellationToken::new();
         let repeat = |action: &mut dyn FnMut()| {
             while !ended.is_cancelled() {
                 action();
@@ -186,6 +189,7 @@ impl Run {
                 })
             });
             scope.spawn(|| repeat(&mut containers::sampler(&testbed.sandbox, &script.recorder)));
+            scope.spawn(|| repeat(&mut mark_downs::sampler(&testbed.sandbox, &script.recorder)));
             if has_pool {
                 address::poll(&script.workloads.client);
                 scope.spawn(|| repeat(&mut || responders::sample(&testbed.sandbox, &script.recorder)));

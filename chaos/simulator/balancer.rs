@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::history::{MarkDown, Recorder};
 use crate::script::Script;
 use crate::workloads::{Api, Query};
 
@@ -49,6 +50,7 @@ enum Request {
 /// A master as an active server, or as a backup, which only needs an open port.
 #[derive(Default)]
 struct Server {
+    name: String,
     address: String,
     is_backup: bool,
     health: Health,
@@ -62,6 +64,7 @@ struct Server {
 struct Servers {
     all: Vec<Server>,
     next: usize,
+    recorder: Arc<Recorder>,
 }
 
 type Shared = Arc<Mutex<Servers>>;
@@ -115,6 +118,17 @@ impl Server {
 }
 
 impl Servers {
+    /// Changes a server, and records if that marks it down.
+    fn update<T>(&mut self, index: usize, change: impl FnOnce(&mut Server) -> T) -> T {
+        let server = &mut self.all[index];
+        let before = server.health;
+        let result = change(server);
+        if before != Health::Down && server.health == Health::Down && !server.is_backup {
+            self.recorder.record(MarkDown { at: self.recorder.now(), master: server.name.clone() });
+        }
+        result
+    }
+
     fn answered(&mut self, index: usize, headers: &http::HeaderMap) {
         self.all[index].request = Request::Answered;
         let named = Vec::from_iter(headers.get_all(meta::rules::hosts::SILENT_MASTER_HEADER));
@@ -141,14 +155,17 @@ impl Servers {
 pub(super) fn run(script: &Script) -> impl Future<Output = ()> + use<> {
     let both = |master: &Host| {
         [Some(script.workloads.connect(&master.name)), None].map(|api| {
-            (
-                Server { address: master.address.to_string(), is_backup: api.is_none(), ..Server::default() },
-                api,
-            )
+            let server = Server {
+                name: master.name.clone(),
+                address: master.address.to_string(),
+                is_backup: api.is_none(),
+                ..Server::default()
+            };
+            (server, api)
         })
     };
     let (all, apis): (Vec<Server>, Vec<Option<Api>>) = script.masters().flat_map(both).unzip();
-    let servers = Arc::new(Mutex::new(Servers { all, next: 0 }));
+    let servers = Arc::new(Mutex::new(Servers { all, next: 0, recorder: script.recorder.clone() }));
     async move {
         let Ok(listener) = Listener::bind("0.0.0.0", API_PORT).await else { return };
         let checks = apis.into_iter().enumerate().map(|(index, api)| check_forever(&servers, index, api));
@@ -166,7 +183,7 @@ async fn check_forever(servers: &Shared, index: usize, api: Option<Api>) {
         (api.map(|api| api.on(Handle::current())), servers.lock().all[index].address.clone());
     loop {
         let passed = check(servers, index, &address, api.as_ref()).await;
-        let pause = servers.lock().all[index].checked(passed);
+        let pause = servers.lock().update(index, |server| server.checked(passed));
         sleep(pause).await;
     }
 }
@@ -199,7 +216,7 @@ async fn forward(mut client: Socket, servers: Shared) {
         };
         let connected = timeout(time(TIMEOUTS.connect), net::connect(&address, API_PORT, keep_alive)).await;
         let connected = connected.ok().and_then(Result::ok);
-        servers.lock().all[index].connected(connected.is_some());
+        servers.lock().update(index, |server| server.connected(connected.is_some()));
         if let Some(mut server) = connected {
             sessions.run_until_cancelled(tokio::io::copy_bidirectional(&mut client, &mut server)).await;
             return;

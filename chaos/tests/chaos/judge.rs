@@ -178,6 +178,13 @@ fn assert_not_restarted(fault: &Value) {
     }
 }
 
+/// Asserts that the history has the victim's mark-down. The rule `calm` relies on such records.
+fn assert_marked_down(fault: &Value) {
+    let of_victim = |record: &Value| record["master"] == fault["victims"][0];
+    let is_during = |record: &Value| period(fault, AFTERMATH).contains(&seconds(&record["at"]));
+    assert!(records("mark-down").iter().any(|record| of_victim(record) && is_during(record)));
+}
+
 /// Asserts that both pods of the StatefulSet started running on other nodes while `fault` was in effect.
 fn assert_statefulset_left(fault: &Value) {
     let (samples, period) = (records("containers"), period(fault, 0.0));
@@ -220,6 +227,7 @@ fn a_correct_cluster_passes() {
     assert_gaps_are_short(&first);
     assert_no_request_failed(fault(&first, "stop-leader"));
     assert_not_restarted(fault(&first, "pause-leader"));
+    assert_marked_down(fault(&first, "pause-leader"));
     assert_statefulset_left(fault(&first, "isolate-node"));
     assert!(chaos_run("report").arg(directory("correct")).status().unwrap().success());
     assert_eq!(report("correct"), first, "the saved history is judged the same");
@@ -232,6 +240,12 @@ fn faults_of_single_components_pass_in_separate_processes() {
     let report =
         assert_passes("separate", "kill-leader pause-store kill-scheduler kill-controller-manager", 1, "");
     assert_eq!(report["setup"]["one_process"], false);
+}
+
+#[test]
+#[ignore = "needs root and TRIREME_BIN; tests/run judge runs it"]
+fn starved_masters_stay_calm() {
+    assert_passes("starved", "starve", 1, "");
 }
 
 #[test]

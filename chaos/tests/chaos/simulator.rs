@@ -57,6 +57,18 @@ fn a_seed_passes_and_replays_exactly_whatever_is_logged() {
     }
 }
 
+#[test]
+#[ignore = "takes minutes; tests/run judge runs it"]
+fn slow_masters_stay_calm() {
+    for fault in ["slow-syncs", "distance", "starve"] {
+        assert_eq!(
+            simulate(&format!("{fault} --minutes 0.1 --seeds 2 --no-shrink"), "").0,
+            Some(0),
+            "{fault}"
+        );
+    }
+}
+
 /// Asserts that a search among `options` finds the bug. Returns its output.
 fn assert_caught(bug: &str, options: &str, rule: &str) -> String {
     let (code, text) = simulate(&format!("{options} --seeds 1"), bug);
