@@ -40,6 +40,10 @@ pub struct RotateFlags {
     /// certificates and kubeconfigs that the old CAs signed are rejected from then on.
     #[arg(long)]
     pub finish: bool,
+    /// Give the kubelets' serving certificates a CA of their own, so that no node can get a certificate that clients
+    /// accept from an API server. Only a cluster from a takeover lacks one.
+    #[arg(long, conflicts_with = "finish")]
+    pub own_kubelet_ca: bool,
     /// Whether to print the plan only.
     #[command(flatten)]
     pub plan: DryRun,
@@ -69,7 +73,7 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
     let mut hosts = Rollout::begin(&setup, &flags.ssh, "", handle)?;
     hosts.restarts_kubelets = true;
     restart::check(&setup)?;
-    let mut stages = plan(&setup.host.paths.config.join("pki"), flags.finish)?;
+    let mut stages = plan(&setup.host.paths.config.join("pki"), flags)?;
     if flags.plan.dry_run {
         return Ok(DryRun::report(stages.iter().flat_map(|stage| hosts.preview(&stage.name))));
     }
@@ -98,10 +102,10 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
 }
 
 /// Returns the remaining stages.
-fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
+fn plan(pki: &Path, flags: &RotateFlags) -> Result<Vec<Stage>> {
     let left: Vec<Stage> = Entry::Rotation.read()?.unwrap_or_default();
     let former = admin::without_old_authorities(pki)?;
-    let stages = match (finish, left.is_empty(), former) {
+    let stages = match (flags.finish, left.is_empty(), former) {
         (false, false, _) => left,
         (true, false, _) if left[0].name == LAST_STAGE => left,
         (true, false, _) => {
@@ -111,7 +115,7 @@ fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
             ));
         }
         (false, true, None) => {
-            let [trust, issue] = new_authorities(pki)?;
+            let [trust, issue] = new_authorities(pki, flags.own_kubelet_ca)?;
             vec![
                 Stage { name: "trusts the old and new CAs".into(), files: trust },
                 Stage { name: "uses the new CAs".into(), files: issue },
@@ -132,10 +136,14 @@ fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
     Ok(stages)
 }
 
-/// The files of the first two stages. The cluster's CA goes on signing for kubelets if it does now.
-fn new_authorities(pki: &Path) -> Result<[Files; 2]> {
+/// The files of the first two stages. The cluster's CA goes on signing for kubelets if it does now, unless they are to get
+/// their own: scrapers may verify them with it.
+fn new_authorities(pki: &Path, own_kubelet_ca: bool) -> Result<[Files; 2]> {
     let mut stages = admin::new_authorities(pki)?;
-    for files in stages.iter_mut().filter(|_| keys::cluster_ca_signs_kubelets(pki)) {
+    if own_kubelet_ca || !keys::cluster_ca_signs_kubelets(pki) {
+        return Ok(stages);
+    }
+    for files in &mut stages {
         for (from, to) in keys::AS_KUBELET_CA {
             files.insert(to.into(), files.get(from).cloned().unwrap_or_default());
         }
@@ -250,12 +258,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rotation_keeps_the_signer_of_kubelets() {
+    fn a_rotation_keeps_the_signer_of_kubelets_unless_they_get_their_own() {
         let pki = keys::example();
-        let is_shared =
-            || new_authorities(pki.path()).unwrap().map(|files| files["ca.crt"] == files["kubelet-ca.crt"]);
-        assert_eq!(is_shared(), [false; 2]);
+        let is_shared = |own, [cluster, kubelets]: [&str; 2]| {
+            new_authorities(pki.path(), own).unwrap().map(|files| files[cluster] == files[kubelets])
+        };
+        let (certificates, signers) = (["ca.crt", "kubelet-ca.crt"], ["ca.key", "kubelet-ca.key"]);
+        assert_eq!(is_shared(false, certificates), [false; 2]);
         keys::sign_kubelets_with_cluster_ca(pki.path()).unwrap();
-        assert_eq!(is_shared(), [true; 2]);
+        assert_eq!(is_shared(false, certificates), [true; 2]);
+        assert_eq!(is_shared(true, signers), [true, false]);
     }
 }

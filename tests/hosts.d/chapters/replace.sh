@@ -6,13 +6,23 @@ issuer() { # issuer HOST FILE
     on "$1" openssl x509 -noout -issuer -in "$2" | sed 's/.*= *//'
 }
 
-rotated() { # the kubelets of masters have certificates of the new CA, and the old CA is no longer trusted
+rotated() { # rotated [FLAG]: the kubelets of masters have certificates of the new CA, and the old CA is no longer trusted
     local new host
-    on h1 trireme certs rotate-ca --ssh "$ssh" && on h1 trireme certs rotate-ca --finish --ssh "$ssh" &&
+    on h1 trireme certs rotate-ca --ssh "$ssh" "$@" && on h1 trireme certs rotate-ca --finish --ssh "$ssh" &&
         new=$(issuer h1 /etc/kubernetes/pki/ca.crt) && [ "$new" != kubernetes ] || return 1
     for host in h1 h2 h3; do
         [ "$(issuer $host /var/lib/kubelet/pki/kubelet-client-current.pem)" = "$new" ] && renews $host || return 1
     done
+}
+
+share_ca() { # share_ca HOST: the cluster's CA signs the kubelets' certificates, as after a takeover
+    on "$1" sh -ec 'cd /etc/kubernetes/pki; cp ca.crt kubelet-ca.crt; cp ca.key kubelet-ca.key'
+}
+
+has_own_ca() { # has_own_ca HOST: clients of the API do not accept its kubelet's certificate
+    local pki=/etc/kubernetes/pki certificate=/var/lib/kubelet/pki/kubelet-server-current.pem
+    until_true 30 on "$1" openssl verify -CAfile $pki/kubelet-ca.crt $certificate &&
+        refused "verification failed" on "$1" openssl verify -CAfile $pki/ca.crt $certificate
 }
 
 logs() { # the API server reaches every kubelet
@@ -52,3 +62,7 @@ step "h1 alone runs the app again" until_true 90 eval '[ "$(placed)" = "h1 h1 h1
 master=$(on h1 trireme token create --master)
 step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master'
 step "the cluster is whole again" eval 'spread && master_nodes h1 h2 h3 && until_true 30 well'
+
+step "the cluster's CA signs for kubelets" each share_ca h1 h2 h3
+step "trireme certs rotate-ca --own-kubelet-ca" rotated --own-kubelet-ca
+step "the kubelets have their own CA, and logs work" eval 'has_own_ca h1 && has_own_ca h2 && has_own_ca h3 && until_true 30 logs'

@@ -84,9 +84,10 @@ pub(crate) type Pair = (String, String);
 /// in `root`, the CA bundle that clients of the API server trust.
 pub(crate) fn has_kubelet_ca(pairs: &BTreeMap<&'static str, Pair>, root: Option<&str>) -> bool {
     let Some((own, _)) = pairs.get(KUBELET_SERVING) else { return false };
-    let mut others = pairs.iter().filter(|(signer, _)| **signer != KUBELET_SERVING);
-    let is_shared = others.any(|(_, (certificate, _))| certificate.trim() == own.trim());
-    !is_shared && !root.is_some_and(|bundle| bundle.contains(own.trim()))
+    // During a rotation a file has several certificates, of which the first signs.
+    let own = own.split_inclusive("-----END CERTIFICATE-----").next().unwrap_or_default().trim();
+    let others = pairs.iter().filter(|(signer, _)| **signer != KUBELET_SERVING);
+    !others.map(|(_, (certificate, _))| certificate.as_str()).chain(root).any(|bundle| bundle.contains(own))
 }
 
 #[cfg(test)]
@@ -110,6 +111,9 @@ mod tests {
         check(&[], "cluster", false);
         check(&["kubelets"], "cluster", true);
         check(&["cluster"], "other", false);
+        let (old, new) = ("old-----END CERTIFICATE-----\n", "new-----END CERTIFICATE-----\n");
+        check(&[&format!("{old}{new}")], old, false);
+        check(&[&format!("{new}{old}")], old, true);
         check(&["kubelets"], "cluster\nkubelets\n", false);
     }
 }
