@@ -12,7 +12,7 @@ use volume_model::disk::{LABELS, Label, Relabel, Role};
 
 use super::{
     CHANGED, CREATING_DIR, FOLDER, HELD, HOLD_ENDED, Hold, REMOVING_DIR, check_disk, data, entries, folder,
-    image::Image,
+    image::{Image, delete_snapshot},
     inventory, kind, labels, names, record_disk, records, target,
     transfer::{
         self,
@@ -230,6 +230,7 @@ fn tidy_image(root: &Path, folder: &Path, pods: &Path) -> Result<()> {
         }
         _ => {}
     }
+    left_snapshots(folder).iter().try_for_each(|snapshot| delete_snapshot(snapshot))?;
     let has_standby = label.is_some_and(|label| label.standby.is_some());
     let is_unused = || !has_standby && links::users(pods, &data(folder)).is_ok_and(|users| users.is_empty());
     let was_unused = is_unused();
@@ -238,13 +239,19 @@ fn tidy_image(root: &Path, folder: &Path, pods: &Path) -> Result<()> {
         Image(folder).sync()?;
     }
     let held = HELD.lock();
-    if !held.iter().any(|one| one == folder) {
-        Image(folder).remove_snapshots()?;
-        if was_unused && is_unused() {
-            mountpoints::unmount(folder)?;
-        }
+    if was_unused && !held.iter().any(|one| one == folder) && is_unused() {
+        mountpoints::unmount(folder)?;
     }
     Ok(())
+}
+
+/// The temporary snapshots that no work uses any more. Their names never recur, so they can be deleted without the lock.
+fn left_snapshots(folder: &Path) -> Vec<PathBuf> {
+    let found = Vec::from_iter(Image(folder).snapshots());
+    if HELD.lock().iter().any(|one| one == folder) {
+        return Vec::new();
+    }
+    found.into_iter().filter(|snapshot| snapshot.exists()).collect()
 }
 
 /// Removes the labels that have outlived their folders and their use.
