@@ -1,6 +1,6 @@
 //! The outcome of a master's latest rounds. It is stored in `/run`, so that a full disk can still be reported.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{fs, path::PathBuf};
 
 use admin::Mode;
 use host_base::Result;
@@ -14,8 +14,6 @@ use super::{folder::Folder, mirror::Declined};
 pub(super) struct Attempts {
     /// The history that the store has last named.
     pub(super) history: Option<String>,
-    /// That history's ancestors, each with the time at which its successor began.
-    pub(super) ancestors: BTreeMap<String, Timestamp>,
     /// A failure to read or record the history.
     pub(super) store: Option<Failure>,
     pub(super) backup: Option<Failure>,

@@ -4,6 +4,7 @@
 //! DIR/CLUSTER/backups/20261125T174000Z-HOST.tar
 //! DIR/CLUSTER/archive/STORE/MEMBER-INSTANCE[-GENERATION]/…
 //! DIR/CLUSTER/masters/HISTORY-MEMBER.json
+//! DIR/CLUSTER/HOST.lineage.json
 //! ```
 //!
 //! `CLUSTER` is derived from the service account key, which a restore keeps and a new cluster does not.

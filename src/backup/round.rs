@@ -20,6 +20,7 @@ use super::{
     file::{self, Contents},
     folder::{Entry, Folder, backup_key, newest_first},
     history::Ledger,
+    lineage,
     local::{Checked, Local, Record},
     member::{Member, changed_error},
     mirror::{Declined, Mirror},
@@ -197,7 +198,7 @@ impl Round {
             }
             Err(error) => return Err(error),
         };
-        attempts.ancestors = ledger.lineage().ancestors;
+        lineage::remember(&self.folder, &self.setup.host.name, &ledger.lineage());
         let history = ledger.history;
         attempts.history = Some(history.id.clone());
         let record = local.claim(&history, &member.claimant(&self.folder, &history.store), &self.policy);

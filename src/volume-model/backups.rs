@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use crate::mutant::Mutant;
 
@@ -48,7 +49,7 @@ pub enum Health {
 }
 
 /// A cluster's history with its ancestors.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Lineage {
     /// The ID of the present history.
     pub own: String,
