@@ -14,7 +14,7 @@ use host_config::{
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use meta::network::is_behind_nat;
-use meta::rules::hosts::MASTER_LABEL;
+use meta::rules::hosts::{MASTER_LABEL, RESTRICTED_LABEL_DOMAIN};
 use tokio::time::Instant;
 
 use crate::info::ClusterInfo;
@@ -53,7 +53,9 @@ pub async fn check(
     loop {
         let taken = match master_conflict(new, &ClusterInfo::get(anonymous).await?) {
             Some(why) => Some(Conflict { why, may_be_own: was_master }),
-            None => nodes(client, new.name).await?.iter().find_map(|node| node_conflict(new, &machine, node)),
+            None => nodes(client, new.name).await?.iter().find_map(|node| {
+                node_conflict(new, &machine, node).or_else(|| trusted_node_conflict(new, &machine, node))
+            }),
         };
         let Some(Conflict { why, may_be_own }) = taken else { return Ok(()) };
         if !may_be_own || begun.elapsed() > RESET_DETECTION_TIMEOUT {
@@ -128,6 +130,26 @@ fn node_conflict(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: &Node) -
     Some(Conflict { why, may_be_own: alike.is_some() })
 }
 
+/// The API server gives a worker no certificate for a Node with a trusted label, even if that Node is not Ready.
+fn trusted_node_conflict(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: &Node) -> Option<Conflict> {
+    let name = new.name;
+    if new.role == Role::Master || node.name_any() != name {
+        return None;
+    }
+    let why = if node.labels().contains_key(MASTER_LABEL) {
+        format!("the Node {name} is a master's: run trireme remove {name} on a master if that one is lost")
+    } else {
+        let label = node.labels().keys().find(|key| key.contains(RESTRICTED_LABEL_DOMAIN))?;
+        format!("the Node {name} is trusted by its label {label}: remove that label, or delete the Node")
+    };
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    Some(Conflict {
+        why: format!("{why}. Or give this host another name with --name"),
+        may_be_own: node.labels().contains_key(MASTER_LABEL)
+            && info.is_some_and(|info| info.machine_id == machine.machine_id),
+    })
+}
+
 /// This machine's IDs, as its kubelet reports them.
 pub(super) fn machine_ids() -> NodeSystemInfo {
     let read = |file| fs::read_to_string(file).unwrap_or_default().trim().to_owned();
@@ -192,6 +214,20 @@ mod tests {
         let new = JoiningHost { role: Role::Master, name: "m1", address: Some([10, 0, 0, 2].into()) };
         let taken = node_conflict(&new, &NodeSystemInfo::default(), &serde_json::from_value(node).unwrap());
         expect(taken.map(|taken| taken.why), Some("trireme remove m1"));
+    }
+
+    #[test]
+    fn a_worker_cannot_take_a_trusted_node_that_is_down() {
+        let taken = |role, name, label: &str| {
+            let node = serde_json::from_value(json!({"metadata": {"name": "a", "labels": {label: ""}}}));
+            let new = JoiningHost { role, name, address: None };
+            trusted_node_conflict(&new, &NodeSystemInfo::default(), &node.unwrap()).map(|taken| taken.why)
+        };
+        expect(taken(Role::Worker, "a", MASTER_LABEL), Some("trireme remove a"));
+        expect(taken(Role::Worker, "a", "node-restriction.kubernetes.io/pci"), Some("remove that label"));
+        expect(taken(Role::Worker, "a", "zone"), None);
+        expect(taken(Role::Worker, "b", MASTER_LABEL), None);
+        expect(taken(Role::Master, "a", MASTER_LABEL), None);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use api::Object;
 use api::meta::status::Status;
+use api::rules::hosts::RESTRICTED_LABEL_DOMAIN;
 use serde_json::{Map, Value};
 
 use super::{
@@ -43,7 +44,6 @@ const KUBELET_LABELS: [&str; 10] = [
 const KUBELET_ZONE: &str = "topology.kubernetes.io/zone";
 /// Label namespaces that belong to the kubelet.
 const KUBELET_NAMESPACES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
-const RESTRICTED: &str = "node-restriction.kubernetes.io";
 const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Volume sources that make the kubelet read an object which the pod does not name as such.
 const IMPLICIT_REFERENCES: [(&str, &str); 3] = [
@@ -301,7 +301,7 @@ fn forbidden_labels(labels: &BTreeSet<String>) -> Vec<String> {
     };
     let forbidden = |label: &&String| {
         let namespace = label.split_once('/').map_or("", |(namespace, _)| namespace);
-        if within(namespace, RESTRICTED) {
+        if within(namespace, RESTRICTED_LABEL_DOMAIN) {
             return true;
         }
         let kubernetes = within(namespace, "kubernetes.io") || within(namespace, "k8s.io");

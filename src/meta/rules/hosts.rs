@@ -9,6 +9,8 @@ use crate::network::{VXLAN_PORT, WIREGUARD_PORT};
 
 /// The label of a master's Node. A kubelet cannot set it.
 pub const MASTER_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// The domain of the labels by which an operator trusts a Node. A kubelet cannot set them.
+pub const RESTRICTED_LABEL_DOMAIN: &str = "node-restriction.kubernetes.io";
 /// The annotation in which a node publishes its public key for WireGuard.
 pub const WIREGUARD_KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
 /// A header of `/readyz` for the load balancer: the address of each master that the store's leader does not hear, or

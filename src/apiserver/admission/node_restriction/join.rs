@@ -2,7 +2,10 @@
 //!
 //! The request is refused and not left pending, because a pending one would be approved at the node's next outage.
 
-use api::{Object, rules::hosts::MASTER_LABEL};
+use api::{
+    Object,
+    rules::hosts::{MASTER_LABEL, RESTRICTED_LABEL_DOMAIN},
+};
 
 use crate::{
     admission::{
@@ -56,7 +59,7 @@ fn objection(node: Option<&Object>, is_listed_as_master: bool) -> Option<&'stati
         Some("it is a master's. Join under another name, or run trireme remove for that master")
     } else if conditions.any(|one| one["type"] == "Ready" && one["status"] == "True") {
         Some("that node is Ready. Join under another name, or wait a minute if that node has stopped")
-    } else if labels.is_some_and(|labels| labels.keys().any(|key| key.contains(super::RESTRICTED))) {
+    } else if labels.is_some_and(|labels| labels.keys().any(|key| key.contains(RESTRICTED_LABEL_DOMAIN))) {
         Some(
             "that Node is trusted by a label of node-restriction.kubernetes.io. Remove the label, or delete the Node",
         )
