@@ -300,8 +300,9 @@ impl<'a> OldCluster<'a> {
         let versions =
             self.configured("kubernetesVersion").into_iter().chain(kubelets().map(|(_, version)| version));
         let newest = versions.max_by_key(|version| serve::version::minor_of(version));
-        if let Some(version) =
-            newest.filter(|version| serve::version::minor_of(version) > Some(LAST_COMPLETE_MINOR))
+        if let Some(version) = newest
+            && serve::version::minor_of(version) > Some(LAST_COMPLETE_MINOR)
+            && !is_newer(&version)
         {
             report.note(format!(
                 "The cluster runs Kubernetes {version}. Check that it uses none of the features that docs/compatibility.md \

@@ -176,7 +176,7 @@ fn addresses_versions_and_keys_that_do_not_fit_are_obstacles() {
     check(service(json!(["None"])), &[]);
     check(service(json!(["172.16.0.1"])), &["outside 10.96.0.0/12"]);
     check(node(json!({"status": {"nodeInfo": {"kubeletVersion": "v1.38.0"}}})), &["--without newer-fields"]);
-    for (version, is_noted) in [("v1.35.4", false), ("v1.36.0", true)] {
+    for (version, is_noted) in [("v1.35.4", false), ("v1.36.0", true), ("v1.38.0", false)] {
         let nodes = [node(json!({"status": {"nodeInfo": {"kubeletVersion": version}}}))];
         let notes = planned(&kubeadm(), &nodes, &Options::default()).1.notes;
         assert_eq!(notes.iter().any(|note| note.contains("docs/compatibility.md")), is_noted, "{version}");
