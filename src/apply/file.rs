@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result};
+use host_base::{Error, Result, manual};
 use host_config::{
     components::{self, Host},
     options::{Options, endpoint_url},
@@ -178,8 +178,9 @@ fn keys(
     for key in rows(&all) {
         if !is_allowed(key) {
             return Err(format!(
-                "{} cannot be among these options: see /usr/share/doc/trireme/docs/apply.md",
-                key.name
+                "{} cannot be among these options: see {}",
+                key.name,
+                manual::page("apply.md")
             ));
         }
         if let Some((item, why)) = key.items(&all).iter().find_map(|item| Some((item, (key.check)(item)?))) {

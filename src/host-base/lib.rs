@@ -5,6 +5,7 @@
 pub mod consent;
 pub mod error;
 pub mod interrupt;
+pub mod manual;
 pub mod os;
 pub mod steps;
 

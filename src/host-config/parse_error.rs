@@ -54,7 +54,7 @@ fn message(error: &Error, keys: &[&str]) -> String {
         | Error::NullIntoString { .. }
         | Error::SerdeInvalidType { .. }
         | Error::SerdeInvalidValue { .. } => form.unwrap_or_else(|| {
-            format!("{key} has the wrong form: see /usr/share/doc/trireme/docs/configuration.md")
+            format!("{key} has the wrong form: see {}", host_base::manual::page("configuration.md"))
         }),
         Error::Message { msg, .. } => form.unwrap_or_else(|| format!("{key}: {msg}")),
         other => format!("this is not valid YAML: {}", UserMessageFormatter.format_message(other)),

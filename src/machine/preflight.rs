@@ -7,7 +7,7 @@ use std::{
 };
 
 use host_base::{
-    Consent, Error, Result, StepProgress,
+    Consent, Error, Result, StepProgress, manual,
     os::{address, exec},
 };
 use host_config::{
@@ -356,12 +356,14 @@ fn problems(machine: &Machine) -> Vec<String> {
         found.push(format!(
             "{KUBELET_CONFIG} is another Kubernetes installation's file, as after a takeover, and its kubelet may run \
              pods. trireme restore with a backup of that cluster keeps them. For anything else, first drain and \
-             convert this node (docs/takeover.md)"
+             convert this node ({})",
+            manual::page("takeover.md")
         ));
     } else if let Some((file @ (K3S_CONFIG | K3S_NODE), _)) = machine.other {
         found.push(format!(
             "{file} is another Kubernetes installation's file. Do not uninstall k3s, because that deletes its \
-             datastore and the data of its volumes. /usr/share/doc/trireme/docs/k3s.md has the steps that keep both"
+             datastore and the data of its volumes. {} has the steps that keep both",
+            manual::page("k3s.md")
         ));
     } else if let Some((file, remove)) = machine.other {
         found.push(format!(

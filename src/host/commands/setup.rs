@@ -14,7 +14,7 @@ use cluster::{
     rendezvous::{self, Founders, PORT},
 };
 use futures::future::{OptionFuture, try_join_all};
-use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps};
+use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, manual};
 use host_config::{
     applied::published_keys,
     components::{API_PORT, Role, url},
@@ -135,7 +135,7 @@ impl Wish {
         let given = &options.setup;
         let addresses = given.all_masters();
         if given.masters.is_empty() {
-            return wrong("setup.masters is missing: see /usr/share/doc/trireme/docs/unattended.md");
+            return wrong(&format!("setup.masters is missing: see {}", manual::page("unattended.md")));
         }
         if BTreeSet::from_iter(&addresses).len() < addresses.len() {
             return wrong("setup lists an address twice: name each master or witness once");

@@ -6,7 +6,7 @@ use cluster::{
     addons::{FOLDER, Overridden, Records, ingress},
     membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
 };
-use host_base::printable;
+use host_base::{manual, printable};
 use host_config::{
     components::{Host, Role},
     journal::{self, Entry},
@@ -151,7 +151,7 @@ fn voters(report: &Report) -> usize {
 }
 
 const MEMBERS_DIFFER: &str = "the masters' data differ, and writes are refused. Choose the master whose data you keep, and \
-    follow \"Members that differ\" in /usr/share/doc/trireme/docs/store.md";
+    follow \"Members that differ\" in";
 
 /// The store's problems: quorum and alarms.
 fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
@@ -181,16 +181,9 @@ fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
         found.push(problem("store", what, since, remedy));
     }
     found.extend(report.alarms.iter().map(|alarm| {
-        problem(
-            "store",
-            format!("alarm {alarm}"),
-            report.history.since(Finding::Alarm(alarm), now),
-            if alarm.starts_with("CORRUPT") {
-                MEMBERS_DIFFER
-            } else {
-                "see the manual: /usr/share/doc/trireme/docs/store.md"
-            },
-        )
+        let remedy = if alarm.starts_with("CORRUPT") { MEMBERS_DIFFER } else { "see the manual:" };
+        let since = report.history.since(Finding::Alarm(alarm), now);
+        problem("store", format!("alarm {alarm}"), since, format!("{remedy} {}", manual::page("store.md")))
     }));
     found
 }

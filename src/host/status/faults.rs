@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use host_base::{Result, os::exec, printable};
+use host_base::{Result, manual, os::exec, printable};
 use host_config::{
     applied::Applied,
     balancer,
@@ -151,9 +151,11 @@ impl Fault {
             ),
             Self::IgnoredSettings(names) => (
                 format!("the kubelet ignores these settings: {}", names.join(", ")),
-                "remove them from /var/lib/kubelet/config.yaml or kubelet-arg there, and restart the kubelet. See the \
-                 manual: /usr/share/doc/trireme/docs/compatibility.md"
-                    .into(),
+                format!(
+                    "remove them from /var/lib/kubelet/config.yaml or kubelet-arg there, and restart the kubelet. See the \
+                     manual: {}",
+                    manual::page("compatibility.md")
+                ),
             ),
         };
         let since = if let Self::ImageArchive { since, .. } = self { Some(*since) } else { None };

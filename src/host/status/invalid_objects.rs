@@ -1,7 +1,7 @@
 //! The part of `trireme doctor` about stored objects: those that an earlier release accepted and today's rules
 //! refuse, and those that cannot be read. The API server finds them.
 
-use host_base::{Error, Result, printable};
+use host_base::{Error, Result, manual, printable};
 use kube::Client;
 use serde::Deserialize;
 
@@ -35,8 +35,10 @@ impl InvalidObjects {
 
     pub(super) fn problems(&self) -> Vec<Problem> {
         let unreadable = self.unreadable.iter().map(|key| {
-            let remedy = "if it is encrypted, it can be read again once its key is back. See the manual: \
-                          /usr/share/doc/trireme/docs/store.md";
+            let remedy = format!(
+                "if it is encrypted, it can be read again once its key is back. See the manual: {}",
+                manual::page("store.md")
+            );
             problem(
                 "store",
                 printable(&format!("the value of {key} cannot be decrypted or decoded")),
