@@ -15,6 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
+use serve::file::sync;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, BufWriter, Write},
@@ -257,8 +258,4 @@ fn rename(folder: &Path, first: u64, last: Option<u64>) -> io::Result<()> {
 
 fn size(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |file| file.len())
-}
-
-fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
 }

@@ -22,6 +22,7 @@ use crate::{
     types::{LogId, Membership, PeerNode, Vote},
 };
 use openraft::vote::RaftLeaderId;
+use serve::file::sync;
 use sha2::{Digest, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -245,10 +246,6 @@ fn restrict_and_sync(folder: &Path) -> io::Result<()> {
     }
     fs::set_permissions(folder, fs::Permissions::from_mode(0o700))?;
     sync(folder)
-}
-
-fn sync(path: &Path) -> io::Result<()> {
-    fs::File::open(path)?.sync_all()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 mod missing;
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, DirBuilder},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt, symlink},
     path::{Path, PathBuf},
@@ -23,6 +23,7 @@ use host_base::{
     },
 };
 use serde::{Deserialize, Serialize};
+use serve::file::sync;
 
 /// The parent of the folder [`SET_ASIDE`]. It is outside `/var/lib/trireme`, which a reset deletes.
 const PARENT: &str = "/var/lib";
@@ -263,10 +264,6 @@ fn unused(path: &Path) -> PathBuf {
 
 fn create_private_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
-fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 /// Renames the entries of a store. Its data is the single entry `member`, which therefore moves at once.

@@ -32,14 +32,19 @@ pub fn replace(
     durability: Durability,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let sync = durability == Durability::Synced;
+    let is_synced = durability == Durability::Synced;
     let _ = fs::remove_file(temporary);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(temporary)?;
     fill(&mut file)
-        .and_then(|()| if sync { file.sync_all() } else { Ok(()) })
+        .and_then(|()| if is_synced { file.sync_all() } else { Ok(()) })
         .and_then(|()| fs::rename(temporary, path))
         .inspect_err(|_| drop(fs::remove_file(temporary)))?;
-    if sync { File::open(folder(path))?.sync_all() } else { Ok(()) }
+    if is_synced { sync(folder(path)) } else { Ok(()) }
+}
+
+/// Writes a file, or the entries of a folder, to the disk.
+pub fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 /// The folder that contains a file: `.` for a bare name.

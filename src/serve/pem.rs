@@ -34,8 +34,15 @@ pub fn roots(path: &Path) -> Result<rustls::RootCertStore, Error> {
 /// A certificate in DER as a PEM block.
 #[must_use]
 pub fn encode(certificate: &[u8]) -> String {
-    let lines: Vec<String> = certificate.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    encode_as("CERTIFICATE", certificate)
+}
+
+/// A PEM block with a label, such as `EC PRIVATE KEY`.
+#[must_use]
+pub fn encode_as(label: &str, der: &[u8]) -> String {
+    // 48 bytes make a line of 64 characters.
+    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
 /// Reads a PEM file. `what` names the expected content for the error message.

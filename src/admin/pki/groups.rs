@@ -7,8 +7,6 @@
 use rcgen::{Error, SigningKey};
 use x509_parser::asn1_rs::{Any, FromDer};
 
-use super::pem;
-
 /// DER tags.
 const BIT_STRING: u8 = 0x03;
 const UTF8_STRING: u8 = 0x0c;
@@ -37,7 +35,7 @@ pub(super) fn with_groups(
     let signed = element(SEQUENCE, &fields.concat());
     // A bit string begins with the number of its unused bits.
     let signature = element(BIT_STRING, &[&[0][..], &key.sign(&signed)?].concat());
-    Ok(pem::encode("CERTIFICATE", &element(SEQUENCE, &[&signed[..], algorithm, &signature].concat())))
+    Ok(serve::pem::encode(&element(SEQUENCE, &[&signed[..], algorithm, &signature].concat())))
 }
 
 /// The elements of a sequence, each with its tag and length.

@@ -22,11 +22,10 @@ use super::{
 /// The variables of a selector, with their types.
 #[must_use]
 pub fn variables() -> Vec<(&'static str, Type)> {
-    let map_of = |value| Type::Map(Box::new(Type::String), Box::new(value));
     let fields = [
         ("driver", Type::String),
-        ("attributes", map_of(map_of(Type::Dyn))),
-        ("capacity", map_of(map_of(Type::Opaque("kubernetes.Quantity".into())))),
+        ("attributes", Type::map_of(Type::map_of(Type::Dyn))),
+        ("capacity", Type::map_of(Type::map_of(Type::Opaque("kubernetes.Quantity".into())))),
     ];
     let fields = fields.into_iter().map(|(name, kind)| (name.to_owned(), Field::new(kind))).collect();
     vec![

@@ -95,6 +95,12 @@ impl PartialEq for Object {
 }
 
 impl Type {
+    /// A map from strings to `value`.
+    #[must_use]
+    pub fn map_of(value: Self) -> Self {
+        Self::Map(Box::new(Self::String), Box::new(value))
+    }
+
     /// Parses a type in the syntax of [`functions.txt`](super::overloads), and returns it with the remaining
     /// text. Capital letters are type parameters.
     pub(super) fn parse(text: &str) -> Option<(Self, &str)> {

@@ -14,6 +14,7 @@ use host_config::{
     components::{API_PORT, url},
     setup::Setup,
 };
+use meta::network::Family;
 use tokio::{
     task::block_in_place,
     time::{sleep, timeout},
@@ -48,7 +49,7 @@ pub(super) fn cancel(setup: &Setup) -> Result<()> {
 
 /// The rules that hold new connections back. They expire, in case this process is killed.
 fn holding_rules(address: IpAddr) -> String {
-    let family = if address.is_ipv4() { "ip" } else { "ip6" };
+    let family = Family::of(address).keyword();
     format!(
         "table {family} trireme-handover {{
             set held {{ type inet_service; flags timeout; elements = {{ {API_PORT} timeout 10s }}; }}

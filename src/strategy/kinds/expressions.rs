@@ -42,14 +42,10 @@ fn list_of(item: Type) -> Type {
     Type::List(Box::new(item))
 }
 
-fn map_of(value: Type) -> Type {
-    Type::Map(Box::new(Type::String), Box::new(value))
-}
-
 fn request() -> Type {
     let kind = object("GroupVersionKind", strings("group version kind"));
     let resource = object("GroupVersionResource", strings("group version resource"));
-    let groups = [("groups", list_of(Type::String)), ("extra", map_of(list_of(Type::String)))];
+    let groups = [("groups", list_of(Type::String)), ("extra", Type::map_of(list_of(Type::String)))];
     let others = [
         ("kind", kind.clone()),
         ("requestKind", kind),
@@ -68,8 +64,8 @@ fn request() -> Type {
 fn namespace() -> Type {
     let finalizers = ("finalizers", list_of(Type::String));
     let metadata = strings("name generateName namespace UID resourceVersion").chain([
-        ("labels", map_of(Type::String)),
-        ("annotations", map_of(Type::String)),
+        ("labels", Type::map_of(Type::String)),
+        ("annotations", Type::map_of(Type::String)),
         ("creationTimestamp", Type::Timestamp),
         ("deletionTimestamp", Type::Timestamp),
         ("deletionGracePeriodSeconds", Type::Int),

@@ -2,9 +2,9 @@
 
 use std::{fmt, time::Duration};
 
+use cluster::api::retry;
 use host_base::{DryRun, Error, Result};
 use kube::Client;
-use tokio::time::Instant;
 use volume_manager::{notes, survey::Survey};
 use volume_model::Volume;
 
@@ -57,17 +57,6 @@ impl fmt::Display for ClaimName {
 
 /// Repeats a read until the API answers it.
 pub(super) async fn poll<T>(read: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + OUTAGE_TIMEOUT;
-    loop {
-        match read().await {
-            Ok(found) => return Ok(found),
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-            Err(error) => {
-                return Err(Error::Refused(format!(
-                    "{}. A master goes on with the work",
-                    error.with_cause()
-                )));
-            }
-        }
-    }
+    let found = retry(OUTAGE_TIMEOUT, read).await;
+    found.map_err(|error| Error::Refused(format!("{}. A master goes on with the work", error.with_cause())))
 }
