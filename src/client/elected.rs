@@ -80,7 +80,8 @@ where
     crate::register(&mut registry);
     let gauge = leader_gauge(config, &mut registry);
     let tokens = Scrapers::through(client.kube());
-    let (heartbeats, serving_stop) = (watch::Sender::new(()), CancellationToken::new());
+    let heartbeats = watch::Sender::new(());
+    let serving_stop = CancellationToken::new();
     let checks = checks(informers.clone()).with_heartbeats(heartbeats.subscribe());
     let server = config.status.clone().serve(checks, registry, tokens, serving_stop.clone()).await;
     let server = tokio::spawn(vital(server.map_err(|source| ElectedError::Serve { source })?));

@@ -48,7 +48,8 @@ fn serve_error(source: impl Into<Box<dyn std::error::Error + Send + Sync>>, addr
 
 /// `/healthz`: fails when restarting the kubelet could help.
 fn checks(context: &Arc<Context>) -> Arc<Checks> {
-    let (pods, runtime) = (context.clone(), context.clone());
+    let pods = context.clone();
+    let runtime = context.clone();
     let checks = Checks::new()
         .live("syncloop", move || pods.health.sync_loop(Instant::now()))
         .live("runtime", move || runtime.health.runtime(Instant::now()));
@@ -77,7 +78,8 @@ pub(crate) async fn run(
             }
         }
     };
-    let (first, serving) = (CancellationToken::new(), config.clone());
+    let first = CancellationToken::new();
+    let serving = config.clone();
     let mut names: Vec<String> = vec![config.node.clone()];
     names.extend(context.host.ips.iter().cloned());
     let renewing = async {
