@@ -75,7 +75,7 @@ mutants! {
 /// Seeds to try first for the mutants that need rare timing. A seed loses its timing when the code draws random
 /// numbers differently; the search then starts at seed 0 and prints the new one.
 pub(super) const SEED_HINTS: [(Mutant, u64); 3] =
-    [(Mutant::IgnoresSyncErrors, 56), (Mutant::OvertakesVote, 21), (Mutant::RenewsEnded, 57)];
+    [(Mutant::IgnoresSyncErrors, 56), (Mutant::OvertakesVote, 21), (Mutant::TrustsFollower, 58)];
 
 /// Whether this process has the bug.
 pub(crate) fn is(mutant: Mutant) -> bool {
