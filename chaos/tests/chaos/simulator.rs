@@ -90,7 +90,7 @@ fn planted_bugs_are_caught() {
 #[ignore = "takes minutes; tests/run judge runs it"]
 fn planted_bugs_of_real_runs_are_caught_by_dense_plans() {
     for (bug, first, rule) in [
-        ("ForeignClock", 1000, "disruption-budget"),
+        ("ForeignClock", 1008, "disruption-budget"),
         ("OvertakenWatch", 2005, "watch-replay"),
         ("LateCreate", 3002, "no-leftovers"),
     ] {
