@@ -19,6 +19,7 @@ mod migrations;
 mod network;
 mod nodes;
 pub(super) mod pod_certificates;
+mod pod_keys;
 mod policy;
 mod slices;
 mod storage;

@@ -1,6 +1,6 @@
 //! PodCertificateRequests: a pod's identity and public key, and the signer's one answer.
 
-use super::certificates::signer;
+use super::{certificates::signer, pod_keys};
 use crate::{
     meta,
     rules::{self, Check, IMMUTABLE, Rule, text},
@@ -15,15 +15,8 @@ use api::{
         name, time,
     },
 };
-use aws_lc_rs::signature::{ECDSA_P521_SHA512_ASN1, UnparsedPublicKey};
-use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Map, Value};
-use x509_parser::{
-    oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_SIG_ED25519},
-    pem::Pem,
-    prelude::{FromDer, X509CertificationRequest},
-    public_key::PublicKey,
-};
+use x509_parser::pem::Pem;
 
 type Json = Map<String, Value>;
 
@@ -59,7 +52,7 @@ const REQUEST: &[Check] = &[
     ("spec.podName", Rule::Like(name::dns1123_subdomain)),
     ("spec.serviceAccountName", Rule::Like(name::dns1123_subdomain)),
     ("spec.nodeName", Rule::Like(name::dns1123_subdomain)),
-    ("spec", Rule::Code(stub)),
+    ("spec", Rule::Code(pod_keys::check)),
     ("spec", IMMUTABLE),
 ];
 
@@ -82,51 +75,6 @@ fn annotations(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
         errors
             .extend(plain.map(|key| FieldError::invalid(&at, key.as_str(), "must be a domain-prefixed key")));
     }
-}
-
-/// A request in `v1beta1` may have `pkixPublicKey` instead of a stub.
-fn stub(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
-    let (at, der) =
-        (path.child("stubPKCS10Request"), BASE64_STANDARD.decode(text(spec, "stubPKCS10Request")));
-    match (der.unwrap_or_default(), text(spec, "pkixPublicKey")) {
-        (der, "") if der.is_empty() => errors.push(FieldError::required(&at, "")),
-        (der, "") => {
-            errors.extend(check_stub(&der).err().map(|why| FieldError::invalid(&at, "<value omitted>", why)))
-        }
-        (der, _) if der.is_empty() => {}
-        _ => errors.push(FieldError::forbidden(&at, "may not be set together with pkixPublicKey")),
-    }
-}
-
-/// Checks the type of the key, and that the requester has its private key.
-fn check_stub(der: &[u8]) -> Result<(), &'static str> {
-    let (_, request) =
-        X509CertificationRequest::from_der(der).map_err(|_| "not a PKCS#10 certificate request")?;
-    let info = &request.certification_request_info;
-    let key = &info.subject_pki;
-    let curve = key.algorithm.parameters.as_ref().and_then(|any| any.as_oid().ok());
-    let is_signed = match key.parsed() {
-        // The parser cannot verify signatures on this curve.
-        _ if curve == Some(OID_NIST_EC_P521) => {
-            UnparsedPublicKey::new(&ECDSA_P521_SHA512_ASN1, &key.subject_public_key.data)
-                .verify(info.raw, &request.signature_value.data)
-                .is_ok()
-        }
-        Ok(PublicKey::RSA(rsa)) if matches!(rsa.key_size(), 3072 | 4096) => {
-            request.verify_signature().is_ok()
-        }
-        _ if [Some(OID_EC_P256), Some(OID_NIST_EC_P384)].contains(&curve)
-            || key.algorithm.algorithm == OID_SIG_ED25519 =>
-        {
-            request.verify_signature().is_ok()
-        }
-        _ => {
-            return Err(
-                "the key must be one of RSA3072, RSA4096, ECDSAP256, ECDSAP384, ECDSAP521 or ED25519",
-            );
-        }
-    };
-    is_signed.then_some(()).ok_or("the signature does not match the public key")
 }
 
 /// A request has at most one answer, which then stays as it is.
@@ -177,7 +125,7 @@ fn check_certificate(request: &Object) -> Result<(), (&'static str, &'static str
     let longest = request.i64_at("spec.maxExpirationSeconds").unwrap_or(24 * HOUR);
     let checks = [
         (
-            requested_key(request).is_some_and(|key| key == leaf.public_key().raw),
+            request.map_at("spec").is_some_and(|spec| pod_keys::requested(spec) == leaf.public_key().raw),
             "certificateChain",
             "must be for the requested key",
         ),
@@ -197,47 +145,13 @@ fn check_certificate(request: &Object) -> Result<(), (&'static str, &'static str
     checks.into_iter().find(|(holds, ..)| !holds).map_or(Ok(()), |(_, field, why)| Err((field, why)))
 }
 
-/// The public key of a request, as a SubjectPublicKeyInfo.
-fn requested_key(request: &Object) -> Option<Vec<u8>> {
-    let bytes =
-        |field: &str| BASE64_STANDARD.decode(request.str_at(field)).ok().filter(|bytes| !bytes.is_empty());
-    let Some(der) = bytes("spec.stubPKCS10Request") else { return bytes("spec.pkixPublicKey") };
-    Some(X509CertificationRequest::from_der(&der).ok()?.1.certification_request_info.subject_pki.raw.to_vec())
-}
-
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, KeyPair, RsaKeySize, date_time_ymd};
+    use base64::{Engine, prelude::BASE64_STANDARD};
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
     use serde_json::json;
 
-    use super::*;
-
-    fn stub_of(key: &KeyPair) -> Vec<u8> {
-        CertificateParams::default().serialize_request(key).unwrap().der().to_vec()
-    }
-
-    #[test]
-    fn a_stub_proves_a_key_of_an_allowed_type() {
-        let algorithms = [
-            &rcgen::PKCS_ECDSA_P256_SHA256,
-            &rcgen::PKCS_ECDSA_P384_SHA384,
-            &rcgen::PKCS_ECDSA_P521_SHA512,
-            &rcgen::PKCS_ED25519,
-        ];
-        let rsa = |size| KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, size).unwrap();
-        for key in algorithms
-            .map(|one| KeyPair::generate_for(one).unwrap())
-            .into_iter()
-            .chain([rsa(RsaKeySize::_3072)])
-        {
-            let mut der = stub_of(&key);
-            assert_eq!(check_stub(&der), Ok(()), "{:?}", key.algorithm());
-            *der.last_mut().unwrap() ^= 1;
-            assert_eq!(check_stub(&der), Err("the signature does not match the public key"));
-        }
-        assert!(check_stub(&stub_of(&rsa(RsaKeySize::_2048))).unwrap_err().starts_with("the key must be"));
-        assert!(check_stub(b"text").is_err());
-    }
+    use super::{pod_keys::tests::stub_of, *};
 
     #[test]
     fn an_answer_fits_its_request_and_stays() {
