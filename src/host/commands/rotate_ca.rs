@@ -106,6 +106,13 @@ fn plan(pki: &Path, flags: &RotateFlags) -> Result<Vec<Stage>> {
     let left: Vec<Stage> = Entry::Rotation.read()?.unwrap_or_default();
     let former = admin::without_old_authorities(pki)?;
     let stages = match (flags.finish, left.is_empty(), former) {
+        (false, false, _) if flags.own_kubelet_ca && !gives_kubelets_own_ca(&left) => {
+            return Err(Error::Refused(
+                "the incomplete rotation began without --own-kubelet-ca: resume and finish it without that flag, then \
+                 start another with it"
+                    .into(),
+            ));
+        }
         (false, false, _) => left,
         (true, false, _) if left[0].name == LAST_STAGE => left,
         (true, false, _) => {
@@ -149,6 +156,12 @@ fn new_authorities(pki: &Path, own_kubelet_ca: bool) -> Result<[Files; 2]> {
         }
     }
     Ok(stages)
+}
+
+/// Whether the kubelets' CA has a key of its own after these stages.
+fn gives_kubelets_own_ca(stages: &[Stage]) -> bool {
+    let [_, (of_cluster, of_kubelets)] = keys::AS_KUBELET_CA;
+    stages.last().is_some_and(|stage| stage.files.get(of_cluster) != stage.files.get(of_kubelets))
 }
 
 fn save(stages: &[Stage]) -> Result<()> {
@@ -268,5 +281,10 @@ mod tests {
         keys::sign_kubelets_with_cluster_ca(pki.path()).unwrap();
         assert_eq!(is_shared(false, certificates), [true; 2]);
         assert_eq!(is_shared(true, signers), [true, false]);
+        for own in [false, true] {
+            let stages =
+                new_authorities(pki.path(), own).unwrap().map(|files| Stage { name: String::new(), files });
+            assert_eq!([&stages[..], &stages[1..]].map(gives_kubelets_own_ca), [own; 2]);
+        }
     }
 }
