@@ -103,8 +103,7 @@ fn master_conflict(new: &JoiningHost<'_>, info: &ClusterInfo) -> Option<String> 
 
 fn node_conflict(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: &Node) -> Option<Conflict> {
     let (status, name, address) = (node.status.as_ref()?, node.name_any(), new.address);
-    // The same machine ID with another boot ID means this host after a reboot, or a clone of its disk.
-    let alike = status.node_info.as_ref().filter(|info| info.machine_id == machine.machine_id);
+    let alike = of_same_machine(node, machine);
     if !is_ready(node) || alike.is_some_and(|info| info.boot_id == machine.boot_id) {
         return None;
     }
@@ -142,12 +141,15 @@ fn trusted_node_conflict(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: 
         let label = node.labels().keys().find(|key| key.contains(RESTRICTED_LABEL_DOMAIN))?;
         format!("the Node {name} is trusted by its label {label}: remove that label, or delete the Node")
     };
-    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     Some(Conflict {
         why: format!("{why}. Or give this host another name with --name"),
-        may_be_own: node.labels().contains_key(MASTER_LABEL)
-            && info.is_some_and(|info| info.machine_id == machine.machine_id),
+        may_be_own: node.labels().contains_key(MASTER_LABEL) && of_same_machine(node, machine).is_some(),
     })
+}
+
+/// A Node's IDs, if it has this machine's ID. With another boot ID, it is this host before a reboot, or a clone of its disk.
+fn of_same_machine<'a>(node: &'a Node, machine: &NodeSystemInfo) -> Option<&'a NodeSystemInfo> {
+    node.status.as_ref()?.node_info.as_ref().filter(|info| info.machine_id == machine.machine_id)
 }
 
 /// This machine's IDs, as its kubelet reports them.

@@ -31,6 +31,12 @@ pub fn roots(path: &Path) -> Result<rustls::RootCertStore, Error> {
     Ok(roots)
 }
 
+/// The text of a bundle up to the end of its first certificate. During a rotation of a CA, that one signs.
+#[must_use]
+pub fn first_certificate(bundle: &str) -> &str {
+    bundle.split_inclusive("-----END CERTIFICATE-----").next().unwrap_or_default()
+}
+
 /// A certificate in DER as a PEM block.
 #[must_use]
 pub fn encode(certificate: &[u8]) -> String {

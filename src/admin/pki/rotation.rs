@@ -18,8 +18,6 @@ use crate::{Error, files};
 /// Contents of files below `pki/`, by relative path.
 pub type Files = BTreeMap<String, String>;
 
-const PEM_END: &str = "-----END CERTIFICATE-----";
-
 /// Generates new CAs and returns the files for the two stages of a rotation. The first set makes a host trust
 /// the new CAs, and the second makes it use them.
 ///
@@ -56,8 +54,8 @@ pub fn without_old_authorities(pki: &Path) -> Result<Option<Files>, Error> {
     let shared = Shared::ensure(pki)?;
     for (signer, file, _) in AUTHORITIES {
         let known = &shared.authority(signer).certificate;
-        let first = known.split_inclusive(PEM_END).next().unwrap_or(known);
-        found |= known.matches(PEM_END).count() > 1;
+        let first = serve::pem::first_certificate(known);
+        found |= known[first.len()..].contains("BEGIN CERTIFICATE");
         files.insert(format!("{file}.crt"), format!("{first}\n"));
         let key = format!("{file}.key");
         files.insert(key.clone(), files::read(&pki.join(&key))?.unwrap_or_default());

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use api::Catalog;
 use cluster::skew;
-use host_base::{Error, Result};
+use host_base::{Error, Result, manual};
 use host_config::{
     components::Role,
     options::Options,
@@ -305,8 +305,9 @@ impl<'a> OldCluster<'a> {
             && !is_newer(&version)
         {
             report.note(format!(
-                "The cluster runs Kubernetes {version}. Check that it uses none of the features that docs/compatibility.md \
-                 lists as missing: their fields are imported, but have no effect"
+                "The cluster runs Kubernetes {version}. Check that it uses none of the features that {} lists as \
+                 missing: their fields are imported, but have no effect",
+                manual::page("compatibility.md")
             ));
         }
         if let Some(version) = newest.filter(is_newer) {

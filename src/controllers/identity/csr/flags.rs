@@ -84,8 +84,7 @@ pub(crate) type Pair = (String, String);
 /// in `root`, the CA bundle that clients of the API server trust.
 pub(crate) fn has_kubelet_ca(pairs: &BTreeMap<&'static str, Pair>, root: Option<&str>) -> bool {
     let Some((own, _)) = pairs.get(KUBELET_SERVING) else { return false };
-    // During a rotation a file has several certificates, of which the first signs.
-    let own = own.split_inclusive("-----END CERTIFICATE-----").next().unwrap_or_default().trim();
+    let own = serve::pem::first_certificate(own).trim();
     let others = pairs.iter().filter(|(signer, _)| **signer != KUBELET_SERVING);
     !others.map(|(_, (certificate, _))| certificate.as_str()).chain(root).any(|bundle| bundle.contains(own))
 }
