@@ -36,7 +36,7 @@ impl Package {
                 Ok(Self { version: version.into(), architecture: architecture.into(), bytes })
             }
             ["trireme", ..] => {
-                Err(refused("is of a release before 0.3.0: to go back to it, use trireme upgrade"))
+                Err(refused("is of a release before 1.0.0: to go back to it, use trireme upgrade"))
             }
             _ => Err(refused("is not a package of Trireme")),
         }

@@ -92,7 +92,7 @@ impl Part {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Hardening {
-    /// None, as in clusters that were created before 0.3.0.
+    /// None, as in clusters that were created before 1.0.0.
     None,
     /// An audit log, limits for pods and units, no externalIPs for tenants, and Traefik only on trusted nodes.
     Default,

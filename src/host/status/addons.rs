@@ -52,7 +52,7 @@ async fn grant_note(client: &Client) -> Result<String> {
         return Ok(String::new());
     }
     Ok(format!(
-        "\nThese nodes report a release before 0.3.0, and so can still read all pods: {}. Upgrade or remove them.\n",
+        "\nThese nodes report a release before 1.0.0, and so can still read all pods: {}. Upgrade or remove them.\n",
         printable(&nodes.join(", "))
     ))
 }

@@ -93,7 +93,7 @@ earlier_grants() { # the roles as 0.2.0 leaves them, and Nodes without hosts, tw
 }
 
 grants_shrink() {
-    reports c 0.2.0 && reports a 0.3.0 && until_true 40 node_lists_pods no a && node_lists_pods yes b && node_lists_pods no c &&
+    reports c 0.2.0 && reports a 1.0.0 && until_true 40 node_lists_pods no a && node_lists_pods yes b && node_lists_pods no c &&
         k delete node b c a && until_true 40 refused NotFound k get clusterrolebinding $former
 }
 
