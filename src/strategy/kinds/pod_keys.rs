@@ -132,7 +132,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub fn stub_of(key: &KeyPair) -> Vec<u8> {
+    pub(crate) fn stub_of(key: &KeyPair) -> Vec<u8> {
         CertificateParams::default().serialize_request(key).unwrap().der().to_vec()
     }
 
