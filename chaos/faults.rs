@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use sandbox::{Host, interrupt};
 use tokio::sync::oneshot;
 
-use crate::plan::{Action, Step};
+use crate::plan::{Action, FaultKind, Step};
 use crate::runner::testbed::{Testbed, flatten};
 use crate::script::Cluster;
 use crate::workloads::goals::GoalResult;
@@ -25,9 +25,10 @@ use crate::{Error, Result};
 /// One fault while it is being injected.
 pub(crate) struct Injection<'a> {
     testbed: &'a Arc<Testbed>,
+    kind: &'a FaultKind,
     victims: &'a [Host],
     hold: Duration,
-    /// Whether the fault lasts beyond `hold`, until the other masters have taken over.
+    /// Whether the fault lasts beyond `hold`, until the other hosts have taken over.
     await_failover: bool,
     random: StdRng,
 }
@@ -55,7 +56,14 @@ impl Cluster for Arc<Testbed> {
 
 /// Injects a fault, holds it and undoes it. Returns how it was verified.
 fn inject(testbed: &Arc<Testbed>, step: &Step, victims: &[Host], await_failover: bool) -> Result<String> {
-    let it = &mut Injection { testbed, victims, hold: step.hold, await_failover, random: step.random() };
+    let it = &mut Injection {
+        testbed,
+        kind: step.kind,
+        victims,
+        hold: step.hold,
+        await_failover,
+        random: step.random(),
+    };
     match step.kind.action {
         Action::Kill(components) => processes::kill(it, components),
         Action::Stop(components) => processes::stop(it, components),
@@ -103,7 +111,7 @@ impl<'a> Injection<'a> {
     fn hold(&self) {
         let start = Instant::now();
         if self.await_failover {
-            self.testbed.block_on(self.testbed.script.check_failover(&self.victim().name));
+            self.testbed.block_on(self.testbed.script.check_failover(self.kind, &self.victim().name));
         }
         self.testbed.sleep(self.hold.saturating_sub(start.elapsed()));
     }

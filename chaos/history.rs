@@ -346,7 +346,7 @@ pub(crate) struct Check {
     pub(crate) missing: Option<String>,
 }
 
-/// The result of waiting for the other masters to start a new pod while one master is lost.
+/// The result of waiting for the other hosts to start a new pod while one host is lost.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Failover {
     pub(crate) at: Time,

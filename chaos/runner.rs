@@ -55,7 +55,7 @@ pub struct Run {
     pub flags: Vec<(String, String)>,
     /// The name of the sandbox.
     pub name: String,
-    /// Whether the loss of one master lasts until the other masters have started a new pod.
+    /// Whether the loss of one host lasts until the others have taken over: see `chaos/run --await-failover`.
     pub await_failover: bool,
     /// How long the cluster may take for each step of its recovery.
     pub recovery_timeout: Duration,
@@ -144,6 +144,8 @@ impl Run {
         let recorder = Arc::new(Recorder::create(file)?);
         let settings = Settings {
             await_failover: self.await_failover,
+            await_fencing: self.await_failover
+                && self.flags.iter().any(|(_, flag)| flag.starts_with("--self-fence-after")),
             patience: self.recovery_timeout,
             pace: 1,
             is_quiet: false,

@@ -12,7 +12,7 @@ use sandbox::{Host, Role, error_chain, interrupt};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{Check, Failover, Fault, Goal, LeaderRole, Record, Recorder, Setup, seconds};
-use crate::plan::{Event, Plan, ROUND_PAUSE, Step, victims};
+use crate::plan::{Event, FaultKind, Plan, ROUND_PAUSE, Step, victims};
 use crate::workloads::goals::{self, GoalResult};
 use crate::workloads::{Group, Workloads};
 use crate::{Error, Result};
@@ -47,6 +47,8 @@ pub(crate) trait Cluster {
 pub(crate) struct Settings {
     /// Whether the loss of one master lasts until the other masters have started a new pod.
     pub(crate) await_failover: bool,
+    /// Whether the loss of one node lasts until the StatefulSet runs on other nodes, which requires self-fencing.
+    pub(crate) await_fencing: bool,
     /// The limit for each wait.
     pub(crate) patience: Duration,
     /// The factor by which the clients and probes pause longer than on a sandbox.
@@ -144,9 +146,7 @@ impl Script {
             if round.len() == 1 {
                 let _ = self.wait_for_control_plane(cluster).await;
             }
-            // The remaining masters must have a quorum.
-            let await_failover =
-                self.settings.await_failover && round.len() == 1 && self.masters().count() >= 3;
+            let await_failover = round.len() == 1 && self.awaits_failover(round[0].kind);
             let claims = ClaimedHosts::default();
             let mut steps =
                 join_all(round.iter().map(|step| self.inject(cluster, step, &claims, await_failover)));
@@ -160,6 +160,14 @@ impl Script {
         Instant::now()
     }
 
+    fn awaits_failover(&self, kind: &FaultKind) -> bool {
+        if kind.loses_one_node() {
+            return self.settings.await_fencing && self.hosts.iter().filter(|host| host.node).count() >= 2;
+        }
+        // The remaining masters must have a quorum.
+        self.settings.await_failover && kind.loses_one_master() && self.masters().count() >= 3
+    }
+
     async fn inject(&self, cluster: &impl Cluster, step: &Step, claims: &ClaimedHosts, await_failover: bool) {
         match step.event {
             Some(event) => _ = timeout(step.delay, cluster.until(event)).await,
@@ -169,7 +177,7 @@ impl Script {
         let victims: Vec<String> = hosts.iter().flatten().map(|host| host.name.clone()).collect();
         let title = format!("{} {}", step.kind.name, victims.join(" "));
         self.print_progress(&format!("begin {title}"));
-        let (start, await_failover) = (self.recorder.now(), await_failover && step.kind.loses_one_master());
+        let start = self.recorder.now();
         let proof = match hosts {
             _ if interrupt::is_set() => Err("the run was interrupted".into()),
             Some(hosts) => {
@@ -230,14 +238,24 @@ impl Script {
         self.wait("the votes of all members", check).await
     }
 
-    /// Waits until a new Deployment has a ready pod while the master `lost` is away, and records the result. That
-    /// takes a store leader, an API server, a controller manager and a scheduler on the other masters.
-    pub(crate) async fn check_failover(&self, lost: &str) {
+    /// Waits until the other hosts have taken over from the host `lost`, and records the result.
+    pub(crate) async fn check_failover(&self, kind: &FaultKind, lost: &str) {
+        let result = if kind.loses_one_node() {
+            self.poll(async || goals::stateful_set_has_left(&self.workloads.client, lost).await).await
+        } else {
+            self.start_pod_without(lost).await
+        };
+        self.recorder.record(Failover { at: self.recorder.now(), lost: lost.into(), missing: result.err() });
+    }
+
+    /// Waits until a new Deployment has a ready pod while the master `lost` is away. That takes a store leader, an
+    /// API server, a controller manager and a scheduler on the other masters.
+    async fn start_pod_without(&self, lost: &str) -> GoalResult {
         let (client, name) = (&self.workloads.client, format!("failover-{}", self.recorder.now()));
-        let missing = self.poll(async || goals::deploy_avoiding(client, &name, lost).await).await.err();
-        self.recorder.record(Failover { at: self.recorder.now(), lost: lost.into(), missing });
+        let result = self.poll(async || goals::deploy_avoiding(client, &name, lost).await).await;
         // A Deployment that remains disturbs no rule.
         let _ = self.poll(async || goals::delete_deployment(client, &name).await).await;
+        result
     }
 
     /// Waits for a goal of the recovery, and records the result.

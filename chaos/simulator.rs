@@ -201,8 +201,13 @@ impl Options {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let setup =
             Setup { system: "Simulated Trireme".into(), command: self.command(seed), ..Setup::default() };
-        let settings =
-            Settings { await_failover: false, patience: PATIENCE, pace: self.pace, is_quiet: self.quiet };
+        let settings = Settings {
+            await_failover: false,
+            await_fencing: false,
+            patience: PATIENCE,
+            pace: self.pace,
+            is_quiet: self.quiet,
+        };
         let trace =
             simulation::run(seed, async move || simulate(layout, &plan, setup, settings, &history).await)?;
         let (path, text) =

@@ -277,6 +277,11 @@ impl FaultKind {
                 .contains(&self.action)
     }
 
+    /// Whether it keeps one node from renewing its Lease until its pods are evicted.
+    pub(crate) fn loses_one_node(&self) -> bool {
+        self.target == Target::AnyNode && self.hold == LONG_HOLD
+    }
+
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
         FAULT_KINDS.iter().find(|kind| kind.name == name)
     }

@@ -9,7 +9,7 @@ pub(super) fn convergence(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) 
     tally.checked = history.checks.len() + history.failovers.len();
     for Failover { at, lost, missing } in &history.failovers {
         if let Some(missing) = missing {
-            tally.report(*at, format!("no new pod became ready without master {lost}"), &[missing]);
+            tally.report(*at, format!("no new pod became ready without {lost}"), &[missing]);
         }
     }
     for (goal, text) in Goal::ALL {
@@ -110,7 +110,7 @@ mod tests {
             })
         };
         run(None).obeys("convergence");
-        run(Some("no replica".into())).violates("convergence", "without master m2");
+        run(Some("no replica".into())).violates("convergence", "without m2");
     }
 
     #[test]

@@ -74,8 +74,9 @@ struct Options {
     /// --upstream is given, or the scenario `components` or one of its faults].
     #[arg(long)]
     separate_processes: bool,
-    /// Make each loss of one master last until the other masters have started a pod of a new Deployment. The
-    /// run fails if they do not. It has no effect on overlapping faults, or with fewer than three masters.
+    /// Make each loss of one master last until the other masters have started a pod of a new Deployment. With
+    /// self-fencing, also make each loss of one node last until the StatefulSet runs on other nodes. The run fails
+    /// otherwise. It has no effect on overlapping faults, or if too few hosts remain.
     #[arg(long)]
     await_failover: bool,
     /// How long to wait for each stage of the cluster's recovery from faults before giving up.

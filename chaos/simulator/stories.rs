@@ -67,7 +67,13 @@ impl Setting {
         let layout = Layout::new(folder.path(), "story", spec).unwrap();
         let recorder = Arc::new(Recorder::create(&folder.path().join("history.jsonl")).unwrap());
         simulation::run(0, async move || {
-            let settings = Settings { await_failover: false, patience: PATIENCE, pace: 1, is_quiet: true };
+            let settings = Settings {
+                await_failover: false,
+                await_fencing: false,
+                patience: PATIENCE,
+                pace: 1,
+                is_quiet: true,
+            };
             let cluster = Cluster::new(layout, recorder, settings).await.unwrap();
             let played = Story { api: Arc::new(cluster.script.workloads.connect("lb")), cluster };
             played.until("/api/v1/namespaces/default/serviceaccounts/default", |_| true).await;

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::api::{Query, items, name, revision};
+use super::api::{Query, has_condition, is_terminating, items, name, revision};
 use super::apps::{covers_nodes, is_complete};
 use super::client::{APPS, Client, JOBS, PODS};
 use super::{keys, observers};
@@ -106,6 +106,19 @@ pub(crate) async fn deploy_avoiding(client: &Client, name: &str, node: &str) -> 
     } else {
         Err(format!("a new Deployment is not complete: {}", object["status"]))
     }
+}
+
+pub(crate) async fn stateful_set_has_left(client: &Client, node: &str) -> GoalResult {
+    for ordinal in ["db-0", "db-1"] {
+        let pod = read(client, &format!("{PODS}/{ordinal}")).await?;
+        if pod["spec"]["nodeName"] == node {
+            return Err(format!("pod {ordinal} is still bound to {node}"));
+        }
+        if is_terminating(&pod) || !has_condition(&pod, "Ready") {
+            return Err(format!("pod {ordinal} is not ready: {}", pod["status"]));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn delete_deployment(client: &Client, name: &str) -> GoalResult {

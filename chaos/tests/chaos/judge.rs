@@ -193,7 +193,8 @@ fn assert_statefulset_left(fault: &Value) {
         let running = sample["running"].as_array().unwrap();
         running.len() == 2 && running.iter().all(|container| container["host"] != fault["victims"][0])
     };
-    assert!(samples[before(period.start) - 1..before(period.end)].iter().any(has_left));
+    let during = &samples[before(period.start) - 1..before(period.end)];
+    assert!(during.iter().any(has_left), "{fault}: {during:?}");
 }
 
 #[test]
@@ -221,8 +222,8 @@ fn a_correct_cluster_passes() {
     assert_eq!(first["faults"][8]["kind"], "poweroff-all", "its outage must not reach into a measured gap");
     assert_eq!(
         records("failover").len(),
-        GAP_TARGETS.len(),
-        "a pod was started during each loss of one master"
+        GAP_TARGETS.len() + 1,
+        "a pod was started during each loss of one master, and during that of a node"
     );
     assert_gaps_are_short(&first);
     assert_no_request_failed(fault(&first, "stop-leader"));
