@@ -31,18 +31,24 @@ authority() { # authority HOST FILE: prints the certificate's issuer
     on "$1" cat "$2" | openssl x509 -noout -issuer | sed 's/.*= *//'
 }
 
+keep_credentials() { # the administrator's kubeconfig, and its certificate with the key
+    on h1 cp /root/.kube/config /root/former.conf &&
+        on h1 sh -c 'kubectl config view --raw | sed -n "s/^ *client-.*-data: //p" | base64 --decode >/root/former.pem'
+}
+
 rotated() { # the cluster gets new CAs, which sign every certificate
     on h1 trireme certs rotate-ca --ssh "$ssh" || return 1
     local new host
     new=$(authority h1 /etc/kubernetes/pki/ca.crt) && [ "$new" != kubernetes ] || return 1
     for host in h1 h4 h5; do [ "$(authority $host /etc/kubernetes/pki/apiserver.crt)" = "$new" ] || return 1; done
     for host in h2 h3; do [ "$(authority $host /var/lib/kubelet/pki/kubelet-client-current.pem)" = "$new" ] || return 1; done
-    on h1 kubectl --kubeconfig /root/former.conf get nodes && well
+    on h1 kubectl --kubeconfig /root/former.conf get nodes && handshake 6443 -tls1_2 -cert /root/former.pem && well
 }
 
-finished() { # certificates of the old CAs are no longer accepted
+finished() { # certificates of the old CAs are no longer accepted. kubectl does not always print the reason
     on h1 trireme certs rotate-ca --finish --ssh "$ssh" && well &&
-        refused "unknown certificate authority" on h1 kubectl --kubeconfig /root/former.conf get nodes
+        exits_with 1 on h1 kubectl --kubeconfig /root/former.conf get nodes &&
+        refused "unknown ca" handshake 6443 -tls1_2 -cert /root/former.pem
 }
 
 five_hosts
@@ -51,7 +57,7 @@ step "masters restart, every request is answered" polled restarted
 step "certificates are renewed, every request is answered" polled renewed
 step "a certificate near its end is renewed by itself" aged
 step "h1 reaches root on the others" keys
-on h1 cp /root/.kube/config /root/former.conf
+step "the old credentials are kept" keep_credentials
 step "the cluster gets new authorities, every request is answered" polled rotated
 step "the former ones end, every request is answered" polled finished
 step "the app still answers" until_true 20 answers h3

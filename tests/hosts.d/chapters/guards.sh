@@ -15,10 +15,6 @@ gets() { # gets CODE URL [OPTION…]: the response to a machine on the LAN
     [ "$code" = "$1" ] || { echo "$2: $code instead of $1"; return 1; }
 }
 
-handshake() { # handshake PORT OPTION…
-    on h1 openssl s_client -connect "${address[h1]}:$1" "${@:2}" </dev/null
-}
-
 start_pod() { plain_class && claim data 10Mi "storageClassName: plain" && workload h1 data && store data noon; }
 
 only_strong_tls() {
@@ -34,7 +30,7 @@ only_strong_tls() {
     done
 }
 
-store_has_its_own_ca() { # with TLS 1.2, the client's handshake fails too
+store_has_its_own_ca() {
     local port name
     for port in 2379 2380; do
         refused "SSL alert number" handshake $port -tls1_2 || return 1
