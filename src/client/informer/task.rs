@@ -12,9 +12,11 @@ use kube::{
     runtime::watcher::{self, Event},
 };
 use platform::tasks::{contain, vital};
+use std::time::Duration;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
+    time::sleep,
 };
 
 #[derive(Clone, Copy, Default)]
@@ -30,6 +32,10 @@ const SYNCED: Progress = Progress { is_synced: true, is_forbidden: false, is_ref
 
 /// The failures after which a request to list again is given up, unless their cause is an outage.
 const RELIST_ATTEMPTS: u8 = 3;
+
+/// The silence after which an awaited list begins again, because its connection may lead to a dead server. The time
+/// doubles with each repetition, so that a slow server can answer.
+const RELIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to list again. The task answers by dropping it.
 type Relist = oneshot::Sender<()>;
@@ -100,12 +106,14 @@ pub(super) fn spawn(
     let list_and_watch = move || with_backoff(crate::watch::watch(api.clone(), config.clone()));
     tasks.spawn(vital(async move {
         let mut events = list_and_watch();
+        let mut timeout = RELIST_TIMEOUT;
         loop {
             tokio::select! {
                 biased;
                 Some(request) = requests.recv() => {
                     reporter.waiting.push(request);
                     reporter.attempts_left = RELIST_ATTEMPTS;
+                    timeout = RELIST_TIMEOUT;
                     events = list_and_watch();
                 }
                 event = events.next() => match event {
@@ -117,6 +125,10 @@ pub(super) fn spawn(
                     Some(Err(error)) => reporter.failed(error),
                     None => return,
                 },
+                () = sleep(timeout), if !reporter.waiting.is_empty() => {
+                    timeout = timeout.saturating_mul(2);
+                    events = list_and_watch();
+                }
             }
         }
     }));
@@ -175,13 +187,15 @@ mod tests {
     use kube::client::Body;
     use serde_json::json;
 
-    /// A server whose watches stay silent. Its lists have these status codes, and one object that is named by the list's number.
-    fn server(codes: Vec<u16>) -> kube::Client {
-        let mut lists = codes.into_iter().enumerate();
+    /// A server whose watches stay silent. Its lists have these status codes and delays in seconds, and one object that is
+    /// named by the list's number.
+    fn server(lists: Vec<(u16, u64)>) -> kube::Client {
+        let mut lists = lists.into_iter().enumerate();
         let service = tower::service_fn(move |request: Request<Body>| {
             let list = if request.uri().to_string().contains("watch=true") { None } else { lists.next() };
             async move {
-                let Some((number, code)) = list else { return std::future::pending().await };
+                let Some((number, (code, delay))) = list else { return std::future::pending().await };
+                sleep(Duration::from_secs(delay)).await;
                 let meta = json!({"name": number.to_string(), "resourceVersion": number.to_string()});
                 let body = match code {
                     200 => json!({"metadata": meta, "items": [{"metadata": meta}]}),
@@ -193,6 +207,19 @@ mod tests {
         kube::Client::new(service, "default")
     }
 
+    /// The name in the cache after catching up, and the whole seconds that this took.
+    async fn catch_up(lists: Vec<(u16, u64)>) -> (String, u64) {
+        let store = Store::<ConfigMap>::default();
+        let mut tasks = JoinSet::new();
+        let state =
+            inform(store.clone(), Api::all(server(lists)), watcher::Config::default(), &mut tasks, drop);
+        state.wait().await;
+        let start = tokio::time::Instant::now();
+        state.catch_up().await;
+        let [key] = store.keys().try_into().unwrap();
+        (key.name, start.elapsed().as_secs())
+    }
+
     #[tokio::test(start_paused = true)]
     async fn catching_up_outlasts_a_silent_watch_an_outage_and_two_errors_but_not_a_refusal() {
         for (codes, cached) in [
@@ -202,13 +229,20 @@ mod tests {
             (vec![200, 500, 500, 500, 200], "0"),
             (vec![200, 403, 200], "0"),
         ] {
-            let store = Store::<ConfigMap>::default();
-            let mut tasks = JoinSet::new();
-            let state =
-                inform(store.clone(), Api::all(server(codes)), watcher::Config::default(), &mut tasks, drop);
-            state.wait().await;
-            state.catch_up().await;
-            assert_eq!(store.keys(), [crate::NamespacedName::new("", cached)]);
+            assert_eq!(catch_up(codes.into_iter().map(|code| (code, 0)).collect()).await.0, cached);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn catching_up_repeats_a_list_to_a_dead_server_and_waits_for_a_slow_one() {
+        for (delays, cached, seconds) in [
+            (vec![9, 1], "1", 1),
+            (vec![0, 70, 0], "2", 2),
+            (vec![0, 70, 70, 0], "3", 2 + 4),
+            (vec![0, 5, 5, 5], "3", 2 + 4 + 5),
+        ] {
+            let lists = delays.into_iter().map(|delay| (200, delay)).collect();
+            assert_eq!(catch_up(lists).await, (cached.into(), seconds));
         }
     }
 }

@@ -31,6 +31,8 @@ logs() { # the API server reaches every kubelet
     for pod in $pods; do k logs "$pod" || return 1; done
 }
 
+leads() { prints "^$1_" k get lease kube-controller-manager --namespace kube-system --output 'jsonpath={.spec.holderIdentity}'; } # leads HOST
+
 clean() { # clean HOST: no unit, container or Node of it is left
     on "$1" sh -c '! systemctl cat trireme && ! systemctl cat kubelet && ! pgrep -x httpd' && refused "not found" k get node "$1"
 }
@@ -45,11 +47,13 @@ step "h3: trireme leave, no request fails" polled app_polled h1 on h3 trireme le
 step "its pod has moved" until_true 20 moved_from h3
 step "nothing of it is left" clean h3
 master=$(on h1 trireme token create --master)
+# The join reloads HAProxy. Its former process keeps the standbys' connections to h2 open when h2 is lost.
+step "h2 leads the controllers" eval 'on h1 systemctl restart trireme && until_true 30 leads h2'
 step "h3 joins again, and gets a pod" eval 'join_node h3 $master && spread'
 
 step "a master that answers is not removed" refused "still answers" on h1 trireme remove h2
 step "h2 is lost: trireme remove" eval 'lose_power h2 && until_true 60 on h1 trireme remove h2'
-step "its Node is deleted, and its pod replaced" until_true 60 eval 'master_nodes h1 h3 && moved_from h2'
+step "its Node is deleted, and its pod replaced" until_true 30 eval 'master_nodes h1 h3 && moved_from h2'
 step "h2 is repaired and reset" eval 'boot h2 && on h2 trireme reset --force && clean h2'
 step "h2 joins again, and gets a pod" eval 'join_node h2 $master && spread && until_true 30 well'
 
