@@ -61,11 +61,6 @@ diagnosis() { # diagnosis MASTER: prints what doctor says there. It succeeds if 
     grep -qE '^(Nothing is wrong|No problem was found|error: the cluster has [0-9]+ problem)' <<<"$printed"
 }
 
-# With -tls1_2, a refused client certificate fails the handshake. With TLS 1.3, the client learns of it only afterwards.
-handshake() { # handshake PORT OPTION…: connects to a port of h1
-    on h1 openssl s_client -connect "${address[h1]}:$1" "${@:2}" </dev/null
-}
-
 is_dropped() { # is_dropped POD URL: the pod's request gets no answer, so BusyBox's timeout ends it with SIGTERM
     k exec "$1" -- sh -c 'timeout 2 wget -qO- "$0"; [ $? = 143 ]' "$2"
 }

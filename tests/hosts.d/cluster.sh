@@ -89,6 +89,11 @@ moved_from() { # moved_from HOST: the demo app has three ready pods on other hos
     placed | tee /dev/stderr | grep -vw "$1" | grep -x 'h. h. h.'
 }
 
+# With -tls1_2, a refused client certificate fails the handshake. With TLS 1.3, the client learns of it only afterwards.
+handshake() { # handshake PORT OPTION…: connects to a port of h1
+    on h1 openssl s_client -connect "${address[h1]}:$1" "${@:2}" </dev/null
+}
+
 by_name() { # by_name [DOMAIN]: a pod reaches the demo app by the name of its Service
     k exec deployment/web -- timeout 5 wget -qO- "http://web.default.svc.${1:-cluster.local}/" | grep -E '^(web:1 )?web-'
 }
