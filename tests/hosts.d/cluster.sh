@@ -89,6 +89,11 @@ moved_from() { # moved_from HOST: the demo app has three ready pods on other hos
     placed | tee /dev/stderr | grep -vw "$1" | grep -x 'h. h. h.'
 }
 
+admin_identity() { # prints the certificate and the key in the observer's kubeconfig
+    k config view --raw --output 'jsonpath={.users[0].user.client-certificate-data}{"\n"}{.users[0].user.client-key-data}' |
+        base64 --decode
+}
+
 # With -tls1_2, a refused client certificate fails the handshake. With TLS 1.3, the client learns of it only afterwards.
 handshake() { # handshake PORT OPTION…: connects to a port of h1
     on h1 openssl s_client -connect "${address[h1]}:$1" "${@:2}" </dev/null

@@ -32,8 +32,7 @@ authority() { # authority HOST FILE: prints the certificate's issuer
 }
 
 keep_credentials() { # the administrator's kubeconfig, and its certificate with the key
-    on h1 cp /root/.kube/config /root/former.conf &&
-        on h1 sh -c 'kubectl config view --raw | sed -n "s/^ *client-.*-data: //p" | base64 --decode >/root/former.pem'
+    on h1 cp /root/.kube/config /root/former.conf && admin_identity >"$shared/former.pem"
 }
 
 rotated() { # the cluster gets new CAs, which sign every certificate
@@ -42,13 +41,13 @@ rotated() { # the cluster gets new CAs, which sign every certificate
     new=$(authority h1 /etc/kubernetes/pki/ca.crt) && [ "$new" != kubernetes ] || return 1
     for host in h1 h4 h5; do [ "$(authority $host /etc/kubernetes/pki/apiserver.crt)" = "$new" ] || return 1; done
     for host in h2 h3; do [ "$(authority $host /var/lib/kubelet/pki/kubelet-client-current.pem)" = "$new" ] || return 1; done
-    on h1 kubectl --kubeconfig /root/former.conf get nodes && handshake 6443 -tls1_2 -cert /root/former.pem && well
+    on h1 kubectl --kubeconfig /root/former.conf get nodes && handshake 6443 -tls1_2 -cert /shared/former.pem && well
 }
 
 finished() { # certificates of the old CAs are no longer accepted. kubectl does not always print the reason
     on h1 trireme certs rotate-ca --finish --ssh "$ssh" && well &&
         exits_with 1 on h1 kubectl --kubeconfig /root/former.conf get nodes &&
-        refused "unknown ca" handshake 6443 -tls1_2 -cert /root/former.pem
+        refused "unknown ca" handshake 6443 -tls1_2 -cert /shared/former.pem
 }
 
 five_hosts

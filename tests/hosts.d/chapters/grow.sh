@@ -32,8 +32,7 @@ EOT
 }
 
 writing() { # writing COMMAND…: meanwhile the endpoint accepts every write
-    k config view --raw --output 'jsonpath={.users[0].user.client-certificate-data}{"\n"}{.users[0].user.client-key-data}' |
-        base64 --decode >"$work/admin.pem" &&
+    admin_identity >"$work/admin.pem" &&
         answered writes 10 "https://$endpoint:6443/api/v1/namespaces/default/configmaps?fieldManager=[1-100000]" \
             --cert "$work/admin.pem" --json '{"metadata": {"generateName": "written-"}}' -- "$@"
 }
