@@ -18,6 +18,8 @@ job() {
     first=$(primary)
     witness=$(kubectl get pods --selector role=replica --output 'jsonpath={.items[0].metadata.name}')
     eventually prints '^1$' sql "$witness" "select count(*) from pg_stat_replication where sync_state = 'sync'"
+    # Only the standby that is named here may be promoted. Patroni names it some seconds after PostgreSQL has begun to use it.
+    eventually prints '^db-' kubectl get endpoints db-sync --output 'jsonpath={.metadata.annotations.sync_standby}'
     sql "$witness" 'create table numbers as select generate_series(1, 40) as number'
     kubectl delete "$first"
     eventually prints '^40$' sql "$witness" 'select count(*) from numbers'
