@@ -1,6 +1,10 @@
 # Accepted differences of the part kubelet. See Known in ../difference.py.
 - pattern: '^resources/pod-level .*/own/resources/limits/memory: .*, Trireme null$'
   manual: do not show the limits that it inherits from its pod
+- pattern: '/request/annotations/io\.trireme\.container\.(sidecarIndex|volumeImages): Kubernetes null'
+  manual: Runtimes get annotations of Trireme's own
+- pattern: '/request/linux/resources/hugepage_limits: Kubernetes \[(\{"page_size": "\w+"\}(, )?)+\], Trireme null$'
+  manual: Only the pod's cgroup limits [huge pages]
 - pattern: '^probes/unknown-ports .*strconv.Atoi.*Trireme .*has no port named'
   manual: says in plain words that a port name is unknown
 - pattern: '^probes/failing-probes .*\{grpc\} .*context deadline exceeded", Trireme .*Connection refused'
