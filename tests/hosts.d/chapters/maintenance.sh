@@ -57,13 +57,17 @@ start_firewall() { on "$1" grep -x 'flush ruleset' /etc/nftables.conf && on "$1"
 connected() { reaches h1 h2 1 && reaches h2 h1 1; }
 tasks() { on h1 ctr --namespace k8s.io tasks list | sort && on h2 ctr --namespace k8s.io tasks list | sort; }
 
+dns_has_spread() { # the master deletes one of its DNS pods some time after the second node is Ready, and that pod stops slowly
+    gives "h1 h2" k --namespace kube-system get pods --selector k8s-app=kube-dns --sort-by .spec.nodeName --output 'jsonpath={.items[*].spec.nodeName}' &&
+        k --namespace kube-system rollout status deployment kube-dns --timeout=10s
+}
+
 ping_from() { # ping_from HOST OTHER: the host's pod keeps pinging the other host and its pod, each 50 times a second
     in_pod "$1" sh -ec 'for to; do ping -c 1 $to; ping -qs $0 -i 0.02 $to </dev/null >/dev/null 2>&1 & done' $size "${address[$2]}" "$(pod_addresses "$2")"
 }
 
 observe() { # $work/beside lists the pods' packets that pass beside the tunnel
-    install_packages "$work/packages.log" tcpdump && until_true 60 connected && until_true 60 well &&
-        k --namespace kube-system rollout status deployment kube-dns --timeout=$((90 * slowness))s &&
+    install_packages "$work/packages.log" tcpdump && until_true 60 connected && until_true 60 well && until_true 90 dns_has_spread &&
         serve sh -c 'exec tcpdump -Z root --immediate-mode -lni br0 "$1" >"$0"' "$work/beside" \
             "ip and ((icmp and ip[2:2] = $size + 28) or dst net $pods or (src net $pods and dst net 10.92.0.0/28))" &&
         until_true 10 grep 'listening on' "$work/served.log" && ping_from h1 h2 && ping_from h2 h1 && started=$(tasks)
