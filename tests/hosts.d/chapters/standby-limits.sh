@@ -35,6 +35,7 @@ leave_free() { # leave_free HOST PERCENT. Pods are evicted below 15 %, and image
 
 alone() { replicated data && workload h1 data && runs_unprotected data "the cluster has no other node"; }
 with_room() { on h2 rm /var/lib/filler && catches_up data h2; }
+published_space() { k get node "$1" --output 'jsonpath={.metadata.annotations.trireme\.io/local-volume-space}'; } # published_space HOST
 
 deployment() { # two pods that share the claim web, and prefer h2
     replicated web && apply <<END && rolled_out && gives "h2 h2" placed
@@ -189,6 +190,7 @@ step "on a single node, the claim works and is unprotected" alone
 step "h2: trireme join" join_node h2 $join
 step "no other node has room" runs_unprotected data "h2: the node lacks [0-9]+ MiB"
 step "with room, the standby comes by itself" with_room
+step "the scheduler learns of the room" eval 'until_true 30 differs_from 0 published_space h2 && note "$(published_space h2)"'
 step "wrong annotations are named, and delete no standby" eval 'wrong_settings && store data first'
 step "h3: trireme join" join_node h3 $join
 step "another zone counts for more than free space" other_zone
