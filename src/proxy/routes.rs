@@ -22,10 +22,10 @@ use k8s_openapi::api::core::v1::Node;
 use meta::network::{Family, internal_ip, node_addresses, pod_cidr};
 use tokio::sync::{Notify, watch};
 
-use crate::Error;
 use crate::liveness::Findings;
 use crate::netlink::ROUTE_PROTOCOL;
 use crate::notices::Notices;
+use crate::{Error, sysctl};
 use ip::{KernelRoute, MAIN, ip, is_on_link};
 pub(crate) use overlay::VNI;
 use peers::{Peer, peers};
@@ -205,9 +205,7 @@ impl Routes {
             }
         }
         for range in ranges.iter().filter(|_| self.tunnels.standby.is_some()) {
-            let icmp = if Family::of(*range) == Family::V4 { "1" } else { "58" };
-            outcome =
-                outcome.and(ip::add_rule(range.network().into(), &["ipproto", icmp], STANDBY, STANDBY).await);
+            outcome = outcome.and(ping_through_standby(range.network()).await);
         }
         if let Some(wireguard) = &mut self.wireguard {
             outcome = outcome.and(reverse_path::sync(&self.pods, &present).await);
@@ -319,6 +317,17 @@ impl Routes {
             .flat_map(|peer| peer.ranges.iter().filter_map(|range| route(peer.node, *range)))
             .collect()
     }
+}
+
+/// Sends the pings and replies from this node's tunnel address through the standby tunnel.
+async fn ping_through_standby(address: IpAddr) -> Result<(), Error> {
+    if address.is_ipv6() {
+        // The address is also the anycast address of the pods' bridge. The kernel can treat it as that when a ping
+        // arrives outside a tunnel, and by default it does not reply from an anycast address.
+        sysctl::apply(&[("net.ipv6.anycast_src_echo_reply", sysctl::Value::Exactly(1))]);
+    }
+    let icmp = if address.is_ipv4() { "1" } else { "58" };
+    ip::add_rule(address.into(), &["ipproto", icmp], STANDBY, STANDBY).await
 }
 
 /// Whether another program's route already covers the Service network.

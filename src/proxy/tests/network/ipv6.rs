@@ -5,6 +5,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 
 use meta::network::Family;
+use probe::{Probe, Sender};
 use proxy::{
     Applied, KernelTable, LocalNode, NodeView, Options, Routes, Ruleset, Tunnel, Tunnels, clean, plan,
     plan_policies,
@@ -172,5 +173,28 @@ fn the_overlay_carries_both_families_over_either() {
         ] {
             assert_eq!(world.ask(from, to).map_err(|error| error.kind()), Ok(expect.into()), "over {prefix}");
         }
+    }
+}
+
+#[test]
+fn pings_pass_the_standby_tunnel_of_nodes_that_had_pods_first() {
+    for (active, standby) in [(Tunnel::Vxlan, Tunnel::Auto), (Tunnel::Auto, Tunnel::Vxlan)] {
+        let world = World::of(&["one", "two", "a", "b"]);
+        world.link("one", "eth0", "fd00:90::1/64", "two", "eth0", Some("fd00:90::2/64"));
+        let nodes = [("one", "a", 1), ("two", "b", 2)].map(|(host, pod, n)| {
+            forward(&world, host);
+            world.link(host, "cni0", &format!("fd00:244:0:{n}::1/64"), pod, "eth0", None);
+            read(json!({"metadata": {"name": host}, "spec": {"podCIDR": format!("fd00:244:0:{n}::/64")},
+                "status": {"addresses": [{"type": "InternalIP", "address": format!("fd00:90::{n}")}]}}))
+        });
+        for host in ["one", "two"] {
+            let tunnels = Tunnels { active, standby: Some(standby), ..Tunnels::default() };
+            let mut routes = Routes::new(host).to_pods("fd00:244::/56".parse()).through(tunnels);
+            world.inside(host, || wait(routes.sync(&nodes))).unwrap();
+        }
+        let [from, to] = ["fd00:244:0:1::", "fd00:244:0:2::"].map(|address| address.parse().unwrap());
+        let pings = Probe { from: Sender::Host(from), to: vec![to] };
+        let answers = world.inside("one", || wait(pings.send())).unwrap();
+        assert_ne!(answers[&to].largest, 0, "from {active:?} to {standby:?}");
     }
 }
