@@ -77,7 +77,10 @@ change_parts() { # cluster DNS is turned off and on, and another part stays off
         set_key "$observer" disable '[load-balancer]' && trireme config apply
 }
 
-reboot_in_turn() { on "$1" touch /run/last-boot && trireme reboot --yes "$1" && until_true 150 has_rebooted "$1"; } # reboot_in_turn HOST
+reboot_in_turn() { # reboot_in_turn HOST: the turn of a worker ends some seconds after its restart, and the command refuses until then
+    until_true 30 prints_no . cluster_info turn && on "$1" touch /run/last-boot && trireme reboot --yes "$1" &&
+        until_true 150 has_rebooted "$1"
+}
 
 rotate() { trireme certs rotate-ca && trireme certs rotate-ca --finish; }
 
