@@ -4,7 +4,8 @@
 //! - A member takes part only with its own, intact data directory.
 //! - A member that lost its data rejoins under a new ID or not at all.
 //! - openraft and the peer connections have their own thread, so client requests never delay a heartbeat.
-//! - A leader that is stopped first transfers leadership, if another voter is reachable.
+//! - A leader that is stopped first transfers leadership, if another voter is reachable, and answers the requests
+//!   that were forwarded to it.
 
 mod bootstrap;
 mod data_dir;
@@ -144,9 +145,11 @@ async fn run_member(
     let internal = Tasks::new(CancellationToken::new());
     let _stopping = internal.stop.clone().drop_guard();
     let connections = Tasks::new(internal.stop.child_token());
+    let peer_servers = Tasks::new(internal.stop.child_token());
     for listener in peer_listeners {
-        let serve = network::server::serve(listener, transport.clone(), local.clone(), internal.stop.clone());
-        internal.tracker.spawn_on(vital(serve), &runtime);
+        let (drain, stop) = (peer_servers.stop.clone(), internal.stop.clone());
+        let serve = network::server::serve(listener, transport.clone(), local.clone(), drain, stop);
+        peer_servers.tracker.spawn_on(vital(serve), &runtime);
     }
     let running = node.clone().run(reads, config.election());
     let group = internal.tracker.spawn_on(running, &runtime);
@@ -171,7 +174,7 @@ async fn run_member(
         }
     };
     tokio::select! {
-        () = stop.cancelled() => shut_down(&node, &connections, &internal, archive).await,
+        () = stop.cancelled() => shut_down(&node, &connections, &peer_servers, &internal, archive).await,
         () = Archiver::run(&mut archive) => Ok(()),
         () = node.peers.removed().cancelled() => Err(Error::Removed { path: path.clone() }),
         ended = group => Err(Error::Stopped(ended.unwrap_or_else(|error| error.to_string()))),

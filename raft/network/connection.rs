@@ -4,6 +4,7 @@
 //! - A connection starts with a greeting. Requests are then written in call order, and never twice.
 //! - If the peer ignores pings for [`PING_TIMEOUT`], the connection is closed and requests in flight fail as lost.
 //!   Unwritten requests may use the next connection.
+//! - After the peer's [`CLOSE_NOTICE`] no request is written, and the connection is closed after the last reply.
 
 use crate::{
     level::{self, Levels},
@@ -46,6 +47,9 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer is considered dead only if this many pings are unanswered as well, so that a member that was itself
 /// paused does not blame its peers.
 const MAX_UNANSWERED_PINGS: u32 = 3;
+/// The request ID of the frame with which a stopping member asks its peer to close the connection. No request has
+/// this ID, so releases before 1.0.0 ignore the frame.
+pub(super) const CLOSE_NOTICE: u64 = u64::MAX;
 
 /// Why there is no reply.
 #[derive(Debug, thiserror::Error)]
@@ -217,7 +221,7 @@ impl Runner {
         }
     }
 
-    /// Runs until the connection breaks (an error) or the last handle is dropped.
+    /// Runs until the connection breaks (an error), the peer has asked to close it, or the last handle is dropped.
     async fn exchange(&mut self, frames: &mut Frames, first: Call, pending: &mut Pending) -> io::Result<()> {
         let mut next = 1;
         let (mut heard, mut last_ping) = (Liveness::new(), Instant::now());
@@ -228,8 +232,9 @@ impl Runner {
             sent.inc_by(call.request.len() as u64);
             call
         };
+        let mut is_draining = false;
         write(frames, counted(first), &mut next, pending).await?;
-        loop {
+        while !(is_draining && pending.is_empty()) {
             let is_idle = pending.is_empty() && pinged.is_empty();
             let ping_at = if is_idle {
                 last_ping + IDLE_PING_INTERVAL
@@ -242,6 +247,7 @@ impl Runner {
                     let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)??;
                     self.traffic.received.inc_by(reply.len() as u64);
                     let (id, reply) = parse(&reply)?;
+                    is_draining |= id == CLOSE_NOTICE;
                     if let Some(at) = pinged.pop_front_if(|_| id == 0) {
                         self.traffic.round_trips.observe(at.elapsed().as_secs_f64());
                     }
@@ -250,7 +256,7 @@ impl Runner {
                         let _ = waiter.send(Ok(reply));
                     }
                 }
-                call = self.queue.recv() => {
+                call = self.queue.recv(), if !is_draining => {
                     let Some(call) = call else { return Ok(()) };
                     write(frames, counted(call), &mut next, pending).await?;
                     // Send the other queued requests in the same flush.
@@ -272,6 +278,7 @@ impl Runner {
                 heard = Liveness::new();
             }
         }
+        Ok(())
     }
 }
 

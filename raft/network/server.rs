@@ -4,6 +4,8 @@
 //! - A connection must open with a greeting that names this cluster and this member.
 //! - The reading task answers pings itself, so other requests do not delay them.
 //! - Appends reach openraft in arrival order.
+//! - A draining server leaves it to each peer to close its connection, because only the peer knows that no request
+//!   is on its way.
 
 use crate::{
     consensus::{
@@ -14,7 +16,7 @@ use crate::{
     metrics::traffic,
     mvcc::state::State,
     network::{
-        connection::{Frames, first_frame, frame, framed, parse, parse_first},
+        connection::{CLOSE_NOTICE, Frames, first_frame, frame, framed, parse, parse_first},
         messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
         transport::{PeerCertificate, Transport},
     },
@@ -24,8 +26,8 @@ use crate::{
     },
     types::{PeerNode, SnapshotMeta, Vote},
 };
-use bytes::Bytes;
-use futures::{SinkExt, StreamExt, poll, stream::SplitStream};
+use bytes::{Bytes, BytesMut};
+use futures::{SinkExt, Stream, StreamExt, poll, stream::SplitStream};
 use platform::{
     net::{Listener, Socket},
     threads,
@@ -40,29 +42,31 @@ const REPLY_QUEUE_LEN: usize = 1024;
 /// How long a majority may take to confirm that this member leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Answers peers until stopped.
+/// Answers peers until they have closed their connections after `drain`, or until `stop`, which must cancel `drain` too.
 pub(crate) async fn serve(
     listener: Listener,
     transport: Arc<Transport>,
     local: Arc<Local>,
+    drain: CancellationToken,
     stop: CancellationToken,
 ) {
-    let tasks = TaskTracker::new();
+    let connections = TaskTracker::new();
     let acceptor = Acceptor::new(listener);
-    while let Some((stream, _, handle)) = stop.run_until_cancelled(acceptor.accept()).await {
-        let (transport, local, stop) = (transport.clone(), local.clone(), stop.clone());
-        let inner = tasks.clone();
-        tasks.spawn(async move {
+    while let Some((stream, _, handle)) = drain.run_until_cancelled(acceptor.accept()).await {
+        let (transport, local, drain, stop) = (transport.clone(), local.clone(), drain.clone(), stop.clone());
+        connections.spawn(async move {
             let ended = tokio::select! {
                 () = stop.cancelled() => Ok(()),
-                ended = serve_connection(stream, &handle, &transport, &local, &inner) => ended,
+                ended = serve_connection(stream, &handle, &transport, &local, &drain) => ended,
             };
             if let Err(error) = ended {
                 tracing::debug!(%error, "a peer's connection ended");
             }
         });
     }
-    tasks.close();
+    drop(acceptor);
+    connections.close();
+    connections.wait().await;
 }
 
 async fn serve_connection(
@@ -70,7 +74,7 @@ async fn serve_connection(
     handle: &Connection,
     transport: &Arc<Transport>,
     local: &Arc<Local>,
-    tasks: &TaskTracker,
+    drain: &CancellationToken,
 ) -> io::Result<()> {
     let (stream, shown) = transport.accept(stream).await?;
     let mut frames = framed(stream);
@@ -110,9 +114,9 @@ async fn serve_connection(
         io::Result::Ok(())
     };
     let reader = async {
-        let session = Session { local, tasks, replies, from, spool: None, traffic };
-        let ended = session.run(&mut requests).await;
-        tasks.spawn(leader_crash::connection_ended(local.clone(), transport.clone(), from));
+        let session = Session { local, replies, from, spool: None, traffic };
+        let ended = session.run(&mut requests, drain).await;
+        tokio::spawn(leader_crash::connection_ended(local.clone(), transport.clone(), from));
         ended
     };
     tokio::try_join!(writer, reader).map(|_| ())
@@ -197,7 +201,6 @@ async fn replace(
 
 struct Session<'a> {
     local: &'a Arc<Local>,
-    tasks: &'a TaskTracker,
     replies: mpsc::Sender<Bytes>,
     from: u64,
     spool: Option<Spool>,
@@ -205,7 +208,17 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn run(mut self, requests: &mut SplitStream<Frames>) -> io::Result<()> {
+    async fn run(mut self, requests: &mut SplitStream<Frames>, drain: &CancellationToken) -> io::Result<()> {
+        self.answer(requests.take_until(drain.cancelled())).await?;
+        if drain.is_cancelled() {
+            self.reply(CLOSE_NOTICE, &Reply::Done).await;
+            self.answer(requests).await?;
+        }
+        Ok(())
+    }
+
+    async fn answer(&mut self, requests: impl Stream<Item = io::Result<BytesMut>>) -> io::Result<()> {
+        let mut requests = pin!(requests);
         while let Some(request) = requests.next().await {
             let request = request?;
             self.traffic.received.inc_by(request.len() as u64);
@@ -252,7 +265,7 @@ impl Session<'_> {
             Poll::Ready(reply) => self.reply(id, &reply).await,
             Poll::Pending => {
                 let replies = self.replies.clone();
-                self.tasks.spawn(async move {
+                tokio::spawn(async move {
                     let reply = pin!(task).await;
                     // The connection may have closed.
                     let _ = replies.send(frame(id, &codec::encode(&reply))).await;

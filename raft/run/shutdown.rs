@@ -44,26 +44,39 @@ async fn choose_successor(node: &Node) -> Option<u64> {
     Some(next)
 }
 
-/// Graceful shutdown: transfers leadership, drains client requests, stops Raft, flushes the archive.
+/// Transfers leadership, and waits for the outcome of the writes that this member proposed. Returns `false` if no
+/// voter is reachable.
+async fn hand_over(node: &Node) -> bool {
+    let Some(next) = choose_successor(node).await else {
+        tracing::info!("no reachable voter to transfer leadership to");
+        return false;
+    };
+    match node.transfer_leadership(next).await {
+        Ok(()) => tracing::info!(to = format!("{next:x}"), "transferred leadership"),
+        Err(error) => tracing::warn!(%error, "could not transfer leadership before shutdown"),
+    }
+    // The successor commits the last entries, and this member answers a write only when it has applied it.
+    let _ = timeout(SHUTDOWN_GRACE, node.catch_up()).await;
+    true
+}
+
+/// Graceful shutdown: transfers leadership, drains the requests of clients and peers, stops Raft, flushes the archive.
 pub(super) async fn shut_down(
     node: &Node,
     connections: &Tasks,
+    peer_servers: &Tasks,
     internal: &Tasks,
     archive: Option<Archiver>,
 ) -> Result<(), Error> {
-    if node.leader() == Some(node.local.id) {
-        match choose_successor(node).await {
-            None => tracing::info!("no reachable voter to transfer leadership to"),
-            Some(next) => match node.transfer_leadership(next).await {
-                Ok(()) => tracing::info!(to = format!("{next:x}"), "transferred leadership"),
-                Err(error) => tracing::warn!(%error, "could not transfer leadership before shutdown"),
-            },
-        }
-    }
+    let has_handed_over = node.leader() == Some(node.local.id) && hand_over(node).await;
     connections.end().await;
+    // Peers forward their clients' requests only to the leader.
+    if has_handed_over {
+        peer_servers.end().await;
+    }
     internal.stop.cancel();
     let stopped = node.local.raft.shutdown().await;
-    internal.end().await;
+    tokio::join!(peer_servers.end(), internal.end());
     Archiver::finish(archive).await;
     stopped.map_err(|error| Error::Stopped(error.to_string()))
 }

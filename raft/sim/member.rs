@@ -98,7 +98,7 @@ async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Res
     let _stopping = stop.clone().drop_guard();
     let listener = platform::net::Listener::bind("0.0.0.0", PORT).await;
     let listener = listener.map_err(|source| Error::Listen { url: url(host), source })?;
-    tokio::spawn(network::server::serve(listener, transport.clone(), local, stop.clone()));
+    tokio::spawn(network::server::serve(listener, transport.clone(), local, stop.clone(), stop.clone()));
     let running = node.clone().run(reads, config.election());
     let server = Member::new(config.clone(), node.clone(), Metrics::default(), stop);
     world.running.borrow_mut()[host] = Some(server.clone());

@@ -6,6 +6,7 @@ mod loss;
 mod members;
 mod space;
 mod stall;
+mod stop;
 mod witness;
 
 use crate::harness::{Cluster, HANG_TIMEOUT, all, keys, put};
@@ -127,23 +128,6 @@ async fn a_killed_leader_is_replaced_before_the_election_timeout() {
     // The timers alone would have taken at least 16 s.
     assert!(start.elapsed() < Duration::from_secs(8));
     cluster.kv(new).put(put("after", "x")).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_leader_transfers_leadership_first() {
-    let mut cluster = Cluster::started(3, "").await;
-    let leader = cluster.leader().await;
-    let follower = (leader + 1) % 3;
-    let stop = CancellationToken::new();
-    let writer = tokio::spawn(write(vec![cluster.kv(follower)], stop.clone()));
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    cluster.stop(leader).await;
-    cluster.leader().await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    stop.cancel();
-    let (acknowledged, gap) = writer.await.unwrap();
-    println!("longest gap at a clean stop: {gap:?}, {} writes", acknowledged.len());
-    assert!(gap < Duration::from_millis(5 * 100), "{gap:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
