@@ -36,7 +36,7 @@ use platform::{
     tasks::vital,
     threads::{self, Priority, RuntimeThread},
 };
-use shutdown::{Tasks, shut_down};
+use shutdown::{MemberTasks, shut_down};
 use std::{error::Error as _, io, path::Path, sync::Arc, time::Duration};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -142,10 +142,8 @@ async fn run_member(
     let local = Arc::new(local.with_witness(config.flags.witness));
     let (node, reads) = Node::new(local.clone(), peers, config.request_timeout());
 
-    let internal = Tasks::new(CancellationToken::new());
-    let _stopping = internal.stop.clone().drop_guard();
-    let connections = Tasks::new(internal.stop.child_token());
-    let peer_servers = Tasks::new(internal.stop.child_token());
+    let tasks = MemberTasks::new();
+    let MemberTasks { connections, peer_servers, internal, .. } = &tasks;
     for listener in peer_listeners {
         let (drain, stop) = (peer_servers.stop.clone(), internal.stop.clone());
         let serve = network::server::serve(listener, transport.clone(), local.clone(), drain, stop);
@@ -174,7 +172,7 @@ async fn run_member(
         }
     };
     tokio::select! {
-        () = stop.cancelled() => shut_down(&node, &connections, &peer_servers, &internal, archive).await,
+        () = stop.cancelled() => shut_down(&node, &tasks, archive).await,
         () = Archiver::run(&mut archive) => Ok(()),
         () = node.peers.removed().cancelled() => Err(Error::Removed { path: path.clone() }),
         ended = group => Err(Error::Stopped(ended.unwrap_or_else(|error| error.to_string()))),

@@ -3,7 +3,10 @@
 use crate::{archive::Archiver, consensus::node::Node, error::Error};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
 
 /// How long requests in flight may take at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
@@ -18,7 +21,7 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    pub(super) fn new(stop: CancellationToken) -> Self {
+    fn new(stop: CancellationToken) -> Self {
         Self { stop, tracker: TaskTracker::new() }
     }
 
@@ -28,6 +31,27 @@ impl Tasks {
         self.tracker.close();
         // Remaining tasks are dropped with their runtime.
         let _ = timeout(SHUTDOWN_GRACE, self.tracker.wait()).await;
+    }
+}
+
+/// A member's tasks, in the order in which they are stopped. All are cancelled when this is dropped.
+pub(super) struct MemberTasks {
+    /// The connections of clients.
+    pub(super) connections: Tasks,
+    pub(super) peer_servers: Tasks,
+    pub(super) internal: Tasks,
+    _stopping: DropGuard,
+}
+
+impl MemberTasks {
+    pub(super) fn new() -> Self {
+        let stop = CancellationToken::new();
+        Self {
+            connections: Tasks::new(stop.child_token()),
+            peer_servers: Tasks::new(stop.child_token()),
+            internal: Tasks::new(stop.clone()),
+            _stopping: stop.drop_guard(),
+        }
     }
 }
 
@@ -63,11 +87,10 @@ async fn hand_over(node: &Node) -> bool {
 /// Graceful shutdown: transfers leadership, drains the requests of clients and peers, stops Raft, flushes the archive.
 pub(super) async fn shut_down(
     node: &Node,
-    connections: &Tasks,
-    peer_servers: &Tasks,
-    internal: &Tasks,
+    tasks: &MemberTasks,
     archive: Option<Archiver>,
 ) -> Result<(), Error> {
+    let MemberTasks { connections, peer_servers, internal, .. } = tasks;
     let has_handed_over = node.leader() == Some(node.local.id) && hand_over(node).await;
     connections.end().await;
     // Peers forward their clients' requests only to the leader.
