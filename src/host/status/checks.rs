@@ -160,9 +160,7 @@ fn obstacles(setup: &Setup) -> Vec<Problem> {
 /// Reports differences from the host's description and units that do not run, unless they must not start.
 fn own_units(context: &Context) -> Result<Outcome> {
     let setup = &context.setup;
-    let is_held =
-        doctor::restore_problem(&setup.host.name).or_else(|| doctor::identity_problem(setup)).is_some();
-    if is_held || obstacles::check_all(setup).is_err() {
+    if doctor::is_held(setup) || obstacles::check_all(setup).is_err() {
         return Ok(Outcome::default());
     }
     own_faults(context, |setup| {

@@ -94,6 +94,11 @@ pub(super) fn restore_problem(host: &str) -> Option<Problem> {
     Entry::Restore.exists().then(|| problem(host, "a restore of this host is unfinished", None, remedy))
 }
 
+/// Whether an unfinished restore or this host's identity keeps its units from starting.
+pub(super) fn is_held(setup: &Setup) -> bool {
+    restore_problem(&setup.host.name).or_else(|| identity_problem(setup)).is_some()
+}
+
 /// Reports this master's interrupted upgrade, unless the operator has finished it in another way.
 pub(super) fn upgrade_problem(report: &Report, host: &str) -> Option<Problem> {
     let (what, remedy) = journal::interrupted().filter(|entry| *entry == Entry::Upgrade)?.explain();

@@ -22,6 +22,7 @@ use super::{
     collect::node_address,
     context::{Cluster, Context},
     deadline::Answer,
+    doctor,
     problem::{Outcome, problem, some_of},
 };
 
@@ -64,6 +65,12 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
     if setup.host.witness {
         return Ok(Outcome::incomplete(
             "cluster DNS and Services, to which a witness has no way: run trireme doctor on a master",
+        ));
+    }
+    // Without kube-proxy the probes would follow the default route, beside any tunnel.
+    if doctor::is_held(setup) {
+        return Ok(Outcome::incomplete(
+            "cluster DNS and Services, because this host's kube-proxy cannot start",
         ));
     }
     // Replies from pods in another subnet pass routers, which may drop them.
