@@ -11,7 +11,7 @@ use cluster::{
 use futures::future::{join_all, select_ok, try_join_all};
 use host_base::{Error, Result, printable};
 use host_config::{
-    components::{API_PORT, Host, Master, Role, url},
+    components::{API_PORT, Master, Role, url},
     setup::{Setup, spares_master},
 };
 use jiff::Timestamp;
@@ -30,6 +30,7 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     deadline::{Answer, ask},
+    doctor,
     report::{HostReport, Leader, NodeReport, Report},
 };
 
@@ -63,8 +64,9 @@ pub(crate) async fn check_spared(setup: &Setup, name: &str) -> Result<()> {
 
 /// Collects the full report, with the result of [`list_nodes`]. It takes at most the sum of the two timeouts.
 pub(super) async fn report(setup: &Setup, nodes: impl Future<Output = Answer<Vec<Node>>>) -> Report {
+    let has_proxy = setup.host.is_node() && !doctor::is_held(setup);
     let nodes = async {
-        Ok::<_, String>(join_all(nodes.await?.iter().map(|node| node_report(node, &setup.host))).await)
+        Ok::<_, String>(join_all(nodes.await?.iter().map(|node| node_report(node, has_proxy))).await)
     };
     let (mut report, nodes, leaders) =
         tokio::join!(Box::pin(masters(setup)), Box::pin(nodes), ask(QUERY_TIMEOUT, leaders(setup)));
@@ -236,7 +238,7 @@ pub(super) fn node_address(node: &Node) -> String {
         .unwrap_or_default()
 }
 
-async fn node_report(node: &Node, own: &Host) -> HostReport {
+async fn node_report(node: &Node, has_proxy: bool) -> HostReport {
     let status = node.status.clone().unwrap_or_default();
     let address = node_address(node);
     let conditions = status.conditions.unwrap_or_default();
@@ -245,9 +247,9 @@ async fn node_report(node: &Node, own: &Host) -> HostReport {
     let pressing =
         conditions.iter().find(|condition| condition.type_ != "Ready" && condition.status == "True");
     let told: Option<&NodeCondition> = if is_ready { pressing } else { ready };
-    // A witness has no tunnel, so its packets to a node behind NAT would take the default route.
+    // Without kube-proxy, as on a witness, this host's packets to a node behind NAT would take the default route.
     let certificate = match address.parse() {
-        Ok(address) if own.is_node() || !is_behind_nat(node) => expiry(address, KUBELET_PORT).await,
+        Ok(address) if has_proxy || !is_behind_nat(node) => expiry(address, KUBELET_PORT).await,
         _ => None,
     };
     let since =
