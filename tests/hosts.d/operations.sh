@@ -173,7 +173,7 @@ off_meanwhile() { # off_meanwhile HOST OPERATION
 
 advises_move() { # the observer's log, doctor and status
     until_true 30 prints "trireme move" on "$observer" journalctl --boot --unit trireme && refused "trireme move" trireme doctor &&
-        refused "kube-proxy cannot start" trireme doctor && prints "trireme move" trireme status
+        grep "^Not tested: .*cluster DNS" "$work/refused" && prints "trireme move" trireme status
 }
 
 new_address() { # new_address HOST: its last number changes between N and 1N
