@@ -2,7 +2,7 @@
 
 use std::{ffi::OsStr, path::Path};
 
-use host_base::{Result, StepProgress, os::exec};
+use host_base::{Error, Result, StepProgress, os::exec};
 
 use super::{
     cni_plugins,
@@ -148,7 +148,14 @@ fn with_systemd_driver(file: &str) -> Option<String> {
 
 pub(super) fn import(socket: &Path, archive: &Path) -> Result<()> {
     let words = ["images", "import", "--all-platforms"].map(OsStr::new);
-    ctr(socket, &[&words[..], &[archive.as_os_str()]].concat()).map(drop)
+    let import = || ctr(socket, &[&words[..], &[archive.as_os_str()]].concat()).map(drop);
+    match import() {
+        // containerd keeps the partial file of a killed import, and continues it with the next file of the same name and
+        // size, even from another archive. The result has another digest, but the second import starts afresh.
+        // Aborting partial files beforehand would break an import that is still running.
+        Err(Error::Failed { message, .. }) if message.contains("content digest") => import(),
+        result => result,
+    }
 }
 
 /// The name under which containerd expects the pause image, unless that is its own: `reported` if given, otherwise the

@@ -59,6 +59,15 @@ remove_images() { # remove_images ROUND: under all their names
 
 import_image() { on h3 trireme image import "/shared/imported-$1.tar"; } # import_image ROUND
 
+# The two archives have files of the same names and sizes, with other contents.
+imports_after_killed_import() {
+    local name
+    for name in killed next; do new_layer common && new_image "example.com/imported:$name" "$shared/imported-$name.tar" || return 1; done
+    on h3 CONTAINERD_NAMESPACE=k8s.io sh -ec '{ head -c -$((3 << 20)) $0; sleep 3; } | timeout --signal KILL 2 ctr images import - || :' \
+        /shared/imported-killed.tar && prints '^tar-common.tar\s+[1-9]' on h3 ctr --namespace k8s.io content active &&
+        import_image next && remove_images next
+}
+
 # Pods. Each writes its steps to /run/steps/POD on the worker, so the file has only those of this boot.
 
 placement='nodeSelector: {kubernetes.io/hostname: h3}, tolerations: [{operator: Exists}], securityContext: {fsGroup: 2000}'
@@ -216,6 +225,7 @@ step "a registry" servers
 step "the first layer" base_layer
 step "h1: trireme init" join_node h1 trireme init
 step "h3: trireme join" join_worker
+step "an import succeeds after that of another archive was killed" imports_after_killed_import
 step "a pod that stays" resident
 step "an undisturbed round" round $((first - 1))
 faults=(kill_kubelet cut_while_unpacking kill_kubelet lose_power kill_kubelet lose_power)
