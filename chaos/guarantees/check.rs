@@ -7,6 +7,7 @@
 //! Invariants: checkers are pure functions. The history of a correct store has no violations, even if responses are
 //! missing. The caller must check that the history has enough activity to be meaningful.
 
+mod matching;
 mod model;
 mod operations;
 mod order;

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
+use super::matching::Matching;
 use super::model::{Change, Model};
 use super::{CommitLog, Rule, Violation};
 use crate::history::{Answer, Call, History, Kv, Request, Write};
@@ -111,6 +112,8 @@ struct Evidence<'a> {
     call_at: BTreeMap<i64, usize>,
     /// The revision by call index.
     revision_of: HashMap<usize, i64>,
+    /// The calls of the revisions that no response and no value places.
+    inferred: Matching,
     /// The keys of delete events and of tombstones, by revision.
     deletions: BTreeMap<i64, BTreeSet<&'a str>>,
     /// For each revision, the earliest time at which a client saw it or a later one.
@@ -125,6 +128,7 @@ impl<'a> Evidence<'a> {
             log,
             call_at: BTreeMap::new(),
             revision_of: HashMap::new(),
+            inferred: Matching::default(),
             deletions: BTreeMap::new(),
             first_seen: Vec::new(),
             found: Vec::new(),
@@ -258,6 +262,9 @@ impl<'a> Evidence<'a> {
             store.commit(&commit.changes);
             commits.push(commit);
         }
+        for commit in &mut commits {
+            commit.call = self.inferred.call_at(commit.revision).or(commit.call);
+        }
         commits
     }
 
@@ -317,18 +324,19 @@ impl<'a> Evidence<'a> {
         let general = |request: &Request| !matches!(request, Request::Txn { .. });
         candidates
             .sort_by_key(|(index, changes)| (changes.len(), general(&self.history.calls[*index].request)));
-        let Some((index, changes)) = candidates.first() else {
+        let mut outcomes = candidates.iter().filter_map(|(_, changes)| {
+            let alike = candidates.iter().filter(|(_, other)| other == changes).map(|(index, _)| *index);
+            Some((changes, self.inferred.with(revision, alike.collect())?))
+        });
+        let Some((changes, inferred)) = outcomes.next() else {
             self.report(Rule::Gap, format!("no request can have written revision {revision}"));
             return None;
         };
-        if deleted.is_empty() && candidates.iter().any(|(_, other)| other != changes) {
-            self.report(
-                Rule::Ambiguous,
-                format!("{} requests can have written revision {revision}", candidates.len()),
-            );
+        if deleted.is_empty() && outcomes.any(|(other, _)| other != changes) {
+            self.report(Rule::Ambiguous, format!("several requests can have written revision {revision}"));
         }
-        self.revision_of.insert(*index, revision);
-        Some(*index)
+        self.inferred = inferred;
+        self.inferred.call_at(revision)
     }
 }
 

@@ -39,6 +39,30 @@ fn the_log_orders_unobserved_writes() {
 }
 
 #[test]
+fn an_unanswered_deletion_is_kept_for_the_revision_that_needs_it() {
+    let log: &[&[Kv]] = &[
+        &[kv("a", "1", 2, 2, 1)],
+        &[Kv::tombstone("a", 3)],
+        &[kv("a", "2", 4, 4, 1)],
+        &[kv("b", "3", 5, 5, 1)],
+        &[Kv::tombstone("a", 6)],
+    ];
+    let deleting = |spans: &[Span]| {
+        let answered = [
+            read((0, 1), 1, &[]),
+            put((1, 2), "a", "1", 2, None),
+            put((5, 6), "a", "2", 4, None),
+            put((7, 8), "b", "3", 5, None),
+        ];
+        spans.iter().map(|span| unknown(delete((3, 4), span.clone(), 0, &[]))).chain(answered).collect()
+    };
+    expect("the key first", deleting(&[Span::key("a"), Span::all()]), log, &[]);
+    expect("the range first", deleting(&[Span::all(), Span::key("a")]), log, &[]);
+    expect("one deletion for both", deleting(&[Span::key("a")]), log, &[Rule::Gap, Rule::Applied]);
+    expect("two ranges", deleting(&[Span::all(), Span::all()]), log, &[Rule::Applied]);
+}
+
+#[test]
 fn a_lease_ends_with_all_its_keys() {
     let then = ["a", "b"].map(|key| Write::Put { key: key.into(), value: "1".into(), lease: 7 }).into();
     let answer = Answer::Txn { revision: 2, succeeded: true, kvs: vec![None, None] };
