@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use crate::{Error, Host, Result, exec, images};
+use machine::runtime::import_into_containerd;
+
+use crate::{Host, Result, exec, images};
 
 /// containerd's configuration. `restrict_oom_score_adj` is set because some machines do not let root lower an OOM
 /// score, which makes runc fail. Pods' network namespaces are mounted in the state folder, so that they are removed
@@ -55,15 +57,7 @@ pub(crate) fn ready(host: &Host) -> bool {
 
 /// Imports an archive into containerd's namespace `k8s.io`, which the kubelet uses.
 pub(crate) fn import(host: &Host, archive: &Path) -> Result<()> {
-    let socket = host.path("containerd.sock");
-    let file = archive.to_str().ok_or_else(|| Error::Timeout {
-        what: format!("reading {}", archive.display()),
-        seconds: 0,
-        hint: "use a path that is valid UTF-8".into(),
-    })?;
-    let words = ["-a", &socket, "-n", "k8s.io", "images", "import", "--all-platforms", file];
-    exec::run("ctr", &words)?;
-    Ok(())
+    Ok(import_into_containerd(&host.folder.join("containerd.sock"), archive)?)
 }
 
 /// The images in containerd's namespace `k8s.io`.

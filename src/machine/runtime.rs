@@ -15,6 +15,7 @@ use host_base::{Error, Result, Steps, os::exec};
 use host_config::{components::Host, runtime::Runtime};
 
 use crate::images;
+pub use containerd::import as import_into_containerd;
 pub use findings::Findings;
 
 /// Where the archives of the pause and DNS images are kept.

@@ -146,7 +146,8 @@ fn with_systemd_driver(file: &str) -> Option<String> {
     ))
 }
 
-pub(super) fn import(socket: &Path, archive: &Path) -> Result<()> {
+/// Imports an archive into the namespace of Kubernetes, without syncing its files.
+pub fn import(socket: &Path, archive: &Path) -> Result<()> {
     let words = ["images", "import", "--all-platforms"].map(OsStr::new);
     let import = || ctr(socket, &[&words[..], &[archive.as_os_str()]].concat()).map(drop);
     match import() {
