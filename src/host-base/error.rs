@@ -102,7 +102,7 @@ impl Error {
     }
 }
 
-/// Logs a failure that must not keep the components from starting, such as a full disk.
+/// Logs a failure that must not stop a command or keep the components from starting, such as a full disk.
 pub fn warn(done: Result<()>) {
     warn_once(done, &mut String::new());
 }

@@ -11,4 +11,4 @@ pub mod steps;
 
 pub use consent::{Consent, DryRun};
 pub use error::{Error, Result};
-pub use steps::{Output, OutputFlags, StepProgress, Steps, print, printable};
+pub use steps::{Output, OutputFlags, StepProgress, Steps, conclude, print, printable};

@@ -43,6 +43,17 @@ pub fn print(text: &str) -> crate::Result<()> {
     Ok(admin::print(text)?)
 }
 
+/// Prints a command's result, and then calls `forget` to remove the records by which a second run would finish the
+/// command. In the other order, a kill could lose the result, which may name files that were set aside. Returns an empty
+/// result.
+///
+/// # Errors
+/// The error of `forget`, or else that of [`print()`].
+pub fn conclude(text: &str, forget: impl FnOnce() -> crate::Result<()>) -> crate::Result<String> {
+    let printed = print(text);
+    forget().and(printed).map(|()| String::new())
+}
+
 /// Replaces control characters in text that a host or a user wrote, so that a terminal does not interpret them.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")

@@ -77,6 +77,11 @@ impl Job {
 /// Records that the job has succeeded.
 pub fn finish() -> Result<()> {
     durable::sync()?;
+    forget()
+}
+
+/// Like [`finish`], for a job that has synced its changes.
+pub fn forget() -> Result<()> {
     Entry::Takeover.remove()?;
     Entry::Setup.remove()
 }

@@ -158,8 +158,8 @@ pub enum Command {
 enum DiskSync {
     Never,
     BeforeResult,
-    /// The command syncs by itself, and then removes the record by which a second run would finish it. A kill after
-    /// that must not lose its result, which may name files that were set aside.
+    /// The command syncs by itself before it removes the record by which a second run would finish it. Only that
+    /// removal is left to sync.
     AfterResult,
 }
 

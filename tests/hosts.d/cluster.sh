@@ -198,6 +198,10 @@ killer='
     "$@" </dev/null >"$seen.output" 2>&1 &
     group=$!
     set +m
+    if [ -n "$record" ]; then
+        { until [ -e "$record" ]; do sleep 0.01; done; while [ -e "$record" ]; do :; done; kill -KILL -- "-$group"; } &>/dev/null &
+        trap "kill $! 2>/dev/null" EXIT
+    fi
     while IFS= read -r line; do
         echo "$line"
         [[ $line =~ ^ok\ +(.*[^\ ])\ +[0-9.]+\ s$ ]] && [[ $(<"$seen") != *"<${BASH_REMATCH[1]}>"* ]] || continue
@@ -207,12 +211,13 @@ killer='
     wait $group 2>/dev/null'
 
 # Runs the command until a run succeeds. Each run is killed with its children in the step that follows the first step that no
-# earlier run has finished. Fails if a run fails by itself, or if none was killed.
-killed_at_each_step() { # [kill_after=SECONDS] killed_at_each_step HOST COMMAND…
+# earlier run has finished. Fails if a run fails by itself, or if none was killed. With `record`, the last run is killed as soon
+# as it has removed that file, and must have printed its result by then.
+killed_at_each_step() { # [kill_after=SECONDS] [record=FILE] killed_at_each_step HOST COMMAND…
     local kills=0 status last=ok
     on "$1" truncate --size 0 /run/steps || return 1
     while :; do
-        on "$1" bash -c "$killer" killer /run/steps "${kill_after:-0.005}" "${@:2}" 2>&1 | tee "$work/killed.log"
+        on "$1" "record=${record:-}" bash -c "$killer" killer /run/steps "${kill_after:-0.005}" "${@:2}" 2>&1 | tee "$work/killed.log"
         status=${PIPESTATUS[0]}
         [ "$status" = 137 ] || break
         last=$(grep -v '^killer: ' "$work/killed.log" | tail -1)

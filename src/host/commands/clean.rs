@@ -15,7 +15,7 @@ use cluster::{
     nodes,
 };
 use host_base::{
-    DryRun, Error, Result, Steps,
+    DryRun, Error, Result, Steps, conclude, error,
     os::{disks, durable, exec, files, mounts::Mounts},
 };
 use host_config::{
@@ -89,6 +89,25 @@ impl Failures {
     }
 }
 
+/// The outcome of [`clean`]. A second run continues the command until it is concluded.
+pub(crate) struct Cleaned {
+    /// Notes on what is left.
+    pub(crate) notes: String,
+    aside: Option<SetAside>,
+    has_failures: bool,
+}
+
+impl Cleaned {
+    /// Prints the result, and removes the command's record unless a second run has failures to correct.
+    pub(crate) fn conclude(self, headline: &str) -> Result<String> {
+        conclude(&format!("\n{headline}{}\n", self.notes), || {
+            // A full disk must not fail a reset that is complete.
+            error::warn(self.aside.map(SetAside::finish).transpose().map(drop));
+            if self.has_failures { Ok(()) } else { Leaving::forget() }
+        })
+    }
+}
+
 /// Fails if the host's files could not be deleted after its pods have stopped. Changes nothing.
 pub(crate) fn check(setup: &Setup) -> Result<()> {
     let mounts = Mounts::read()?.without_those_below(&cleanup::volume_folders(&setup.host.paths.kubelet)?);
@@ -114,9 +133,8 @@ fn close_encrypted_connections(settings: &Settings) {
     }
 }
 
-/// Stops the components and pods on this host and deletes their data. Returns notes on what is left. A forced run
-/// never fails.
-pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &Handle) -> Result<String> {
+/// Stops the components and pods on this host and deletes their data. A forced run never fails.
+pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &Handle) -> Result<Cleaned> {
     let setup = &leaving.setup;
     // A full disk must not prevent a reset, which frees space.
     let _ = leaving.write();
@@ -143,7 +161,8 @@ pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &
     })?;
     let removed =
         steps.step("files", |_| remove_files(leaving, &mut failures).inspect_err(|_| drop(durable::sync())));
-    notes.extend(failures.pass(removed)?);
+    let (staying, aside) = failures.pass(removed)?.unzip();
+    notes.extend(staying);
     if Path::new(BACKUP_DIR).exists() {
         notes +=
             &format!("\n{BACKUP_DIR} stays, with the files of the control plane from before the takeover.");
@@ -151,7 +170,7 @@ pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &
     if Path::new(CONFIG).exists() {
         notes += &format!("\n{CONFIG} stays, and applies to the next init, join or restore.");
     }
-    Ok(notes + &failures.note())
+    Ok(Cleaned { notes: notes + &failures.note(), aside, has_failures: !failures.messages.is_empty() })
 }
 
 fn departure_note(leaving: &Leaving) -> String {
@@ -264,8 +283,8 @@ fn pod_logs(host: &Host) -> PathBuf {
     kubelet::read(host).get("podLogsDir").and_then(|folder| folder.as_str()).unwrap_or("/var/log/pods").into()
 }
 
-/// Sets aside or deletes the host's files. Returns notes on what stays.
-fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<String> {
+/// Sets aside or deletes the host's files. Returns notes on what stays, and what was set aside.
+fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<(String, SetAside)> {
     let host = &leaving.setup.host;
     // On a full disk, this makes room for what is set aside.
     failures.pass(files::remove(Path::new(ARCHIVE_DIR)))?;
@@ -290,14 +309,10 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<String> {
     let (cleanup, has_volumes) = plan(host, Mounts::read()?, failures)?;
     failures.pass_each(cleanup.delete())?;
     failures.pass(converge::clean(&leaving.setup))?;
-    let mut notes =
-        failures.pass(aside.finish())?.flatten().map(|sentence| format!("\n{sentence}")).unwrap_or_default();
+    let mut notes = aside.sentence().map(|sentence| format!("\n{sentence}")).unwrap_or_default();
     failures.pass(files::remove(Path::new(setup::FILE)))?;
     // The record lets a second run finish, so it is removed last, also on the disk.
     failures.pass(durable::sync())?;
-    if failures.messages.is_empty() {
-        failures.pass(Leaving::forget())?;
-    }
     if has_volumes {
         notes += &format!(
             "\nIts local volumes stay in {}, for a restore or a new join. Delete them if you need neither.",
@@ -308,7 +323,7 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<String> {
         let kept: Vec<_> = cleanup.kept.iter().map(|path| path.to_string_lossy()).collect();
         notes += &format!("\nThese are not Trireme's, and stay: {}", kept.join(", "));
     }
-    Ok(notes)
+    Ok((notes, aside))
 }
 
 /// Sets aside the store, and all files with which it can run again.

@@ -57,8 +57,8 @@ pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Resul
             depart(setup, drains.then_some(flags.timeout), steps, handle)?
         }
     };
-    let notes = clean::clean(&leaving, false, steps, handle)?;
-    Ok(format!("\n{} has left the cluster.{notes}\n", leaving.setup.host.name))
+    let cleaned = clean::clean(&leaving, false, steps, handle)?;
+    cleaned.conclude(&format!("{} has left the cluster.", leaving.setup.host.name))
 }
 
 /// Checks the host, and returns whether it has a Node to drain.

@@ -17,7 +17,7 @@ use cluster::{
 };
 use futures::future::join_all;
 use host_base::{
-    DryRun, Error, Result, StepProgress, Steps, consent,
+    DryRun, Error, Result, StepProgress, Steps, conclude, consent,
     os::{durable, exec, files},
 };
 use host_config::{
@@ -97,12 +97,12 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     steps.step("start", |_| converge::start(&setup))?;
     let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
     durable::sync()?;
-    let aside = aside.finish()?.unwrap_or_default();
-    Recovering::finish()?;
-    Ok(format!(
-        "{joining}\n{aside}\nA former master that comes back stops when it reaches this one: run trireme reset there, and \
+    let place = aside.sentence().unwrap_or_default();
+    let text = format!(
+        "{joining}\n{place}\nA former master that comes back stops when it reaches this one: run trireme reset there, and \
          join it again. For one that does not come back, run trireme remove HOST here.\n"
-    ))
+    );
+    conclude(&text, || aside.finish().and_then(|_| Recovering::finish()))
 }
 
 /// Fails unless this machine is a master that can run its store.

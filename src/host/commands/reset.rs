@@ -54,13 +54,14 @@ pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Resul
             Leaving { setup, departure }
         }
     };
-    let notes = clean::clean(&leaving, flags.force, steps, handle)?;
+    let cleaned = clean::clean(&leaving, flags.force, steps, handle)?;
     if Setup::exists() {
         return Err(Error::Refused(format!(
-            "this host is not reset, and units that could not be removed start again at its next boot.{notes}"
+            "this host is not reset, and units that could not be removed start again at its next boot.{}",
+            cleaned.notes
         )));
     }
-    Ok(format!("\nThis host no longer belongs to a cluster.{notes}\n"))
+    cleaned.conclude("This host no longer belongs to a cluster.")
 }
 
 /// Checks the host, and finds out whether it is a copy of another.

@@ -27,7 +27,7 @@ use cluster::{
     info::ClusterInfo,
     probe::{Server, server_at},
 };
-use host_base::{Consent, Error, Result, StepProgress, Steps, consent, steps};
+use host_base::{Consent, Error, Result, StepProgress, Steps, conclude, consent, steps};
 use host_config::{
     components::{API_PORT, url},
     setup::Setup,
@@ -95,7 +95,7 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
         ))
     })?;
     unfinished::finish()?;
-    Journal::finish().map(|()| text)
+    conclude(&text, Journal::finish)
 }
 
 fn confirm(is_needed: bool, flags: &RestoreFlags, what: &str) -> Result<()> {
@@ -126,7 +126,8 @@ fn roll_back(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<Str
     let what = "This stops the restored cluster, sets its data aside, and returns to the data from before the restore.";
     confirm(phase == Phase::Installed && !journal.is_rolling_back, flags, what)?;
     let restored = swap::roll_back(&mut journal, steps)?;
-    Ok(text::rolled_back(&journal, phase, restored))
+    let text = text::rolled_back(&journal, phase, restored.sentence());
+    conclude(&text, || restored.finish().and_then(|_| journal.forget()))
 }
 
 /// Starts the restored master, and returns the message for the operator.

@@ -18,8 +18,8 @@ use cluster::{
     ca_transfer,
 };
 use host_base::{
-    Consent, Error, Result, Steps,
-    os::{address, files},
+    Consent, Error, Result, Steps, conclude,
+    os::{address, durable, files},
     steps,
 };
 use host_config::{
@@ -141,7 +141,8 @@ pub(crate) fn takeover(
     let text = start(&setup, steps, handle)?;
     // The old control plane's flags are the cluster's own: a reset must not remove them from config.yaml.
     files::remove(Path::new(request::ADDED_FLAGS_FILE))?;
-    unfinished::finish().map(|()| text)
+    durable::sync()?;
+    conclude(&text, unfinished::forget)
 }
 
 /// Starts the components, and returns the message for the operator.

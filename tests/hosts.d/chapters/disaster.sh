@@ -94,7 +94,8 @@ step "--check changes nothing" only_checked
 step "a damaged snapshot, a worker and missing consent are refused" wrong_restores
 step "a killed restore blocks other commands, and is taken back" eval 'killed_after "the store, certificates" h1 trireme restore --force /shared/saved &&
     refused "is unfinished" on h1 trireme restore --force --to-time latest && refused "is unfinished" on h1 trireme init &&
-    killed_at_each_step h1 trireme restore --roll-back --force && [ "$(files)" = "$before" ] && until_true 30 has configmap/early configmap/later'
+    record=/var/lib/trireme/unfinished-restore.json killed_at_each_step h1 trireme restore --roll-back --force &&
+    [ "$(files)" = "$before" ] && until_true 30 has configmap/early configmap/later'
 step "a restore to a relative time is killed at each step" eval 'killed_after "stop" h1 trireme restore --force --to-time $((ago = SECONDS - moment))s &&
     sleep 5 && killed_at_each_step h1 trireme restore --force --to-time ${ago}s && works'
 step "the host's own files and the volume are as they were" own_files_are_kept

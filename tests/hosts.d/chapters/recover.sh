@@ -35,7 +35,8 @@ step "h3 joins again" eval 'join_node h3 $master && k create configmap before &&
 step "h1 is cut off, and the others go on" eval 'cable h1 nomaster && until_true 30 writes h2 --request-timeout=2s'
 step "a half-recovered master does not start" eval 'killed_after "set aside a copy" h1 trireme recover --force &&
     on h1 systemctl start trireme && until_true 10 eval "on h1 journalctl -u trireme | grep \"recover was interrupted\""'
-step "h1: trireme recover, killed at each step" eval 'killed_at_each_step h1 trireme recover --force | tee "$work/output"'
+step "h1: trireme recover, killed at each step" eval 'record=/var/lib/trireme/recovering killed_at_each_step h1 trireme recover --force |
+    tee "$work/output"'
 step "it has its data, and a copy of the former store" eval 'k get configmap before && grep "set aside in" "$work/output" &&
     on h1 sh -c "ls /var/lib/trireme-set-aside/*-recover/store/member/identity"'
 step "the former masters reach it, and stop" eval 'cable h1 master br0 && until_true 40 stopped h2 && until_true 40 stopped h3'

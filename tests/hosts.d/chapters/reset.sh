@@ -77,10 +77,10 @@ step "h1: trireme init" join_node h1 trireme init
 step "a join that was killed before its start is taken back" eval 'early_join && on h2 trireme reset --force && cleaned h2'
 step "h2: trireme join" join_node h2 $(on h1 trireme token create)
 step "a pod uses the disks" pod
-step "h2: trireme leave, killed at each step" killed_at_each_step h2 trireme leave --force
+record=/etc/trireme/leaving.json step "h2: trireme leave, killed at each step" killed_at_each_step h2 trireme leave --force
 step "nothing of it is left" eval 'cleaned h2 && on h2 test ! -e /var/lib/trireme -a ! -e /var/lib/trireme-set-aside'
 step "a mount that is in the way is named, and nothing changes" in_the_way
-step "h1: trireme reset, killed at each step" eval 'killed_at_each_step h1 trireme reset --force | tee "$work/output"'
+record=/etc/trireme/leaving.json step "h1: trireme reset, killed at each step" eval 'killed_at_each_step h1 trireme reset --force | tee "$work/output"'
 step "the operator's disks, links and files are there" theirs
 step "the cluster's files and the pods' logs are not" cleaned h1
 step "the store and the keys are set aside" set_aside

@@ -134,25 +134,23 @@ pub(super) fn check_roll_back(journal: &Journal, handle: &Handle) -> Result<()> 
     handle.block_on(joined.ensure_stopped(now.host.address))
 }
 
-/// Returns the host to its state before the restore. Returns the sentence that says where the restored state is.
-pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<Option<String>> {
+/// Returns the host to its state before the restore. Returns the restored state, which is set aside.
+pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<SetAside> {
     if let Some(now) = Setup::read().ok().filter(|now| now.cluster.token == journal.setup.cluster.token) {
         journal.joined = now.other_masters();
     }
     journal.is_rolling_back = true;
     journal.reach(journal.phase)?;
-    let mut restored = None;
+    let mut aside = SetAside::begin_in(Path::new(ROLL_BACK_PARENT), "roll-back")?;
     if journal.phase >= Phase::Cleared {
         if journal.phase == Phase::Installed {
             let stop = if journal.was_master { converge::stop } else { converge::clean };
             steps.step("stop", |_| stop(&journal.setup))?;
         }
-        restored = steps.step("set aside the restored files", |_| {
-            let mut aside = SetAside::begin_in(Path::new(ROLL_BACK_PARENT), "roll-back")?;
+        steps.step("set aside the restored files", |_| {
             journal.replaced.iter().chain(&journal.edited).try_for_each(|file| aside.take(file))?;
             aside.take_store(&journal.setup.host.paths.store)?;
-            journal.reach(Phase::Stopped)?;
-            aside.finish()
+            journal.reach(Phase::Stopped)
         })?;
     }
     steps.step("put back the former files", |_| {
@@ -163,6 +161,5 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<Option<S
     if let Some(former) = Setup::read().ok().filter(|_| journal.was_master) {
         steps.step("start", |_| converge::start(&former))?;
     }
-    durable::sync()?;
-    journal.forget().map(|()| restored)
+    durable::sync().map(|()| aside)
 }
