@@ -2,7 +2,7 @@
 //! request has one of HTTP/1.1 to itself, so that a repeated request need not wait behind a dead server.
 //!
 //! Invariant: a request whose response does not begin is ended, and its connection gets no later request. TCP shows only that
-//! the load balancer lives: after a reload, HAProxy's former process keeps a request to a dead master for a quarter of an hour.
+//! the load balancer lives, and one without health checks keeps a request to a dead master for a quarter of an hour.
 
 #[cfg(test)]
 mod tests;

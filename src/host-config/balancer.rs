@@ -208,7 +208,8 @@ fn master_config(addresses: &[IpAddr], masters: &[Master], host: &Host) -> Balan
         servers: servers(masters),
         authority: host.paths.config.join("pki/ca.crt"),
         timeouts: Timeouts::MASTER,
-        // After a reload for changed masters, the old process gets time to finish its connections.
+        // After a reload for changed masters, the old process gets time to finish its connections. It runs no
+        // health checks, so the agent closes its connections to lost masters.
         global: "  user haproxy\n  group haproxy\n  hard-stop-after 30m\n",
     }
 }
@@ -259,6 +260,8 @@ pub const KEEPALIVED_UNIT: &str = "trireme-keepalived.service";
 const HAPROXY_STATE: &str = "/run/trireme-haproxy.state";
 /// The commands that write that file. 0.2.0 leaves a drop-in alone, so keepalived still follows HAProxy after a rollback.
 pub const HAPROXY_DROP_IN: &str = "/etc/systemd/system/trireme-haproxy.service.d/keepalived.conf";
+/// HAProxy's master CLI, in the unit's runtime directory.
+pub const HAPROXY_SOCKET: &str = "/run/trireme-haproxy/master.sock";
 pub const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
 pub const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
 
@@ -287,8 +290,10 @@ pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
         )
     };
     let haproxy = format!(
-        "Type=notify\nExecStart=/usr/sbin/haproxy -Ws -f {HAPROXY_CONFIG}\nExecReload=/usr/sbin/haproxy -c -q -f \
-         {HAPROXY_CONFIG}\nExecReload=/bin/kill -USR2 $MAINPID\nKillMode=mixed\nSuccessExitStatus=143\n"
+        "Type=notify\nRuntimeDirectory=trireme-haproxy\nRuntimeDirectoryMode=0700\n\
+         ExecStart=/usr/sbin/haproxy -Ws -f {HAPROXY_CONFIG} -S {HAPROXY_SOCKET}\n\
+         ExecReload=/usr/sbin/haproxy -c -q -f {HAPROXY_CONFIG}\nExecReload=/bin/kill -USR2 $MAINPID\n\
+         KillMode=mixed\nSuccessExitStatus=143\n"
     );
     let run = "/run/trireme-keepalived";
     // HAProxy may have started with the unit of an earlier release.

@@ -33,6 +33,39 @@ logs() { # the API server reaches every kubelet
 
 leads() { prints "^$1_" k get lease kube-controller-manager --namespace kube-system --output 'jsonpath={.spec.holderIdentity}'; } # leads HOST
 
+# Runs as `ENDPOINT FILE TIMEOUT`. Keeps connections to the endpoint busy until the file exists, and prints how they have ended.
+busy='
+import http.client, os, ssl, sys, time
+from concurrent.futures import ThreadPoolExecutor
+def ask(connection):
+    connection.request("GET", "/version")
+    connection.getresponse().read()
+    return connection
+def use(connection):
+    try:
+        while not os.path.exists(sys.argv[2]):
+            time.sleep(0.2)
+            ask(connection)
+        return "answered"
+    except TimeoutError:
+        return "hung"
+    except (OSError, http.client.HTTPException):
+        return "closed"
+tls = ssl._create_unverified_context()
+connections = [ask(http.client.HTTPSConnection(sys.argv[1], 6443, timeout=int(sys.argv[3]), context=tls)) for _ in range(30)]
+print("connected", flush=True)
+print(*sorted(set(ThreadPoolExecutor(30).map(use, connections))))'
+
+connect_before_reload() { # HAProxy's former process on h1 has busy connections to every master
+    serve python3 -c "$busy" $endpoint "$work/enough" $((10 * slowness)) && until_true 20 grep -x connected "$work/served.log" &&
+        prints "inet $endpoint/" on h1 ip address && on h1 systemctl reload trireme-haproxy &&
+        until_true 10 eval '[ "$(on h1 pgrep --count --uid haproxy)" -ge 2 ]'
+}
+
+only_lost_ones_closed() { # none of these connections has hung, and those to the other masters still work
+    touch "$work/enough" && until_true 20 grep -x 'answered closed' "$work/served.log" || { cat "$work/served.log"; false; }
+}
+
 clean() { # clean HOST: no unit, container or Node of it is left
     on "$1" sh -c '! systemctl cat trireme && ! systemctl cat kubelet && ! pgrep -x httpd' && refused "not found" k get node "$1"
 }
@@ -47,13 +80,15 @@ step "h3: trireme leave, no request fails" polled app_polled h1 on h3 trireme le
 step "its pod has moved" until_true 20 moved_from h3
 step "nothing of it is left" clean h3
 master=$(on h1 trireme token create --master)
-# The join reloads HAProxy. Its former process keeps the standbys' connections to h2 open when h2 is lost.
+# The join reloads HAProxy. Its former process has the standbys' connections to h2 when h2 is lost.
 step "h2 leads the controllers" eval 'on h1 systemctl restart trireme && until_true 30 leads h2'
 step "h3 joins again, and gets a pod" eval 'join_node h3 $master && spread'
 
+step "a client connects, and HAProxy reloads" connect_before_reload
 step "a master that answers is not removed" refused "still answers" on h1 trireme remove h2
 step "h2 is lost: trireme remove" eval 'lose_power h2 && until_true 60 on h1 trireme remove h2'
 step "its Node is deleted, and its pod replaced" until_true 30 eval 'master_nodes h1 h3 && moved_from h2'
+step "only the client's connections to h2 were closed" only_lost_ones_closed
 step "h2 is repaired and reset" eval 'boot h2 && on h2 trireme reset --force && clean h2'
 step "h2 joins again, and gets a pod" eval 'join_node h2 $master && spread && until_true 30 well'
 
