@@ -139,10 +139,11 @@ async fn loopback_loop() {
 }
 
 async fn balancer_loop() {
+    let mut closed = balancer::Closed::new();
     let mut last_error = String::new();
     loop {
         tokio::time::sleep(balancer::POLL_INTERVAL).await;
-        warn_once(balancer::close_stale_sessions().await, &mut last_error);
+        warn_once(balancer::close_stale_sessions(&mut closed).await, &mut last_error);
     }
 }
 

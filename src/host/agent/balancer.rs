@@ -6,6 +6,7 @@
 //! The commands are those of HAProxy's master CLI. `shutdown sessions server` would be shorter, but a former process refuses it.
 
 use std::{
+    collections::HashSet,
     io::{self, ErrorKind},
     net::SocketAddr,
     time::Duration,
@@ -35,10 +36,15 @@ struct Server {
     is_down: bool,
 }
 
-pub(super) async fn close_stale_sessions() -> Result<()> {
+/// The sessions that have been closed, by PID and ID. HAProxy still lists such a session while it has data for the server.
+pub(super) type Closed = HashSet<(u32, String)>;
+
+pub(super) async fn close_stale_sessions(closed: &mut Closed) -> Result<()> {
     let work = async {
-        for pid in former_processes(&ask("show proc").await?) {
-            close_sessions_of(pid).await?;
+        let pids = former_processes(&ask("show proc").await?);
+        closed.retain(|(pid, _)| pids.contains(pid));
+        for pid in pids {
+            close_sessions_of(pid, closed).await?;
         }
         Ok(())
     };
@@ -54,16 +60,18 @@ fn is_away(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | BrokenPipe)
 }
 
-async fn close_sessions_of(pid: u32) -> io::Result<()> {
+async fn close_sessions_of(pid: u32, closed: &mut Closed) -> io::Result<()> {
     let current = servers(&ask("@1 show servers state masters").await?);
     let listing = ask(&format!("@!{pid} show sess")).await?;
     for server in servers(&ask(&format!("@!{pid} show servers state masters")).await?) {
-        let ids = sessions(&listing, &server.name);
+        let mut ids = sessions(&listing, &server.name);
+        ids.retain(|&id| !closed.contains(&(pid, id.into())));
         if ids.is_empty() || !is_lost(&server, &current).await {
             continue;
         }
-        for id in &ids {
+        for &id in &ids {
             ask(&format!("@!{pid} shutdown session {id}")).await?;
+            closed.insert((pid, id.into()));
         }
         tracing::info!(
             server = server.name,
