@@ -36,6 +36,9 @@ fn create(root: &Path) -> Sandbox {
 }
 
 fn reaches(sandbox: &Sandbox, from: &str, to: &str) -> bool {
+    // A ping would wait for an earlier ping's unanswered ARP lookup, and fail with it.
+    let flush = ["neighbour", "flush", "dev", "eth0", "nud", "incomplete"];
+    assert!(sandbox.command(from, "ip").unwrap().args(flush).status().unwrap().success());
     let address = sandbox.host(to).unwrap().address.to_string();
     let mut command = sandbox.command(from, "busybox").unwrap();
     command.args(["ping", "-c", "1", "-W", "1", &address]).output().unwrap().status.success()
