@@ -34,6 +34,8 @@ pub struct Packet<'a> {
     pub to: Host,
     /// The packet's content.
     pub kind: PacketKind,
+    /// The size of its data.
+    pub bytes: usize,
     /// Whether it goes from the client to the server.
     pub is_request: bool,
     /// The packet's connection.
@@ -155,12 +157,18 @@ impl World {
     }
 
     /// Decides the fate of a packet. For one that arrives, also returns the time that it takes.
-    fn route(&mut self, flow: &Flow, is_request: bool, kind: PacketKind) -> (Verdict, Duration) {
+    fn route(
+        &mut self,
+        flow: &Flow,
+        is_request: bool,
+        kind: PacketKind,
+        bytes: usize,
+    ) -> (Verdict, Duration) {
         let (from, to) = if is_request { (flow.client, flow.server) } else { (flow.server, flow.client) };
         if !self.hosts[from.0].is_on || !self.hosts[to.0].is_on {
             return (Verdict::Drop, Duration::ZERO);
         }
-        let packet = Packet { from, to, kind, is_request, flow };
+        let packet = Packet { from, to, kind, bytes, is_request, flow };
         let mut latency = self.random.random_range(self.network.latency.clone().unwrap_or(DEFAULT_LATENCY));
         if from == to {
             latency = LOOPBACK_LATENCY;
@@ -179,7 +187,7 @@ impl World {
 
     /// The time that a control packet or an acknowledgement takes; `None` if it is lost.
     fn transit(&mut self, flow: &Flow, is_request: bool, kind: PacketKind) -> Option<Duration> {
-        let (fate, latency) = self.route(flow, is_request, kind);
+        let (fate, latency) = self.route(flow, is_request, kind, 0);
         (!matches!(fate, Verdict::Drop | Verdict::Reset)).then_some(latency)
     }
 }

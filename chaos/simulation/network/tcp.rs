@@ -154,8 +154,11 @@ impl World {
     }
 
     fn transmit_segment(&mut self, id: EndId, flow: &Flow, segment: Segment) {
-        let kind = if matches!(segment, Segment::Data(_)) { PacketKind::Data } else { PacketKind::Control };
-        match self.route(flow, id.is_client, kind) {
+        let (kind, bytes) = match &segment {
+            Segment::Data(data) => (PacketKind::Data, data.len()),
+            _ => (PacketKind::Control, 0),
+        };
+        match self.route(flow, id.is_client, kind, bytes) {
             (Verdict::Reset, _) => {
                 [id, id.peer()].into_iter().for_each(|id| self.fail(id, ErrorKind::ConnectionReset))
             }
