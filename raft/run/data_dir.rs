@@ -8,12 +8,12 @@ use crate::{
     maintenance::corruption,
     metrics::Metrics,
     network::transport::Transport,
-    storage::log::Log,
-    types::PeerNode,
+    storage::log::{Log, repair},
+    types::{LogId, PeerNode},
     work::mutant,
 };
 use platform::disk::OpenGuard;
-use std::{path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 type Opened = (Log, Arc<StateMachine>, Applier, Identity);
 
@@ -32,15 +32,15 @@ pub(crate) fn open(
     if !corruption::may_start(&folder, config.flags.force_new_cluster).map_err(disk)? {
         return Err(Error::Differs { path: path.clone() });
     }
-    let log = Log::open(&folder.join("log"), move |took| metrics.fsync(took)).map_err(disk)?;
     let (machine, applier) = StateMachine::open(&folder, config.flags.max_cluster_level).map_err(disk)?;
-    log.hold_guard(until_closed.clone());
-    machine.engine.hold_guard(until_closed);
+    machine.engine.hold_guard(until_closed.clone());
+    let applied = machine.saved().applied;
+    let log = open_log(&folder.join("log"), applied, &metrics).map_err(disk)?;
+    log.hold_guard(until_closed);
     let last = log.last().map_err(disk)?;
     let vote = log.vote().map_err(disk)?;
     // Only entry 0 is written before the first vote, so later entries without a vote mean that data was lost.
     let lacks_vote = vote.is_none() && last.is_some_and(|last| last.index > 0);
-    let applied = machine.saved().applied;
     let behind = applied > last;
     // The log is purged only after the state is on disk, so a state older than the purge has lost data.
     let lacks_state = applied < log.purged().map_err(disk)?;
@@ -58,6 +58,20 @@ pub(crate) fn open(
         tracing::warn!("--force-new-cluster: this member is now the only member of its cluster");
     }
     Ok((log, machine, applier, identity))
+}
+
+/// Opens the log, after a repair if it lacks only entries that the state has applied.
+fn open_log(path: &Path, applied: Option<LogId>, metrics: &Metrics) -> io::Result<Log> {
+    let open = || {
+        let metrics = metrics.clone();
+        Log::open(path, move |took| metrics.fsync(took))
+    };
+    match open() {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData && repair::close_hole(path, applied)? => {
+            open()
+        }
+        opened => opened,
+    }
 }
 
 /// Sets the cluster ID and member ID from the data directory, the flags or, when joining, the peers. Returns
@@ -107,20 +121,4 @@ pub(super) async fn check_kept_during(path: &Path, wait: impl Future<Output = ()
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::fs;
-
-    #[tokio::test]
-    async fn a_store_that_is_deleted_on_a_full_disk_does_not_restart() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path();
-        check_kept_during(path, async {}).await.expect("the disk may be full at the first start");
-        let folder = identity::folder(path);
-        fs::create_dir_all(folder.join("log")).unwrap();
-        fs::write(folder.join("log/CURRENT"), "").unwrap();
-        check_kept_during(path, async {}).await.unwrap();
-        let checked = check_kept_during(path, async { fs::remove_dir_all(&folder).unwrap() }).await;
-        assert!(matches!(checked, Err(Error::Deleted { .. })), "{checked:?}");
-    }
-}
+mod tests;

@@ -6,6 +6,7 @@
 //! - After a failed write the member stops, because it is unknown which bytes are on disk.
 //! - The log has no gaps; this is checked at startup.
 
+pub(crate) mod repair;
 mod writer;
 
 use crate::{
@@ -77,8 +78,8 @@ impl Log {
         path: &Path,
         fsync: impl Fn(std::time::Duration) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let engine = engine::open(path, &[META, LOG], Usage::Log)?;
-        let marker = Marker::open(&path.with_extension("mark"))?;
+        let engine = open_database(path)?;
+        let marker = open_marker(path)?;
         let first = check(&engine, &marker.mark)?;
         let shared = Arc::new(Shared {
             tail: RwLock::default(),
@@ -182,6 +183,14 @@ impl Log {
         self.send(make(done))?;
         waiter.await.map_err(|_| self.shared.failure.stopped())?
     }
+}
+
+fn open_database(path: &Path) -> io::Result<Engine> {
+    engine::open(path, &[META, LOG], Usage::Log)
+}
+
+fn open_marker(path: &Path) -> io::Result<Marker> {
+    Marker::open(&path.with_extension("mark"))
 }
 
 fn read_meta<T: Frozen>(engine: &Engine, key: &[u8]) -> io::Result<Option<T>> {

@@ -215,8 +215,10 @@ impl Database for RocksDb {
     }
 
     fn delete_files_before(&self, family: ColumnFamily, to: &[u8]) -> io::Result<()> {
+        // RocksDB includes the end of this range.
+        let Some(last) = key_before(to) else { return Ok(()) };
         self.db
-            .delete_file_in_range_cf(&self.handle(family)?, &[][..], to)
+            .delete_file_in_range_cf(&self.handle(family)?, &[][..], &last[..])
             .map_err(|error| self.failed(error))
     }
 
@@ -270,6 +272,12 @@ fn log_options(options: &mut Options) {
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_recycle_log_file_num(0);
     options.set_max_total_wal_size(MAX_WAL_BYTES);
+}
+
+/// A key before `key`, with no other of the length of `key` between the two.
+fn key_before(key: &[u8]) -> Option<Vec<u8>> {
+    let (last, head) = key.split_last()?;
+    Some(head.iter().copied().chain(last.checked_sub(1)).collect())
 }
 
 fn from_key(key: &[u8]) -> rocksdb::IteratorMode<'_> {
@@ -402,6 +410,23 @@ mod tests {
             bytes[at] ^= 0x40;
             std::fs::write(&table, bytes).unwrap();
             assert_eq!(open(folder.path(), PARTS[0]).err(), Some(kind), "{place} bytes before the end");
+        }
+    }
+
+    #[test]
+    fn a_file_that_ends_at_the_bound_is_not_deleted() {
+        for key in [5_u64, 255, 256] {
+            let folder = tempfile::tempdir().unwrap();
+            let engine = open(folder.path(), PARTS[0]).unwrap();
+            let mut batch = engine.batch();
+            batch.put("p", &key.to_be_bytes(), b"v").unwrap();
+            batch.write().unwrap();
+            engine.compact_range("p").unwrap();
+            let is_kept = |to: u64| {
+                engine.delete_files_before("p", &to.to_be_bytes()).unwrap();
+                engine.get("p", &key.to_be_bytes()).unwrap().is_some()
+            };
+            assert_eq!([key, key + 1].map(is_kept), [true, false], "{key}");
         }
     }
 
