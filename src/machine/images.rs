@@ -49,13 +49,13 @@ pub fn ensure<E: From<Error>>(
 ) -> std::result::Result<(), E> {
     fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
     let busybox = Path::new(BUSYBOX);
-    done(&cached_archive(&folder.join("pause.tar"), busybox, || shell(PAUSE, PAUSE_SCRIPT, &[]))?)?;
+    done(&cached_archive(&folder.join("pause.tar"), busybox, || shell(busybox, PAUSE, PAUSE_SCRIPT, &[]))?)?;
     if demo {
         done(&cached_archive(&folder.join("web-1.tar"), busybox, || {
-            shell(WEB_1, WEB_SCRIPT, &["VERSION=1"])
+            shell(busybox, WEB_1, WEB_SCRIPT, &["VERSION=1"])
         })?)?;
         done(&cached_archive(&folder.join("web-2.tar"), busybox, || {
-            shell(WEB_2, WEB_SCRIPT, &["VERSION=2"])
+            shell(busybox, WEB_2, WEB_SCRIPT, &["VERSION=2"])
         })?)?;
     }
     done(&cached_archive(&folder.join("dns.tar"), binary, || dns(folder, binary))?)
@@ -80,11 +80,12 @@ fn cached_archive(path: &Path, input: &Path, make: impl FnOnce() -> Result<Image
 }
 
 /// A BusyBox image that runs `script`.
-fn shell(name: &str, script: &str, environment: &[&str]) -> Result<Image> {
-    let program = fs::read(BUSYBOX).map_err(Error::file("read", BUSYBOX))?;
+fn shell(busybox: &Path, name: &str, script: &str, environment: &[&str]) -> Result<Image> {
+    let program = fs::read(busybox).map_err(Error::file("read", busybox))?;
     let mut tar = base();
     tar.file("bin/busybox", 0o755, &program);
-    let list = exec::run(BUSYBOX, &["--list"])?;
+    add_libraries(&mut tar, busybox)?;
+    let list = exec::run(&busybox.to_string_lossy(), &["--list"])?;
     for applet in list.lines().filter(|a| *a != "busybox") {
         tar.link(&format!("bin/{applet}"), "busybox");
     }
@@ -102,11 +103,16 @@ fn dns(folder: &Path, binary: &Path) -> Result<Image> {
     };
     let _ = fs::remove_file(&stripped);
     tar.file("usr/bin/trireme", 0o755, &program?);
-    for library in libraries(binary)? {
+    add_libraries(&mut tar, binary)?;
+    Ok(Image::new(DNS, tar, &["/usr/bin/trireme", "dns"], &[]))
+}
+
+fn add_libraries(tar: &mut Tar, program: &Path) -> Result<()> {
+    for library in libraries(program)? {
         let bytes = fs::read(&library).map_err(Error::file("read", &library))?;
         tar.file(library.trim_start_matches('/'), 0o755, &bytes);
     }
-    Ok(Image::new(DNS, tar, &["/usr/bin/trireme", "dns"], &[]))
+    Ok(())
 }
 
 /// The folders and files that all images share.
@@ -125,4 +131,17 @@ fn libraries(binary: &Path) -> Result<Vec<String>> {
     let listed = exec::output("ldd", &[binary])?;
     let path = |line: &str| line.split_whitespace().find(|w| w.starts_with('/')).map(str::to_string);
     Ok(listed.text.lines().filter_map(path).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Debian's default BusyBox is linked dynamically, as `echo` is.
+    #[test]
+    fn a_dynamic_busybox_gets_its_libraries() {
+        let archive = shell(Path::new("/bin/echo"), PAUSE, PAUSE_SCRIPT, &[]).unwrap().archive();
+        let library = b"/libc.so.6\0";
+        assert!(archive.windows(library.len()).any(|name| name == library));
+    }
 }

@@ -16,14 +16,9 @@ pub(crate) struct Machine {
     containerd: Child,
 }
 
-const NEEDED: [&str; 6] = [
-    "/usr/bin/containerd",
-    "/usr/bin/ctr",
-    "/usr/sbin/runc",
-    "/usr/lib/cni/bridge",
-    "/bin/busybox",
-    "/usr/bin/nsenter",
-];
+/// Each package of containerd brings runc, but not at the same path.
+const NEEDED: [&str; 5] =
+    ["/usr/bin/containerd", "/usr/bin/ctr", "/usr/lib/cni/bridge", "/bin/busybox", "/usr/bin/nsenter"];
 
 fn sh(script: &str) -> String {
     let output = Command::new("sh").args(["-ec", script]).output().expect("sh runs");
