@@ -251,6 +251,8 @@ lower_package() { # /shared/lower.deb is this build with a lower version
     dpkg-deb --raw-extract "$package" "$work/files" && relabelled lower 's/^Version: .*/&~lower/'
 }
 
+previous_is_0_x() { dpkg --compare-versions "$(dpkg-deb --field "$TRIREME_PREVIOUS" Version)" lt 1.0.0; }
+
 upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
     local version host
     version=$(on h1 dpkg-deb --field "/shared/$1.deb" Version) && on h1 trireme upgrade --ssh "$ssh" "/shared/$1.deb" || return 1

@@ -4,7 +4,7 @@
 #     TRIREME_STORY    a file with some of those lines, to run instead
 #     TRIREME_RELEASE  with the value previous, the hosts begin with the last release also in a story without an upgrade
 #
-# With release 0.2.0, the files tests/stories/*.txt must fail at their restores.
+# With TRIREME_RELEASE and the package of 0.2.0, the files tests/stories/*.txt must fail at their restores.
 
 . tests/hosts.d/operations.sh
 
@@ -110,8 +110,10 @@ keeps_writing() {
 
 has_one_node() { [[ $(nodes) != *' '* ]]; }
 
+stays_on_0_x() { [ -n "${TRIREME_RELEASE:-}" ] && previous_is_0_x; } # without standbys, and without the API on loopback
+
 keeps_standby() {
-    [ -z "${TRIREME_RELEASE:-}" ] || return 0
+    if stays_on_0_x; then return 0; fi
     until_true 120 line_after keeper-0 "$kept" && kept=$(line_after keeper-0 "$kept") &&
         { has_one_node || until_true 120 standby_reaches "$EPOCHREALTIME"; }
 }
@@ -167,7 +169,7 @@ promises() { # promises FORMER-TUNNEL
     observer=${cluster[servers]%% *}
     until_true 90 each api_answers ${cluster[servers]} && until_true 180 each has_settings $(members) && until_true 90 has_nodes &&
         until_true 90 pods_connect && until_true 120 keeps_writing && keeps_standby && until_true 120 doctor_is_true &&
-        keeps_records && is_encrypted "$1" && { [ -n "${TRIREME_RELEASE:-}" ] || each has_loopback_api $(nodes); }
+        keeps_records && is_encrypted "$1" && { stays_on_0_x || each has_loopback_api $(nodes); }
 }
 
 # The story
@@ -199,8 +201,8 @@ step "init: ${cluster[family]}, endpoint ${cluster[endpoint]}, tunnel ${cluster[
 for host in $(members | except h1); do step "join_host $host" join_host "$host"; done
 step "an application" application
 step "it writes to its volume" until_true 90 keeps_writing
-# The last release has faults that the upgrade corrects.
-if [ $release = previous ]; then step "a first record" first_record; else step "    the promises" promises none; fi
+# Release 0.2.0 has faults that the upgrade corrects.
+if [ $release = previous ] && previous_is_0_x; then step "a first record" first_record; else step "    the promises" promises none; fi
 for line in "${lines[@]:1}"; do
     tunnel=${cluster[tunnel]}
     read_step "$line"
