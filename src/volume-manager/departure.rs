@@ -110,7 +110,9 @@ pub fn restores(host: &str, claims: &[Resident]) -> String {
          name; trireme volume move then takes them elsewhere. If its disk is lost:"
     );
     notice(&heading, claims, |Resident { namespace, name, last_backup, has_standby }| match last_backup {
-        _ if *has_standby => format!("trireme volume failover {name} --namespace {namespace}"),
+        _ if *has_standby => format!(
+            "trireme volume failover {name} --namespace {namespace}    # gives up the writes that its standby lacks"
+        ),
         Some(backup) => format!(
             "trireme volume restore {name} --namespace {namespace}    # its backup of {:.0}",
             backup.time

@@ -16,7 +16,7 @@ use meta::rules::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use volume_model::{BackupRef, DEFAULT_MAX_LAG, Failure, Former, Phase, Record, Source, Standby, Transition};
+use volume_model::{BackupRef, Failure, Former, Phase, Record, Source, Standby, Transition};
 
 use super::context::{is_conflict, update};
 
@@ -26,7 +26,7 @@ pub const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 pub const FAILOVER_AFTER: &str = "trireme.io/failover-after";
 /// Annotation of a claim or of its StorageClass: whether the volume has a standby.
 pub const STANDBY: &str = "trireme.io/standby";
-/// Annotation of a claim or of its StorageClass: the writes that a failover may lose without a person's consent.
+/// Annotation of a claim or of its StorageClass: the standby's lag up to which it takes over without a person.
 pub const MAX_LAG: &str = "trireme.io/standby-max-lag";
 /// Annotation of a volume: its [`BackupRef`].
 pub const LAST_BACKUP: &str = "trireme.io/last-backup";
@@ -189,7 +189,7 @@ pub(super) fn max_lag(
     match setting(MAX_LAG).map(str::parse::<Period>) {
         _ if !is_wanted => Ok(None),
         _ if is_forbidden => Err("its StorageClass forbids standbys".into()),
-        None => Ok(Some(DEFAULT_MAX_LAG)),
+        None => Ok(Some(Duration::ZERO)),
         Some(Ok(period)) => Ok(Some(period.duration)),
         Some(Err(why)) => Err(format!("the annotation {MAX_LAG}: {why}")),
     }
@@ -298,7 +298,10 @@ mod tests {
         };
         let replicated = || Some(json!({STANDBY: "true", MAX_LAG: "5m"}));
         assert_eq!(check(json!({}), Some(json!({}))), Ok(None));
-        assert_eq!(check(json!({}), None), Ok(Some(60)));
+        assert_eq!(check(json!({}), None), Ok(Some(0)));
+        assert_eq!(check(json!({STANDBY: "true"}), Some(json!({}))), Ok(Some(0)));
+        assert_eq!(check(json!({}), Some(json!({STANDBY: "true"}))), Ok(Some(0)));
+        assert_eq!(check(json!({MAX_LAG: "0"}), replicated()), Ok(Some(0)));
         assert_eq!(check(json!({}), replicated()), Ok(Some(300)));
         assert_eq!(check(json!({MAX_LAG: "20s\n"}), replicated()), Ok(Some(20)));
         assert_eq!(check(json!({STANDBY: "False"}), replicated()), Ok(None));

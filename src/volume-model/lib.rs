@@ -9,6 +9,7 @@
 pub mod backups;
 pub mod disk;
 mod mutant;
+mod outage;
 mod plan;
 mod protection;
 mod record;
@@ -19,8 +20,9 @@ mod simulation;
 mod step;
 mod world;
 
+pub use outage::{Outage, extent_of_loss, outage};
 pub use plan::{newer_copy, plan};
-pub use protection::{DEFAULT_MAX_LAG, protection};
+pub use protection::protection;
 pub use record::{BackupRef, Failure, Former, Part, Phase, Record, Source, Stage, Standby, Transition};
 pub use request::{Wanted, cancel, choose_backup, failover, request};
 pub use step::{Job, Step};

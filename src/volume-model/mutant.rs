@@ -27,6 +27,8 @@ pub(crate) enum Mutant {
     PromotesPartialCopy,
     /// The standby of a former copy counts as that of the current one.
     IgnoresEpoch,
+    /// A claim for which nobody has set a lag accepts the loss of a minute's writes.
+    AssumesLag,
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use meta::rules::local_volume::Location;
 use crate::{
     Pod, Record, Step, Volume, World,
     disk::{Label, Relabel},
+    outage,
     request::{drain, recovery},
 };
 
@@ -41,8 +42,7 @@ pub fn plan(world: &World) -> Vec<Step> {
         let home = &volume.record.at.host;
         let is_lost = world.is_lost(volume) || world.is_abandoned(volume);
         let wanted = if is_lost && newer_copy(world, volume).is_none() {
-            recovery(world, volume)
-                .map_err(|why| format!("the volume is lost on node {home}, and is not restored: {why}"))
+            recovery(world, volume).map_err(|why| unrecovered(world, volume, &why))
         } else if let due @ [_, ..] = &settle::plan(world, volume)[..] {
             if !adds_standby(volume, due) || std::mem::take(&mut may_begin) {
                 steps.extend_from_slice(due);
@@ -62,6 +62,18 @@ pub fn plan(world: &World) -> Vec<Step> {
         }
     }
     steps
+}
+
+/// The report on a volume that does not get other data by itself.
+fn unrecovered(world: &World, volume: &Volume, why: &str) -> String {
+    let home = &volume.record.at.host;
+    match outage(world, volume) {
+        Some(outage) => format!("the pods wait for the volume on node {home}: {why}. {}", outage.advice),
+        None if world.is_lost(volume) => {
+            format!("the volume is lost on node {home}, and is not restored: {why}")
+        }
+        None => format!("the pods wait for the volume on node {home}: {why}"),
+    }
 }
 
 fn adds_standby(volume: &Volume, steps: &[Step]) -> bool {

@@ -6,13 +6,13 @@ use jiff::Timestamp;
 use meta::rules::local_volume::Kind;
 
 use crate::{
-    Site, Volume, World,
+    Outage, Site, Volume, World, outage,
     replication::{Replication, Span, common_moment},
     request::{MAX_REASONS, available, listed},
 };
 
-/// The writes that a failover may lose, unless a claim says otherwise.
-pub const DEFAULT_MAX_LAG: Duration = Duration::from_secs(60);
+/// The lag beyond which a claim counts as unprotected, unless a user has set another.
+const HEALTHY_LAG: Duration = Duration::from_secs(60);
 /// The lowest limit that a standby keeps between two cycles.
 const MIN_MAX_LAG: Duration = Duration::from_secs(10);
 
@@ -123,18 +123,21 @@ pub(crate) fn candidates<'a>(world: &'a World, volume: &Volume) -> Result<Vec<(D
     }
 }
 
-/// The node on which a claim's pods would start by themselves if its own died now. The error says why there is none.
+/// The node on which a claim's pods could go on with recent data if its own died now. The error says why there is none.
 /// It names no figure that changes, because it is stored in the claim. `None` if the claim wants no standby.
 #[must_use]
 pub fn protection<'a>(world: &World, volume: &'a Volume) -> Option<Result<&'a str, String>> {
     let claim = volume.claim.as_ref()?;
+    if let Some(Outage { cause, advice }) = outage(world, volume) {
+        return Some(Err(format!("{cause}. {advice}")));
+    }
     match &claim.setting_error {
         Some(why) => Some(Err(why.clone())),
-        None => volume.max_lag().map(|limit| check_protection(world, volume, limit)),
+        None => volume.wants_standby().then(|| check_protection(world, volume)),
     }
 }
 
-fn check_protection<'a>(world: &World, volume: &'a Volume, max_lag: Duration) -> Result<&'a str, String> {
+fn check_protection<'a>(world: &World, volume: &'a Volume) -> Result<&'a str, String> {
     let host = check_standby(world, volume)?;
     let group = world.group(volume);
     if let Some(other) = group.iter().find(|other| other.record.standby_host() != Some(host)) {
@@ -146,8 +149,7 @@ fn check_protection<'a>(world: &World, volume: &'a Volume, max_lag: Duration) ->
     let moment = world
         .standby_moment(&group)
         .ok_or_else(|| format!("the first copy to node {host} is not complete"))?;
-    // With a limit of 0, a person decides on every failover.
-    let max_lag = if max_lag.is_zero() { DEFAULT_MAX_LAG } else { max_lag };
+    let max_lag = volume.accepted_lag().unwrap_or(HEALTHY_LAG);
     if max_lag < MIN_MAX_LAG {
         return Err(format!("a standby cannot keep a lag of {max_lag:?}: accept at least {MIN_MAX_LAG:?}"));
     }
@@ -174,9 +176,7 @@ fn check_standby<'a>(world: &World, volume: &'a Volume) -> Result<&'a str, Strin
     listed(world, &at.host).map_err(|why| format!("the volume is on node {}, and {why}", at.host))?;
     if !world.is_present(at) {
         return Err(match world.standby_moment(&[volume]) {
-            Some(_) => {
-                "the volume's folder is missing: to use the standby, run trireme volume failover".into()
-            }
+            Some(_) => "the volume's folder is missing".into(),
             None => "the volume has no data yet".into(),
         });
     }

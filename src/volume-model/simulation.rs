@@ -73,6 +73,7 @@ fn planted_bugs_are_found() {
         (Mutant::AcknowledgesBeforeSync, "incomplete snapshot"),
         (Mutant::PromotesPartialCopy, "incomplete snapshot"),
         (Mutant::IgnoresEpoch, "its current copy did not have"),
+        (Mutant::AssumesLag, "without anyone's consent"),
     ];
     for (mutant, rule) in bugs {
         PLANTED.set(Some(mutant));

@@ -16,9 +16,10 @@ use crate::{
     Failure, Job, Phase, Record, Transition,
     backups::{Catalog, Subject},
     disk::{Folder, Inventory, Label, Presence, Role},
+    mutant::Mutant,
 };
 
-/// The time for which a node is down before its volumes fail over to their standbys.
+/// The time for which a node is down before its volumes fail over to their standbys, or ask for a person.
 const FAILOVER_DELAY: Duration = Duration::from_secs(10);
 
 /// The state of a cluster's local volumes at one time.
@@ -80,7 +81,8 @@ pub struct Claim {
     pub wants_directory: bool,
     /// The time for which its node may be down before a backup takes the place of its data.
     pub failover_after: Option<Duration>,
-    /// The writes that a failover to its standby may lose without a person's consent; `None` if it wants no standby.
+    /// The lag of its standby up to which it fails over without a person. It is zero, for never, unless a user has set it;
+    /// `None` if the claim wants no standby.
     pub max_lag: Option<Duration>,
     /// The fault in its settings for a standby.
     pub setting_error: Option<String>,
@@ -147,6 +149,18 @@ impl Volume {
 
     pub(crate) fn max_lag(&self) -> Option<Duration> {
         self.claim.as_ref().filter(|claim| !claim.is_ephemeral)?.max_lag
+    }
+
+    /// The lag that a user has accepted for a failover without a person.
+    pub(crate) fn accepted_lag(&self) -> Option<Duration> {
+        let lag = self.max_lag()?;
+        if lag.is_zero() { Mutant::AssumesLag.is_on().then_some(Duration::from_secs(60)) } else { Some(lag) }
+    }
+
+    /// Whether a person has agreed to older data: by the claim's settings, or by restoring the cluster on a new host.
+    pub(crate) fn accepts_loss(&self) -> bool {
+        let accepts_backup = self.claim.as_ref().is_some_and(|claim| claim.failover_after.is_some());
+        self.accepted_lag().is_some() || accepts_backup || self.record.is_in_doubt
     }
 
     /// Whether its claim asks for a standby.

@@ -47,6 +47,7 @@ start_bucket() { s3 && shell "s3.bucket.create -name backups"; }
 uid_of() { k get pod "$1-0" --output 'jsonpath={.metadata.uid}'; }
 is_ready() { until_true 120 k wait --for condition=Ready "node/$1" --timeout 1s; }
 protection() { k get pvc "$1" --output 'jsonpath={range .status.conditions[?(@.type=="trireme.io/Protected")]}{.status} {.message}{end}'; }
+events() { k get events --field-selector "involvedObject.name=$1,reason=$2" --output 'jsonpath={range .items[*]}{.message}{"\n"}{end}'; } # events OBJECT REASON
 is_unprotected() { until_true 60 prints "^False .*$2" protection "$1"; } # is_unprotected CLAIM REASON
 
 plain_class() {

@@ -136,7 +136,7 @@ move_volume() { # the writer prints each line that it has synced
     trireme volume move --yes --node "${cluster[volume]}" data-writer-0 && wait $! && written=$(tail -1 "$work/written")
 }
 
-# The keeper is a second writer. Its volume has a standby, so many operations change its node.
+# The keeper is a second writer. Its volume has a standby and accepts a lag, so many operations change its node.
 keeper_node() { k get pod keeper-0 --output 'jsonpath={.spec.nodeName}'; }
 keeper_left() { until_true 120 differs_from "$1" keeper_node && running keeper-0; } # keeper_left HOST
 

@@ -1,10 +1,10 @@
-//! Checks that the claims which want a standby are protected, and reports their lags.
+//! Checks that the claims which want a standby are protected, names the choice for those that wait, and reports their lags.
 
 use host_base::{Result, printable};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Api;
 use volume_manager::{context::list, standbys::condition, survey::Survey};
-use volume_model::{World, protection};
+use volume_model::{Outage, World, outage, protection};
 
 use super::{
     context::{Cluster, Context},
@@ -30,7 +30,10 @@ fn evaluate(world: &World) -> Outcome {
     for volume in world.volumes.values() {
         let claim = volume.claim_name();
         lags.extend(world.lag(volume).map(|lag| (lag, claim)));
-        if let Some(Err(why)) = protection(world, volume) {
+        if let Some(Outage { cause, advice }) = outage(world, volume) {
+            let what = printable(&format!("the pods of the claim {claim} wait: {cause}"));
+            outcome.problems.push(problem(&volume.record.at.host, what, None, printable(&advice)));
+        } else if let Some(Err(why)) = protection(world, volume) {
             let what = printable(&format!("the claim {claim} is unprotected: {why}"));
             outcome.problems.push(problem(&volume.record.at.host, what, None, RETRY));
         }

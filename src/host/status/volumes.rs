@@ -228,31 +228,36 @@ fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -
     let (mut outcome, mut unknown, mut last_reason) = (Outcome::default(), BTreeSet::new(), String::new());
     for (volume, state) in states {
         let path = format!("{LOCAL_VOLUMES}/{}", volume.at.folder);
-        let (what, remedy) = match state {
+        let has_standby = notes::record(volume.object).is_some_and(|record| record.standby().is_some());
+        let command = if has_standby { "trireme volume failover" } else { "trireme volume restore" };
+        let (what, remedy): (String, String) = match state {
             Ok(State::Present) => continue,
-            Ok(State::Full) => {
-                ("is full".into(), "raise the claim's spec.resources.requests.storage, or delete files")
-            }
+            Ok(State::Full) => (
+                "is full".into(),
+                "raise the claim's spec.resources.requests.storage, or delete files".into(),
+            ),
             Ok(State::PartlyBackedUp(files)) => (
                 format!("is backed up without {files}"),
-                "replace the subvolumes with plain directories, or turn the claim's backups off",
+                "replace the subvolumes with plain directories, or turn the claim's backups off".into(),
             ),
             Ok(State::Kept) => (
                 "was deleted, and its node keeps the data only for a while".into(),
-                "start a pod with the claim, which takes them back",
+                "start a pod with the claim, which takes them back".into(),
             ),
             Ok(State::Missing) => (
                 format!("is missing: there is no folder {path}"),
-                "mount its disk, put the folder back, or run trireme volume restore; its pods wait for that",
+                format!("mount its disk, put the folder back, or run {command}; its pods wait for that"),
             ),
             Ok(State::NotMounted) => (
                 format!("is on a disk that is not mounted: {path}"),
-                "mount the disk there; its pods wait for that",
+                "mount the disk there; its pods wait for that".into(),
             ),
             Ok(State::WithoutNode) => (
                 format!("is on a host that has no Node; its data may still be in {path} there"),
-                "run systemctl restart kubelet there, or join that host again under its name if it has left. If its \
-                 disk is lost, run trireme volume restore",
+                format!(
+                    "run systemctl restart kubelet there, or join that host again under its name if it has left. If its \
+                     disk is lost, run {command}"
+                ),
             ),
             Err(why) => {
                 unknown.insert(&volume.at.host);
@@ -260,7 +265,7 @@ fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -
                 continue;
             }
         };
-        outcome.problems.push(volume.problem(&what, remedy));
+        outcome.problems.push(volume.problem(&what, &remedy));
     }
     if !unknown.is_empty() {
         let hosts = some_of(&Vec::from_iter(unknown));

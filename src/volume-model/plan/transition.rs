@@ -149,6 +149,13 @@ impl Planner<'_> {
         if self.transition.is_automatic && is_back && !Mutant::IgnoresReturn.is_on() {
             return Some(format!("node {} is back with newer data", part.from.host));
         }
+        // The setting was withdrawn, or a master of release 1.0 has begun the failover without one.
+        if let Some(volume) = world.claimed(&part.volume)
+            && self.transition.is_automatic
+            && !volume.accepts_loss()
+        {
+            return Some(format!("the claim {} accepts no loss of writes", volume.claim_name()));
+        }
         let is_due = match self.transition.stage {
             // The node may have changed during the copy.
             Stage::Copying => self.copy().is_ok(),

@@ -1,4 +1,6 @@
 //! The transitions to a standby: with every write when a node is drained, and with the data of one moment when it dies.
+//!
+//! Invariant: a standby that may lack writes takes over only at a person's request, or by a setting that a user has made.
 
 use std::time::Duration;
 
@@ -7,7 +9,6 @@ use jiff::Timestamp;
 use super::{Member, is_switching, listed, place, request};
 use crate::{Site, Source, Transition, Volume, World};
 
-const BY_HAND: &str = "To use the standby anyway, run trireme volume failover";
 /// The time for which a standby's node is down before a backup is restored instead.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -57,11 +58,10 @@ pub(super) fn recovery(world: &World, volume: &Volume) -> Result<Transition, Str
     for member in &group {
         moment_on(world, member, host)?;
     }
-    let moment = world
-        .standby_moment(&group)
-        .ok_or_else(|| format!("the standbys of its pod's claims are of different moments. {BY_HAND}"))?;
+    let moment =
+        world.standby_moment(&group).ok_or("the standbys of its pod's claims are of different moments")?;
     for member in group.iter().filter(|member| !replaces_backup(world, member, moment)) {
-        check_loss(world, member, moment).map_err(|why| format!("{why}. {BY_HAND}"))?;
+        check_loss(world, member, moment)?;
     }
     world.pods_of(&volume.name).next().ok_or("no pod needs the volume yet")?;
     let members: Vec<Member<'_>> =
@@ -102,22 +102,23 @@ fn replaces_backup(world: &World, volume: &Volume, moment: Timestamp) -> bool {
     world.is_lost(volume) && newest().is_some_and(|backup| backup.time <= moment)
 }
 
-/// Checks that a volume's pods have stopped, and that they wrote for no longer after `moment` than its claim accepts.
+/// Checks that a volume's machine is silent, and was last heard no longer after `moment` than a user has accepted. A
+/// machine that is cut off looks like a dead one, so even a standby without lag may lack writes.
 fn check_loss(world: &World, volume: &Volume, moment: Timestamp) -> Result<(), String> {
     let home = &volume.record.at.host;
-    let max_lag = volume.max_lag().filter(|_| world.is_abandoned(volume));
-    let max_lag =
-        max_lag.ok_or_else(|| format!("the claim {} does not fail over yet", volume.claim_name()))?;
-    let silent_since = world.standby_report(volume).and_then(|report| report.silent_since);
-    let answered = match (silent_since, world.sites.get(home)) {
-        (Some(since), _) | (None, Some(&Site::Absent(since))) => since,
-        _ => {
-            return Err(format!("the machine {home} still answers, so its pods may be running. Turn it off"));
-        }
+    let claim = volume.claim_name();
+    if !world.is_abandoned(volume) {
+        return Err(format!("the claim {claim} does not fail over yet"));
+    }
+    let ((Some(silent_since), _) | (None, Some(&Site::Absent(silent_since)))) =
+        (world.silent_since(volume), world.sites.get(home))
+    else {
+        return Err(format!("the machine {home} still answers, so its pods may be running"));
     };
-    let renewed = world.nodes.get(home).and_then(|node| node.renewed);
-    let lag = answered.max(renewed.unwrap_or(answered)).duration_since(moment);
-    if max_lag.is_zero() || lag.is_positive() && lag.unsigned_abs() > max_lag {
+    let max_lag =
+        volume.accepted_lag().ok_or_else(|| format!("the claim {claim} accepts no loss of writes"))?;
+    let lag = world.last_answer(volume, silent_since).duration_since(moment);
+    if lag.is_positive() && lag.unsigned_abs() > max_lag {
         return Err(format!(
             "the standby has the data of {moment:.0}, and may lack {} s of writes, whereas the claim accepts {} s",
             lag.as_secs(),

@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 use super::{
     Checked,
     rules::{Data, Judge},
-    standbys::{MAX_LAG, Replica},
+    standbys::Replica,
 };
 use crate::{
     Claim, Job, Phase, Pod, Record, Site, Source, Volume, World,
@@ -91,6 +91,8 @@ pub(super) struct Cluster {
     pub(super) reached: BTreeSet<&'static str>,
     /// Whether claims may ask for standbys.
     pub(super) has_standbys: bool,
+    /// The percentage of those for which a user sets a lag.
+    pub(super) lag_percent: u32,
     is_logged: bool,
     counter: u64,
 }
@@ -121,6 +123,7 @@ impl Cluster {
             judge: Judge::default(),
             reached: BTreeSet::new(),
             has_standbys: seed % 2 == 1,
+            lag_percent: if seed % 4 == 1 { 100 } else { 40 },
             is_logged,
             counter: 1,
         }
@@ -284,7 +287,7 @@ impl Cluster {
         let phase = if is_clone { Phase::Filling(Source::Claim) } else { Phase::Open };
         let record =
             Record { phase, ..Record::new(Location { host: host.into(), folder: format!("{name}.image") }) };
-        let max_lag = (self.has_standbys && self.chance(85)).then_some(MAX_LAG);
+        let max_lag = (self.has_standbys && self.chance(85)).then(|| self.draw_lag());
         let failover_after =
             self.chance(if max_lag.is_some() { 20 } else { 80 }).then_some(Duration::from_secs(10));
         let claim = Some(Claim {

@@ -8,7 +8,6 @@ use rand::Rng;
 use super::{
     Checked,
     cluster::{APPS, Cluster, HOSTS, Power},
-    standbys::MAX_LAG,
 };
 use crate::{
     Phase, Source, Volume, Wanted,
@@ -107,8 +106,9 @@ impl Cluster {
     }
 
     fn toggle_standby(&mut self, volume: &Volume, _: &str) -> Option<()> {
-        let claim = self.store.volumes.get_mut(&volume.name)?.claim.as_mut().filter(|_| self.has_standbys)?;
-        claim.max_lag = claim.max_lag.xor(Some(MAX_LAG));
+        let lag = self.has_standbys.then(|| self.draw_lag())?;
+        let claim = self.store.volumes.get_mut(&volume.name)?.claim.as_mut()?;
+        claim.max_lag = claim.max_lag.xor(Some(lag));
         Some(())
     }
 

@@ -164,6 +164,7 @@ impl Cluster {
                     let data = self
                         .read(&part.to)
                         .ok_or_else(|| format!("{} is switched before its data are there", part.volume))?;
+                    self.check_consent(transition, part, data)?;
                     self.check_standby(transition, part, data)?;
                     let is_chosen = !transition.is_automatic && part.source != Source::Present;
                     if part.source == Source::Present && self.judge.uninformed.contains(&part.from) {
@@ -181,6 +182,19 @@ impl Cluster {
             _ => {}
         }
         Ok(())
+    }
+
+    /// No confirmed write is discarded without a person's request, a user's setting, or a restore on a new host.
+    fn check_consent(&self, transition: &Transition, part: &Part, data: Data) -> Checked {
+        let volume = &self.store.volumes[&part.volume];
+        let has_setting = volume.claim.as_ref().is_some_and(|claim| {
+            claim.failover_after.is_some() || claim.max_lag.is_some_and(|lag| !lag.is_zero())
+        });
+        let has_consent = !transition.is_automatic || has_setting || volume.record.is_in_doubt;
+        let seen = self.judge.seen.get(&part.volume).copied().unwrap_or_default();
+        require(has_consent || self.judge.follows(data, seen), || {
+            format!("{} goes back from {seen:?} to {data:?} without anyone's consent", part.volume)
+        })
     }
 
     fn note_switch(&mut self, transition: &Transition, part: &Part) {

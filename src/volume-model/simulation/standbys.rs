@@ -17,7 +17,7 @@ use crate::{
     replication::{Intake, Replication, Span, advance, common_moment},
 };
 
-pub(super) const MAX_LAG: Duration = Duration::from_secs(15);
+const MAX_LAG: Duration = Duration::from_secs(15);
 
 /// The content of a standby's image.
 #[derive(Debug, Default)]
@@ -42,6 +42,11 @@ impl Replica {
 }
 
 impl Cluster {
+    /// The lag of a claim that asks for a standby: a user's, or none.
+    pub(super) fn draw_lag(&mut self) -> Duration {
+        if self.chance(self.lag_percent) { MAX_LAG } else { Duration::ZERO }
+    }
+
     pub(super) fn replication(&self, at: &Location) -> Replication {
         let stored = &self.disks[at];
         match &stored.label {

@@ -10,7 +10,6 @@
 other() { if [ "$1" = h2 ]; then echo h3; else echo h2; fi; }
 has_standby() { gives "True the standby is on node $(other "$(node_of db)")" protection "$1"; }
 is_protected() { until_true 90 has_standby "$1"; }
-events() { k get events --field-selector "involvedObject.name=$1,reason=$2" --output 'jsonpath={range .items[*]}{.message}{"\n"}{end}'; }
 are_protected() { each is_protected db data log; }
 
 postgres() {
@@ -123,7 +122,7 @@ without_kubelet() {
 
 lagging() { # a nested subvolume ends the cycles
     local from begun=$EPOCHREALTIME
-    from=$(node_of db) && k annotate pvc db trireme.io/standby-max-lag=15s && inside db btrfs subvolume create /mnt/nested &&
+    from=$(node_of db) && k annotate --overwrite pvc db trireme.io/standby-max-lag=15s && inside db btrfs subvolume create /mnt/nested &&
         is_unprotected db "contains the Btrfs subvolume" && doctor_says "default/db is unprotected" && sleep 25 && goes_on && lose_power "$from" &&
         echo "$((${begun%.*} - 15)) $EPOCHREALTIME" >>"$work/losses" && until_true 90 prints "the claim accepts 15 s" events db VolumeUnavailable &&
         prints "its standby's data of" volume failover db --yes && runs_on "$(other "$from")" && has_returned "$from"
@@ -172,6 +171,7 @@ step "the lag is in volume list, doctor and the metrics" shows_lag
 step "the standby refuses all but its volume's node" admits_only_its_node
 step "a volume whose node is up does not fail over" refused "run trireme volume move" volume failover db --yes
 for number in $(seq "${TRIREME_DRAINS:-20}"); do step "drain $number" drained; done
+step "the claims accept the loss of a minute's writes" k annotate pvc db data log trireme.io/standby-max-lag=1m
 for number in $(seq "${TRIREME_CUTS:-50}"); do step "power cut $number" unplugged; done
 ! wants hurry || step "a node is turned off right after its drain" drained_and_unplugged
 ! wants masters || step "an outage of the masters stops neither the pod nor its standby" without_masters

@@ -70,7 +70,7 @@ application() {
 writer() { # writer NAME HOST HAS-STANDBY: it appends a numbered, random line to its volume twice a second
     sed "s/NAME/$1/g; s/HOST/$2/; s/STANDBY/$3/" <<'END' | apply
 {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: NAME}, spec: {selector: {matchLabels: {app: NAME}},
-  volumeClaimTemplates: [{metadata: {name: data, annotations: {trireme.io/standby: 'STANDBY'}},
+  volumeClaimTemplates: [{metadata: {name: data, annotations: {trireme.io/standby: 'STANDBY', trireme.io/standby-max-lag: 1m}},
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 64Mi}}}}],
   template: {metadata: {labels: {app: NAME}}, spec: {terminationGracePeriodSeconds: 1,
     affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [

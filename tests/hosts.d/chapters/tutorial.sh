@@ -9,6 +9,7 @@ with_packages btrfs-progs curl openssl restic sudo
 
 block() { # block NUMBER LANGUAGE: that block of the page, with this network's addresses and bucket, and without questions
     example tutorial "$@" | sed "s|YOUR_ID|backup|; s|YOUR_SECRET|$secret|; s|my-backups|backups|; s|^trireme apply|& --yes|
+        s|^ssh -t admin@[0-9.]* \(.* volume failover .*\)|ssh admin@${address[$observer]} \1 --yes|
         s|https://s3.example.com|https://$gateway:8334\n    s3-ca-file: /shared/ca.crt|"
 }
 
@@ -37,12 +38,16 @@ backed_up() { follow 5 && append 3 cluster.yaml && follow 6 && prints '\bverifie
 unplugged() {
     lost=$(shop_node) || return 1
     if [ "$lost" = h1 ]; then observer=h2; fi
-    lose_power "$lost" && follow 8 | tee "$work/orders" && gives $'oars\nsails' head -2 "$work/orders" && differs_from "$lost" shop_node
+    lose_power "$lost" && prints "gives up all writes after" follow 8
 }
 
-returned() { boot "$lost" && until_true 240 follow 9 && until_true 60 prints Released k get pv; }
+failed_over() {
+    follow 9 && follow 10 | tee "$work/orders" && gives $'oars\nsails' head -2 "$work/orders" && differs_from "$lost" shop_node
+}
 
-step "the page has no other commands than those below" has_blocks 9 sh
+returned() { boot "$lost" && until_true 240 follow 11 && until_true 60 prints Released k get pv; }
+
+step "the page has no other commands than those below" has_blocks 11 sh
 step "and no other files" has_blocks 3 yaml
 installer=make_bare hosts h1 h2 h3 h5
 step "a bucket, Traefik's image and the package" surroundings
@@ -51,5 +56,6 @@ step "2. the shop" deployed
 step "3. an order over HTTPS" published
 step "4. the backups" backed_up
 step "5. an order that no backup has" prints '^sails$' follow 7
-target=60 step "the shop's host loses power, and both orders are there" unplugged
+target=60 step "the shop's host loses power, and the claim names the choice" unplugged
+step "after the failover, both orders are there" failed_over
 step "the host returns, and trireme doctor finds nothing" returned

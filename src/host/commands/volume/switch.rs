@@ -200,6 +200,9 @@ fn describe(world: &World, part: &Part) -> String {
     }
     let mut text =
         format!("The claim {claim} gets {source}, on node {}. Its pods no longer see later writes.", to.host);
+    if let Source::Standby(moment) = source {
+        text.extend(volume_model::extent_of_loss(world, volume, *moment).map(|extent| format!(" {extent}.")));
+    }
     let (Source::Backup(named), Some(Ok(catalog))) = (source, &world.catalog) else { return text };
     let Some(backup) = catalog.find(&named.id) else { return text };
     let size = Quantity::from_bytes(volume.capacity.cast_signed());

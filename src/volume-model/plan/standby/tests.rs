@@ -1,7 +1,9 @@
 //! The cases that the simulation lacks: zones, messages, timers, and machines that are down only in part.
 
 use super::*;
-use crate::{Claim, Node, Pod, Source, disk::Inventory, plan, protection, replication::Span};
+use crate::{
+    Claim, Node, Pod, Source, disk::Inventory, failover, outage, plan, protection, replication::Span,
+};
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
@@ -133,6 +135,93 @@ fn a_failover_needs_a_silent_machine_a_small_lag_and_the_end_of_self_fencing() {
         check(Some(1000), Node { fences_after: Some(Duration::from_secs(20)), ..Node::default() }),
         "[]"
     );
+}
+
+fn set_lag(world: &mut World, seconds: u64) {
+    world.volumes.get_mut("v").unwrap().claim.as_mut().unwrap().max_lag = Some(Duration::from_secs(seconds));
+}
+
+/// A protected volume whose node has last answered 4 s after its standby's moment, and is now in this state.
+fn after_outage(max_lag: u64, site: Site) -> World {
+    let mut world = cluster();
+    set_lag(&mut world, max_lag);
+    assert_eq!(protect(&mut world).unwrap(), "n2");
+    let standby = standby(&world);
+    folder(&mut world, &standby).replication.silent_since = Some(at(1004));
+    world.sites.insert("n1".into(), site);
+    world.now = at(100_000);
+    world
+}
+
+const COMMAND: &str = "run trireme volume failover db --namespace shop on a master";
+
+/// The event and the condition of a volume for which nothing else is planned.
+fn messages(world: &mut World) -> [String; 2] {
+    let steps = settle(world);
+    let [Step::Report(_, event)] = &steps[..] else { panic!("{steps:?}") };
+    [event.clone(), protection(world, &world.volumes["v"]).unwrap().unwrap_err()]
+}
+
+#[test]
+fn without_a_users_lag_the_pods_wait_and_the_claim_names_the_command_and_its_cost() {
+    for site in [Site::Silent(at(1020)), Site::Absent(at(1020))] {
+        let mut world = after_outage(0, site);
+        for text in messages(&mut world) {
+            let cost = "gives up all writes after 1970-01-01T00:16:40Z. Node n1 last answered 4 s after";
+            assert!(text.contains(COMMAND) && text.contains(cost), "{text}");
+        }
+        let volume = &world.volumes["v"];
+        assert_eq!(volume.record.transition, None);
+        let record = volume.record.beginning(failover(&world, volume).unwrap());
+        world.volumes.get_mut("v").unwrap().record = record;
+        assert!(
+            matches!(&settle(&mut world)[..], [Step::Copy(job)] if job.source == Source::Standby(at(1000)))
+        );
+        assert!(outage(&world, &world.volumes["v"]).is_none());
+    }
+}
+
+#[test]
+fn the_messages_stay_the_same_while_a_node_reaches_only_its_standby() {
+    let mut world = after_outage(0, Site::Silent(at(1020)));
+    let standby = standby(&world);
+    let [first, second] = [2000, 2005].map(|second| {
+        let report = &mut folder(&mut world, &standby).replication;
+        report.silent_since = None;
+        report.spans = vec![Span { from: at(second), to: at(second) }];
+        messages(&mut world)
+    });
+    assert_eq!(first, second);
+    assert!(first.iter().all(|text| text.contains("still answers") && text.contains(COMMAND)), "{first:?}");
+}
+
+#[test]
+fn a_missing_folder_waits_for_a_person_whatever_the_lag() {
+    let empty = Site::Up { ready_since: Some(at(0)), is_cordoned: false, inventory: Inventory::default() };
+    let mut world = after_outage(60, empty);
+    assert_eq!(settle(&mut world), []);
+    let why = protection(&world, &world.volumes["v"]).unwrap().unwrap_err();
+    assert!(why.contains("is missing") && why.contains(COMMAND) && why.ends_with("00:16:40Z"), "{why}");
+}
+
+#[test]
+fn a_failover_that_no_setting_allows_is_given_up_until_a_pod_has_followed() {
+    for is_promoted in [false, true] {
+        let mut world = after_outage(60, Site::Silent(at(1020)));
+        let [Step::Copy(job)] = &settle(&mut world)[..] else { panic!("no failover has begun") };
+        if is_promoted {
+            world.outcomes.insert(job.clone(), Ok(()));
+            settle(&mut world);
+            assert_eq!(world.volumes["v"].record.at.host, "n2");
+        }
+        set_lag(&mut world, 0);
+        settle(&mut world);
+        world.now = at(200_000);
+        assert!(messages(&mut world)[0].contains("accepts no loss of writes"));
+        let volume = &world.volumes["v"];
+        assert_eq!((&*volume.record.at.host, &volume.record.transition), ("n1", &None));
+        assert!(failover(&world, volume).is_ok());
+    }
 }
 
 #[test]
