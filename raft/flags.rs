@@ -3,6 +3,10 @@
 //! [`Config::new`] checks every URL, combination of files and number; its errors name the flag. `run.rs`
 //! opens the files and ports.
 
+mod retention;
+
+pub(crate) use retention::Retention;
+
 use crate::{
     certificates,
     error::{FlagError, invalid_flag},
@@ -101,7 +105,8 @@ pub struct Flags {
     /// Maximum time that a follower waits for the leader before it starts an election, in milliseconds.
     #[arg(long, env = "ETCD_ELECTION_TIMEOUT", default_value_t = 1000)]
     pub election_timeout: u64,
-    /// Raise the NOSPACE alarm and refuse writes when keys and values exceed this size. 0 means 2 GiB.
+    /// Report the NOSPACE alarm and refuse writes that add data while the live keys and values reach this size.
+    /// 0 means 2 GiB.
     #[arg(long, env = "ETCD_QUOTA_BACKEND_BYTES", default_value_t = 0)]
     pub quota_backend_bytes: i64,
     /// Number of committed Raft log entries after which a snapshot is taken and older entries are purged.
@@ -111,9 +116,10 @@ pub struct Flags {
     #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_delimiter = ',', action = ArgAction::Set)]
     pub listen_metrics_urls: Vec<String>,
     /// How much history automatic compaction keeps: a duration (a bare number means hours) or a number of
-    /// revisions, depending on --auto-compaction-mode. 0 disables automatic compaction.
-    #[arg(long, env = "ETCD_AUTO_COMPACTION_RETENTION", default_value = "0")]
-    pub auto_compaction_retention: String,
+    /// revisions, depending on --auto-compaction-mode. With or without it, history is compacted when it approaches
+    /// the quota. 0 disables both, and history then counts against the quota.
+    #[arg(long, env = "ETCD_AUTO_COMPACTION_RETENTION")]
+    pub auto_compaction_retention: Option<String>,
     /// Whether --auto-compaction-retention is a duration (`periodic`) or a number of revisions (`revision`).
     #[arg(long, env = "ETCD_AUTO_COMPACTION_MODE", default_value = "periodic", value_parser = ["periodic", "revision"])]
     pub auto_compaction_mode: String,
@@ -207,17 +213,6 @@ impl Flags {
     }
 }
 
-/// How much history automatic compaction keeps.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Retention {
-    /// Automatic compaction is disabled.
-    Off,
-    /// This number of revisions.
-    Revisions(i64),
-    /// The revisions younger than this.
-    Age(Duration),
-}
-
 /// A member in `--initial-cluster`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct PeerConfig {
@@ -287,7 +282,7 @@ impl Config {
             client_urls,
             client_tls: certificates::for_clients(&flags)?,
             peer_tls: certificates::for_peers(&flags)?,
-            retention: retention(&flags)?,
+            retention: retention::retention(&flags)?,
             quota: quota(flags.quota_backend_bytes),
             flags,
         })
@@ -391,25 +386,6 @@ fn this_member(flags: &Flags, peers: &BTreeMap<u64, PeerConfig>) -> Result<u64, 
     Ok(*id)
 }
 
-fn retention(flags: &Flags) -> Result<Retention, FlagError> {
-    let text = flags.auto_compaction_retention.as_str();
-    let number = text.parse::<u64>().ok();
-    let retention = match (flags.auto_compaction_mode.as_str(), number) {
-        (_, Some(0)) => Retention::Off,
-        ("revision", Some(number)) => Retention::Revisions(i64::try_from(number).unwrap_or(i64::MAX)),
-        ("revision", None) => {
-            return invalid_flag("auto-compaction-retention", "must be a number of revisions");
-        }
-        // A number alone means hours, as in etcd.
-        (_, Some(hours)) => Retention::Age(Duration::from_secs(hours.saturating_mul(3600))),
-        (_, None) => match duration(text) {
-            Ok(age) => Retention::Age(age),
-            Err(problem) => return invalid_flag("auto-compaction-retention", problem),
-        },
-    };
-    Ok(retention)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -483,15 +459,5 @@ mod tests {
         let flags = config(twice).unwrap().flags;
         assert_eq!((flags.name.as_str(), flags.client_cert_auth, flags.snapshot_count), ("b", false, 7));
         assert_eq!(flags.listen_client_urls, ["http://127.0.0.1:3"]);
-    }
-
-    #[test]
-    fn retention_is_read_as_etcd_reads_it() {
-        let check =
-            |args: &str, expect: Retention| assert_eq!(config(args).unwrap().retention, expect, "{args}");
-        check("", Retention::Off);
-        check("--auto-compaction-retention=2", Retention::Age(Duration::from_secs(7200)));
-        check("--auto-compaction-retention=5m", Retention::Age(Duration::from_secs(300)));
-        check("--auto-compaction-mode=revision --auto-compaction-retention=9", Retention::Revisions(9));
     }
 }

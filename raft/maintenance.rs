@@ -1,10 +1,12 @@
-//! A member's background tasks: disk space, log size, automatic compaction, corruption checks, upgrades.
+//! A member's background tasks: disk space, log size, the quota, automatic compaction, corruption checks, upgrades.
 //!
 //! None of the tasks ends while the member is healthy.
 
 pub(crate) mod corruption;
 pub(crate) mod disk_space;
 mod log_size;
+mod quota;
+mod reclaim;
 mod upgrade;
 
 use crate::{
@@ -24,6 +26,8 @@ pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
         () = compact(config, node) => Error::Stopped("automatic compaction ended".into()),
         () = disk_space::watch(config, node) => Error::Stopped("the disk space monitor ended".into()),
         () = log_size::watch(path, node, log) => Error::Stopped("the log size monitor ended".into()),
+        () = quota::watch(config, node) => Error::Stopped("the quota monitor ended".into()),
+        () = reclaim::watch(config, node) => Error::Stopped("the reclaiming of disk space ended".into()),
         () = upgrade::watch(node) => Error::Stopped("the cluster level monitor ended".into()),
         source = corruption::watch_files(node, log) => Error::Damaged { path: path.clone(), source },
         () = corruption::watch(node, config.flags.corrupt_check_time) => {
@@ -38,7 +42,7 @@ pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
 /// Automatic compaction, by the leader.
 async fn compact(config: &Config, node: &Node) {
     let (pause, keep) = match config.retention {
-        Retention::Off => return std::future::pending().await,
+        Retention::Off | Retention::Quota => return std::future::pending().await,
         Retention::Revisions(keep) => (Duration::from_secs(300), Some(keep)),
         Retention::Age(age) => (age.min(Duration::from_secs(3600)).max(Duration::from_secs(1)), None),
     };

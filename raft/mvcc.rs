@@ -4,6 +4,7 @@
 //! every member.
 
 pub(crate) mod command;
+pub(crate) mod growth;
 mod index;
 mod key_search;
 mod keys;
@@ -13,4 +14,5 @@ pub(crate) mod record;
 pub(crate) mod revision;
 pub(crate) mod state;
 pub(crate) mod sums;
+pub(crate) mod usage;
 pub(crate) mod watch;

@@ -166,7 +166,6 @@ async fn run_member(
         node.local.machine.wait_applied(committed).await;
         tokio::select! {
             () = clients.serve(&member, &connections.tracker, &connections.stop) => Ok(()),
-            () = member.measure_periodically() => Ok(()),
             () = publish(&config, &node, identity.instance) => Ok(()),
             error = rejoin::detect_removal(&config, &transport, &node.local) => Err(error),
         }

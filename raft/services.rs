@@ -18,4 +18,5 @@ mod kv;
 mod lease;
 mod maintenance;
 pub(crate) mod member;
+mod quota;
 mod watch;

@@ -5,6 +5,10 @@
 //!   nor skips an entry. Batches are not synced: after a crash they are replayed from the log.
 //! - Readers see all of a batch or none of it, and watchers are notified after readers can see it.
 
+mod space;
+
+pub(crate) use space::Space;
+
 use crate::{
     consensus::applier::{self, Applier, Item},
     identity,
@@ -55,6 +59,7 @@ pub(crate) struct StateMachine {
     /// shared, and deleting records takes it exclusively. Never lock it before `inner`.
     removing: Arc<RwLock<()>>,
     hub: Hub,
+    meter: space::Meter,
     applied: watch::Sender<u64>,
     pub(crate) copy_mark: CopyMark,
     /// A copy of the removed member IDs, for callers that must not wait for `inner`.
@@ -107,6 +112,7 @@ impl StateMachine {
         let machine = Arc::new(Self {
             removed: RwLock::new(inner.saved.removed.clone()),
             hub: Hub::new(inner.state.revision),
+            meter: space::Meter::default(),
             applied: watch::Sender::new(inner.saved.applied.map_or(0, |id| id.index)),
             copy_mark: CopyMark::new(folder),
             engine,
@@ -119,6 +125,7 @@ impl StateMachine {
             failure: Failure::default(),
             commits: crate::metrics::disk_seconds(),
         });
+        machine.meter.update(&mut machine.write().state);
         machine.scrub(garbage);
         let thread = machine.clone();
         let jobs = work::spawn("apply", move |first, more| applier::run_jobs(&thread, first, more))?;
@@ -302,11 +309,6 @@ impl StateMachine {
         Position { index, revision: inner.state.revision, time: inner.state.time }
     }
 
-    /// Bytes of keys and values on disk, and bytes of them in use.
-    pub(crate) fn size(&self) -> (u64, u64) {
-        self.engine.size(KV)
-    }
-
     /// Hashes the records visible at `revision` (0: the latest), so compaction up to there does not change
     /// the hash. Returns the hash, the hashed revision and the compacted revision.
     pub(crate) fn hash(&self, revision: i64) -> io::Result<Result<(u32, i64, i64), Fault>> {
@@ -373,6 +375,7 @@ impl StateMachine {
         let begun = std::time::Instant::now();
         schema::write(&self.engine, &effects, &inner.saved)?;
         self.commits.observe(begun.elapsed().as_secs_f64());
+        self.meter.update(&mut inner.state);
         let index = inner.saved.applied.map_or(0, |id| id.index);
         if !effects.removed_members.is_empty() {
             self.notify_removed(&inner.saved);
@@ -455,10 +458,9 @@ impl StateMachine {
         identity::record_level(&self.folder, &self.levels, state.level)?;
         let index = saved.applied.map_or(0, |id| id.index);
         *inner = Inner { state, saved };
-        let garbage = {
-            let compacted = inner.state.compacted;
-            inner.state.index.compact(compacted)
-        };
+        let compacted = inner.state.compacted;
+        let garbage = inner.state.index.compact(compacted);
+        self.meter.replace(&mut inner.state);
         let revision = inner.state.revision;
         self.notify_removed(&inner.saved);
         drop(inner);

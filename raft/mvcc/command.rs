@@ -312,7 +312,7 @@ pub(crate) struct Alarm {
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) enum AlarmKind {
-    /// The quota is exceeded. Writes that add data are refused until an operator disarms the alarm.
+    /// All puts and lease grants are refused. Clients can raise it, and members of 1.0.0 do at their quota.
     NoSpace,
     /// Members' data differ. All writes are refused.
     Corrupt,

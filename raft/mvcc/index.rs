@@ -8,6 +8,7 @@ use crate::{
         command::KeyValue,
         keys::Keys,
         revision::{KeyRange, Revision},
+        usage::{Usage, record_bytes},
     },
     work::mutant,
 };
@@ -17,6 +18,9 @@ use bytes::Bytes;
 #[derive(Default)]
 pub(crate) struct Index {
     keys: Keys,
+    pub(crate) usage: Usage,
+    /// The revision of the last compaction. A key that has not changed since has nothing to compact.
+    compacted: i64,
 }
 
 /// The metadata of a key that currently exists.
@@ -54,6 +58,8 @@ pub(crate) struct History {
 struct Point {
     at: Revision,
     deletion: bool,
+    /// What the record counts for.
+    bytes: u32,
 }
 
 impl History {
@@ -80,20 +86,28 @@ impl History {
         self.points[..earlier].last().filter(|point| !point.deletion).map(|point| point.at)
     }
 
-    fn push(&mut self, at: Revision, live: Option<Live>) {
-        self.points.push(Point { at, deletion: live.is_none() });
+    /// The bytes of the current value's record; 0 if the key does not exist.
+    fn bytes(&self) -> u32 {
+        self.points.last().map_or(0, |point| point.bytes)
+    }
+
+    fn push(&mut self, at: Revision, live: Option<Live>, bytes: u32, usage: &mut Usage) {
+        usage.replace(at.main, self.bytes(), bytes);
+        self.points.push(Point { at, deletion: live.is_none(), bytes });
         self.live = live;
     }
 
     /// Drops the changes that no reader at or after `main` can see. A deletion exactly at `main` stays,
-    /// because a watch may still start there.
-    fn compact(&mut self, main: i64, removed: &mut Vec<Revision>) {
+    /// because a watch may still start there. Returns the bytes of the dropped records.
+    fn compact(&mut self, main: i64, removed: &mut Vec<Revision>) -> u64 {
         let superseded = self.points.partition_point(|point| point.at.main <= main).saturating_sub(1);
+        let bytes = self.points[..superseded].iter().map(|point| u64::from(point.bytes)).sum();
         removed.extend(self.points.drain(..superseded).map(|point| point.at));
         let main = main + i64::from(mutant!(CompactsDeletion));
         if self.points.first().is_some_and(|point| point.deletion && point.at.main < main) {
             removed.push(self.points.remove(0).at);
         }
+        bytes
     }
 }
 
@@ -101,6 +115,11 @@ impl Index {
     /// The key's metadata, if it currently exists.
     pub(crate) fn live(&self, key: &[u8]) -> Option<Live> {
         self.keys.get(key)?.live
+    }
+
+    /// What the key's current value counts for; 0 if the key does not exist.
+    pub(crate) fn live_bytes(&self, key: &[u8]) -> u32 {
+        self.keys.get(key).map_or(0, History::bytes)
     }
 
     /// The record of the key's value before a revision, if the key existed and that value is not compacted.
@@ -131,7 +150,7 @@ impl Index {
     }
 
     /// Writes a key. With `lease` `None`, the key keeps its lease.
-    pub(crate) fn put(&mut self, key: &[u8], at: Revision, lease: Option<i64>) -> Written {
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], at: Revision, lease: Option<i64>) -> Written {
         self.keys.change(key, at.main, |history| {
             let (old, before) = (history.live, history.before(at));
             let lease = lease.unwrap_or(old.map_or(0, |old| old.lease));
@@ -139,7 +158,7 @@ impl Index {
                 Some(old) => Live { modified: at, version: old.version + 1, lease, ..old },
                 None => Live { create: at.main, modified: at, version: 1, lease },
             };
-            history.push(at, Some(live));
+            history.push(at, Some(live), record_bytes(key, value), &mut self.usage);
             Written { old, before, live }
         })
     }
@@ -148,7 +167,7 @@ impl Index {
     pub(crate) fn delete(&mut self, key: &[u8], at: Revision) -> Option<Revision> {
         self.keys.change(key, at.main, |history| {
             let before = history.before(at);
-            history.push(at, None);
+            history.push(at, None, 0, &mut self.usage);
             before
         })
     }
@@ -161,17 +180,21 @@ impl Index {
             version: record.version,
             lease: record.lease,
         });
-        self.keys.change(&record.key, at.main, |history| history.push(at, live));
+        let bytes = if live.is_some() { record_bytes(&record.key, &record.value) } else { 0 };
+        self.keys.change(&record.key, at.main, |history| history.push(at, live, bytes, &mut self.usage));
     }
 
     /// Forgets what no reader at or after `main` can see; returns the revisions to remove from disk, in
     /// order.
     pub(crate) fn compact(&mut self, main: i64) -> Vec<Revision> {
         let mut removed = Vec::new();
-        self.keys.retain(|history| {
-            history.compact(main, &mut removed);
+        let mut bytes = 0;
+        self.keys.retain_changed(self.compacted, |history| {
+            bytes += history.compact(main, &mut removed);
             !history.points.is_empty()
         });
+        self.compacted = main;
+        self.usage.compact(main, bytes);
         removed.sort_unstable();
         removed
     }
@@ -188,11 +211,11 @@ mod tests {
     fn sample() -> Index {
         let mut index = Index::default();
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
-        index.put(&a, at(2), None);
-        index.put(&b, at(3), None);
-        index.put(&a, at(4), None);
+        index.put(&a, b"v", at(2), None);
+        index.put(&b, b"v", at(3), None);
+        index.put(&a, b"v", at(4), None);
         index.delete(b"a", at(5));
-        index.put(&a, at(6), Some(9));
+        index.put(&a, b"v", at(6), Some(9));
         index
     }
 
@@ -251,8 +274,8 @@ mod tests {
         let mut compacted = 0;
         for main in 2..6000 {
             match draw(8) {
-                0 | 1 => _ = index.put(&key(10_000 + u64::try_from(main).unwrap()), at(main), None),
-                2..=5 => _ = index.put(&key(draw(2000)), at(main), None),
+                0 | 1 => _ = index.put(&key(10_000 + u64::try_from(main).unwrap()), b"v", at(main), None),
+                2..=5 => _ = index.put(&key(draw(2000)), b"v", at(main), None),
                 _ => {
                     let key = key(draw(2000));
                     if index.live(&key).is_some() {
@@ -263,6 +286,9 @@ mod tests {
             if main % 1500 == 0 {
                 compacted = main - 700;
                 index.compact(compacted);
+                // A pass over all keys finds nothing that the compaction has skipped.
+                index.compacted = 0;
+                assert_eq!(index.compact(compacted), []);
             }
             if main % 50 == 0 {
                 let (start, end) = (key(draw(20_000)), key(draw(20_000)));

@@ -129,12 +129,15 @@ impl Keys {
         self.parts(range).map(|(chunk, part)| chunk.count(part, main)).sum()
     }
 
-    /// Retains the keys for which `keep` returns `true`. `keep` may shorten a history.
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut History) -> bool) {
+    /// Retains the keys for which `keep` returns `true`. `keep` may shorten a history. Chunks without a change
+    /// at or after the revision `since` are retained without a look at their keys.
+    pub(crate) fn retain_changed(&mut self, since: i64, mut keep: impl FnMut(&mut History) -> bool) {
         let mut kept: Vec<Chunk> = Vec::new();
         for mut chunk in std::mem::take(&mut self.chunks) {
             let before = chunk.items.len();
-            chunk.items.retain_mut(|(_, history)| keep(history));
+            if chunk.newest >= since {
+                chunk.items.retain_mut(|(_, history)| keep(history));
+            }
             if chunk.items.len() < before {
                 chunk.head();
             }

@@ -63,7 +63,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Whether writes that add data are refused: the quota is exceeded, or no majority of voters has free
+    /// Whether writes that add data are refused: a `NoSpace` alarm is raised, or no majority of voters has free
     /// disk space. A full disk on a minority of the voters affects only those members.
     pub(crate) fn is_full(&self) -> bool {
         let of_disk = |member: &&u64| {
@@ -305,7 +305,7 @@ impl Write<'_> {
         };
         let at = self.next();
         let lease = if put.ignore_lease { None } else { Some(put.lease) };
-        let Written { old, before, live } = self.state.index.put(&put.key, at, lease);
+        let Written { old, before, live } = self.state.index.put(&put.key, &value, at, lease);
         // A newly created key has no previous value, even if the same revision deleted it first.
         let before = if live.create < at.main { before } else { None };
         lease::attach(&mut self.state.leases, &put.key, old.map_or(0, |old| old.lease), live.lease);

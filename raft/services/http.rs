@@ -68,7 +68,7 @@ fn scrape(member: &Member) -> Response {
 pub(super) fn registry(member: &Member) -> Registry {
     let mut registry = serve::metrics::process_registry();
     let raft = member.node.local.raft.metrics().borrow_watched().clone();
-    let (size, used) = member.node.local.machine.size();
+    let (size, used) = member.sizes();
     let leader = member.node.leader();
     let mut gauge = |name: &str, help: &str, value: i64| {
         let gauge: Gauge = Gauge::default();
@@ -98,7 +98,7 @@ pub(super) fn registry(member: &Member) -> Registry {
     );
     gauge("etcd_server_term", "The current Raft term", number(raft.current_term));
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of keys and values", number(size));
-    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of keys and values in use", number(used));
+    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes that count against the quota", number(used));
     gauge(
         "etcd_debugging_mvcc_current_revision",
         "The current revision",

@@ -4,11 +4,10 @@ use super::{convert, errors, member::Member};
 use crate::{
     consensus::node::NodeError,
     metrics::calls::Method,
-    mvcc::command::{Alarm, AlarmKind, Command, Op, Outcome, Response as CommandResponse, Txn},
+    mvcc::command::{Command, Op, Outcome, Response as CommandResponse, Txn},
 };
 use etcd::pb;
 use prost::Message;
-use std::sync::atomic::Ordering;
 use tonic::{Request, Response, Status};
 
 /// Bytes that etcd adds to a request in its log entry.
@@ -21,32 +20,12 @@ impl Member {
         if bytes > limit {
             return Err(errors::TOO_LARGE.into());
         }
-        self.used.since.fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Raises NOSPACE and fails if the quota is exceeded. The state machine then refuses such writes on all
-    /// members until the alarm is disarmed.
-    async fn check_space(&self) -> Result<(), Status> {
-        if !self.over_quota() {
-            return Ok(());
-        }
-        let alarm = Alarm { kind: AlarmKind::NoSpace, member: self.config.id };
-        if !self.node.local.machine.alarms().contains(&alarm) {
-            self.node.propose(Command::Alarm { alarm, raise: true }).await?;
-            tracing::warn!(
-                quota = self.config.quota,
-                "the data exceed --quota-backend-bytes: writes are refused"
-            );
-        }
-        Err(errors::NO_SPACE.into())
     }
 
     /// Proposes a command. A refusal becomes the client's error.
     pub(super) async fn propose(&self, command: Command) -> Result<(i64, CommandResponse), Status> {
-        if command.grows() {
-            self.check_space().await?;
-        }
+        let _admitted = if command.grows() { Some(self.admit(&command).await?) } else { None };
         let _pending = self.metrics.pending();
         match self.node.propose(command).await {
             Ok(Outcome { revision, result }) => Ok((revision, result?)),

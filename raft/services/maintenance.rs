@@ -8,10 +8,7 @@ use crate::{
     backup::file::Framing,
     consensus::{node::NodeError, state_machine::StateMachine},
     mvcc::command::{Alarm, AlarmKind, Command, Response as Response_},
-    storage::{
-        schema,
-        snapshot::{self, SnapshotData},
-    },
+    storage::snapshot::{self, SnapshotData},
 };
 use bytes::Bytes;
 use etcd::pb;
@@ -27,7 +24,7 @@ impl Member {
     /// The raised alarms of one kind, or all of them.
     async fn alarms(&self, kind: Option<pb::AlarmType>) -> Result<Vec<Alarm>, Status> {
         self.node.linearize().await?;
-        let alarms = self.node.local.machine.alarms().into_iter();
+        let alarms = self.raised_alarms().into_iter();
         Ok(alarms.filter(|alarm| kind.is_none_or(|kind| alarm_type(alarm.kind) == kind)).collect())
     }
 
@@ -38,7 +35,7 @@ impl Member {
         }
     }
 
-    /// Disarms a member's alarms of one kind. The member raises a disk alarm again if its disk is still full.
+    /// Disarms a member's alarms of one kind. An alarm for a full disk or for the quota stays while its cause does.
     async fn disarm(&self, kind: pb::AlarmType, member: u64) -> Result<Vec<Alarm>, Status> {
         let mut lifted = Vec::new();
         for alarm in self.alarms(Some(kind)).await?.into_iter().filter(|alarm| alarm.member == member) {
@@ -55,13 +52,13 @@ impl Member {
 
     fn status_response(&self) -> pb::StatusResponse {
         let metrics = self.node.local.raft.metrics().borrow_watched().clone();
-        let (size, used) = self.node.local.machine.size();
+        let (size, used) = self.sizes();
         let leader = self.node.leader();
         let mut errors: Vec<String> = Vec::new();
         if leader.is_none() {
             errors.push(errors::NO_LEADER.text.into());
         }
-        for alarm in self.node.local.machine.alarms() {
+        for alarm in self.raised_alarms() {
             let kind = alarm_type(alarm.kind).as_str_name();
             errors.push(format!("memberID:{} alarm:{kind} ", alarm.member));
         }
@@ -93,7 +90,7 @@ async fn stream_snapshot(
     header: Option<pb::ResponseHeader>,
     replies: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
 ) -> io::Result<()> {
-    let (estimate, _) = machine.size();
+    let estimate = machine.space().stored();
     let SnapshotData::Live(mut chunks) = snapshot::live(machine.engine.clone()).await?.snapshot else {
         return Err(io::Error::other("a live snapshot is not a file"));
     };
@@ -147,16 +144,12 @@ impl pb::maintenance_server::Maintenance for Member {
         Ok(Response::new(self.status_response()))
     }
 
-    /// RocksDB reclaims space by itself. This does it now, without blocking reads or writes.
+    /// A member reclaims space by itself. This does it now, without blocking reads or writes.
     async fn defragment(
         &self,
         _: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let machine = self.node.local.machine.clone();
-        machine.wait_scrubbed().await.map_err(NodeError::from)?;
-        let shrunk = threads::blocking(move || machine.engine.compact_range(schema::KV)).await;
-        shrunk.flatten().map_err(NodeError::from)?;
-        self.measure();
+        self.node.local.machine.reclaim().await.map_err(NodeError::from)?;
         Ok(Response::new(pb::DefragmentResponse { header: self.header_now() }))
     }
 

@@ -1,35 +1,18 @@
-//! The type that implements all client services, with response headers and quota accounting.
+//! The type that implements all client services, with response headers.
 
-use super::errors;
+use super::{errors, quota::Admission};
 use crate::{
     consensus::node::{Node, NodeError},
     flags::Config,
     metrics::Metrics,
 };
 use etcd::pb;
-use std::{
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::sync::{Arc, Weak};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, metadata::MetadataMap};
 
 /// The etcd version reported to clients. kubeadm 1.35 refuses older ones.
 pub(crate) const VERSION: &str = "3.5.24";
-
-/// How often the state's size is measured.
-const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The state's size for the quota: the last measurement plus the requests since.
-#[derive(Default)]
-pub(super) struct QuotaUsage {
-    measured: AtomicU64,
-    /// Bytes of requests since the last measurement.
-    pub(super) since: AtomicU64,
-}
 
 /// Implements all client services.
 pub(crate) struct Member {
@@ -37,7 +20,7 @@ pub(crate) struct Member {
     pub(crate) node: Arc<Node>,
     pub(crate) metrics: Metrics,
     pub(crate) stop: CancellationToken,
-    pub(super) used: QuotaUsage,
+    pub(super) admission: Admission,
     this: Weak<Self>,
 }
 
@@ -48,8 +31,8 @@ impl Member {
         metrics: Metrics,
         stop: CancellationToken,
     ) -> Arc<Self> {
-        let used = QuotaUsage::default();
-        Arc::new_cyclic(|this| Self { config, node, metrics, stop, used, this: this.clone() })
+        let admission = Admission::default();
+        Arc::new_cyclic(|this| Self { config, node, metrics, stop, admission, this: this.clone() })
     }
 
     /// An owned handle, for tasks that outlive a call.
@@ -80,33 +63,12 @@ impl Member {
 
     /// Whether the cluster or this member's disk is out of space.
     pub(crate) fn is_full(&self) -> bool {
-        self.node.local.machine.is_full(self.config.id)
+        self.is_over_quota() || self.node.local.machine.is_full(self.config.id)
     }
 
     /// Whether the CORRUPT alarm is raised.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.node.local.machine.is_corrupt()
-    }
-
-    /// Whether this member's state exceeds the quota.
-    pub(super) fn over_quota(&self) -> bool {
-        let used = &self.used;
-        used.measured.load(Ordering::Relaxed) + used.since.load(Ordering::Relaxed) > self.config.quota
-    }
-
-    /// Measures the state's size and resets the count of request bytes.
-    pub(super) fn measure(&self) {
-        let (size, _) = self.node.local.machine.size();
-        self.used.measured.store(size, Ordering::Relaxed);
-        self.used.since.store(0, Ordering::Relaxed);
-    }
-
-    /// Measures every [`MEASURE_INTERVAL`]. Never returns.
-    pub(crate) async fn measure_periodically(&self) {
-        loop {
-            self.measure();
-            tokio::time::sleep_until(self.node.local.next_tick(MEASURE_INTERVAL)).await;
-        }
     }
 
     /// Whether linearizable reads work here.

@@ -248,6 +248,12 @@ proptest! {
             restored.restore(*at, record);
         }
         prop_assert_eq!(restored.compact(store.state.compacted), vec![]);
+        let bytes = |kv: &KeyValue| if kv.is_deletion() { 0 } else { (kv.key.len() + kv.value.len() + 32) as u64 };
+        let stored: u64 = store.records.values().map(|kv| bytes(kv)).sum();
+        let live: u64 = restored.alive(&KeyRange::all()).map(|(_, live)| bytes(&store.records[&live.modified])).sum();
+        for usage in [&store.state.index.usage, &restored.usage] {
+            prop_assert_eq!((usage.live, usage.history), (live, stored - live));
+        }
         for revision in store.state.compacted.max(1)..=store.state.revision {
             let query = Range { revision, ..all() };
             let expect = model.read(&query).unwrap();

@@ -4,6 +4,7 @@
 mod differences;
 mod loss;
 mod members;
+mod quota;
 mod space;
 mod stall;
 mod stop;

@@ -325,35 +325,3 @@ async fn a_watch_gets_no_progress_notification_before_its_start_revision() {
     let early = tokio::time::timeout(Duration::from_millis(300), responses.message()).await;
     assert!(early.is_err(), "it begins at 50: {early:?}");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_full_store_refuses_growth_until_the_alarm_is_lifted() {
-    let store = Store::start("http", "--quota-backend-bytes=20000000").await;
-    let mut kv = KvClient::new(store.channel());
-    let mut maintenance = MaintenanceClient::new(store.channel());
-    let text = "etcdserver: mvcc: database space exceeded";
-    let mut written = 0;
-    let full = loop {
-        match kv.put(put("k", MIB / 2)).await {
-            Ok(_) => written += 1,
-            Err(error) => break error,
-        }
-        assert!(written < 200, "the quota does not end it");
-    };
-    assert_eq!((full.code(), full.message()), (Code::ResourceExhausted, text));
-    assert!((20..60).contains(&written), "{written} puts of half a MiB");
-    check(kv.put(put("k", 1)).await, Code::ResourceExhausted, text);
-    let found = kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
-    let revision = found.into_inner().header.unwrap().revision;
-    let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
-    let member_id = status.header.unwrap().member_id;
-    assert_eq!(status.errors, [format!("memberID:{member_id} alarm:NOSPACE ")]);
-    kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
-    maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
-    // As in etcd, freeing space does not clear the alarm.
-    check(kv.put(put("k", 1)).await, Code::ResourceExhausted, text);
-    let lift = pb::AlarmRequest { action: 2, member_id, alarm: 1 };
-    let lifted = maintenance.alarm(lift).await.unwrap().into_inner();
-    assert_eq!(lifted.alarms, [pb::AlarmMember { member_id, alarm: 1 }]);
-    kv.put(put("k", 1)).await.unwrap();
-}
