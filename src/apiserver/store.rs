@@ -16,6 +16,7 @@ pub(crate) mod keys;
 mod link;
 mod members;
 pub mod memory;
+pub(crate) mod reserve;
 mod streams;
 mod wire;
 
@@ -224,8 +225,10 @@ pub enum KvError {
     Encryption(String),
     /// The store refuses to grow: its disks are full, or its quota is exceeded. Clients recognize etcd's message.
     #[error(
-        "the store has no space left and refuses writes (etcdserver: mvcc: database space exceeded): free disk space \
-         on the masters, or if the quota is exceeded, delete objects and run etcdctl alarm disarm"
+        "the store has no space left and refuses writes that add data (etcdserver: mvcc: database space exceeded): \
+         scale down what fills it and delete objects, or raise the store's --quota-backend-bytes; if the masters' \
+         disks are full, free space there. Writes then resume by themselves, except on etcd, which needs etcdctl \
+         defrag and etcdctl alarm disarm"
     )]
     NoSpace,
     /// The store rejected the request, for example because it is too large or its lease does not exist.

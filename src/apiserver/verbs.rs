@@ -13,6 +13,7 @@ pub(crate) mod decode;
 pub(crate) mod delete;
 mod deletecollection;
 pub(crate) mod encode;
+mod full_store;
 mod get;
 pub(crate) mod list;
 mod list_body;

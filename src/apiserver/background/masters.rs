@@ -21,7 +21,7 @@ use crate::{
     alloc,
     flags::Config,
     server::Server,
-    store::{KvError, KvResult, Op, Range, Txn, prefix_end},
+    store::{KvError, KvResult, Op, Range, Txn, prefix_end, reserve},
     verbs::own::OwnWrites,
 };
 
@@ -154,7 +154,7 @@ async fn heartbeat(server: &Server, presence: &mut Presence) -> KvResult<()> {
         let value = endpoints(&BTreeSet::from([address]), config).to_bytes();
         then.push(Op::Put { key: format!("{}{address}", prefix(config)), value, lease });
     }
-    server.kv().txn(Txn { then, ..Txn::default() }).await?;
+    reserve::txn(server.kv(), Txn { then, ..Txn::default() }).await?;
     *presence = Presence { lease, served };
     Ok(())
 }

@@ -5,14 +5,16 @@
 //! - An object is written only over the state that its change was planned on. After a conflict, it is planned
 //!   again.
 //! - A write with an unknown outcome is reported as a timeout and not retried.
+//! - An update that a full store refuses is planned once more, on the stored object, and may then use the reserve.
 //! - An object's allocations and epochs are written in the same transaction as the object, unless the
 //!   resource has a store of its own.
 
+use super::full_store;
 use crate::{
     admission::scope::Scope,
     conversion,
     registry::{current, decode, encode, fetch},
-    store::{self, Compare, Done, Extra, Form, KeyValue, Kv, Op, OpResult, Txn, keys::key},
+    store::{self, Compare, Done, Extra, Form, KeyValue, Kv, Op, OpResult, Txn, keys::key, reserve},
 };
 use api::{Object, codec::depth::check_storable, meta::status::Status};
 use bytes::Bytes;
@@ -131,7 +133,18 @@ impl Target<'_> {
         }
         let put = Op::Put { key: self.key(), value: value.clone(), lease: self.lease().await? };
         let has_one_compare = extra.compare.is_empty() && self.scope.fence.is_none();
-        let (done, _) = self.commit(0, put, extra).await?;
+        let mut again =
+            full_store::share_of_create(self.scope, object).map(|share| (put.clone(), extra.clone(), share));
+        let mut write = (put, extra);
+        let done = loop {
+            match (self.commit(0, write.0, write.1).await, again.take()) {
+                (Err(status), Some((put, mut extra, share))) if reserve::is_refusal(&status) => {
+                    extra.compare.push(share.compare());
+                    write = (put, extra);
+                }
+                (committed, _) => break committed?.0,
+            }
+        };
         if done.succeeded {
             object.set_resource_version(&done.revision.to_string());
             return Ok(Some(value));
@@ -148,6 +161,7 @@ impl Target<'_> {
         let mut guess = cached
             .filter(|entry| !self.scope.dry_run && !self.keeps_version() && !entry.is_damaged())
             .and_then(|entry| Some((conversion::cached_conversion(resource, &entry)?, entry.revision)));
+        let mut is_full = false;
         for _ in 0..MAX_ATTEMPTS {
             let cached = guess.is_some();
             let mut is_corrupt = false;
@@ -160,7 +174,8 @@ impl Target<'_> {
                     (current, kv.mod_revision, kv)
                 }
             };
-            let (op, extra, outcome) = match change.plan(&current).await {
+            let old = is_full.then(|| current.clone());
+            let (op, mut extra, outcome) = match change.plan(&current).await {
                 Ok(Plan::Keep) if cached && self.is_latest(revision).await => {
                     return Ok(Outcome::Kept(current));
                 }
@@ -193,7 +208,15 @@ impl Target<'_> {
             if self.scope.dry_run {
                 return Ok(outcome);
             }
-            let (done, found) = self.commit(revision, op, extra).await?;
+            let share = old.and_then(|old| self.share_of_reserve(&old, &stored, &outcome));
+            extra.compare.extend(share.map(reserve::Share::compare));
+            let (done, found) = match self.commit(revision, op, extra).await {
+                Err(status) if !is_full && reserve::is_refusal(&status) => {
+                    is_full = true;
+                    continue;
+                }
+                committed => committed?,
+            };
             if done.succeeded {
                 return Ok(outcome.at(done.revision));
             }
@@ -204,6 +227,13 @@ impl Target<'_> {
             }
         }
         Err(Status::server_timeout(&resource.group_resource(), "update", 1))
+    }
+
+    /// The share of a full store's reserve that a change of `old` may use.
+    fn share_of_reserve(&self, old: &Object, stored: &KeyValue, outcome: &Outcome) -> Option<reserve::Share> {
+        let Outcome::Written(new, value) = outcome else { return Some(reserve::Share::All) };
+        full_store::Update { old, new, old_bytes: stored.value.len(), new_bytes: value.len() }
+            .share(self.scope)
     }
 
     /// The write of an object that is encoded as `value`, and its outcome.

@@ -8,6 +8,7 @@ use apiserver::store::{
 use clap::Parser;
 use etcd::InProcess;
 use futures::{FutureExt, StreamExt};
+use serde_json::{Value, json};
 use std::{
     path::Path,
     sync::{
@@ -222,8 +223,7 @@ async fn a_write_to_a_full_store_says_no_space() {
         (tempfile::tempdir().unwrap(), || format!("http://127.0.0.1:{}", port::free().unwrap()));
     let member = Member::run(folder.path(), url(), url(), None, "--quota-backend-bytes=8000000");
     let (api, maps) = (member.api().await, "/api/v1/namespaces/default/configmaps");
-    let body = serde_json::json!({"metadata": {"generateName": "m"}, "data": {"a": "x".repeat(500_000)}})
-        .to_string();
+    let body = json!({"metadata": {"generateName": "m"}, "data": {"a": "x".repeat(500_000)}}).to_string();
     let mut answer = (201, String::new());
     for _ in 0..200 {
         answer = api.call("POST", maps, "application/json", &body).await;
@@ -253,4 +253,75 @@ async fn a_write_to_a_full_store_says_no_space() {
         matches!(&stopped, Err(KvError::Unavailable(why)) if why.contains("no space left")),
         "{stopped:?}"
     );
+}
+
+/// The store restarts with a quota far below its data, as after a restore into a smaller store.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_store_keeps_its_leaders_and_lets_users_delete_and_scale_down() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = Member::start(folder.path());
+    let api = member.api().await;
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+    let pods = "/api/v1/namespaces/default/pods";
+    let sets = "/apis/apps/v1/namespaces/default/replicasets";
+    let named = json!({"name": "a"});
+    let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
+    let template = json!({"metadata": {"labels": named}, "spec": spec});
+    let large = json!({"metadata": {"generateName": "m"}, "data": {"a": "x".repeat(900_000)}});
+    let objects = [
+        ("/api/v1/namespaces", json!({"metadata": named})),
+        ("/api/v1/namespaces/default/serviceaccounts", json!({"metadata": {"name": "default"}})),
+        (maps, json!({"metadata": {"name": "a", "finalizers": ["example.com/a"]}})),
+        (leases, json!({"metadata": named, "spec": {"holderIdentity": "a"}})),
+        (pods, json!({"metadata": named, "spec": spec})),
+        (
+            sets,
+            json!({"metadata": named, "spec": {"replicas": 3, "selector": {"matchLabels": named}, "template": template}}),
+        ),
+    ];
+    for (path, object) in objects.into_iter().chain(std::iter::repeat_n((maps, large), 6)) {
+        let (code, answer) = api.call("POST", path, "application/json", &object.to_string()).await;
+        assert_eq!(code, 201, "{answer:.300}");
+    }
+    api.stop().await;
+    let (url, peer) = (member.url.clone(), member.peer.clone());
+    member.stop().await;
+    let member = Member::run(folder.path(), url, peer, None, "--quota-backend-bytes=2000000");
+    let api = member.api().await;
+    let check = async |method: &str, path: String, body: Value, expect: u16| {
+        let content_type =
+            if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let (code, answer) = api.call(method, &path, content_type, &body.to_string()).await;
+        assert_eq!(code, expect, "{method} {path}: {answer:.300}");
+        assert_eq!(answer.contains("the store has no space left"), expect == 500, "{answer:.300}");
+    };
+    let small = json!({"metadata": {"name": "b"}});
+    check("POST", maps.into(), small.clone(), 500).await;
+    check("PATCH", format!("{maps}/a"), json!({"data": {"a": "b"}}), 500).await;
+    check("PATCH", format!("{sets}/a/scale"), json!({"spec": {"replicas": 10}}), 500).await;
+    check("PATCH", format!("{sets}/a/scale"), json!({"spec": {"replicas": 0}}), 200).await;
+    check("PATCH", format!("{leases}/a"), json!({"spec": {"holderIdentity": "another"}}), 200).await;
+
+    // A writer that lets a status grow is stopped while deletions still have their part of the reserve.
+    let mut writes = 0;
+    loop {
+        writes += 1;
+        let body = json!({"status": {"message": "x".repeat(writes * 16_000)}}).to_string();
+        let (code, _) =
+            api.call("PATCH", &format!("{pods}/a/status"), "application/merge-patch+json", &body).await;
+        if code != 200 {
+            break;
+        }
+    }
+    assert_eq!(writes, 33, "half of 1 MiB holds 32 such writes");
+    for path in [format!("{pods}/a"), format!("{maps}/a"), "/api/v1/namespaces/a".into()] {
+        check("DELETE", path, json!({}), 200).await;
+    }
+    check("PATCH", format!("{maps}/a"), json!({"metadata": {"finalizers": null}}), 200).await;
+    check("GET", format!("{maps}/a"), json!({}), 404).await;
+    check("DELETE", maps.into(), json!({}), 200).await;
+    check("POST", maps.into(), small, 201).await;
+    api.stop().await;
+    member.stop().await;
 }
