@@ -92,6 +92,13 @@ impl Disk {
         index_in(folder).map_or(0, |index| self.0.lock().databases[index].rewrite(change))
     }
 
+    /// Copies what is durable now. The result sets the disk back to that, as a virtual machine's snapshot does.
+    pub fn snapshot(&self) -> impl FnOnce() + use<> {
+        let (disk, databases) =
+            (self.clone(), self.0.lock().databases.iter().map(Contents::durable_copy).collect());
+        move || disk.0.lock().databases = databases
+    }
+
     pub(crate) fn space(&self) -> Space {
         Space { total: CAPACITY_BYTES, available: self.0.lock().available() }
     }

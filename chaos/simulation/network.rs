@@ -113,12 +113,18 @@ pub fn set_latency(latency: Range<Duration>) {
     world::with(|world| world.network.latency = Some(latency));
 }
 
+/// Splits larger writes into packets of this size, so that their parts arrive one by one.
+pub fn set_packet_bytes(bytes: usize) {
+    world::with(|world| world.network.packet_bytes = Some(bytes));
+}
+
 #[derive(Default)]
 pub(crate) struct Network {
     listeners: BTreeMap<(Host, SocketAddr), Backlog>,
     connections: BTreeMap<u64, tcp::Connection>,
     interceptors: BTreeMap<u64, Interceptor>,
     latency: Option<Range<Duration>>,
+    packet_bytes: Option<usize>,
     last_id: u64,
 }
 

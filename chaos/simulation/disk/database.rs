@@ -105,6 +105,10 @@ impl Contents {
         Ok(())
     }
 
+    pub(super) fn durable_copy(&self) -> Self {
+        Self { current: self.durable.clone(), durable: self.durable.clone(), ..Self::default() }
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.current.0.values().map(|family| family.bytes as u64).sum()
     }

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use platform::net::{self, Accept, KeepAlive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -161,15 +162,18 @@ impl World {
             end.writer = Some(waker.clone());
             return Poll::Pending;
         }
-        let bytes = parts.iter().map(|part| &**part).collect::<Vec<_>>().concat();
+        let mut bytes = parts.iter().map(|part| &**part).collect::<Vec<_>>().concat();
+        bytes.truncate(WINDOW_BYTES - end.unread_bytes);
         let length = bytes.len();
         end.unread_bytes += length;
         if let Some(connection) = self.network.connections.get_mut(&id.connection).filter(|_| id.is_client) {
             connection.flow.requests += 1;
             connection.flow.last_request = elapsed();
         }
-        if length > 0 {
-            self.send(id, Segment::Data(bytes.into()));
+        let mut bytes = Bytes::from(bytes);
+        while !bytes.is_empty() {
+            let packet = bytes.split_to(bytes.len().min(self.network.packet_bytes.unwrap_or(usize::MAX)));
+            self.send(id, Segment::Data(packet));
         }
         Poll::Ready(Ok(length))
     }
