@@ -4,13 +4,20 @@
 
 pub(crate) mod acks;
 pub(crate) mod applier;
+mod contact;
+pub(crate) mod elections;
 pub(crate) mod leader_crash;
+mod leadership;
 pub(crate) mod local;
 pub(crate) mod members;
 pub(crate) mod node;
+pub(crate) mod pace;
+mod placement;
 mod proposals;
+mod reads;
 pub(crate) mod rejoin;
+mod rosters;
+mod signals;
 mod silence;
 mod slowness;
 pub(crate) mod state_machine;
-mod ticks;

@@ -9,6 +9,7 @@ pub(crate) use retention::Retention;
 
 use crate::{
     certificates,
+    consensus::pace::Pace,
     error::{FlagError, invalid_flag},
     ignored_flags::IgnoredFlags,
     level,
@@ -306,12 +307,13 @@ impl Config {
     }
 
     pub(crate) fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.election()
+        Duration::from_secs(5) + 2 * self.pace().election
     }
 
-    /// The election timeout.
-    pub(crate) fn election(&self) -> Duration {
-        Duration::from_millis(self.flags.election_timeout)
+    /// The timers of a fast cluster.
+    pub(crate) fn pace(&self) -> Pace {
+        let millis = Duration::from_millis;
+        Pace::new(millis(self.flags.heartbeat_interval), millis(self.flags.election_timeout))
     }
 
     /// The minimum lease TTL in seconds: one and a half election timeouts, as in etcd.

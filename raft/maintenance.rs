@@ -1,10 +1,10 @@
-//! A member's background tasks: disk space, log size, the quota, automatic compaction, corruption checks, upgrades.
+//! A member's background tasks: disk space, purging the log, the quota, automatic compaction, corruption checks, upgrades.
 //!
 //! None of the tasks ends while the member is healthy.
 
 pub(crate) mod corruption;
 pub(crate) mod disk_space;
-mod log_size;
+pub(crate) mod purge;
 mod quota;
 mod reclaim;
 mod upgrade;
@@ -25,7 +25,7 @@ pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
     tokio::select! {
         () = compact(config, node) => Error::Stopped("automatic compaction ended".into()),
         () = disk_space::watch(config, node) => Error::Stopped("the disk space monitor ended".into()),
-        () = log_size::watch(path, node, log) => Error::Stopped("the log size monitor ended".into()),
+        () = purge::watch(config, node, log) => Error::Stopped("the purge of the log ended".into()),
         () = quota::watch(config, node) => Error::Stopped("the quota monitor ended".into()),
         () = reclaim::watch(config, node) => Error::Stopped("the reclaiming of disk space ended".into()),
         () = upgrade::watch(node) => Error::Stopped("the cluster level monitor ended".into()),

@@ -4,7 +4,11 @@
 //! was written has an unknown outcome and is never resent by this module.
 
 pub(crate) mod connection;
+mod frames;
+pub(crate) mod handshake;
+pub(crate) mod liveness;
 pub(crate) mod messages;
 pub(crate) mod peers;
 pub(crate) mod server;
+pub(crate) mod signals;
 pub(crate) mod transport;

@@ -138,9 +138,9 @@ async fn run_member(
     let started = raft_runtime.run(start(config.id, raft_config, peers.clone(), log, applier));
     let explained = |error| with_first_cause(error, &path, &machine, &entries);
     let raft = started.await.map_err(stopped)?.map_err(|error| explained(stopped(error)))?;
-    let local = Local::new(&identity, raft, machine.clone(), &peers, disk_latency);
+    let local = Local::new(&identity, raft, machine.clone(), &peers, disk_latency, config.pace());
     let local = Arc::new(local.with_witness(config.flags.witness));
-    let (node, reads) = Node::new(local.clone(), peers, config.request_timeout());
+    let (node, reads) = Node::new(local.clone(), config.request_timeout());
 
     let tasks = MemberTasks::new();
     let MemberTasks { connections, peer_servers, internal, .. } = &tasks;
@@ -149,7 +149,7 @@ async fn run_member(
         let serve = network::server::serve(listener, transport.clone(), local.clone(), drain, stop);
         peer_servers.tracker.spawn_on(vital(serve), &runtime);
     }
-    let running = node.clone().run(reads, config.election());
+    let running = node.clone().run(reads);
     let group = internal.tracker.spawn_on(running, &runtime);
     let mut archive = Archiver::new(&config, &node, entries.clone(), &metrics, identity.instance);
     let member = Member::new(config.clone(), node.clone(), metrics, connections.stop.clone());

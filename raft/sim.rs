@@ -6,11 +6,13 @@
 //!
 //! `drive.rs` runs a seed, with `hosts.rs`, `member.rs`, `client.rs`, `faults.rs` and the shared `world.rs`. The crate
 //! `guarantees` checks the clients' history from `recorder.rs`; `observer.rs` and `leases.rs` check what only the
-//! members know. `failover.rs` times the loss of a leader, and `mutant.rs` lists injected bugs. TLS, gRPC, paused
-//! processes and clock drift are not simulated; `chaos/run simulate` covers them.
+//! members know. `failover.rs` times the loss of a leader, `ordeals.rs` checks the rules of `service.rs` under lasting
+//! faults and the `conditions.rs` of the seed, and `mutant.rs` lists injected bugs. TLS, gRPC, paused processes and clock
+//! drift are not simulated; `chaos/run simulate` covers them.
 
 mod call;
 mod client;
+mod conditions;
 mod drive;
 mod failover;
 mod faults;
@@ -20,7 +22,9 @@ pub(crate) mod mark;
 mod member;
 pub(crate) mod mutant;
 pub(crate) mod observer;
+mod ordeals;
 mod recorder;
+mod service;
 mod world;
 
 use std::{
@@ -33,23 +37,28 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use world::Scenario;
 
 const SEED_VARIABLE: &str = "TRIREME_SIM_SEED";
+const SCENARIO_VARIABLE: &str = "TRIREME_SIM_SCENARIO";
 /// The command that replays one seed.
 const REPLAY_COMMAND: &str = "deploy/cargo test -p raft --lib -- sim::one_seed --exact --ignored --nocapture";
 
 /// Events that must occur at least once per ten seeds.
-const RARE_EVENTS: [&str; 19] = [
+const RARE_EVENTS: [&str; 22] = [
     "added-members",
     "compactions",
     "crashes-of-leader",
+    "cut-links",
     "deaf",
     "delayed",
     "disk-errors",
     "hand-overs",
     "held",
+    "hung-disks",
     "installed-snapshots",
     "kills",
+    "lost-large-packets",
     "lost-writes",
     "mute",
     "partitions",
@@ -76,25 +85,24 @@ fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Runs a seed with random faults, and returns its report.
-fn run_seed(seed: u64, mutant: Option<mutant::Mutant>) -> Result<String, String> {
-    in_new_process(seed, mutant.map(|mutant| (mutant::VARIABLE, format!("{mutant:?}"))))
-}
-
-/// Runs [`one_seed`] in a new process, with an optional environment variable, and returns its report.
-fn in_new_process(seed: u64, variable: Option<(&str, String)>) -> Result<String, String> {
+/// Runs [`one_seed`] in a new process. Returns its report, or the problem with the command that replays it.
+fn run_seed(scenario: Scenario, seed: u64, mutant: Option<mutant::Mutant>) -> Result<String, String> {
+    let mut variables = vec![(SCENARIO_VARIABLE, format!("{scenario:?}")), (SEED_VARIABLE, seed.to_string())];
+    variables.extend(mutant.map(|mutant| (mutant::VARIABLE, format!("{mutant:?}"))));
+    let replay = String::from_iter(variables.iter().map(|(name, value)| format!("{name}={value} ")));
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .args(["sim::one_seed", "--exact", "--ignored", "--nocapture"])
-        .env(SEED_VARIABLE, seed.to_string());
-    command.env_remove(mutant::VARIABLE).env_remove(failover::VARIABLE).envs(variable);
+    command.args(["sim::one_seed", "--exact", "--ignored", "--nocapture"]);
+    command.env_remove(mutant::VARIABLE).envs(variables);
     let output = command.stdin(Stdio::null()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let line = text.lines().find_map(|line| line.split_once("SIM ")).map(|(_, line)| line.to_owned());
     match line {
         Some(line) if output.status.success() => Ok(line),
         None if output.status.success() => panic!("no test is named sim::one_seed: {text}"),
-        line => Err(line.unwrap_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())),
+        line => {
+            let problem = line.unwrap_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned());
+            Err(format!("{problem}\n    {replay}{REPLAY_COMMAND}"))
+        }
     }
 }
 
@@ -102,6 +110,12 @@ fn in_new_process(seed: u64, variable: Option<(&str, String)>) -> Result<String,
 #[ignore = "runs one seed; other tests start it as a separate process"]
 fn one_seed() {
     let seed = env_number(SEED_VARIABLE, 0);
+    let scenario = match std::env::var(SCENARIO_VARIABLE).as_deref() {
+        Ok("Faults") | Err(_) => Scenario::Faults,
+        Ok("Failover") => Scenario::Failover,
+        Ok("Ordeal") => Scenario::Ordeal,
+        Ok(other) => panic!("{SCENARIO_VARIABLE}: there is no scenario {other}"),
+    };
     if std::env::var_os("TRIREME_SIM_LOG").is_some() {
         tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).with_writer(std::io::stderr).init();
     }
@@ -109,10 +123,11 @@ fn one_seed() {
     let folder = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
     let path = folder.path().to_owned();
     let run = async move || {
-        let world = world::World::new(seed, &path);
-        let result = match std::env::var_os(failover::VARIABLE) {
-            Some(_) => failover::run(&world).await,
-            None => drive::run(&world).await.map(|report| report.to_string()),
+        let world = world::World::new(seed, scenario, &path);
+        let result = match scenario {
+            Scenario::Faults => drive::run(&world).await.map(|report| report.to_string()),
+            Scenario::Failover => failover::run(&world).await,
+            Scenario::Ordeal => ordeals::run(&world).await,
         };
         world.end();
         result
@@ -147,7 +162,7 @@ fn seeds_break_no_promise() {
     let (first, count) = (env_number("TRIREME_SIM_FIRST", 0), env_number("TRIREME_SIM_SEEDS", 10));
     let sums: Mutex<BTreeMap<String, u64>> = Mutex::default();
     let failures = Mutex::new(Vec::new());
-    for_each_parallel(first..first + count, |seed| match run_seed(seed, None) {
+    for_each_parallel(first..first + count, |seed| match run_seed(Scenario::Faults, seed, None) {
         Ok(line) => {
             let mut sums = sums.lock();
             for (name, value) in line.split_whitespace().filter_map(|part| part.split_once('=')) {
@@ -155,7 +170,6 @@ fn seeds_break_no_promise() {
             }
         }
         Err(problem) => {
-            let problem = format!("{problem}\n    {SEED_VARIABLE}={seed} {REPLAY_COMMAND}");
             println!("{problem}");
             failures.lock().push(problem);
         }
@@ -182,37 +196,52 @@ fn assert_coverage(sums: &BTreeMap<String, u64>, seeds: u64) {
     }
 }
 
+/// Runs seeds and prints their reports. Fails with the problems of all.
+fn assert_seeds_pass(scenario: Scenario, seeds: std::ops::Range<u64>) {
+    let failures = Mutex::new(Vec::new());
+    for_each_parallel(seeds, |seed| match run_seed(scenario, seed, None) {
+        Ok(report) => println!("{report}"),
+        Err(problem) => failures.lock().push(problem),
+    });
+    let failures = failures.into_inner();
+    assert!(failures.is_empty(), "{} seeds:\n{}", failures.len(), failures.join("\n"));
+}
+
 #[test]
 fn writes_resume_soon_after_the_leader_is_lost() {
     // Four seeds for each way to lose the leader.
-    for_each_parallel(0..12, |seed| match in_new_process(seed, Some((failover::VARIABLE, "1".into()))) {
-        Ok(report) => println!("{report}"),
-        Err(problem) => {
-            panic!("{problem}\n    {}=1 {SEED_VARIABLE}={seed} {REPLAY_COMMAND}", failover::VARIABLE)
-        }
-    });
+    assert_seeds_pass(Scenario::Failover, 0..12);
+}
+
+#[test]
+fn a_connected_majority_serves_and_a_connected_member_catches_up() {
+    let first = env_number("TRIREME_SIM_FIRST", 0);
+    let count = (env_number("TRIREME_SIM_SEEDS", 0) / 2).max(ordeals::ALL.len() as u64);
+    assert_seeds_pass(Scenario::Ordeal, first..first + count);
 }
 
 #[test]
 fn a_seed_replays_exactly() {
-    for_each_parallel(0..2, |seed| assert_eq!(run_seed(seed, None).unwrap(), run_seed(seed, None).unwrap()));
+    let run = |(scenario, seed)| run_seed(scenario, seed, None).unwrap();
+    let runs = [(Scenario::Faults, 0), (Scenario::Faults, 1), (Scenario::Ordeal, 2)];
+    for_each_parallel(runs.into_iter(), |one| assert_eq!(run(one), run(one)));
 }
 
 /// Finds a seed that fails only with the mutant. Returns the number of seeds tried and the failure.
 fn find_failing_seed(mutant: mutant::Mutant, tries: u64) -> Option<(u64, String)> {
     let hints = mutant::SEED_HINTS.iter().filter(|(hinted, _)| *hinted == mutant).map(|(_, seed)| *seed);
     hints.chain(0..tries).zip(1..).find_map(|(seed, tried)| {
-        let failure = run_seed(seed, Some(mutant)).err()?;
-        passes_without_mutant(seed).then_some((tried, failure))
+        let failure = run_seed(mutant.scenario(), seed, Some(mutant)).err()?;
+        passes_without_mutant(mutant.scenario(), seed).then_some((tried, failure))
     })
 }
 
 /// Whether a seed passes on the unchanged code. Many mutants are caught by the same seed, so the result is kept.
-fn passes_without_mutant(seed: u64) -> bool {
-    static RESULTS: Mutex<BTreeMap<u64, bool>> = Mutex::new(BTreeMap::new());
-    let cached = RESULTS.lock().get(&seed).copied();
-    let passes = cached.unwrap_or_else(|| run_seed(seed, None).is_ok());
-    RESULTS.lock().insert(seed, passes);
+fn passes_without_mutant(scenario: Scenario, seed: u64) -> bool {
+    static RESULTS: Mutex<BTreeMap<(Scenario, u64), bool>> = Mutex::new(BTreeMap::new());
+    let cached = RESULTS.lock().get(&(scenario, seed)).copied();
+    let passes = cached.unwrap_or_else(|| run_seed(scenario, seed, None).is_ok());
+    RESULTS.lock().insert((scenario, seed), passes);
     passes
 }
 

@@ -36,6 +36,16 @@ impl Acks {
         });
     }
 
+    /// Marks a read as waiting for acknowledgements, until the result is dropped.
+    pub(crate) fn await_them(&self) -> impl Sized + use<> {
+        self.last.subscribe()
+    }
+
+    /// Whether a read waits for acknowledgements.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.last.receiver_count() > 0
+    }
+
     /// Waits until a majority of each set of `voters` has acknowledged a request of `term` numbered above
     /// `after`. Member `this` counts itself.
     pub(crate) async fn confirmed(&self, this: u64, after: u64, term: u64, voters: &[BTreeSet<u64>]) {

@@ -8,7 +8,7 @@
 //! - The usual voting rules apply, so a false alarm costs an election but no data.
 
 use crate::{
-    consensus::{applier::Raft, local::Local},
+    consensus::{applier::Raft, elections, local::Local, pace::Pace},
     network::{peers::Peers, transport::Transport},
     types::Vote,
 };
@@ -32,9 +32,10 @@ const SILENCE_SKEW: Duration = Duration::from_millis(10);
 pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport>, peer: u64) {
     let Some(vote) = leader_vote(&local.raft, peer) else { return };
     let Some(url) = local.url(peer) else { return };
-    if !is_dead(&transport, &url).await {
+    if !is_dead(&transport, &url, local.life(peer).round_trip()).await {
         return;
     }
+    doubt(&local, vote);
     let turn = campaign_rank(&local, peer);
     sleep(CAMPAIGN_STAGGER * turn).await;
     // Another member, or the handler of another closed connection, may have started an election by now.
@@ -43,15 +44,13 @@ pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport
     }
     tracing::info!(leader = format!("{peer:x}"), "the leader's process has died: starting an election");
     let inherit = TransferLeaderRequest::new(vote, local.id, None);
-    let mut stood = local.raft.handle_transfer_leader(inherit).await.map(drop);
+    // This fails only while the member is stopping.
+    let _ = local.raft.handle_transfer_leader(inherit).await;
     // On a busy machine two members may campaign at once and reject each other: one has already voted, the
     // other has the longer log.
-    sleep(CAMPAIGN_STAGGER * (RETRY_STAGGERS + turn)).await;
-    if stood.is_ok() && local.is_leaderless() && stands(&local) {
-        stood = local.raft.trigger().elect(true).await;
-    }
-    if let Err(error) = stood {
-        tracing::debug!(%error, "no election: this member is stopping");
+    local.wait(|pace| CAMPAIGN_STAGGER * (RETRY_STAGGERS + turn) + pace.round()).await;
+    if local.is_leaderless() && stands(&local) {
+        elections::campaign(&local).await;
     }
 }
 
@@ -79,12 +78,13 @@ pub(crate) async fn watch_host(local: &Local, peers: &Peers) {
 async fn wait_for_silence(local: &Local, transport: &Transport, leader: u64, url: &str) -> Option<Vote> {
     let (vote, start) = (leader_vote(&local.raft, leader)?, Instant::now());
     // A host that has never answered is not judged, and a distant one gets more time.
-    transport.probe(url).await.ok()?;
+    let round_trip = || local.life(leader).round_trip();
+    transport.probe(url, round_trip()).await.ok()?;
     let patience = local.heartbeat() + 2 * start.elapsed();
     while leader_vote(&local.raft, leader) == Some(vote) {
         if local.hears_leader() {
             sleep(local.heartbeat_overdue().saturating_sub(local.since_leader_contact())).await;
-        } else if timeout(patience, transport.probe(url)).await.is_ok() {
+        } else if timeout(patience.max(2 * round_trip()), transport.probe(url, round_trip())).await.is_ok() {
             sleep(local.heartbeat()).await;
         } else if !local.hears_leader() {
             return leader_vote(&local.raft, leader).filter(|current| *current == vote);
@@ -96,8 +96,7 @@ async fn wait_for_silence(local: &Local, transport: &Transport, leader: u64, url
 /// Gives up the leader's lease, and campaigns with a pre-vote, which only members that have done the same grant.
 /// Returns whether another leader was elected.
 async fn campaign_with_others(local: &Local, leader: u64, vote: Vote) -> bool {
-    // A transfer to another member only ends the lease. These calls fail only while this member is stopping.
-    let _ = local.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await;
+    doubt(local, vote);
     let mut changes = local.raft.server_metrics();
     let mut replaced = pin!(async {
         while changes.borrow_watched().current_leader.is_none_or(|current| current == leader) {
@@ -105,17 +104,27 @@ async fn campaign_with_others(local: &Local, leader: u64, vote: Vote) -> bool {
         }
         Some(())
     });
-    let mut pause = CAMPAIGN_STAGGER * campaign_rank(local, leader) + SILENCE_SKEW;
-    for _ in 0..RETRY_STAGGERS {
-        if timeout(pause, &mut replaced).await.is_ok() {
-            return true;
+    let turn = campaign_rank(local, leader);
+    for attempt in 0..RETRY_STAGGERS {
+        let pause = |pace: &Pace| match attempt {
+            0 => (CAMPAIGN_STAGGER + pace.round()) * turn + SILENCE_SKEW,
+            _ => CAMPAIGN_STAGGER * RETRY_STAGGERS + pace.round(),
+        };
+        tokio::select! {
+            _ = &mut replaced => return true,
+            () = local.wait(pause) => {}
         }
         if !local.hears_leader() && stands(local) {
-            let _ = local.raft.trigger().elect(true).await;
+            elections::campaign(local).await;
         }
-        pause = CAMPAIGN_STAGGER * RETRY_STAGGERS;
     }
     false
+}
+
+/// Ends the lease of the leader with this vote, until it is heard again.
+fn doubt(local: &Local, vote: Vote) {
+    local
+        .update(|status| status.contact.is_in_doubt |= status.contact.vote.is_none_or(|heard| heard <= vote));
 }
 
 fn stands(local: &Local) -> bool {
@@ -129,9 +138,9 @@ fn leader_vote(raft: &Raft, peer: u64) -> Option<Vote> {
 }
 
 /// Whether the peer's port refuses connections. A timeout proves nothing.
-async fn is_dead(transport: &Transport, url: &str) -> bool {
+async fn is_dead(transport: &Transport, url: &str, round_trip: Duration) -> bool {
     for pause in (0..MAX_PROBES).map(|tried| INITIAL_BACKOFF * 2_u32.pow(tried)) {
-        match transport.probe(url).await {
+        match transport.probe(url, round_trip).await {
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => return true,
             Err(_) => return false,
             Ok(()) => sleep(pause).await,

@@ -4,7 +4,7 @@
 //! confirmed this member's leadership. `node.rs` finds the leader and forwards requests to it.
 
 use crate::{
-    consensus::{applier::Raft, state_machine::StateMachine},
+    consensus::{applier::Raft, contact::Contact, elections, pace::Pace, state_machine::StateMachine},
     identity::Identity,
     mvcc::{
         command::{Batch, Commands, Fault},
@@ -12,35 +12,55 @@ use crate::{
         sums,
     },
     network::{
+        liveness::Life,
         messages::{Refusal, Reply, Request},
         peers::Peers,
     },
     storage::disk_latency::DiskLatency,
-    types::TypeConfig,
-    work::{self, mutant},
+    types::{TypeConfig, Vote},
+    work,
 };
 use openraft::{
-    ReadPolicy,
+    ServerState,
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, RaftError},
-    raft::{AppendEntriesResponse, VoteResponse},
 };
 use platform::threads;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-/// How long a majority may take to confirm that this member leads.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request for a hash waits for its entry.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How far a member leads while openraft regards it as the leader.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Authority {
+    Full,
+    /// It has asked another member to take over, and accepts no more writes.
+    Transferring,
+    /// It cannot commit, for lack of a majority or because it waits for its disk.
+    Lost,
+}
+
+/// The findings of a member's periodic checks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Status {
+    pub(super) pace: Pace,
+    pub(super) authority: Authority,
+    pub(super) contact: Contact,
+    /// Its timers have fired late, for lack of CPU time.
+    pub(super) is_starved: bool,
+    /// Its requests do not reach a majority, although its signals do.
+    pub(super) is_stuck: bool,
+}
 
 pub(crate) struct Local {
     /// The member ID.
@@ -51,14 +71,13 @@ pub(crate) struct Local {
     pub(crate) token: u64,
     pub(crate) raft: Raft,
     pub(crate) machine: Arc<StateMachine>,
-    peers: Peers,
+    pub(super) peers: Peers,
     pub(crate) disk_latency: Arc<DiskLatency>,
     /// `--witness`.
     pub(crate) is_witness: bool,
     deadlines: Mutex<Deadlines>,
     started: Instant,
-    /// Time of the last contact with the leader, in milliseconds since `started`.
-    contact: AtomicU64,
+    status: Mutex<Status>,
     joined: AtomicBool,
 }
 
@@ -69,7 +88,10 @@ impl Local {
         machine: Arc<StateMachine>,
         peers: &Peers,
         disk_latency: Arc<DiskLatency>,
+        pace: Pace,
     ) -> Self {
+        let contact = Contact::now(None);
+        let status = Status { pace, authority: Authority::Full, contact, is_starved: false, is_stuck: false };
         Self {
             id: identity.id,
             cluster: identity.cluster,
@@ -81,7 +103,7 @@ impl Local {
             is_witness: false,
             deadlines: Mutex::default(),
             started: Instant::now(),
-            contact: AtomicU64::new(0),
+            status: Mutex::new(status),
             joined: AtomicBool::new(false),
         }
     }
@@ -101,6 +123,69 @@ impl Local {
         self.joined.store(true, Ordering::Release);
     }
 
+    pub(super) fn status(&self) -> Status {
+        *self.status.lock()
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {
+        change(&mut self.status.lock());
+    }
+
+    pub(crate) fn pace(&self) -> Pace {
+        self.status().pace
+    }
+
+    /// Waits for a time that depends on the pace, and longer if the pace slows meanwhile.
+    pub(crate) async fn wait(&self, length: impl Fn(&Pace) -> Duration) {
+        let begun = Instant::now();
+        while let Some(remaining) =
+            length(&self.pace()).checked_sub(begun.elapsed()).filter(|time| !time.is_zero())
+        {
+            sleep(remaining.min(self.heartbeat())).await;
+        }
+    }
+
+    /// A peer's signs of life.
+    pub(crate) fn life(&self, member: u64) -> Life {
+        self.peers.transport.liveness.get(member)
+    }
+
+    /// The vote on this member's disk.
+    pub(super) fn vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
+    /// Whether openraft regards this member as the leader.
+    pub(super) fn is_leader(&self) -> bool {
+        self.raft.metrics().borrow_watched().state == ServerState::Leader
+    }
+
+    /// Whether this member is the leader and can commit.
+    pub(super) fn leads(&self) -> bool {
+        self.is_leader() && self.status().authority == Authority::Full
+    }
+
+    pub(super) fn set_authority(&self, authority: Authority) {
+        self.update(|status| status.authority = authority);
+    }
+
+    /// The other member that openraft regards as the leader.
+    pub(super) fn followed(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().current_leader.filter(|leader| *leader != self.id)
+    }
+
+    /// Whether another member would probably be a better leader.
+    pub(super) fn is_reluctant(&self) -> bool {
+        let status = self.status();
+        self.is_witness || status.is_starved || status.is_stuck || self.disk_latency.is_slow()
+    }
+
+    /// Whether this member has heard a leader so recently that it refuses other candidates.
+    pub(super) fn holds_lease(&self) -> bool {
+        let status = self.status();
+        !self.is_leader() && status.contact.holds_lease(self.vote(), status.pace.lease())
+    }
+
     /// Whether openraft knows of no leader.
     pub(crate) fn is_leaderless(&self) -> bool {
         self.raft.metrics().borrow_watched().current_leader.is_none()
@@ -108,8 +193,7 @@ impl Local {
 
     /// Time since the last contact with the leader, or since startup if there was none.
     pub(crate) fn since_leader_contact(&self) -> Duration {
-        let heard = Duration::from_millis(self.contact.load(Ordering::Relaxed));
-        self.started.elapsed().saturating_sub(heard)
+        self.status().contact.at.elapsed()
     }
 
     /// The next multiple of `period` since the start. Timers that use this fire together, and wake their thread once.
@@ -120,22 +204,31 @@ impl Local {
 
     /// `--heartbeat-interval`.
     pub(crate) fn heartbeat(&self) -> Duration {
-        Duration::from_millis(self.raft.config().heartbeat_interval)
+        self.pace().heartbeat
     }
 
-    /// The time without contact after which a heartbeat is overdue.
+    /// The time without contact after which the leader's signal is overdue.
     pub(crate) fn heartbeat_overdue(&self) -> Duration {
         self.heartbeat() * 3 / 2
     }
 
-    /// Whether a leader's last heartbeat has arrived.
+    /// Whether a leader's last signal has arrived.
     pub(crate) fn hears_leader(&self) -> bool {
-        self.contact.load(Ordering::Relaxed) > 0 && self.since_leader_contact() < self.heartbeat_overdue()
+        self.status().contact.vote.is_some() && self.since_leader_contact() < self.heartbeat_overdue()
     }
 
-    fn record_leader_contact(&self) {
-        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.contact.store(now, Ordering::Relaxed);
+    /// Records a sign of life from the leader with this vote, unless it was deposed.
+    pub(super) fn record_leader_contact(&self, vote: Vote) {
+        if vote >= self.vote() {
+            self.update(|status| status.contact = Contact::now(Some(vote)));
+        }
+    }
+
+    /// Records that a part of an append or a snapshot has arrived from a member.
+    pub(crate) fn record_bytes_from(&self, member: u64) {
+        if self.followed() == Some(member) {
+            self.record_leader_contact(self.vote());
+        }
     }
 
     /// The lease expiry times, which only the leader tracks.
@@ -146,26 +239,15 @@ impl Local {
     /// Handles a request of another member.
     pub(crate) async fn answer(&self, request: Request) -> Reply {
         match request {
-            Request::Append(append) => match self.raft.append_entries(append).await {
-                Ok(reply) => {
-                    if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-                        self.record_leader_contact();
-                    }
-                    Reply::Append(reply)
-                }
-                Err(error) => failed(&error),
-            },
-            Request::Vote(vote) => {
-                let reply = self.raft.vote(vote).await;
-                #[cfg(test)]
-                crate::sim::observer::voted(self.id, &reply);
-                reply.map_or_else(|e| failed(&e), Reply::Vote)
+            Request::Append(append) => {
+                self.record_leader_contact(append.vote);
+                self.peers.record_committed(append.leader_commit);
+                self.raft.append_entries(append).await.map_or_else(|e| failed(&e), Reply::Append)
             }
-            // openraft never renews a lease that `leader_crash.rs` has given up in a false alarm.
-            Request::PreVote(_) if self.hears_leader() => {
-                Reply::Vote(VoteResponse::new(self.raft.metrics().borrow_watched().vote, None, false))
+            Request::Vote(vote) => elections::vote(self, vote).await.map_or_else(|e| failed(&e), Reply::Vote),
+            Request::PreVote(vote) => {
+                elections::pre_vote(self, vote).await.map_or_else(|e| failed(&e), Reply::Vote)
             }
-            Request::PreVote(vote) => self.raft.pre_vote(vote).await.map_or_else(|e| failed(&e), Reply::Vote),
             Request::Ping if self.disk_latency.is_slow() => stalls(),
             Request::Ping if self.is_witness => {
                 Reply::Refused(Refusal::Failed("this member is a witness".into()))
@@ -202,7 +284,7 @@ impl Local {
     }
 
     async fn hash(&self, index: u64, revision: i64) -> Reply {
-        if timeout(APPLY_TIMEOUT, self.machine.wait_applied(index)).await.is_err() {
+        if timeout(self.pace().allow(APPLY_TIMEOUT), self.machine.wait_applied(index)).await.is_err() {
             return failed(&"this member has not applied that entry yet");
         }
         let machine = self.machine.clone();
@@ -225,37 +307,13 @@ impl Local {
 
     /// Proposes commands here, as one entry of the log, if this member leads.
     pub(crate) async fn propose(&self, commands: Commands) -> Reply {
+        if self.status().authority == Authority::Lost {
+            return Reply::Refused(Refusal::NotLeader);
+        }
         match self.raft.client_write(Batch { time: work::now(), commands }).await {
             Ok(written) => Reply::Proposed { index: written.log_id.index, outcomes: written.data },
             Err(error) => Reply::Refused(write_refusal(&error)),
         }
-    }
-
-    /// Returns the log index that a linearizable read must wait for, after a quorum has confirmed that this
-    /// member leads.
-    pub(crate) async fn read_index(&self) -> Result<u64, Refusal> {
-        if mutant!(ReadsWithoutQuorum) {
-            return Ok(self.machine.applied());
-        }
-        let before = self.peers.acks.sent();
-        let id = match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(linearizer) => *linearizer.read_log_id().log_id(),
-            Err(RaftError::APIError(_)) => return Err(Refusal::NotLeader),
-            Err(RaftError::Fatal(fatal)) => return Err(Refusal::Failed(fatal.to_string())),
-        };
-        // Usually returns at once: openraft has just collected these acknowledgements.
-        let membership = self.membership();
-        let confirmed =
-            self.peers.acks.confirmed(self.id, before, id.leader_id.term, membership.get_joint_config());
-        timeout(CONFIRM_TIMEOUT, confirmed).await.map_err(|_| Refusal::NotLeader)?;
-        Ok(id.index)
-    }
-
-    /// Confirms leadership and waits until the read index is applied.
-    pub(crate) async fn linearizable(&self) -> Result<(), Refusal> {
-        let index = self.read_index().await?;
-        self.machine.wait_applied(index).await;
-        Ok(())
     }
 
     /// As [`Local::linearizable`], and also requires that this member has started to track lease expiry.

@@ -12,8 +12,7 @@ use crate::{
     types::{LogId, Membership, PeerNode, TypeConfig},
 };
 use openraft::{
-    ChangeMembers, Instant as _, async_runtime::watch::WatchReceiver, errors::ClientWriteError,
-    errors::RaftError,
+    ChangeMembers, async_runtime::watch::WatchReceiver, errors::ClientWriteError, errors::RaftError,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -214,12 +213,9 @@ impl Local {
         let mut matched: BTreeMap<u64, u64> =
             matched.filter_map(|(id, log)| Some((*id, log.as_ref()?.index))).collect();
         matched.insert(self.id, last);
-        let heard = metrics.heartbeat.iter().flatten();
-        let mut alive: BTreeSet<u64> = heard
-            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < LIVENESS_TIMEOUT))
-            .map(|(id, _)| *id)
-            .collect();
-        alive.insert(self.id);
+        let silence = LIVENESS_TIMEOUT + 2 * self.pace().round_trip;
+        let followers = metrics.replication.iter().flatten().map(|(id, _)| *id);
+        let alive = followers.filter(|id| self.life(*id).has_answered(silence)).chain([self.id]).collect();
         let membership = (*metrics.membership_config).clone();
         LeaderView { membership, matched, last, alive, published: BTreeSet::new() }
     }
@@ -248,12 +244,21 @@ impl Local {
             // Raft accepts no change until a new leader's first entry is committed.
             self.confirm().await?;
             match self.as_informed_leader().await?.step(change) {
-                Err(MemberFault::NotEnough) if begun.elapsed() < FIRST_RESPONSE_TIMEOUT => {
+                Err(MemberFault::NotEnough)
+                    if begun.elapsed() < self.pace().allow(FIRST_RESPONSE_TIMEOUT) =>
+                {
                     sleep(FIRST_RESPONSE_TIMEOUT / 10).await
                 }
                 step => return step.map_err(Refusal::Member),
             }
         }
+    }
+
+    /// The followers that are alive, if this member leads, each with the last entry that it is known to have.
+    pub(crate) fn live_followers(&self) -> Vec<(u64, u64)> {
+        let view = self.as_leader();
+        let followers = view.alive.iter().filter(|id| **id != self.id);
+        followers.map(|id| (*id, view.matched.get(id).copied().unwrap_or_default())).collect()
     }
 
     /// The target for an optional leadership transfer; see [`LeaderView::successor`].
@@ -283,7 +288,7 @@ impl Local {
         let joint = membership.log_id().filter(|_| membership.get_joint_config().len() > 1);
         *half =
             joint.map(|id| half.filter(|(known, _)| *known == id).unwrap_or_else(|| (id, Instant::now())));
-        if half.is_none_or(|(_, since)| since.elapsed() < JOINT_CONFIG_TIMEOUT) {
+        if half.is_none_or(|(_, since)| since.elapsed() < self.pace().allow(JOINT_CONFIG_TIMEOUT)) {
             return;
         }
         // Adding no voters makes openraft leave the joint configuration.

@@ -2,18 +2,19 @@
 //!
 //! Invariants:
 //! - A command is sent again only if it is certain that nothing was proposed.
-//! - Every call ends within the request timeout.
+//! - Every call ends within the request timeout, which grows with the cluster's round trips and syncs.
 //! - A linearizable read sees everything acknowledged before it began.
 //! - A client that wrote through this member can read its write here.
 
 use crate::{
     consensus::{
-        leader_crash,
-        local::Local,
-        members::{self},
+        elections, leader_crash, leadership,
+        local::{Authority, Local},
+        members, placement,
         proposals::{self, Cork, Proposal, Queue},
+        reads, signals,
         silence::Silence,
-        slowness, ticks,
+        slowness,
     },
     mvcc::{
         command::{Command, Commands, Fault, Outcome, Range, RangeResult},
@@ -32,14 +33,16 @@ use prometheus_client::metrics::counter::Counter;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+    time::{Instant, Timeout, sleep, sleep_until, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
 /// Pause before retrying after a refusal that had no effect.
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval of leadership checks while there is no leader. It doubles while there is one.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for one exchange with a majority, in a fast cluster.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for pinging the target of a leadership transfer.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the leader checks for expired leases.
@@ -98,21 +101,20 @@ pub(crate) struct Node {
 
 /// The receiving ends of the client queues, for [`Node::run`].
 pub(crate) struct Queues {
-    /// Readers waiting for a read index.
-    reads: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
+    reads: reads::Queue,
     proposals: Queue,
 }
 
 impl Node {
     /// The caller must run [`Node::run`] with the returned queues.
-    pub(crate) fn new(local: Arc<Local>, peers: Peers, timeout: Duration) -> (Arc<Self>, Queues) {
+    pub(crate) fn new(local: Arc<Local>, timeout: Duration) -> (Arc<Self>, Queues) {
         let (reads, readers) = mpsc::unbounded_channel();
         let (proposals, proposal_queue) = mpsc::unbounded_channel();
         let leader = watch::Sender::new(None);
         let cork = Cork::default();
         let node = Self {
+            peers: local.peers.clone(),
             local,
-            peers,
             leader,
             leader_changes: Counter::default(),
             reads,
@@ -127,17 +129,21 @@ impl Node {
     }
 
     /// Tracks leadership, serves the client queues and expires leases. Returns the reason when Raft stops.
-    pub(crate) async fn run(self: Arc<Self>, queues: Queues, election: Duration) -> String {
+    pub(crate) async fn run(self: Arc<Self>, queues: Queues) -> String {
         tokio::select! {
-            why = self.track_leadership(election) => why,
+            why = self.track_leadership() => why,
             () = proposals::run_queue(&self, queues.proposals) => "the proposal queue closed".into(),
-            () = self.serve_reads(queues.reads) => "the read queue closed".into(),
-            () = ticks::run(&self.local) => "the heartbeat task ended".into(),
+            () = reads::run_queue(&self, queues.reads) => "the read queue closed".into(),
+            () = signals::run(&self.local) => "the exchange of signals ended".into(),
+            () = elections::run(&self.local) => "the election timer ended".into(),
+            () = leadership::run(&self.local) => "the heartbeat task ended".into(),
+            () = placement::watch(&self) => "the placement of the leader ended".into(),
             () = self.expire_leases() => "the lease expiry task ended".into(),
             () = self.promote() => "the learner promotion task ended".into(),
             () = leader_crash::watch_host(&self.local, &self.peers) => "the watch of the leader ended".into(),
             () = self.silence.watch(&self.local, &self.peers.transport.traffic) => "the watch of peers ended".into(),
-            () = slowness::watch(&self, election) => "the latency monitor ended".into(),
+            () = slowness::measure(&self.local) => "the latency monitor ended".into(),
+            () = slowness::yield_while_slow(&self) => "the watch of the disk ended".into(),
         }
     }
 
@@ -153,7 +159,12 @@ impl Node {
 
     /// Waits for a leader, at most for the request timeout.
     pub(crate) async fn wait_for_leader(&self) {
-        let _ = timeout(self.timeout, leader_elected(&mut self.leadership())).await;
+        let _ = self.within(self.timeout, leader_elected(&mut self.leadership())).await;
+    }
+
+    /// Runs `work` with a timeout that is `base` in a fast cluster.
+    pub(crate) fn within<F: Future>(&self, base: Duration, work: F) -> Timeout<F> {
+        timeout(self.local.pace().allow(base), work)
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -161,12 +172,10 @@ impl Node {
         self.local.raft.metrics().borrow_watched().current_term
     }
 
-    async fn track_leadership(&self, election: Duration) -> String {
-        use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
+    async fn track_leadership(&self) -> String {
+        use openraft::async_runtime::watch::WatchReceiver;
         let mut changes = self.local.raft.server_metrics();
         let mut is_closed = false;
-        let mut led_term = 0;
-        let mut elected_at = Instant::now();
         loop {
             let metrics = self.local.raft.metrics().borrow_watched().clone();
             let fatal = metrics.running_state.as_ref().err().map(ToString::to_string);
@@ -182,19 +191,10 @@ impl Node {
             }
             self.peers.update_urls(&metrics.membership_config);
             let leader = match metrics.state {
-                ServerState::Leader => {
-                    if led_term != metrics.current_term {
-                        led_term = metrics.current_term;
-                        elected_at = Instant::now();
-                    }
-                    // Until a quorum has acknowledged this leader, measure from its election, because the
-                    // quorum may be lost before the first acknowledgement.
-                    let age = metrics.last_quorum_acked.map_or(elected_at.elapsed(), |at| at.elapsed());
-                    let sure = age < election || self.local.voters().len() == 1;
-                    if sure { Some(self.local.id) } else { None }
-                }
-                _ if self.local.since_leader_contact() < election => {
-                    metrics.current_leader.filter(|leader| *leader != self.local.id)
+                ServerState::Leader if self.local.status().authority == Authority::Lost => None,
+                ServerState::Leader => Some(self.local.id),
+                _ if self.local.since_leader_contact() < self.local.pace().leader_timeout() => {
+                    self.local.followed()
                 }
                 _ => None,
             };
@@ -213,28 +213,8 @@ impl Node {
         }
     }
 
-    async fn serve_reads(&self, mut reads: mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
-        while let Some(first) = reads.recv().await {
-            let mut waiters = vec![first];
-            while let Ok(waiter) = reads.try_recv() {
-                waiters.push(waiter);
-            }
-            while !waiters.is_empty() {
-                if let Some(index) = self.read_index().await {
-                    self.local.machine.wait_applied(if mutant!(ReadsUnapplied) { 0 } else { index }).await;
-                    for waiter in waiters.drain(..) {
-                        // The reader may have given up.
-                        let _ = waiter.send(());
-                    }
-                } else {
-                    sleep(RETRY_INTERVAL).await;
-                    waiters.retain(|waiter| !waiter.is_closed());
-                }
-            }
-        }
-    }
-
-    async fn read_index(&self) -> Option<u64> {
+    /// The read index from the leader, wherever that is.
+    pub(super) async fn read_index(&self) -> Option<u64> {
         let leader = self.leader()?;
         let asked = async {
             if leader == self.local.id {
@@ -245,7 +225,7 @@ impl Node {
                 _ => None,
             }
         };
-        timeout(Duration::from_secs(1), asked).await.ok().flatten()
+        self.within(STEP_TIMEOUT, asked).await.ok().flatten()
     }
 
     async fn expire_leases(&self) {
@@ -264,7 +244,7 @@ impl Node {
                 tracing::debug!(leases = ?ended, "leases expired");
                 let ends = ended.iter().copied().map(Command::Revoke).collect();
                 // On failure the next round tries again.
-                let _ = timeout(Duration::from_secs(1), self.local.propose(ends)).await;
+                let _ = self.within(STEP_TIMEOUT, self.local.propose(ends)).await;
             }
         }
     }
@@ -276,8 +256,8 @@ impl Node {
             sleep_until(self.local.next_tick(members::CATCH_UP_POLL_INTERVAL)).await;
             if self.leader() == Some(self.local.id) {
                 // A leader change or another membership change may interfere; the next round tries again.
-                let _ = timeout(Duration::from_secs(5), self.local.leave_joint_config(&mut half)).await;
-                let _ = timeout(Duration::from_secs(5), self.local.promote_ready()).await;
+                let _ = self.within(5 * STEP_TIMEOUT, self.local.leave_joint_config(&mut half)).await;
+                let _ = self.within(5 * STEP_TIMEOUT, self.local.promote_ready()).await;
             }
         }
     }
@@ -295,9 +275,7 @@ impl Node {
 
     /// Whether this member leads and has applied all entries that earlier leaders committed.
     async fn confirmed(&self) -> bool {
-        timeout(Duration::from_secs(1), self.local.linearizable())
-            .await
-            .is_ok_and(|confirmed| confirmed.is_ok())
+        self.within(STEP_TIMEOUT, self.local.linearizable()).await.is_ok_and(|confirmed| confirmed.is_ok())
     }
 
     /// Sends a request to a member. `None` if it is unreachable.
@@ -328,7 +306,7 @@ impl Node {
     where
         L: Future<Output = Reply>,
     {
-        let deadline = Instant::now() + self.timeout;
+        let deadline = Instant::now() + self.local.pace().allow(self.timeout);
         let mut leaders = self.leadership();
         loop {
             let known = timeout_at(deadline, leader_elected(&mut leaders)).await;
@@ -369,7 +347,7 @@ impl Node {
                 if !here {
                     // Lets clients read their own writes here. The write has succeeded even if this times
                     // out.
-                    let _ = timeout(self.timeout, self.local.machine.wait_applied(index)).await;
+                    let _ = self.within(self.timeout, self.local.machine.wait_applied(index)).await;
                 }
                 Ok(outcomes)
             }
@@ -393,7 +371,7 @@ impl Node {
     /// Returns when everything acknowledged before the call can be read here.
     pub(crate) async fn linearize(&self) -> Result<(), NodeError> {
         if !self.compared.is_cancelled() {
-            timeout(self.timeout, self.compared.cancelled()).await.map_err(|_| NodeError::Timeout)?;
+            self.within(self.timeout, self.compared.cancelled()).await.map_err(|_| NodeError::Timeout)?;
         }
         if self.differs.is_cancelled() {
             return Err(NodeError::Failed("this member's data differ".into()));
@@ -405,7 +383,7 @@ impl Node {
     pub(crate) async fn catch_up(&self) -> Result<(), NodeError> {
         let (ready, waiter) = oneshot::channel();
         self.reads.send(ready).map_err(|_| NodeError::Failed("this member is stopping".into()))?;
-        match timeout(self.timeout, waiter).await {
+        match self.within(self.timeout, waiter).await {
             Ok(Ok(())) => Ok(()),
             _ => Err(NodeError::Timeout),
         }
@@ -439,14 +417,14 @@ impl Node {
 
     /// Whether a member answers, but declines to lead because its disk has stalled or it is a witness.
     pub(crate) async fn declines_leadership(&self, id: u64) -> bool {
-        let answer = timeout(PING_TIMEOUT, self.send_to_member(id, &Request::Ping)).await;
+        let answer = self.within(PING_TIMEOUT, self.send_to_member(id, &Request::Ping)).await;
         matches!(answer, Ok(Some(Reply::Refused(_))))
     }
 
     /// Transfers leadership. Pings the target first, because once the transfer starts this member accepts no
     /// more writes, even if the target does not take over.
     pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), NodeError> {
-        let answer = timeout(PING_TIMEOUT, self.send_to_member(to, &Request::Ping)).await;
+        let answer = self.within(PING_TIMEOUT, self.send_to_member(to, &Request::Ping)).await;
         if !matches!(answer, Ok(Some(Reply::Done))) {
             tracing::debug!(
                 to = format!("{to:x}"),
@@ -463,7 +441,7 @@ impl Node {
                 changed(&mut leaders).await;
             }
         };
-        timeout(Duration::from_secs(1), moved).await.map_err(|_| NodeError::Timeout)
+        self.within(STEP_TIMEOUT, moved).await.map_err(|_| NodeError::Timeout)
     }
 }
 

@@ -2,7 +2,7 @@
 //! data loss. `members.rs` has the leader's side.
 //!
 //! Invariants:
-//! - A member that lost its votes or entries never takes part under its old ID.
+//! - A member that finds that it lost votes or entries never takes part under its old ID.
 //! - Its new ID has never been used, and it starts with no data.
 //! - The old data is moved aside only after the cluster has agreed to the replacement.
 
@@ -10,19 +10,20 @@ use crate::{
     consensus::{
         local::Local,
         members::{self, RaftMember},
+        rosters::Rosters,
     },
     error::Error,
     flags::Config,
     identity::{self, Identity},
     network::{
-        connection,
+        handshake,
         messages::{Hello, Listed, Refusal, Replacement, Reply, Roster},
         transport::Transport,
     },
     work::mutant,
 };
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long the first start waits for all peers before it goes on with those that have answered.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +31,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a member that has had no contact from the leader checks that it is still listed.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two rounds of queries.
+/// Pause between two queries to a peer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the peers know about a starting member.
@@ -67,23 +68,15 @@ fn roster_peer_urls<'a>(config: &Config, roster: &'a Roster) -> impl Iterator<It
 /// Fetches the roster and this member's ID after `member add`. Only the leader's answer counts: a follower
 /// may not know the new member yet, or may still list its predecessor.
 pub(crate) async fn fetch_member_id(config: &Config, transport: &Transport) -> Result<(Roster, u64), Error> {
-    let mut others = initial_peer_urls(config);
-    let start = Instant::now();
-    loop {
-        for url in others.clone() {
-            match connection::roster(transport, &url).await {
-                Ok(roster) => match member_with_own_url(config, &roster).map(|this| this.id) {
-                    Some(id) if roster.certain || mutant!(TrustsFollower) => return Ok((roster, id)),
-                    _ => others.extend(roster_peer_urls(config, &roster)),
-                },
-                Err(error) => tracing::debug!(url, %error, "waiting for a member"),
-            }
+    let mut rosters = Rosters::new(transport, initial_peer_urls(config), RETRY_INTERVAL);
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    while let Some((_, roster)) = rosters.next(Some(deadline)).await {
+        match member_with_own_url(config, &roster).map(|this| this.id) {
+            Some(id) if roster.certain || mutant!(TrustsFollower) => return Ok((roster, id)),
+            _ => rosters.add(roster_peer_urls(config, &roster)),
         }
-        if start.elapsed() > JOIN_TIMEOUT {
-            return Err(Error::NotAdded { urls: config.own_urls() });
-        }
-        sleep(RETRY_INTERVAL).await;
     }
+    Err(Error::NotAdded { urls: config.own_urls() })
 }
 
 /// Checks a member whose peer URLs differ from those in its stored membership. It may have moved, with or
@@ -105,12 +98,12 @@ pub(crate) async fn check_moved(config: &Config, transport: &Transport, local: &
     }
     for url in &before {
         let hello = Hello { cluster: config.cluster, from: this, to: this };
-        if connection::greet(transport, url, hello, local.machine.levels.supported).await.is_some() {
+        if handshake::greet(transport, url, hello, local.machine.levels.supported).await.is_some() {
             return foreign(format!("is a copy: member {this:x} runs at {url}"));
         }
     }
     others.extend(known.into_iter().flat_map(|member| member.urls));
-    match listed_at_own_urls(config, transport, &others).await {
+    match listed_at_own_urls(config, transport, others).await {
         Some(found) if found == (config.cluster, this) => {}
         Some((cluster, id)) => {
             let here = format!("at {own} is member {id:x} of cluster {cluster:x}");
@@ -133,18 +126,15 @@ pub(crate) async fn check_moved(config: &Config, transport: &Transport, local: &
 async fn listed_at_own_urls(
     config: &Config,
     transport: &Transport,
-    others: &BTreeSet<String>,
+    others: BTreeSet<String>,
 ) -> Option<(u64, u64)> {
-    let start = Instant::now();
-    while !others.is_empty() && start.elapsed() < JOIN_TIMEOUT {
-        for url in others {
-            let Ok(roster) = connection::roster(transport, url).await else { continue };
-            let found = member_with_own_url(config, &roster).map(|this| (roster.cluster, this.id));
-            if roster.certain && (found.is_some() || roster.cluster == config.cluster) {
-                return found;
-            }
+    let mut rosters = Rosters::new(transport, others, RETRY_INTERVAL);
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    while let Some((_, roster)) = rosters.next(Some(deadline)).await {
+        let found = member_with_own_url(config, &roster).map(|this| (roster.cluster, this.id));
+        if roster.certain && (found.is_some() || roster.cluster == config.cluster) {
+            return found;
         }
-        sleep(RETRY_INTERVAL).await;
     }
     None
 }
@@ -154,22 +144,23 @@ async fn listed_at_own_urls(
 /// membership has arrived this never returns: the peer connections then report a removal.
 pub(crate) async fn detect_removal(config: &Config, transport: &Transport, local: &Local) -> Error {
     let path = || config.flags.data_dir.clone();
-    let mut others = initial_peer_urls(config);
-    while local.membership().nodes().next().is_none() {
-        sleep(MEMBERSHIP_POLL_INTERVAL).await;
-        for url in others.clone() {
-            let Ok(roster) = connection::roster(transport, &url).await else { continue };
-            others.extend(roster_peer_urls(config, &roster));
-            match member_with_own_url(config, &roster).map(|this| this.id) {
-                _ if !roster.certain || roster.cluster != config.cluster => {}
-                None => return Error::Removed { path: path() },
-                Some(id) if id != config.id => {
-                    return Error::AlreadyBootstrapped { name: config.flags.name.clone(), path: path() };
-                }
-                Some(_) => {}
+    let is_waiting = || local.membership().nodes().next().is_none();
+    let mut rosters = Rosters::new(transport, initial_peer_urls(config), MEMBERSHIP_POLL_INTERVAL);
+    sleep(MEMBERSHIP_POLL_INTERVAL).await;
+    while is_waiting()
+        && let Some((_, roster)) = rosters.next(None).await
+    {
+        rosters.add(roster_peer_urls(config, &roster));
+        match member_with_own_url(config, &roster).map(|this| this.id) {
+            _ if !roster.certain || roster.cluster != config.cluster => {}
+            None => return Error::Removed { path: path() },
+            Some(id) if id != config.id => {
+                return Error::AlreadyBootstrapped { name: config.flags.name.clone(), path: path() };
             }
+            Some(_) => {}
         }
     }
+    drop(rosters);
     std::future::pending().await
 }
 
@@ -185,43 +176,37 @@ pub(crate) async fn bootstrap_state(
     let others = initial_peer_urls(config);
     let (mut answered, mut strangers) = (BTreeSet::new(), BTreeSet::new());
     let mut group = false;
-    let start = Instant::now();
-    while answered.len() < others.len() && (answered.is_empty() || start.elapsed() < JOIN_TIMEOUT) {
-        for url in &others {
-            let roster = match connection::roster(transport, url).await {
-                Ok(roster) => roster,
-                Err(error) => {
-                    tracing::debug!(url, %error, "waiting for a member");
-                    continue;
-                }
-            };
-            if roster.cluster != config.cluster {
-                let same = instance.is_none() && roster.token == config.token;
-                if same && member_with_own_url(config, &roster).is_some() {
-                    return BootstrapState::AlreadyStarted;
-                }
-                if strangers.insert(url) {
-                    tracing::warn!(
-                        url,
-                        "cluster ID mismatch: check that the peer has the same --initial-cluster and \
-                         token, and that the cluster knows this member's current URLs (etcdctl member \
-                         update)"
-                    );
-                }
-                continue;
+    let mut rosters = Rosters::new(transport, others.clone(), RETRY_INTERVAL / 2);
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    while answered.len() < others.len() {
+        let next = rosters.next(None);
+        let next =
+            if answered.is_empty() { next.await } else { timeout_at(deadline, next).await.ok().flatten() };
+        let Some((url, roster)) = next else { break };
+        if roster.cluster != config.cluster {
+            let same = instance.is_none() && roster.token == config.token;
+            if same && member_with_own_url(config, &roster).is_some() {
+                return BootstrapState::AlreadyStarted;
             }
-            group |= !roster.members.is_empty();
-            match member_with_own_url(config, &roster) {
-                // A lagging peer may still list this member's predecessor.
-                Some(this) if this.id != config.id && !roster.certain => continue,
-                Some(this) if this.id != config.id => return BootstrapState::AlreadyStarted,
-                Some(this) if this.instance.is_some_and(|at| Some(at) != instance) => {
-                    return BootstrapState::AlreadyStarted;
-                }
-                _ => _ = answered.insert(url),
+            if strangers.insert(url.clone()) {
+                tracing::warn!(
+                    url,
+                    "cluster ID mismatch: check that the peer has the same --initial-cluster and token, and that \
+                     the cluster knows this member's current URLs (etcdctl member update)"
+                );
             }
+            continue;
         }
-        sleep(RETRY_INTERVAL / 2).await;
+        group |= !roster.members.is_empty();
+        match member_with_own_url(config, &roster) {
+            // A lagging peer may still list this member's predecessor.
+            Some(this) if this.id != config.id && !roster.certain => {}
+            Some(this) if this.id != config.id => return BootstrapState::AlreadyStarted,
+            Some(this) if this.instance.is_some_and(|at| Some(at) != instance) => {
+                return BootstrapState::AlreadyStarted;
+            }
+            _ => _ = answered.insert(url),
+        }
     }
     if group { BootstrapState::Expected } else { BootstrapState::NoCluster }
 }
@@ -231,24 +216,22 @@ pub(crate) async fn replace(config: &Config) -> io::Result<()> {
     let transport = Transport::new(config.peer_tls.clone()).map_err(io::Error::other)?;
     let own = config.own_urls();
     let id = config.new_member_id(&own);
-    let mut others = initial_peer_urls(config);
+    let others = initial_peer_urls(config);
     if others.is_empty() {
         return Err(io::Error::other("there are no other members"));
     }
     let mut why = io::Error::other("no other member answers");
-    let start = Instant::now();
-    while start.elapsed() < REPLACE_TIMEOUT {
-        for url in others.clone() {
-            match request_replacement(config, &transport, &url, id).await {
-                Ok(ReplaceOutcome::Done(roster)) => return reset_data_dir(config, &roster, id),
-                Ok(ReplaceOutcome::Refused(reason, urls)) => {
-                    others.extend(urls);
-                    why = io::Error::other(reason);
-                }
-                Err(error) => tracing::debug!(url, %error, "waiting for a member"),
+    let mut rosters = Rosters::new(&transport, others, RETRY_INTERVAL);
+    let deadline = Instant::now() + REPLACE_TIMEOUT;
+    while let Some((url, roster)) = rosters.next(Some(deadline)).await {
+        match request_replacement(config, &transport, &url, roster, id).await {
+            Ok(ReplaceOutcome::Done(roster)) => return reset_data_dir(config, &roster, id),
+            Ok(ReplaceOutcome::Refused(reason, urls)) => {
+                rosters.add(urls);
+                why = io::Error::other(reason);
             }
+            Err(error) => tracing::debug!(url, %error, "waiting for a member"),
         }
-        sleep(RETRY_INTERVAL).await;
     }
     Err(why)
 }
@@ -264,9 +247,9 @@ async fn request_replacement(
     config: &Config,
     transport: &Transport,
     url: &str,
+    roster: Roster,
     id: u64,
 ) -> io::Result<ReplaceOutcome> {
-    let roster = connection::roster(transport, url).await?;
     let urls = roster_peer_urls(config, &roster).collect();
     if !config.joins() && roster.token != config.token {
         return Ok(ReplaceOutcome::Refused("the peers belong to another cluster".into(), Vec::new()));
@@ -281,7 +264,7 @@ async fn request_replacement(
         return Ok(ReplaceOutcome::Done(roster));
     }
     let wanted = Replacement { cluster: roster.cluster, old: this.id, id, urls: this.urls.clone() };
-    match connection::replace(transport, url, wanted).await? {
+    match handshake::replace(transport, url, wanted).await? {
         Reply::Done => Ok(ReplaceOutcome::Done(roster)),
         Reply::Refused(Refusal::NotLeader) => {
             Ok(ReplaceOutcome::Refused("the cluster has no leader".into(), urls))

@@ -1,34 +1,53 @@
-//! Keeps a slow member from leading while others are healthy, and avoids elections when all are slow.
+//! Measures the cluster's pace, and keeps a slow member from leading while others are healthy.
 //!
-//! - A member whose disk has stalled, or whose timers fire late for lack of CPU time, campaigns late.
+//! - A member campaigns late if its disk is much slower than the others', if its timers fire late for lack of CPU
+//!   time, or if its large packets are lost.
 //! - A leader whose disk stalls yields to a peer that acknowledges entries during the stall. When all disks stall, as
 //!   on one machine, it stays. It also stays while it lacks CPU time, because its writes may only seem to stall.
 //! - A witness campaigns late too. It must be able to win, because it may be the only survivor with the latest entries.
 
-use super::node::Node;
+use super::{local::Local, node::Node, pace::PeerSpeed};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Watches the disk and the timers. All limits are multiples of `election`, the election timeout. Never returns.
-pub(super) async fn watch(node: &Node, election: Duration) {
-    let (local, disk) = (&node.local, &node.local.disk_latency);
-    disk.set_threshold(election / 2);
-    let (mut noted, mut starved_until) = (None, Instant::now());
+/// Watches the peers, the disk and the timers. Never returns.
+pub(super) async fn measure(local: &Local) {
+    let disk = &local.disk_latency;
+    let mut starved_until = Instant::now();
     loop {
+        let voters = local.voters();
+        let lives = Vec::from_iter(voters.iter().filter(|id| **id != local.id).map(|id| local.life(*id)));
+        let speeds = lives
+            .iter()
+            .filter_map(|life| Some(PeerSpeed { round_trip: life.round_trip(), sync: life.signal()?.sync }));
+        let pace = local.pace().measured(voters.len(), disk.sync_time(), &Vec::from_iter(speeds));
+        disk.set_threshold(pace.slow_sync());
+        local.update(|status| {
+            status.pace = pace;
+            status.is_starved = Instant::now() < starved_until;
+            status.is_stuck = lives.iter().filter(|life| life.is_stuck()).count() * 2 >= voters.len().max(1);
+        });
         let due = local.next_tick(POLL_INTERVAL);
         sleep_until(due).await;
-        if due.elapsed() > election / 4 {
-            starved_until = Instant::now() + election * 10;
+        if due.elapsed() > pace.election / 4 {
+            starved_until = Instant::now() + pace.election * 10;
         }
-        let is_starved = Instant::now() < starved_until;
-        let is_slow = is_starved || disk.is_slow() || local.is_witness;
-        local.raft.runtime_config().elect(!is_slow || local.since_leader_contact() > election * 3);
-        if local.is_witness && node.leader() == Some(local.id) && local.successor(|_| true).is_some() {
+    }
+}
+
+/// Transfers leadership while this member is a witness or its disk stalls. Never returns.
+pub(super) async fn yield_while_slow(node: &Node) {
+    let (local, disk) = (&node.local, &node.local.disk_latency);
+    let mut noted = None;
+    loop {
+        sleep_until(local.next_tick(POLL_INTERVAL)).await;
+        let leads = node.leader() == Some(local.id);
+        if local.is_witness && leads && local.successor(|_| true).is_some() {
             node.yield_leadership("this member is a witness", |_| true).await;
         }
-        if is_starved || !(disk.stalls() && node.leader() == Some(local.id)) {
+        if local.status().is_starved || !(disk.stalls() && leads) {
             noted = None;
             continue;
         }

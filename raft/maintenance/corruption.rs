@@ -101,7 +101,7 @@ async fn copies_among(node: &Node, peers: Vec<u64>) -> Vec<u64> {
     let mut copies = Vec::new();
     for id in peers {
         let Some(url) = node.local.url(id) else { continue };
-        let reply = timeout(PEER_TIMEOUT, Box::pin(node.peers.call_once(id, &url, &request))).await;
+        let reply = node.within(PEER_TIMEOUT, Box::pin(node.peers.call_once(id, &url, &request))).await;
         if matches!(reply, Ok(Ok(Reply::Hash { is_copy: true, .. }))) {
             copies.push(id);
         }
@@ -229,7 +229,7 @@ pub(crate) async fn watch_files(node: &Node, log: &Log) -> io::Error {
 /// The sums of the other voters that answer.
 async fn ask_others(node: &Node, voters: &BTreeSet<u64>) -> BTreeMap<u64, Vec<Sum>> {
     let asked = voters.iter().filter(|id| **id != node.local.id).map(async |id| {
-        let reply = timeout(PEER_TIMEOUT, node.send_to_member(*id, &Request::Sums)).await.ok()??;
+        let reply = node.within(PEER_TIMEOUT, node.send_to_member(*id, &Request::Sums)).await.ok()??;
         Some((*id, sums(reply)?))
     });
     futures::future::join_all(asked).await.into_iter().flatten().collect()
@@ -247,7 +247,7 @@ async fn raise(node: &Node, members: &[u64]) {
     let alarms = members.iter().map(|member| Alarm { kind: AlarmKind::Corrupt, member: *member });
     for alarm in alarms.filter(|alarm| !raised.contains(alarm)) {
         // On failure the next check tries again.
-        let _ = timeout(PEER_TIMEOUT, node.propose(Command::Alarm { alarm, raise: true })).await;
+        let _ = node.within(PEER_TIMEOUT, node.propose(Command::Alarm { alarm, raise: true })).await;
     }
 }
 

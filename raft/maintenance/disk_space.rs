@@ -20,10 +20,7 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::sleep};
 
 /// Space for the write-ahead logs of both databases, which are rewritten when a database is opened.
 const RESERVE_BYTES: u64 = 64 << 20;
@@ -182,7 +179,8 @@ async fn update_alarm(id: u64, node: &Node, mut seen: watch::Receiver<bool>) {
         let low = *seen.borrow_and_update();
         let raised = node.local.machine.with_state(move |state| state.alarms.contains(&alarm)).await;
         if raised.is_ok_and(|raised| raised != low) {
-            let proposed = timeout(ALARM_TIMEOUT, node.propose(Command::Alarm { alarm, raise: low })).await;
+            let proposed =
+                node.within(ALARM_TIMEOUT, node.propose(Command::Alarm { alarm, raise: low })).await;
             match (proposed, low) {
                 (Ok(Ok(_)), true) => tracing::error!("the disk is full: raised the alarm NOSPACE"),
                 (Ok(Ok(_)), false) => {

@@ -2,54 +2,52 @@
 //!
 //! Invariants:
 //! - A connection starts with a greeting. Requests are then written in call order, and never twice.
-//! - If the peer ignores pings for [`PING_TIMEOUT`], the connection is closed and requests in flight fail as lost.
-//!   Unwritten requests may use the next connection.
+//! - The connection is closed if nothing arrives although a reply is owed. Requests in flight then fail as lost, and
+//!   unwritten ones may use the next connection. A part of a reply counts, and so does a [`PROGRESS_NOTICE`].
 //! - After the peer's [`CLOSE_NOTICE`] no request is written, and the connection is closed after the last reply.
 
 use crate::{
-    level::{self, Levels},
     metrics::traffic,
     network::{
-        messages::{Hello, Refusal, Replacement, Reply, Request, Roster},
-        transport::Transport,
+        frames::{CLOSE_NOTICE, Frames, PING, PROGRESS_NOTICE, Received, frame, parse},
+        handshake::Dialer,
+        liveness::{STUCK_TIMEOUT, patience},
+        messages::{Reply, Request},
     },
     storage::codec,
+    work::mutant,
 };
-use bytes::{BufMut, Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
-use platform::{net::Socket, tasks::vital};
+use platform::tasks::vital;
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
+    future::poll_fn,
     io,
     pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    task::{Poll, ready},
     time::Duration,
 };
 use tokio::{
     runtime::Handle,
-    sync::{Notify, mpsc, oneshot, watch},
+    sync::{Notify, mpsc, oneshot},
     time::{Instant, sleep_until},
-};
-use tokio_util::{
-    codec::{Framed, LengthDelimitedCodec},
-    sync::CancellationToken,
 };
 
 /// How often a peer is pinged while a reply is awaited.
-const PING_INTERVAL: Duration = Duration::from_millis(125);
-/// How often it is pinged otherwise, which measures the round trip and finds a connection that has broken.
+pub(super) const PING_INTERVAL: Duration = Duration::from_millis(125);
+/// How often it is pinged otherwise, which finds a connection that has broken.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A peer that answers no ping for this long is considered dead.
+/// A nearby peer that answers on no connection for this long is considered dead.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer is considered dead only if this many pings are unanswered as well, so that a member that was itself
 /// paused does not blame its peers.
 const MAX_UNANSWERED_PINGS: u32 = 3;
-/// The request ID of the frame with which a stopping member asks its peer to close the connection. No request has
-/// this ID, so releases before 1.0.0 ignore the frame.
-pub(super) const CLOSE_NOTICE: u64 = u64::MAX;
+/// Queued requests are written together until they have this size. Later ones can still be withdrawn.
+const MAX_WRITE_BYTES: usize = 256 << 10;
 
 /// Why there is no reply.
 #[derive(Debug, thiserror::Error)]
@@ -77,21 +75,12 @@ struct Call {
 }
 
 impl Connection {
-    /// Starts the connection's task. It connects at the first call, to the then current `url`. `removed` is
-    /// cancelled if the peer reports that this member was removed.
-    pub(crate) fn start(
-        url: watch::Receiver<String>,
-        hello: Hello,
-        levels: Levels,
-        transport: Arc<Transport>,
-        removed: CancellationToken,
-        runtime: &Handle,
-    ) -> Self {
+    /// Starts the connection's task. It connects at the first call.
+    pub(crate) fn start(dialer: Dialer, runtime: &Handle) -> Self {
         let (calls, queue) = mpsc::unbounded_channel();
-        let traffic = transport.traffic.with(hello.to);
+        let traffic = dialer.transport.traffic.with(dialer.hello.to);
         let closing = Arc::new(Notify::new());
-        let runner = Runner { url, hello, levels, transport, removed, queue, traffic };
-        runtime.spawn(vital(runner.run(closing.clone())));
+        runtime.spawn(vital(Runner { dialer, queue, traffic }.run(closing.clone())));
         Self { calls, closing }
     }
 
@@ -150,18 +139,24 @@ impl Connection {
 }
 
 struct Runner {
-    url: watch::Receiver<String>,
-    hello: Hello,
-    levels: Levels,
-    transport: Arc<Transport>,
-    removed: CancellationToken,
+    dialer: Dialer,
     queue: mpsc::UnboundedReceiver<Call>,
     traffic: traffic::Peer,
 }
 
-type Pending = HashMap<u64, oneshot::Sender<Result<Reply, CallError>>>;
-/// A connection as a stream of messages.
-pub(super) type Frames = Framed<Socket, LengthDelimitedCodec>;
+/// An open connection, and the replies that the peer owes on it.
+struct Open {
+    frames: Frames,
+    last_id: u64,
+    pending: BTreeMap<u64, oneshot::Sender<Result<Reply, CallError>>>,
+    /// The send times of the unanswered pings, which the peer answers in order.
+    pinged: VecDeque<Instant>,
+    last_ping: Instant,
+    /// Since when the peer owes a reply and nothing has arrived, and the pings in that time.
+    silence: (Instant, u32),
+    is_flushing: bool,
+    is_draining: bool,
+}
 
 impl Runner {
     async fn run(mut self, closing: Arc<Notify>) {
@@ -169,8 +164,9 @@ impl Runner {
             if call.reply.is_closed() {
                 continue;
             }
-            match self.connect().await {
-                Ok(frames) => self.run_connected(frames, call, &closing).await,
+            let round_trip = self.dialer.transport.liveness.get(self.dialer.hello.to).round_trip_or_max();
+            match self.dialer.open(round_trip).await {
+                Ok(frames) => self.run_connected(Open::new(frames), call, &closing).await,
                 Err(error) => self.refuse(call, &error),
             }
         }
@@ -178,7 +174,7 @@ impl Runner {
 
     /// Fails all queued calls at once, because the peer is unreachable.
     fn refuse(&mut self, call: Call, error: &io::Error) {
-        let text = format!("{}: {error}", *self.url.borrow());
+        let text = format!("{}: {error}", *self.dialer.url.borrow());
         let mut next = Some(call);
         while let Some(call) = next {
             self.traffic.failures.inc();
@@ -188,272 +184,171 @@ impl Runner {
         }
     }
 
-    async fn connect(&self) -> io::Result<Frames> {
-        let hello = Request::Hello(self.hello.clone());
-        let url = self.url.borrow().clone();
-        let (frames, reply, supported) =
-            handshake(&self.transport, &url, &hello, self.levels.supported).await?;
-        match reply {
-            Reply::Done => {
-                self.levels.admit(self.hello.to, supported).map(|()| frames).map_err(io::Error::other)
-            }
-            Reply::Refused(Refusal::Removed) => {
-                self.removed.cancel();
-                Err(io::Error::other("this member was removed from the cluster"))
-            }
-            Reply::Refused(Refusal::Failed(text)) => Err(io::Error::other(text)),
-            other => Err(io::Error::other(format!("the peer answered {other:?} to the greeting"))),
-        }
-    }
-
-    async fn run_connected(&mut self, mut frames: Frames, first: Call, closing: &Notify) {
-        let mut pending = Pending::new();
-        let error = tokio::select! {
-            ended = self.exchange(&mut frames, first, &mut pending) => ended,
-            () = closing.notified() => Err(io::Error::other("the peer's host is silent")),
+    async fn run_connected(&mut self, mut open: Open, first: Call, closing: &Notify) {
+        let ended = tokio::select! {
+            ended = self.exchange(&mut open, first) => ended,
+            () = closing.notified() => Err(io::Error::other("this member has closed the connection")),
         };
-        let Err(error) = error else { return };
-        tracing::debug!(peer = *self.url.borrow(), %error, "connection to a peer ended");
-        for (_, reply) in pending {
+        let Err(error) = ended else { return };
+        let url = self.dialer.url.borrow().clone();
+        tracing::debug!(peer = url, %error, "connection to a peer ended");
+        for reply in open.pending.into_values() {
             self.traffic.failures.inc();
             // The caller may have given up.
-            let _ = reply.send(Err(CallError::Lost(format!("{}: {error}", *self.url.borrow()))));
+            let _ = reply.send(Err(CallError::Lost(format!("{url}: {error}"))));
         }
     }
 
     /// Runs until the connection breaks (an error), the peer has asked to close it, or the last handle is dropped.
-    async fn exchange(&mut self, frames: &mut Frames, first: Call, pending: &mut Pending) -> io::Result<()> {
-        let mut next = 1;
-        let (mut heard, mut last_ping) = (Liveness::new(), Instant::now());
-        // The send times of the unanswered pings, which the peer answers in order.
-        let mut pinged = VecDeque::<Instant>::new();
-        let sent = self.traffic.sent.clone();
-        let counted = |call: Call| {
-            sent.inc_by(call.request.len() as u64);
-            call
-        };
-        let mut is_draining = false;
-        write(frames, counted(first), &mut next, pending).await?;
-        while !(is_draining && pending.is_empty()) {
-            let is_idle = pending.is_empty() && pinged.is_empty();
+    async fn exchange(&mut self, open: &mut Open, first: Call) -> io::Result<()> {
+        self.write_queued(open, first)?;
+        while !(open.is_draining && open.pending.is_empty()) {
+            let is_idle = open.pending.is_empty() && open.pinged.is_empty();
             let ping_at = if is_idle {
-                last_ping + IDLE_PING_INTERVAL
+                open.last_ping + IDLE_PING_INTERVAL
             } else {
-                last_ping.max(heard.at) + PING_INTERVAL
+                open.last_ping.max(open.silence.0) + PING_INTERVAL
             };
+            let takes_calls = !open.is_flushing && !open.is_draining;
             tokio::select! {
-                reply = frames.next() => {
-                    heard = Liveness::new();
-                    let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)??;
-                    self.traffic.received.inc_by(reply.len() as u64);
-                    let (id, reply) = parse(&reply)?;
-                    is_draining |= id == CLOSE_NOTICE;
-                    if let Some(at) = pinged.pop_front_if(|_| id == 0) {
-                        self.traffic.round_trips.observe(at.elapsed().as_secs_f64());
-                    }
-                    if let Some(waiter) = pending.remove(&id) {
-                        // The caller may have given up.
-                        let _ = waiter.send(Ok(reply));
-                    }
+                received = open.flush_or_receive() => {
+                    received?.map(|received| self.receive(open, received)).transpose()?;
                 }
-                call = self.queue.recv(), if !is_draining => {
+                call = self.queue.recv(), if takes_calls => {
                     let Some(call) = call else { return Ok(()) };
-                    write(frames, counted(call), &mut next, pending).await?;
-                    // Send the other queued requests in the same flush.
-                    while let Ok(call) = self.queue.try_recv() {
-                        feed(frames, counted(call), &mut next, pending).await?;
-                    }
-                    flush(frames).await?;
+                    self.write_queued(open, call)?;
                 }
                 () = sleep_until(ping_at) => {
-                    heard.check()?;
-                    last_ping = Instant::now();
-                    pinged.push_back(last_ping);
-                    frames.feed(frame(0, &codec::encode(&Request::Ping))).await?;
-                    flush(frames).await?;
+                    self.check_silence(open)?;
+                    open.last_ping = Instant::now();
+                    open.pinged.push_back(open.last_ping);
+                    open.write(PING, &codec::encode(&Request::Ping))?;
                 }
             }
             if is_idle {
                 // The peer owed no reply until now.
-                heard = Liveness::new();
+                open.silence = (Instant::now(), 0);
             }
         }
         Ok(())
     }
-}
 
-/// Connects and sends the first request. Returns the reply and the peer's highest supported cluster level.
-async fn handshake(
-    transport: &Transport,
-    url: &str,
-    request: &Request,
-    supported: u32,
-) -> io::Result<(Frames, Reply, u32)> {
-    let mut frames = framed(transport.connect(url).await?);
-    frames.send(first_frame(supported, request)).await?;
-    let reply = tokio::time::timeout(PING_TIMEOUT * 4, frames.next()).await?;
-    let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)??;
-    let (supported, reply) = parse_first(&reply)?;
-    Ok((frames, reply, supported))
-}
-
-/// Queries the member at a peer URL for its cluster ID and member list.
-pub(crate) async fn roster(transport: &Transport, url: &str) -> io::Result<Roster> {
-    match handshake(transport, url, &Request::Roster, level::FIRST).await?.1 {
-        Reply::Roster(roster) => Ok(roster),
-        other => Err(io::Error::other(format!("the peer answered {other:?}"))),
-    }
-}
-
-/// The member's highest supported cluster level, if it accepts the greeting at this URL.
-pub(crate) async fn greet(transport: &Transport, url: &str, hello: Hello, supported: u32) -> Option<u32> {
-    match handshake(transport, url, &Request::Hello(hello), supported).await {
-        Ok((_, Reply::Done, supported)) => Some(supported),
-        _ => None,
-    }
-}
-
-/// Sends a replacement request to the member at a peer URL.
-pub(crate) async fn replace(transport: &Transport, url: &str, wanted: Replacement) -> io::Result<Reply> {
-    Ok(handshake(transport, url, &Request::Replace(wanted), level::FIRST).await?.1)
-}
-
-struct Liveness {
-    at: Instant,
-    pings: u32,
-}
-
-impl Liveness {
-    fn new() -> Self {
-        Self { at: Instant::now(), pings: 0 }
-    }
-
-    fn check(&mut self) -> io::Result<()> {
-        self.pings += 1;
-        if self.pings > MAX_UNANSWERED_PINGS && self.at.elapsed() >= PING_TIMEOUT {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not answer"));
+    /// Buffers a call and those queued behind it, so that they share a flush.
+    fn write_queued(&mut self, open: &mut Open, first: Call) -> io::Result<()> {
+        let mut next = Some(first);
+        while let Some(call) = next.take() {
+            if !call.reply.is_closed() && !call.taken.swap(true, Ordering::SeqCst) {
+                self.traffic.sent.inc_by(call.request.len() as u64);
+                open.last_id += 1;
+                open.pending.insert(open.last_id, call.reply);
+                open.write(open.last_id, &call.request)?;
+            }
+            if open.frames.write_buffer().len() < MAX_WRITE_BYTES {
+                next = self.queue.try_recv().ok();
+            }
         }
         Ok(())
     }
-}
 
-async fn write(frames: &mut Frames, call: Call, next: &mut u64, pending: &mut Pending) -> io::Result<()> {
-    feed(frames, call, next, pending).await?;
-    flush(frames).await
-}
-
-async fn feed(frames: &mut Frames, call: Call, next: &mut u64, pending: &mut Pending) -> io::Result<()> {
-    if call.reply.is_closed() || call.taken.swap(true, Ordering::SeqCst) {
-        return Ok(());
+    fn receive(&self, open: &mut Open, received: Received) -> io::Result<()> {
+        open.silence = (Instant::now(), 0);
+        let Received::Frame(frame) = received else { return Ok(()) };
+        self.traffic.received.inc_by(frame.len() as u64);
+        match parse(&frame)? {
+            (CLOSE_NOTICE, _) => open.is_draining = true,
+            (PROGRESS_NOTICE, _) => self.dialer.transport.liveness.record_answer(self.dialer.hello.to),
+            (PING, _) => {
+                let round_trip = open.pinged.pop_front().map(|sent| sent.elapsed().as_secs_f64());
+                round_trip.into_iter().for_each(|seconds| self.traffic.round_trips.observe(seconds));
+            }
+            // The caller may have given up.
+            (id, reply) => _ = open.pending.remove(&id).map(|waiter| waiter.send(Ok(reply))),
+        }
+        Ok(())
     }
-    pending.insert(*next, call.reply);
-    let bytes = frame(*next, &call.request);
-    *next += 1;
-    with_write_timeout(frames.feed(bytes)).await
+
+    /// Counts a ping, and fails if the peer is dead or the connection is stuck.
+    fn check_silence(&self, open: &mut Open) -> io::Result<()> {
+        let (peer, liveness) = (self.dialer.hello.to, &self.dialer.transport.liveness);
+        let life = liveness.get(peer);
+        let (since, pings) = &mut open.silence;
+        *pings += 1;
+        let short = patience(PING_TIMEOUT, life.round_trip());
+        let is_alive = life.has_answered(short) && !mutant!(IgnoresProgress);
+        let limit = if is_alive { patience(STUCK_TIMEOUT, life.round_trip()) } else { short };
+        if *pings <= MAX_UNANSWERED_PINGS || since.elapsed() < limit {
+            return Ok(());
+        }
+        if is_alive && !open.pending.is_empty() {
+            tracing::warn!(
+                peer = *self.dialer.url.borrow(),
+                "a peer answers signals, but a request does not reach it: check the MTU of the network between them"
+            );
+            liveness.update(peer, |life| life.stuck = Some(Instant::now()));
+        }
+        Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not answer"))
+    }
 }
 
-async fn flush(frames: &mut Frames) -> io::Result<()> {
-    with_write_timeout(SinkExt::<Bytes>::flush(frames)).await
-}
+impl Open {
+    fn new(frames: Frames) -> Self {
+        Self {
+            frames,
+            last_id: PING,
+            pending: BTreeMap::new(),
+            pinged: VecDeque::new(),
+            last_ping: Instant::now(),
+            silence: (Instant::now(), 0),
+            is_flushing: false,
+            is_draining: false,
+        }
+    }
 
-/// Limits the time of a write: a peer that stops reading cannot receive pings either, and counts as dead.
-async fn with_write_timeout(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    tokio::time::timeout(PING_TIMEOUT * 4, write).await?
-}
+    /// Buffers a frame for [`Open::flush_or_receive`].
+    fn write(&mut self, id: u64, message: &[u8]) -> io::Result<()> {
+        self.is_flushing = true;
+        self.frames.start_send_unpin(frame(id, message))
+    }
 
-/// Length-prefixed frames over a connection.
-pub(super) fn framed(stream: Socket) -> Frames {
-    LengthDelimitedCodec::builder().max_frame_length(codec::LIMIT + 64).new_framed(stream)
-}
-
-/// Prefixes a message with its request ID.
-pub(super) fn frame(id: u64, message: &[u8]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(8 + message.len());
-    bytes.put_u64(id);
-    bytes.put_slice(message);
-    bytes.freeze()
-}
-
-/// Splits a frame into request ID and message.
-pub(super) fn parse<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<(u64, T)> {
-    let (id, message) = frame
-        .split_first_chunk::<8>()
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a frame has no request ID"))?;
-    Ok((u64::from_be_bytes(*id), codec::decode(message)?))
-}
-
-/// The first frame in each direction carries the sender's highest supported cluster level in place of a
-/// request ID. The first release writes 0 there and ignores the field, so every release understands every
-/// greeting.
-pub(super) fn first_frame(supported: u32, message: &impl serde::Serialize) -> Bytes {
-    frame(supported.into(), &codec::encode(message))
-}
-
-/// The level and the message of a first frame.
-pub(super) fn parse_first<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<(u32, T)> {
-    let (supported, message) = parse(frame)?;
-    Ok((u32::try_from(supported).map_err(io::Error::other)?.max(level::FIRST), message))
+    /// Writes and reads at the same time. Returns what has arrived, or `None` when the buffered frames are written.
+    async fn flush_or_receive(&mut self) -> io::Result<Option<Received>> {
+        poll_fn(|context| {
+            if self.is_flushing && self.frames.poll_flush_unpin(context)?.is_ready() {
+                self.is_flushing = false;
+                return Poll::Ready(Ok(None));
+            }
+            let received = ready!(self.frames.poll_next_unpin(context));
+            Poll::Ready(received.ok_or(io::ErrorKind::UnexpectedEof)?.map(Some))
+        })
+        .await
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const CONVERSATION: &str = include_str!("../tests/integration/backup/format-2/conversation.txt");
-
-    /// Decodes and re-encodes frames recorded between store members built from git commit 3c951b7. `>` marks
-    /// a request and `<` a reply.
-    #[test]
-    fn frames_of_the_first_release_round_trip() {
-        fn again<T: serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Bytes {
-            let (id, message) = parse::<T>(bytes).unwrap();
-            frame(id, &codec::encode(&message))
-        }
-        for (direction, hex) in CONVERSATION.lines().map(|line| line.split_once(' ').unwrap()) {
-            let bytes = codec::from_hex(hex);
-            let sent = if direction == ">" { again::<Request>(&bytes) } else { again::<Reply>(&bytes) };
-            assert_eq!(sent, bytes, "{direction} {hex}");
-        }
-        assert!(CONVERSATION.lines().count() > 50);
-    }
+    use crate::{
+        level::{self, Levels},
+        network::{messages::Hello, transport::Transport},
+    };
 
     #[tokio::test]
     async fn a_request_to_an_unresponsive_peer_can_be_cancelled() {
         // The kernel accepts connections, as it does for a paused process.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
-        let (hello, transport) = (Hello { cluster: 1, from: 1, to: 2 }, Transport::new(None).unwrap());
-        let removed = CancellationToken::new();
-        let url = watch::Sender::new(url).subscribe();
-        let connection = Connection::start(
-            url,
-            hello,
-            Levels::new(level::NEWEST),
-            Arc::new(transport),
-            removed,
-            &Handle::current(),
-        );
+        let dialer = Dialer {
+            url: tokio::sync::watch::Sender::new(url).subscribe(),
+            hello: Hello { cluster: 1, from: 1, to: 2 },
+            levels: Levels::new(level::NEWEST),
+            transport: Arc::new(Transport::new(None).unwrap()),
+            removed: tokio_util::sync::CancellationToken::new(),
+        };
+        let connection = Connection::start(dialer, &Handle::current());
         let start = Instant::now();
         let over = tokio::time::sleep(Duration::from_millis(50));
         let done = connection.call_unless(&Request::ReadIndex, over).await;
         assert!(matches!(done, Err(CallError::NotSent(_))), "{done:?}");
         assert!(start.elapsed() < PING_TIMEOUT, "it did not wait for the peer");
-    }
-
-    #[test]
-    fn fuzz_peer_frames() {
-        fn read<T: serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-            let _ = parse_first::<T>(bytes);
-            let message = parse::<T>(bytes).ok()?.1;
-            let encoded = codec::encode(&message);
-            assert_eq!(codec::encode(&codec::decode::<T>(&encoded).unwrap()), encoded);
-            Some(message)
-        }
-        support::fuzz::bytes(CONVERSATION.lines().map(|line| codec::from_hex(&line[2..])), |input| {
-            read::<Reply>(input);
-            if let Some(Request::Propose(commands)) = read(input) {
-                let _ = commands.open();
-            }
-        });
     }
 }

@@ -8,7 +8,7 @@ use crate::{
         sums::Sum,
     },
     storage::frozen,
-    types::{PeerNode, SnapshotMeta, TypeConfig, Vote},
+    types::{LogId, PeerNode, SnapshotMeta, TypeConfig, Vote},
 };
 use bytes::Bytes;
 use openraft::raft::{
@@ -16,6 +16,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Entries of the log for a follower, or a heartbeat.
 pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
@@ -29,6 +30,22 @@ pub(crate) struct Hello {
     pub(crate) from: u64,
     /// The receiver's member ID.
     pub(crate) to: u64,
+}
+
+/// The liveness signal, which members exchange outside the log's traffic.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Signal {
+    #[serde(with = "frozen")]
+    pub(crate) vote: Vote,
+    /// The sender is the leader of `vote`, and a majority answers it.
+    pub(crate) leads: bool,
+    /// The last entry that the sender has applied.
+    #[serde(with = "frozen")]
+    pub(crate) applied: Option<LogId>,
+    /// The time of the last write to the sender's log, or of the current one if that is longer.
+    pub(crate) sync: Duration,
+    /// The time in which the sender would commit an entry. `None` if it should not lead.
+    pub(crate) commit: Option<Duration>,
 }
 
 /// A request to a peer.
@@ -66,6 +83,7 @@ pub(crate) enum Request {
         index: u64,
         revision: i64,
     },
+    Signal(Signal),
 }
 
 /// A peer's reply.
@@ -99,6 +117,7 @@ pub(crate) enum Reply {
         /// Whether its state comes from a snapshot that is not confirmed yet.
         is_copy: bool,
     },
+    Signal(Signal),
 }
 
 /// Why a peer refused a request.

@@ -1,20 +1,22 @@
 //! The outbound connections to the other members, and openraft's network traits over them.
 //!
-//! Invariants: each peer has four connections, so that heartbeats and votes never wait behind appends,
-//! snapshots or forwarded requests; openraft's messages are sent once and in order.
+//! Invariants: each peer has four connections beside that of `signals.rs`, so that heartbeats and votes never wait
+//! behind appends, snapshots or forwarded requests; openraft's messages are sent once and in order.
 
 use crate::{
     consensus::acks::Acks,
     level::Levels,
     network::{
-        connection::{self, CallError, Connection},
+        connection::{CallError, Connection},
+        handshake::{self, Dialer},
         messages::{Append, Hello, Reply, Request},
         transport::Transport,
     },
     storage::snapshot::{Snapshot, SnapshotData},
-    types::{Membership, PeerNode, TypeConfig, Vote},
+    types::{LogId, Membership, PeerNode, TypeConfig, Vote},
+    work::mutant,
 };
-use futures::{Stream, StreamExt, poll, stream};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, poll, stream};
 use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
@@ -26,21 +28,30 @@ use openraft::{
 use std::{collections::BTreeMap, sync::Arc, task::Poll};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{runtime::Handle, sync::watch};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, watch},
+};
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of append requests in flight to one follower.
 const MAX_IN_FLIGHT: usize = 32;
+/// Maximum number of extra heartbeats in flight to one follower.
+const MAX_EXTRA_HEARTBEATS: usize = 32;
+/// Maximum number of chunks of a snapshot in flight.
+const MAX_CHUNKS_IN_FLIGHT: usize = 16;
 
 /// The four connections to a peer.
 pub(crate) struct Peer {
     /// The URL for the next connection.
     url: watch::Sender<String>,
     control: Connection,
-    append: Connection,
+    pub(crate) append: Connection,
     snapshot: Connection,
     /// For client requests that this member forwards.
     pub(crate) forward: Connection,
+    extra_heartbeats: Semaphore,
 }
 
 /// The connections to all peers. Clones share them.
@@ -55,6 +66,8 @@ pub(crate) struct Peers {
     removed: CancellationToken,
     /// What the peers have acknowledged.
     pub(crate) acks: Arc<Acks>,
+    /// The last entry that any peer has reported as committed.
+    committed: Arc<Mutex<Option<LogId>>>,
 }
 
 impl Peers {
@@ -67,7 +80,17 @@ impl Peers {
         runtime: Handle,
     ) -> Self {
         let (peers, removed) = (Arc::default(), CancellationToken::new());
-        Self { cluster, this, levels, transport, runtime, peers, removed, acks: Arc::default() }
+        Self {
+            cluster,
+            this,
+            levels,
+            transport,
+            runtime,
+            peers,
+            removed,
+            acks: Arc::default(),
+            committed: Arc::default(),
+        }
     }
 
     /// Cancelled when a peer reports that this member was removed.
@@ -83,41 +106,70 @@ impl Peers {
     pub(crate) fn get(&self, id: u64, url: &str) -> Arc<Peer> {
         let make = || {
             let address = watch::Sender::new(url.to_owned());
-            let connection = || self.connection(id, address.subscribe());
+            let connection = || Connection::start(self.dialer_at(id, address.subscribe()), &self.runtime);
             let (control, append, snapshot, forward) =
                 (connection(), connection(), connection(), connection());
-            Arc::new(Peer { url: address, control, append, snapshot, forward })
+            let extra_heartbeats = Semaphore::new(MAX_EXTRA_HEARTBEATS);
+            Arc::new(Peer { url: address, control, append, snapshot, forward, extra_heartbeats })
         };
         let peer = self.lock().entry(id).or_insert_with(make).clone();
         peer.set_url(url);
         peer
     }
 
-    fn connection(&self, id: u64, url: watch::Receiver<String>) -> Connection {
-        let hello = Hello { cluster: self.cluster, from: self.this, to: id };
-        Connection::start(
+    /// Opens further connections to a peer, at its then current URL.
+    pub(crate) fn dialer(&self, id: u64, url: &str) -> Dialer {
+        self.dialer_at(id, self.get(id, url).url.subscribe())
+    }
+
+    fn dialer_at(&self, id: u64, url: watch::Receiver<String>) -> Dialer {
+        Dialer {
             url,
-            hello,
-            self.levels.clone(),
-            self.transport.clone(),
-            self.removed.clone(),
-            &self.runtime,
-        )
+            hello: Hello { cluster: self.cluster, from: self.this, to: id },
+            levels: self.levels.clone(),
+            transport: self.transport.clone(),
+            removed: self.removed.clone(),
+        }
+    }
+
+    /// Records that a peer has reported an entry as committed.
+    pub(crate) fn record_committed(&self, entry: Option<LogId>) {
+        let mut committed = self.committed.lock();
+        *committed = entry.max(*committed);
+    }
+
+    /// Whether a candidate lacks an entry that is known to be committed. Raft alone would elect it with the vote of a
+    /// member whose disk was set back.
+    pub(crate) fn lacks_committed(&self, candidate: &VoteRequest<TypeConfig>) -> bool {
+        candidate.last_log_id < *self.committed.lock() && !mutant!(VotesAfterSetBack)
     }
 
     /// Sends one request on a new connection.
     pub(crate) async fn call_once(&self, id: u64, url: &str, request: &Request) -> Result<Reply, CallError> {
-        self.connection(id, watch::channel(url.to_owned()).1).call(request).await
+        Connection::start(self.dialer_at(id, watch::channel(url.to_owned()).1), &self.runtime)
+            .call(request)
+            .await
     }
 
     /// A peer's highest supported cluster level, if it answers.
     pub(crate) async fn supported_by(&self, id: u64, url: &str) -> Option<u32> {
         let hello = Hello { cluster: self.cluster, from: self.this, to: id };
-        connection::greet(&self.transport, url, hello, self.levels.supported).await
+        handshake::greet(&self.transport, url, hello, self.levels.supported).await
     }
 
     fn link(&self, id: u64, node: &PeerNode, heartbeats: bool) -> Link {
-        Link { id, peer: self.get(id, url(node)), acks: self.acks.clone(), heartbeats }
+        Link { id, peer: self.get(id, url(node)), peers: self.clone(), heartbeats }
+    }
+
+    /// Sends a heartbeat beside openraft's, which wait for each other's replies. [`Peers::acks`] gets the result.
+    pub(crate) fn send_extra_heartbeat(&self, id: u64, node: &PeerNode, vote: Vote) {
+        let link = self.link(id, node, true);
+        self.runtime.spawn(async move {
+            let Ok(_permit) = link.peer.extra_heartbeats.try_acquire() else { return };
+            let heartbeat = Append { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            // openraft learns of a failure from its own heartbeats.
+            let _ = link.start_append(heartbeat).await;
+        });
     }
 
     /// Updates the peers' URLs. openraft does not recreate its client when only a member's URL changes.
@@ -160,7 +212,7 @@ fn url(node: &PeerNode) -> &str {
 pub(crate) struct Link {
     id: u64,
     peer: Arc<Peer>,
-    acks: Arc<Acks>,
+    peers: Peers,
     heartbeats: bool,
 }
 
@@ -192,15 +244,71 @@ impl Link {
         if self.heartbeats { &self.peer.control } else { &self.peer.append }
     }
 
+    async fn campaign(
+        &self,
+        request: VoteRequest<TypeConfig>,
+        kind: fn(VoteRequest<TypeConfig>) -> Request,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        if self.peers.lacks_committed(&request) {
+            return Err(rpc_error(CallError::NotSent("this member lacks committed entries".into())));
+        }
+        let reply = call!(self.peer.control, kind(request), Reply::Vote);
+        reply.inspect(|_| self.peers.transport.liveness.record_answer(self.id))
+    }
+
+    /// Writes an append to the connection at once. The future yields the reply.
+    fn start_append(
+        &self,
+        request: Append,
+    ) -> impl Future<Output = RpcResult<StreamAppendResult<TypeConfig>>> {
+        let prev = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let (number, term) = (self.peers.acks.next(), request.vote.leader_id.term);
+        // A new leader searches the end of each follower's log, with a round trip for each step. Most steps name
+        // entries that the follower has applied.
+        let applied = self.peers.transport.liveness.get(self.id).signal().and_then(|signal| signal.applied);
+        let is_needed = !last.zip(applied).is_some_and(|(last, applied)| precedes(last, applied));
+        let reply = is_needed.then(|| self.bulk().start_call(&Request::Append(request)));
+        async move {
+            let Some(reply) = reply else { return Ok(Ok(last)) };
+            let reply = match reply.await.map_err(rpc_error)? {
+                Reply::Append(reply) => reply,
+                other => return Err(unexpected(&other)),
+            };
+            if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+                self.peers.acks.acknowledged(self.id, number, term);
+                self.record_delivery(last.is_some());
+            }
+            // A heartbeat names only entries that the follower has acknowledged.
+            if self.heartbeats && matches!(reply, AppendEntriesResponse::Conflict) {
+                tracing::warn!(
+                    member = format!("{:x}", self.id),
+                    "a member lacks entries that it acknowledged, as after its disk was set back: sending them again"
+                );
+            }
+            Ok(reply.into_stream_result(prev, last.or(prev)))
+        }
+    }
+
+    fn record_delivery(&self, has_data: bool) {
+        self.peers.transport.liveness.update(self.id, |life| {
+            life.answered = Some(tokio::time::Instant::now());
+            life.stuck.take_if(|_| has_data);
+        });
+    }
+
     async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> RpcResult<SnapshotResponse<TypeConfig>> {
         let connection = &self.peer.snapshot;
-        let SnapshotData::Live(mut chunks) = snapshot.snapshot else {
+        let SnapshotData::Live(chunks) = snapshot.snapshot else {
             return Err(unexpected(&Reply::Done));
         };
         done(connection.call(&Request::SnapshotBegin).await)?;
-        while let Some(chunk) = chunks.recv().await {
-            let chunk = chunk.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-            done(connection.call(&Request::SnapshotChunk(chunk)).await)?;
+        let mut replies = ReceiverStream::new(chunks)
+            .map_err(|error| RPCError::Network(NetworkError::new(&error)))
+            .map_ok(|chunk| connection.start_call(&Request::SnapshotChunk(chunk)).map(done))
+            .try_buffered(MAX_CHUNKS_IN_FLIGHT);
+        while replies.try_next().await?.is_some() {
+            self.record_delivery(true);
         }
         call!(connection, Request::SnapshotEnd { vote, meta: snapshot.meta }, Reply::Snapshot)
     }
@@ -221,6 +329,12 @@ where
         }
         Some((request, input))
     })
+}
+
+/// Whether every log with `later` also has `entry`. Only within one leader's entries does the index decide that: a
+/// deposed leader's entry may have been replaced.
+fn precedes(entry: LogId, later: LogId) -> bool {
+    entry.index <= later.index && (entry.leader_id == later.leader_id || mutant!(SkipsReplacedEntries))
 }
 
 fn done(reply: Result<Reply, CallError>) -> RpcResult<()> {
@@ -252,28 +366,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {
-        let (connection, id, acks) = (self.bulk().clone(), self.id, self.acks.clone());
+        let link = &*self;
         // Each request is written to the connection, in order, when it is taken from the input; the replies come
         // back in the same order.
         let input: stream::BoxStream<'s, _> =
             if self.heartbeats { input.boxed() } else { coalesce_commit_updates(input).boxed() };
-        let replies = input.map(move |request| {
-            let prev = request.prev_log_id;
-            let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-            let (number, term, acks) = (acks.next(), request.vote.leader_id.term, acks.clone());
-            let reply = connection.start_call(&Request::Append(request));
-            async move {
-                match reply.await.map_err(rpc_error)? {
-                    Reply::Append(reply) => {
-                        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-                            acks.acknowledged(id, number, term);
-                        }
-                        Ok(reply.into_stream_result(prev, last))
-                    }
-                    other => Err(unexpected(&other)),
-                }
-            }
-        });
+        let replies = input.map(move |request| link.start_append(request));
         let replies: stream::BoxStream<'s, _> = replies.buffered(MAX_IN_FLIGHT).boxed();
         Box::pin(std::future::ready(Ok(replies)))
     }
@@ -283,7 +381,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        call!(self.peer.control, Request::Vote(request), Reply::Vote)
+        self.campaign(request, Request::Vote).await
     }
 
     async fn pre_vote(
@@ -291,7 +389,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        call!(self.peer.control, Request::PreVote(request), Reply::Vote)
+        self.campaign(request, Request::PreVote).await
     }
 
     async fn transfer_leader(

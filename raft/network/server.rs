@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A connection must open with a greeting that names this cluster and this member.
-//! - The reading task answers pings itself, so other requests do not delay them.
+//! - The reading task answers pings and signals itself, and reports the progress of a request that arrives slowly.
 //! - Appends reach openraft in arrival order.
 //! - A draining server leaves it to each peer to close its connection, because only the peer knows that no request
 //!   is on its way.
@@ -16,8 +16,13 @@ use crate::{
     metrics::traffic,
     mvcc::state::State,
     network::{
-        connection::{CLOSE_NOTICE, Frames, first_frame, frame, framed, parse, parse_first},
+        connection::PING_INTERVAL,
+        frames::{
+            CLOSE_NOTICE, Frames, PROGRESS_NOTICE, Received, first_frame, frame, framed, next_frame, parse,
+            parse_first,
+        },
         messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
+        signals::Source,
         transport::{PeerCertificate, Transport},
     },
     storage::{
@@ -25,8 +30,9 @@ use crate::{
         snapshot::{Snapshot, Spool},
     },
     types::{PeerNode, SnapshotMeta, Vote},
+    work::mutant,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{SinkExt, Stream, StreamExt, poll, stream::SplitStream};
 use platform::{
     net::{Listener, Socket},
@@ -34,12 +40,15 @@ use platform::{
 };
 use serve::{Acceptor, Connection};
 use std::{collections::BTreeMap, io, pin::pin, sync::Arc, task::Poll, time::Duration};
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Capacity of the reply queue. When a peer stops reading replies, its requests are no longer read.
 const REPLY_QUEUE_LEN: usize = 1024;
-/// How long a majority may take to confirm that this member leads.
+/// How long a nearby majority may take to confirm that this member leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Answers peers until they have closed their connections after `drain`, or until `stop`, which must cancel `drain` too.
@@ -78,7 +87,7 @@ async fn serve_connection(
 ) -> io::Result<()> {
     let (stream, shown) = transport.accept(stream).await?;
     let mut frames = framed(stream);
-    let first = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
+    let first = next_frame(&mut frames).await?;
     handle.mark_authenticated();
     let (supported, first) = parse_first(&first)?;
     let answer = |reply| first_frame(local.machine.levels.supported, &reply);
@@ -114,7 +123,15 @@ async fn serve_connection(
         io::Result::Ok(())
     };
     let reader = async {
-        let session = Session { local, replies, from, spool: None, traffic };
+        let session = Session {
+            local,
+            replies,
+            from,
+            spool: None,
+            traffic,
+            carries_log: false,
+            reported: Instant::now(),
+        };
         let ended = session.run(&mut requests, drain).await;
         tokio::spawn(leader_crash::connection_ended(local.clone(), transport.clone(), from));
         ended
@@ -148,8 +165,9 @@ fn greet(request: &Request, supported: u32, local: &Local) -> Result<u64, Reply>
 
 /// The member list, for a caller that is starting up.
 async fn roster(local: &Arc<Local>) -> io::Result<Reply> {
-    let certain =
-        timeout(CONFIRM_TIMEOUT, local.linearizable()).await.is_ok_and(|confirmed| confirmed.is_ok());
+    let certain = timeout(local.pace().allow(CONFIRM_TIMEOUT), local.linearizable())
+        .await
+        .is_ok_and(|confirmed| confirmed.is_ok());
     let published =
         |state: &State| state.members.values().map(|member| (member.id, member.instance)).collect();
     let published: BTreeMap<u64, u64> = local.machine.with_state(published).await?;
@@ -205,6 +223,10 @@ struct Session<'a> {
     from: u64,
     spool: Option<Spool>,
     traffic: traffic::Peer,
+    /// Whether the peer sends entries or snapshots on this connection.
+    carries_log: bool,
+    /// The time of the last [`PROGRESS_NOTICE`].
+    reported: Instant,
 }
 
 impl Session<'_> {
@@ -217,10 +239,13 @@ impl Session<'_> {
         Ok(())
     }
 
-    async fn answer(&mut self, requests: impl Stream<Item = io::Result<BytesMut>>) -> io::Result<()> {
+    async fn answer(&mut self, requests: impl Stream<Item = io::Result<Received>>) -> io::Result<()> {
         let mut requests = pin!(requests);
         while let Some(request) = requests.next().await {
-            let request = request?;
+            let Received::Frame(request) = request? else {
+                self.report_progress().await;
+                continue;
+            };
             self.traffic.received.inc_by(request.len() as u64);
             let (id, request) = parse(&request)?;
             if self.local.machine.is_removed(self.from) {
@@ -237,17 +262,38 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Bytes that move count as life, in both directions.
+    async fn report_progress(&mut self) {
+        if self.reported.elapsed() < PING_INTERVAL || !self.local.has_joined() || mutant!(IgnoresProgress) {
+            return;
+        }
+        self.reported = Instant::now();
+        if self.carries_log {
+            self.local.record_bytes_from(self.from);
+        }
+        self.reply(PROGRESS_NOTICE, &Reply::Done).await;
+    }
+
     async fn handle(&mut self, id: u64, request: Request) {
         let local = self.local.clone();
+        self.carries_log |= matches!(request, Request::Append(_) | Request::SnapshotBegin);
         match request {
             Request::Hello(_) => self.reply(id, &Reply::Done).await,
+            Request::Signal(signal) => {
+                local.receive(self.from, signal);
+                self.reply(id, &Reply::Signal(local.signal())).await;
+            }
             Request::SnapshotBegin => {
-                let begun = threads::block_in_place(|| Spool::new(&local.machine.spool));
-                let reply = self.spooled(begun);
+                let reply = self.spool(move || Spool::new(&local.machine.spool)).await;
                 self.reply(id, &reply).await;
             }
             Request::SnapshotChunk(chunk) => {
-                let reply = self.chunk(&chunk);
+                let spool = self.spool.take();
+                let add = move || {
+                    let mut spool = spool.ok_or_else(|| io::Error::other("the snapshot has not begun"))?;
+                    spool.add(&chunk).map(|()| spool)
+                };
+                let reply = self.spool(add).await;
                 self.reply(id, &reply).await;
             }
             Request::SnapshotEnd { vote, meta } => {
@@ -279,23 +325,14 @@ impl Session<'_> {
         let _ = self.replies.send(frame(id, &codec::encode(reply))).await;
     }
 
-    fn spooled(&mut self, begun: io::Result<Spool>) -> Reply {
-        match begun {
+    /// Writes to the file of a snapshot, off the Raft thread.
+    async fn spool(&mut self, write: impl FnOnce() -> io::Result<Spool> + Send + 'static) -> Reply {
+        match threads::blocking(write).await.flatten() {
             Ok(spool) => {
                 self.spool = Some(spool);
                 Reply::Done
             }
             Err(error) => failed(&error),
-        }
-    }
-
-    fn chunk(&mut self, chunk: &[u8]) -> Reply {
-        match self.spool.as_mut().map(|spool| threads::block_in_place(|| spool.add(chunk))) {
-            Some(Ok(())) => Reply::Done,
-            Some(Err(error)) => failed(&error),
-            None => {
-                Reply::Refused(Refusal::Failed("a snapshot chunk arrived before the snapshot began".into()))
-            }
         }
     }
 }

@@ -5,6 +5,8 @@
 
 use crate::error::Error;
 use crate::metrics::traffic::Traffic;
+use crate::network::liveness::{Liveness, MAX_ROUND_TRIP, patience};
+use futures::{StreamExt, stream::FuturesUnordered};
 use platform::net::{self, Listener, Socket};
 use rustls::{
     ClientConfig,
@@ -14,11 +16,12 @@ use rustls::{
 };
 use serve::{ServerTls, Tls, pem};
 use std::{io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Timeout for establishing a TCP connection.
+/// Timeout for a TCP connection to a nearby peer, and the interval of the attempts for a distant one.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
-/// A TLS handshake takes longer only on a machine that is badly overloaded.
+/// A TLS handshake with a nearby peer takes longer only on a machine that is badly overloaded.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The certificate that a caller presented, if any.
@@ -42,6 +45,7 @@ pub(crate) struct Transport {
     files: Option<PeerTls>,
     server: Option<Arc<Tls>>,
     pub(crate) traffic: Traffic,
+    pub(crate) liveness: Liveness,
 }
 
 impl Transport {
@@ -55,7 +59,12 @@ impl Transport {
                 alpn: Vec::new(),
             })
         });
-        Ok(Self { server: server.transpose()?, files, traffic: Traffic::default() })
+        Ok(Self {
+            server: server.transpose()?,
+            files,
+            traffic: Traffic::default(),
+            liveness: Liveness::default(),
+        })
     }
 
     /// Completes the TLS handshake, if any, of an inbound connection.
@@ -64,7 +73,7 @@ impl Transport {
             None => Ok((stream, None)),
             Some(tls) => {
                 let accept = TlsAcceptor::from(tls.current()).accept(stream);
-                let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accept).await??;
+                let stream = timeout(HANDSHAKE_TIMEOUT + MAX_ROUND_TRIP, accept).await??;
                 let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                 let shown = shown.map(|certificate| certificate.clone().into_owned());
                 Ok((Box::new(stream), shown))
@@ -88,22 +97,35 @@ impl Transport {
     }
 
     /// Opens and closes a TCP connection, to see whether the peer's port is open.
-    pub(crate) async fn probe(&self, url: &str) -> io::Result<()> {
-        connect_tcp(url).await.map(drop)
+    pub(crate) async fn probe(&self, url: &str, round_trip: Duration) -> io::Result<()> {
+        connect_tcp(url, round_trip).await.map(drop)
     }
 
-    pub(crate) async fn connect(&self, url: &str) -> io::Result<Socket> {
-        let stream = connect_tcp(url).await?;
+    /// Connects with timeouts that fit `round_trip`.
+    pub(crate) async fn connect(&self, url: &str, round_trip: Duration) -> io::Result<Socket> {
+        let stream = connect_tcp(url, round_trip).await?;
         let Some(files) = &self.files else { return Ok(stream) };
         let name = ServerName::try_from(host_port(url)?.0).map_err(io::Error::other)?;
         let connect = TlsConnector::from(client_config(files)?).connect(name, stream);
-        Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await??))
+        Ok(Box::new(timeout(patience(HANDSHAKE_TIMEOUT, round_trip), connect).await??))
     }
 }
 
-async fn connect_tcp(url: &str) -> io::Result<Socket> {
+/// Starts further attempts beside the first, because the kernel's own retries pause for seconds.
+async fn connect_tcp(url: &str, round_trip: Duration) -> io::Result<Socket> {
     let (host, port) = host_port(url)?;
-    tokio::time::timeout(CONNECT_TIMEOUT, net::connect(&host, port, None)).await?
+    let first_result = async {
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            attempts.push(net::connect(&host, port, None));
+            tokio::select! {
+                biased;
+                Some(result) = attempts.next() => return result,
+                () = sleep(CONNECT_TIMEOUT) => {}
+            }
+        }
+    };
+    timeout(patience(CONNECT_TIMEOUT, round_trip), first_result).await?
 }
 
 fn client_config(files: &PeerTls) -> io::Result<Arc<ClientConfig>> {

@@ -3,6 +3,7 @@
 use crate::{
     consensus::{
         applier::{Applier, Raft},
+        elections,
         node::{self, Node},
         rejoin::{self, BootstrapState},
     },
@@ -12,10 +13,13 @@ use crate::{
     network::{peers::Peers, transport::Transport},
     storage::log::Log,
     types::{PeerNode, TypeConfig},
+    work::mutant,
 };
 use openraft::{SnapshotPolicy, errors::Fatal};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::time::timeout;
+
+/// How long openraft waits for the answer to a vote request. Connections detect a dead peer much sooner.
+const RAFT_TIMEOUT_MILLIS: u64 = 60_000;
 
 /// Delay between two candidates in the first election, and the number of attempts of each.
 const FIRST_ELECTION_STAGGER: Duration = Duration::from_millis(50);
@@ -39,21 +43,29 @@ pub(crate) async fn start(
     Ok(raft)
 }
 
-/// Builds openraft's configuration. Before a follower campaigns, it waits for the leader's lease
-/// (`election_timeout_max`) plus its own random timeout. The sum stays within `--election-timeout`.
+/// Builds openraft's configuration. Its timers serve as the timeouts of heartbeats and votes too, and cannot change, so
+/// they are long. `consensus/elections.rs` and `consensus/leadership.rs` have the real ones.
 pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Error> {
-    let election = config.flags.election_timeout;
+    let timeout =
+        if mutant!(ShortVoteTimeout) || mutant!(ShortHeartbeatTimeout) { 300 } else { RAFT_TIMEOUT_MILLIS };
+    // The lease must outlast the leader's longest pause between heartbeats, whatever `--heartbeat-interval` is.
+    let lease = if mutant!(ShortHeartbeatTimeout) {
+        500
+    } else {
+        2 * RAFT_TIMEOUT_MILLIS + config.flags.election_timeout
+    };
     let raft = openraft::Config {
         cluster_name: format!("{:x}", config.cluster),
-        heartbeat_interval: config.flags.heartbeat_interval,
-        election_timeout_min: election * 3 / 10,
-        election_timeout_max: election / 2,
-        enable_pre_vote: Some(true),
+        enable_tick: false,
+        heartbeat_interval: if mutant!(ShortHeartbeatTimeout) { 100 } else { timeout / 2 },
+        election_timeout_min: timeout,
+        election_timeout_max: lease,
+        // A follower whose disk was set back gets its entries again. `Peers::lacks_committed` guards its vote.
+        allow_log_reversion: Some(!mutant!(IgnoresSetBack)),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.flags.snapshot_count),
-        max_in_snapshot_log_to_keep: config.flags.snapshot_count / 2,
-        replication_lag_threshold: config.flags.snapshot_count.saturating_mul(2),
+        // `maintenance/purge.rs` decides.
+        max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 1024,
-        install_snapshot_timeout: 600_000,
         backoff: "20ms 50ms 100ms ...200ms".into(),
         // openraft could safely let a restarted leader resume leading, but we require a new election.
         enable_leader_restore: Some(false),
@@ -95,30 +107,34 @@ pub(crate) async fn join(
                 }
                 initialize_cluster(&config, raft).await.map_err(|error| stopped(&error))?;
                 node.local.join();
-                return first_election(&config, &node).await.map_err(|error| stopped(&error));
+                first_election(&config, &node).await;
+                return Ok(());
             }
             BootstrapState::NoCluster | BootstrapState::Expected => {}
         }
     }
     node.local.join();
+    if node.local.voters() == [identity.id].into() {
+        elections::campaign(&node.local).await;
+    }
     Ok(())
 }
 
-/// Speeds up the first election. Peers refuse candidates until they have joined, and openraft would retry
-/// only after the election timeout. So the members campaign again, in turn, until one leads.
-async fn first_election(config: &Config, node: &Node) -> Result<(), Fatal<TypeConfig>> {
+/// Speeds up the first election. Peers refuse candidates until they have joined, and the election timer would
+/// retry only later. So the members campaign again, in turn, until one leads.
+async fn first_election(config: &Config, node: &Node) {
     let members = u32::try_from(config.initial.len()).unwrap_or(1);
     let before = config.initial.keys().filter(|id| **id < config.id).count();
     let mut pause = FIRST_ELECTION_STAGGER * (members + u32::try_from(before).unwrap_or_default());
     let mut leaders = node.leadership();
     for _ in 0..MAX_CAMPAIGNS {
-        if timeout(pause, node::leader_elected(&mut leaders)).await.is_ok() {
-            break;
+        tokio::select! {
+            _ = node::leader_elected(&mut leaders) => return,
+            () = node.local.wait(move |pace| pause + pace.round()) => {}
         }
-        node.local.raft.trigger().elect(true).await?;
+        elections::campaign(&node.local).await;
         pause = FIRST_ELECTION_STAGGER * members;
     }
-    Ok(())
 }
 
 async fn initialize_cluster(config: &Config, raft: &Raft) -> Result<(), impl std::fmt::Display> {

@@ -2,13 +2,13 @@
 
 use crate::{archive::Archiver, consensus::node::Node, error::Error};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
 };
 
-/// How long requests in flight may take at shutdown.
+/// How long requests in flight may take at shutdown, in a fast cluster.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// The longest wait for a successor. A voter declines to lead for five seconds after its disk has stalled.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(6);
@@ -26,11 +26,11 @@ impl Tasks {
     }
 
     /// Cancels the tasks and waits up to [`SHUTDOWN_GRACE`] for them.
-    async fn end(&self) {
+    async fn end(&self, node: &Node) {
         self.stop.cancel();
         self.tracker.close();
         // Remaining tasks are dropped with their runtime.
-        let _ = timeout(SHUTDOWN_GRACE, self.tracker.wait()).await;
+        let _ = node.within(SHUTDOWN_GRACE, self.tracker.wait()).await;
     }
 }
 
@@ -80,7 +80,7 @@ async fn hand_over(node: &Node) -> bool {
         Err(error) => tracing::warn!(%error, "could not transfer leadership before shutdown"),
     }
     // The successor commits the last entries, and this member answers a write only when it has applied it.
-    let _ = timeout(SHUTDOWN_GRACE, node.catch_up()).await;
+    let _ = node.within(SHUTDOWN_GRACE, node.catch_up()).await;
     true
 }
 
@@ -92,14 +92,14 @@ pub(super) async fn shut_down(
 ) -> Result<(), Error> {
     let MemberTasks { connections, peer_servers, internal, .. } = tasks;
     let has_handed_over = node.leader() == Some(node.local.id) && hand_over(node).await;
-    connections.end().await;
+    connections.end(node).await;
     // Peers forward their clients' requests only to the leader.
     if has_handed_over {
-        peer_servers.end().await;
+        peer_servers.end(node).await;
     }
     internal.stop.cancel();
     let stopped = node.local.raft.shutdown().await;
-    tokio::join!(peer_servers.end(), internal.end());
+    tokio::join!(peer_servers.end(node), internal.end(node));
     Archiver::finish(archive).await;
     stopped.map_err(|error| Error::Stopped(error.to_string()))
 }

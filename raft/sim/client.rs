@@ -7,7 +7,8 @@
 use super::{
     call,
     recorder::Recorder,
-    world::{HOSTS, Occupant, World, url},
+    service,
+    world::{HOSTS, Occupant, Scenario, World, url},
 };
 use crate::services::member::Member;
 use etcd::pb::{self, cluster_server::Cluster, watch_request::RequestUnion};
@@ -49,9 +50,10 @@ pub(super) async fn run_all(world: &Rc<World>, host: usize, server: &Arc<Member>
         random: SmallRng::seed_from_u64(world.seed ^ (((host as u64) << 40) | (start << 20) | number as u64)),
     };
     let writers = futures::future::join_all((0..WRITERS).map(|number| client(number).write()));
-    if world.failover.get() {
-        writers.await;
-        return;
+    match world.scenario {
+        Scenario::Faults => {}
+        Scenario::Failover => return drop(writers.await),
+        Scenario::Ordeal => return service::run_clients(world, host, server).await,
     }
     tokio::join!(
         writers,
@@ -77,7 +79,10 @@ impl Client {
 
     /// A unique value.
     fn value(&mut self) -> String {
-        format!("{}-{:x}", self.host, self.random.random::<u64>())
+        // The history's text grows with the values, so few have the size that the seed has drawn.
+        let padding =
+            if self.random.random_ratio(1, 16) { self.world.conditions.get().value_bytes / 4 } else { 0 };
+        format!("{}-{:x}{}", self.host, self.random.random::<u64>(), "-".repeat(padding))
     }
 
     fn draining(&self) -> bool {

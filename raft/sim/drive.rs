@@ -4,6 +4,7 @@
 //! members must have the same data.
 
 use super::{
+    conditions::{Conditions, Extremes},
     faults::Faults,
     hosts::Hosts,
     leases, require,
@@ -11,6 +12,7 @@ use super::{
 };
 use crate::{mvcc::record::Record, services::member::Member};
 use guarantees::history::{Call, Request, Span};
+use rand::{SeedableRng, rngs::SmallRng};
 use simulation::elapsed;
 use std::{
     fmt::{self, Display, Formatter},
@@ -19,6 +21,8 @@ use std::{
     time::Duration,
 };
 
+/// Slower conditions leave few writes between two faults. `ordeals.rs` has them.
+const EXTREMES: Extremes = Extremes { round_trip_millis: 300, sync_millis: 300 };
 /// Timeout for the first election.
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long faults are injected.
@@ -58,7 +62,12 @@ impl Display for Report {
 
 /// Runs a seed. The error describes the violated guarantee.
 pub(super) async fn run(world: &Rc<World>) -> Result<Report, String> {
-    Run { faults: Faults::new(Hosts::start(world)), world: world.clone() }.execute().await?;
+    if world.seed % 2 == 1 {
+        world.conditions.set(Conditions::draw(&mut SmallRng::seed_from_u64(world.seed), EXTREMES));
+    }
+    let hosts = Hosts::start(world);
+    let _slow = world.conditions.get().impose(&hosts.machines);
+    Run { faults: Faults::new(hosts), world: world.clone() }.execute().await?;
     Ok(Report { world: world.clone() })
 }
 
@@ -113,7 +122,7 @@ impl Run {
         what: &str,
         done: impl Fn(&World) -> Result<(), String>,
     ) -> Result<(), String> {
-        let end = elapsed() + limit;
+        let end = elapsed() + self.world.conditions.get().allow(limit);
         while let Err(missing) = done(&self.world) {
             if elapsed() > end {
                 return Err(format!("{what}: {missing}: {}", describe(&self.world)));

@@ -2,18 +2,18 @@
 //!
 //! A healthy cluster with default flags loses its leader for good. Every surviving member must then
 //! acknowledge a new write within half an election timeout (0.5 s), if the leader's kernel refuses connections or is
-//! silent. If the leader only hangs, one election timeout passes first (`run::raft_config`).
+//! silent. If the leader only hangs, one election timeout passes first (`consensus/elections.rs`).
 
-use super::{drive, hosts::Hosts, world::World};
-use guarantees::history::Call;
-use simulation::{
-    elapsed,
-    network::{Verdict, intercept},
+use super::{
+    conditions::{drop_packets, touches},
+    drive,
+    hosts::Hosts,
+    world::World,
 };
+use guarantees::history::Call;
+use simulation::elapsed;
 use std::{rc::Rc, time::Duration};
 
-/// The environment variable that selects this scenario for a seed.
-pub(super) const VARIABLE: &str = "TRIREME_SIM_FAILOVER";
 /// Timeout for the first election and the first writes.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -30,14 +30,13 @@ enum Loss {
 
 /// Runs a seed. Returns a report of the pause in writes, or the violated guarantee.
 pub(super) async fn run(world: &Rc<World>) -> Result<String, String> {
-    world.failover.set(true);
     let cluster = Hosts::start(world);
     run_until_written(&cluster, &world.members(), START_TIMEOUT).await?;
     // Vary the moment of the loss between two heartbeats.
     simulation::delay(Duration::from_millis(200 + world.seed % 100 * 37 % 100)).await;
     let moment = elapsed();
     let leader = world.leader().ok_or("the healthy cluster has no leader")?;
-    let election = world.running.borrow()[leader].as_ref().map(|member| member.config.election());
+    let election = world.running.borrow()[leader].as_ref().map(|member| member.config.pace().election);
     let survivors: Vec<usize> = world.members().into_iter().filter(|host| *host != leader).collect();
     let loss = match world.seed % 3 {
         0 => Loss::Killed,
@@ -50,9 +49,7 @@ pub(super) async fn run(world: &Rc<World>) -> Result<String, String> {
     match (loss, cluster.machines[leader]) {
         (Loss::Killed, _) => cluster.kill(leader),
         (Loss::Partitioned, lost) => {
-            let is_cut = move |from, to| from == lost || to == lost;
-            _partition =
-                Some(intercept(move |it| if is_cut(it.from, it.to) { Verdict::Drop } else { Verdict::Pass }));
+            _partition = Some(drop_packets(move |packet| touches(packet, lost)));
         }
         (Loss::Hung, _) => cluster.processes[leader].set_paused(true),
     }

@@ -1,4 +1,4 @@
-//! Random faults: kills, power losses, partitions, delays, failing and slow disks.
+//! Random faults: kills, power losses, partitions, delays, lost large packets, failing, slow and hung disks.
 //!
 //! Every fault ends after a while or with [`Faults::heal`]. A member that stopped is restarted, as by a
 //! supervisor. A member without power goes silent; a killed one has its connections closed, as by its kernel.
@@ -10,6 +10,11 @@ use simulation::{
     network::{Interception, Verdict, intercept},
 };
 use std::time::Duration;
+
+const NETWORK_FAULTS: [&str; 8] =
+    ["partitions", "partitions", "mute", "deaf", "held", "delayed", "cut-links", "lost-large-packets"];
+/// The size above which a packet is lost. It is small, as the values are.
+const LARGE_PACKET: usize = 100;
 
 /// The active faults and their end times.
 pub(super) struct Faults {
@@ -75,12 +80,12 @@ impl Faults {
 
     fn heal_disk(&mut self, host: usize) {
         self.disks[host] = None;
-        self.hosts.machines[host].disk().set(disk::Faults::default());
+        self.hosts.machines[host].disk().set(self.hosts.world.conditions.get().disk());
     }
 
     fn inject(&mut self) {
         let (host, world) = (self.random_member(), self.hosts.world.clone());
-        match self.random.random_range(0..20) {
+        match self.random.random_range(0..23) {
             0..3 => self.crash_all(&[host], true, "power-cuts"),
             3..6 => self.crash_all(&[host], false, "kills"),
             6..8 => self.crash_all(&world.members(), true, "power-cuts-of-all"),
@@ -91,8 +96,8 @@ impl Faults {
             }
             11 => self.disturb_disk(host, true),
             12..14 => self.disturb_disk(host, false),
-            fault => self
-                .disturb_network(["partitions", "partitions", "mute", "deaf", "held", "delayed"][fault - 14]),
+            14 => self.hang_disk(host),
+            fault => self.disturb_network(NETWORK_FAULTS[fault - 15]),
         }
     }
 
@@ -106,11 +111,7 @@ impl Faults {
 
     fn crash(&mut self, host: usize, power: bool) {
         let world = self.hosts.world.clone();
-        let lost = if power { self.hosts.machines[host].power_off() } else { 0 };
-        self.hosts.kill(host);
-        if power {
-            world.cut_mark(host, self.random.random());
-        }
+        let lost = self.hosts.crash(host, power, self.random.random());
         if lost > 0 {
             world.count("lost-writes");
         }
@@ -124,7 +125,7 @@ impl Faults {
 
     fn disturb_disk(&mut self, host: usize, fails: bool) {
         self.hosts.world.count(if fails { "disk-errors" } else { "slow-disks" });
-        let (writes, healthy) = (self.random.random(), disk::Faults::default());
+        let (writes, healthy) = (self.random.random(), self.hosts.world.conditions.get().disk());
         self.hosts.machines[host].disk().set(if fails {
             disk::Faults { writes, syncs: !writes, ..healthy }
         } else {
@@ -133,15 +134,28 @@ impl Faults {
         self.disks[host] = Some(elapsed() + self.millis(200, 1500));
     }
 
+    fn hang_disk(&mut self, host: usize) {
+        self.hosts.world.count("hung-disks");
+        let stalled_until = elapsed() + self.millis(500, 4000);
+        self.hosts.machines[host]
+            .disk()
+            .set(disk::Faults { stalled_until, ..self.hosts.world.conditions.get().disk() });
+        self.disks[host] = Some(stalled_until);
+    }
+
     /// Cuts or delays one member's links, usually the leader's.
     fn disturb_network(&mut self, fault: &'static str) {
         let leader = self.hosts.world.leader().filter(|_| self.random.random());
         let host = leader.unwrap_or_else(|| self.random_member());
         let (victim, longest) = (self.hosts.machines[host], self.millis(20, 200));
+        let other = self.random_member();
+        let other = self.hosts.machines[other];
         let (until, mut random) = (elapsed() + self.millis(100, 2500), self.random.clone());
         let interception =
             intercept(move |packet| match (fault, packet.from == victim, packet.to == victim) {
                 (_, false, false) | ("mute", false, _) | ("deaf", _, false) => Verdict::Pass,
+                ("cut-links", ..) if packet.from != other && packet.to != other => Verdict::Pass,
+                ("lost-large-packets", ..) if packet.bytes <= LARGE_PACKET => Verdict::Pass,
                 ("held", ..) => Verdict::Delay(until.saturating_sub(elapsed())),
                 ("delayed", ..) => Verdict::Delay(longest.mul_f64(random.random())),
                 _ => Verdict::Drop,

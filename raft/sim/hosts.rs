@@ -12,6 +12,9 @@ const STEP: Duration = Duration::from_millis(2);
 /// The latency of a healthy network.
 const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(8);
 
+/// The size of a packet. Larger than a real one, which saves time.
+const PACKET_BYTES: usize = 8 << 10;
+
 /// A panic to ignore: openraft's debug assertion about a leader that its own membership change has removed.
 /// In production that member exits a moment later.
 const IGNORED_PANIC: &str = "Only leader is allowed to call update_effective_membership()";
@@ -26,6 +29,7 @@ pub(super) struct Hosts {
 impl Hosts {
     pub(super) fn start(world: &Rc<World>) -> Self {
         network::set_latency(LATENCY);
+        network::set_packet_bytes(PACKET_BYTES);
         let machines =
             std::array::from_fn(|host| Host::new(&name(host), Ipv4Addr::new(10, 0, 0, host as u8 + 1)));
         let processes = std::array::from_fn(|host| spawn(world, machines[host], host));
@@ -37,14 +41,36 @@ impl Hosts {
         self.processes[host] = spawn(&self.world, self.machines[host], host);
     }
 
+    /// Starts the members that do not run.
+    pub(super) fn restart_stopped(&mut self) {
+        let stopped =
+            Vec::from_iter(self.world.members().into_iter().filter(|host| !self.processes[*host].is_alive()));
+        stopped.into_iter().for_each(|host| self.restart(host));
+    }
+
+    /// Kills a member, or cuts its `power`. `keep` selects the surviving version of its mark. Returns the lost writes.
+    pub(super) fn crash(&self, host: usize, power: bool, keep: u64) -> usize {
+        let lost = if power { self.machines[host].power_off() } else { 0 };
+        self.kill(host);
+        if power {
+            self.world.cut_mark(host, keep);
+        }
+        lost
+    }
+
     pub(super) fn kill(&self, host: usize) {
         self.world.running.borrow_mut()[host] = None;
         self.processes[host].kill();
     }
 
-    /// Lets one step pass. Fails if a task has panicked or a guarantee was violated.
+    /// Lets one step pass.
     pub(super) async fn advance(&self) -> Result<(), String> {
-        simulation::delay(STEP).await;
+        self.advance_by(STEP).await
+    }
+
+    /// Lets some time pass. Fails if a task has panicked or a guarantee was violated.
+    pub(super) async fn advance_by(&self, time: Duration) -> Result<(), String> {
+        simulation::delay(time).await;
         let panic = simulation::take_panics().into_iter().find(|panic| !panic.text.contains(IGNORED_PANIC));
         let panic = panic.map(|panic| format!("a task panicked: {}", panic.text));
         panic.or_else(|| self.world.violation.take()).map_or(Ok(()), Err)

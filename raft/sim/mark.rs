@@ -43,7 +43,7 @@ mod tests {
     fn a_power_cut_leaves_no_mark_beyond_the_log() {
         for keep in 0..6 {
             let folder = tempfile::tempdir().unwrap();
-            let world = World::new(0, folder.path());
+            let world = World::new(0, crate::sim::world::Scenario::Faults, folder.path());
             let path = world.data_dir(0).join("member/log.mark");
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             let mut marker = Marker::open(&path).unwrap();

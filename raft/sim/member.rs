@@ -3,14 +3,14 @@
 //! It runs the store's real code, and ends as a process would: on a crash, a disk failure or its removal.
 
 use super::{
-    client,
-    world::{INITIAL_MEMBERS, Occupant, PORT, World, name, url},
+    client, service,
+    world::{Occupant, PORT, Scenario, World, name, url},
 };
 use crate::{
     consensus::{local::Local, node::Node, rejoin},
     error::Error,
     flags::{Config, Flags},
-    maintenance::corruption,
+    maintenance::{corruption, purge},
     metrics::Metrics,
     network::{self, peers::Peers, transport::Transport},
     run as real,
@@ -26,13 +26,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Builds the configuration from flags. Peers are addressed by their simulated host names.
 fn config(world: &World, host: usize, joined: Option<&[usize]>) -> Config {
     let loopback = |host: usize| format!("http://127.0.0.{}:{PORT}", host + 1);
-    let all: Vec<usize> = joined.map_or((0..INITIAL_MEMBERS).collect(), Vec::from);
+    let all: Vec<usize> = joined.map_or((0..world.initial_members).collect(), Vec::from);
     let all: Vec<String> = all.into_iter().map(|host| format!("{}={}", name(host), loopback(host))).collect();
-    let tuning = if world.failover.get() {
-        String::new()
+    let timers = if world.scenario == Scenario::Faults {
+        "--heartbeat-interval 50 --election-timeout 500"
     } else {
-        format!("--snapshot-count {} --heartbeat-interval 50 --election-timeout 500", world.snapshot_count)
+        ""
     };
+    let tuning = format!("--snapshot-count {} {timers}", world.snapshot_count);
     let arguments = format!(
         "--name {} --data-dir {} --initial-advertise-peer-urls {} --initial-cluster {} \
          --initial-cluster-state {} {tuning} --watch-progress-notify-interval 500ms",
@@ -88,18 +89,20 @@ async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Res
         Peers::new(config.cluster, config.id, machine.levels.clone(), transport.clone(), Handle::current());
     let settings = real::raft_config(&config)?;
     let disk_latency = log.disk_latency();
-    let raft = real::start(config.id, settings, peers.clone(), log, applier).await;
+    let raft = real::start(config.id, settings, peers.clone(), log.clone(), applier).await;
     let raft = raft.map_err(|error| Error::Stopped(error.to_string()))?;
-    let is_witness = host == INITIAL_MEMBERS - 1 && world.seed % 4 == 3 && !world.failover.get();
-    let local = Arc::new(Local::new(&identity, raft, machine, &peers, disk_latency).with_witness(is_witness));
+    let is_witness = host == 2 && world.seed % 4 == 3 && world.scenario == Scenario::Faults;
+    let local = Arc::new(
+        Local::new(&identity, raft, machine, &peers, disk_latency, config.pace()).with_witness(is_witness),
+    );
     let removed = peers.removed().clone();
-    let (node, reads) = Node::new(local.clone(), peers, REQUEST_TIMEOUT);
+    let (node, reads) = Node::new(local.clone(), REQUEST_TIMEOUT);
     let stop = CancellationToken::new();
     let _stopping = stop.clone().drop_guard();
     let listener = platform::net::Listener::bind("0.0.0.0", PORT).await;
     let listener = listener.map_err(|source| Error::Listen { url: url(host), source })?;
     tokio::spawn(network::server::serve(listener, transport.clone(), local, stop.clone(), stop.clone()));
-    let running = node.clone().run(reads, config.election());
+    let running = node.clone().run(reads);
     let server = Member::new(config.clone(), node.clone(), Metrics::default(), stop);
     world.running.borrow_mut()[host] = Some(server.clone());
     let working = async {
@@ -107,6 +110,11 @@ async fn member(world: &Rc<World>, host: usize, joined: Option<&[usize]>) -> Res
         tokio::select! {
             () = real::publish(&config, &node, identity.instance) => Ok(()),
             () = client::run_all(world, host, &server) => Ok(()),
+            () = purge::watch(&config, &node, &log) => Ok(()),
+            size = service::watch_log(&config, &log) => {
+                world.fail(format!("the log of {} has grown to {size} bytes", name(host)));
+                Ok(())
+            }
             error = rejoin::detect_removal(&config, &transport, &node.local) => Err(error),
             () = corruption::watch(&node, config.flags.corrupt_check_time) => {
                 Err(Error::Differs { path: config.flags.data_dir.clone() })

@@ -3,6 +3,7 @@
 //! A process enables at most one, by an environment variable. Each is implemented in place with `mutant!`,
 //! and compiled only in tests.
 
+use super::world::Scenario;
 use std::sync::OnceLock;
 
 /// The environment variable that names the enabled mutant.
@@ -70,12 +71,61 @@ mutants! {
     RefusesShortLog,
     /// A member that was added again takes its ID from a follower, which may still list its predecessor.
     TrustsFollower,
+    /// A deposed leader takes the entries that a follower has applied for its own.
+    SkipsReplacedEntries,
+    /// A vote that takes more than 300 ms is ignored.
+    ShortVoteTimeout,
+    /// The answer to a heartbeat that takes more than 100 ms is ignored, and the lease ends after half a second.
+    ShortHeartbeatTimeout,
+    /// Timers ignore the measured round trips and syncs.
+    FixedTimers,
+    /// A leader without a majority keeps its remaining followers from voting (openraft#2080).
+    LeadsWithoutQuorum,
+    /// The leader does not send entries again to a follower whose disk was set back (etcd#13509).
+    IgnoresSetBack,
+    /// A member whose disk was set back helps to elect a candidate that lacks committed entries.
+    VotesAfterSetBack,
+    /// The log is purged while a follower receives a snapshot, which then needs another.
+    PurgesDuringSnapshot,
+    /// A connection is closed while a large request is still on its way.
+    IgnoresProgress,
+    /// A follower whose disk hangs keeps the leader from purging its log.
+    WaitsForHungFollower,
+}
+
+impl Mutant {
+    /// The scenario that is meant to find it.
+    pub(super) fn scenario(self) -> Scenario {
+        match self {
+            Self::ShortVoteTimeout
+            | Self::ShortHeartbeatTimeout
+            | Self::FixedTimers
+            | Self::LeadsWithoutQuorum
+            | Self::IgnoresSetBack
+            | Self::VotesAfterSetBack
+            | Self::PurgesDuringSnapshot
+            | Self::IgnoresProgress
+            | Self::WaitsForHungFollower => Scenario::Ordeal,
+            _ => Scenario::Faults,
+        }
+    }
 }
 
 /// Seeds to try first for the mutants that need rare timing. A seed loses its timing when the code draws random
 /// numbers differently; the search then starts at seed 0 and prints the new one.
-pub(super) const SEED_HINTS: [(Mutant, u64); 3] =
-    [(Mutant::IgnoresSyncErrors, 56), (Mutant::OvertakesVote, 21), (Mutant::TrustsFollower, 58)];
+pub(super) const SEED_HINTS: &[(Mutant, u64)] = &[
+    (Mutant::IgnoresSyncErrors, 56),
+    (Mutant::OvertakesVote, 21),
+    (Mutant::TrustsFollower, 58),
+    (Mutant::ShortVoteTimeout, 57),
+    (Mutant::FixedTimers, 15),
+    (Mutant::LeadsWithoutQuorum, 5),
+    (Mutant::IgnoresSetBack, 38),
+    (Mutant::VotesAfterSetBack, 24),
+    (Mutant::PurgesDuringSnapshot, 12),
+    (Mutant::IgnoresProgress, 11),
+    (Mutant::WaitsForHungFollower, 9),
+];
 
 /// Whether this process has the bug.
 pub(crate) fn is(mutant: Mutant) -> bool {

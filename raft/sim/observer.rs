@@ -75,6 +75,11 @@ impl Observer {
         Ok(())
     }
 
+    /// Excuses the votes that a disk has lost when it was set back.
+    pub(super) fn forget_votes(&mut self) {
+        self.votes.clear();
+    }
+
     /// Checks that the vote on a restarted member's disk is not older than the last that it sent.
     pub(super) fn check_vote(&self, member: u64, vote: Option<Vote>) -> Result<(), String> {
         let sent = self.votes.get(&member).copied();

@@ -1,6 +1,8 @@
 //! The shared state of a simulation: hosts, their disks and members, and the records of the run.
 
-use super::{observer::Observer, recorder::Recorder};
+use super::{
+    conditions::Conditions, observer::Observer, ordeals::Ordeal, recorder::Recorder, service::Served,
+};
 use crate::services::member::Member;
 use std::{
     cell::{Cell, RefCell},
@@ -12,8 +14,17 @@ use std::{
 
 /// The number of hosts.
 pub(super) const HOSTS: usize = 5;
-/// The number of initial members.
-pub(super) const INITIAL_MEMBERS: usize = 3;
+
+/// What a run does with its seed.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Scenario {
+    /// `drive.rs`: many short faults, short timers and all kinds of clients.
+    Faults,
+    /// `failover.rs`: default timers, and only writers.
+    Failover,
+    /// `ordeals.rs`: default timers, and the clients of `service.rs`.
+    Ordeal,
+}
 
 /// Statistics of a run, to detect one that exercised nothing.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +49,10 @@ pub(super) enum Occupant {
 /// The state of one simulation.
 pub(super) struct World {
     pub(super) seed: u64,
+    pub(super) scenario: Scenario,
+    pub(super) initial_members: usize,
+    pub(super) conditions: Cell<Conditions>,
+    pub(super) served: RefCell<[Served; HOSTS]>,
     /// Log entries between snapshots.
     pub(super) snapshot_count: u64,
     /// The folder for files outside the databases.
@@ -62,8 +77,6 @@ pub(super) struct World {
     pub(super) stats: RefCell<Stats>,
     /// When set, clients start no new calls.
     pub(super) draining: Cell<bool>,
-    /// Set for `failover.rs`: members use the default timers, and their only clients are writers.
-    pub(super) failover: Cell<bool>,
     /// The first violated guarantee.
     pub(super) violation: RefCell<Option<String>>,
 }
@@ -74,12 +87,21 @@ thread_local! {
 
 impl World {
     /// Creates a world with empty disks and makes it this thread's current one.
-    pub(super) fn new(seed: u64, folder: &Path) -> Rc<Self> {
+    pub(super) fn new(seed: u64, scenario: Scenario, folder: &Path) -> Rc<Self> {
+        let (initial_members, snapshot_count) = match scenario {
+            Scenario::Faults => (3, [12, 40, 150][(seed % 3) as usize]),
+            Scenario::Failover => (3, 10_000),
+            Scenario::Ordeal => (Ordeal::members(seed), Ordeal::snapshot_count(seed)),
+        };
         let member =
-            |host| if host < INITIAL_MEMBERS { Occupant::Member { joined: None } } else { Occupant::Free };
+            |host| if host < initial_members { Occupant::Member { joined: None } } else { Occupant::Free };
         let world = Rc::new(Self {
             seed,
-            snapshot_count: [12, 40, 150][usize::try_from(seed % 3).unwrap_or_default()],
+            scenario,
+            initial_members,
+            conditions: Cell::default(),
+            served: RefCell::default(),
+            snapshot_count,
             folder: folder.into(),
             disks: RefCell::default(),
             marks: RefCell::default(),
@@ -91,7 +113,6 @@ impl World {
             observer: RefCell::default(),
             stats: RefCell::default(),
             draining: Cell::new(false),
-            failover: Cell::new(false),
             violation: RefCell::default(),
         });
         WORLD.set(Some(world.clone()));
@@ -128,6 +149,11 @@ impl World {
     pub(super) fn count(&self, name: &'static str) {
         *self.stats.borrow_mut().counts.entry(name).or_default() += 1;
         self.recorder.borrow_mut().tick(&name);
+    }
+
+    /// How often an event was counted.
+    pub(super) fn counted(&self, name: &str) -> u64 {
+        self.stats.borrow().counts.get(name).copied().unwrap_or_default()
     }
 
     /// Records a violated guarantee. Only the first is kept, since later ones follow from it.

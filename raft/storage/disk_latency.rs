@@ -18,6 +18,8 @@ pub(crate) struct DiskLatency {
     begun: AtomicU64,
     /// End of the last slow write, in the same unit.
     slow: AtomicU64,
+    /// The duration of the last write, in milliseconds.
+    last: AtomicU64,
     /// The last entry on disk.
     durable: AtomicU64,
     bound: AtomicU64,
@@ -31,6 +33,7 @@ impl DiskLatency {
             origin: Instant::now(),
             begun: none(),
             slow: none(),
+            last: none(),
             durable: none(),
             bound: AtomicU64::new(u64::MAX),
         }
@@ -51,9 +54,20 @@ impl DiskLatency {
 
     pub(crate) fn end(&self) {
         let (now, begun) = (self.now(), self.begun.swap(0, Ordering::Relaxed));
-        if now.saturating_sub(begun) > self.bound.load(Ordering::Relaxed) {
+        let took = now.saturating_sub(begun);
+        self.last.store(took, Ordering::Relaxed);
+        if took > self.bound.load(Ordering::Relaxed) {
             self.slow.store(now, Ordering::Relaxed);
         }
+    }
+
+    /// The duration of the last write, or of the current one if that is longer.
+    pub(crate) fn sync_time(&self) -> Duration {
+        let current = match self.begun.load(Ordering::Relaxed) {
+            0 => 0,
+            begun => self.now().saturating_sub(begun),
+        };
+        Duration::from_millis(current.max(self.last.load(Ordering::Relaxed)))
     }
 
     /// Records that all entries up to `index` are on disk.

@@ -12,7 +12,9 @@ use crate::{
         record::Record,
         revision::Position,
     },
-    network::messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
+    network::messages::{
+        Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster, Signal,
+    },
     storage::{codec, frozen::Frozen, schema::Saved},
     types::{Entry, LogId, Membership, PeerNode, SnapshotMeta, TypeConfig, Vote},
 };
@@ -24,7 +26,10 @@ use openraft::{
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 #[derive(Default)]
 struct Formats {
@@ -62,6 +67,11 @@ fn membership() -> openraft::Membership<u64, PeerNode> {
 
 fn log_id() -> LogId {
     openraft::testing::log_id::<TypeConfig>(5, 1, 300)
+}
+
+fn signal() -> Signal {
+    let (sync, commit) = (Duration::from_nanos(1), Some(Duration::from_nanos(2)));
+    Signal { vote: vote(), leads: true, applied: Some(log_id()), sync, commit }
 }
 
 fn vote() -> Vote {
@@ -156,6 +166,7 @@ fn messages_between_members_are_frozen() {
     request("Replace", Request::Replace(replacement), "020f010203010175");
     request("Sums", Request::Sums, "0210");
     request("Hash", Request::Hash { index: 3, revision: 4 }, "02110308");
+    request("Signal", Request::Signal(signal()), "021205010101010501fb2c010001010002");
 }
 
 /// One of each kind.
@@ -214,5 +225,6 @@ fn responses_between_members_are_frozen() {
         "020901020101010175010201",
     );
     reply("Sums", Reply::Sums { format: 1, sums: vec![(1, 2)] }, "020a01010102");
+    reply("Signal", Reply::Signal(signal()), "020c05010101010501fb2c010001010002");
     reply("Hash", Reply::Hash { hash: Some(7), is_copy: true }, "020b010701");
 }

@@ -3,19 +3,18 @@
 
 use super::*;
 use crate::{
-    consensus::{applier::Raft, local::Local, state_machine::StateMachine},
+    consensus::{applier::Raft, local::Local, node::Node, pace::Pace, state_machine::StateMachine},
     identity::Identity,
     level,
     mvcc::command::Command,
     network::{
-        connection::{Frames, frame, framed, parse},
+        frames::{Frames, frame, framed, next_frame, parse},
         messages::Refusal,
     },
     run::start,
     storage::{codec, log::Log},
 };
-use bytes::Bytes;
-use futures::{SinkExt, StreamExt, stream::SplitSink};
+use futures::SinkExt;
 use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,14 +67,13 @@ impl Peer {
         peer
     }
 
-    async fn serve(self: Arc<Self>, frames: Frames) {
-        let (mut sink, mut requests) = frames.split();
+    async fn serve(self: Arc<Self>, mut frames: Frames) {
         let mut held = Vec::new();
         let mut answers = self.answers.subscribe();
         loop {
             tokio::select! {
-                request = requests.next() => {
-                    let Some(Ok(request)) = request else { return };
+                request = next_frame(&mut frames) => {
+                    let Ok(request) = request else { return };
                     let (id, request) = parse::<Request>(&request).unwrap();
                     let turns = *self.answers.borrow() != Answers::Arrive;
                     let silent = turns && *self.held.borrow() > 0;
@@ -88,14 +86,14 @@ impl Peer {
                         (reply, _) => {
                             drop(self.gate.lock().await);
                             sleep(LATENCY).await;
-                            send(&mut sink, id, &reply).await;
+                            send(&mut frames, id, &reply).await;
                         }
                     }
                 }
                 _ = answers.changed() => {
                     if *answers.borrow_and_update() == Answers::Arrived {
                         for (id, reply) in held.drain(..) {
-                            send(&mut sink, id, &reply).await;
+                            send(&mut frames, id, &reply).await;
                         }
                     }
                 }
@@ -104,9 +102,9 @@ impl Peer {
     }
 }
 
-async fn send(sink: &mut SplitSink<Frames, Bytes>, id: u64, reply: &Reply) {
+async fn send(frames: &mut Frames, id: u64, reply: &Reply) {
     // The leader may be gone at the end of the test.
-    let _ = sink.send(frame(id, &codec::encode(reply))).await;
+    let _ = frames.send(frame(id, &codec::encode(reply))).await;
 }
 
 fn answer(request: &Request) -> Reply {
@@ -139,7 +137,8 @@ async fn leader(folder: &std::path::Path, peers: &[Arc<Peer>]) -> Arc<Local> {
     let members: BTreeMap<u64, PeerNode> = others.chain([(1, node("http://127.0.0.1:1"))]).collect();
     raft.initialize(members).await.unwrap();
     raft.wait(Some(TIMEOUT)).state(ServerState::Leader, "it leads").await.unwrap();
-    Arc::new(Local::new(&Identity::new(7, 1, 7), raft, machine, &network, disk_latency))
+    let pace = Pace::new(Duration::from_millis(20), Duration::from_secs(5));
+    Arc::new(Local::new(&Identity::new(7, 1, 7), raft, machine, &network, disk_latency, pace))
 }
 
 /// A member must know the membership as soon as it has started. A peer that lost its data asks for the member
@@ -232,4 +231,15 @@ async fn an_abandoned_joint_configuration_is_completed() {
         sleep(LATENCY).await;
     }
     assert_eq!(leader.voters(), BTreeSet::from([1, 2]));
+}
+
+/// After a panic openraft records no error. The member must exit instead of refusing all requests.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_stops_when_its_raft_task_panics() {
+    let folder = tempfile::tempdir().unwrap();
+    let leader = leader(folder.path(), &[]).await;
+    let (node, queues) = Node::new(leader.clone(), TIMEOUT);
+    leader.raft.external_request(|_| panic!("a bug")).await.unwrap();
+    let why = timeout(TIMEOUT, Box::pin(node.run(queues))).await.unwrap();
+    assert!(why.contains("panicked"), "{why}");
 }

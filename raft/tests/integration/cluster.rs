@@ -203,11 +203,9 @@ async fn a_lagging_member_catches_up_by_snapshot() {
     cluster.agree().await;
 }
 
-/// A follower whose disk is rolled back lacks entries that it acknowledged, so the leader's Raft task panics.
-/// The leader must then exit instead of refusing all requests.
-#[cfg(debug_assertions)] // openraft asserts this only in debug builds.
+/// A follower whose disk is set back lacks entries that it acknowledged.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_exits_when_its_raft_task_panics() {
+async fn a_member_whose_disk_was_set_back_catches_up_and_counts_again() {
     let mut cluster = Cluster::started(3, "").await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
@@ -225,10 +223,10 @@ async fn a_member_exits_when_its_raft_task_panics() {
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&old, &data).unwrap();
     cluster.start(follower);
-    let ended = cluster.ended(leader).await;
-    assert!(matches!(ended, Err(raft::Error::Stopped(_))), "{ended:?}");
-    cluster.leader().await;
+    assert_eq!(cluster.leader().await, leader);
     assert_eq!(keys(&mut cluster.kv(follower)).await.len(), 20);
+    cluster.stop((leader + 2) % 3).await;
+    cluster.kv(follower).put(put("with its acknowledgement", "v")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

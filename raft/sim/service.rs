@@ -1,0 +1,96 @@
+//! The rules of service, and the clients that check them: a connected majority serves, a connected member catches
+//! up, and no log grows without bound. `ordeals.rs` has the faults under which they must hold.
+
+use super::{drive, hosts::Hosts, world::World};
+use crate::{
+    flags::Config,
+    maintenance::purge,
+    mvcc::command::{Command, Put},
+    services::member::Member,
+    storage::log::Log,
+};
+use simulation::elapsed;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The pause between two calls of a client.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The time between two looks at the members.
+const STEP: Duration = Duration::from_millis(20);
+/// A log may exceed its limit by what is written between two checks.
+const MAX_LOG_EXCESS: u64 = 3;
+
+/// When the last successful write and linearizable read through a member began.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Served {
+    write: Duration,
+    read: Duration,
+}
+
+/// Writes and reads through a member. Never returns.
+pub(super) async fn run_clients(world: &World, host: usize, server: &Member) {
+    let write = async {
+        loop {
+            sleep(PAUSE).await;
+            let begun = elapsed();
+            let value = vec![b'v'; world.conditions.get().value_bytes];
+            let put = Put { key: host.to_string().into(), value: value.into(), ..Put::default() };
+            if server.node.propose(Command::Put(put)).await.is_ok() {
+                world.served.borrow_mut()[host].write = begun;
+            }
+        }
+    };
+    let read = async {
+        loop {
+            sleep(4 * PAUSE).await;
+            let begun = elapsed();
+            if server.node.linearize().await.is_ok() {
+                world.served.borrow_mut()[host].read = begun;
+            }
+        }
+    };
+    tokio::join!(write, read);
+}
+
+/// Returns the size of a log that has grown far beyond its limit.
+pub(super) async fn watch_log(config: &Config, log: &Log) -> u64 {
+    let limit = MAX_LOG_EXCESS * purge::max_bytes(config);
+    while log.size() <= limit {
+        sleep(10 * PAUSE).await;
+    }
+    log.size()
+}
+
+impl Hosts {
+    /// Runs until `is_done`, or fails after a time.
+    pub(super) async fn run_until(
+        &self,
+        limit: Duration,
+        what: &str,
+        is_done: impl Fn(&World) -> bool,
+    ) -> Result<(), String> {
+        let end = elapsed() + limit;
+        while !is_done(&self.world) {
+            if elapsed() > end {
+                return Err(format!("{what} within {limit:?}: {}", drive::describe(&self.world)));
+            }
+            self.advance_by(STEP).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn run_for(&self, length: Duration) -> Result<(), String> {
+        let end = elapsed() + length;
+        self.run_until(2 * length, "time passes", |_| elapsed() >= end).await
+    }
+
+    /// Runs until each of these members has served a new write and a new read. That may take `base` under fast conditions.
+    pub(super) async fn expect_service(&self, hosts: &[usize], base: Duration) -> Result<Duration, String> {
+        let begun = elapsed();
+        let serves = |served: Served| served.write.min(served.read) > begun;
+        let all_serve = |world: &World| hosts.iter().all(|host| serves(world.served.borrow()[*host]));
+        let limit = self.world.conditions.get().allow(base);
+        self.run_until(limit, &format!("the members {hosts:?} do not all serve"), all_serve).await?;
+        Ok(elapsed() - begun)
+    }
+}
