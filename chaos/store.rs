@@ -6,6 +6,7 @@ pub mod disk;
 pub mod faults;
 pub mod history;
 pub mod isolated;
+pub mod limits;
 pub mod links;
 pub mod members;
 pub mod workload;

@@ -8,6 +8,7 @@ use chaos::plan::{EVERYTHING, FAULT_KINDS, FaultKind, Plan, Selection, Stage};
 use chaos::report::Report;
 use chaos::runner::{Run, SANDBOX};
 use chaos::simulator;
+use chaos::store::limits;
 use chaos::{Error, Result};
 use clap::{Args, Parser, Subcommand, value_parser};
 use sandbox::{component, error_chain};
@@ -32,6 +33,8 @@ enum Action {
     List,
     /// Run the control plane in a simulator, where a seed replays exactly. It needs neither root nor containers.
     Simulate(Box<simulator::Options>),
+    /// Slow the network and the disks of the store step by step until it fails, and do the same to etcd.
+    Limits(limits::Options),
     /// Check the recorded results of an earlier run again, and rewrite its report.
     Report {
         /// The output directory of the earlier run (see --out).
@@ -103,6 +106,7 @@ fn main() -> ExitCode {
     let done = match action {
         Some(Action::List) => host_base::print(&list()).map(|()| true).map_err(Error::from),
         Some(Action::Simulate(options)) => options.execute(),
+        Some(Action::Limits(options)) => options.execute(),
         Some(Action::Report { dir }) => Report::print(&dir),
         None => options.into_run().and_then(|run| run.execute().and_then(|()| Report::print(&run.out))),
     };

@@ -6,12 +6,14 @@
 //! - A cut connection is closed on both sides.
 //! - Affected traffic is counted, so that a fault without effect can be detected.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use procfs::process::{FDTarget, Process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -32,6 +34,8 @@ pub enum LinkState {
     Held,
     /// Traffic is delayed by this duration.
     Delayed(Duration),
+    /// All connections together carry this many bytes a second.
+    Limited(u32),
     /// Existing and new connections are closed.
     Cut,
 }
@@ -64,6 +68,12 @@ type Chunk = (Instant, Vec<u8>);
 /// The number of chunks buffered per direction before the sender is blocked.
 const QUEUE_CAPACITY: usize = 256;
 
+/// The bytes that a connection sends in one turn on a limited link.
+const TURN_BYTES: usize = 4096;
+
+/// By sender and receiver: the time until which a limited link is busy.
+type Turns = Arc<Mutex<BTreeMap<(usize, usize), Instant>>>;
+
 /// The proxy in front of one member's peer port.
 #[derive(Clone)]
 struct Proxy {
@@ -74,6 +84,7 @@ struct Proxy {
     /// The folder that holds the members' data directories.
     folder: PathBuf,
     map: watch::Receiver<LinkStates>,
+    turns: Turns,
     disturbed: Arc<AtomicUsize>,
 }
 
@@ -82,13 +93,14 @@ impl Links {
     pub async fn start(folder: &Path, ports: &[u16]) -> Result<Self> {
         let map = watch::Sender::new(LinkStates(vec![vec![LinkState::Clear; ports.len()]; ports.len()]));
         let disturbed = Arc::new(AtomicUsize::new(0));
+        let turns = Turns::default();
         let (mut proxies, mut own) = (JoinSet::new(), Vec::new());
         for (to, port) in ports.iter().copied().enumerate() {
             let failed = |source| Error::Proxy { port, source };
             let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
             own.push(listener.local_addr().map_err(failed)?.port());
             let (folder, map, disturbed) = (folder.into(), map.subscribe(), disturbed.clone());
-            proxies.spawn(Proxy { to, port, folder, map, disturbed }.listen(listener));
+            proxies.spawn(Proxy { to, port, folder, map, turns: turns.clone(), disturbed }.listen(listener));
         }
         Ok(Self { map, disturbed, ports: own, _proxies: proxies })
     }
@@ -203,10 +215,33 @@ impl Proxy {
                 tokio::time::sleep_until(due).await;
             }
             let open = self.map.wait_for(|map| map.state(from, to) != LinkState::Held).await.is_ok();
-            if !open || sink.write_all(&bytes).await.is_err() {
+            if !open || self.send((from, to), &bytes, &mut sink).await.is_err() {
                 return;
             }
         }
+    }
+
+    /// Writes a chunk, on a limited link in turns with the other connections.
+    async fn send(
+        &self,
+        link: (usize, usize),
+        bytes: &[u8],
+        sink: &mut OwnedWriteHalf,
+    ) -> std::io::Result<()> {
+        let state = self.map.borrow().state(link.0, link.1);
+        let LinkState::Limited(rate) = state else { return sink.write_all(bytes).await };
+        for part in bytes.chunks(TURN_BYTES) {
+            let end = {
+                let mut turns = self.turns.lock();
+                let busy_until = turns.entry(link).or_insert_with(Instant::now);
+                *busy_until = Instant::now().max(*busy_until)
+                    + Duration::from_secs_f64(part.len() as f64 / f64::from(rate));
+                *busy_until
+            };
+            tokio::time::sleep_until(end).await;
+            sink.write_all(part).await?;
+        }
+        Ok(())
     }
 }
 
