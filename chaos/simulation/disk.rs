@@ -1,8 +1,8 @@
 //! A disk with in-memory databases, and its faults. It also works outside a simulation, for unit tests.
 //!
-//! The fault model:
+//! The fault model, which `raft/storage/engine/contract.rs` compares with RocksDB:
 //! - Batches are atomic, and synced batches survive every crash.
-//! - A killed process loses all unsynced batches; a power loss keeps the oldest few, as a write-ahead log does.
+//! - Of the unsynced batches, a killed process or a power loss keeps the oldest: none, some or all.
 //! - After a failed write, all writes fail until the database is reopened.
 //! - A failed sync loses its batches, and as on a real system the next sync does not report that.
 
@@ -57,11 +57,14 @@ pub struct Faults {
 
 /// The kind of crash, which decides what is left on the disk.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Crash {
-    /// The process is killed. All unsynced batches are lost.
+pub enum Crash {
+    /// The process is killed. Every second time, beginning with the first, all unsynced batches are lost.
     Process,
     /// A power loss. Of `n` unsynced batches, the first `keep % (n + 1)` survive.
-    Power { keep: u64 },
+    Power {
+        /// Selects how many batches survive.
+        keep: u64,
+    },
 }
 
 impl Disk {
@@ -104,7 +107,7 @@ impl Disk {
     }
 
     /// Invalidates all open handles and drops unsynced batches. Returns how many were lost.
-    pub(crate) fn crash(&self, crash: Crash) -> usize {
+    pub fn crash(&self, crash: Crash) -> usize {
         let mut volume = self.0.lock();
         volume.life += 1;
         volume.databases.iter_mut().map(|database| database.crash(crash)).sum()

@@ -5,6 +5,9 @@
 //! - The state's database may lose recent batches in a crash, because the log replays them. It is synced
 //!   before the log is purged.
 
+#[cfg(test)]
+mod contract;
+mod options;
 pub(crate) mod rocksdb;
 mod torn;
 

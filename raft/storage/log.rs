@@ -199,7 +199,9 @@ fn read_meta<T: Frozen>(engine: &Engine, key: &[u8]) -> io::Result<Option<T>> {
 
 fn last(engine: &Engine) -> io::Result<Option<LogId>> {
     let last = engine.last(LOG)?.map(|(_, bytes)| frozen::decode::<Entry>(&bytes)).transpose()?;
-    Ok(last.map(|entry| entry.log_id()).max(read_meta(engine, PURGED)?))
+    let ids = last.map(|entry| entry.log_id()).into_iter().chain(read_meta(engine, PURGED)?);
+    // By index, because an entry that a purge has left on disk may be an uncommitted one of a later term.
+    Ok(ids.max_by_key(|id| id.index))
 }
 
 /// Checks that the log reaches the mark, has no gaps and can be decoded. Returns the first index that is not

@@ -11,12 +11,20 @@ use crate::{delay, elapsed, world};
 
 /// The time that a healthy disk takes for a sync.
 const SYNC_TIME: Duration = Duration::from_micros(500);
+/// Deleted data stay on disk until they exceed this size and that of the live data.
+const MIN_COMPACTED_BYTES: usize = 1 << 20;
+/// One in this many writes finds that the disk may stall.
+const STALL_PERIOD: usize = 8;
+/// One in this many keys survives a deletion of files.
+const SURVIVOR_PERIOD: usize = 4;
 
 #[derive(Clone, Default)]
 struct Family {
     entries: BTreeMap<Bytes, Bytes>,
     /// The size of all keys and values.
     bytes: usize,
+    /// The size of the deleted and overwritten ones that no compaction has reclaimed.
+    dead_bytes: usize,
 }
 
 /// The column families at one moment.
@@ -32,6 +40,9 @@ pub(super) struct Contents {
     /// The error of a failed write.
     failure: Option<io::ErrorKind>,
     pub(super) is_corrupt: bool,
+    /// How often files were deleted, and how often the process was killed. Each varies the next outcome.
+    deletions: usize,
+    kills: usize,
 }
 
 enum Write {
@@ -46,7 +57,12 @@ fn disk_error(kind: io::ErrorKind) -> io::Error {
 
 impl Family {
     fn remove(&mut self, key: &Bytes) {
-        self.bytes -= self.entries.remove(key).map_or(0, |value| key.len() + value.len());
+        let freed = self.entries.remove(key).map_or(0, |value| key.len() + value.len());
+        self.bytes -= freed;
+        self.dead_bytes += freed;
+        if self.dead_bytes > self.bytes.max(MIN_COMPACTED_BYTES) {
+            self.dead_bytes = 0;
+        }
     }
 }
 
@@ -54,6 +70,12 @@ impl Families {
     fn family(&self, name: ColumnFamily) -> io::Result<&Family> {
         let found = self.0.get(name).map(Arc::as_ref);
         found.ok_or_else(|| io::Error::other(format!("the database has no column family {name:?}")))
+    }
+
+    fn change(&mut self, name: ColumnFamily, change: impl FnOnce(&mut Family)) {
+        if let Some(family) = self.0.get_mut(name) {
+            change(Arc::make_mut(family));
+        }
     }
 
     fn apply(&mut self, write: &Write) {
@@ -97,7 +119,13 @@ impl Contents {
         if self.is_corrupt {
             return Err(disk_error(io::ErrorKind::InvalidData));
         }
-        self.failure = None;
+        if self.current.0.keys().any(|family| !families.contains(family)) {
+            return Err(disk_error(io::ErrorKind::Unsupported));
+        }
+        // Closing a database makes its writes durable.
+        if self.failure.take().is_none() {
+            self.flush();
+        }
         for family in families {
             self.current.0.entry(family).or_default();
             self.durable.0.entry(family).or_default();
@@ -117,7 +145,10 @@ impl Contents {
     pub(super) fn crash(&mut self, crash: Crash) -> usize {
         let all = self.unsynced.len();
         let keep = match crash {
-            Crash::Process => 0,
+            Crash::Process => {
+                self.kills += 1;
+                [all, 0, all / 2, 0][self.kills % 4]
+            }
             Crash::Power { keep } => usize::try_from(keep % (all as u64 + 1)).unwrap_or(all),
         };
         self.unsynced.truncate(keep);
@@ -244,17 +275,44 @@ impl Database for Handle {
     }
 
     fn may_stall(&self) -> bool {
-        false
+        self.with(|contents, _| Ok(contents.unsynced.len() % STALL_PERIOD == STALL_PERIOD - 1))
+            .unwrap_or(true)
     }
 
-    /// RocksDB may keep some of these keys; this database deletes all at once.
+    /// As in RocksDB, some of the keys remain, and the others are gone from the disk without a sync.
     fn delete_files_before(&self, family: ColumnFamily, to: &[u8]) -> io::Result<()> {
-        self.write(vec![Write::DeleteRange(family, Bytes::new(), Bytes::copy_from_slice(to))])
+        self.current().family(family)?;
+        self.write(Vec::new())?;
+        self.with(|contents, _| {
+            contents.deletions += 1;
+            let turn = contents.deletions;
+            let survives =
+                |key: &[u8]| (turn + usize::from(*key.last().unwrap_or(&0))).is_multiple_of(SURVIVOR_PERIOD);
+            let delete = |family: &mut Family| {
+                let earlier = family.entries.keys().take_while(|key| &key[..] < to);
+                let deleted: Vec<Bytes> = earlier.filter(|key| !survives(key)).cloned().collect();
+                deleted.iter().for_each(|key| family.remove(key));
+                family.dead_bytes = 0;
+            };
+            contents.current.change(family, delete);
+            contents.durable.change(family, delete);
+            Ok(())
+        })
     }
 
     fn size(&self, family: ColumnFamily) -> (u64, u64) {
-        let bytes = self.current().family(family).map_or(0, |family| family.bytes as u64);
-        (bytes, bytes)
+        let size = |family: &Family| ((family.bytes + family.dead_bytes) as u64, family.bytes as u64);
+        self.current().family(family).map_or((0, 0), size)
+    }
+
+    fn compact_range(&self, family: ColumnFamily) -> io::Result<()> {
+        self.current().family(family)?;
+        self.write(Vec::new())?;
+        self.with(|contents, _| {
+            contents.current.change(family, |family| family.dead_bytes = 0);
+            contents.durable.change(family, |family| family.dead_bytes = 0);
+            Ok(())
+        })
     }
 }
 
@@ -263,27 +321,31 @@ struct Writes<'a> {
     writes: Vec<Write>,
 }
 
+impl Writes<'_> {
+    fn add(&mut self, family: ColumnFamily, write: Write) -> io::Result<()> {
+        self.handle.with(|contents, _| contents.current.family(family).map(drop))?;
+        self.writes.push(write);
+        Ok(())
+    }
+}
+
 impl Batch for Writes<'_> {
     fn put(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.writes.push(Write::Put(family, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        Ok(())
+        self.add(family, Write::Put(family, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)))
     }
 
     fn delete(&mut self, family: ColumnFamily, key: &[u8]) -> io::Result<()> {
-        self.writes.push(Write::Delete(family, Bytes::copy_from_slice(key)));
-        Ok(())
+        self.add(family, Write::Delete(family, Bytes::copy_from_slice(key)))
     }
 
     fn delete_range(&mut self, family: ColumnFamily, from: &[u8], to: &[u8]) -> io::Result<()> {
-        self.writes.push(Write::DeleteRange(
-            family,
-            Bytes::copy_from_slice(from),
-            Bytes::copy_from_slice(to),
-        ));
-        Ok(())
+        self.add(family, Write::DeleteRange(family, Bytes::copy_from_slice(from), Bytes::copy_from_slice(to)))
     }
 
     fn write(self: Box<Self>) -> io::Result<()> {
+        if self.writes.iter().any(|write| matches!(write, Write::DeleteRange(_, from, to) if from > to)) {
+            return Err(io::Error::other("the end of a range is before its beginning"));
+        }
         self.handle.write(self.writes)
     }
 }

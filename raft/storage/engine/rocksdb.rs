@@ -1,35 +1,18 @@
-//! RocksDB's options, and the operations that the store uses. Callers decide when to sync.
+//! The operations of RocksDB that the store uses. Callers decide when to sync.
 //!
 //! Invariants:
 //! - A torn last record of the log's write-ahead log is truncated. Any other corruption is an error, and is
 //!   remembered, so that the member is replaced whichever task has found it.
 //! - The state's database has no write-ahead log; atomic flushes keep it consistent on disk.
-//! - Memory is bounded by a small block cache and small memtables.
 
-use super::{Usage, torn};
+use super::{Usage, options, torn};
 use platform::disk::{Batch, ColumnFamily, Database, OpenGuard, View, VisitEntry, VisitValue};
-use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, FlushOptions,
-    Options, ReadOptions, WriteBatch, WriteOptions, properties,
-};
+use rocksdb::{ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, properties};
 use std::{
     io,
     path::Path,
     sync::{Arc, OnceLock},
 };
-
-/// Bytes of blocks kept in memory, for both databases together.
-const BLOCK_CACHE_BYTES: usize = 8 << 20;
-/// Size of a memtable. A column family has at most [`MAX_MEMTABLES`], and a database at most
-/// [`TOTAL_MEMTABLE_BYTES`] bytes of them.
-const MEMTABLE_BYTES: usize = 4 << 20;
-const MAX_MEMTABLES: i32 = 2;
-const TOTAL_MEMTABLE_BYTES: usize = 6 << 20;
-/// Size of the write-ahead log at which RocksDB flushes, so that it can delete old files.
-const MAX_WAL_BYTES: u64 = 32 << 20;
-
-/// Size of a block, which is read and decompressed whole. Large blocks favour ranges, small ones single keys.
-const BLOCK_BYTES: usize = 16 << 10;
 
 /// If the next key is more than this many iterator steps away, a seek is cheaper than stepping.
 const MAX_STEPS: usize = 4;
@@ -78,23 +61,9 @@ fn is_damage(error: &io::Error) -> bool {
 
 impl RocksDb {
     pub(crate) fn open(path: &Path, families: &'static [ColumnFamily], usage: Usage) -> io::Result<Self> {
-        let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES / 2);
-        let mut options = Options::default();
-        options.create_if_missing(true);
-        options.create_missing_column_families(true);
-        match usage {
-            Usage::Log => log_options(&mut options),
-            Usage::State => options.set_atomic_flush(true),
-        }
-        options.set_db_write_buffer_size(TOTAL_MEMTABLE_BYTES);
-        options.set_max_background_jobs(2);
-        options.set_max_open_files(256);
-        options.set_keep_log_file_num(2);
-        options.set_stats_dump_period_sec(0);
+        let (options, family_options) = (options::database(usage), options::column_family(usage));
         let open = || {
-            let family = |family: &ColumnFamily| {
-                ColumnFamilyDescriptor::new(*family, column_family_options(usage, &cache))
-            };
+            let family = |family: &ColumnFamily| ColumnFamilyDescriptor::new(*family, family_options.clone());
             DB::open_cf_descriptors(&options, path, families.iter().map(family)).map_err(to_io_error)
         };
         let db = match open() {
@@ -223,7 +192,7 @@ impl Database for RocksDb {
     }
 
     /// A running flush counts, because a write that fills the
-    /// last of the [`MAX_MEMTABLES`] meanwhile would block.
+    /// last memtable meanwhile would block.
     fn may_stall(&self) -> bool {
         let is_zero = |name| matches!(self.db.property_int_value(name), Ok(Some(0)));
         let is_flushed = |family: &ColumnFamily| {
@@ -251,8 +220,20 @@ impl Database for RocksDb {
     }
 
     fn compact_range(&self, family: ColumnFamily) -> io::Result<()> {
+        // RocksDB's C interface drops the result. A failed flush or compaction is counted as a background error.
+        let errors = || self.db.property_int_value(properties::BACKGROUND_ERRORS).map_err(to_io_error);
+        let before = errors()?;
         self.db.compact_range_cf(&self.handle(family)?, None::<&[u8]>, None::<&[u8]>);
-        Ok(())
+        // After corruption or another lasting error no compaction starts, and a write returns the cause.
+        self.batch().write()?;
+        if errors()? == before {
+            return Ok(());
+        }
+        let log = self.db.path().join("LOG");
+        Err(io::Error::other(format!(
+            "the compaction failed: check the free space, and see {}",
+            log.display()
+        )))
     }
 
     fn hold_guard(&self, open: OpenGuard) {
@@ -263,15 +244,6 @@ impl Database for RocksDb {
     fn damage(&self) -> Option<io::Error> {
         self.damage.get().map(|message| io::Error::new(io::ErrorKind::InvalidData, message.as_str()))
     }
-}
-
-/// A torn tail was never acknowledged and is tolerated. Any other corruption must fail recovery.
-fn log_options(options: &mut Options) {
-    options.set_manual_wal_flush(true);
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    options.set_track_and_verify_wals_in_manifest(true);
-    options.set_recycle_log_file_num(0);
-    options.set_max_total_wal_size(MAX_WAL_BYTES);
 }
 
 /// A key before `key`, with no other of the length of `key` between the two.
@@ -285,25 +257,6 @@ fn from_key(key: &[u8]) -> rocksdb::IteratorMode<'_> {
 }
 
 type Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
-
-/// Log entries arrive in order and are deleted in whole files, so the log's files are never merged. They are
-/// too short-lived for compression to pay.
-fn column_family_options(usage: Usage, cache: &Cache) -> Options {
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
-    table.set_block_size(BLOCK_BYTES);
-    table.set_cache_index_and_filter_blocks(true);
-    table.set_bloom_filter(10.0, false);
-    let mut options = Options::default();
-    options.set_block_based_table_factory(&table);
-    options.set_write_buffer_size(MEMTABLE_BYTES);
-    options.set_max_write_buffer_number(MAX_MEMTABLES);
-    options.set_compression_type(match usage {
-        Usage::Log => DBCompressionType::None,
-        Usage::State => DBCompressionType::Lz4,
-    });
-    options
-}
 
 /// A point-in-time view of a database.
 struct Snapshot<'a> {
@@ -428,6 +381,20 @@ mod tests {
             };
             assert_eq!([key, key + 1].map(is_kept), [true, false], "{key}");
         }
+    }
+
+    #[test]
+    fn a_compaction_reports_a_damaged_file() {
+        let folder = tempfile::tempdir().unwrap();
+        (0..2).for_each(|_| written(folder.path(), PARTS[0]));
+        let files = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
+        let table = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst")).min().unwrap();
+        let mut bytes = std::fs::read(&table).unwrap();
+        bytes[5] ^= 1;
+        std::fs::write(&table, bytes).unwrap();
+        let engine = open(folder.path(), PARTS[0]).unwrap();
+        assert_eq!(engine.compact_range("p").unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert!(engine.damage().is_some());
     }
 
     #[test]
