@@ -1,14 +1,15 @@
 //! openraft's handle to the state machine, and the thread that applies entries.
 //!
 //! Invariants:
-//! - Entries are applied in log order: by the apply thread, or inline if they are few, the queue is empty and
-//!   nothing would block.
+//! - Entries are applied in log order: by the apply thread, or inline if they are few and cheap, the queue is
+//!   empty and nothing would block.
 //! - openraft counts queued entries as applied. The queue is bounded, and [`StateMachine::applied`] has the
 //!   real index.
 //! - After an error nothing more is applied and the member stops.
 
 use crate::{
     consensus::state_machine::StateMachine,
+    mvcc::command::{Command, Op, Txn},
     storage::snapshot::{self, Snapshot, SnapshotData},
     types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
     work::{More, Sender},
@@ -26,6 +27,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 const MAX_BATCH_COMMANDS: usize = 512;
 /// Maximum number of commands applied inline, on openraft's thread.
 const MAX_INLINE_COMMANDS: usize = 4;
+/// Maximum number of comparisons and operations in a transaction that is applied inline.
+const MAX_INLINE_OPS: usize = 16;
 /// Maximum number of chunks in the apply queue.
 const MAX_QUEUED_CHUNKS: usize = 16;
 
@@ -96,6 +99,35 @@ fn command_count((entry, _): &Item) -> usize {
 
 fn total_commands(entries: &[Item]) -> usize {
     entries.iter().map(command_count).sum()
+}
+
+/// Whether the entries cost little, however large the state is. Heartbeats wait while entries are applied inline.
+fn are_cheap(entries: &[Item]) -> bool {
+    let is_cheap_entry = |(entry, _): &Item| match &entry.payload {
+        EntryPayload::Normal(batch) => batch.commands.open().is_ok_and(|all| all.iter().all(is_cheap)),
+        _ => true,
+    };
+    total_commands(entries) <= MAX_INLINE_COMMANDS && entries.iter().all(is_cheap_entry)
+}
+
+/// Whether a command touches only a few keys, and syncs no file.
+fn is_cheap(command: &Command) -> bool {
+    let is_one_key = |op: &Op| match op {
+        Op::Put(_) => true,
+        Op::Range(range) => range.end.is_empty(),
+        Op::Delete(delete) => delete.end.is_empty(),
+        Op::Txn(_) => false,
+    };
+    match command {
+        Command::Put(_) | Command::Grant { .. } => true,
+        Command::Delete(delete) => delete.end.is_empty(),
+        Command::Txn(Txn { compare, success, failure }) => {
+            compare.len() + success.len() + failure.len() <= MAX_INLINE_OPS
+                && compare.iter().all(|compare| compare.end.is_empty())
+                && success.iter().chain(failure).all(is_one_key)
+        }
+        _ => false,
+    }
 }
 
 fn answer(done: Done, result: io::Result<()>) -> io::Result<()> {
@@ -171,7 +203,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
         while let Some(mut chunk) = next(&mut entries).await? {
-            if total_commands(&chunk) <= MAX_INLINE_COMMANDS && self.is_idle() {
+            if self.is_idle() && are_cheap(&chunk) {
                 chunk = match self
                     .machine
                     .try_apply(chunk)
@@ -221,5 +253,37 @@ impl RaftSnapshotBuilder<TypeConfig> for Applier {
         snapshot.meta.last_log_id = saved.applied;
         snapshot.meta.last_membership = saved.membership;
         Ok(snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::command::{Batch, Compare, Comparison, Delete, Put, Range, Target};
+    use openraft::entry::RaftEntry;
+
+    #[test]
+    fn only_commands_on_a_few_keys_are_applied_inline() {
+        let check = |commands: &[Command], expect: bool| {
+            let batch = Batch { time: 0, commands: commands.iter().cloned().collect() };
+            let entry = Entry::new_normal(openraft::testing::log_id::<TypeConfig>(1, 1, 1), batch);
+            assert_eq!(are_cheap(&[(entry, None)]), expect, "{commands:?}");
+        };
+        let put = || Command::Put(Put::default());
+        let txn = |compare, failure| Command::Txn(Txn { compare, success: Vec::new(), failure });
+        for (end, expect) in [("", true), ("z", false)] {
+            let delete = Delete { end: end.into(), ..Delete::default() };
+            let (comparison, target) = (Comparison::Equal, Target::Modified(1));
+            let compare = Compare { key: "a".into(), end: end.into(), comparison, target };
+            check(&[put(), Command::Delete(delete.clone())], expect);
+            check(&[txn(vec![compare], Vec::new())], expect);
+            check(&[txn(Vec::new(), vec![Op::Delete(delete)])], expect);
+            check(&[txn(Vec::new(), vec![Op::Range(Range { end: end.into(), ..Range::default() })])], expect);
+        }
+        check(&[txn(Vec::new(), vec![Op::Put(Put::default()); MAX_INLINE_OPS + 1])], false);
+        check(&vec![put(); MAX_INLINE_COMMANDS + 1], false);
+        for costly in [Command::Compact(1), Command::Revoke(1), Command::Skip(1), Command::Level(3)] {
+            check(&[costly], false);
+        }
     }
 }
