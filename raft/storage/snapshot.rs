@@ -3,6 +3,7 @@
 //! Invariants:
 //! - The sender streams a point-in-time view while writes continue, and writes nothing to its own disk.
 //! - The receiver stores and checks the whole snapshot before it replaces its state.
+//! - A received file ends with a checksum, which is verified before each installation from it.
 //! - An installation that a crash interrupted is finished at the next start.
 
 use crate::{
@@ -20,7 +21,7 @@ use platform::{disk::View, threads};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::File,
-    io::{self, BufReader, BufWriter, Read, Write},
+    io::{self, BufReader, BufWriter, Read, Seek, Write},
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -30,6 +31,8 @@ use tokio::sync::{mpsc, oneshot};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks read ahead of the network.
 const READ_AHEAD_CHUNKS: usize = 8;
+/// Bytes of the CRC-32 after the last chunk of a received file.
+const CHECKSUM_BYTES: u64 = 4;
 /// The column families in a snapshot. A chunk refers to one by index, so new ones go at the end.
 const COLUMN_FAMILIES: [&str; 5] = [KV, LEASE, MEMBER, META, ALARM];
 
@@ -90,6 +93,9 @@ async fn stream_chunks(
     if begun.send(saved).is_err() {
         return Ok(());
     }
+    if view.get(META, INSTALLING)?.is_some() {
+        return Err(io::Error::other("this member is installing a snapshot: try again later"));
+    }
     let send = async |chunk: Chunk| chunks.send(Ok(codec::encode(&chunk).into())).await.is_ok();
     let mut total = 0;
     for (number, family) in (0u8..).zip(COLUMN_FAMILIES) {
@@ -126,6 +132,7 @@ fn read_chunk(view: &dyn View, family: &'static str, from: &[u8]) -> io::Result<
 pub(crate) struct Spool {
     path: PathBuf,
     file: BufWriter<File>,
+    checksum: crc32fast::Hasher,
 }
 
 impl Spool {
@@ -133,31 +140,25 @@ impl Spool {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}.recv", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let path = folder.join(name);
-        Ok(Self { file: BufWriter::new(File::create(&path)?), path })
+        Ok(Self { file: BufWriter::new(File::create(&path)?), path, checksum: crc32fast::Hasher::new() })
     }
 
     pub(crate) fn add(&mut self, chunk: &[u8]) -> io::Result<()> {
         let length = u32::try_from(chunk.len()).map_err(io::Error::other)?;
+        self.checksum.update(&length.to_be_bytes());
+        self.checksum.update(chunk);
         self.file.write_all(&length.to_be_bytes())?;
         self.file.write_all(chunk)
     }
 
     /// Syncs the file and checks that the snapshot is complete.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
+        self.file.write_all(&self.checksum.clone().finalize().to_be_bytes())?;
         self.file.flush()?;
         self.file.get_ref().sync_all()?;
         // Sync the directory too: the installation marker will refer to this file.
         self.path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())?;
-        let mut items = 0;
-        let end = each_chunk(&self.path, |chunk| {
-            if let Chunk::Items { items: more, .. } = chunk {
-                items += more.len() as u64;
-            }
-            Ok(())
-        })?;
-        if end != Some(items) {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot is not complete"));
-        }
+        each_item(open_verified(&self.path)?, |_, _| Ok(()))?;
         Ok(SnapshotData::File(std::mem::take(&mut self.path)))
     }
 }
@@ -188,11 +189,33 @@ pub(crate) fn spool(data: SnapshotData, folder: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Visits the chunks of a file. Returns the item count in its end chunk, if it has one.
-fn each_chunk(path: &Path, visit: impl FnMut(Chunk) -> io::Result<()>) -> io::Result<Option<u64>> {
-    chunks(BufReader::new(File::open(path)?), visit)
+/// Opens a received file after verifying its checksum. A file of 1.0.0 ends with its last chunk, and has none.
+fn open_verified(path: &Path) -> io::Result<impl Read> {
+    let mut file = BufReader::new(File::open(path)?);
+    let mut left = file.get_ref().metadata()?.len();
+    let (mut checksum, mut word, mut chunk) = (crc32fast::Hasher::new(), [0; 4], Vec::new());
+    while left > 0 {
+        file.read_exact(&mut word)?;
+        let number = u32::from_be_bytes(word);
+        if left == CHECKSUM_BYTES && number == checksum.clone().finalize() {
+            break;
+        }
+        let rest = left.checked_sub(word.len() as u64 + u64::from(number));
+        let is_length = number > 0 && number as usize <= codec::LIMIT;
+        let Some(rest) = rest.filter(|_| is_length) else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot's checksum does not match"));
+        };
+        chunk.resize(number as usize, 0);
+        file.read_exact(&mut chunk)?;
+        checksum.update(&word);
+        checksum.update(&chunk);
+        left = rest;
+    }
+    file.rewind()?;
+    Ok(file)
 }
 
+/// Visits the chunks of a snapshot. Returns the item count in its end chunk, if it has one.
 fn chunks(mut file: impl Read, mut visit: impl FnMut(Chunk) -> io::Result<()>) -> io::Result<Option<u64>> {
     let mut length = [0; 4];
     while file.read_exact(&mut length).is_ok() {
@@ -239,20 +262,17 @@ pub(crate) fn install(engine: &Engine, meta: &SnapshotMeta, file: &Path) -> io::
 }
 
 fn replace(engine: &Engine, marker: &Installing) -> io::Result<()> {
+    let file = open_verified(&marker.file)?;
     let mut batch = engine.batch();
     for family in [KV, LEASE, MEMBER, ALARM].into_iter().filter(|_| !mutant!(KeepsOldState)) {
         schema::clear(&mut *batch, family)?;
     }
     batch.write()?;
     let mut saved = Saved::default();
-    each_chunk(&marker.file, |chunk| {
-        let Chunk::Items { family, items } = chunk else { return Ok(()) };
-        let family = COLUMN_FAMILIES
-            .get(usize::from(family))
-            .ok_or_else(|| io::Error::other("the snapshot has an unknown column family"))?;
+    each_item(file, |family, items| {
         let mut batch = engine.batch();
         for (key, value) in items {
-            if *family == META && key == STATE {
+            if family == META && key == STATE {
                 saved = codec::decode(&value)?;
             } else {
                 batch.put(family, &key, &value)?;
@@ -277,7 +297,14 @@ pub(crate) fn resume(engine: &Engine, folder: &Path) -> io::Result<()> {
         let Installing { file, meta } = codec::decode(&bytes)?;
         // The data directory may have moved since.
         let file = file.file_name().map_or(file.clone(), |name| folder.join(name));
-        replace(engine, &Installing { file, meta })?;
+        replace(engine, &Installing { file, meta }).map_err(|error| match error.kind() {
+            // The former state may be deleted already, so without the whole file the state is lost.
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("cannot finish a snapshot's installation: {error}"),
+            ),
+            _ => error,
+        })?;
     }
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
@@ -303,4 +330,41 @@ pub(crate) fn chunks_of(families: &[(&'static str, Items)]) -> Vec<Vec<u8>> {
         .chain([Chunk::End { items: total }])
         .map(|chunk| codec::encode(&chunk))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Interrupts an installation, changes its file with `harm`, and resumes. Returns the installed value.
+    fn resumed(harm: impl FnOnce(&mut Vec<u8>)) -> Result<Option<Vec<u8>>, io::ErrorKind> {
+        let folder = tempfile::tempdir().unwrap();
+        simulation::disk::Disk::default().mount(folder.path());
+        let engine = schema::open(folder.path()).unwrap();
+        let mut spool = Spool::new(folder.path()).unwrap();
+        chunks_of(&[(KV, vec![("k".into(), "v".into())])]).iter().for_each(|chunk| spool.add(chunk).unwrap());
+        let file = super::spool(spool.finish().unwrap(), folder.path()).unwrap();
+        let mut bytes = std::fs::read(&file).unwrap();
+        std::fs::remove_file(&file).unwrap();
+        install(&engine, &SnapshotMeta::default(), &file).unwrap_err();
+        assert_eq!(resume(&engine, folder.path()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        harm(&mut bytes);
+        std::fs::write(&file, bytes).unwrap();
+        resume(&engine, folder.path()).map_err(|error| error.kind())?;
+        Ok(engine.get(KV, b"k").unwrap())
+    }
+
+    #[test]
+    fn a_damaged_or_short_file_is_not_installed() {
+        let mut length = 0;
+        assert_eq!(resumed(|bytes| length = bytes.len()), Ok(Some(b"v".to_vec())));
+        let without_checksum = length - 4;
+        assert_eq!(resumed(|bytes| bytes.truncate(without_checksum)), Ok(Some(b"v".to_vec())), "of 1.0.0");
+        for at in 0..length {
+            assert_eq!(resumed(|bytes| bytes[at] ^= 1), Err(io::ErrorKind::InvalidData), "byte {at}");
+        }
+        for end in (0..length).filter(|end| *end != without_checksum) {
+            assert_eq!(resumed(|bytes| bytes.truncate(end)), Err(io::ErrorKind::InvalidData), "{end} bytes");
+        }
+    }
 }

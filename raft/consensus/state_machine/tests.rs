@@ -260,7 +260,7 @@ fn an_interrupted_installation_resumes_in_a_moved_directory() {
     let (copy, receiver) = machine_with(&old, 3);
     let taken = runtime.block_on(snapshot::live(machine.engine.clone())).unwrap();
     let file = snapshot::spool(taken.snapshot, &copy.spool).unwrap();
-    // Without its file, the installation stops after it has deleted the old state.
+    // Without its file, the installation stops after it has written its marker.
     let aside = file.with_extension("aside");
     std::fs::rename(&file, &aside).unwrap();
     assert!(snapshot::install(&copy.engine, &taken.meta, &file).is_err());
