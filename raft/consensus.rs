@@ -16,7 +16,7 @@ mod placement;
 mod proposals;
 mod reads;
 pub(crate) mod rejoin;
-mod rosters;
+pub(crate) mod rosters;
 mod signals;
 mod silence;
 mod slowness;

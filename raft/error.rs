@@ -72,6 +72,24 @@ pub enum Error {
         /// The cause.
         source: io::Error,
     },
+    /// The state is damaged or older than the purged entries, and the log is whole.
+    #[error("the state in {} is damaged or missing. Start another member, from which this one gets a copy, or \
+        restore a backup", path.display())]
+    LostState {
+        /// The directory.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The running member found a damaged file in its log.
+    #[error("the log in {} is damaged. Restore a backup, or continue from the state with --force-new-cluster \
+        if no other member is left", path.display())]
+    DamagedLog {
+        /// The directory.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
     /// The data directory has a log but no identity file.
     #[error("the data directory {} has a log but no identity file: give this member a directory of its own", path.display())]
     NoIdentity {
@@ -114,7 +132,7 @@ pub enum Error {
         urls: Vec<String>,
     },
     /// `--force-new-cluster` was given with an empty data directory.
-    #[error("--force-new-cluster: the data directory {} holds no log: use the data directory of a former member", path.display())]
+    #[error("--force-new-cluster: the data directory {} holds neither a log nor a state: use the data directory of a former member", path.display())]
     NothingToForce {
         /// The directory.
         path: PathBuf,
@@ -163,6 +181,8 @@ impl Error {
         matches!(
             self,
             Self::Damaged { .. }
+                | Self::LostState { .. }
+                | Self::DamagedLog { .. }
                 | Self::NoIdentity { .. }
                 | Self::LostLog { .. }
                 | Self::Differs { .. }

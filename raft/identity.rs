@@ -128,6 +128,20 @@ pub(crate) fn quarantine(folder: &Path) -> io::Result<Option<PathBuf>> {
     Ok(Some(quarantined))
 }
 
+/// Renames a damaged database, if it exists, to `NAME.lost`. Deletes an older such folder.
+pub(crate) fn set_aside(database: &Path) -> io::Result<()> {
+    if database.exists() {
+        remove_folder(&database.with_extension("lost"))?;
+        fs::rename(database, database.with_extension("lost"))?;
+    }
+    sync_parent(database)
+}
+
+/// Deletes a folder, if it exists.
+pub(crate) fn remove_folder(folder: &Path) -> io::Result<()> {
+    if folder.exists() { fs::remove_dir_all(folder) } else { Ok(()) }
+}
+
 fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }

@@ -11,4 +11,5 @@ pub(crate) mod messages;
 pub(crate) mod peers;
 pub(crate) mod server;
 pub(crate) mod signals;
+pub(crate) mod state_copy;
 pub(crate) mod transport;

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A member takes part only with its own, intact data directory.
-//! - A member that lost its data rejoins under a new ID or not at all.
+//! - A member that lost votes or unapplied entries rejoins under a new ID or not at all.
 //! - openraft and the peer connections have their own thread, so client requests never delay a heartbeat.
 //! - A leader that is stopped first transfers leadership, if another voter is reachable, and answers the requests
 //!   that were forwarded to it.
@@ -10,6 +10,7 @@
 mod bootstrap;
 mod data_dir;
 mod publish;
+mod repair;
 mod shutdown;
 
 use crate::{
@@ -54,7 +55,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Runs a member until `stop` is cancelled or a fatal error occurs.
 ///
 /// After a full disk, the member restarts once there is free space: only reopening the databases shows which
-/// writes reached the disk. After data loss, it restarts empty under a new member ID once the cluster agrees.
+/// writes reached the disk. After data loss that no repair undoes, it restarts empty under a new member ID once the
+/// cluster agrees.
 /// `in_process` must come from [`Flags::in_process`], or be the default.
 pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -> Result<(), Error> {
     let flags = certificates::generate_missing(flags.with_defaults())?;
@@ -71,6 +73,9 @@ pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -
                 tracing::error!(%error, cause, %path, "the disk is full: this member waits for free space");
                 let wait = disk_space::wait_for_space(&flags.data_dir, &in_process);
                 return data_dir::check_kept_during(&flags.data_dir, wait).await.map(|()| true);
+            }
+            if Box::pin(repair::attempt(&error, &flags)).await {
+                return Ok(true);
             }
             tracing::error!(%error, cause, "this member lost its data: requesting a new member ID");
             let replaced = replace_member(&flags).await;
@@ -188,11 +193,12 @@ fn stopped(error: impl ToString) -> Error {
 /// If corruption or a failed disk write caused the member to stop, returns that instead of `error`. openraft
 /// reports only text, or a consequence such as a closed channel, and [`run`] needs the cause to recover.
 fn with_first_cause(error: Error, path: &Path, machine: &StateMachine, log: &Log) -> Error {
-    match (error, corruption::damage(machine, log), machine.failure.get().or(log.failure())) {
+    let error = match (error, corruption::damage(machine, log), machine.failure.get().or(log.failure())) {
         (Error::Stopped(_), Some(source), _) => Error::Damaged { path: path.into(), source },
         (Error::Stopped(_), None, Some(cause)) => Error::WriteFailed(cause),
         (error, ..) => error,
-    }
+    };
+    repair::locate(error, machine, log)
 }
 
 async fn listen_all(urls: &[String]) -> Result<Vec<Listener>, Error> {

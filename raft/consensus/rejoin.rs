@@ -46,7 +46,7 @@ pub(crate) enum BootstrapState {
 }
 
 /// The other members' peer URLs in `--initial-cluster`.
-fn initial_peer_urls(config: &Config) -> BTreeSet<String> {
+pub(crate) fn initial_peer_urls(config: &Config) -> BTreeSet<String> {
     let own = config.own_urls();
     let urls = config.initial.values().flat_map(|peer| &peer.urls);
     urls.filter(|url| !own.contains(url)).cloned().collect()
@@ -59,7 +59,7 @@ fn member_with_own_url<'a>(config: &Config, roster: &'a Roster) -> Option<&'a Li
 }
 
 /// The other members' peer URLs in a roster.
-fn roster_peer_urls<'a>(config: &Config, roster: &'a Roster) -> impl Iterator<Item = String> + 'a {
+pub(crate) fn roster_peer_urls<'a>(config: &Config, roster: &'a Roster) -> impl Iterator<Item = String> + 'a {
     let own = config.own_urls();
     let urls = roster.members.iter().flat_map(|member| member.urls.clone());
     urls.filter(move |url| !own.contains(url))

@@ -7,7 +7,7 @@ use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{collections::BTreeSet, io, time::Duration};
 use tokio::time::{Instant, sleep};
 
-pub(super) struct Rosters<'a> {
+pub(crate) struct Rosters<'a> {
     transport: &'a Transport,
     /// The pause between two queries to one peer.
     interval: Duration,
@@ -16,7 +16,7 @@ pub(super) struct Rosters<'a> {
 }
 
 impl<'a> Rosters<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         transport: &'a Transport,
         urls: impl IntoIterator<Item = String>,
         interval: Duration,
@@ -28,7 +28,7 @@ impl<'a> Rosters<'a> {
     }
 
     /// Starts to query those of the URLs that are new.
-    pub(super) fn add(&mut self, urls: impl IntoIterator<Item = String>) {
+    pub(crate) fn add(&mut self, urls: impl IntoIterator<Item = String>) {
         for url in urls {
             if self.urls.insert(url.clone()) {
                 self.query(url, Duration::ZERO);
@@ -46,7 +46,7 @@ impl<'a> Rosters<'a> {
     }
 
     /// The next answer, with its URL. No query is repeated after `deadline`, and `None` follows the last one.
-    pub(super) async fn next(&mut self, deadline: Option<Instant>) -> Option<(String, Roster)> {
+    pub(crate) async fn next(&mut self, deadline: Option<Instant>) -> Option<(String, Roster)> {
         while let Some((url, roster)) = self.queries.next().await {
             if deadline.is_none_or(|deadline| Instant::now() < deadline) {
                 self.query(url.clone(), self.interval);

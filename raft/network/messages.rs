@@ -84,6 +84,11 @@ pub(crate) enum Request {
         revision: i64,
     },
     Signal(Signal),
+    /// Sent instead of a greeting by a member that has lost its state and kept its log.
+    State {
+        cluster: u64,
+        from: u64,
+    },
 }
 
 /// A peer's reply.
@@ -118,6 +123,8 @@ pub(crate) enum Reply {
         is_copy: bool,
     },
     Signal(Signal),
+    /// The chunks of this snapshot follow, one in each frame, and then an empty frame.
+    State(#[serde(with = "frozen")] SnapshotMeta),
 }
 
 /// Why a peer refused a request.

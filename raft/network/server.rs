@@ -23,6 +23,7 @@ use crate::{
         },
         messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
         signals::Source,
+        state_copy,
         transport::{PeerCertificate, Transport},
     },
     storage::{
@@ -94,6 +95,12 @@ async fn serve_connection(
     let greeted = match first {
         Request::Roster => Err(roster(local).await?),
         Request::Replace(wanted) => Err(replace(wanted, &shown, transport, local).await),
+        Request::State { cluster, from } => {
+            match greet(&Request::Hello(Hello { cluster, from, to: local.id }), supported, local) {
+                Ok(_) => return state_copy::send(frames, &local.machine).await,
+                refused => refused,
+            }
+        }
         first => greet(&first, supported, local),
     };
     let from = match greeted {

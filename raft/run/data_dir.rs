@@ -8,7 +8,10 @@ use crate::{
     maintenance::corruption,
     metrics::Metrics,
     network::transport::Transport,
-    storage::log::{Log, repair},
+    storage::{
+        engine::is_damage,
+        log::{Log, repair},
+    },
     types::{LogId, PeerNode},
     work::mutant,
 };
@@ -32,19 +35,15 @@ pub(crate) fn open(
     if !corruption::may_start(&folder, config.flags.force_new_cluster).map_err(disk)? {
         return Err(Error::Differs { path: path.clone() });
     }
-    let (machine, applier) = StateMachine::open(&folder, config.flags.max_cluster_level).map_err(disk)?;
-    machine.engine.hold_guard(until_closed.clone());
-    let applied = machine.saved().applied;
-    let log = open_log(&folder.join("log"), applied, &metrics).map_err(disk)?;
-    log.hold_guard(until_closed);
+    let (log, machine, applier) = open_databases(config, &metrics, &until_closed)?;
     let last = log.last().map_err(disk)?;
     let vote = log.vote().map_err(disk)?;
     // Only entry 0 is written before the first vote, so later entries without a vote mean that data was lost.
     let lacks_vote = vote.is_none() && last.is_some_and(|last| last.index > 0);
+    let applied = machine.saved().applied;
     let behind = applied > last;
-    // The log is purged only after the state is on disk, so a state older than the purge has lost data.
-    let lacks_state = applied < log.purged().map_err(disk)?;
-    if lacks_vote || lacks_state || (behind && (!log.is_marked() || mutant!(RefusesShortLog))) {
+    let has_lost = lacks_vote || (behind && (!log.is_marked() || mutant!(RefusesShortLog)));
+    if has_lost && !config.flags.force_new_cluster {
         return Err(Error::LostLog { path: path.clone() });
     }
     if behind {
@@ -52,7 +51,7 @@ pub(crate) fn open(
         machine.sync().map_err(disk)?;
     }
     if config.flags.force_new_cluster {
-        let last = last.ok_or_else(|| Error::NothingToForce { path: path.clone() })?;
+        let last = last.max(applied).ok_or_else(|| Error::NothingToForce { path: path.clone() })?;
         let node = PeerNode { urls: config.own_urls(), joining: false };
         log.force(last, config.id, node).map_err(disk)?;
         tracing::warn!("--force-new-cluster: this member is now the only member of its cluster");
@@ -60,18 +59,64 @@ pub(crate) fn open(
     Ok((log, machine, applier, identity))
 }
 
-/// Opens the log, after a repair if it lacks only entries that the state has applied.
-fn open_log(path: &Path, applied: Option<LogId>, metrics: &Metrics) -> io::Result<Log> {
+/// Opens the log and the state. If one is damaged, repairs it from the other where that is possible.
+fn open_databases(
+    config: &Config,
+    metrics: &Metrics,
+    until_closed: &OpenGuard,
+) -> Result<(Log, Arc<StateMachine>, Applier), Error> {
+    let path = config.flags.data_dir.clone();
+    let folder = identity::folder(&path);
+    let disk = |source| Error::from_disk_error(&path, source);
+    let open_state = || {
+        let state = StateMachine::open(&folder, config.flags.max_cluster_level);
+        state.inspect(|(machine, _)| machine.engine.hold_guard(until_closed.clone()))
+    };
+    let state = match open_state() {
+        Err(error) if !is_damage(&error) => return Err(disk(error)),
+        state => state,
+    };
+    let applied = state.as_ref().ok().and_then(|(machine, _)| machine.saved().applied);
+    let log =
+        open_log(&folder.join("log"), applied, config.flags.force_new_cluster, metrics).map_err(disk)?;
+    log.hold_guard(until_closed.clone());
+    let purged = log.purged().map_err(disk)?;
+    let is_whole = log.is_whole().map_err(disk)?;
+    let (machine, applier) = match state {
+        // The log is purged only after the state is on disk, so a state older than the purge has lost data.
+        Ok(state) if applied >= purged => state,
+        Ok(_) if !is_whole => return Err(Error::LostLog { path }),
+        Ok(_) => {
+            return Err(Error::LostState { path, source: io::Error::other("it ends before the log begins") });
+        }
+        Err(source) if !is_whole => return Err(Error::Damaged { path, source }),
+        Err(source) if purged.is_some() => return Err(Error::LostState { path, source }),
+        Err(error) => {
+            identity::set_aside(&folder.join("state")).map_err(disk)?;
+            tracing::warn!(%error, "repaired the state: it is rebuilt from the log");
+            open_state().map_err(disk)?
+        }
+    };
+    Ok((log, machine, applier))
+}
+
+/// Opens the log, after a repair if it is damaged. Only the repair for `--force-new-cluster` may lose entries.
+fn open_log(path: &Path, applied: Option<LogId>, is_forced: bool, metrics: &Metrics) -> io::Result<Log> {
     let open = || {
         let metrics = metrics.clone();
         Log::open(path, move |took| metrics.fsync(took))
     };
-    match open() {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData && repair::close_hole(path, applied)? => {
-            open()
-        }
-        opened => opened,
+    repair::resume(path)?;
+    let damage = match open() {
+        Err(error) if is_damage(&error) => error,
+        opened => return opened,
+    };
+    match repair::mend(path, applied) {
+        Err(error) if is_damage(&error) && is_forced => repair::keep_readable(path, applied)?,
+        Err(error) if is_damage(&error) => return Err(damage),
+        mended => mended?,
     }
+    open()
 }
 
 /// Sets the cluster ID and member ID from the data directory, the flags or, when joining, the peers. Returns

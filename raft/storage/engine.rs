@@ -9,6 +9,7 @@
 mod contract;
 mod options;
 pub(crate) mod rocksdb;
+pub(crate) mod salvage;
 mod torn;
 
 use platform::disk::{ColumnFamily, Database};
@@ -30,4 +31,9 @@ pub(crate) enum Usage {
 pub(crate) fn open(path: &Path, families: &'static [ColumnFamily], usage: Usage) -> io::Result<Engine> {
     let own = platform::current().open_database(path, families);
     own.unwrap_or_else(|| Ok(Arc::new(rocksdb::RocksDb::open(path, families, usage)?)))
+}
+
+/// Whether an error reports corruption, which waiting does not fix.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
 }

@@ -167,6 +167,7 @@ fn messages_between_members_are_frozen() {
     request("Sums", Request::Sums, "0210");
     request("Hash", Request::Hash { index: 3, revision: 4 }, "02110308");
     request("Signal", Request::Signal(signal()), "021205010101010501fb2c010001010002");
+    request("State", Request::State { cluster: 1, from: 2 }, "02130102");
 }
 
 /// One of each kind.
@@ -206,6 +207,8 @@ fn responses_between_members_are_frozen() {
         Reply::Proposed { index: 3, outcomes: outcomes() },
         "020503070e00000e000101016b0176020406080e00020201016b0176020406080e0003010e0a016b1001180220032a0176300401040e00040101000e00050102010e0106",
     );
+    let meta = SnapshotMeta { last_log_id: None, last_membership: Membership::default() };
+    reply("State", Reply::State(meta), "020d0000000000");
     reply("ReadIndex", Reply::ReadIndex(3), "020603");
     reply("Lease", Reply::Lease { remaining: 3, granted: 4 }, "02070608");
     for (name, refusal, expect) in [

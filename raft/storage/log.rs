@@ -45,6 +45,7 @@ use writer::{Done, Write, write_queued};
 
 const META: &str = "meta";
 const LOG: &str = "log";
+const FAMILIES: &[&str] = &[META, LOG];
 const VOTE: &[u8] = b"vote";
 const PURGED: &[u8] = b"purged";
 const COMMITTED: &[u8] = b"committed";
@@ -112,6 +113,11 @@ impl Log {
         self.shared.marked
     }
 
+    /// Whether this is the verified log of a member that has run, and not an empty one in its place.
+    pub(crate) fn is_whole(&self) -> io::Result<bool> {
+        Ok(self.is_marked() && self.vote()?.is_some())
+    }
+
     /// The first index that is not purged.
     pub(crate) fn first(&self) -> u64 {
         self.shared.first.load(Ordering::Acquire)
@@ -146,7 +152,8 @@ impl Log {
     }
 
     /// For `--force-new-cluster`, before Raft starts: appends an entry that makes member `id` the only voter,
-    /// and one that skips the revisions that lost members may have issued.
+    /// and one that skips the revisions that lost members may have issued. They follow `last`, which is the last
+    /// applied entry if the state is ahead of the log.
     pub(crate) fn force(&self, last: LogId, id: u64, node: PeerNode) -> io::Result<()> {
         let alone = openraft::Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]));
         let at = |after| LogId::new(last.leader_id, last.index + after);
@@ -154,11 +161,24 @@ impl Log {
         let entries =
             [Entry::new_membership(at(1), alone.map_err(io::Error::other)?), Entry::new_normal(at(2), skip)];
         let mut batch = self.shared.engine.batch();
+        if self.last()? < Some(last) {
+            batch.put(META, PURGED, &frozen::encode(&last))?;
+            self.shared.first.store(last.index + 1, Ordering::Release);
+        }
+        if let Some(vote) = self.vote_for_leader_of(last)? {
+            batch.put(META, VOTE, &frozen::encode(&vote))?;
+        }
         for entry in entries {
             batch.put(LOG, &entry.log_id.index.to_be_bytes(), &frozen::encode(&entry))?;
         }
         batch.write()?;
         self.shared.engine.sync()
+    }
+
+    /// The vote that must be saved before this member has `entry`, unless its own is at least as new.
+    pub(crate) fn vote_for_leader_of(&self, entry: LogId) -> io::Result<Option<Vote>> {
+        let vote = Vote::new(entry.leader_id.term, entry.leader_id.node_id);
+        Ok((self.vote()? < Some(vote)).then_some(vote))
     }
 
     /// Initializes an empty log as purged up to `after`. Call it only before Raft starts.
@@ -186,7 +206,7 @@ impl Log {
 }
 
 fn open_database(path: &Path) -> io::Result<Engine> {
-    engine::open(path, &[META, LOG], Usage::Log)
+    engine::open(path, FAMILIES, Usage::Log)
 }
 
 fn open_marker(path: &Path) -> io::Result<Marker> {

@@ -75,7 +75,7 @@ pub(crate) fn open(folder: &Path) -> io::Result<Engine> {
 
 /// Deletes all keys of a column family.
 pub(crate) fn clear(batch: &mut dyn Batch, family: &'static str) -> io::Result<()> {
-    // The bound is excluded. It sorts after every shorter key, and no key has more than 17 bytes.
+    // The bound is excluded. It sorts after every shorter key, and no key has more than 12 bytes.
     batch.delete_range(family, &[], &[0xff; 32])
 }
 

@@ -4,7 +4,10 @@ use super::*;
 use crate::{
     flags::Flags,
     mvcc::command::{Batch, Command, Put},
-    storage::engine::{self, Usage},
+    storage::{
+        durable_mark::Marker,
+        engine::{self, Usage},
+    },
     types::{Entry, TypeConfig, Vote},
 };
 use openraft::{
@@ -22,7 +25,7 @@ fn id(index: u64) -> LogId {
 }
 
 fn entry(index: u64) -> Entry {
-    let put = Put { key: format!("k{index}").into(), value: vec![7; VALUE_BYTES].into(), ..Put::default() };
+    let put = Put { key: format!("k{index}.").into(), value: vec![7; VALUE_BYTES].into(), ..Put::default() };
     Entry::new_normal(id(index), Batch { time: 0, commands: [Command::Put(put)].into_iter().collect() })
 }
 
@@ -87,6 +90,23 @@ impl Directory {
         self.with(flags, read).await
     }
 
+    /// Flips a bit in the value of an entry, in the file of the log or of the state that has it.
+    fn damage(&self, database: &str, index: u64) {
+        let has_flipped = |path: PathBuf| {
+            let mut bytes = fs::read(&path).unwrap();
+            let key = format!("k{index}.");
+            let Some(at) = bytes.windows(key.len()).position(|part| part == key.as_bytes()) else {
+                return false;
+            };
+            bytes[at] ^= 1;
+            fs::write(path, bytes).is_ok()
+        };
+        let files = fs::read_dir(self.path(database)).unwrap().map(|entry| entry.unwrap().path());
+        let mut files =
+            files.filter(|path| path.extension().is_some_and(|kind| kind == "sst" || kind == "log"));
+        assert!(files.any(has_flipped), "no file has entry {index}");
+    }
+
     fn delete_entry(&self, index: u64) {
         let log = engine::open(&self.path("log"), &["meta", "log"], Usage::Log).unwrap();
         let mut batch = log.batch();
@@ -123,6 +143,96 @@ async fn a_hole_that_the_state_has_not_applied_is_data_loss() {
         let opened = directory.entries("").await;
         assert!(matches!(opened, Err(Error::Damaged { .. })), "{opened:?}");
     }
+}
+
+/// New entries are in the write-ahead log. A restart moves them into a table.
+async fn with_damaged_entry(applied: u64, damaged: u64, is_in_table: bool) -> Directory {
+    let directory = Directory::new(Some(8), applied, 40).await;
+    if is_in_table {
+        directory.entries("").await.unwrap();
+    }
+    directory.damage("log", damaged);
+    directory
+}
+
+#[tokio::test]
+async fn damaged_entries_that_the_state_has_applied_cost_nothing() {
+    for (applied, damaged, is_in_table) in
+        [(30, 12, true), (40, 40, true), (30, 2, false), (30, 30, false), (40, 39, false)]
+    {
+        let directory = with_damaged_entry(applied, damaged, is_in_table).await;
+        for start in 0..2 {
+            let entries = directory.entries("").await;
+            assert_eq!(entries.unwrap(), indexes(applied + 1..=40), "entry {damaged}, start {start}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_entry_that_may_be_needed_is_data_loss() {
+    // After the last record, no other proves that the damaged one had no further entry or vote.
+    for (applied, damaged, is_in_table) in [(20, 35, true), (20, 21, false), (40, 40, false)] {
+        let directory = with_damaged_entry(applied, damaged, is_in_table).await;
+        let opened = directory.entries("").await;
+        assert!(matches!(opened, Err(Error::Damaged { .. })), "entry {damaged}: {opened:?}");
+        assert!(!directory.path("log.new").exists() && !directory.path("log.lost").exists());
+    }
+}
+
+/// After a power loss the mark may be older than a vote in the damaged record.
+#[tokio::test]
+async fn a_damaged_record_after_the_mark_is_data_loss() {
+    let directory = with_damaged_entry(30, 20, false).await;
+    let mut marker = Marker::open(&directory.path("log.mark")).unwrap();
+    marker.lower(20).unwrap();
+    assert!(matches!(directory.entries("").await, Err(Error::Damaged { .. })));
+}
+
+#[tokio::test]
+async fn a_repair_that_a_crash_interrupted_is_completed() {
+    let directory = with_damaged_entry(30, 12, false).await;
+    directory.entries("").await.unwrap();
+    fs::rename(directory.path("log"), directory.path("log.new")).unwrap();
+    assert_eq!(directory.entries("").await.unwrap(), indexes(31..=40));
+}
+
+/// The log ends with the membership and the skip of revisions.
+#[tokio::test]
+async fn a_forced_cluster_begins_after_the_state_and_the_readable_entries() {
+    const FORCE: &str = "--force-new-cluster";
+    let ahead = Directory::new(Some(8), 15, 12).await;
+    assert_eq!(ahead.entries(FORCE).await.unwrap(), [16, 17]);
+    let damaged = with_damaged_entry(20, 25, false).await;
+    assert_eq!(damaged.entries(FORCE).await.unwrap(), indexes(21..=26));
+    for has_mark in [true, false] {
+        let without_log = Directory::new(Some(8), 15, 18).await;
+        fs::remove_dir_all(without_log.path("log")).unwrap();
+        if !has_mark {
+            fs::remove_file(without_log.path("log.mark")).unwrap();
+        }
+        assert!(without_log.entries("").await.unwrap_err().is_data_loss());
+        assert_eq!(without_log.entries(FORCE).await.unwrap(), [16, 17]);
+        assert!(without_log.with("", async |log, _| log.vote().unwrap().is_some()).await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_state_is_rebuilt_only_from_a_whole_log() {
+    let damaged = async |purged| {
+        let directory = Directory::new(purged, 15, 20).await;
+        directory.damage("state", 0);
+        directory
+    };
+    let whole = damaged(None).await;
+    assert_eq!(whole.with("", async |_, machine| machine.saved().applied).await.unwrap(), None);
+    assert_eq!(whole.entries("").await.unwrap(), indexes(0..=20));
+    let purged = damaged(Some(8)).await;
+    assert!(matches!(purged.entries("").await, Err(Error::LostState { .. })));
+    let without_log = damaged(None).await;
+    fs::remove_dir_all(without_log.path("log")).unwrap();
+    fs::remove_file(without_log.path("log.mark")).unwrap();
+    assert!(matches!(without_log.entries("").await, Err(Error::Damaged { .. })));
+    assert!(!purged.path("state.lost").exists() && !without_log.path("state.lost").exists());
 }
 
 #[tokio::test]

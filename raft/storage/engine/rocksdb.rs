@@ -5,7 +5,7 @@
 //!   remembered, so that the member is replaced whichever task has found it.
 //! - The state's database has no write-ahead log; atomic flushes keep it consistent on disk.
 
-use super::{Usage, options, torn};
+use super::{Usage, is_damage, options, torn};
 use platform::disk::{Batch, ColumnFamily, Database, OpenGuard, View, VisitEntry, VisitValue};
 use rocksdb::{ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, properties};
 use std::{
@@ -55,10 +55,6 @@ fn error_kind(kind: &rocksdb::ErrorKind, message: &str) -> io::ErrorKind {
     }
 }
 
-fn is_damage(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::InvalidData
-}
-
 impl RocksDb {
     pub(crate) fn open(path: &Path, families: &'static [ColumnFamily], usage: Usage) -> io::Result<Self> {
         let (options, family_options) = (options::database(usage), options::column_family(usage));
@@ -73,6 +69,11 @@ impl RocksDb {
             opened => opened?,
         };
         Ok(Self { db, usage, families, damage: OnceLock::new(), open: OnceLock::new() })
+    }
+
+    /// Writes a batch that was read from a write-ahead log.
+    pub(super) fn write_encoded(&self, batch: &[u8]) -> io::Result<()> {
+        self.db.write(WriteBatch::from_data(batch)).map_err(|error| self.failed(error))
     }
 
     /// Converts the error of an operation, and remembers corruption.

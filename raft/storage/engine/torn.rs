@@ -5,21 +5,23 @@
 //! corruption, and the file is left unchanged.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, OpenOptions},
     io,
     path::{Path, PathBuf},
 };
 
 /// Physical records never cross a block boundary. A header has a checksum, a length and a type.
-const BLOCK_LEN: usize = 32 << 10;
-const HEADER_LEN: usize = 7;
+pub(super) const BLOCK_LEN: usize = 32 << 10;
+pub(super) const HEADER_LEN: usize = 7;
 /// The unit that a disk writes atomically.
 const SECTOR_LEN: usize = 512;
 
-/// Types of physical records: a complete record, and the first and middle fragments of a longer one.
-const FULL: u8 = 1;
-const FIRST: u8 = 2;
+/// Types of physical records: a complete record, and the fragments of a longer one.
+pub(super) const FULL: u8 = 1;
+pub(super) const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
+pub(super) const LAST: u8 = 4;
 
 /// Removes the last record of the newest write-ahead log if it is torn. Returns whether it did.
 pub(super) fn truncate(database: &Path) -> io::Result<bool> {
@@ -34,10 +36,16 @@ pub(super) fn truncate(database: &Path) -> io::Result<bool> {
 
 /// The write-ahead log with the highest number.
 fn newest(database: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(write_ahead_logs(database)?.pop())
+}
+
+/// The write-ahead logs, oldest first.
+pub(super) fn write_ahead_logs(database: &Path) -> io::Result<Vec<PathBuf>> {
     let files = fs::read_dir(database)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     let number = |path: &PathBuf| path.file_stem()?.to_str()?.parse::<u64>().ok();
     let logs = files.into_iter().filter(|path| path.extension().is_some_and(|kind| kind == "log"));
-    Ok(logs.filter_map(|path| Some((number(&path)?, path))).max().map(|(_, path)| path))
+    let numbered: BTreeMap<u64, PathBuf> = logs.filter_map(|path| Some((number(&path)?, path))).collect();
+    Ok(numbered.into_values().collect())
 }
 
 /// The offset of the last record, if it is torn.
@@ -67,7 +75,7 @@ fn end_of_intact(log: &[u8]) -> usize {
 }
 
 /// The type and end offset of the physical record at `at`, if it is intact.
-fn physical_record(log: &[u8], at: usize) -> Option<(u8, usize)> {
+pub(super) fn physical_record(log: &[u8], at: usize) -> Option<(u8, usize)> {
     let [a, b, c, d, low, high, kind] = *log.get(at..)?.first_chunk::<HEADER_LEN>()?;
     let end = at + HEADER_LEN + usize::from(u16::from_le_bytes([low, high]));
     let body = log.get(at + 6..end).filter(|_| end <= (at + 1).next_multiple_of(BLOCK_LEN))?;

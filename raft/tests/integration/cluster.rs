@@ -5,6 +5,7 @@ mod differences;
 mod loss;
 mod members;
 mod quota;
+mod repair;
 mod space;
 mod stall;
 mod stop;

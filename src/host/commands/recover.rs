@@ -24,6 +24,7 @@ use host_config::{
     components::{COMPONENTS, Master, Role, host_of},
     recovering::Recovering,
     setup::Setup,
+    store_folder,
 };
 use machine::{converge, set_aside::SetAside};
 use nix::{
@@ -123,8 +124,12 @@ fn check_host(setup: &Setup, handle: &Handle) -> Result<()> {
     if let Some(loss) = own_address::lost_message(&setup.host) {
         return Err(Error::Refused(format!("{loss}: {}", own_address::REMEDY)));
     }
-    obstacles::check_store(setup)?;
-    obstacles::check_all(setup)
+    // The store continues from its state alone if its log is lost.
+    let state = store_folder::of(&setup.host).join("member/state");
+    if files::entries(&state).unwrap_or_default().is_empty() {
+        obstacles::check_store(setup)?;
+    }
+    obstacles::check_all_but_store(setup)
 }
 
 /// The virtual IP after the recovery. An endpoint that is the address of a lost master becomes one.

@@ -37,17 +37,26 @@ pub(crate) fn check_disks(host: &Host) -> Result<()> {
 
 /// Fails if a unit must not start. A lost store is no obstacle if other masters may have a copy.
 pub(crate) fn check(setup: &Setup, unit: Unit) -> Result<()> {
+    check_but_store(setup, unit)?;
+    if unit == Unit::ControlPlane && setup.other_masters().is_empty() { check_store(setup) } else { Ok(()) }
+}
+
+fn check_but_store(setup: &Setup, unit: Unit) -> Result<()> {
     required_folders(&setup.host, unit).iter().try_for_each(|folder| disks::check(folder))?;
     if unit != Unit::ControlPlane {
         return check_kubelet_folder(&setup.host);
     }
-    keys::check_present(&setup.host.paths.config.join("pki"), setup.cluster.encrypts_secrets)?;
-    if setup.other_masters().is_empty() { check_store(setup) } else { Ok(()) }
+    keys::check_present(&setup.host.paths.config.join("pki"), setup.cluster.encrypts_secrets)
 }
 
 /// Fails if one of the host's units must not start.
 pub(crate) fn check_all(setup: &Setup) -> Result<()> {
     Unit::of(&setup.host).iter().try_for_each(|unit| check(setup, *unit))
+}
+
+/// As [`check_all`], for a command that can do without a part of the store.
+pub(crate) fn check_all_but_store(setup: &Setup) -> Result<()> {
+    Unit::of(&setup.host).iter().try_for_each(|unit| check_but_store(setup, *unit))
 }
 
 /// Fails if a master does not have its store.

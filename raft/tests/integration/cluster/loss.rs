@@ -1,4 +1,5 @@
-//! Members that detect data loss rejoin by themselves under a new ID, and no acknowledged write is lost.
+//! Members that detect data loss rejoin by themselves, and no acknowledged write is lost. They get a new ID only if
+//! they may have lost a vote, or an entry that their state has not applied. `repair.rs` has the other cases.
 
 use super::{
     members::{add, id, list, until},
@@ -10,7 +11,6 @@ use rocksdb::{ColumnFamilyDescriptor, DB, Options};
 use sha2::{Digest, Sha256};
 use std::{
     fs,
-    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -33,13 +33,13 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+pub(super) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let all = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     all.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
 /// Flips a bit in the middle of each table and each write-ahead log of a database.
-fn flip(database: &Path) {
+pub(super) fn flip(database: &Path) {
     let found = [files(database, "sst"), files(database, "log")].concat();
     let mut flipped = 0;
     for path in found {
@@ -179,18 +179,8 @@ async fn a_member_rejoins_after_losing_its_last_log_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_rejoins_after_a_bit_flip_in_its_log() {
-    check(|lost| flip(&lost.member("log"))).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_rejoins_after_a_bit_flip_in_its_state() {
-    check(|lost| flip(&lost.member("state"))).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_rejoins_after_losing_its_state() {
-    check(|lost| fs::remove_dir_all(lost.member("state")).unwrap()).await;
+async fn a_member_rejoins_after_bit_flips_in_its_log_and_its_state() {
+    check(|lost| ["log", "state"].into_iter().for_each(|database| flip(&lost.member(database)))).await;
 }
 
 /// Waits until the member `lost` of three is a voter with another ID than `old`, and agrees with the others.
@@ -206,56 +196,6 @@ pub(super) async fn until_replaced(cluster: &Cluster, lost: usize, old: u64) {
     println!("found out and back as a voter after {:?}", begun.elapsed());
     cluster.leader().await;
     cluster.agree().await;
-}
-
-/// Starts three members, and damages the tables of a running follower. Returns its number and its ID.
-async fn damage_while_running(flags: &'static str) -> (Cluster, usize, u64) {
-    let mut cluster = Cluster::started(3, flags).await;
-    let lost = (cluster.leader().await + 1) % 3;
-    let old = id(&cluster, lost).await;
-    // The values are too large for the block cache.
-    for number in 0..8 {
-        cluster.kv(lost).put(put(&format!("k{number}"), &"x".repeat(1 << 20))).await.unwrap();
-    }
-    cluster.agree().await;
-    cluster.stop(lost).await;
-    cluster.start(lost);
-    cluster.leader().await;
-    for table in files(&cluster.data(lost).join("member/state"), "sst") {
-        let file = fs::File::options().write(true).open(table).unwrap();
-        let length = usize::try_from(file.metadata().unwrap().len()).unwrap();
-        file.write_all_at(&vec![0xff; length], 0).unwrap();
-    }
-    (cluster, lost, old)
-}
-
-/// Only a client's read fails. The member keeps its vote for as long as the quorum needs it.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_rejoins_after_a_read_finds_a_damaged_table() {
-    let (mut cluster, lost, old) = damage_while_running("").await;
-    let (leader, third) = ((lost + 2) % 3, (lost + 1) % 3);
-    cluster.stop(third).await;
-    let read = etcd::pb::RangeRequest { key: "k0".into(), serializable: true, ..Default::default() };
-    let refusal = cluster.kv(lost).range(read).await.unwrap_err();
-    assert_eq!(refusal.code(), tonic::Code::DataLoss, "{refusal}");
-    // The member checks for damage every five seconds.
-    tokio::time::sleep(Duration::from_secs(8)).await;
-    cluster.kv(leader).put(put("later", "")).await.unwrap();
-    cluster.start(third);
-    cluster.leader().await;
-    until_replaced(&cluster, lost, old).await;
-    assert_eq!(quarantined(&cluster.data(lost)).len(), 1);
-}
-
-/// A write reads the key's former value, and a snapshot reads the state. Either failure stops the Raft group.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_rejoins_after_a_damaged_table_stops_it() {
-    let (cluster, lost, old) = damage_while_running("--snapshot-count=40").await;
-    for _ in 0..100 {
-        cluster.kv((lost + 1) % 3).put(put("k0", "v")).await.unwrap();
-    }
-    until_replaced(&cluster, lost, old).await;
-    assert_eq!(quarantined(&cluster.data(lost)).len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
