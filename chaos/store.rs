@@ -9,4 +9,5 @@ pub mod isolated;
 pub mod limits;
 pub mod links;
 pub mod members;
+pub mod sizes;
 pub mod workload;

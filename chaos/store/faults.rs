@@ -154,6 +154,15 @@ impl Store {
         self.members.ready().await
     }
 
+    /// Kills a follower and starts it again at once, so that it has to read what is on its disk.
+    pub async fn restart_follower(&mut self, workload: &mut Workload) -> Result<()> {
+        let follower = (self.leader().await? + 1) % self.members.count();
+        workload.mark(follower, MemberEvent::Ended);
+        self.members.kill(follower)?;
+        workload.mark(follower, MemberEvent::Started);
+        self.members.start_member(follower)
+    }
+
     async fn leader(&mut self) -> Result<usize> {
         self.members.ready().await?;
         let leader = self.members.leader().await;

@@ -107,7 +107,7 @@ pub struct Members {
 
 impl Members {
     /// Starts `count` members on unused ports, with their data and logs in `folder`, and waits until they have a
-    /// leader. Existing data in the folder is reused.
+    /// leader. Existing data in the folder is reused. An extra flag `TRIREME_NAME=VALUE` sets a variable.
     pub async fn start(kind: Kind, folder: &Path, count: usize, extra_flags: &[&str]) -> Result<Self> {
         let ports = (0..count).map(|_| Ports::free()).collect::<Result<Vec<_>>>()?;
         Self::start_on(kind, folder, &ports, extra_flags).await
@@ -220,6 +220,17 @@ impl Members {
     /// Fails with the last log line if a started member has exited unexpectedly.
     pub fn check_running(&mut self) -> Result<()> {
         self.members.iter_mut().try_for_each(Member::check_running)
+    }
+
+    /// The lines of the members' logs that report a repair or a loss of data. No crash may cause either.
+    pub fn repairs(&self) -> Result<Vec<String>> {
+        let is_repair = |line: &&str| ["repair", "lost its data"].iter().any(|words| line.contains(words));
+        let mut lines = Vec::new();
+        for Member { log, .. } in &self.members {
+            let text = std::fs::read_to_string(log).map_err(Error::file("read", log))?;
+            lines.extend(text.lines().filter(is_repair).map(String::from));
+        }
+        Ok(lines)
     }
 
     /// Each member's compact revision and `HashKV` hash at a revision.

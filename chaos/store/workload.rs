@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use etcd_client::Client;
+use etcd_client::{Client, Compare, CompareOp, Txn, TxnOp};
 use guarantees::history::{Answer, Call, History, Mark, MemberEvent, Request, Watch};
 use guarantees::mix::{self, Generator, Mix};
 use rand::rngs::StdRng;
@@ -60,6 +60,8 @@ struct Shared {
     compacted: AtomicUsize,
     /// Progress notifications that watches received.
     notifications: AtomicUsize,
+    /// Large entries that were committed.
+    large_entries: AtomicUsize,
     /// Set to stop the clients.
     stop: watch::Sender<bool>,
     /// The final revision (0 until it is known), and the deadline for witnesses to see it.
@@ -83,6 +85,8 @@ pub struct Counts {
     pub compacted: usize,
     /// Progress notifications that watches received.
     pub notifications: usize,
+    /// Large entries that were committed.
+    pub large_entries: usize,
 }
 
 /// The running clients of a store.
@@ -109,6 +113,7 @@ impl Workload {
             watches: AtomicUsize::new(0),
             compacted: AtomicUsize::new(0),
             notifications: AtomicUsize::new(0),
+            large_entries: AtomicUsize::new(0),
             stop: watch::Sender::new(false),
             last: watch::Sender::new((0, Instant::now())),
         });
@@ -125,6 +130,15 @@ impl Workload {
         }
         this.compactor(next(0));
         this
+    }
+
+    /// Adds a client that fills the log with entries of up to `bytes`. They change nothing, so the history omits them.
+    pub fn add_large_entries(&mut self, bytes: usize, seed: u64) {
+        let shared = self.shared.clone();
+        self.calls.spawn(async move {
+            Requester::new(&shared, 0, 0).fill_log(bytes, StdRng::seed_from_u64(seed)).await;
+            Vec::new()
+        });
     }
 
     fn worker(&mut self, mix: Mix, (client, member, random): (usize, usize, StdRng)) {
@@ -173,6 +187,7 @@ impl Workload {
             watches: count(&shared.watches),
             compacted: count(&shared.compacted),
             notifications: count(&shared.notifications),
+            large_entries: count(&shared.large_entries),
         }
     }
 
@@ -345,6 +360,25 @@ impl<'a> Requester<'a> {
             let _ = tokio::time::timeout(pause, stop.changed()).await;
         }
         self.calls
+    }
+
+    /// Sends transactions whose comparison fails, with a large value that is never written.
+    async fn fill_log(mut self, bytes: usize, mut random: StdRng) {
+        let mut stop = self.shared.stop.subscribe();
+        while !*stop.borrow_and_update() {
+            let never = Compare::version("large", CompareOp::Greater, 0);
+            let put = TxnOp::put("large", vec![0; random.random_range(0..bytes)], None);
+            let txn = Txn::new().when([never]).and_then([put]);
+            let send = async { self.connection().await.ok()?.txn(txn).await.ok() };
+            if let Ok(Some(_)) = tokio::time::timeout(Duration::from_millis(200), Box::pin(send)).await {
+                self.shared.large_entries.fetch_add(1, Ordering::Relaxed);
+            } else {
+                self.connection = None;
+                self.member = (self.member + 1) % self.shared.urls.len();
+            }
+            let _ =
+                tokio::time::timeout(Duration::from_millis(random.random_range(5..30)), stop.changed()).await;
+        }
     }
 
     /// Compacts periodically, only up to a revision that a witness has seen.

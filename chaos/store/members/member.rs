@@ -19,6 +19,7 @@ pub(super) struct Member {
     pub(super) data: PathBuf,
     program: PathBuf,
     arguments: Vec<String>,
+    environment: Vec<(String, String)>,
     client: u16,
     child: Option<Child>,
     paused: bool,
@@ -67,9 +68,23 @@ impl Member {
         ];
         let flags = flags.iter().flat_map(|(flag, value)| [flag.to_string(), value.to_string()]);
         let own = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let arguments = own(first).into_iter().chain(flags).chain(own(extra)).collect();
+        let (variables, extra): (Vec<&str>, Vec<&str>) =
+            extra.iter().partition(|word| word.starts_with("TRIREME_"));
+        let variables = variables.iter().filter_map(|word| word.split_once('='));
+        let environment = variables.map(|(name, value)| (name.into(), value.into())).collect();
+        let arguments = own(first).into_iter().chain(flags).chain(own(&extra)).collect();
         let (log, program) = (folder.join(format!("{name}.log")), program.into());
-        Self { log, data, program, arguments, client: ports.client, child: None, paused: false, name }
+        Self {
+            log,
+            data,
+            program,
+            arguments,
+            environment,
+            client: ports.client,
+            child: None,
+            paused: false,
+            name,
+        }
     }
 
     pub(super) fn client_url(&self) -> String {
@@ -93,6 +108,7 @@ impl Member {
         let log = open.map_err(Error::file("write", &self.log))?;
         let errors = log.try_clone().map_err(Error::file("write", &self.log))?;
         let mut command = Command::new(&self.program);
+        command.envs(self.environment.iter().cloned());
         command.args(&self.arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
         let failed = |source| Error::Program { program: self.program.display().to_string(), source };
         self.child = Some(command.spawn().map_err(failed)?);

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use chaos::store::disk::{Disks, FakeSync, lost_bytes};
 use chaos::store::isolated;
 use chaos::store::members::{Kind, Members};
+use chaos::store::sizes::Sizes;
 use chaos::store::workload::Workload;
 use guarantees::history::MemberEvent;
 use guarantees::mix::EVERYTHING;
@@ -36,11 +37,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of violations to print.
 const MAX_PRINTED: usize = 20;
 
-/// The members' flags, alternating by round. The second set purges the Raft log frequently.
-const FLAGS: &[&[&str]] = &[
-    &["--heartbeat-interval=50", "--election-timeout=500"],
-    &["--heartbeat-interval=50", "--election-timeout=500", "--snapshot-count=100"],
-];
+/// The members' flags. All rounds but the first add drawn [`Sizes`].
+const FLAGS: &[&str] = &["--heartbeat-interval=50", "--election-timeout=500"];
 
 /// One power cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -175,8 +173,17 @@ impl Store {
 }
 
 /// Runs several power cuts with the same clients, then checks their history.
-async fn round(store: &mut Store, cuts: &[PowerCut], seed: u64, folder: &Path) -> chaos::Result<Totals> {
+async fn round(
+    store: &mut Store,
+    cuts: &[PowerCut],
+    sizes: Option<Sizes>,
+    seed: u64,
+    folder: &Path,
+) -> chaos::Result<Totals> {
     let mut workload = Workload::start(store.members.client_urls(), EVERYTHING, seed);
+    if let Some(sizes) = sizes {
+        workload.add_large_entries(sizes.entry_bytes, seed);
+    }
     let mut totals = Totals::default();
     for cut in cuts {
         totals.add(store.cut_power(cut, &mut workload).await?);
@@ -218,15 +225,18 @@ async fn what_was_acknowledged_survives_a_loss_of_power() {
     for (number, first) in (0..cycles).step_by(CUTS_PER_ROUND).enumerate() {
         let cuts = schedule(&mut random, CUTS_PER_ROUND.min(cycles - first));
         let (folder, begun) = (folder(&format!("round-{number}")), Instant::now());
-        let flags = FLAGS[number % FLAGS.len()];
-        let mut store = Store::start(Kind::Ours(binary()), &folder, flags).await.unwrap();
-        let totals = round(&mut store, &cuts, random.random(), &folder).await;
+        let sizes = (number > 0).then(|| Sizes::draw(random.random()));
+        let settings: Vec<String> = sizes.iter().flat_map(Sizes::settings).collect();
+        let flags: Vec<&str> = settings.iter().map(String::as_str).chain(FLAGS.iter().copied()).collect();
+        let mut store = Store::start(Kind::Ours(binary()), &folder, &flags).await.unwrap();
+        let totals = round(&mut store, &cuts, sizes, random.random(), &folder).await;
         let totals = totals.unwrap_or_else(|error| {
             panic!("round {number}: {error}: {:?}", std::error::Error::source(&error))
         });
         totals.violations.iter().take(MAX_PRINTED).for_each(|violation| println!("  {violation}"));
         println!("round {number} in {:.1} s: {}", begun.elapsed().as_secs_f64(), totals.line());
         assert!(totals.violations.is_empty() && totals.lost_revisions == 0, "see {}", folder.display());
+        assert_eq!(store.members.repairs().unwrap(), [""; 0], "{sizes:?}: see {}", folder.display());
         sum.add(totals);
         drop(store);
         std::fs::remove_dir_all(&folder).unwrap();
@@ -247,10 +257,10 @@ async fn disks_that_lie_are_found_out() {
     }
     let folder = folder("lies");
     let fake_sync = FakeSync::make(&folder, &binary()).unwrap();
-    let mut store = Store::start(Kind::Ours(fake_sync.program.clone()), &folder, FLAGS[0]).await.unwrap();
+    let mut store = Store::start(Kind::Ours(fake_sync.program.clone()), &folder, FLAGS).await.unwrap();
     fake_sync.begin().unwrap();
     let cut = PowerCut { victims: (0..MEMBERS).collect(), writes: WRITES.end };
-    let totals = round(&mut store, &[cut], 1, &folder).await.unwrap();
+    let totals = round(&mut store, &[cut], None, 1, &folder).await.unwrap();
     println!("{}", totals.line());
     assert!(totals.lost_revisions > 0, "disks that ignore fsync lost nothing: the test proves nothing");
     let reported = |rule| totals.violations.iter().any(|violation| violation.rule == rule);

@@ -20,6 +20,7 @@ use std::time::Instant;
 
 use chaos::store::faults::{Fault, FaultAction, Store};
 use chaos::store::members::Kind;
+use chaos::store::sizes::Sizes;
 use chaos::store::workload::{Counts, Workload};
 use guarantees::history::{Answer, History, MemberEvent, Request};
 use guarantees::mix::{EVERYTHING, Mix, OPTIMISTIC};
@@ -40,6 +41,8 @@ struct Scenario {
     mix: Mix,
     /// Extra flags for the members.
     flags: &'static [&'static str],
+    /// Whether the seed draws [`Sizes`], and a follower is restarted after the fault.
+    draws_sizes: bool,
     /// Rules that this store is known to violate.
     known: &'static [Rule],
     /// Rules for which the checkers must find a violation.
@@ -47,39 +50,41 @@ struct Scenario {
 }
 
 /// A scenario for Trireme's store, which may violate no rule.
-const fn trireme(fault: &'static str, mix: Mix, flags: &'static [&'static str]) -> Scenario {
-    Scenario { fault, mix, flags, known: &[], finds: &[] }
+const fn trireme(fault: &'static str, mix: Mix) -> Scenario {
+    Scenario { fault, mix, flags: &[], draws_sizes: false, known: &[], finds: &[] }
+}
+
+/// As [`trireme`], with drawn sizes. A member that was down then has to catch up from a snapshot.
+const fn drawn(fault: &'static str, mix: Mix) -> Scenario {
+    Scenario { draws_sizes: true, ..trireme(fault, mix) }
 }
 
 /// A scenario for etcd 3.4.23, which drops a delete event when exactly its revision is compacted (etcd-io/etcd#18089),
 /// and sends a slow watch the events after a compaction without the earlier ones (etcd-io/etcd#17529).
 const fn etcd(fault: &'static str, mix: Mix) -> Scenario {
     let mix = Mix { progress: false, ..mix };
-    Scenario { fault, mix, flags: PROGRESS_NOTIFY, known: &[Rule::Tombstone, Rule::Reliable], finds: &[] }
+    Scenario { flags: PROGRESS_NOTIFY, known: &[Rule::Tombstone, Rule::Reliable], ..trireme(fault, mix) }
 }
-
-/// Frequent snapshots, so that a member that was down has to catch up from one.
-const SNAPSHOTS: &[&str] = &["--snapshot-count=100"];
 
 /// Periodic progress notifications, which watchers need not request.
 const PROGRESS_NOTIFY: &[&str] = &["--experimental-watch-progress-notify-interval=100ms"];
 
 const TRIREME_SCENARIOS: &[Scenario] = &[
-    trireme("none", EVERYTHING, &[]),
-    trireme("leader-killed", EVERYTHING, &[]),
-    trireme("follower-killed", OPTIMISTIC, SNAPSHOTS),
-    trireme("all-killed", EVERYTHING, &[]),
-    trireme("leader-stopped", OPTIMISTIC, &[]),
-    trireme("leader-paused", OPTIMISTIC, &[]),
-    trireme("follower-paused", EVERYTHING, SNAPSHOTS),
-    trireme("leader-isolated", EVERYTHING, SNAPSHOTS),
-    trireme("follower-isolated", OPTIMISTIC, SNAPSHOTS),
-    trireme("leader-cut-off", OPTIMISTIC, &[]),
-    trireme("leader-mute", OPTIMISTIC, &[]),
-    trireme("leader-deaf", EVERYTHING, &[]),
-    trireme("follower-mute", EVERYTHING, &[]),
-    trireme("follower-deaf", OPTIMISTIC, &[]),
-    trireme("all-late", OPTIMISTIC, &[]),
+    trireme("none", EVERYTHING),
+    drawn("leader-killed", EVERYTHING),
+    drawn("follower-killed", OPTIMISTIC),
+    drawn("all-killed", EVERYTHING),
+    trireme("leader-stopped", OPTIMISTIC),
+    trireme("leader-paused", OPTIMISTIC),
+    drawn("follower-paused", EVERYTHING),
+    drawn("leader-isolated", EVERYTHING),
+    drawn("follower-isolated", OPTIMISTIC),
+    drawn("leader-cut-off", OPTIMISTIC),
+    drawn("leader-mute", OPTIMISTIC),
+    drawn("leader-deaf", EVERYTHING),
+    drawn("follower-mute", EVERYTHING),
+    drawn("follower-deaf", OPTIMISTIC),
+    trireme("all-late", OPTIMISTIC),
 ];
 
 const ETCD_SCENARIOS: &[Scenario] = &[
@@ -93,6 +98,7 @@ const ETCD_SCENARIOS: &[Scenario] = &[
         fault: "none",
         mix: OPTIMISTIC,
         flags: &[],
+        draws_sizes: false,
         known: &[Rule::Bookmarkable, Rule::Canceled, Rule::Tombstone, Rule::Reliable],
         finds: &[Rule::Bookmarkable],
     },
@@ -102,6 +108,7 @@ const ETCD_SCENARIOS: &[Scenario] = &[
         fault: "follower-isolated",
         mix: Mix { name: "lies", progress: false, misreports_reads: true, ..OPTIMISTIC },
         flags: PROGRESS_NOTIFY,
+        draws_sizes: false,
         known: &[Rule::RealTime, Rule::Linearizable, Rule::Undecided, Rule::Tombstone, Rule::Reliable],
         finds: &[Rule::RealTime, Rule::Linearizable],
     },
@@ -111,6 +118,7 @@ struct Outcome {
     history: History,
     violations: Vec<Violation>,
     counters: Vec<Counter>,
+    repairs: Vec<String>,
 }
 
 /// A counter's name, its value, and the required minimum.
@@ -173,7 +181,7 @@ fn folder(what: &str, seed: u64) -> PathBuf {
 
 /// Saves the history and returns a one-line verdict.
 fn judge(outcome: chaos::Result<Outcome>, scenario: &Scenario, folder: &Path) -> String {
-    let Outcome { history, violations, counters } = match outcome {
+    let Outcome { history, violations, counters, repairs } = match outcome {
         Ok(outcome) => outcome,
         Err(error) => return format!("FAILED: {error}: {:?}", std::error::Error::source(&error)),
     };
@@ -188,6 +196,7 @@ fn judge(outcome: chaos::Result<Outcome>, scenario: &Scenario, folder: &Path) ->
     let size = size(&history, &known);
     show(&new);
     match (new.len(), missed) {
+        _ if !repairs.is_empty() => format!("FAILED: a member damaged its own data: {repairs:?}"),
         (0, missed) if missed.is_empty() => format!("ok: {size}, {}", closest(&counters)),
         (0, missed) => format!("TOO LITTLE: {missed:?} ({size})"),
         (count, _) => format!("VIOLATED: {count} times ({size})"),
@@ -219,13 +228,28 @@ fn show(violations: &[Violation]) {
 
 async fn run(kind: &Kind, scenario: &Scenario, seed: u64, folder: &Path) -> chaos::Result<Outcome> {
     let fault = Fault::named(scenario.fault).expect("a row of the table of faults");
-    let mut store = Store::start(kind.clone(), folder, scenario.flags).await?;
+    // Each scenario of a round gets other sizes.
+    let own_seed = scenario.fault.bytes().fold(seed, |seed, byte| seed.rotate_left(5) ^ u64::from(byte));
+    let sizes = scenario.draws_sizes.then(|| Sizes::draw(own_seed));
+    let settings: Vec<String> = sizes.iter().flat_map(Sizes::settings).collect();
+    let flags: Vec<&str> =
+        settings.iter().map(String::as_str).chain(scenario.flags.iter().copied()).collect();
+    let mut store = Store::start(kind.clone(), folder, &flags).await?;
     let mut workload = Workload::start(store.members.client_urls(), scenario.mix, seed);
+    if let Some(sizes) = sizes {
+        workload.add_large_entries(sizes.entry_bytes, seed);
+    }
     workload.wait_for_writes(WRITES).await?;
     let before = workload.counts();
     store.inject(fault, &mut workload).await?;
     let after = workload.counts();
-    workload.wait_for_writes(WRITES).await?;
+    workload.wait_for_writes(WRITES / 2).await?;
+    if scenario.draws_sizes {
+        // The follower starts while the clients go on, so this takes no time of its own.
+        store.restart_follower(&mut workload).await?;
+    }
+    workload.wait_for_writes(WRITES - WRITES / 2).await?;
+    store.members.ready().await?;
     for _ in 0..MAX_EXTRA_BATCHES {
         if time_dependent_counters(workload.counts()).iter().all(|(_, count, min)| count >= min) {
             break;
@@ -234,10 +258,12 @@ async fn run(kind: &Kind, scenario: &Scenario, seed: u64, folder: &Path) -> chao
     }
     let end = workload.counts();
     let (history, last) = workload.finish().await?;
-    let counters = counters(&history, last, fault, [before, after, end]);
+    let mut counters = counters(&history, last, fault, [before, after, end]);
+    counters.extend(sizes.map(|_| ("large entries", end.large_entries, 10)));
     let mut violations = check(&history);
     violations.extend(check_hashes(last, &store.members.hashes(last).await?));
-    Ok(Outcome { history, violations, counters })
+    let repairs = if matches!(kind, Kind::Ours(_)) { store.members.repairs()? } else { Vec::new() };
+    Ok(Outcome { history, violations, counters, repairs })
 }
 
 /// The counters that depend on time and chance rather than on writes. A fast run is extended until they suffice.
