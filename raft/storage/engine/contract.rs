@@ -54,8 +54,8 @@ impl Subject {
             disk.crash(keep.map_or(Crash::Process, |keep| Crash::Power { keep }));
             return self.open();
         }
-        let read = |path: PathBuf| (fs::read(&path).unwrap(), path);
-        let files: Vec<_> = self.files().into_keys().map(read).collect();
+        let read = |path: PathBuf| Some((fs::read(&path).ok()?, path));
+        let files: Vec<_> = self.files().into_keys().filter_map(read).collect();
         drop(engine);
         fs::remove_dir_all(self.path()).unwrap();
         fs::create_dir(self.path()).unwrap();
@@ -69,10 +69,10 @@ impl Subject {
         self.open()
     }
 
-    /// The files with their lengths.
+    /// The files with their lengths. RocksDB may be deleting obsolete ones meanwhile.
     fn files(&self) -> BTreeMap<PathBuf, u64> {
         let entries = fs::read_dir(self.path()).unwrap().map(Result::unwrap);
-        entries.map(|entry| (entry.path(), entry.metadata().unwrap().len())).collect()
+        entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?.len()))).collect()
     }
 }
 
@@ -192,32 +192,32 @@ fn deleting_files_spares_the_bound_and_may_spare_earlier_keys() {
     let key = |number: u8| (250 + u64::from(number)).to_be_bytes();
     each_subject(|subject| {
         let engine = subject.open();
-        // In RocksDB, each file gets three keys.
-        for number in 0..12 {
-            write(&engine, |batch| batch.put(ONE, &key(number), &[number])).unwrap();
-            write(&engine, |batch| batch.put(OTHER, &key(number), &[])).unwrap();
-            if number % 3 == 2 {
-                engine.compact_range(ONE).unwrap();
-            }
-        }
-        engine.sync().unwrap();
         let left = |engine: &Engine| {
             Vec::from_iter(scanned(&**engine, ONE, &[], usize::MAX).iter().map(|(_, value)| value[0]))
         };
-        engine.delete_files_before(ONE, &[]).unwrap();
-        assert_eq!(left(&engine).len(), 12);
-        let mut has_spared = false;
-        for to in 0..12 {
-            engine.delete_files_before(ONE, &key(to)).unwrap();
-            let left = left(&engine);
-            assert!(left.ends_with(&Vec::from_iter(to..12)), "before {to}: {left:?}");
-            has_spared |= left[0] < to;
+        for (first, last) in [(0, 5), (6, 11), (12, 17)] {
+            for number in first..=last {
+                write(&engine, |batch| batch.put(ONE, &key(number), &[number])).unwrap();
+                write(&engine, |batch| batch.put(OTHER, &key(number), &[])).unwrap();
+            }
+            engine.sync().unwrap();
+            // In RocksDB these keys now have one file, which is not in level 0.
+            engine.compact_range(ONE).unwrap();
+            let left_by = |to: &[u8]| {
+                engine.delete_files_before(ONE, to).unwrap();
+                left(&engine)
+            };
+            for to in [&[][..], &key(first)] {
+                assert!(left_by(to).ends_with(&Vec::from_iter(first..=last)), "before {to:?}");
+            }
+            let spared = left_by(&key(last));
+            assert!(spared.len() > 1 && spared.ends_with(&[last]), "{spared:?}");
+            assert!(left_by(&key(last + 1)).len() <= 1);
         }
         let before = left(&engine);
-        assert!(has_spared && before.len() <= 3, "{before:?}");
         let engine = subject.crash(engine, &BTreeMap::new(), None);
         assert_eq!(left(&engine), before, "the deletion needs no sync");
-        assert_eq!(numbers(&engine, OTHER).len(), 12);
+        assert_eq!(numbers(&engine, OTHER).len(), 18);
     });
 }
 

@@ -7,7 +7,10 @@
 
 use super::{Usage, is_damage, options, torn};
 use platform::disk::{Batch, ColumnFamily, Database, OpenGuard, View, VisitEntry, VisitValue};
-use rocksdb::{ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, properties};
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamilyDescriptor, CompactOptions, DB, FlushOptions, ReadOptions,
+    WriteBatch, WriteOptions, properties,
+};
 use std::{
     io,
     path::Path,
@@ -224,7 +227,10 @@ impl Database for RocksDb {
         // RocksDB's C interface drops the result. A failed flush or compaction is counted as a background error.
         let errors = || self.db.property_int_value(properties::BACKGROUND_ERRORS).map_err(to_io_error);
         let before = errors()?;
-        self.db.compact_range_cf(&self.handle(family)?, None::<&[u8]>, None::<&[u8]>);
+        let mut options = CompactOptions::default();
+        // By default files may only be moved to the last level, with the deleted data in them.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        self.db.compact_range_cf_opt(&self.handle(family)?, None::<&[u8]>, None::<&[u8]>, &options);
         // After corruption or another lasting error no compaction starts, and a write returns the cause.
         self.batch().write()?;
         if errors()? == before {
