@@ -14,7 +14,11 @@ pub(crate) struct Run(Vec<Vec<u8>>);
 
 impl Run {
     /// Creates a database with these batches. `families` must be in the order of the original database.
+    /// `InvalidData` for an empty run.
     pub(crate) fn replay(&self, path: &Path, families: &'static [ColumnFamily]) -> io::Result<Engine> {
+        if self.0.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the write-ahead log has no intact end"));
+        }
         let database = RocksDb::open(path, families, Usage::Log)?;
         self.0.iter().try_for_each(|batch| database.write_encoded(batch))?;
         Ok(Arc::new(database))
