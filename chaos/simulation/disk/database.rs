@@ -126,6 +126,9 @@ impl Contents {
         if self.failure.take().is_none() {
             self.flush();
         }
+        // A database that is opened shows nothing that a power loss could still take.
+        self.unsynced.clear();
+        self.current = self.durable.clone();
         for family in families {
             self.current.0.entry(family).or_default();
             self.durable.0.entry(family).or_default();
