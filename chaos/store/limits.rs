@@ -153,7 +153,7 @@ async fn passes(kind: &Kind, folder: &Path, condition: Condition, step: u32) -> 
             let _tracers = try_join_all(pids.map(|pid| delay_syncs(pid, step))).await?;
             survives_its_leader(&mut members, delay).await
         }
-        Condition::Bandwidth => catches_up(&mut members, &links, step * 1000 / 8).await,
+        Condition::Bandwidth => Box::pin(catches_up(&mut members, &links, step * 1000 / 8)).await,
     }
 }
 

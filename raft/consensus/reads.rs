@@ -71,7 +71,8 @@ async fn serve(node: &Node, mut readers: Vec<oneshot::Sender<()>>) {
 impl Local {
     /// Confirms leadership and waits until the read index is applied.
     pub(crate) async fn linearizable(&self) -> Result<(), Refusal> {
-        let index = self.read_index().await?;
+        // Boxed because the future is large.
+        let index = Box::pin(self.read_index()).await?;
         self.machine.wait_applied(index).await;
         Ok(())
     }

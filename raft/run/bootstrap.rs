@@ -46,20 +46,13 @@ pub(crate) async fn start(
 /// Builds openraft's configuration. Its timers serve as the timeouts of heartbeats and votes too, and cannot change, so
 /// they are long. `consensus/elections.rs` and `consensus/leadership.rs` have the real ones.
 pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Error> {
-    let timeout =
-        if mutant!(ShortVoteTimeout) || mutant!(ShortHeartbeatTimeout) { 300 } else { RAFT_TIMEOUT_MILLIS };
-    // The lease must outlast the leader's longest pause between heartbeats, whatever `--heartbeat-interval` is.
-    let lease = if mutant!(ShortHeartbeatTimeout) {
-        500
-    } else {
-        2 * RAFT_TIMEOUT_MILLIS + config.flags.election_timeout
-    };
-    let raft = openraft::Config {
+    let mut raft = openraft::Config {
         cluster_name: format!("{:x}", config.cluster),
         enable_tick: false,
-        heartbeat_interval: if mutant!(ShortHeartbeatTimeout) { 100 } else { timeout / 2 },
-        election_timeout_min: timeout,
-        election_timeout_max: lease,
+        heartbeat_interval: RAFT_TIMEOUT_MILLIS / 2,
+        election_timeout_min: RAFT_TIMEOUT_MILLIS,
+        // The lease must outlast the leader's longest pause between heartbeats, whatever `--heartbeat-interval` is.
+        election_timeout_max: 2 * RAFT_TIMEOUT_MILLIS + config.flags.election_timeout,
         // A follower whose disk was set back gets its entries again. `Peers::lacks_committed` guards its vote.
         allow_log_reversion: Some(!mutant!(IgnoresSetBack)),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.flags.snapshot_count),
@@ -71,6 +64,12 @@ pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Erro
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
+    if mutant!(ShortVoteTimeout) {
+        (raft.heartbeat_interval, raft.election_timeout_min) = (150, 300);
+    }
+    if mutant!(ShortHeartbeatTimeout) {
+        (raft.heartbeat_interval, raft.election_timeout_min, raft.election_timeout_max) = (100, 300, 500);
+    }
     raft.validate().map(Arc::new).map_err(|error| Error::Stopped(error.to_string()))
 }
 
