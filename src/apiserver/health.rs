@@ -1,7 +1,7 @@
 //! `/healthz`, `/livez` and `/readyz`, with upstream's check names.
 //!
-//! Readiness fails as soon as the server starts to shut down, and when the store has had no leader for
-//! [`STORE_TIMEOUT`]. A leader election therefore removes no server from the load balancer.
+//! Readiness fails as soon as the server starts to shut down, when the store has been silent for seconds, and when the
+//! watch cache stays behind the store. A leader election removes no server from the load balancer.
 
 pub(crate) mod component_status;
 
@@ -13,16 +13,6 @@ use api::meta::rules::hosts::SILENT_MASTER_HEADER;
 use axum::response::Response;
 use http::StatusCode;
 use serve::slis::ENDPOINTS;
-use std::{sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
-
-/// How long the store may be unresponsive before readiness fails.
-const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The silence of the store after which it is probed. A watch event counts as a response.
-const PROBE_AFTER: Duration = Duration::from_millis(1500);
-/// The interval between probes while the store is silent, and their timeout.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 type Check = (&'static str, fn(&Server) -> Result<(), String>);
 
@@ -44,16 +34,20 @@ const ENCRYPTION_CHECKS: Check = ("kms-providers", providers);
 
 /// Checks that the store responds. The error says for how long it has not.
 pub(crate) fn store(server: &Server) -> Result<(), String> {
-    let silence = server.cache().since_last_response();
-    if silence < STORE_TIMEOUT {
-        Ok(())
-    } else {
-        Err(format!("the store has not answered for {} s", silence.as_secs()))
+    match server.cache().excessive_silence() {
+        None => Ok(()),
+        Some(silence) => Err(format!("the store has not answered for {} s", silence.as_secs())),
     }
 }
 
 fn synced(server: &Server) -> Result<(), String> {
-    if server.cache().applied() > 0 { Ok(()) } else { Err("the watch cache is not filled yet".into()) }
+    if server.cache().applied() == 0 {
+        return Err("the watch cache is not filled yet".into());
+    }
+    match server.cache().excessive_lag() {
+        None => Ok(()),
+        Some(lag) => Err(format!("the watch cache was last known to be current {} s ago", lag.as_secs())),
+    }
 }
 
 fn crds_synced(server: &Server) -> Result<(), String> {
@@ -70,21 +64,6 @@ fn providers(server: &Server) -> Result<(), String> {
 
 fn stopping(server: &Server) -> Result<(), String> {
     if server.stopping().is_cancelled() { Err("process is shutting down".into()) } else { Ok(()) }
-}
-
-/// Probes the store whenever it has been silent for a while, until `stop` is cancelled.
-pub(crate) async fn watch_store(server: Arc<Server>, stop: CancellationToken) {
-    let probes = async {
-        loop {
-            let rest = PROBE_AFTER.saturating_sub(server.cache().since_last_response());
-            if rest.is_zero() {
-                let _ = tokio::join!(timeout(PROBE_INTERVAL, server.cache().probe()), sleep(PROBE_INTERVAL));
-            } else {
-                sleep(rest).await;
-            }
-        }
-    };
-    stop.run_until_cancelled(probes).await;
 }
 
 fn checks(server: &Server, endpoint: &str) -> impl Iterator<Item = &'static Check> + use<> {

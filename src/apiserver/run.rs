@@ -8,7 +8,6 @@ use crate::{
     background::{masters, policy_status},
     bootstrap, chain, crd,
     flags::{Config, Flags, Invalid, reload},
-    health,
     server::Server,
     store::{self, Etcd, EtcdConfig, Kv},
     watchcache::WatchCache,
@@ -133,7 +132,6 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
         spawn(&mut tasks, "watch cache", cache, &served, WatchCache::feed);
         spawn(&mut tasks, "compaction", cache, &served, move |cache, stop| compaction(cache, interval, stop));
     }
-    spawn(&mut tasks, "store health", &server, &served, health::watch_store);
     spawn(&mut tasks, "custom resources", &server, &served, crd::run);
     spawn(&mut tasks, "policy status", &server, &served, policy_status::run);
     spawn(&mut tasks, "flow schema status", &server, &served, crate::flow::dangling::run);

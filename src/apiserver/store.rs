@@ -8,6 +8,7 @@
 
 mod batch;
 mod client;
+mod dial;
 pub(crate) mod encrypted;
 pub(crate) mod epoch;
 mod failure;
@@ -16,6 +17,7 @@ pub(crate) mod keys;
 mod link;
 mod members;
 pub mod memory;
+mod patience;
 pub(crate) mod reserve;
 mod streams;
 mod wire;
@@ -26,8 +28,8 @@ use futures::stream::BoxStream;
 
 pub(crate) use batch::Batches;
 pub use client::Etcd;
+pub use dial::{EtcdConfig, SetupError};
 pub use encryption::Form;
-pub use members::{EtcdConfig, SetupError};
 
 /// One key with its value, as stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

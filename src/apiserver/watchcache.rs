@@ -15,11 +15,13 @@
 //! 7. No watch starts before the first list or continues across it. When the store is restored to an earlier
 //!    state, the cache loads that state and ends all watches.
 //! 8. When a value becomes decryptable, no watch of its resource continues or resumes without a new list.
+//! 9. A cache that stays behind the store says so, and replaces a watch that delivers nothing (`currency.rs`).
 //!
 //! An object's JSON is kept as stored, in one copy for the cache and all watchers. Parts that several objects
 //! have in common are kept once. The verbs handle authorization and presentation.
 
 mod converted;
+mod currency;
 mod derived;
 mod document;
 mod entry;
@@ -42,14 +44,13 @@ pub(crate) use shard::{Cursor, Shard, TooOld};
 use crate::store::{KeyValue, Kv, KvError};
 use api::catalog::{Catalog, Resource};
 use bytes::Bytes;
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use parking_lot::RwLock;
-use tokio::sync::watch;
+use parking_lot::{Mutex, RwLock};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
 /// How long a read waits for the cache to catch up before it falls back to the store.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,8 +68,9 @@ pub(crate) struct WatchCache {
     /// Notified when a key that belongs to no resource changes.
     others_changed: watch::Sender<()>,
     fresh: fresh::Fresh,
-    /// When the store last responded.
-    seen: RwLock<Instant>,
+    currency: Mutex<currency::Currency>,
+    /// Notified to replace the watch on the store.
+    watch_stalled: Notify,
 }
 
 #[derive(Default)]
@@ -112,7 +114,8 @@ impl WatchCache {
             shards: RwLock::default(),
             applied: watch::Sender::new(0),
             others_changed: watch::Sender::new(()),
-            seen: RwLock::new(Instant::now()),
+            currency: Mutex::new(currency::Currency::new(Instant::now())),
+            watch_stalled: Notify::new(),
         };
         cache.register(catalog);
         Arc::new(cache)
@@ -232,9 +235,10 @@ impl WatchCache {
         if platform::planted::Bug::StaleCache.is_planted() {
             return Ok(self.applied());
         }
-        let revision = self.fresh.revision().await?;
-        *self.seen.write() = Instant::now();
+        let asked = Instant::now();
+        let revision = self.probe(asked).await?;
         if self.wait_for_revision(revision).await {
+            self.currency.lock().confirm(asked, Instant::now());
             Ok(revision)
         } else {
             Err(KvError::Unavailable(format!("the watch cache has not reached revision {revision} in time")))
@@ -249,26 +253,14 @@ impl WatchCache {
             return true;
         }
         let mut applied = self.applied.subscribe();
-        let end = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+        let end = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             let wait = async { applied.wait_for(|at| *at >= revision).await.is_ok() };
             match tokio::time::timeout(PROGRESS_REQUEST_DELAY, wait).await {
                 Ok(reached) => return reached,
-                Err(_) if tokio::time::Instant::now() >= end => return false,
+                Err(_) if Instant::now() >= end => return false,
                 Err(_) => self.kv.request_progress().await,
             }
-        }
-    }
-
-    /// Time since the store last responded.
-    pub(crate) fn since_last_response(&self) -> Duration {
-        self.seen.read().elapsed()
-    }
-
-    /// Probes the store, for the health check.
-    pub(crate) async fn probe(&self) {
-        if self.fresh.revision().await.is_ok() {
-            *self.seen.write() = Instant::now();
         }
     }
 }

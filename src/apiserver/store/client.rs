@@ -4,14 +4,15 @@
 //! Invariants:
 //! - A write that may have reached a member is never resent; it fails with [`KvError::Unknown`].
 //! - Reads, and writes that were certainly not sent, are retried on the next member.
-//! - Keep-alives detect a dead member within half a second, and one request detects it for all others.
-//! - Watches require a leader, so they end when their member has none.
+//! - Keep-alives detect a dead member nearby within half a second, and one request detects it for all others.
+//! - A watch ends when its member has no leader, and when requests have moved to another member.
 
 use super::{
     Done, Kv, KvError, KvResult, Page, Range, Txn, WatchStream,
+    dial::{EtcdConfig, SetupError},
     failure::{Failure, classify},
     link::{Link, WatchResponses},
-    members::{ATTEMPT_TIMEOUT, EtcdConfig, Members, SetupError},
+    members::Members,
     wire,
 };
 use etcd::pb;
@@ -27,8 +28,11 @@ use tonic::Status;
 /// How long to retry a member that reports no leader. An election takes less; a partitioned member stays
 /// without one.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time limit for all attempts of a request together.
+/// The age of a request after which no further attempt begins.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a watch stays on a member that requests have left. A member whose data differ fails requests first, and
+/// then ends its watches as compacted, which must arrive.
+const WATCH_GRACE: Duration = Duration::from_millis(500);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
@@ -73,10 +77,13 @@ impl Etcd {
             let member = self.members.current();
             let failure = match self.members.link(member).await {
                 Err(failure) => failure,
-                Ok(link) => match tokio::time::timeout(ATTEMPT_TIMEOUT, attempt(member, link)).await {
-                    Ok(Ok(answer)) => return Ok(answer),
-                    Ok(Err(status)) => classify(&status, serve::error::chain(&status)),
-                    Err(_) => Failure::Unknown("no answer in time".into()),
+                Ok(link) => tokio::select! {
+                    biased;
+                    answer = attempt(member, link.clone()) => match answer {
+                        Ok(answer) => return Ok(answer),
+                        Err(status) => classify(&status, serve::error::chain(&status)),
+                    },
+                    () = self.members.until_stuck(member, link) => Failure::Unknown("no answer in time".into()),
                 },
             };
             let why = match failure {
@@ -139,22 +146,25 @@ impl Kv for Etcd {
 
     async fn watch(&self, prefix: &str, from: u64) -> KvResult<WatchStream> {
         let create = wire::watch(prefix, from);
-        // Take the token before the member is chosen, so that a switch back in between is not missed.
-        let failed_back = self.members.failed_back().clone().cancelled_owned();
-        let (answers, sender) = self
-            .call(true, |_, link| {
+        let (answers, sender, member) = self
+            .call(true, |member, link| {
                 let create = create.clone();
                 async move {
                     let (sender, receiver) = mpsc::channel(16);
                     let _ = sender.send(create).await;
-                    Ok((link.watch(receiver).await?, sender))
+                    Ok((link.watch(receiver).await?, sender, member))
                 }
             })
             .await?;
         let mut watches = self.watches.lock();
         watches.retain(|sender| !sender.is_closed());
         watches.push(sender.clone());
-        Ok(stream::unfold(Some((answers, sender)), next_message).take_until(failed_back).boxed())
+        let left = self.members.until_left(member);
+        let end = async move {
+            left.await;
+            tokio::time::sleep(WATCH_GRACE).await;
+        };
+        Ok(stream::unfold(Some((answers, sender)), next_message).take_until(end).boxed())
     }
 
     fn silent_members(&self) -> Option<Vec<std::net::IpAddr>> {

@@ -2,105 +2,50 @@
 //!
 //! Invariants:
 //! - The first member, which should be the nearest, is used as long as it responds.
-//! - Requests and watches switch back to the first member when it responds again.
+//! - Requests switch back to the first member when it keeps up with the others again.
 //! - A member that failed recently is skipped.
 
 use super::{
     batch::Batches,
+    dial::{Dialer, EtcdConfig, SetupError, endpoint},
     failure::Failure,
     link::{Link, Remote, RpcResult},
+    patience::{MAX_ATTEMPT, Patience, wins_race},
 };
-use etcd::{InProcess, pb};
-use platform::net::Connector;
+use etcd::pb;
+use futures::{StreamExt, stream::FuturesUnordered};
 use prost::Message;
-use std::{
-    path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tonic::{
-    Status,
-    transport::{Certificate, ClientTlsConfig, Endpoint, Identity},
-};
+use tokio::{sync::watch, time::Instant};
+use tonic::Status;
 
-/// Connect timeout.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long an unreachable member is skipped.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(5);
 /// Interval between attempts to switch back to the first member.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(1);
-/// Default interval and timeout of keep-alive pings.
-const DEFAULT_KEEP_ALIVE: Duration = Duration::from_millis(250);
+/// The pause after a read has failed in a race.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum size of a batched transaction in bytes. A full batch then fits into the 512 KiB that a member
 /// accepts beyond its `--max-request-bytes`.
 const MAX_BATCHED_TXN_BYTES: usize = (480 << 10) / pb::batch::MAX_TXNS;
-/// Timeout of one attempt.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How to reach the store.
-#[derive(Clone, Debug, Default)]
-pub struct EtcdConfig {
-    /// Member URLs, each `https://host:port`. The first is used as long as it responds, so it should be the
-    /// nearest.
-    pub endpoints: Vec<String>,
-    /// CA of the members' certificates; `None` for plain HTTP.
-    pub ca_file: Option<PathBuf>,
-    /// Client certificate.
-    pub cert_file: Option<PathBuf>,
-    /// Private key for `cert_file`.
-    pub key_file: Option<PathBuf>,
-    /// Interval and timeout of keep-alive pings. `None` means 250 ms, which detects a dead member within half
-    /// a second. etcd closes connections that ping more often than its `--grpc-keepalive-min-time` (5 s by
-    /// default).
-    pub keep_alive: Option<Duration>,
-    /// A member that runs in this process: its endpoints are reached without a connection.
-    pub in_process: InProcess,
-}
-
-/// Why the connection to the store cannot be set up.
-#[derive(Debug, thiserror::Error)]
-pub enum SetupError {
-    /// No endpoint was given.
-    #[error("--etcd-servers is empty: specify at least one URL, for example https://127.0.0.1:2379")]
-    NoEndpoint,
-    /// An endpoint is not a URL.
-    #[error("--etcd-servers: {0:?} is not a URL, expected for example https://127.0.0.1:2379")]
-    Endpoint(String),
-    /// A file cannot be read.
-    #[error("cannot read {} for the connection to the store", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        source: std::io::Error,
-    },
-    /// Certificates cannot be used.
-    #[error("cannot use the certificates for the connection to the store")]
-    Tls(#[from] tonic::transport::Error),
-}
 
 /// The store's members and the connections to them.
 pub(super) struct Members {
     config: EtcdConfig,
     all: Vec<Member>,
     /// Index of the member in use.
-    current: AtomicUsize,
-    /// Cancelled when the first member is back, to end the watches on other members.
-    failed_back: Mutex<CancellationToken>,
+    current: watch::Sender<usize>,
 }
 
 struct Member {
+    dialer: Dialer,
     channel: tokio::sync::Mutex<Option<Remote>>,
     txns: Batches<Arc<pb::TxnRequest>, RpcResult<pb::TxnResponse>>,
     failed: Mutex<Option<Instant>>,
+    patience: Patience,
 }
 
 impl Members {
@@ -116,12 +61,14 @@ impl Members {
             .endpoints
             .iter()
             .map(|_| Member {
+                dialer: Dialer::default(),
                 channel: Default::default(),
                 txns: Batches::default(),
                 failed: Mutex::default(),
+                patience: Patience::default(),
             })
             .collect();
-        Ok(Members { config, all, current: AtomicUsize::new(0), failed_back: Mutex::default() })
+        Ok(Members { config, all, current: watch::Sender::new(0) })
     }
 
     /// Whether there is another member to fail over to.
@@ -136,7 +83,63 @@ impl Members {
 
     /// Index of the member in use.
     pub(super) fn current(&self) -> usize {
-        self.current.load(Ordering::SeqCst)
+        *self.current.borrow()
+    }
+
+    /// Returns once `member` is not the one in use.
+    pub(super) fn until_left(&self, member: usize) -> impl Future<Output = ()> + use<> {
+        let mut current = self.current.subscribe();
+        async move {
+            if current.wait_for(|current| *current != member).await.is_err() {
+                // The client was dropped, so no switch can follow.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Returns when a request that is sent to `member` now is to be given up.
+    pub(super) async fn until_stuck(&self, member: usize, link: Link) {
+        self.all[member].patience.until_exhausted(|| self.keeps_up(member, link.clone())).await;
+    }
+
+    /// Whether a member serves a linearizable read, and no other member is much faster. A member that is up but
+    /// partitioned from the others, or gets no entries, does not.
+    async fn keeps_up(&self, member: usize, link: Link) -> bool {
+        let other = async {
+            let others = (0..self.all.len()).filter(|other| *other != member);
+            let mut reads: FuturesUnordered<_> = others.map(|other| self.time_read(other)).collect();
+            match reads.next().await {
+                Some(took) => took,
+                None => std::future::pending().await,
+            }
+        };
+        wins_race(async { link.revision("/").await.is_ok() }, other).await
+    }
+
+    /// Tries a linearizable read on a member until one succeeds, and returns the time that it took.
+    async fn time_read(&self, member: usize) -> Duration {
+        loop {
+            if let Some(link) = self.probe_link(member).await {
+                let begun = Instant::now();
+                if link.revision("/").await.is_ok() {
+                    return begun.elapsed();
+                }
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// A transport to a member that need not be in use. A new connection is not kept.
+    async fn probe_link(&self, member: usize) -> Option<Link> {
+        let in_process = &self.config.in_process;
+        if in_process.has_url(&self.config.endpoints[member]) {
+            return in_process.member().map(Link::InProcess);
+        }
+        let open = self.all[member].channel.try_lock().ok().and_then(|slot| slot.clone());
+        match open {
+            Some(channel) => Some(Link::Remote(channel)),
+            None => self.connect(member).await.ok().map(Link::Remote),
+        }
     }
 
     /// Returns the transport to a member, and connects if necessary.
@@ -194,18 +197,7 @@ impl Members {
     }
 
     async fn connect(&self, member: usize) -> Result<Remote, String> {
-        let url = &self.config.endpoints[member];
-        let endpoint = endpoint(&self.config, url).map_err(|error| serve::error::chain(&error))?;
-        let connecting = async {
-            if url.starts_with("unix:") {
-                #[expect(clippy::disallowed_methods, reason = "Unix sockets are not simulated")]
-                return endpoint.connect().await;
-            }
-            endpoint.connect_with_connector(Connector::default()).await
-        };
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT * 2, connecting).await;
-        let connected = connected.map_err(|_| format!("connecting to {url} took too long"))?;
-        connected.map(Remote::from).map_err(|error| serve::error::chain(&error))
+        self.all[member].dialer.connect(&self.config, &self.config.endpoints[member]).await.map(Remote::from)
     }
 
     /// Closes the connection to a member.
@@ -222,7 +214,8 @@ impl Members {
         let failed: Vec<_> = self.all.iter().map(|member| *member.failed()).collect();
         let next = next_member(&failed, member, now);
         // Another request may have switched already.
-        let _ = self.current.compare_exchange(member, next, Ordering::SeqCst, Ordering::SeqCst);
+        self.current
+            .send_if_modified(|current| *current == member && std::mem::replace(current, next) != next);
     }
 
     /// Probes the first member and switches back to it. Returns once it is in use again.
@@ -230,41 +223,23 @@ impl Members {
         while self.current() != 0 {
             tokio::time::sleep(FAILBACK_INTERVAL).await;
             if self.probe_first().await {
-                self.current.store(0, Ordering::SeqCst);
+                self.current.send_replace(0);
             }
         }
-        self.failed_back().cancel();
         // An idle connection would go on pinging. It ends with its last request.
         for member in &self.all[1..] {
             member.channel.lock().await.take();
         }
     }
 
-    /// Whether the first member serves requests. A member that is up but partitioned from the others does
-    /// not.
+    /// Whether the first member keeps up. If so, its connection is kept.
     async fn probe_first(&self) -> bool {
-        let in_process = &self.config.in_process;
-        let link = if in_process.has_url(&self.config.endpoints[0]) {
-            in_process.member().map(Link::InProcess)
-        } else {
-            self.connect(0).await.ok().map(Link::Remote)
-        };
-        let Some(link) = link else { return false };
-        let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, link.clone().revision("/")).await;
-        let back = answer.is_ok_and(|answer| answer.is_ok());
+        let Some(link) = self.probe_link(0).await else { return false };
+        let back = tokio::time::timeout(MAX_ATTEMPT, self.keeps_up(0, link.clone())).await == Ok(true);
         if let (true, Link::Remote(channel)) = (back, link) {
             *self.all[0].channel.lock().await = Some(channel);
         }
         back
-    }
-
-    /// The token that is cancelled when the first member responds again. Watches on other members end then.
-    pub(super) fn failed_back(&self) -> MutexGuard<'_, CancellationToken> {
-        let mut failed_back = self.failed_back.lock();
-        if failed_back.is_cancelled() {
-            *failed_back = CancellationToken::new();
-        }
-        failed_back
     }
 }
 
@@ -279,29 +254,6 @@ fn next_member(failed: &[Option<Instant>], left: usize, now: Instant) -> usize {
     let mut others = (1..=failed.len()).map(|step| (left + step) % failed.len());
     let oldest = others.clone().min_by_key(|member| failed[*member]).unwrap_or(left);
     others.find(|member| failed[*member].is_none_or(|at| now - at > FAILURE_BACKOFF)).unwrap_or(oldest)
-}
-
-fn endpoint(config: &EtcdConfig, url: &str) -> Result<Endpoint, SetupError> {
-    let with_scheme = if url.contains("://") { url.to_string() } else { format!("http://{url}") };
-    let endpoint = Endpoint::from_shared(with_scheme).map_err(|_| SetupError::Endpoint(url.into()))?;
-    let ping = config.keep_alive.unwrap_or(DEFAULT_KEEP_ALIVE);
-    let endpoint = endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(ping)
-        .keep_alive_timeout(ping)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(4 << 20)
-        .initial_connection_window_size(16 << 20);
-    let Some(ca) = &config.ca_file else { return Ok(endpoint) };
-    let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(ca)?));
-    if let (Some(cert), Some(key)) = (&config.cert_file, &config.key_file) {
-        tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
-    }
-    Ok(endpoint.tls_config(tls)?)
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, SetupError> {
-    std::fs::read(path).map_err(|source| SetupError::File { path: path.into(), source })
 }
 
 #[cfg(test)]

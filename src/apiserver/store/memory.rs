@@ -66,6 +66,12 @@ impl Memory {
         }
     }
 
+    /// Makes all open watches silent. They stay open until the result is dropped.
+    #[cfg(test)]
+    pub(crate) fn mute_watches(&self) -> impl Sized + use<> {
+        std::mem::take(&mut self.lock().watchers)
+    }
+
     /// Restores the state of an uncompacted revision, like a restore from a backup: revisions continue above
     /// the current one, and all history counts as compacted.
     #[cfg(test)]

@@ -5,6 +5,7 @@ use super::{Shard, Topology, WatchCache, shard::QUIET_BYTES};
 use crate::store::{self, KeyValue, KvError, KvResult, Op, Txn, Watched};
 use futures::StreamExt;
 use std::{
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -43,7 +44,8 @@ impl WatchCache {
                 tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
             }
         };
-        stop.run_until_cancelled(async { tokio::join!(follow, self.repair(), self.keep_sweeping()) }).await;
+        let all = async { tokio::join!(follow, self.keep_confirming(), self.repair(), self.keep_sweeping()) };
+        stop.run_until_cancelled(all).await;
     }
 
     async fn keep_sweeping(&self) {
@@ -113,13 +115,14 @@ impl WatchCache {
             self.advance(self.relist().await?);
             *listed = true;
         }
-        let mut watch = self.kv.watch(&self.root, self.applied() + 1).await?;
+        let watch = self.kv.watch(&self.root, self.applied() + 1).await?;
+        let mut watch = pin!(watch.take_until(self.watch_stalled.notified()));
         while let Some(said) = watch.next().await {
             match said? {
                 Watched::Events(events) => self.apply(&events),
                 Watched::Progress(revision) => self.advance(revision),
             }
-            *self.seen.write() = Instant::now();
+            self.currency.lock().hear(tokio::time::Instant::now());
         }
         Ok(())
     }

@@ -195,6 +195,35 @@ proptest! {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_silent_watch_is_replaced_and_a_cache_that_stays_behind_says_so() {
+    let kv = Arc::new(Memory::new());
+    let (cache, _feed) = start(&kv);
+    let put = async |key: &str| {
+        let then = vec![Op::Put { key: key.into(), value: map(0).value, lease: 0 }];
+        kv.txn(Txn { then, ..Txn::default() }).await.unwrap()
+    };
+    put("/outside").await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!((cache.applied(), cache.excessive_lag()), (kv.revision(), None), "an idle cache is current");
+
+    let _muted = kv.mute_watches();
+    put(&key(1)).await;
+    tokio::time::sleep(Duration::from_secs(9)).await;
+    assert_eq!((cache.applied(), cache.excessive_lag()), (kv.revision(), None), "a new watch has the change");
+
+    let mut muted = Vec::new();
+    for _ in 0..12_000 {
+        muted.push(kv.mute_watches());
+        put("/outside").await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert!(cache.excessive_lag().is_some() && cache.excessive_silence().is_none());
+    drop(muted);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(cache.excessive_lag(), None);
+}
+
 #[tokio::test]
 async fn a_new_custom_resource_loads_objects_stored_before_it_was_registered() {
     let kv = Arc::new(Memory::new());
