@@ -1,6 +1,7 @@
 //! Counters and gauges that other modules update. They have etcd's names where the meaning is the same.
 
 pub(crate) mod calls;
+pub(crate) mod lag;
 pub(crate) mod traffic;
 
 use crate::mvcc::revision::Position;
@@ -9,12 +10,13 @@ use prometheus_client::metrics::{
     gauge::Gauge,
     histogram::{Histogram, exponential_buckets},
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) fsyncs: Histogram,
     pub(crate) calls: calls::Calls,
+    pub(crate) lags: Arc<lag::Lags>,
     /// Bytes on the connections of gRPC clients.
     pub(crate) client_received: Counter,
     pub(crate) client_sent: Counter,
@@ -30,6 +32,7 @@ impl Default for Metrics {
         Self {
             fsyncs: disk_seconds(),
             calls: calls::Calls::default(),
+            lags: Arc::default(),
             client_received: Counter::default(),
             client_sent: Counter::default(),
             pending: Gauge::default(),

@@ -158,10 +158,7 @@ async fn run_member(
     let group = internal.tracker.spawn_on(running, &runtime);
     let mut archive = Archiver::new(&config, &node, entries.clone(), &metrics, identity.instance);
     let member = Member::new(config.clone(), node.clone(), metrics, connections.stop.clone());
-    for listener in metrics_listeners {
-        let serve = serve::http(listener, http::router(member.clone()), internal.stop.clone());
-        internal.tracker.spawn(vital(serve));
-    }
+    serve_metrics(metrics_listeners, &member, &tasks);
     let joining = join(config.clone(), node.clone(), transport.clone(), identity);
     let joining = async { raft_runtime.run(joining).await.map_err(stopped)? };
     // Publish only after `join`. Otherwise the peers would report this member's own record back to it.
@@ -172,6 +169,7 @@ async fn run_member(
         tokio::select! {
             () = clients.serve(&member, &connections.tracker, &connections.stop) => Ok(()),
             () = publish(&config, &node, identity.instance) => Ok(()),
+            () = member.sample_lags() => Ok(()),
             error = rejoin::detect_removal(&config, &transport, &node.local) => Err(error),
         }
     };
@@ -184,6 +182,13 @@ async fn run_member(
         error = maintenance::run(&config, &node, &entries) => Err(error),
     }
     .map_err(explained)
+}
+
+fn serve_metrics(listeners: Vec<Listener>, member: &Arc<Member>, MemberTasks { internal, .. }: &MemberTasks) {
+    for listener in listeners {
+        let serve = serve::http(listener, http::router(member.clone()), internal.stop.clone());
+        internal.tracker.spawn(vital(serve));
+    }
 }
 
 fn stopped(error: impl ToString) -> Error {

@@ -15,6 +15,7 @@ mod health;
 pub(crate) mod http;
 mod in_process;
 mod kv;
+mod lag;
 mod lease;
 mod maintenance;
 pub(crate) mod member;

@@ -23,6 +23,20 @@ spec:
       annotations:
         summary: A member of the store does not answer.
         description: Bring its master back, or replace it. trireme status names it.
+    - alert: TriremeMemberLags
+      expr: max by (name) (trireme_store_lag_seconds) >= 10
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: "The store's member on {{ $labels.name }} is {{ $value }} s behind, so the quorum cannot rely on it."
+        description: Check that the master runs, its disk, and that large packets reach it. Stop no other master meanwhile.
+    - alert: TriremeQuotaNearlyUsed
+      expr: max(etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes) >= 0.8
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: "Live data take {{ $value | humanizePercentage }} of the store's quota. At 100%, writes that add data fail."
+        description: Delete objects, or raise --quota-backend-bytes in store-arg on all masters.
     - alert: TriremeQuorumLost
       expr: max(trireme_quorum) == 0
       for: 2m

@@ -112,6 +112,7 @@ pub(super) fn registry(member: &Member) -> Registry {
     let members: Vec<u64> = raft.membership_config.nodes().map(|(id, _)| *id).collect();
     member.node.peers.transport.traffic.register(&mut registry, &members);
     register_activity(&mut registry, member);
+    member.register_lags(&mut registry);
     registry
 }
 

@@ -5,8 +5,11 @@ use std::{fs, net::IpAddr, path::Path, time::Duration};
 use etcd::pb::{self, cluster_client::ClusterClient, maintenance_client::MaintenanceClient};
 use host_base::{Error, Result};
 use host_config::components::{Master, host_of, url};
+use http_body_util::BodyExt;
 use tonic::{
     Request, Streaming,
+    body::Body,
+    client::GrpcService,
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
 };
 
@@ -28,6 +31,7 @@ pub fn master_tls(pki: &Path) -> Result<ClientTlsConfig> {
 
 /// A connection to one member of the store.
 pub struct StoreClient {
+    channel: Channel,
     cluster: ClusterClient<Channel>,
     maintenance: MaintenanceClient<Channel>,
 }
@@ -62,7 +66,8 @@ impl StoreClient {
         let channel = endpoint.connect().await.map_err(Error::api(failed()))?;
         Ok(Self {
             cluster: ClusterClient::new(channel.clone()),
-            maintenance: MaintenanceClient::new(channel),
+            maintenance: MaintenanceClient::new(channel.clone()),
+            channel,
         })
     }
 
@@ -70,6 +75,16 @@ impl StoreClient {
     pub async fn status(&mut self) -> Result<pb::StatusResponse> {
         let answer = self.maintenance.status(with_timeout(pb::StatusRequest {})).await;
         Ok(answer.map_err(Error::api("query the status of a store member"))?.into_inner())
+    }
+
+    /// The member's metrics, in Prometheus' text format.
+    pub async fn metrics(&mut self) -> Result<String> {
+        let what = "read the metrics of a store member";
+        let request = http::Request::get("/metrics").body(Body::empty()).map_err(Error::api(what))?;
+        std::future::poll_fn(|context| self.channel.poll_ready(context)).await.map_err(Error::api(what))?;
+        let answer = self.channel.call(request).await.map_err(Error::api(what))?;
+        let body = answer.into_body().collect().await.map_err(Error::api(what))?;
+        Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
     }
 
     /// etcd's alarms.

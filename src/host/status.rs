@@ -31,6 +31,7 @@ mod problem;
 mod publish;
 mod report;
 mod standbys;
+mod store;
 #[cfg(test)]
 mod tests;
 mod volumes;
@@ -144,7 +145,7 @@ fn json(value: &impl Serialize) -> String {
 }
 
 fn table(report: &Report, now: Timestamp) -> String {
-    let head = ["HOST", "ROLE", "ADDRESS", "STATUS", "STORE", "VERSION", "CERTIFICATE", "PODS"];
+    let head = ["HOST", "ROLE", "ADDRESS", "STATUS", "STORE", "VERSION", "CERTIFICATE", "PODS", "LAG"];
     let row = |host: &HostReport| {
         let text = |value: Option<&str>| value.unwrap_or("-").to_owned();
         let role = match host.role {
@@ -163,6 +164,7 @@ fn table(report: &Report, now: Timestamp) -> String {
             text(host.version.as_deref()),
             text(days.as_deref()),
             text(host.node.as_ref().map(|node| if node.takes_pods { "yes" } else { "no" })),
+            text(host.lag.map(|lag| lag.to_string()).as_deref()),
         ]
     };
     let leader =

@@ -32,6 +32,7 @@ use super::{
     deadline::{Answer, ask},
     doctor,
     report::{HostReport, Leader, NodeReport, Report},
+    store,
 };
 
 /// The timeout of each query.
@@ -47,18 +48,19 @@ pub(crate) async fn full_report(setup: &Setup) -> Report {
     Box::pin(report(setup, list_nodes(setup))).await
 }
 
+/// The number of other masters on which the quorum can rely.
 pub(crate) async fn ready_masters_except(setup: &Setup, name: &str) -> usize {
     let hosts = Box::pin(masters(setup)).await.hosts;
-    hosts.iter().filter(|host| host.ready && host.name != name).count()
+    hosts.iter().filter(|host| host.ready && !host.lags() && host.name != name).count()
 }
 
-/// Fails if the quorum depends on this master because another is down.
+/// Fails if the quorum depends on this master because another is down or lags.
 pub(crate) async fn check_spared(setup: &Setup, name: &str) -> Result<()> {
     if spares_master(ready_masters_except(setup, name).await, setup.cluster.masters.len()) {
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "the quorum needs {name}, because another master is down: see trireme doctor"
+        "the quorum needs {name}, because another master is down or lags: see trireme doctor"
     )))
 }
 
@@ -104,9 +106,14 @@ pub(super) async fn probe(setup: &Setup) -> Report {
 async fn masters(setup: &Setup) -> Report {
     let query = async |master: &Master, limit| {
         let port = if setup.cluster.servers().contains(master) { API_PORT } else { STORE_PORT };
-        let (report, certificate_expires) =
-            tokio::join!(master_report(setup, master, limit), expiry(master.address, port));
-        HostReport { certificate_expires, ..report }
+        let pki = setup.host.paths.config.join("pki");
+        let metrics = async { StoreClient::connect(&pki, master.address).await?.metrics().await };
+        let (report, certificate_expires, metrics) = tokio::join!(
+            master_report(setup, master, limit),
+            expiry(master.address, port),
+            ask(limit, metrics)
+        );
+        (HostReport { certificate_expires, ..report }, (master.name.clone(), metrics.unwrap_or_default()))
     };
     let (saved, end) = (&setup.cluster.masters, Instant::now() + QUERY_TIMEOUT + FOLLOW_UP_TIMEOUT);
     let current = async {
@@ -116,20 +123,26 @@ async fn masters(setup: &Setup) -> Report {
         let new = join_all(new.map(|member| query(member, limit))).await;
         Ok::<_, String>((members, alarms, new))
     };
-    let (mut hosts, current) =
+    let (answers, current) =
         tokio::join!(join_all(saved.iter().map(|one| query(one, QUERY_TIMEOUT))), Box::pin(current));
-    match current {
+    let (mut hosts, mut metrics): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
+    let mut report = match current {
         Ok((members, alarms, new)) => {
             let is = |host: &HostReport, one: &Master| {
                 host.name == one.name && host.address == one.address.to_string()
             };
             hosts.retain(|host| members.iter().any(|member| is(host, member)));
-            hosts.extend(new);
+            for (host, text) in new {
+                hosts.push(host);
+                metrics.push(text);
+            }
             hosts.sort_by(|one, other| one.name.cmp(&other.name));
             Report { hosts, alarms, ..Report::default() }
         }
         Err(why) => Report { hosts, store_failure: Some(why), ..Report::default() },
-    }
+    };
+    store::attach(&mut report.hosts, &metrics);
+    report
 }
 
 /// Queries a master's store member and API server.
@@ -169,6 +182,8 @@ async fn master_report(setup: &Setup, master: &Master, limit: Duration) -> HostR
         message,
         version: server.ok().flatten(),
         store,
+        lag: None,
+        space: None,
         certificate_expires: None,
         node: None,
     }
@@ -268,6 +283,8 @@ async fn node_report(node: &Node, has_proxy: bool) -> HostReport {
         message: message.clone(),
         version: status.node_info.map(|info| printable(&info.kubelet_version)),
         store: None,
+        lag: None,
+        space: None,
         certificate_expires: certificate,
         node: Some(NodeReport { ready: is_ready, takes_pods: is_schedulable(node), since, message }),
     }

@@ -18,6 +18,7 @@ use super::{
     history::Finding,
     problem::{Problem, problem},
     report::{HostReport, Report, days},
+    store,
 };
 use crate::launch::own_address;
 
@@ -42,6 +43,7 @@ pub(super) fn problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     let of_hosts = report.hosts.iter().flat_map(|host| host_problems(host, now));
     store_problems(report, now)
         .into_iter()
+        .chain(store::problems(&report.hosts, now))
         .chain(api_problems(report, now))
         .chain(nodes_problem(report))
         .chain(of_hosts)
@@ -158,6 +160,9 @@ fn voters(report: &Report) -> usize {
 const MEMBERS_DIFFER: &str = "the masters' data differ, and writes are refused. Choose the master whose data you keep, and \
     follow \"Members that differ\" in";
 
+const NO_SPACE: &str = "free space on that master's disk, or delete objects if live data exceed the quota. The alarm \
+    then clears by itself. See";
+
 /// The store's problems: quorum and alarms.
 fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     let votes = voters(report);
@@ -186,7 +191,7 @@ fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
         found.push(problem("store", what, since, remedy));
     }
     found.extend(report.alarms.iter().map(|alarm| {
-        let remedy = if alarm.starts_with("CORRUPT") { MEMBERS_DIFFER } else { "see the manual:" };
+        let remedy = if alarm.starts_with("CORRUPT") { MEMBERS_DIFFER } else { NO_SPACE };
         let since = report.history.since(Finding::Alarm(alarm), now);
         problem("store", format!("alarm {alarm}"), since, format!("{remedy} {}", manual::page("store.md")))
     }));

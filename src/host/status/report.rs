@@ -1,10 +1,15 @@
 //! The report on a cluster that `trireme status` prints and `trireme doctor` examines.
 
+use std::fmt;
+
 use host_config::components::Role;
 use jiff::Timestamp;
 use serde::Serialize;
 
 use super::history::{Finding, History};
+
+/// The seconds from which a member's lag is a problem. The alert has the same.
+const MAX_LAG_SECONDS: u64 = 10;
 
 /// The state of a cluster.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -81,9 +86,21 @@ pub(crate) struct HostReport {
     pub(crate) version: Option<String>,
     /// The role of a master's store member: leader, follower or learner.
     pub(crate) store: Option<&'static str>,
+    /// How far that member is behind the leader, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lag: Option<Lag>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) space: Option<Space>,
     pub(crate) certificate_expires: Option<Timestamp>,
     /// Its Node, if it has one. For a master, the fields above describe the control plane.
     pub(crate) node: Option<NodeReport>,
+}
+
+impl HostReport {
+    /// Whether its store member is so far behind that writes would stop if the quorum needed it.
+    pub(super) fn lags(&self) -> bool {
+        self.lag.is_some_and(|lag| lag.seconds >= MAX_LAG_SECONDS)
+    }
 }
 
 #[cfg(test)]
@@ -101,6 +118,8 @@ impl HostReport {
             message: None,
             version: None,
             store: None,
+            lag: None,
+            space: None,
             certificate_expires: None,
             node: (!is_master).then_some(NodeReport {
                 ready: true,
@@ -110,6 +129,31 @@ impl HostReport {
             }),
         }
     }
+}
+
+/// The committed entries that a store member lacks, and the age of the oldest.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Lag {
+    pub(crate) entries: u64,
+    pub(crate) seconds: u64,
+}
+
+impl fmt::Display for Lag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.entries {
+            0 => write!(f, "none"),
+            1 => write!(f, "1 entry, {} s", self.seconds),
+            entries => write!(f, "{entries} entries, {} s", self.seconds),
+        }
+    }
+}
+
+/// The live data of a store member, and its quota.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Space {
+    pub(crate) used_bytes: u64,
+    pub(crate) quota_bytes: u64,
 }
 
 /// The state of a host's Node.

@@ -13,7 +13,9 @@ start_prometheus() {
         k create token prometheus >"$work/token" && manual alerts 2 sh | on h1 sh -e && on h1 sed '/ for: /d' trireme-rules.yaml >"$work/rules.yaml" &&
         echo "{global: {scrape_interval: 3s, evaluation_interval: 3s}, rule_files: [rules.yaml], scrape_configs: [{job_name: controllers,
             scheme: https, tls_config: {insecure_skip_verify: true}, authorization: {credentials_file: token},
-            static_configs: [{targets: [$(printf "'%s:10257', " 10.92.0.{1,2,3})]}]}]}" >"$work/prometheus.yaml" &&
+            static_configs: [{targets: [$(printf "'%s:10257', " 10.92.0.{1,2,3})]}]},
+            {job_name: store, authorization: {credentials_file: token},
+            static_configs: [{targets: [$(printf "'%s:2381', " 10.92.0.{1,2,3})]}]}]}" >"$work/prometheus.yaml" &&
         serve prometheus --config.file "$work/prometheus.yaml" --storage.tsdb.path "$work/tsdb" --web.listen-address "$gateway:9090"
 }
 
@@ -33,6 +35,14 @@ faults() { # the folder of h2's backups is read-only, the volumes' password is w
 lose_password() { on "$1" tee /root/password <<<wrong; }
 fires() { until_true 150 prints "${2:-.}" query "ALERTS{alertname='Trireme$1', alertstate='firing'}"; } # fires ALERT [PATTERN]
 
+quota_fires() { # at 80 %, and not before. The series are made up, because the real data would take gigabytes
+    echo "{rule_files: [rules.yaml], tests: [{interval: 1m, input_series: [{series: etcd_server_quota_backend_bytes, values: 100 100},
+        {series: etcd_mvcc_db_total_size_in_use_in_bytes, values: 79 80}], promql_expr_test: [
+        {expr: 'count(ALERTS{alertname=\"TriremeQuotaNearlyUsed\"})', eval_time: 0m, exp_samples: []},
+        {expr: 'count(ALERTS{alertname=\"TriremeQuotaNearlyUsed\"})', eval_time: 1m, exp_samples: [{value: 1}]}]}]}" >"$work/quota.yaml" &&
+        promtool test rules "$work/quota.yaml"
+}
+
 has_panels() {
     local all expression
     mapfile -t all < <(on h1 grep -oP '"expr": "\K[^"]*' /usr/share/trireme/dashboard.json)
@@ -51,9 +61,13 @@ step "each master has one too" until_true 90 prints "known to be possible" on h3
 step "Prometheus, with the package's rules" start_prometheus
 step "no alert fires" is_quiet
 step "the claim's backup is not damaged" prints default/db query 'trireme_volume_backup_damaged == 0'
+step "status has each member's lag and space" json 'all(host["lag"]["seconds"] < 10 and host["space"]["usedBytes"] > 0 for host in it["hosts"])' \
+    on h1 trireme status -o json
+step "TriremeQuotaNearlyUsed" quota_fires
 step "four faults" faults
 step "TriremeProblem" fires Problem 'at="h3"'
 step "TriremeMemberDown" fires MemberDown
+step "TriremeMemberLags" fires MemberLags 'name="h3"'
 step "TriremeCertificateExpiresSoon" fires CertificateExpiresSoon old.crt
 step "TriremeBackupTooOld" fires BackupTooOld 'host="h2"'
 step "TriremeVolumeBackupTooOld" fires VolumeBackupTooOld default/db

@@ -53,6 +53,15 @@ full_disk() { # h1 starts with its store on a disk that has no free space
         cp -a away/. store; ! cat /dev/zero >store/filler; systemctl restart --no-block trireme'
 }
 
+member_lags() { # a follower hears heartbeats, and gets no entries
+    local host
+    host=$(on h1 trireme status | awk '$5 == "follower" { print $1; exit }') &&
+        rule "$host" input accept "tcp dport 2380 meta length > 1400 drop" &&
+        until_true 20 k annotate --overwrite namespace default "large=$(printf %03000d 0)" &&
+        until_true 40 finds h1 "^$host: its store member lags behind the leader by" &&
+        prints "^$host .* follower .* entr.*, [0-9]* s$" on h1 trireme status && no_rules "$host"
+}
+
 all_tested() { content && until_true 10 prints_no "Not tested" well; }
 
 programs_hang() {
@@ -90,6 +99,7 @@ step "a kubelet's port is closed" eval 'rule h4 input accept "tcp dport 10250 dr
     finds h1 "^h4: its kubelet at ${address[h4]} does not answer h1, h2, h3" && no_rules h4'
 step "only for one master" eval 'rule h4 input accept "ip saddr ${address[h2]} tcp dport 10250 reject" &&
     finds h1 "^h4: its kubelet at ${address[h4]} does not answer h2," && no_rules h4 && content'
+step "a store member loses large packets" eval 'member_lags && content'
 
 follows_haproxy() { # each master in turn is the only one whose HAProxy runs
     local host other
