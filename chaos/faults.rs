@@ -91,6 +91,7 @@ fn inject(testbed: &Arc<Testbed>, step: &Step, victims: &[Host], await_failover:
         Action::Starve => load::starve(it),
         Action::SlowSyncs
         | Action::Distance
+        | Action::LoseLargePackets
         | Action::CrashAtRequest(_)
         | Action::LagInformers
         | Action::LoseAnswers

@@ -59,6 +59,7 @@ records! {
     faults: Fault,
     calls: Call,
     watches: Watch,
+    ready_caches: ReadyCache,
     terms: Term,
     fenced_writes: FencedWrite,
     probes: Probe,
@@ -118,6 +119,16 @@ pub(crate) struct Fault {
     pub(crate) verified: bool,
     /// How it was verified, or why it was not.
     pub(crate) proof: String,
+}
+
+/// An API server has answered that it is ready, and then a list from its cache.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct ReadyCache {
+    /// The start of the first request.
+    pub(crate) at: Time,
+    pub(crate) server: String,
+    /// The resource version of the list.
+    pub(crate) revision: u64,
 }
 
 /// Records that the test's leader-elected operator acquired its Lease and so began a new epoch.

@@ -4,6 +4,7 @@
 //! legal.
 
 mod address;
+mod caches;
 mod calm;
 mod chain;
 mod cluster;
@@ -63,12 +64,13 @@ impl Rule {
 
 /// All rules, in the order of the report.
 #[rustfmt::skip]
-pub(crate) static RULES: [Rule; 21] = [
+pub(crate) static RULES: [Rule; 22] = [
     Rule::new("durable", durable::check, "No acknowledged write is lost."),
     Rule::new("linearizable", linearizable::check, "Each read and write takes effect at one moment between its request and its response."),
     Rule::new("monotonic-versions", revisions::check, "Resource versions never decrease, and no two writes share one."),
     Rule::new("complete-lists", lists::check, "Each list, cached or not, is a complete snapshot at its resource version."),
     Rule::new("watch-replay", watches::check, "A watch delivers every change exactly once and in order."),
+    Rule::new("current-cache", caches::check, "The cache of a ready API server has every write that was acknowledged 20 s ago.").only_trireme(),
     Rule::new("fencing", cluster::fencing, "No write of a deposed leader is accepted.").only_trireme(),
     Rule::new("never-two", cluster::never_two, "At most one container runs for each ordinal of a StatefulSet."),
     Rule::new("unique-assignment", cluster::unique_assignment, "No address, port, volume or device has two holders, and no pod is bound to two nodes."),

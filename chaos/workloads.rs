@@ -64,7 +64,7 @@ type Round = for<'a> fn(&'a Client) -> BoxFuture<'a, Option<()>>;
 
 /// The workloads: name, group, servers, the pause between rounds in milliseconds, and the round.
 #[rustfmt::skip]
-const WORKLOADS: [(&str, Group, Servers, u64, Round); 24] = [
+const WORKLOADS: [(&str, Group, Servers, u64, Round); 25] = [
     ("keys", Group::Clients, Servers::Balancer(3), 30, |client| keys::request(client).boxed()),
     ("keys", Group::Clients, Servers::EachMaster, 30, |client| keys::request(client).boxed()),
     ("operator", Group::Apps, Servers::Balancer(2), 200, |client| operator::campaign(client).boxed()),
@@ -87,12 +87,13 @@ const WORKLOADS: [(&str, Group, Servers, u64, Round); 24] = [
     ("watch", Group::Observers, Servers::Balancer(1), 20, |client| keys::watch(client).boxed()),
     ("watch", Group::Observers, Servers::EachMaster, 20, |client| keys::watch(client).boxed()),
     ("Service probe", Group::Observers, Servers::EachNode, 250, |client| observers::service(client).boxed()),
+    ("ready caches", Group::Clients, Servers::EachMaster, 2000, |client| observers::ready_cache(client).boxed()),
     ("census", Group::Observers, Servers::Balancer(1), 1000, |client| observers::census(client).boxed()),
     ("leaders", Group::Observers, Servers::Balancer(1), 250, |client| observers::leaders(client).boxed()),
 ];
 
 /// The workloads of every run.
-const BASIC: [&str; 4] = ["keys", "watch", "census", "leaders"];
+const BASIC: [&str; 5] = ["keys", "watch", "ready caches", "census", "leaders"];
 /// The longest pause of a workload that a seed has drawn.
 const DRAWN_PAUSE: Duration = Duration::from_millis(500);
 

@@ -45,6 +45,8 @@ pub(crate) enum Action {
     Flap,
     CutStore,
     Loss,
+    /// Heartbeats reach a store member, and entries do not.
+    LoseLargePackets,
     Delay,
     FullDisk,
     SlowDisk,
@@ -119,7 +121,7 @@ impl Action {
         use Action::{CrashAtRequest, Kill, LagInformers, LongOutage, LoseAnswers, Outage, Pause, Stop};
         match self {
             CrashAtRequest(_) | LagInformers | LoseAnswers | Outage | LongOutage => Some(Stage::Simulator),
-            Self::SlowSyncs | Self::Distance => Some(Stage::Simulator),
+            Self::SlowSyncs | Self::Distance | Self::LoseLargePackets => Some(Stage::Simulator),
             Kill([name]) | Stop([name]) | Pause([name]) if ["containerd", "proxy"].contains(name) => {
                 Some(Stage::Sandbox)
             }
@@ -193,6 +195,7 @@ const ROWS: &[Row] = {
         ("network", "flap", Flap, StoreLeader, 6..=10, "partition and reconnect the store leader's master about once a second"),
         ("network", "cut-store", CutStore, AnyMaster, SHORT_HOLD, "cut one API server off from all store members"),
         ("network", "loss", Loss, StoreLeader, 6..=10, "drop 10 to 30 % of the packets of the store leader's master"),
+        ("network", "lose-large-packets", LoseLargePackets, StoreFollower, 30..=30, "drop the large packets from its peers to a store member, as a wrong MTU does"),
         ("network", "delay", Delay, StoreLeader, 6..=10, "delay the packets of the store leader's master by 25 to 100 ms each way"),
         ("disks", "full-disk", FullDisk, StoreLeader, 6..=10, "fill the store leader's disk"),
         ("disks", "slow-disk", SlowDisk, StoreLeader, 6..=10, "stall the store leader's disk again and again, for up to 2 s"),
@@ -266,7 +269,10 @@ impl FaultKind {
 
     /// Whether it has its effect within seconds.
     pub(crate) fn is_short(&self) -> bool {
-        self.hold != LONG_HOLD && !self.action.is_outage() && !self.action.only_slows()
+        self.hold != LONG_HOLD
+            && self.action != Action::LoseLargePackets
+            && !self.action.is_outage()
+            && !self.action.only_slows()
     }
 
     /// Whether it takes away the whole control plane of exactly one master.

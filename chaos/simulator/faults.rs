@@ -16,6 +16,8 @@ use super::cluster::Cluster;
 use crate::Result;
 use crate::plan::{Action, Step};
 use crate::workloads::Flood;
+#[cfg(test)]
+pub(super) use network::is_large_peer_packet;
 
 /// The flood's loops for each connection, and its length. Computing takes no simulated time, so a larger flood would
 /// only slow the simulator.
@@ -49,6 +51,7 @@ pub(super) async fn inject(cluster: &Cluster, step: &Step, victims: &[Host]) -> 
         Action::Flap => network::flap(it).await,
         Action::CutStore => network::cut_store(it).await,
         Action::Loss => network::loss(it).await,
+        Action::LoseLargePackets => network::lose_large_packets(it).await,
         Action::Delay => network::delay(it).await,
         Action::CrashAtRequest(component) => network::crash_at_request(it, component).await,
         Action::LagInformers => network::lag_informers(it).await,

@@ -60,6 +60,18 @@ impl Store {
         })
     }
 
+    /// The metrics of the member on a master.
+    #[cfg(test)]
+    pub(super) async fn metrics(&self, master: &str) -> String {
+        use http_body_util::BodyExt;
+        use tonic::client::GrpcService;
+        let mut channel = self.endpoints[master].connect_with_connector_lazy(Connector::default());
+        std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+        let answer =
+            channel.call(http::Request::get("/metrics").body(tonic::body::Body::empty()).unwrap()).await;
+        String::from_utf8(answer.unwrap().collect().await.unwrap().to_bytes().into()).unwrap()
+    }
+
     fn masters(&self) -> impl Iterator<Item = &str> {
         self.endpoints.keys().map(String::as_str)
     }

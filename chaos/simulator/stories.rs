@@ -1,6 +1,7 @@
 //! Tests that tell one story on a simulated control plane, with the real store and API server. A story creates its own
 //! Nodes, on which nothing runs.
 
+mod caches;
 mod extenders;
 mod failover;
 mod masters;
@@ -164,6 +165,14 @@ impl Story {
             items(list).iter().find(|event| event["reason"] == reason && event["message"] == message).cloned()
         };
         find(&self.until("/api/v1/namespaces/default/events", |list| find(list).is_some()).await).unwrap()
+    }
+
+    /// The master of the store's leader, once the control plane has settled.
+    async fn store_leader(&self) -> &Host {
+        self.cluster.script.wait_for_control_plane(&self.cluster).await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+        let name = self.cluster.store.leader().await.unwrap();
+        self.cluster.script.masters().find(|master| master.name == name).unwrap()
     }
 
     /// The master of the active scheduler.

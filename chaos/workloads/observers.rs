@@ -1,4 +1,4 @@
-//! Probes of the scheduler, the controllers and the Services, and polls of nodes, pods and leaders.
+//! Probes of the scheduler, the controllers and the Services, and polls of caches, nodes, pods and leaders.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,10 +8,12 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::api::{Query, REQUEST_TIMEOUT, has_condition, is_terminating, items, name};
+use super::api::{Query, REQUEST_TIMEOUT, has_condition, is_terminating, items, name, revision};
 use super::apps::{is_observed, pod_spec};
 use super::client::{APPS, Client, JOBS, PODS};
-use crate::history::{Binding, Census, CronRun, Failure, Holdings, LeaderRole, Probe, ProbeTarget};
+use crate::history::{
+    Binding, Census, CronRun, Failure, Holdings, LeaderRole, Probe, ProbeTarget, ReadyCache,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The node port of the Service in `apps.yaml`.
@@ -64,6 +66,15 @@ pub(super) async fn fetch_page(address: Ipv4Addr, port: u16) -> Result<(), Failu
         Ok(Err(error)) => Err(Failure::Cut(error.to_string())),
         Err(_) => Err(Failure::TimedOut),
     }
+}
+
+/// Records the revision of an API server's cache, if the server says that it is ready.
+pub(super) async fn ready_cache(client: &Client) -> Option<()> {
+    let at = client.now();
+    client.api.object("/readyz").await.ok()?;
+    let list = client.api.object("/api/v1/namespaces/kube-public/configmaps?resourceVersion=0").await.ok()?;
+    client.record(ReadyCache { at, server: client.server.clone(), revision: revision(&list)? });
+    Some(())
 }
 
 /// The names of the nodes in a list that are not Ready.

@@ -21,6 +21,8 @@ const CONTROLLERS: [&str; 2] = ["controller-manager", "scheduler"];
 const HANDSHAKE_WRITES: u64 = 2;
 /// Data that follows a request by more than this is an event of a watch, and not an answer.
 const ANSWER_TIME: Duration = Duration::from_millis(300);
+/// The largest packet that passes a path with a wrong MTU.
+const MTU: usize = 1400;
 
 /// An interceptor of the packets between the cluster's hosts, with the number of packets that it has not let pass.
 struct Filter {
@@ -111,6 +113,16 @@ pub(super) async fn loss(it: &mut Injection<'_>) -> Result<String> {
         touches(packet, victim) && packet.kind != PacketKind::Ack && random.random_bool(share)
     })
     .await
+}
+
+/// Whether a peer sends the packet to the store member on `victim`, and it is too large for a wrong MTU.
+pub(crate) fn is_large_peer_packet(packet: &Packet<'_>, victim: simulation::Host) -> bool {
+    packet.is_request && packet.to == victim && packet.flow.port == 2380 && packet.bytes > MTU
+}
+
+pub(super) async fn lose_large_packets(it: &Injection<'_>) -> Result<String> {
+    let victim = it.machine();
+    drop_packets(it, move |packet| is_large_peer_packet(packet, victim)).await
 }
 
 pub(super) async fn delay(it: &mut Injection<'_>) -> Result<String> {

@@ -39,18 +39,11 @@ async fn longest_gap(story: &Story, servers: &[&str], after: Duration, fault: im
     tokio::join!(join_all(servers.iter().map(client)), inject).0.into_iter().max().unwrap()
 }
 
-async fn store_leader(story: &Story) -> &Host {
-    story.cluster.script.wait_for_control_plane(&story.cluster).await.unwrap();
-    sleep(Duration::from_secs(2)).await;
-    let name = story.cluster.store.leader().await.unwrap();
-    story.cluster.script.masters().find(|master| master.name == name).unwrap()
-}
-
 #[test]
 fn a_frozen_master_holds_no_client_for_more_than_three_seconds() {
     replicated().play(async |story| {
         for leads in [true, false] {
-            let leader = store_leader(story).await;
+            let leader = story.store_leader().await;
             let frozen = story.cluster.script.masters().find(|master| (*master == leader) == leads).unwrap();
             let pause = |is_paused| {
                 story.cluster.processes(frozen, None).iter().for_each(|one| one.set_paused(is_paused));
@@ -67,7 +60,7 @@ fn the_power_loss_of_any_leader_costs_the_others_half_a_second_at_most() {
     replicated().play(async |story| {
         let cluster = &story.cluster;
         for lost in cluster.script.masters() {
-            cluster.store.move_leader(&store_leader(story).await.name, lost).await.unwrap();
+            cluster.store.move_leader(&story.store_leader().await.name, lost).await.unwrap();
             let others = cluster.script.masters().filter(|master| *master != lost);
             let others = Vec::from_iter(others.map(|master| master.name.as_str()));
             let gap =
@@ -81,10 +74,10 @@ fn the_power_loss_of_any_leader_costs_the_others_half_a_second_at_most() {
 #[test]
 fn a_value_that_becomes_wrong_in_a_running_member_is_repaired() {
     Setting { flags: &["store=--corrupt-check-time=5s"], ..replicated() }.play(async |story| {
-        let wrong = store_leader(story).await;
+        let wrong = story.store_leader().await;
         let value = falsify(story, wrong).await;
         sleep(Duration::from_secs(6)).await;
-        store_leader(story).await;
+        story.store_leader().await;
         assert_eq!(story.cluster.store.hashes_agree().await, Ok(()));
         assert_eq!(value().await, "1");
     });
