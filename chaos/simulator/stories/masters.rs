@@ -6,6 +6,7 @@ use futures::future::join_all;
 use http::Method;
 use sandbox::Host;
 use serde_json::json;
+use simulation::network::{Verdict, intercept};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Setting, Story, replicated};
@@ -91,9 +92,19 @@ fn an_api_server_forgets_the_wrong_value_that_it_has_cached() {
         let value = falsify(story, masters[0]).await;
         cluster.power_off(masters[0]);
         cluster.power_off(masters[1]);
+        // The member holds reads back while it waits for the third vote, so its API server would list from another.
+        let wrong = cluster.machine(masters[0]);
+        let no_failover = intercept(move |packet| {
+            if packet.flow.client == wrong && packet.flow.port == 2379 {
+                Verdict::Drop
+            } else {
+                Verdict::Pass
+            }
+        });
         cluster.boot(masters[0]).unwrap();
-        sleep(Duration::from_secs(5)).await;
+        sleep(Duration::from_secs(7)).await;
         assert_eq!(value().await, "9", "two members cannot decide");
+        drop(no_failover);
         cluster.boot(masters[1]).unwrap();
         sleep(Duration::from_secs(10)).await;
         assert_eq!(value().await, "1");
