@@ -23,6 +23,8 @@ pub enum Bug {
     OvertakenWatch,
     /// The disruption controller times a granted eviction by the API server's timestamp (6ca5a173).
     ForeignClock,
+    /// The watch stays on the first member after a failover, and readiness ignores the cache's lag (8cfef006).
+    FrozenCache,
 }
 
 impl Bug {

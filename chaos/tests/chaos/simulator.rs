@@ -83,6 +83,7 @@ fn planted_bugs_are_caught() {
     assert_caught("StaleCache", "partition --minutes 0.1 --no-shrink", "linearizable");
     assert_caught("LostEvent", "kill-scheduler --minutes 0.1 --pace 1 --no-shrink", "watch-replay");
     assert_caught("DoubleBinding", "kill-scheduler --minutes 0.1 --no-shrink", "unique-assignment");
+    assert_caught("FrozenCache", "lose-large-packets --minutes 0.1 --no-shrink", "current-cache");
 }
 
 /// Real runs found these bugs first. A change of the product gives a seed another course, so the search goes on from it.

@@ -17,7 +17,10 @@ use super::{
 };
 use etcd::pb;
 use futures::{StreamExt, stream};
-use platform::tasks::{preemption_point, vital};
+use platform::{
+    planted::Bug,
+    tasks::{preemption_point, vital},
+};
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -163,6 +166,9 @@ impl Kv for Etcd {
         let end = async move {
             left.await;
             tokio::time::sleep(WATCH_GRACE).await;
+            if member == 0 && Bug::FrozenCache.is_planted() {
+                std::future::pending::<()>().await;
+            }
         };
         Ok(stream::unfold(Some((answers, sender)), next_message).take_until(end).boxed())
     }

@@ -6,6 +6,7 @@
 
 use super::WatchCache;
 use crate::store::KvResult;
+use platform::planted::Bug;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -85,6 +86,9 @@ impl WatchCache {
 
     /// The time since the cache was last known to be current, if that is too long.
     pub(crate) fn excessive_lag(&self) -> Option<Duration> {
+        if Bug::FrozenCache.is_planted() {
+            return None;
+        }
         self.currency.lock().lag(Instant::now())
     }
 
@@ -120,7 +124,7 @@ impl WatchCache {
         while !self.wait_for_revision(revision).await {
             if self.applied() > last_change.0 {
                 last_change = (self.applied(), Instant::now());
-            } else if last_change.1.elapsed() >= patience {
+            } else if last_change.1.elapsed() >= patience && !Bug::FrozenCache.is_planted() {
                 self.watch_stalled.notify_waiters();
                 last_change.1 = Instant::now();
                 patience *= 2;
