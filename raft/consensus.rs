@@ -21,3 +21,4 @@ mod signals;
 mod silence;
 mod slowness;
 pub(crate) mod state_machine;
+mod tasks;

@@ -8,13 +8,10 @@
 
 use crate::{
     consensus::{
-        elections, leader_crash, leadership,
         local::{Authority, Local},
-        members, placement,
+        members,
         proposals::{self, Cork, Proposal, Queue},
-        reads, signals,
         silence::Silence,
-        slowness,
     },
     mvcc::{
         command::{Command, Commands, Fault, Outcome, Range, RangeResult},
@@ -99,10 +96,13 @@ pub(crate) struct Node {
     pub(super) silence: Silence,
 }
 
+/// The readers that wait for a read index.
+pub(super) type Readers = mpsc::UnboundedReceiver<oneshot::Sender<()>>;
+
 /// The receiving ends of the client queues, for [`Node::run`].
 pub(crate) struct Queues {
-    reads: reads::Queue,
-    proposals: Queue,
+    pub(super) reads: Readers,
+    pub(super) proposals: Queue,
 }
 
 impl Node {
@@ -126,25 +126,6 @@ impl Node {
             silence: Silence::default(),
         };
         (Arc::new(node), Queues { reads: readers, proposals: proposal_queue })
-    }
-
-    /// Tracks leadership, serves the client queues and expires leases. Returns the reason when Raft stops.
-    pub(crate) async fn run(self: Arc<Self>, queues: Queues) -> String {
-        tokio::select! {
-            why = self.track_leadership() => why,
-            () = proposals::run_queue(&self, queues.proposals) => "the proposal queue closed".into(),
-            () = reads::run_queue(&self, queues.reads) => "the read queue closed".into(),
-            () = signals::run(&self.local) => "the exchange of signals ended".into(),
-            () = elections::run(&self.local) => "the election timer ended".into(),
-            () = leadership::run(&self.local) => "the heartbeat task ended".into(),
-            () = placement::watch(&self) => "the placement of the leader ended".into(),
-            () = self.expire_leases() => "the lease expiry task ended".into(),
-            () = self.promote() => "the learner promotion task ended".into(),
-            () = leader_crash::watch_host(&self.local, &self.peers) => "the watch of the leader ended".into(),
-            () = self.silence.watch(&self.local, &self.peers.transport.traffic) => "the watch of peers ended".into(),
-            () = slowness::measure(&self.local) => "the latency monitor ended".into(),
-            () = slowness::yield_while_slow(&self) => "the watch of the disk ended".into(),
-        }
     }
 
     /// Subscribes to this member's view of the leader's ID.
@@ -172,7 +153,7 @@ impl Node {
         self.local.raft.metrics().borrow_watched().current_term
     }
 
-    async fn track_leadership(&self) -> String {
+    pub(super) async fn track_leadership(&self) -> String {
         use openraft::async_runtime::watch::WatchReceiver;
         let mut changes = self.local.raft.server_metrics();
         let mut is_closed = false;
@@ -228,7 +209,7 @@ impl Node {
         self.within(STEP_TIMEOUT, asked).await.ok().flatten()
     }
 
-    async fn expire_leases(&self) {
+    pub(super) async fn expire_leases(&self) {
         loop {
             sleep_until(self.local.next_tick(LEASE_EXPIRY_INTERVAL)).await;
             let leading = self.leader() == Some(self.local.id);
@@ -250,7 +231,7 @@ impl Node {
     }
 
     /// Promotes joining members that have caught up, and completes interrupted membership changes.
-    async fn promote(&self) {
+    pub(super) async fn promote(&self) {
         let mut half = None;
         loop {
             sleep_until(self.local.next_tick(members::CATCH_UP_POLL_INTERVAL)).await;

@@ -7,7 +7,7 @@
 
 use super::{
     local::{Authority, Local},
-    node::{Node, RETRY_INTERVAL},
+    node::{Node, RETRY_INTERVAL, Readers},
     pace::Pace,
 };
 use crate::{
@@ -19,7 +19,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use openraft::{LinearizerOption, ReadPolicy, errors::RaftError};
 use std::time::Duration;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::oneshot,
     time::{sleep, timeout},
 };
 
@@ -28,16 +28,13 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of batches of readers in flight.
 const MAX_BATCHES: usize = 8;
 
-/// The readers that wait for a read index.
-pub(super) type Queue = mpsc::UnboundedReceiver<oneshot::Sender<()>>;
-
 /// How long a confirmation waits for the one before it.
 fn overlap_delay(pace: &Pace) -> Duration {
     (pace.round_trip / 4).max(Duration::from_millis(10))
 }
 
 /// Serves the readers in batches, until the queue closes.
-pub(super) async fn run_queue(node: &Node, mut queue: Queue) {
+pub(super) async fn run_queue(node: &Node, mut queue: Readers) {
     let mut batches = FuturesUnordered::new();
     loop {
         if batches.len() >= MAX_BATCHES {
