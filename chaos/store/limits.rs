@@ -138,7 +138,7 @@ async fn count_passed(kind: &Kind, dimension: &Dimension, steps: &[u32]) -> Resu
 
 async fn passes(kind: &Kind, folder: &Path, condition: Condition, step: u32) -> Result<bool> {
     let mut ports = (0..MEMBERS).map(|_| Ports::free()).collect::<Result<Vec<_>>>()?;
-    let links = Links::start(folder, &Vec::from_iter(ports.iter().map(|ports| ports.peer))).await?;
+    let links = Links::start_by_receiver(&Vec::from_iter(ports.iter().map(|ports| ports.peer))).await?;
     ports.iter_mut().zip(links.ports()).for_each(|(ports, proxy)| ports.advertised = *proxy);
     // Pre-vote is etcd's default from version 3.5 on.
     let mut members = Members::start_on(kind.clone(), folder, &ports, &["--pre-vote"]).await?;
@@ -216,16 +216,18 @@ async fn serving_leader(members: &Members) -> Option<usize> {
 
 /// Whether a follower gets what it has missed in three times the time that the link needs for it.
 async fn catches_up(members: &mut Members, links: &Links, bytes_per_second: u32) -> Result<bool> {
-    let leader =
-        members.leader().await.ok_or_else(|| Error::NoEffect("the members have lost their leader".into()))?;
+    let stalled = |_| Error::NoEffect("the store does not serve, even before the fault".into());
+    let leader = timeout(SERVICE_TIMEOUT, until(async || members.leader().await)).await.map_err(stalled)?;
     let follower = (leader + 1) % MEMBERS;
     members.stop(follower).await?;
-    let mut client = members.client(leader).await?;
+    let client = members.client(leader).await?;
     for number in 1..=MISSED_VALUES {
         let value = Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(VALUE_BYTES));
-        client.put(number.to_string(), value, None).await.map_err(Error::api("write a value"))?;
+        let put = async || client.kv_client().put(number.to_string(), value.clone(), None).await.ok();
+        timeout(SERVICE_TIMEOUT, until(put)).await.map_err(stalled)?;
     }
-    links.set(|from, to| from == follower || to == follower, LinkState::Limited(bytes_per_second));
+    // etcd receives entries on a connection that the follower opens, so every port is limited.
+    links.set(|_, _| true, LinkState::Limited(bytes_per_second));
     members.start_member(follower)?;
     let has_last = async || {
         let local = Some(GetOptions::new().with_serializable());

@@ -81,8 +81,8 @@ struct Proxy {
     to: usize,
     /// The member's own peer port.
     port: u16,
-    /// The folder that holds the members' data directories.
-    folder: PathBuf,
+    /// The folder that holds the members' data directories. Without it, callers are not identified.
+    folder: Option<PathBuf>,
     map: watch::Receiver<LinkStates>,
     turns: Turns,
     disturbed: Arc<AtomicUsize>,
@@ -91,6 +91,16 @@ struct Proxy {
 impl Links {
     /// Starts a proxy in front of each port, for members whose data directories are in `folder`.
     pub async fn start(folder: &Path, ports: &[u16]) -> Result<Self> {
+        Self::start_proxies(Some(folder), ports).await
+    }
+
+    /// As [`Links::start`], but all connections to a member count as its link to itself. Finding each caller takes too
+    /// long when several stores run at once.
+    pub async fn start_by_receiver(ports: &[u16]) -> Result<Self> {
+        Self::start_proxies(None, ports).await
+    }
+
+    async fn start_proxies(folder: Option<&Path>, ports: &[u16]) -> Result<Self> {
         let map = watch::Sender::new(LinkStates(vec![vec![LinkState::Clear; ports.len()]; ports.len()]));
         let disturbed = Arc::new(AtomicUsize::new(0));
         let turns = Turns::default();
@@ -99,7 +109,7 @@ impl Links {
             let failed = |source| Error::Proxy { port, source };
             let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
             own.push(listener.local_addr().map_err(failed)?.port());
-            let (folder, map, disturbed) = (folder.into(), map.subscribe(), disturbed.clone());
+            let (folder, map, disturbed) = (folder.map(PathBuf::from), map.subscribe(), disturbed.clone());
             proxies.spawn(Proxy { to, port, folder, map, turns: turns.clone(), disturbed }.listen(listener));
         }
         Ok(Self { map, disturbed, ports: own, _proxies: proxies })
@@ -148,8 +158,10 @@ impl Proxy {
     }
 
     async fn connection(mut self, stream: TcpStream, address: SocketAddr) {
-        let folder = self.folder.clone();
-        let found = tokio::task::spawn_blocking(move || caller(&folder, address.port())).await;
+        let found = match self.folder.clone() {
+            Some(folder) => tokio::task::spawn_blocking(move || caller(&folder, address.port())).await,
+            None => Ok(Some(self.to)),
+        };
         // The caller may have exited already.
         let Some(from) = found.ok().flatten() else { return };
         if self.map.borrow().is_cut(from, self.to) {
