@@ -21,8 +21,8 @@ use tonic::Status;
 
 /// A transaction that compares one of these keys may use half of the reserve, or all of it. Such a comparison means
 /// nothing to etcd or to an earlier release, so a client can send it to any store.
-const HALF_OF_RESERVE: &[u8] = b"trireme.io/reserve/half";
-const WHOLE_RESERVE: &[u8] = b"trireme.io/reserve/all";
+const HALF_OF_RESERVE: &[u8] = b"trireme-reserve-half";
+const WHOLE_RESERVE: &[u8] = b"trireme-reserve-all";
 /// The reserve is the quota divided by this, and at least [`MIN_RESERVE_BYTES`].
 const RESERVE_DIVISOR: u64 = 10;
 const MIN_RESERVE_BYTES: u64 = 1 << 20;

@@ -17,8 +17,8 @@ impl Share {
     /// The comparison by which a transaction asks for this share. It always holds, so any store accepts it.
     pub(crate) fn compare(self) -> Compare {
         let key = match self {
-            Self::Half => "trireme.io/reserve/half",
-            Self::All => "trireme.io/reserve/all",
+            Self::Half => "trireme-reserve-half",
+            Self::All => "trireme-reserve-all",
         };
         Compare::ModRevision { key: key.into(), revision: 0 }
     }
