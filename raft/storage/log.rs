@@ -80,8 +80,13 @@ impl Log {
         fsync: impl Fn(std::time::Duration) + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let engine = open_database(path)?;
-        let marker = open_marker(path)?;
+        let mut marker = open_marker(path)?;
         let first = check(&engine, &marker.mark)?;
+        let marked = marker.mark != Mark::default();
+        if marked {
+            // A crash can leave an older vote in the mark, and openraft never saves the same vote again.
+            marker.set(Mark { vote: read_meta(&engine, VOTE)?, ..marker.mark.clone() })?;
+        }
         let shared = Arc::new(Shared {
             tail: RwLock::default(),
             first: AtomicU64::new(first),
@@ -89,7 +94,7 @@ impl Log {
             engine,
             fsync: Box::new(fsync),
             disk_latency: Arc::new(DiskLatency::new()),
-            marked: marker.mark != Mark::default(),
+            marked,
             failure: Failure::default(),
         });
         shared.disk_latency.set_durable(last(&shared.engine)?.map_or(0, |id| id.index));

@@ -5,7 +5,7 @@ use crate::{
     flags::Flags,
     mvcc::command::{Batch, Command, Put},
     storage::{
-        durable_mark::Marker,
+        durable_mark::{Mark, Marker},
         engine::{self, Usage},
     },
     types::{Entry, TypeConfig, Vote},
@@ -186,6 +186,16 @@ async fn a_damaged_record_after_the_mark_is_data_loss() {
     let mut marker = Marker::open(&directory.path("log.mark")).unwrap();
     marker.lower(20).unwrap();
     assert!(matches!(directory.entries("").await, Err(Error::Damaged { .. })));
+}
+
+/// A repair takes the vote from the mark.
+#[tokio::test]
+async fn a_start_brings_the_vote_in_the_mark_up_to_date() {
+    let directory = Directory::new(None, 3, 3).await;
+    let marker = || Marker::open(&directory.path("log.mark")).unwrap();
+    marker().set(Mark { last: Some(3), vote: Some(Vote::new(1, 1)) }).unwrap();
+    directory.entries("").await.unwrap();
+    assert_eq!(marker().mark, Mark { last: Some(3), vote: Some(vote()) });
 }
 
 #[tokio::test]

@@ -148,6 +148,10 @@ fn copy_whole(
     if let Some(lacks) = mark.lacks(end.map(|id| id.index), vote.as_ref()) {
         return Err(lost(&lacks));
     }
+    // The mark of 1.0.0 can have an older vote than the log had.
+    if vote.zip(copy.last).is_some_and(|(vote, last)| vote.leader_id < last.leader_id) {
+        return Err(lost("the vote is older than the last entry"));
+    }
     let mut batch = copy.engine.batch();
     batch.put(META, VOTE, &frozen::encode(&vote.ok_or_else(|| lost("the log has no vote"))?))?;
     let committed = read_meta::<Option<LogId>>(old, COMMITTED)?.flatten();
