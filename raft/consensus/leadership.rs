@@ -76,7 +76,7 @@ fn has_majority(local: &Local) -> bool {
 
 /// Whether a peer would acknowledge an entry of the leader with this vote.
 fn can_acknowledge(life: &Life, vote: Vote, pace: &Pace) -> bool {
-    let objects = life.signal().is_some_and(|signal| signal.vote > vote || signal.sync > pace.hung_sync());
+    let objects = life.signal().is_some_and(|signal| signal.vote > vote || signal.stall > pace.hung_sync());
     life.has_answered(pace.leader_timeout()) && !life.is_stuck() && !objects
 }
 

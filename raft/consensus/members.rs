@@ -8,7 +8,10 @@
 
 use crate::{
     consensus::local::Local,
-    network::messages::{Change, MemberFault, Refusal, Reply},
+    network::{
+        liveness::Life,
+        messages::{Change, MemberFault, Refusal, Reply},
+    },
     types::{LogId, Membership, PeerNode, TypeConfig},
 };
 use openraft::{
@@ -62,7 +65,7 @@ struct LeaderView {
     /// The last log index of each member, including the leader.
     matched: BTreeMap<u64, u64>,
     last: u64,
-    /// Members that responded within [`LIVENESS_TIMEOUT`].
+    /// Members that responded within [`LIVENESS_TIMEOUT`], and whose disks and links take entries.
     alive: BTreeSet<u64>,
     /// Members that have published their identity. Only these may be promoted to voters. If a member restarts
     /// without data before it has published its identity, it is treated as new, which is safe only if it has
@@ -205,6 +208,10 @@ impl Local {
         Ok(LeaderView { published, ..self.as_leader() })
     }
 
+    fn answers(&self, member: u64) -> bool {
+        self.life(member).has_answered(LIVENESS_TIMEOUT + 2 * self.pace().round_trip)
+    }
+
     fn as_leader(&self) -> LeaderView {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -213,9 +220,14 @@ impl Local {
         let mut matched: BTreeMap<u64, u64> =
             matched.filter_map(|(id, log)| Some((*id, log.as_ref()?.index))).collect();
         matched.insert(self.id, last);
-        let silence = LIVENESS_TIMEOUT + 2 * self.pace().round_trip;
+        let max_stall = LIVENESS_TIMEOUT + 4 * self.pace().own_sync;
+        let is_blocked =
+            |life: Life| life.is_stuck() || life.signal().is_some_and(|signal| signal.stall > max_stall);
         let followers = metrics.replication.iter().flatten().map(|(id, _)| *id);
-        let alive = followers.filter(|id| self.life(*id).has_answered(silence)).chain([self.id]).collect();
+        let alive = followers
+            .filter(|id| self.answers(*id) && !is_blocked(self.life(*id)))
+            .chain([self.id])
+            .collect();
         let membership = (*metrics.membership_config).clone();
         LeaderView { membership, matched, last, alive, published: BTreeSet::new() }
     }
@@ -254,11 +266,12 @@ impl Local {
         }
     }
 
-    /// The followers that are alive, if this member leads, each with the last entry that it is known to have.
+    /// The followers that answer, if this member leads, each with the last entry that it is known to have.
     pub(crate) fn live_followers(&self) -> Vec<(u64, u64)> {
         let view = self.as_leader();
-        let followers = view.alive.iter().filter(|id| **id != self.id);
-        followers.map(|id| (*id, view.matched.get(id).copied().unwrap_or_default())).collect()
+        let members = view.membership.nodes().map(|(id, _)| *id);
+        let followers = members.filter(|id| *id != self.id && self.is_leader() && self.answers(*id));
+        followers.map(|id| (id, view.matched.get(&id).copied().unwrap_or_default())).collect()
     }
 
     /// The target for an optional leadership transfer; see [`LeaderView::successor`].

@@ -53,6 +53,7 @@ impl Local {
             leads: self.leads(),
             applied,
             sync: self.disk_latency.sync_time(),
+            stall: self.disk_latency.stall(),
             commit,
         }
     }

@@ -160,14 +160,25 @@ struct Open {
 
 impl Runner {
     async fn run(mut self, closing: Arc<Notify>) {
+        let mut last_failure = None;
         while let Some(call) = self.queue.recv().await {
             if call.reply.is_closed() {
                 continue;
             }
             let round_trip = self.dialer.transport.liveness.get(self.dialer.hello.to).round_trip_or_max();
             match self.dialer.open(round_trip).await {
-                Ok(frames) => self.run_connected(Open::new(frames), call, &closing).await,
-                Err(error) => self.refuse(call, &error),
+                Ok(frames) => {
+                    last_failure = None;
+                    self.run_connected(Open::new(frames), call, &closing).await;
+                }
+                Err(error) => {
+                    let before = last_failure.replace(Instant::now());
+                    self.dialer
+                        .transport
+                        .liveness
+                        .update(self.dialer.hello.to, |life| life.record_failed_dial(before));
+                    self.refuse(call, &error);
+                }
             }
         }
     }

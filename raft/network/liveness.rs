@@ -52,6 +52,14 @@ impl Life {
         self.round_trips = Some([round_trip, newest, older]);
     }
 
+    /// Records a failed attempt to connect. A peer that has answered since the failure shortly `before` is alive, and
+    /// only its old connections work.
+    pub(super) fn record_failed_dial(&mut self, before: Option<Instant>) {
+        if is_within(before, 2 * patience(STUCK_TIMEOUT, self.round_trip())) && self.answered > before {
+            self.stuck = Some(Instant::now());
+        }
+    }
+
     /// Whether the peer has answered within a time.
     pub(crate) fn has_answered(&self, within: Duration) -> bool {
         is_within(self.answered, within)

@@ -44,6 +44,8 @@ pub(crate) struct Signal {
     pub(crate) applied: Option<LogId>,
     /// The time of the last write to the sender's log, or of the current one if that is longer.
     pub(crate) sync: Duration,
+    /// The time that the current write has taken so far.
+    pub(crate) stall: Duration,
     /// The time in which the sender would commit an entry. `None` if it should not lead.
     pub(crate) commit: Option<Duration>,
 }

@@ -10,7 +10,10 @@ use super::{
     world::World,
 };
 use rand::{SeedableRng, rngs::SmallRng};
-use simulation::{Host, disk, elapsed};
+use simulation::{
+    Host, disk, elapsed,
+    network::{PacketKind, Verdict, intercept},
+};
 use std::{process::Command, rc::Rc, time::Duration};
 
 /// Twice what etcd survives with its default timers.
@@ -33,6 +36,10 @@ pub(super) enum Ordeal {
     LeaderKeepsOneFollower,
     LeaderLosesLargePackets,
     FollowerLosesLargePackets,
+    /// The leader's connections break, but for those of its signals, and it can open no new ones.
+    LeaderCannotConnect,
+    /// The leader dies, and a disk that the election needs hangs for minutes.
+    DiskHangsInElection,
     LeaderDiskHangs,
     /// The others write more than a log may hold.
     FollowerDiskHangs,
@@ -45,7 +52,7 @@ pub(super) enum Ordeal {
     LeaderFarAway,
 }
 
-pub(super) const ALL: [Ordeal; 14] = [
+pub(super) const ALL: [Ordeal; 16] = [
     Ordeal::Calm,
     Ordeal::LeaderKilled,
     Ordeal::LeaderWithoutPower,
@@ -60,7 +67,14 @@ pub(super) const ALL: [Ordeal; 14] = [
     Ordeal::SlowLinkAndEntries,
     Ordeal::SlowLinkAndSnapshot,
     Ordeal::LeaderFarAway,
+    Ordeal::LeaderCannotConnect,
+    Ordeal::DiskHangsInElection,
 ];
+
+/// How often the seed's ordeal has come up before it. This varies the setting.
+fn round(seed: u64) -> u64 {
+    seed / ALL.len() as u64
+}
 
 impl Ordeal {
     pub(super) fn of(seed: u64) -> Self {
@@ -71,7 +85,7 @@ impl Ordeal {
     pub(super) fn members(seed: u64) -> usize {
         match Self::of(seed) {
             Self::LeaderKeepsOneFollower => 5,
-            Self::FollowerSetBack => 3,
+            Self::FollowerSetBack | Self::DiskHangsInElection => 3,
             _ => [3, 3, 5][(seed % 3) as usize],
         }
     }
@@ -89,7 +103,7 @@ impl Ordeal {
         let drawn = Conditions::draw(random, EXTREMES);
         let wide = Conditions { bandwidth: None, ..drawn };
         match self {
-            Self::LeaderLosesLargePackets | Self::FollowerLosesLargePackets => {
+            Self::LeaderLosesLargePackets | Self::FollowerLosesLargePackets | Self::LeaderCannotConnect => {
                 Conditions { value_bytes: 2 * LARGE_PACKET, ..wide }
             }
             Self::FollowerDiskHangs => Conditions { value_bytes: 24 << 10, ..wide },
@@ -115,7 +129,7 @@ pub(super) async fn run(world: &Rc<World>) -> Result<String, String> {
 async fn endure(hosts: Hosts, ordeal: Ordeal) -> Result<Duration, String> {
     let world = hosts.world.clone();
     // In every second run, the cluster is fast until it has started.
-    if world.seed / ALL.len() as u64 % 2 == 1 {
+    if round(world.seed) / 2 % 2 == 1 {
         hosts.expect_service(&world.members(), RECOVERY).await?;
     }
     let _slow = world.conditions.get().impose(&hosts.machines);
@@ -193,6 +207,24 @@ impl Run {
                     drop_packets(move |packet| touches(packet, machine) && packet.bytes > LARGE_PACKET);
                 self.keep_serving_without(victim).await
             }
+            Ordeal::LeaderCannotConnect => {
+                let _broken = intercept(move |packet| match packet.kind {
+                    _ if packet.flow.client != machine => Verdict::Pass,
+                    PacketKind::Control if packet.flow.requests == 0 => Verdict::Drop,
+                    PacketKind::Data if packet.bytes > LARGE_PACKET => Verdict::Reset,
+                    _ => Verdict::Pass,
+                });
+                self.keep_serving_without(victim).await
+            }
+            Ordeal::DiskHangsInElection => {
+                let (stall, healthy) = (Duration::from_secs(100), self.world.conditions.get().disk());
+                self.hosts.crash(victim, true, 0);
+                self.machine(follower)
+                    .disk()
+                    .set(disk::Faults { stalled_until: elapsed() + stall, ..healthy });
+                self.hosts.run_for(stall).await?;
+                self.serve_without(victim).await
+            }
             Ordeal::LeaderDiskHangs | Ordeal::FollowerDiskHangs => self.hang_disk(victim).await,
             Ordeal::FollowerSetBack => self.set_back().await,
             Ordeal::SlowLinkAndEntries | Ordeal::SlowLinkAndSnapshot => self.catch_up_slowly(ordeal).await,
@@ -243,10 +275,8 @@ impl Run {
         self.world.marks.borrow_mut().retain(|path, _| !path.starts_with(&data));
         self.world.observer.borrow_mut().forget_votes();
         self.world.count("set-back-disks");
-        let mtu = self
-            .world
-            .seed
-            .is_multiple_of(4)
+        let mtu = round(self.world.seed)
+            .is_multiple_of(2)
             .then(|| drop_packets(move |packet| packet.to == machine && packet.bytes > LARGE_PACKET));
         self.hosts.restart(victim);
         if mtu.is_none() {

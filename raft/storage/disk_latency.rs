@@ -3,6 +3,7 @@
 //! A slow write is detected while it is still in progress, and remembered for [`SLOW_PERIOD`], because stalls
 //! tend to recur.
 
+use parking_lot::Mutex;
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
@@ -11,6 +12,9 @@ use std::{
 /// How long the disk counts as slow after a slow write.
 const SLOW_PERIOD: Duration = Duration::from_secs(5);
 
+/// A longer write is a stall, which says nothing about the next write.
+const MAX_SYNC: Duration = Duration::from_secs(10);
+
 /// Timing of the log's writes.
 pub(crate) struct DiskLatency {
     origin: Instant,
@@ -18,8 +22,8 @@ pub(crate) struct DiskLatency {
     begun: AtomicU64,
     /// End of the last slow write, in the same unit.
     slow: AtomicU64,
-    /// The duration of the last write, in milliseconds.
-    last: AtomicU64,
+    /// The duration and the end of the last write that was no stall.
+    last: Mutex<(Duration, Instant)>,
     /// The last entry on disk.
     durable: AtomicU64,
     bound: AtomicU64,
@@ -33,7 +37,7 @@ impl DiskLatency {
             origin: Instant::now(),
             begun: none(),
             slow: none(),
-            last: none(),
+            last: Mutex::new((Duration::ZERO, Instant::now())),
             durable: none(),
             bound: AtomicU64::new(u64::MAX),
         }
@@ -55,19 +59,27 @@ impl DiskLatency {
     pub(crate) fn end(&self) {
         let (now, begun) = (self.now(), self.begun.swap(0, Ordering::Relaxed));
         let took = now.saturating_sub(begun);
-        self.last.store(took, Ordering::Relaxed);
+        if took <= milliseconds(MAX_SYNC) {
+            *self.last.lock() = (Duration::from_millis(took), Instant::now());
+        }
         if took > self.bound.load(Ordering::Relaxed) {
             self.slow.store(now, Ordering::Relaxed);
         }
     }
 
-    /// The duration of the last write, or of the current one if that is longer.
+    /// How long the current write has taken so far.
+    pub(crate) fn stall(&self) -> Duration {
+        match self.begun.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            begun => Duration::from_millis(self.now().saturating_sub(begun)),
+        }
+    }
+
+    /// The duration of the last write while that is recent, or of the current one if that is longer.
     pub(crate) fn sync_time(&self) -> Duration {
-        let current = match self.begun.load(Ordering::Relaxed) {
-            0 => 0,
-            begun => self.now().saturating_sub(begun),
-        };
-        Duration::from_millis(current.max(self.last.load(Ordering::Relaxed)))
+        let (took, ended) = *self.last.lock();
+        let is_recent = ended.elapsed() < SLOW_PERIOD + 4 * took;
+        if is_recent { took.max(self.stall()) } else { self.stall() }
     }
 
     /// Records that all entries up to `index` are on disk.

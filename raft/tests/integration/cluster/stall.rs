@@ -2,7 +2,7 @@
 
 use super::{members::id, write};
 use crate::harness::{Cluster, MAX_WRITE_GAP, TIMEOUT, all, keys, member_flags, put};
-use etcd::pb::{self, maintenance_client::MaintenanceClient};
+use etcd::pb::{self, cluster_client::ClusterClient, maintenance_client::MaintenanceClient};
 use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -105,6 +105,26 @@ async fn the_leader_does_not_change_when_all_disks_stall() {
         std::fs::remove_file(stall(&cluster, member)).unwrap();
     }
     assert_eq!(kv.range(all()).await.unwrap().into_inner().count, 4);
+}
+
+/// The member with the hung disk still answers signals, but the two that remain could commit nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_that_leaves_a_hung_disk_in_the_majority_is_refused() {
+    let cluster = slow_cluster().await;
+    let leader = cluster.leader().await;
+    cluster.published().await;
+    let (hung, healthy) = ((leader + 1) % 3, id(&cluster, (leader + 2) % 3).await);
+    std::fs::write(stall(&cluster, hung), "60000").unwrap();
+    let begun = Instant::now();
+    // A disk counts as hung after two seconds.
+    while begun.elapsed() < Duration::from_secs(4) {
+        cluster.kv(leader).put(put("k", "before")).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    let removal = pb::MemberRemoveRequest { id: healthy };
+    let refusal = ClusterClient::new(cluster.channel(leader)).member_remove(removal).await.unwrap_err();
+    assert!(refusal.message().contains("not enough started members"), "{refusal}");
+    cluster.kv(leader).put(put("k", "after")).await.unwrap();
 }
 
 /// Entries that the others acknowledged and this member had not yet synced do not count as data loss.
