@@ -406,6 +406,9 @@ impl Node {
     /// more writes, even if the target does not take over.
     pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), NodeError> {
         let answer = self.within(PING_TIMEOUT, self.send_to_member(to, &Request::Ping)).await;
+        if let Ok(Some(Reply::Refused(Refusal::Failed(why)))) = &answer {
+            return Err(NodeError::Failed(format!("member {to:x} declines to lead: {why}")));
+        }
         if !matches!(answer, Ok(Some(Reply::Done))) {
             tracing::debug!(
                 to = format!("{to:x}"),
