@@ -293,18 +293,17 @@ impl Run {
 
     async fn catch_up_slowly(&mut self, ordeal: Ordeal) -> Result<Duration, String> {
         let (victim, conditions) = (self.followers[0], self.world.conditions.get());
-        let (machine, value_bytes) = (self.machine(victim), 1400 << 10);
+        // Together they stay below the limit of a simulated member's log.
+        let (machine, values) = (self.machine(victim), [1400 << 10; 2]);
         self.hosts.crash(victim, true, 0);
         self.hosts.run_for(conditions.allow(RECOVERY / 4)).await?;
+        self.world.next_values.replace(values.to_vec());
         let revision = || self.world.observer.borrow().revision();
-        for (value_bytes, writes) in [(value_bytes, 1), (conditions.value_bytes, 60)] {
-            self.world.conditions.set(Conditions { value_bytes, ..conditions });
-            let end = revision() + writes;
-            self.hosts
-                .run_until(conditions.allow(RECOVERY) * 9, "the writes do not succeed", |_| revision() > end)
-                .await?;
-        }
-        let transfer = Duration::from_secs((self.world.members().len() * value_bytes) as u64 / MEGABIT);
+        let end = revision() + 60;
+        self.hosts
+            .run_until(conditions.allow(RECOVERY) * 9, "the writes do not succeed", |_| revision() > end)
+            .await?;
+        let transfer = Duration::from_secs(values.iter().sum::<usize>() as u64 / MEGABIT);
         let _slow = slow_links(Duration::ZERO, Some(MEGABIT), move |packet| touches(packet, machine));
         let before = self.world.counted("installed-snapshots");
         self.hosts.restart(victim);

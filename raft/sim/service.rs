@@ -33,7 +33,8 @@ pub(super) async fn run_clients(world: &World, host: usize, server: &Member) {
         loop {
             sleep(PAUSE).await;
             let begun = elapsed();
-            let value = vec![b'v'; world.conditions.get().value_bytes];
+            let bytes = world.next_values.borrow_mut().pop();
+            let value = vec![b'v'; bytes.unwrap_or(world.conditions.get().value_bytes)];
             let put = Put { key: host.to_string().into(), value: value.into(), ..Put::default() };
             if server.node.propose(Command::Put(put)).await.is_ok() {
                 world.served.borrow_mut()[host].write = begun;

@@ -52,6 +52,8 @@ pub(super) struct World {
     pub(super) scenario: Scenario,
     pub(super) initial_members: usize,
     pub(super) conditions: Cell<Conditions>,
+    /// The sizes of the values that clients write next, before they go on with those of the conditions.
+    pub(super) next_values: RefCell<Vec<usize>>,
     pub(super) served: RefCell<[Served; HOSTS]>,
     /// Log entries between snapshots.
     pub(super) snapshot_count: u64,
@@ -100,6 +102,7 @@ impl World {
             scenario,
             initial_members,
             conditions: Cell::default(),
+            next_values: RefCell::default(),
             served: RefCell::default(),
             snapshot_count,
             folder: folder.into(),

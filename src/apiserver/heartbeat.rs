@@ -38,9 +38,14 @@ pub(crate) fn is_own_lease(user: &UserInfo, info: &RequestInfo) -> bool {
     info.resource == "leases" && info.group == GROUP && holder(user, &info.namespace, &info.name).is_some()
 }
 
+/// Whether `object` is a Lease.
+pub(crate) fn is_lease(object: &Object) -> bool {
+    object.kind() == "Lease" && object.api_version().split('/').next() == Some(GROUP)
+}
+
 /// Whether a write of `new` is a heartbeat. A candidate may change the whole spec, a node only `renewTime`.
 pub(crate) fn is_heartbeat(user: &UserInfo, new: &Object, old: Option<&Object>) -> bool {
-    if new.kind() != "Lease" || new.api_version().split('/').next() != Some(GROUP) {
+    if !is_lease(new) {
         return false;
     }
     let nothing = Object::default();

@@ -55,9 +55,7 @@ impl Update<'_> {
         let deletes =
             new.deletion_timestamp().is_some() && (is_upkeep || DELETION.into_iter().any(is_changed));
         let stops = COUNTS.into_iter().chain(replicas).any(is_lowered) || SWITCHES.into_iter().any(is_set);
-        let is_lease = new.kind() == "Lease"
-            && new.api_version().starts_with("coordination.k8s.io/")
-            && self.new_bytes <= MAX_LEASE_BYTES;
+        let is_lease = heartbeat::is_lease(new) && self.new_bytes <= MAX_LEASE_BYTES;
         if deletes || stops || is_lease { Some(Share::All) } else { is_upkeep.then_some(Share::Half) }
     }
 }
