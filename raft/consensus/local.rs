@@ -56,9 +56,9 @@ pub(super) struct Status {
     pub(super) pace: Pace,
     pub(super) authority: Authority,
     pub(super) contact: Contact,
-    /// Its timers have fired late, for lack of CPU time.
+    /// The member's timers have fired late, for lack of CPU time.
     pub(super) is_starved: bool,
-    /// Its requests do not reach a majority, although its signals do.
+    /// The member's requests do not reach a majority, although its signals do.
     pub(super) is_stuck: bool,
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct History {
 struct Point {
     at: Revision,
     deletion: bool,
-    /// What the record counts for.
+    /// The record's size, as the quota counts it.
     bytes: u32,
 }
 
@@ -117,7 +117,7 @@ impl Index {
         self.keys.get(key)?.live
     }
 
-    /// What the key's current value counts for; 0 if the key does not exist.
+    /// The size of the key's current record, as the quota counts it; 0 if the key does not exist.
     pub(crate) fn live_bytes(&self, key: &[u8]) -> u32 {
         self.keys.get(key).map_or(0, History::bytes)
     }

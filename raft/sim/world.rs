@@ -15,7 +15,7 @@ use std::{
 /// The number of hosts.
 pub(super) const HOSTS: usize = 5;
 
-/// What a run does with its seed.
+/// The kind of run that a seed drives.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Scenario {
     /// `drive.rs`: many short faults, short timers and all kinds of clients.

@@ -46,7 +46,7 @@ pub fn outage(world: &World, volume: &Volume) -> Option<Outage> {
     Some(Outage { cause, advice })
 }
 
-/// What is known of the writes after `moment` on a volume's node; `None` if that node is up.
+/// A description of the writes after `moment` on a volume's node; `None` if that node is up.
 #[must_use]
 pub fn extent_of_loss(world: &World, volume: &Volume, moment: Timestamp) -> Option<String> {
     let home = &volume.record.at.host;

@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// message on a slow link looks the same.
 const WATCH_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What is known about the store's answers and the cache's lag.
+/// The record of the store's answers and the cache's lag.
 pub(super) struct Currency {
     /// When the store last answered, or sent something on the watch.
     heard: Instant,
