@@ -62,7 +62,8 @@ impl Pace {
 
     /// The timeout for something that needs a majority, and may take `base` in a fast cluster.
     pub(crate) fn allow(&self, base: Duration) -> Duration {
-        base + MAX_SLACK.min(4 * (self.round_trip + self.sync))
+        let delay = (self.round_trip + self.sync).max(self.commit.unwrap_or_default());
+        base + MAX_SLACK.min(4 * delay)
     }
 
     /// The silence after which a follower has no leader, and a leader no follower.
@@ -114,5 +115,18 @@ mod tests {
         check(3, 2, &[(1, 900)], (1, 900, Some(901)));
         check(5, 2, &[(1, 3), (1, 900), (80, 5), (90, 4)], (90, 4, Some(85)));
         check(5, 2, &[(1, 3)], (1, 3, None));
+    }
+
+    #[test]
+    fn one_fast_disk_shortens_no_timeout_and_one_hung_disk_lengthens_none() {
+        let check = |own_sync, peer_syncs: [u64; 2], expect| {
+            let speed = |sync| PeerSpeed { round_trip: Duration::ZERO, sync: Duration::from_millis(sync) };
+            let pace = Pace::default().measured(3, Duration::from_millis(own_sync), &peer_syncs.map(speed));
+            assert_eq!(pace.allow(Duration::ZERO).as_millis(), expect, "{own_sync} {peer_syncs:?}");
+        };
+        check(2000, [1, 2000], 8000);
+        check(1, [2000, 2000], 8000);
+        check(60_000, [5, 5], 20);
+        check(5, [5, 60_000], 20);
     }
 }
