@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::ResourceExt;
-use meta::rules::{placement::matches_selector, storage::claims_of_pod};
+use meta::rules::{fencing::is_stateful, placement::matches_selector, storage::claims_of_pod};
 use scheduler::{PendingPod, PodInfo, Profile, Snapshot};
 
 use super::{notes, survey::Survey};
@@ -39,6 +39,7 @@ pub(super) fn users(survey: &Survey) -> Vec<volume_model::Pod> {
             .collect(),
         host: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         is_terminating: pod.metadata.deletion_timestamp.is_some(),
+        is_stateful: is_stateful(&pod.metadata),
         obstacles: Obstacles::new(),
     };
     let is_lasting =

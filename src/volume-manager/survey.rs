@@ -37,6 +37,7 @@ const USAGE_TIMEOUT: Duration = Duration::from_secs(15);
 const CONCURRENCY: usize = 64;
 const ZONE: &str = "topology.kubernetes.io/zone";
 const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A world, with the objects that it was read from.
 pub struct Survey {
@@ -152,8 +153,9 @@ fn facts(nodes: &[Node], leases: &[Lease]) -> BTreeMap<String, volume_model::Nod
     for node in nodes {
         let facts = all.entry(node.name_any()).or_default();
         facts.zone = node.labels().get(ZONE).cloned();
-        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-        facts.evicts = taints.any(|taint| taint.effect == "NoExecute" || taint.key == DISK_PRESSURE);
+        let taints = || node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+        facts.evicts = taints().any(|taint| taint.effect == "NoExecute" || taint.key == DISK_PRESSURE);
+        facts.is_out_of_service = taints().any(|taint| taint.key == OUT_OF_SERVICE);
     }
     for lease in leases {
         let facts = all.entry(lease.name_any()).or_default();

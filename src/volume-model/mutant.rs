@@ -29,6 +29,10 @@ pub(crate) enum Mutant {
     IgnoresEpoch,
     /// A claim for which nobody has set a lag accepts the loss of a minute's writes.
     AssumesLag,
+    /// The pods of a node that does not answer count as stopped.
+    TrustsSilence,
+    /// The lag ends at a node's last answer, and not when its pods stop.
+    IgnoresLateWrites,
 }
 
 #[cfg(test)]

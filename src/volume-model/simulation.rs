@@ -74,6 +74,8 @@ fn planted_bugs_are_found() {
         (Mutant::PromotesPartialCopy, "incomplete snapshot"),
         (Mutant::IgnoresEpoch, "its current copy did not have"),
         (Mutant::AssumesLag, "without anyone's consent"),
+        (Mutant::TrustsSilence, "while its pod writes"),
+        (Mutant::IgnoresLateWrites, "loses the writes"),
     ];
     for (mutant, rule) in bugs {
         PLANTED.set(Some(mutant));

@@ -99,6 +99,8 @@ pub struct Node {
     pub renewed: Option<Timestamp>,
     /// The time after which it stops its pods by self-fencing.
     pub fences_after: Option<Duration>,
+    /// Whether it has the taint by which an operator states that its machine is off.
+    pub is_out_of_service: bool,
 }
 
 /// The state of a host.
@@ -136,6 +138,8 @@ pub struct Pod {
     pub host: Option<String>,
     /// Whether its deletion has begun.
     pub is_terminating: bool,
+    /// Whether it belongs to a StatefulSet, so that self-fencing stops it.
+    pub is_stateful: bool,
     /// The hosts on which it could not run even if its local volumes were there, each with the reason.
     pub obstacles: BTreeMap<String, String>,
 }
@@ -307,7 +311,8 @@ impl World {
     pub fn is_abandoned(&self, volume: &Volume) -> bool {
         let home = &volume.record.at.host;
         // Deleting a pod earlier would break the promise of self-fencing. A tenth allows for the rates of clocks.
-        let fencing = self.nodes.get(home).and_then(|node| node.fences_after).unwrap_or_default();
+        let node = self.nodes.get(home).filter(|node| !node.is_out_of_service);
+        let fencing = node.and_then(|node| node.fences_after).unwrap_or_default();
         let delay = FAILOVER_DELAY.max(fencing + fencing / 10);
         volume.wants_standby() && volume.record.standby().is_some() && self.is_down_for(home, delay)
     }

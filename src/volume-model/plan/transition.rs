@@ -144,7 +144,7 @@ impl Planner<'_> {
         }
         let is_back = match world.presence(&part.from) {
             Some(presence) => presence != Presence::Missing,
-            None => *host != part.from.host && !world.is_down(&part.from.host),
+            None => *host != part.from.host && (!world.is_down(&part.from.host) || self.has_renewed(part)),
         };
         if self.transition.is_automatic && is_back && !Mutant::IgnoresReturn.is_on() {
             return Some(format!("node {} is back with newer data", part.from.host));
@@ -162,6 +162,14 @@ impl Planner<'_> {
             _ => self.transition.is_automatic,
         };
         self.obstacle_to_pods(part).filter(|_| is_due && *host != part.from.host)
+    }
+
+    /// Whether the old node of a failover to a standby has renewed its Lease since that began, which ends its self-fencing.
+    fn has_renewed(&self, part: &Part) -> bool {
+        let renewed = self.world.nodes.get(&part.from.host).and_then(|node| node.renewed);
+        // A generation is at least the time of its beginning, in milliseconds.
+        matches!(part.source, Source::Standby(_))
+            && renewed.is_some_and(|time| time.as_millisecond().unsigned_abs() > self.transition.generation)
     }
 
     /// The reason why pods could not follow a volume to its new node.

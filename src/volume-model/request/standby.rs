@@ -1,16 +1,20 @@
 //! The transitions to a standby: with every write when a node is drained, and with the data of one moment when it dies.
 //!
-//! Invariant: a standby that may lack writes takes over only at a person's request, or by a setting that a user has made.
+//! Invariants:
+//! - A standby that may lack writes takes over only at a person's request, or by a setting that a user has made.
+//! - A lag that a user has set counts until the old pods are known to have stopped.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 
 use super::{Member, is_switching, listed, place, request};
-use crate::{Site, Source, Transition, Volume, World};
+use crate::{Site, Source, Transition, Volume, World, mutant::Mutant};
 
 /// The time for which a standby's node is down before a backup is restored instead.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time for the watchdog of self-fencing to be scheduled, and for the killed processes to exit.
+const FENCING_MARGIN: Duration = Duration::from_secs(5);
 
 /// The move of a volume whose pods were evicted, and cannot return to its node; `None` if it stays.
 pub(crate) fn drain(world: &World, volume: &Volume) -> Result<Option<Transition>, String> {
@@ -102,8 +106,7 @@ fn replaces_backup(world: &World, volume: &Volume, moment: Timestamp) -> bool {
     world.is_lost(volume) && newest().is_some_and(|backup| backup.time <= moment)
 }
 
-/// Checks that a volume's machine is silent, and was last heard no longer after `moment` than a user has accepted. A
-/// machine that is cut off looks like a dead one, so even a standby without lag may lack writes.
+/// Checks that a volume's machine is silent, and that its pods have stopped no longer after `moment` than a user has accepted.
 fn check_loss(world: &World, volume: &Volume, moment: Timestamp) -> Result<(), String> {
     let home = &volume.record.at.host;
     let claim = volume.claim_name();
@@ -117,13 +120,39 @@ fn check_loss(world: &World, volume: &Volume, moment: Timestamp) -> Result<(), S
     };
     let max_lag =
         volume.accepted_lag().ok_or_else(|| format!("the claim {claim} accepts no loss of writes"))?;
-    let lag = world.last_answer(volume, silent_since).duration_since(moment);
+    let answered = world.last_answer(volume, silent_since);
+    let last_write = match stopped_by(world, volume) {
+        Some(stopped) if !Mutant::IgnoresLateWrites.is_on() => stopped.max(answered),
+        None if !Mutant::TrustsSilence.is_on() => {
+            return Err(format!(
+                "the pods on node {home} may still be writing, because neither self-fencing nor the taint \
+                 node.kubernetes.io/out-of-service shows that they have stopped"
+            ));
+        }
+        _ => answered,
+    };
+    let lag = last_write.duration_since(moment);
     if lag.is_positive() && lag.unsigned_abs() > max_lag {
         return Err(format!(
-            "the standby has the data of {moment:.0}, and may lack {} s of writes, whereas the claim accepts {} s",
-            lag.as_secs(),
+            "the claim accepts {} s of lost writes, and its pods may have written for longer after {moment:.0}",
             max_lag.as_secs()
         ));
     }
     Ok(())
+}
+
+/// The time by which a volume's pods have certainly stopped. Silence proves nothing: a machine that is cut off from the
+/// cluster looks like a dead one, and may still serve its clients.
+fn stopped_by(world: &World, volume: &Volume) -> Option<Timestamp> {
+    let node = world.nodes.get(&volume.record.at.host)?;
+    let fenced = || {
+        // A store that was set back lacks the later renewals.
+        let renewed = node.renewed.filter(|renewed| world.set_back < Some(*renewed))?;
+        let deadline = renewed.checked_add(node.fences_after? + FENCING_MARGIN).ok()?;
+        // Pods that wait count too, because their predecessors may have been deleted by force.
+        let covers_pods = world.pods_of(&volume.name).all(|pod| pod.is_stateful);
+        (covers_pods && deadline <= world.now).then_some(deadline)
+    };
+    // The taint does not say since when the machine is off.
+    fenced().or(node.is_out_of_service.then_some(world.now))
 }

@@ -27,6 +27,7 @@ pub(super) const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
 /// The claims of each application's pod.
 pub(super) const APPS: [&[&str]; 2] = [&["a/data", "a/log"], &["b/data"]];
 const CAPACITY: i64 = 1 << 30;
+const FENCE_AFTER: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Power {
@@ -45,6 +46,10 @@ pub(super) struct Node {
     pub(super) is_cordoned: bool,
     /// Whether its kubelet reaches the other kubelets.
     pub(super) has_link: bool,
+    /// Whether a machine that seems to be off is only cut off from the cluster, and goes on running its pods.
+    pub(super) is_cut_off: bool,
+    pub(super) is_out_of_service: bool,
+    fences: bool,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +98,8 @@ pub(super) struct Cluster {
     pub(super) has_standbys: bool,
     /// The percentage of those for which a user sets a lag.
     pub(super) lag_percent: u32,
+    /// The number of applications, from the first, that are StatefulSets.
+    stateful_sets: usize,
     is_logged: bool,
     counter: u64,
 }
@@ -106,6 +113,9 @@ impl Cluster {
             slots: 12,
             is_cordoned: false,
             has_link: true,
+            is_cut_off: false,
+            is_out_of_service: false,
+            fences: !seed.is_multiple_of(3),
         };
         Self {
             random: SmallRng::seed_from_u64(seed),
@@ -124,6 +134,7 @@ impl Cluster {
             reached: BTreeSet::new(),
             has_standbys: seed % 2 == 1,
             lag_percent: if seed % 4 == 1 { 100 } else { 40 },
+            stateful_sets: if seed.is_multiple_of(5) { 1 } else { APPS.len() },
             is_logged,
             counter: 1,
         }
@@ -150,6 +161,13 @@ impl Cluster {
 
     pub(super) fn is_on(&self, host: &str) -> bool {
         self.nodes[host].power == Power::On
+    }
+
+    /// Whether an application's pod writes on a node that is cut off.
+    pub(super) fn writes_unseen(&self, app: usize) -> bool {
+        let Some(node) = self.apps[app].host.as_ref().map(|host| &self.nodes[host]) else { return false };
+        let is_fenced = node.fences && app < self.stateful_sets && node.since + FENCE_AFTER < self.now;
+        node.is_cut_off && !is_fenced && self.apps[app].mounts.len() == APPS[app].len()
     }
 
     pub(super) fn volume_of(&self, claim: &str) -> Option<&Volume> {
@@ -189,6 +207,7 @@ impl Cluster {
             set_back: self.set_back,
             volumes: self.store.volumes.clone(),
             sites: self.nodes.iter().map(|(host, node)| (host.clone(), self.site(host, node))).collect(),
+            nodes: self.nodes.iter().map(|(host, node)| (host.clone(), self.facts(node))).collect(),
             outcomes: self.outcomes.clone(),
             ..World::default()
         };
@@ -196,9 +215,21 @@ impl Cluster {
             world.catalog = Some(Ok(self.catalog()));
         }
         if is_full || world.needs_pods() {
-            world.pods = self.apps.iter().zip(APPS).map(|(app, claims)| self.pod(app, claims)).collect();
+            world.pods = (0..APPS.len()).map(|app| self.pod(app)).collect();
         }
         world
+    }
+
+    fn facts(&self, node: &Node) -> crate::Node {
+        if node.power == Power::Removed {
+            return crate::Node::default();
+        }
+        crate::Node {
+            renewed: Some(if node.power == Power::On { self.now } else { node.since }),
+            fences_after: node.fences.then_some(FENCE_AFTER),
+            is_out_of_service: node.is_out_of_service,
+            ..crate::Node::default()
+        }
     }
 
     fn site(&self, host: &str, node: &Node) -> Site {
@@ -230,7 +261,9 @@ impl Cluster {
         Site::Up { ready_since: Some(node.since), is_cordoned: node.is_cordoned, inventory }
     }
 
-    fn pod(&self, app: &App, claims: &[&str]) -> Pod {
+    fn pod(&self, index: usize) -> Pod {
+        let app = &self.apps[index];
+        let claims = APPS[index];
         let cordoned = self.nodes.iter().filter(|(_, node)| node.is_cordoned);
         Pod {
             uid: app.uid.to_string(),
@@ -238,6 +271,7 @@ impl Cluster {
             volumes: claims.iter().filter_map(|claim| Some(self.volume_of(claim)?.name.clone())).collect(),
             host: app.host.clone(),
             is_terminating: app.is_terminating,
+            is_stateful: index < self.stateful_sets,
             obstacles: cordoned.map(|(host, _)| (host.clone(), "cordoned".into())).collect(),
         }
     }
@@ -252,6 +286,7 @@ impl Cluster {
         let app = &self.apps[index];
         match app.host.clone() {
             None => self.schedule(index),
+            Some(_) if self.writes_unseen(index) => self.write(index),
             Some(host) if !self.is_on(&host) => {}
             Some(_) if app.is_terminating => {
                 self.write(index);

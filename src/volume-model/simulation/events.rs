@@ -38,6 +38,8 @@ const EVENTS: &[(&str, usize, Event)] = &[
     ("set the store back", 2, |cluster, _, _| cluster.restore_cluster(false)),
     ("restore on a new host", 1, Cluster::disaster),
     ("lose power", 3, |cluster, _, host| cluster.switch(host, Power::JustOff)),
+    ("be cut off, and go on running", 2, Cluster::cut_off),
+    ("be turned off and tainted", 2, Cluster::take_out_of_service),
     ("boot", 5, |cluster, _, host| cluster.switch(host, Power::On)),
     ("leave", 1, Cluster::leave),
     ("lose the disk", 1, |cluster, _, host| cluster.wipe(host)),
@@ -258,11 +260,26 @@ impl Cluster {
         let node = self.nodes.get_mut(host)?;
         node.power = power;
         node.since = self.now;
+        node.is_cut_off = false;
+        node.is_out_of_service = false;
         for app in 0..APPS.len() {
             if self.apps[app].host.as_deref() == Some(host) && power == Power::Removed {
                 self.replace(app);
             }
         }
+        Some(())
+    }
+
+    fn cut_off(&mut self, _: &Volume, host: &str) -> Option<()> {
+        self.switch(host, Power::JustOff)?;
+        self.nodes.get_mut(host).map(|node| node.is_cut_off = true)
+    }
+
+    fn take_out_of_service(&mut self, _: &Volume, host: &str) -> Option<()> {
+        self.switch(host, Power::JustOff);
+        let node = self.nodes.get_mut(host)?;
+        node.is_cut_off = false;
+        node.is_out_of_service = true;
         Some(())
     }
 

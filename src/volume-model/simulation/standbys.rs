@@ -17,7 +17,7 @@ use crate::{
     replication::{Intake, Replication, Span, advance, common_moment},
 };
 
-const MAX_LAG: Duration = Duration::from_secs(15);
+const MAX_LAG: Duration = Duration::from_secs(20);
 
 /// The content of a standby's image.
 #[derive(Debug, Default)]
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     /// A standby has the data that its volume had at the stated moment. Without a person, that is one moment for all of
-    /// a pod's claims, and few writes are lost.
+    /// a pod's claims, no old pod writes any more, and no write after the accepted lag is lost.
     pub(super) fn check_standby(&self, transition: &Transition, part: &Part, data: Data) -> Checked {
         let Source::Standby(moment) = part.source else { return Ok(()) };
         let volume = &self.store.volumes[&part.volume];
@@ -174,6 +174,11 @@ impl Cluster {
         })?;
         let accepts_backup =
             volume.record.is_in_doubt || volume.claim.as_ref().unwrap().failover_after.is_some();
+        let is_written = (0..APPS.len())
+            .any(|app| self.writes_unseen(app) && self.apps[app].mounts.values().any(|at| *at == part.from));
+        require(accepts_backup || !is_written, || {
+            format!("{} fails over while its pod writes", part.volume)
+        })?;
         let written = self.judge.written.get(&part.from);
         require(accepts_backup || written.is_none_or(|last| *last <= moment + MAX_LAG), || {
             format!("{} loses the writes from {moment} to {written:?}", part.volume)

@@ -109,32 +109,74 @@ fn an_unprotected_claim_says_why() {
     );
 }
 
+fn node(world: &mut World) -> &mut Node {
+    world.nodes.entry("n1".into()).or_default()
+}
+
+/// A claim that accepts 60 s, with a standby of the second 1000. Its node has last renewed its Lease at 1004, and fences
+/// itself after 20 s.
+fn fenced() -> World {
+    let mut world = after_outage(60, Site::Silent(at(1020)));
+    world.now = at(1050);
+    world.pods[0].is_stateful = true;
+    node(&mut world).renewed = Some(at(1004));
+    node(&mut world).fences_after = Some(Duration::from_secs(20));
+    world
+}
+
 #[test]
-fn a_failover_needs_a_silent_machine_a_small_lag_and_the_end_of_self_fencing() {
-    let check = |silent_since: Option<i64>, node: Node| {
-        let mut world = cluster();
-        protect(&mut world).unwrap();
-        let standby = standby(&world);
-        folder(&mut world, &standby).replication.silent_since = silent_since.map(at);
-        world.sites.insert("n1".into(), Site::Silent(at(1100)));
-        world.nodes.insert("n1".into(), node);
-        world.now = at(1110);
-        match &settle(&mut world)[..] {
-            [Step::Copy(job)] if job.source == Source::Standby(at(1000)) && job.to == standby => {
-                "fails over".into()
-            }
-            [Step::Report(_, text)] => text.clone(),
-            other => format!("{other:?}"),
-        }
+fn a_failover_needs_a_silent_machine_whose_pods_have_stopped_within_the_lag() {
+    const RUNNING: &str = "may still be writing, because neither self-fencing nor the taint";
+    const LAGGING: &str = "the claim accepts 60 s of lost writes";
+    let check = |edit: &dyn Fn(&mut World), expect: &str| {
+        let mut world = fenced();
+        edit(&mut world);
+        let found = match &settle(&mut world)[..] {
+            [Step::Copy(job)] if job.source == Source::Standby(at(1000)) => "fails over".into(),
+            [Step::Report(_, text)] if text.contains(COMMAND) => text.clone(),
+            [] => "waits".into(),
+            other => panic!("{other:?}"),
+        };
+        assert!(found.contains(expect), "{found}");
     };
-    assert_eq!(check(Some(1060), Node::default()), "fails over");
-    assert!(check(None, Node::default()).contains("still answers"));
-    assert!(check(Some(1061), Node::default()).contains("may lack 61 s"));
-    assert!(check(Some(1000), Node { renewed: Some(at(1080)), ..Node::default() }).contains("may lack 80 s"));
-    assert_eq!(
-        check(Some(1000), Node { fences_after: Some(Duration::from_secs(20)), ..Node::default() }),
-        "[]"
-    );
+    let silent_since = |world: &mut World, second: Option<i64>| {
+        folder(world, &standby(world)).replication.silent_since = second.map(at);
+    };
+    let fence = |world: &mut World, after: u64, now: i64| {
+        node(world).fences_after = Some(Duration::from_secs(after));
+        world.now = at(now);
+    };
+    let taint = |world: &mut World, now: i64| {
+        world.pods[0].is_stateful = false;
+        node(world).is_out_of_service = true;
+        world.now = at(now);
+    };
+    check(&|_| {}, "fails over");
+    check(&|world| world.now = at(1041), "waits");
+    check(&|world| fence(world, 51, 9000), "fails over");
+    check(&|world| fence(world, 52, 9000), LAGGING);
+    check(&|world| silent_since(world, None), "still answers");
+    check(&|world| silent_since(world, Some(1061)), LAGGING);
+
+    check(&|world| node(world).fences_after = None, RUNNING);
+    check(&|world| node(world).renewed = Some(at(1030)), RUNNING);
+    check(&|world| world.pods.push(Pod { volumes: vec!["v".into()], ..Pod::default() }), RUNNING);
+    check(&|world| world.set_back = Some(at(1010)), RUNNING);
+    check(&|world| world.nodes.clear(), RUNNING);
+
+    check(&|world| taint(world, 1030), "fails over");
+    check(&|world| taint(world, 1060), "fails over");
+    check(&|world| taint(world, 1061), LAGGING);
+}
+
+#[test]
+fn a_renewal_of_the_old_nodes_lease_ends_a_failover() {
+    let mut world = fenced();
+    assert!(matches!(&settle(&mut world)[..], [Step::Copy(_)]));
+    world.now = at(1052);
+    node(&mut world).renewed = Some(at(1051));
+    settle(&mut world);
+    assert_eq!(world.volumes["v"].record.transition, None);
 }
 
 fn set_lag(world: &mut World, seconds: u64) {
@@ -207,7 +249,7 @@ fn a_missing_folder_waits_for_a_person_whatever_the_lag() {
 #[test]
 fn a_failover_that_no_setting_allows_is_given_up_until_a_pod_has_followed() {
     for is_promoted in [false, true] {
-        let mut world = after_outage(60, Site::Silent(at(1020)));
+        let mut world = fenced();
         let [Step::Copy(job)] = &settle(&mut world)[..] else { panic!("no failover has begun") };
         if is_promoted {
             world.outcomes.insert(job.clone(), Ok(()));
