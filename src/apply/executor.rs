@@ -14,9 +14,7 @@ use crate::{
     survey::{DNS_MARK, Site, Status, Survey, UPGRADE_MARK, Volume, query},
 };
 
-/// The lists of packages are updated only if they are too old for the dependencies. A new machine may still run apt.
-const INSTALL: &str = "export DEBIAN_FRONTEND=noninteractive; \
-    get() { apt-get --yes -o DPkg::Lock::Timeout=300 --allow-downgrades install $file; }; get || { apt-get update && get; }";
+const INSTALL: &str = include_str!("install.sh");
 /// The time for which a master that the quorum needs waits for another one's restart.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(60);
 

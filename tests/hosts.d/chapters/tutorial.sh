@@ -5,7 +5,7 @@
 . tests/hosts.d/traefik.sh
 
 export loop_devices=1
-with_packages btrfs-progs curl openssl restic sudo
+with_packages btrfs-progs busybox curl openssl restic sudo # Debian installs this BusyBox by default, and it must stay
 
 block() { # block NUMBER LANGUAGE: that block of the page, with this network's addresses and bucket, and without questions
     example tutorial "$@" | sed "s|YOUR_ID|backup|; s|YOUR_SECRET|$secret|; s|my-backups|backups|; s|^trireme apply|& --yes|
@@ -30,7 +30,7 @@ surroundings() {
         laptop ln -s /shared/trireme.deb && laptop touch session
 }
 
-created() { append 1 cluster.yaml && follow 1 && master_nodes h1 h2 h3; }
+created() { append 1 cluster.yaml && follow 1 && master_nodes h1 h2 h3 && on h1 dpkg --verify busybox; }
 deployed() { append 2 shop.yaml && follow 2; }
 published() { follow 3 && prints '^oars$' follow 4; }
 backed_up() { follow 5 && append 3 cluster.yaml && follow 6 && prints '\bverified' on h1 trireme volume backups orders; }
