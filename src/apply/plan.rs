@@ -70,9 +70,10 @@ pub(crate) fn plan<'a>(file: &ClusterFile, survey: &'a Survey) -> Result<Vec<Act
         return Err(problems);
     }
     let mut sites: Vec<&Site> = survey.hosts.iter().collect();
-    // Masters that are down come first, so that the others' restarts do not cost the quorum.
+    // Masters that are down or lag come first, so that the others' restarts do not cost the quorum.
     sites.sort_by_key(|site| {
-        (site.entry.role >= Role::Worker, survey.member(site).is_some_and(|one| one.ready), site.entry.role)
+        let health = survey.member(site).map(|one| (one.ready, one.is_reliable())).unwrap_or_default();
+        (site.entry.role >= Role::Worker, health, site.entry.role)
     });
     let (removed, staying): (Vec<&Site>, Vec<&Site>) =
         sites.into_iter().partition(|site| site.entry.role == Role::Removed);

@@ -7,7 +7,7 @@ use host_base::{Error, Result, printable};
 use host_config::{
     components, journal,
     last_known_good::{LastKnownGood, UNITS},
-    setup::{self, Setup, spares_master},
+    setup::{self, MAX_LAG_SECONDS, Setup, spares_master},
     sources::{CONFIG, Sources, set_keys},
     unfinished::Job,
 };
@@ -84,6 +84,14 @@ pub(crate) struct Member {
     pub(crate) address: String,
     pub(crate) role: components::Role,
     pub(crate) ready: bool,
+    /// Release 1.0 does not report it.
+    pub(crate) lag: Option<Lag>,
+}
+
+/// How far a master's store member is behind the leader.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Lag {
+    pub(crate) seconds: u64,
 }
 
 /// An item of `trireme volume list`.
@@ -137,7 +145,7 @@ impl Survey {
     pub(crate) fn lead(&self) -> Option<&Site> {
         let masters =
             self.hosts.iter().filter(|site| site.setup().is_some_and(|setup| setup.host.is_server()));
-        masters.min_by_key(|site| (site.entry.role, !self.member(site).is_some_and(|member| member.ready)))
+        masters.min_by_key(|site| (site.entry.role, !self.member(site).is_some_and(Member::is_reliable)))
     }
 
     /// A host as the cluster sees it.
@@ -171,18 +179,27 @@ impl Site {
     }
 }
 
+impl Member {
+    /// Whether it is ready, and its store member does not lag.
+    pub(crate) fn is_reliable(&self) -> bool {
+        self.ready && self.lag.as_ref().is_none_or(|lag| lag.seconds < MAX_LAG_SECONDS)
+    }
+}
+
 impl Status {
-    /// Fails with the reason if the quorum depends on this host because another master is down.
+    /// Fails with the reason if the quorum depends on this host because another master is down or lags.
     pub(crate) fn check_spared(&self, name: &str) -> std::result::Result<(), String> {
-        let masters = self.hosts.iter().filter(|host| host.role == components::Role::Master);
-        let (ready, down): (Vec<_>, Vec<_>) = masters.partition(|master| master.ready);
-        match down.first() {
+        let masters = || self.hosts.iter().filter(|host| host.role == components::Role::Master);
+        let (reliable, faulty): (Vec<_>, Vec<_>) =
+            masters().filter(|master| master.name != name).partition(|master| master.is_reliable());
+        match faulty.first() {
             Some(other)
-                if ready.iter().any(|one| one.name == name)
-                    && !spares_master(ready.len() - 1, ready.len() + down.len()) =>
+                if masters().any(|master| master.name == name && master.ready)
+                    && !spares_master(reliable.len(), masters().count()) =>
             {
+                let fault = if other.ready { "lags" } else { "is down" };
                 Err(format!(
-                    "the quorum needs it while {} is down: repair that master first, or remove it",
+                    "the quorum needs it while {} {fault}: repair that master first, or remove it",
                     other.name
                 ))
             }

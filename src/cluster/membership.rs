@@ -14,7 +14,7 @@ use host_base::{
     Error, Result,
     os::{address, files},
 };
-use host_config::{leaving::Departure, setup::Setup};
+use host_config::{components::Master, leaving::Departure, setup::Setup};
 use tokio::time::timeout;
 
 use crate::store_members::{self, StoreClient};
@@ -79,21 +79,24 @@ pub async fn leave(setup: &Setup) -> Result<Departure> {
     Ok(if removed? { Departure::Removed } else { Departure::Last })
 }
 
-/// Fails if the members that answer would be no majority without this master.
-pub async fn check_majority_remains(setup: &Setup, members: &[pb::Member]) -> Result<()> {
+/// Fails if the members that answer and are not `lagging` would be no majority without this master.
+pub async fn check_majority_remains(setup: &Setup, members: &[pb::Member], lagging: &[String]) -> Result<()> {
     let voters: Vec<pb::Member> = members.iter().filter(|member| !member.is_learner).cloned().collect();
     let mut others = store_members::to_masters(&voters);
     others.retain(|other| other.address != setup.host.address);
     let answers = join_all(others.iter().map(|other| status(setup, other.address))).await;
-    let silent = others.iter().zip(answers).filter(|(_, answer)| answer.is_none());
-    let silent: Vec<&str> = silent.map(|(other, _)| other.name.as_str()).collect();
-    if silent.is_empty() || silent.len() * 2 < others.len() {
+    let fault = |(other, answer): (&Master, Option<_>)| match answer {
+        None => Some(format!("{} does not answer", other.name)),
+        Some(_) => lagging.contains(&other.name).then(|| format!("{} lags", other.name)),
+    };
+    let faults: Vec<String> = others.iter().zip(answers).filter_map(fault).collect();
+    if faults.is_empty() || faults.len() * 2 < others.len() {
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "without this master the store would have no majority, because {} does not answer. Nothing was changed: bring \
-         that master back, or run trireme remove for it if it is lost",
-        silent.join(", ")
+        "without this master the store would have no majority, because {}. Nothing was changed: repair \
+         that master, or run trireme remove for it if it is lost",
+        faults.join(", and ")
     )))
 }
 

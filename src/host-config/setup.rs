@@ -14,6 +14,9 @@ use crate::{
 
 pub const FILE: &str = "/etc/trireme/host.json";
 
+/// The seconds of lag from which the quorum cannot rely on a store member. The alert has the same.
+pub const MAX_LAG_SECONDS: u64 = 10;
+
 /// Whether a master can restart while `ready_others` work. With one or two masters, none keeps the quorum.
 pub fn spares_master(ready_others: usize, masters: usize) -> bool {
     ready_others > masters / 2 || ready_others + 1 >= masters

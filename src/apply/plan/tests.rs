@@ -1,11 +1,11 @@
 //! Files and surveys, with their plans. The host `hN` has the address 10.0.0.N.
 
-use host_config::components::{Cluster, Master};
+use host_config::components::{self, Cluster, Master};
 
 use super::*;
 use crate::{
     package::Package,
-    survey::{Facts, Volume},
+    survey::{Facts, Lag, Status, Volume},
 };
 
 const THREE: &str = "master master master";
@@ -41,6 +41,7 @@ fn outcome(now: &str, roles: &str, options: &str, edit: impl FnOnce(&mut Survey)
                 address: host.address.to_string(),
                 role: host.role,
                 ready: true,
+                lag: None,
             });
             facts = Facts {
                 version: "2".into(),
@@ -106,6 +107,31 @@ fn an_upgrade_begins_with_the_master_that_is_down() {
 }
 
 #[test]
+fn an_upgrade_begins_with_the_master_that_lags() {
+    let edit = |survey: &mut Survey| {
+        survey.hosts.iter_mut().for_each(|site| site.facts.version = "1".into());
+        survey.status.hosts[1].lag = Some(Lag { seconds: 10 });
+    };
+    assert!(outcome(THREE, THREE, "", edit).starts_with("restart h2 with 2; restart h1 with 2"));
+}
+
+#[test]
+fn the_quorum_does_not_rely_on_a_member_that_lags() {
+    let is_spared = |lags: &[u64]| {
+        let hosts = lags.iter().zip(1..).map(|(seconds, n)| {
+            json!({"name": format!("h{n}"), "address": "", "role": components::Role::Master, "ready": true,
+                "lag": {"entries": 1, "seconds": seconds}})
+        });
+        let status: Status =
+            serde_json::from_value(json!({"endpoint": "", "hosts": Vec::from_iter(hosts)})).unwrap();
+        status.check_spared("h1").is_ok()
+    };
+    assert!(is_spared(&[0, 9, 9]) && !is_spared(&[0, 10, 0]));
+    assert!(is_spared(&[10, 0, 0]) && !is_spared(&[10, 10, 0]));
+    assert!(is_spared(&[0, 10, 0, 0, 0]) && !is_spared(&[0, 10, 10, 0, 0]));
+}
+
+#[test]
 fn a_working_master_leaves_after_its_replacement_has_joined_and_a_lost_one_before() {
     let roles = "removed master master master";
     assert!(outcome(THREE, roles, "", |_| {}).contains("join h4 as master; drain h1"));
@@ -128,6 +154,11 @@ fn causes_are_named() {
     };
     let two = "master master removed";
     check(two, |all| all.status.hosts[1].ready = false, "the quorum needs it while h2 is down");
+    check(
+        two,
+        |all| all.status.hosts[1].lag = Some(Lag { seconds: 10 }),
+        "the quorum needs it while h2 lags",
+    );
     check(
         two,
         |all| all.volumes.push(Volume { claim: "a/b".into(), node: "h3".into(), status: "Bound".into() }),

@@ -25,7 +25,7 @@ use volume_manager::departure;
 use crate::{
     commands::{clean, reset},
     launch::own_address,
-    takeover,
+    status, takeover,
 };
 
 /// The flags of `trireme leave`.
@@ -132,7 +132,7 @@ async fn check_may_leave(setup: &Setup) -> Result<bool> {
             "all hosts reach the cluster at {endpoint}, which is on this master, so this master cannot leave"
         )));
     }
-    membership::check_majority_remains(setup, &members).await?;
+    membership::check_majority_remains(setup, &members, &status::lagging_masters(setup).await).await?;
     let all: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
     let dependents = takeover::dependents(&connect(&config.join("admin.conf")).await?, &all).await?;
     let problems = dependents.iter().filter(|dependent| dependent.master == own);

@@ -4,6 +4,7 @@
 //! - Nothing is changed until every host has been reached, or left out because it is off.
 //! - The next host is changed only when all hosts that were ready at the start are ready again, and the
 //!   previous host's kubelet has renewed its Lease.
+//! - A ready master is changed only while the quorum can spare it.
 //! - A run begins only after the commands of an interrupted run have ended on all hosts, so two hosts never
 //!   restart at once.
 
@@ -53,6 +54,8 @@ pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) role: Role,
     pub(crate) is_ready: bool,
+    /// Whether its store member lagged at the beginning.
+    lags: bool,
     /// Whether it runs a kubelet.
     is_node: bool,
     /// Whether it runs the same release as this program.
@@ -69,6 +72,7 @@ impl Target {
             name: setup.host.name.clone(),
             role: setup.host.role,
             is_ready: true,
+            lags: false,
             is_node: setup.host.is_node(),
             is_current: true,
             address: None,
@@ -166,6 +170,17 @@ impl Rollout {
                     turns::take(&connect_locally(host).await?, &host.name, progress, |_| false).await
                 };
                 warn(handle.block_on(take));
+                if target.role == Role::Master && target.is_ready {
+                    let is_spared = async || {
+                        status::check_spared(&self.setup, &target.name).await.map_err(|why| why.to_string())
+                    };
+                    handle.block_on(wait(
+                        "the other masters",
+                        "this host was not changed",
+                        progress,
+                        is_spared,
+                    ))?;
+                }
                 work(target)?;
                 // This release has waited for the heartbeat itself. Earlier ones report success while the kubelet is dead.
                 let has_waited = self.restarts_kubelets && target.is_current;
@@ -193,12 +208,11 @@ impl Rollout {
     }
 }
 
-/// The sort key that decides the order in which hosts are changed. Masters that are down come before those
-/// that are up. The rolling change stops unless they become ready, so restarting a healthy master never costs
-/// the store its quorum.
-fn rollout_order(role: Role, is_own: bool, is_ready: bool) -> (bool, bool, bool) {
-    let is_worker = role == Role::Worker;
-    (is_worker, is_ready != is_worker, is_own)
+/// The sort key that decides the order in which hosts are changed. Masters that are down or lag come first, because the
+/// change may repair them, and the quorum needs the others until then.
+fn rollout_order(target: &Target) -> (bool, bool, bool, bool) {
+    let is_worker = target.role == Role::Worker;
+    (is_worker, target.is_ready != is_worker, !target.lags, target.address.is_none())
 }
 
 async fn wait_for_hosts(setup: &Setup) -> Result<Vec<HostReport>> {
@@ -252,13 +266,14 @@ fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
             name: host.name.clone(),
             role: host.role,
             is_ready: host.ready,
+            lags: host.lags(),
             is_node: host.node.is_some(),
             is_current: host.version.as_deref() == Some(serve::version::git_version()),
             address,
         })
     };
     let mut targets = hosts.iter().map(target).collect::<Result<Vec<_>>>()?;
-    targets.sort_by_key(|target| rollout_order(target.role, target.address.is_none(), target.is_ready));
+    targets.sort_by_key(rollout_order);
     Ok(targets)
 }
 
@@ -327,14 +342,18 @@ mod tests {
     }
 
     #[test]
-    fn a_master_that_is_down_comes_first() {
-        let order = [
-            rollout_order(Role::Master, false, false),
-            rollout_order(Role::Master, false, true),
-            rollout_order(Role::Master, true, true),
-            rollout_order(Role::Worker, false, true),
-            rollout_order(Role::Worker, false, false),
+    fn a_master_that_is_down_or_lags_comes_first() {
+        let own = || Target::local(&Setup::example(Role::Master));
+        let other = || Target { address: Some([10, 0, 0, 2].into()), ..own() };
+        let targets = [
+            Target { is_ready: false, ..other() },
+            Target { lags: true, ..own() },
+            other(),
+            own(),
+            Target { role: Role::Worker, ..other() },
+            Target { role: Role::Worker, is_ready: false, ..other() },
         ];
+        let order = targets.each_ref().map(rollout_order);
         assert!(order.is_sorted_by(|one, next| one < next), "{order:?}");
     }
 }

@@ -54,6 +54,11 @@ pub(crate) async fn ready_masters_except(setup: &Setup, name: &str) -> usize {
     hosts.iter().filter(|host| host.ready && !host.lags() && host.name != name).count()
 }
 
+/// The names of the masters whose store members lag.
+pub(crate) async fn lagging_masters(setup: &Setup) -> Vec<String> {
+    Box::pin(masters(setup)).await.hosts.into_iter().filter(HostReport::lags).map(|host| host.name).collect()
+}
+
 /// Fails if the quorum depends on this master because another is down or lags.
 pub(crate) async fn check_spared(setup: &Setup, name: &str) -> Result<()> {
     if spares_master(ready_masters_except(setup, name).await, setup.cluster.masters.len()) {

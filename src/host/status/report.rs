@@ -2,14 +2,11 @@
 
 use std::fmt;
 
-use host_config::components::Role;
+use host_config::{components::Role, setup::MAX_LAG_SECONDS};
 use jiff::Timestamp;
 use serde::Serialize;
 
 use super::history::{Finding, History};
-
-/// The seconds from which a member's lag is a problem. The alert has the same.
-const MAX_LAG_SECONDS: u64 = 10;
 
 /// The state of a cluster.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -98,7 +95,7 @@ pub(crate) struct HostReport {
 
 impl HostReport {
     /// Whether its store member is so far behind that writes would stop if the quorum needed it.
-    pub(super) fn lags(&self) -> bool {
+    pub(crate) fn lags(&self) -> bool {
         self.lag.is_some_and(|lag| lag.seconds >= MAX_LAG_SECONDS)
     }
 }

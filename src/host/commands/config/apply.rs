@@ -100,7 +100,7 @@ async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgre
     let masters = setup.cluster.masters.len();
     if masters > 2 && !spares_master(status::ready_masters_except(setup, &setup.host.name).await, masters) {
         progress.note(
-            "warning: another master is not ready, so the store may have no quorum while this one restarts",
+            "warning: another master is down or lags, so the store may have no quorum while this one restarts",
         );
     }
     Ok(())
