@@ -35,13 +35,28 @@ faults() { # the folder of h2's backups is read-only, the volumes' password is w
 lose_password() { on "$1" tee /root/password <<<wrong; }
 fires() { until_true 150 prints "${2:-.}" query "ALERTS{alertname='Trireme$1', alertstate='firing'}"; } # fires ALERT [PATTERN]
 
-quota_fires() { # at 80 %, and not before. The series are made up, because the real data would take gigabytes
-    echo "{rule_files: [rules.yaml], tests: [{interval: 1m, input_series: [{series: etcd_server_quota_backend_bytes, values: 100 100},
-        {series: etcd_mvcc_db_total_size_in_use_in_bytes, values: 79 80}], promql_expr_test: [
-        {expr: 'count(ALERTS{alertname=\"TriremeQuotaNearlyUsed\"})', eval_time: 0m, exp_samples: []},
-        {expr: 'count(ALERTS{alertname=\"TriremeQuotaNearlyUsed\"})', eval_time: 1m, exp_samples: [{value: 1}]}]}]}" >"$work/quota.yaml" &&
-        promtool test rules "$work/quota.yaml"
+large_write() { # through h1, whose member does not lag
+    head -c 400000 /dev/urandom | writes h1 --server "https://${address[h1]}:6443" --from-file data=/dev/stdin
 }
+
+uses_most() { json 'all(host["space"]["usedBytes"] > host["space"]["quotaBytes"] * 0.8 for host in it["hosts"])' on h1 trireme status -o json; }
+fill() { large_write && uses_most; }
+ends() { until_true 60 prints_no . query "ALERTS{alertname='Trireme$1'}"; } # ends ALERT
+
+quota_fires() {
+    until_true 90 fill && fires QuotaNearlyUsed && doctor_says "quota" && k delete configmaps --all && ends QuotaNearlyUsed
+}
+
+follower() { on h1 trireme status | awk '/ follower / && $1 != "h1" { print $1; exit }'; }
+
+member_lags() { # large packets are lost on the way to its member, and heartbeats are not
+    slow=$(follower) && on "$slow" nft "add table inet lost; add chain inet lost input { type filter hook input priority -10; };" \
+        "add rule inet lost input tcp dport 2380 meta length gt 1000 drop" &&
+        large_write && fires MemberLags "name=\"$slow\"" && doctor_says "$slow: its store member lags"
+}
+
+caught_up() { on "$slow" nft delete table inet lost && ends MemberLags; }
+small_quota() { set_key "$1" store-arg '[--quota-backend-bytes=8388608]'; }
 
 has_panels() {
     local all expression
@@ -54,6 +69,7 @@ options+=(--backup-interval 20s)
 hosts h1 h2 h3
 step "an S3 server" start_bucket
 step "its credentials" each prepare_host h1 h2 h3
+step "a quota of 8 MiB" each small_quota h1 h2 h3
 step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint "${options[@]}"
 for host in h2 h3; do step "$host: trireme join --master" join_node $host $(on h1 trireme token create --master) "${options[@]}"; done
 step "a claim with a verified backup" backed_up
@@ -64,6 +80,9 @@ step "the claim's backup is not damaged" prints default/db query 'trireme_volume
 step "status has each member's lag and space" json 'all(host["lag"]["seconds"] < 10 and host["space"]["usedBytes"] > 0 for host in it["hosts"])' \
     on h1 trireme status -o json
 step "TriremeQuotaNearlyUsed" quota_fires
+step "TriremeMemberLags, of a member that answers" member_lags
+step "meanwhile no other master leaves" refused "because $slow lags" on h1 trireme leave --yes
+step "the member catches up, and the alert ends" caught_up
 step "four faults" faults
 step "TriremeProblem" fires Problem 'at="h3"'
 step "TriremeMemberDown" fires MemberDown
