@@ -50,6 +50,14 @@ protection() { k get pvc "$1" --output 'jsonpath={range .status.conditions[?(@.t
 events() { k get events --field-selector "involvedObject.name=$1,reason=$2" --output 'jsonpath={range .items[*]}{.message}{"\n"}{end}'; } # events OBJECT REASON
 is_unprotected() { until_true 60 prints "^False .*$2" protection "$1"; } # is_unprotected CLAIM REASON
 
+promise_of() { k --namespace kube-node-lease get lease "$1" --output 'jsonpath={.metadata.annotations}'; } # promise_of HOST
+
+start_fencing() { # start_fencing HOST
+    set_key "$1" kubelet-arg '[--self-fence-after=20s]' && on "$1" trireme config apply && until_true 60 prints self-fence promise_of "$1"
+}
+
+stop_fencing() { set_key "$1" kubelet-arg '[]' && on "$1" trireme config apply && until_true 60 prints_no self-fence promise_of "$1"; }
+
 plain_class() {
     apply <<<'{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: plain}, provisioner: trireme.io/local,
         volumeBindingMode: WaitForFirstConsumer, parameters: {type: directory}}'

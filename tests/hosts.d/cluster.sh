@@ -177,6 +177,10 @@ set_key() { # set_key HOST KEY VALUE, in config.yaml
     on "$1" sh -ec 'mkdir -p /etc/trireme; touch $0; sed -i "/^$1:/d" $0; echo "$1: $2" >>$0; sync $0' /etc/trireme/config.yaml "$2" "$3"
 }
 
+# The taint by which an operator states that a machine is off. The API may be failing over meanwhile.
+out_of_service() { until_true 30 k taint --overwrite node "$1" node.kubernetes.io/out-of-service:NoExecute; } # out_of_service HOST
+in_service() { k taint node "$1" node.kubernetes.io/out-of-service-; }                                        # in_service HOST
+
 state_of() { # state_of HOST: its files and settings, and the starts of its units
     on "$1" sh -c 'find /etc /var/lib/trireme/config/applied.json -type f -printf "%p %T@\n" | sort | sha256sum; sysctl net.ipv4.ip_forward
         trireme config show --output json | grep generation; systemctl show --property MainPID trireme kubelet'

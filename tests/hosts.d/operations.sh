@@ -136,7 +136,7 @@ move_volume() { # the writer prints each line that it has synced
     trireme volume move --yes --node "${cluster[volume]}" data-writer-0 && wait $! && written=$(tail -1 "$work/written")
 }
 
-# The keeper is a second writer. Its volume has a standby and accepts a lag, so many operations change its node.
+# The keeper is a second writer. Its volume has a standby and accepts a lag, and many operations change its node.
 keeper_node() { k get pod keeper-0 --output 'jsonpath={.spec.nodeName}'; }
 keeper_left() { until_true 120 differs_from "$1" keeper_node && running keeper-0; } # keeper_left HOST
 
@@ -158,7 +158,13 @@ drain_node() { # drain_node HOST
 
 fail_over() { # fail_over HOST
     observer=$(masters | except "$1" | sed -n 1p)
-    place_keeper "$1" && lose_power "$1" && keeper_left "$1" && boot "$1"
+    place_keeper "$1" && lose_power "$1" && out_of_service "$1" && keeper_left "$1" && in_service "$1" && boot "$1"
+}
+
+follow_removal() { # a person decides if the keeper's volume is on a host that has been removed
+    local home
+    home=$(trireme volume list | awk '$1 == "default/data-keeper-0" && $3 != "Released" { print $2 }') &&
+        { [[ $(nodes) = *$home* ]] || until_true 90 trireme volume failover --yes data-keeper-0; }
 }
 
 power_cut() { written=$(k logs --tail 1 writer-0) && each lose_power "$@" && each boot "$@"; } # power_cut HOST…

@@ -1,4 +1,4 @@
-# A master's leave and a recovery are killed at each step; the masters that the recovery has given up come back.
+# A master's leave and a recovery are killed at each step; the masters that the recovery has given up come back. A damaged log is no obstacle.
 
 . tests/hosts.d/cluster.sh
 
@@ -20,6 +20,11 @@ bound() { # bound NODE: creates a pod there that no taint evicts
 needed_master_stays() {
     on h2 systemctl stop trireme && refused "h2 does not answer" on h3 trireme leave --force &&
         prints_no SchedulingDisabled k get node h3 && on h2 systemctl start trireme
+}
+
+damaged_log() { # damaged_log HOST: the second half of each of its files is overwritten
+    on "$1" sh -ec 'systemctl stop trireme; cd /var/lib/trireme/store/member/log; ls -l
+        for file in *; do dd if=/dev/urandom of=$file bs=1 seek=$(($(stat -c %s $file) / 2)) count=4096 conv=notrunc status=none; done'
 }
 
 hosts h1 h2 h3
@@ -49,3 +54,8 @@ step "a reset there sets the later writes aside" eval 'on h2 trireme reset --for
     on h2 sh -c "ls /var/lib/trireme-set-aside/*-reset/store/member/identity"'
 step "the other one is removed, and its pod at once" eval 'bound h3 && until_true 60 on h1 trireme remove h3 && master_nodes h1 &&
     refused "not found" k get pod bound'
+step "h2 joins again" eval 'join_node h2 $(on h1 trireme token create --master) && k create configmap after'
+step "h2 is lost, and the log of h1 is damaged" eval 'lose_power h2 && damaged_log h1'
+step "h1 cannot repair itself" eval 'on h1 systemctl start --no-block trireme && until_true 30 prints "damaged" on h1 journalctl -b -u trireme'
+step "trireme recover continues from its state" eval 'on h1 trireme recover --yes && k get configmap before after && writes h1'
+step "its store outlasts a power cut" eval 'crash h1 && boot h1 && until_true 60 writes h1 --request-timeout=2s && k get configmap after'

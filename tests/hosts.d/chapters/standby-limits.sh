@@ -159,7 +159,8 @@ restored() { # h2 becomes the best place again. The comparison fails for as long
 web_runs_on() { until_true 120 gives "$1 $1" placed && matches in_volume web "$listing"; }
 
 failed_over() { # the claim busy has its lag already, and fails over too
-    set_on web standby-max-lag=1m && k rollout restart deployment web && rolled_out && catches_up web h3 && lose_power h2 && web_runs_on h3
+    set_on web standby-max-lag=1m && k rollout restart deployment web && rolled_out && catches_up web h3 && lose_power h2 &&
+        out_of_service h2 && web_runs_on h3 && in_service h2
 }
 
 has_no_standby() { until_true 60 absent "$1" "$volumes/$2-*/standby.json"; } # has_no_standby HOST VOLUME

@@ -124,7 +124,8 @@ lagging() { # a nested subvolume ends the cycles
     local from begun=$EPOCHREALTIME
     from=$(node_of db) && k annotate --overwrite pvc db trireme.io/standby-max-lag=15s && inside db btrfs subvolume create /mnt/nested &&
         is_unprotected db "contains the Btrfs subvolume" && doctor_says "default/db is unprotected" && sleep 25 && goes_on && lose_power "$from" &&
-        echo "$((${begun%.*} - 15)) $EPOCHREALTIME" >>"$work/losses" && until_true 90 prints "the claim accepts 15 s" events db VolumeUnavailable &&
+        echo "$((${begun%.*} - 15)) $EPOCHREALTIME" >>"$work/losses" && out_of_service "$from" &&
+        until_true 90 prints "the claim accepts 15 s" events db VolumeUnavailable && in_service "$from" &&
         prints "its standby's data of" volume failover db --yes && runs_on "$(other "$from")" && has_returned "$from"
 }
 
@@ -172,8 +173,10 @@ step "the standby refuses all but its volume's node" admits_only_its_node
 step "a volume whose node is up does not fail over" refused "run trireme volume move" volume failover db --yes
 for number in $(seq "${TRIREME_DRAINS:-20}"); do step "drain $number" drained; done
 step "the claims accept the loss of a minute's writes" k annotate pvc db data log trireme.io/standby-max-lag=1m
+step "their nodes fence themselves" eval 'start_fencing h2 && start_fencing h3 && are_protected'
 for number in $(seq "${TRIREME_CUTS:-50}"); do step "power cut $number" unplugged; done
 ! wants hurry || step "a node is turned off right after its drain" drained_and_unplugged
+step "the nodes no longer fence themselves" eval 'stop_fencing h2 && stop_fencing h3 && are_protected'
 ! wants masters || step "an outage of the masters stops neither the pod nor its standby" without_masters
 ! wants lag || step "beyond the accepted lag, a person decides" lagging
 ! wants kubelet || step "a machine that still answers keeps its volumes" without_kubelet

@@ -70,7 +70,7 @@ application() {
 writer() { # writer NAME HOST HAS-STANDBY: it appends a numbered, random line to its volume twice a second
     sed "s/NAME/$1/g; s/HOST/$2/; s/STANDBY/$3/" <<'END' | apply
 {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: NAME}, spec: {selector: {matchLabels: {app: NAME}},
-  volumeClaimTemplates: [{metadata: {name: data, annotations: {trireme.io/standby: 'STANDBY', trireme.io/standby-max-lag: 1m}},
+  volumeClaimTemplates: [{metadata: {name: data, annotations: {trireme.io/standby: 'STANDBY', trireme.io/standby-max-lag: 5m}},
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 64Mi}}}}],
   template: {metadata: {labels: {app: NAME}}, spec: {terminationGracePeriodSeconds: 1,
     affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [
@@ -114,7 +114,7 @@ stays_on_0_x() { [ -n "${TRIREME_RELEASE:-}" ] && previous_is_0_x; } # without s
 
 keeps_standby() {
     if stays_on_0_x; then return 0; fi
-    until_true 120 line_after keeper-0 "$kept" && kept=$(line_after keeper-0 "$kept") &&
+    follow_removal && until_true 120 line_after keeper-0 "$kept" && kept=$(line_after keeper-0 "$kept") &&
         { has_one_node || until_true 120 standby_reaches "$EPOCHREALTIME"; }
 }
 
