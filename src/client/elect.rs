@@ -224,6 +224,7 @@ impl Candidate {
             Some(_) => self.api.replace(&self.config.name, &post, &lease).await?,
             None => self.api.create(&post, &lease).await?,
         };
+        self.record(sent.elapsed());
         Ok(self.held(lease, sent, term))
     }
 

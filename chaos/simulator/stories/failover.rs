@@ -148,3 +148,24 @@ fn a_standby_whose_watch_lags_knows_the_last_binding_when_it_leads() {
         assert_eq!(waiting["status"]["conditions"][0]["reason"], "Unschedulable");
     });
 }
+
+#[test]
+fn a_leader_that_is_elected_while_syncs_take_two_seconds_stays() {
+    replicated().play(async |story| {
+        let (cluster, first) = (&story.cluster, story.leader().await);
+        cluster
+            .script
+            .masters()
+            .for_each(|master| cluster.machine(master).disk().set_latency(Duration::from_secs(2)));
+        cluster.power_off(first);
+        let lease_after = async |seconds| {
+            sleep(Duration::from_secs(seconds)).await;
+            story.api.close();
+            story.get(&format!("{SCHEDULER_LEASE}?resourceVersion=0")).await["spec"].clone()
+        };
+        let (elected, later) = (lease_after(60).await, lease_after(45).await);
+        assert!(!elected["holderIdentity"].as_str().unwrap().starts_with(&first.name), "{elected}");
+        assert_eq!(elected["acquireTime"], later["acquireTime"]);
+        assert_ne!(elected["renewTime"], later["renewTime"]);
+    });
+}

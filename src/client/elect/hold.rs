@@ -90,7 +90,7 @@ enum Outcome {
 }
 
 impl Candidate {
-    fn record(&self, took: Duration) {
+    pub(super) fn record(&self, took: Duration) {
         // The cap keeps one long outage from extending the Lease for minutes.
         let took = took.min(self.config.renew);
         self.latency.lock().record(took, Instant::now());
@@ -107,8 +107,13 @@ impl Candidate {
     pub(super) fn held(&self, lease: Lease, sent: Instant, term: Duration) -> Held {
         let margin = self.config.lease.saturating_sub(self.config.renew);
         let pause = self.config.retry.mul_f64(term.div_duration_f64(self.config.lease));
-        let shortest = if is_fenced(&lease) { MIN_FENCED_HOLD } else { Duration::ZERO };
-        Held { lease, until: sent + term.saturating_sub(margin).max(shortest), next: sent + pause }
+        // A fenced holder may outstay its term. After a slow response it must, to see the next one.
+        let hold = if is_fenced(&lease) {
+            self.term().max(term).saturating_sub(margin).max(MIN_FENCED_HOLD)
+        } else {
+            term.saturating_sub(margin)
+        };
+        Held { lease, until: sent + hold, next: sent + pause }
     }
 
     /// Renews the Lease until it is lost, or no renewal has succeeded in time.
