@@ -7,6 +7,7 @@ mod load;
 mod network;
 mod operations;
 mod processes;
+mod wire;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +22,7 @@ use crate::runner::testbed::{Testbed, flatten};
 use crate::script::Cluster;
 use crate::workloads::goals::GoalResult;
 use crate::{Error, Result};
+pub(crate) use wire::Wire;
 
 /// One fault while it is being injected.
 pub(crate) struct Injection<'a> {
@@ -92,6 +94,8 @@ fn inject(testbed: &Arc<Testbed>, step: &Step, victims: &[Host], await_failover:
         Action::SlowSyncs
         | Action::Distance
         | Action::LoseLargePackets
+        | Action::HangDisk
+        | Action::SetBackDisk
         | Action::CrashAtRequest(_)
         | Action::LagInformers
         | Action::LoseAnswers

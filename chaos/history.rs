@@ -99,6 +99,9 @@ pub(crate) struct Setup {
     /// The optional workloads that were drawn; `None` for all.
     pub(crate) workloads: Option<Vec<String>>,
     pub(crate) hosts: Vec<String>,
+    /// The time that distant masters and slow disks may add to a recovery.
+    #[serde(default)]
+    pub(crate) slowness: Time,
 }
 
 impl Setup {

@@ -13,6 +13,7 @@ mod facts;
 mod limits;
 mod linearizable;
 mod lists;
+mod majority;
 mod nodes;
 mod restores;
 mod revisions;
@@ -64,13 +65,14 @@ impl Rule {
 
 /// All rules, in the order of the report.
 #[rustfmt::skip]
-pub(crate) static RULES: [Rule; 22] = [
+pub(crate) static RULES: [Rule; 23] = [
     Rule::new("durable", durable::check, "No acknowledged write is lost."),
     Rule::new("linearizable", linearizable::check, "Each read and write takes effect at one moment between its request and its response."),
     Rule::new("monotonic-versions", revisions::check, "Resource versions never decrease, and no two writes share one."),
     Rule::new("complete-lists", lists::check, "Each list, cached or not, is a complete snapshot at its resource version."),
     Rule::new("watch-replay", watches::check, "A watch delivers every change exactly once and in order."),
     Rule::new("current-cache", caches::check, "The cache of a ready API server has every write that was acknowledged 20 s ago.").only_trireme(),
+    Rule::new("majority-serves", majority::check, "Writes succeed again within 15 s, while a majority of the masters has no fault.").only_trireme(),
     Rule::new("fencing", cluster::fencing, "No write of a deposed leader is accepted.").only_trireme(),
     Rule::new("never-two", cluster::never_two, "At most one container runs for each ordinal of a StatefulSet."),
     Rule::new("unique-assignment", cluster::unique_assignment, "No address, port, volume or device has two holders, and no pod is bound to two nodes."),

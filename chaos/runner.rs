@@ -18,8 +18,10 @@ use std::time::Duration;
 use sandbox::{
     CONTROL_PLANE, ChaosConfig, Options, PodNetwork, Sandbox, Spec, Steps, Upstream, interrupt, power,
 };
+use simulation::conditions::Conditions;
 use tokio_util::sync::CancellationToken;
 
+use crate::faults::Wire;
 use crate::history::{Goal, LeaderRole, Panic, Recorder, Setup};
 use crate::plan::Plan;
 use crate::report::HISTORIES;
@@ -45,6 +47,8 @@ pub struct Run {
     pub masters: u8,
     /// The number of workers. With 0, the masters run the pods.
     pub workers: u8,
+    /// The round trip between two masters.
+    pub distance: Duration,
     /// The kind of pod network.
     pub network: PodNetwork,
     /// The binary under test.
@@ -148,9 +152,11 @@ impl Run {
                 && self.flags.iter().any(|(_, flag)| flag.starts_with("--self-fence-after")),
             patience: self.recovery_timeout,
             pace: 1,
+            conditions: Conditions { round_trip: self.distance, ..Conditions::default() },
             is_quiet: false,
         };
         let testbed = Arc::new(Testbed::new(sandbox, recorder.clone(), settings)?);
+        let _wires = self.spread_masters(&testbed)?;
         let has_pool = !is_upstream && self.accepts(&["kube-proxy", "--probe-nodes"])?;
         let deployed = steps.step("applications", |_| testbed.deploy(has_pool));
         let done = deployed.and_then(|()| {
@@ -171,6 +177,12 @@ impl Run {
                 .for_each(|text| recorder.record(Panic { at, log: log.clone(), text }));
         }
         done.and(recorder.close())
+    }
+
+    /// Moves each master away from the switch. A round trip between two crosses both wires twice.
+    fn spread_masters(&self, testbed: &Testbed) -> Result<Vec<Wire>> {
+        let masters = testbed.script.masters().filter(|_| !self.distance.is_zero());
+        masters.map(|master| Wire::extend(&testbed.sandbox.layout, master, self.distance / 4)).collect()
     }
 
     fn run_plan(&self, testbed: &Arc<Testbed>, steps: &Steps, has_pool: bool) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use sandbox::{Host, Role, error_chain, interrupt};
+use simulation::conditions::Conditions;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{Check, Failover, Fault, Goal, LeaderRole, Record, Recorder, Setup, seconds};
@@ -53,6 +54,8 @@ pub(crate) struct Settings {
     pub(crate) patience: Duration,
     /// The factor by which the clients and probes pause longer than on a sandbox.
     pub(crate) pace: u32,
+    /// The lasting conditions of the masters, and the size of the clients' objects.
+    pub(crate) conditions: Conditions,
     /// Whether progress lines are left out.
     pub(crate) is_quiet: bool,
 }
@@ -129,6 +132,7 @@ impl Script {
             planned: plan.steps(),
             workloads: plan.workloads.as_ref().map(|names| names.iter().copied().map(String::from).collect()),
             hosts: self.hosts.iter().map(|host| host.name.clone()).collect(),
+            slowness: self.settings.conditions.allow(Duration::ZERO).as_micros() as u64,
             ..setup
         }));
         self.workloads.start(self.settings.pace, plan.workloads.as_deref());

@@ -31,6 +31,7 @@ use clap::{Args, value_parser};
 use sandbox::layout::Layout;
 use sandbox::{ChaosConfig, Spec, component};
 use serde::{Deserialize, Serialize};
+use simulation::conditions::{Conditions, Extremes};
 
 use crate::history::{Goal, Panic, Recorder, Setup};
 use crate::plan::{CONTROL_PLANE, EVERYTHING, Plan, Selection, Stage, parse_minutes};
@@ -44,6 +45,9 @@ use cluster::Cluster;
 const PATIENCE: Duration = Duration::from_secs(75);
 const WORKERS: u8 = 2;
 const DEFAULT_PACE: u32 = 8;
+const DEFAULT_SLOWNESS: u64 = 300;
+/// The narrowest link between masters. The workloads write about a fifth of it.
+const MIN_MEGABITS: u64 = 5;
 /// The file of a seed's [`Trace`].
 const TRACE_FILE: &str = "trace.json";
 
@@ -80,6 +84,10 @@ pub struct Options {
     /// as there, and a seed takes longer.
     #[arg(long, default_value_t = DEFAULT_PACE, value_parser = value_parser!(u32).range(1..=20))]
     pace: u32,
+    /// The longest round trip between masters, and the longest sync, that a seed may draw. It also draws their
+    /// bandwidth and the size of objects. With 0, all seeds have a fast network and fast disks.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = DEFAULT_SLOWNESS, value_parser = value_parser!(u64).range(..=10_000))]
+    slowness: u64,
     /// The number of masters [default: 5 for every fifth seed, otherwise 3].
     #[arg(long, value_parser = value_parser!(u8).range(1..=9))]
     masters: Option<u8>,
@@ -147,6 +155,12 @@ impl Options {
         Ok(plan)
     }
 
+    fn conditions(&self, seed: u64) -> Conditions {
+        let extremes =
+            Extremes { round_trip_millis: self.slowness, sync_millis: self.slowness, megabits: MIN_MEGABITS };
+        if self.slowness == 0 { Conditions::default() } else { Conditions::draw(seed, extremes) }
+    }
+
     /// The hosts of a plan, whose files lie in `folder`.
     fn layout(&self, plan: &Plan, folder: &Path) -> Result<Layout> {
         let masters = self.masters.unwrap_or(if plan.seed % 5 == 4 { 5 } else { 3 });
@@ -177,6 +191,7 @@ impl Options {
             self.dense.then(|| "--dense".into()),
             (self.minutes != 1.0).then(|| format!("--minutes={}", self.minutes)),
             (self.pace != DEFAULT_PACE).then(|| format!("--pace={}", self.pace)),
+            (self.slowness != DEFAULT_SLOWNESS).then(|| format!("--slowness={}", self.slowness)),
             self.masters.map(|count| format!("--masters={count}")),
             self.separate_processes.map(|value| format!("--separate-processes={value}")),
             (!only.is_empty()).then(|| format!("--only={}", only.join(","))),
@@ -201,10 +216,15 @@ impl Options {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let setup =
             Setup { system: "Simulated Trireme".into(), command: self.command(seed), ..Setup::default() };
+        let conditions = self.conditions(seed);
+        if !self.quiet {
+            host_base::print(&format!("Conditions: {conditions}\n"))?;
+        }
         let settings = Settings {
             await_failover: false,
             await_fencing: false,
-            patience: PATIENCE,
+            patience: conditions.allow(PATIENCE),
+            conditions,
             pace: self.pace,
             is_quiet: self.quiet,
         };

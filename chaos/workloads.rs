@@ -119,14 +119,16 @@ struct Tasks {
 }
 
 impl Workloads {
-    /// Prepares the clients, which will run on `runtime`. No workload runs yet.
+    /// Prepares the clients, which will run on `runtime` and add `padding` bytes to each key. No workload runs yet.
     pub(crate) async fn new(
         hosts: Vec<Host>,
         kubeconfig: &Path,
         runtime: Handle,
         recorder: Arc<Recorder>,
+        padding: usize,
     ) -> Result<Self> {
-        let shared = Arc::new(Shared::new(hosts, api::connector(kubeconfig).await?, runtime, recorder));
+        let shared =
+            Arc::new(Shared::new(hosts, api::connector(kubeconfig).await?, runtime, recorder, padding));
         Ok(Self {
             client: Client::new(shared, BALANCER, 0),
             groups: Default::default(),

@@ -35,11 +35,11 @@ use std::{
     time::Duration,
 };
 use tip::Verdict;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::sync::oneshot;
 use writer::{FolderWriter, Limits};
 
 /// Timeout for confirming with a quorum that this member has all entries, and for archiving the last entries
-/// at shutdown.
+/// at shutdown, in a fast cluster.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// An entry that is younger than this gives a mark its time, so no quorum is asked.
 const MAX_ENTRY_AGE: Duration = Duration::from_secs(1);
@@ -129,11 +129,12 @@ impl Archiver {
     /// Archives the last entries at shutdown.
     pub(crate) async fn finish(archiver: Option<Self>) {
         let Some(mut archiver) = archiver else { return };
+        let node = archiver.node.clone();
         let last = async {
             archiver.archive_new_entries(false).await?;
             archiver.run_job(|writer| writer.sync(Duration::ZERO)).await
         };
-        if !matches!(timeout(SYNC_TIMEOUT, last).await, Ok(Ok(()))) {
+        if !matches!(node.within(SYNC_TIMEOUT, last).await, Ok(Ok(()))) {
             tracing::warn!(
                 "the archive lacks the last entries: they are added when this member starts again"
             );
@@ -172,7 +173,8 @@ impl Archiver {
         let age = u64::try_from(asked - self.position().await?.time).map(Duration::from_millis);
         let is_recent = age.is_ok_and(|age| age < self.config.flags.archive_interval.min(MAX_ENTRY_AGE));
         let ask = ask && !(is_recent && self.is_checked);
-        let confirmed = ask && matches!(timeout(SYNC_TIMEOUT, self.node.linearize()).await, Ok(Ok(())));
+        let confirmed =
+            ask && matches!(self.node.within(SYNC_TIMEOUT, self.node.linearize()).await, Ok(Ok(())));
         let at = self.position().await?;
         // An empty store has no time of its own. Only a quorum can confirm that the cluster is still empty.
         if at.index == 0 || (at.time == 0 && !confirmed) {

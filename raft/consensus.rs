@@ -6,6 +6,7 @@ pub(crate) mod acks;
 pub(crate) mod applier;
 mod contact;
 pub(crate) mod elections;
+mod fork;
 pub(crate) mod leader_crash;
 mod leadership;
 pub(crate) mod local;

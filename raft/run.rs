@@ -49,8 +49,10 @@ pub(crate) use {
     publish::publish,
 };
 
-/// How long the databases may take to close.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the databases may take to close before the process exits. Closing the state takes several syncs.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long they may take before they are opened again, which fails while they are open.
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a member until `stop` is cancelled or a fatal error occurs.
 ///
@@ -63,7 +65,7 @@ pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -
     flags.warn();
     loop {
         let error = match run_once(flags.clone(), &in_process, stop.clone()).await {
-            Err(error) if error.is_disk_full() || error.is_data_loss() => error,
+            Err(error) if is_recoverable(&error) => error,
             ended => return ended,
         };
         let path = flags.data_dir.display();
@@ -88,6 +90,10 @@ pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -
     }
 }
 
+fn is_recoverable(error: &Error) -> bool {
+    error.is_disk_full() || error.is_data_loss()
+}
+
 async fn replace_member(flags: &Flags) -> io::Result<()> {
     let config = Config::new(flags.clone()).map_err(io::Error::other)?;
     if flags.force_new_cluster {
@@ -99,9 +105,12 @@ async fn replace_member(flags: &Flags) -> io::Result<()> {
 async fn run_once(flags: Flags, in_process: &InProcess, stop: CancellationToken) -> Result<(), Error> {
     let (open, mut closed) = mpsc::channel(1);
     // Boxed because the future is large.
-    let ended = Box::pin(run_member(flags, in_process, stop, open)).await;
+    let ended = Box::pin(run_member(flags, in_process, stop.clone(), open)).await;
+    if ended.as_ref().is_err_and(is_recoverable) {
+        stop.run_until_cancelled(timeout(REOPEN_TIMEOUT, closed.recv())).await;
+    }
     // RocksDB crashes if the process exits while a database is closing.
-    let _ = timeout(CLOSE_TIMEOUT, closed.recv()).await;
+    let _ = timeout(EXIT_TIMEOUT, closed.recv()).await;
     ended
 }
 
@@ -173,15 +182,19 @@ async fn run_member(
             error = rejoin::detect_removal(&config, &transport, &node.local) => Err(error),
         }
     };
-    tokio::select! {
+    let ended = tokio::select! {
         () = stop.cancelled() => shut_down(&node, &tasks, archive).await,
         () = Archiver::run(&mut archive) => Ok(()),
         () = node.peers.removed().cancelled() => Err(Error::Removed { path: path.clone() }),
         ended = group => Err(Error::Stopped(ended.unwrap_or_else(|error| error.to_string()))),
         served = serving => served,
         error = maintenance::run(&config, &node, &entries) => Err(error),
-    }
-    .map_err(explained)
+    };
+    let ended = ended.map_err(explained);
+    // A rewrite of the files would keep the database open for as long as it takes. This may wait for the disk.
+    let engine = machine.engine.clone();
+    threads::spawn("close", async move { engine.stop_compactions() }).map_err(disk)?;
+    ended
 }
 
 fn serve_metrics(listeners: Vec<Listener>, member: &Arc<Member>, MemberTasks { internal, .. }: &MemberTasks) {

@@ -7,12 +7,11 @@
 //! `drive.rs` runs a seed, with `hosts.rs`, `member.rs`, `client.rs`, `faults.rs` and the shared `world.rs`. The crate
 //! `guarantees` checks the clients' history from `recorder.rs`; `observer.rs` and `leases.rs` check what only the
 //! members know. `failover.rs` times the loss of a leader, `ordeals.rs` checks the rules of `service.rs` under lasting
-//! faults and the `conditions.rs` of the seed, and `mutant.rs` lists injected bugs. TLS, gRPC, paused processes and clock
+//! faults and the conditions of the seed, and `mutant.rs` lists injected bugs. TLS, gRPC, paused processes and clock
 //! drift are not simulated; `chaos/run simulate` covers them.
 
 mod call;
 mod client;
-mod conditions;
 mod drive;
 mod failover;
 mod faults;

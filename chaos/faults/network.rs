@@ -1,19 +1,16 @@
-//! Network faults. Packets are dropped by nftables, whose counters verify the fault, and delayed by `wirefilter`.
+//! Network faults. Packets are dropped by nftables, whose counters verify the fault, and delayed by a `Wire`.
 //!
 //! Rules at the switch affect traffic between hosts only, so the run's clients still reach a partitioned API server.
 
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rand::Rng;
 use sandbox::layout::SWITCH;
-use sandbox::network::{BRIDGE, batch};
-use sandbox::{api, namespace};
+use sandbox::namespace;
 
-use super::{Injection, Undo};
+use super::{Injection, Undo, Wire};
 use crate::script::counted;
-use crate::{Error, Result, exec};
+use crate::{Result, exec};
 
 pub(super) fn partition(it: &Injection<'_>) -> Result<String> {
     proof(drop_at_switch(it, &both_ways(it, ""))?)
@@ -104,60 +101,11 @@ fn packets(listing: &str) -> u64 {
         .sum()
 }
 
-/// Delays the victim's traffic with `wirefilter`, which works without netem in the kernel. Packets take this
-/// path: the victim's port, a temporary bridge, tap device A, `wirefilter`, tap device B, the switch.
 pub(super) fn delay(it: &mut Injection<'_>) -> Result<String> {
-    let milliseconds: u32 = it.random.random_range(25..=100);
-    let (host, switch) = (it.victim(), it.testbed.sandbox.layout.namespace(SWITCH));
-    let (port, [a, b, side]) =
-        (host.port(), ["a", "b", "br"].map(|prefix| format!("{prefix}-{}", host.name)));
-    let _remove = Undo(|| batch(&switch, &format!("link del {a}\nlink del {b}\nlink del {side}\n")));
-    let devices = format!(
-        "tuntap add {a} mode tap\ntuntap add {b} mode tap\nlink add {side} up type bridge forward_delay 0\n\
-         link set {a} up master {side}\nlink set {b} up master {BRIDGE}\n"
-    );
-    batch(&switch, &devices)?;
-    let hub = host.path("wire");
-    let _hub = Helper::start(&switch, &["vde_switch", "--hub", "--tap", &a, "--sock", &hub])?;
-    api::wait("the start of vde_switch", Duration::from_secs(5), || {
-        Ok(Path::new(&hub).join("ctl").exists().then_some(()).ok_or("is vde-switch installed?".into()))
-    })?;
-    let (ends, delay) = (format!("{hub}:tap://{b}"), format!("{milliseconds}+{}", milliseconds / 4));
-    let _filter = Helper::start(&switch, &["wirefilter", "-v", &ends, "-d", &delay])?;
-    let _back = Undo(|| {
-        batch(&switch, &format!("link set {port} master {BRIDGE}\n"))?;
-        sandbox::power::remove(Path::new(&hub))
-    });
-    batch(&switch, &format!("link set {port} master {side}\n"))?;
+    let delay = Duration::from_millis(it.random.random_range(25..=100));
+    let wire = Wire::insert(&it.testbed.sandbox.layout, it.victim(), delay)?;
     it.hold();
-    let namespace = format!("--net={}", namespace::file(&switch).display());
-    let ping =
-        exec::run("nsenter", &[&namespace, "busybox", "ping", "-c1", "-W3", &host.address.to_string()])?;
-    let round_trip = ping.split("time=").nth(1).and_then(|rest| rest.split(' ').next()?.parse::<f64>().ok());
-    match round_trip.filter(|time| *time >= f64::from(milliseconds)) {
-        Some(time) => Ok(format!("a ping took {time:.0} ms")),
-        None => Err(Error::NoEffect(format!("a ping was not delayed: {ping}"))),
-    }
-}
-
-/// A process in a network namespace that ends when this value is dropped, or when this thread ends.
-struct Helper(Child);
-
-impl Helper {
-    fn start(namespace: &str, words: &[&str]) -> Result<Self> {
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "setsid", "nsenter"]);
-        command.arg(format!("--net={}", namespace::file(namespace).display())).args(words);
-        // Both programs exit when their standard input ends.
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        command.spawn().map(Self).map_err(|source| Error::Program { program: "setpriv".into(), source })
-    }
-}
-
-impl Drop for Helper {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+    Ok(format!("a ping took {:.0?}", wire.verify()?))
 }
 
 #[cfg(test)]

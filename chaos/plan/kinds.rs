@@ -50,6 +50,10 @@ pub(crate) enum Action {
     Delay,
     FullDisk,
     SlowDisk,
+    /// No sync completes for the whole duration.
+    HangDisk,
+    /// The disk returns to an earlier moment, as with a virtual machine's snapshot.
+    SetBackDisk,
     DamageDisk,
     WipeDisk,
     WrongValue,
@@ -100,10 +104,13 @@ impl Action {
     /// Whether it needs a healthy cluster and no other fault beside it. Losing the data of one member while another
     /// is down would exceed what three members can tolerate.
     pub(crate) fn runs_alone(self) -> bool {
-        use Action::{DamageDisk, ReplaceMember, Restore, RollingRestart, WipeDisk, WrongValue};
+        use Action::{DamageDisk, ReplaceMember, Restore, RollingRestart, SetBackDisk, WipeDisk, WrongValue};
         self.is_outage()
             || self.only_slows()
-            || matches!(self, DamageDisk | WipeDisk | WrongValue | ReplaceMember | Restore | RollingRestart)
+            || matches!(
+                self,
+                DamageDisk | WipeDisk | SetBackDisk | WrongValue | ReplaceMember | Restore | RollingRestart
+            )
     }
 
     /// Whether it slows all masters alike, so that no election could help.
@@ -122,6 +129,7 @@ impl Action {
         match self {
             CrashAtRequest(_) | LagInformers | LoseAnswers | Outage | LongOutage => Some(Stage::Simulator),
             Self::SlowSyncs | Self::Distance | Self::LoseLargePackets => Some(Stage::Simulator),
+            Self::HangDisk | Self::SetBackDisk => Some(Stage::Simulator),
             Kill([name]) | Stop([name]) | Pause([name]) if ["containerd", "proxy"].contains(name) => {
                 Some(Stage::Sandbox)
             }
@@ -150,7 +158,15 @@ impl Action {
                 other.is_outage()
                     || matches!(
                         other,
-                        PauseHost | PowerOff | Partition | OneWay | CutBetween | Flap | Loss | Delay
+                        PauseHost
+                            | PowerOff
+                            | Self::SetBackDisk
+                            | Partition
+                            | OneWay
+                            | CutBetween
+                            | Flap
+                            | Loss
+                            | Delay
                     )
             }
         }
@@ -199,6 +215,8 @@ const ROWS: &[Row] = {
         ("network", "delay", Delay, StoreLeader, 6..=10, "delay the packets of the store leader's master by 25 to 100 ms each way"),
         ("disks", "full-disk", FullDisk, StoreLeader, 6..=10, "fill the store leader's disk"),
         ("disks", "slow-disk", SlowDisk, StoreLeader, 6..=10, "stall the store leader's disk again and again, for up to 2 s"),
+        ("disks", "hang-disk", HangDisk, AnyMaster, 30..=30, "let no sync of a store member's disk complete"),
+        ("disks", "set-back-disk", SetBackDisk, AnyMaster, SHORT_HOLD, "cut a master's power, and set its disk back by some seconds"),
         ("disks", "damage-disk", DamageDisk, AnyMaster, 1..=3, "kill a store member and flip bits in one of its files"),
         ("disks", "wipe-disk", WipeDisk, AnyMaster, 1..=3, "kill a store member and delete its data"),
         ("disks", "wrong-value", WrongValue, AnyMaster, 1..=3, "stop a store member and change one value in its intact files"),
@@ -270,7 +288,7 @@ impl FaultKind {
     /// Whether it has its effect within seconds.
     pub(crate) fn is_short(&self) -> bool {
         self.hold != LONG_HOLD
-            && self.action != Action::LoseLargePackets
+            && ![Action::LoseLargePackets, Action::HangDisk].contains(&self.action)
             && !self.action.is_outage()
             && !self.action.only_slows()
     }

@@ -61,6 +61,9 @@ struct Options {
     /// The number of workers. With 0, the masters run the pods.
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u8).range(0..=99))]
     workers: u8,
+    /// The round trip between two masters. Other hosts and the clients are half as far from each.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(..=2000))]
+    distance: u64,
     #[command(flatten)]
     network: sandbox::PodNetwork,
     /// The trireme binary to test [default: the release build].
@@ -154,6 +157,7 @@ impl Options {
             upstream: self.upstream.map(find).transpose()?,
             masters: self.masters,
             workers: self.workers,
+            distance: Duration::from_millis(self.distance),
             network: self.network,
             flags: self.flags,
             name: self.name,
@@ -174,6 +178,7 @@ impl Options {
             self.await_failover.then_some(" --await-failover"),
         ];
         let more: String = flags
+            .chain((self.distance > 0).then(|| format!(" --distance {}", self.distance)))
             .chain([self.network.flags()])
             .chain(switches.into_iter().flatten().map(String::from))
             .collect();

@@ -36,8 +36,13 @@ impl Testbed {
     pub(super) fn new(sandbox: Sandbox, recorder: Arc<Recorder>, settings: Settings) -> Result<Self> {
         network::connect_clients(&sandbox.layout)?;
         let (runtime, hosts, kubeconfig) = (client_runtime(&sandbox)?, sandbox.hosts(), sandbox.kubeconfig());
-        let workloads =
-            Workloads::new(hosts.clone(), &kubeconfig, runtime.handle().clone(), recorder.clone());
+        let workloads = Workloads::new(
+            hosts.clone(),
+            &kubeconfig,
+            runtime.handle().clone(),
+            recorder.clone(),
+            settings.conditions.value_bytes,
+        );
         let (workloads, sandbox) = (runtime.block_on(workloads)?, Arc::new(sandbox));
         let supervisor = Supervisor::new(sandbox.clone(), recorder.clone());
         Ok(Self { sandbox, supervisor, script: Script { hosts, workloads, recorder, settings }, runtime })

@@ -32,6 +32,13 @@ pub(crate) fn start(seed: u64) {
     RANDOM.set(Some(seed));
 }
 
+/// The bytes that this process has allocated with the C library's `malloc`.
+pub fn heap_bytes() -> u64 {
+    // SAFETY: the function has no arguments, and only reads the allocator's counters.
+    let info = unsafe { libc::mallinfo2() };
+    (info.uordblks + info.hblkhd) as u64
+}
+
 pub(crate) fn elapsed() -> Duration {
     ELAPSED.get()
 }

@@ -11,6 +11,7 @@ mod database;
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    process::Command,
     sync::Arc,
     time::Duration,
 };
@@ -36,6 +37,8 @@ pub struct Disk(Arc<Mutex<Volume>>);
 struct Volume {
     databases: Vec<Contents>,
     faults: Faults,
+    /// The time that every sync takes beyond that of a fast disk.
+    latency: Duration,
     /// If the disk is full: the folder of the real files that count, and the bytes that may be in use.
     limit: Option<(PathBuf, u64)>,
     /// Counts crashes, so that a handle opened before a crash cannot write after it.
@@ -49,7 +52,7 @@ pub struct Faults {
     pub writes: bool,
     /// Whether syncs fail.
     pub syncs: bool,
-    /// The time that a sync takes beyond that of a healthy disk.
+    /// The time that a sync takes beyond the disk's usual one.
     pub latency: Duration,
     /// Syncs do not complete before this time, as [`crate::elapsed`] counts it.
     pub stalled_until: Duration,
@@ -79,15 +82,25 @@ impl Disk {
         self.0.lock().faults = faults;
     }
 
+    /// Makes every sync take this much longer, whatever the faults are.
+    pub fn set_latency(&self, latency: Duration) {
+        self.0.lock().latency = latency;
+    }
+
     /// Takes all free space, or with `None` returns it. Space that is freed later in the real folder can be used.
     pub fn fill(&self, folder: Option<&Path>) {
         let mut volume = self.0.lock();
         volume.limit = folder.map(|folder| (folder.into(), volume.used(folder)));
     }
 
-    /// Makes the existing databases corrupt, so that they cannot be opened.
-    pub fn damage(&self) {
-        self.0.lock().databases.iter_mut().for_each(|database| database.is_corrupt = true);
+    /// Makes the database of a folder corrupt, so that it cannot be opened. Returns whether there is one.
+    pub fn damage(&self, folder: &Path) -> bool {
+        index_in(folder).map(|index| self.0.lock().databases[index].is_corrupt = true).is_some()
+    }
+
+    /// The size of the keys and values in all databases.
+    pub fn bytes(&self) -> u64 {
+        self.0.lock().bytes()
     }
 
     /// Replaces the values for which `change` returns another in the database of a folder, and syncs it. Returns their number.
@@ -95,11 +108,19 @@ impl Disk {
         index_in(folder).map_or(0, |index| self.0.lock().databases[index].rewrite(change))
     }
 
-    /// Copies what is durable now. The result sets the disk back to that, as a virtual machine's snapshot does.
-    pub fn snapshot(&self) -> impl FnOnce() + use<> {
-        let (disk, databases) =
-            (self.clone(), self.0.lock().databases.iter().map(Contents::durable_copy).collect());
-        move || disk.0.lock().databases = databases
+    /// Copies what is durable now, with the real files in a folder. The result sets both back to that, as a virtual
+    /// machine's snapshot does.
+    pub fn snapshot(&self, folder: &Path) -> io::Result<impl FnOnce() -> io::Result<()> + use<>> {
+        let (disk, folder) = (self.clone(), folder.to_owned());
+        let databases = self.0.lock().databases.iter().map(Contents::durable_copy).collect();
+        let copy = folder.with_extension("earlier");
+        if !Command::new("cp").arg("-aT").args([&folder, &copy]).status()?.success() {
+            return Err(io::Error::other(format!("cannot copy {}", folder.display())));
+        }
+        Ok(move || {
+            disk.0.lock().databases = databases;
+            fs::remove_dir_all(&folder).and_then(|()| fs::rename(copy, folder))
+        })
     }
 
     pub(crate) fn space(&self) -> Space {
@@ -128,8 +149,12 @@ impl Disk {
 }
 
 impl Volume {
+    fn bytes(&self) -> u64 {
+        self.databases.iter().map(Contents::bytes).sum()
+    }
+
     fn used(&self, folder: &Path) -> u64 {
-        self.databases.iter().map(Contents::bytes).sum::<u64>() + file_bytes(folder)
+        self.bytes() + file_bytes(folder)
     }
 
     fn available(&self) -> u64 {

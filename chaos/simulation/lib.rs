@@ -6,6 +6,7 @@
 //! Invariant: in a new process, a run depends only on its seed.
 
 mod c_library;
+pub mod conditions;
 pub mod disk;
 mod host;
 pub mod network;
@@ -19,6 +20,7 @@ use std::{hash::Hasher, net::Ipv4Addr, panic, sync::Once, thread, time::Duration
 
 use tokio::sync::oneshot;
 
+pub use c_library::heap_bytes;
 pub use host::{Host, Process};
 use world::{Event, World};
 

@@ -42,6 +42,13 @@ pub struct Packet<'a> {
     pub flow: &'a Flow,
 }
 
+impl Packet<'_> {
+    /// Whether it leaves or enters a host.
+    pub fn touches(&self, host: Host) -> bool {
+        (self.from == host) != (self.to == host)
+    }
+}
+
 /// The content of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PacketKind {
@@ -106,6 +113,11 @@ pub fn intercept(decide: impl FnMut(&Packet<'_>) -> Verdict + 'static) -> Interc
         world.network.interceptors.insert(id, Box::new(decide));
         Interception(id)
     })
+}
+
+/// Drops the packets that `matches` selects.
+pub fn drop_packets(matches: impl Fn(&Packet<'_>) -> bool + 'static) -> Interception {
+    intercept(move |packet| if matches(packet) { Verdict::Drop } else { Verdict::Pass })
 }
 
 /// Sets the time that a packet takes between any two hosts.

@@ -15,7 +15,7 @@ use platform::threads::{Priority, RuntimeThread};
 use sandbox::component::{self, Component};
 use sandbox::layout::Layout;
 use sandbox::{Host, Role};
-use simulation::Process;
+use simulation::{Process, network::Interception};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -50,6 +50,7 @@ pub(super) struct Cluster {
     /// The seconds that a clock may be ahead, while the faults of a dense plan are under way.
     pub(super) max_clock_error: Cell<Option<i64>>,
     machines: BTreeMap<String, simulation::Host>,
+    _conditions: Interception,
     containers: Rc<Containers>,
     /// The last process of each unit.
     units: RefCell<BTreeMap<UnitName, Unit>>,
@@ -104,13 +105,21 @@ impl Cluster {
         let hosts = layout.hosts();
         let machine = |host: &Host| (host.name.clone(), simulation::Host::new(&host.name, host.address));
         let kubeconfig = hosts[0].path("admin.conf");
-        let workloads =
-            Workloads::new(hosts.clone(), Path::new(&kubeconfig), Handle::current(), recorder.clone());
+        let workloads = Workloads::new(
+            hosts.clone(),
+            Path::new(&kubeconfig),
+            Handle::current(),
+            recorder.clone(),
+            settings.conditions.value_bytes,
+        );
+        let machines = BTreeMap::from_iter(hosts.iter().map(machine));
+        let masters = hosts.iter().filter(|host| host.role == Role::Master).map(|host| machines[&host.name]);
         let cluster = Self {
-            store: Store::new(&hosts)?,
+            _conditions: settings.conditions.impose(&Vec::from_iter(masters)),
+            store: Store::new(&hosts, settings.conditions)?,
             skipped: Cell::default(),
             max_clock_error: Cell::default(),
-            machines: hosts.iter().map(machine).collect(),
+            machines,
             containers: Rc::new(Containers::new(recorder.clone())),
             units: RefCell::default(),
             held: RefCell::default(),

@@ -60,9 +60,10 @@ pub(super) async fn inject(cluster: &Cluster, step: &Step, victims: &[Host]) -> 
         Action::SlowSyncs => store::slow_syncs(it).await,
         Action::FullDisk => store::fill(it).await,
         Action::SlowDisk => store::stall(it).await,
-        Action::DamageDisk | Action::WipeDisk => {
-            store::lose_data(it, step.kind.action == Action::WipeDisk).await
-        }
+        Action::HangDisk => store::hang(it).await,
+        Action::SetBackDisk => store::set_back(it).await,
+        Action::DamageDisk => store::damage(it).await,
+        Action::WipeDisk => store::wipe(it).await,
         Action::WrongValue => store::falsify(it).await,
         Action::ReplaceMember => store::replace_member(it).await,
         Action::Restore => store::restore(it).await,

@@ -76,7 +76,9 @@ fn children_cpu_seconds() -> Option<f64> {
 fn run_and_shrink(options: &Options, seed: u64, totals: &Mutex<Totals>) -> Result<()> {
     let (report, seconds) = run_seed(options, seed, totals)?;
     totals.lock().table.add(&report.faults, report.healed_ms);
-    let faults = |options: &Options| options.plan(seed).map(|plan| describe(&plan));
+    let conditions = options.conditions(seed);
+    let faults =
+        |options: &Options| options.plan(seed).map(|plan| format!("{} ({conditions})", describe(&plan)));
     let Some(Violation { rule, message, evidence }) = report.violations.first() else {
         totals.lock().passed += 1;
         totals.lock().faults += report.faults.iter().filter(|fault| fault.verified).count();

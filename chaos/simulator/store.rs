@@ -12,6 +12,7 @@ use etcd::pb::{self};
 use futures::future::{join_all, try_join_all};
 use platform::net::Connector;
 use sandbox::{Host, Role};
+use simulation::conditions::Conditions;
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Response, Status};
@@ -19,6 +20,7 @@ use tonic::{Response, Status};
 use crate::workloads::goals::GoalResult;
 use crate::{Error, Result};
 
+/// The timeout of a call in a fast cluster.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 type Answer<T> = std::result::Result<T, String>;
@@ -27,10 +29,11 @@ pub(super) struct Store {
     /// The members' addresses, by the names of their masters.
     endpoints: BTreeMap<String, Endpoint>,
     channels: RefCell<BTreeMap<String, Channel>>,
+    timeout: Duration,
 }
 
 impl Store {
-    pub(super) fn new(hosts: &[Host]) -> Result<Self> {
+    pub(super) fn new(hosts: &[Host], conditions: Conditions) -> Result<Self> {
         let endpoint = |master: &Host| {
             let read = |file| fs::read(master.path(file)).map_err(Error::file("read", master.path(file)));
             let identity = Identity::from_pem(read("pki/etcd/peer.crt")?, read("pki/etcd/peer.key")?);
@@ -40,7 +43,11 @@ impl Store {
             Ok((master.name.clone(), endpoint.map_err(Error::api("reach the store"))?))
         };
         let masters = hosts.iter().filter(|host| host.role == Role::Master);
-        Ok(Self { endpoints: masters.map(endpoint).collect::<Result<_>>()?, channels: RefCell::default() })
+        Ok(Self {
+            endpoints: masters.map(endpoint).collect::<Result<_>>()?,
+            channels: RefCell::default(),
+            timeout: TIMEOUT + 4 * (conditions.round_trip + conditions.sync),
+        })
     }
 
     /// Calls the member on a master. After a failure, the next call uses a new connection.
@@ -51,7 +58,7 @@ impl Store {
     ) -> Answer<T> {
         let connect = || self.endpoints[master].connect_with_connector_lazy(Connector::default());
         let channel = self.channels.borrow_mut().entry(master.into()).or_insert_with(connect).clone();
-        let answer = timeout(TIMEOUT, call(channel))
+        let answer = timeout(self.timeout, call(channel))
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
         answer.map(Response::into_inner).map_err(|status| {

@@ -15,6 +15,7 @@ use http::Method;
 use sandbox::layout::Layout;
 use sandbox::{Host, Spec};
 use serde_json::{Value, json};
+use simulation::conditions::Conditions;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
@@ -73,6 +74,7 @@ impl Setting {
                 await_fencing: false,
                 patience: PATIENCE,
                 pace: 1,
+                conditions: Conditions::default(),
                 is_quiet: true,
             };
             let cluster = Cluster::new(layout, recorder, settings).await.unwrap();

@@ -42,6 +42,8 @@ pub(super) struct Shared {
     tls: TlsConnector,
     pub(super) runtime: Handle,
     pub(super) recorder: Arc<Recorder>,
+    /// The text that makes each key's object larger.
+    pub(super) padding: String,
     counter: AtomicU64,
     progress: Mutex<Progress>,
     /// Cancelled when the run ends.
@@ -69,12 +71,19 @@ pub(crate) struct Progress {
 }
 
 impl Shared {
-    pub(super) fn new(hosts: Vec<Host>, tls: TlsConnector, runtime: Handle, recorder: Arc<Recorder>) -> Self {
+    pub(super) fn new(
+        hosts: Vec<Host>,
+        tls: TlsConnector,
+        runtime: Handle,
+        recorder: Arc<Recorder>,
+        padding: usize,
+    ) -> Self {
         Self {
             hosts,
             tls,
             runtime,
             recorder,
+            padding: "p".repeat(padding),
             counter: AtomicU64::new(ANCHOR + 1),
             progress: Mutex::default(),
             closing: CancellationToken::new(),

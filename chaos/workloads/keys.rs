@@ -69,8 +69,11 @@ fn choose(client: &Client) -> Request {
 /// Makes a request and records it.
 pub(super) async fn call(client: &Client, request: Request) -> Outcome {
     let start = client.now();
-    let outcome =
-        client.api.json(&query(request)).await.and_then(|(code, body)| outcome(request, code, &body));
+    let outcome = client
+        .api
+        .json(&query(request, &client.shared.padding))
+        .await
+        .and_then(|(code, body)| outcome(request, code, &body));
     let (end, outcome) = (client.now(), outcome.unwrap_or_else(Outcome::Failed));
     let mut keys = client.shared.keys.lock();
     match (&outcome, request) {
@@ -87,12 +90,13 @@ pub(super) async fn call(client: &Client, request: Request) -> Outcome {
     outcome
 }
 
-fn query(request: Request) -> Query {
+fn query(request: Request, padding: &str) -> Query {
     let object = |key: u64, value: u64, expects: Option<u64>| {
         let version = expects.map(|revision| revision.to_string());
         let metadata =
             json!({"name": format!("k{key}"), "labels": {"workload": "keys"}, "resourceVersion": version});
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"value": value.to_string()}})
+        let data = json!({"value": value.to_string(), "padding": padding});
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
     };
     match request {
         Request::Create { key, value } => Query::new(Method::POST, KEYS, &object(key, value, None)),

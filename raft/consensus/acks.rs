@@ -50,12 +50,16 @@ impl Acks {
     /// `after`. Member `this` counts itself.
     pub(crate) async fn confirmed(&self, this: u64, after: u64, term: u64, voters: &[BTreeSet<u64>]) {
         let confirmed = |last: &BTreeMap<u64, (u64, u64)>| {
-            let by = |id: &&u64| **id == this || last.get(id).is_some_and(|at| at.0 > after && at.1 == term);
-            voters.iter().all(|voters| voters.iter().filter(by).count() > voters.len() / 2)
+            is_quorum(voters, |id| id == this || last.get(&id).is_some_and(|at| at.0 > after && at.1 == term))
         };
         // Cannot fail: `self` owns the sender.
         let _ = self.last.subscribe().wait_for(confirmed).await;
     }
+}
+
+/// Whether `counts` holds for a majority of each set of `voters`. A joint configuration has two sets.
+pub(super) fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
+    voters.iter().all(|set| set.iter().filter(|id| counts(**id)).count() > set.len() / 2)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ impl Contact {
         Self { at: Instant::now(), vote, is_in_doubt: false }
     }
 
-    /// Whether a member with the vote `own` refuses other candidates. After its start, it assumes that the leader
+    /// Whether a member with the vote `own` refuses pre-votes. After its start, it assumes that the leader
     /// on its disk still leads.
     pub(super) fn holds_lease(&self, own: Vote, lease: Duration) -> bool {
         let leader = self.vote.unwrap_or(own);

@@ -24,7 +24,7 @@ type Ballot = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
 struct Timer {
     /// Since this member last heard a leader, or led.
     silence: Duration,
-    /// Since it last campaigned, or its vote changed.
+    /// Since it last campaigned or granted a pre-vote, or its vote changed.
     quiet: Duration,
     /// The elections that it has begun since there was a leader.
     failures: u32,
@@ -60,13 +60,15 @@ pub(super) async fn run(local: &Local) {
         }
         if local.is_leader() || local.hears_leader() {
             failures = 0;
+            local.update(|status| status.endorsed = None);
         }
         let silence = local.since_leader_contact().min(led.elapsed());
-        let timer =
-            Timer { silence, quiet: stirred.elapsed(), failures, draw, is_reluctant: local.is_reluctant() };
+        let quiet = local.status().endorsed.map_or(stirred, |endorsed| endorsed.max(stirred)).elapsed();
+        let timer = Timer { silence, quiet, failures, draw, is_reluctant: local.is_reluctant() };
         let remaining = timer.remaining(&local.pace());
         if remaining.is_zero() {
             campaign(local).await;
+            local.update(|status| status.endorsed = None);
             (stirred, draw) = (Instant::now(), rand::random());
         } else {
             sleep_until(local.next_tick(local.heartbeat()).min(Instant::now() + remaining)).await;
@@ -85,19 +87,25 @@ pub(crate) async fn campaign(local: &Local) {
     let _ = local.raft.trigger().elect(true).await;
 }
 
-/// Answers a pre-vote, which changes nothing on this member.
+/// Answers a pre-vote. If it is granted, this member leaves the candidate the time for its election. It does so only
+/// once between its own campaigns, because it may be the only member that can win.
 pub(super) async fn pre_vote(local: &Local, request: VoteRequest<TypeConfig>) -> Ballot {
-    if refuses(local, &request) {
+    if local.leads() || local.holds_lease() || local.peers.lacks_committed(&request) {
         return Ok(VoteResponse::new(local.vote(), None, false));
     }
     // openraft's verdict includes its lease, so only the facts of its answer count.
     let own = local.raft.pre_vote(request.clone()).await?;
     let vote_granted = request.last_log_id >= own.last_log_id && request.vote >= own.vote;
+    if vote_granted {
+        local.update(|status| _ = status.endorsed.get_or_insert_with(Instant::now));
+    }
     Ok(VoteResponse { vote_granted, ..own })
 }
 
+/// Answers a vote. A live leader is no reason to refuse: the candidate has passed a pre-vote and raised its term, so it
+/// deposes that leader anyway, and a refusal would only cost another election.
 pub(super) async fn vote(local: &Local, request: VoteRequest<TypeConfig>) -> Ballot {
-    if refuses(local, &request) {
+    if local.peers.lacks_committed(&request) {
         return Ok(VoteResponse::new(local.vote(), None, false));
     }
     // The flag's only effect is that openraft ignores its lease.
@@ -105,11 +113,6 @@ pub(super) async fn vote(local: &Local, request: VoteRequest<TypeConfig>) -> Bal
     #[cfg(test)]
     crate::sim::observer::voted(local.id, &reply);
     reply
-}
-
-fn refuses(local: &Local, request: &VoteRequest<TypeConfig>) -> bool {
-    let has_leader = local.leads() || local.holds_lease();
-    (has_leader && !request.leadership_transfer) || local.peers.lacks_committed(request)
 }
 
 #[cfg(test)]

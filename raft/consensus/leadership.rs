@@ -5,6 +5,7 @@
 //! - Signals keep the followers from campaigning. Heartbeats are sent only while they have something to tell.
 
 use super::{
+    acks::is_quorum,
     local::{Authority, Local},
     pace::Pace,
 };
@@ -16,24 +17,37 @@ use crate::{
 use openraft::{
     ReadPolicy,
     errors::{LinearizableReadError, RaftError},
+    raft::VoteRequest,
 };
 use std::{pin::pin, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 /// The longest time between two heartbeats. They renew openraft's lease, without which it accepts no write.
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// The ID of no member.
+const NOBODY: u64 = 0;
 
 /// Never returns.
 pub(super) async fn run(local: &Local) {
     let mut last_heartbeat = Instant::now();
+    let mut transfer_begun = Instant::now();
     loop {
         sleep_until(local.next_tick(local.heartbeat())).await;
         if !local.is_leader() {
             local.set_authority(Authority::Full);
+            transfer_begun = Instant::now();
             continue;
         }
         let authority = check(local).await;
         local.set_authority(authority);
+        let pace = local.pace();
+        if authority != Authority::Transferring {
+            transfer_begun = Instant::now();
+        } else if transfer_begun.elapsed() > 2 * (pace.leader_timeout() + pace.round())
+            && !mutant!(TransfersForEver)
+        {
+            step_down(local).await;
+        }
         if authority == Authority::Full
             && (last_heartbeat.elapsed() > MAX_HEARTBEAT_INTERVAL || has_news(local))
         {
@@ -42,6 +56,17 @@ pub(super) async fn run(local: &Local) {
             let _ = local.raft.trigger().heartbeat().await;
         }
     }
+}
+
+/// Ends a transfer that nobody has taken up. openraft never does, and a leader cannot campaign, although it may be the
+/// only member that reaches a majority. So it votes for nobody in the next term, with a log that no real one exceeds.
+async fn step_down(local: &Local) {
+    tracing::warn!("no member has taken the leadership over: stepping down");
+    let vote = Vote::new(local.vote().leader_id.term + 1, NOBODY);
+    let request =
+        VoteRequest { vote, last_log_id: Some(LogId::new(vote.leader_id, 0)), leadership_transfer: true };
+    // This fails only while the member is stopping.
+    let _ = local.raft.vote(request).await;
 }
 
 async fn check(local: &Local) -> Authority {
@@ -66,12 +91,8 @@ async fn check(local: &Local) -> Authority {
 
 fn has_majority(local: &Local) -> bool {
     let (vote, pace) = (local.vote(), local.pace());
-    let counts = |id: &&u64| **id == local.id || can_acknowledge(&local.life(**id), vote, &pace);
-    local
-        .membership()
-        .get_joint_config()
-        .iter()
-        .all(|voters| voters.iter().filter(counts).count() > voters.len() / 2)
+    let counts = |id| id == local.id || can_acknowledge(&local.life(id), vote, &pace);
+    is_quorum(local.membership().get_joint_config(), counts)
 }
 
 /// Whether a peer would acknowledge an entry of the leader with this vote.

@@ -18,7 +18,7 @@ use crate::{
     },
     storage::disk_latency::DiskLatency,
     types::{TypeConfig, Vote},
-    work,
+    work::{self, mutant},
 };
 use openraft::{
     ServerState,
@@ -36,6 +36,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// How long a request for a hash waits for its entry.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,6 +57,8 @@ pub(super) struct Status {
     pub(super) pace: Pace,
     pub(super) authority: Authority,
     pub(super) contact: Contact,
+    /// When the member first granted a pre-vote, since it has heard a leader or campaigned.
+    pub(super) endorsed: Option<Instant>,
     /// The member's timers have fired late, for lack of CPU time.
     pub(super) is_starved: bool,
     /// The member's requests do not reach a majority, although its signals do.
@@ -75,6 +78,8 @@ pub(crate) struct Local {
     pub(crate) disk_latency: Arc<DiskLatency>,
     /// `--witness`.
     pub(crate) is_witness: bool,
+    /// Cancelled when a leader's log contradicts this member's committed entries.
+    pub(crate) forked: CancellationToken,
     deadlines: Mutex<Deadlines>,
     started: Instant,
     status: Mutex<Status>,
@@ -90,8 +95,14 @@ impl Local {
         disk_latency: Arc<DiskLatency>,
         pace: Pace,
     ) -> Self {
-        let contact = Contact::now(None);
-        let status = Status { pace, authority: Authority::Full, contact, is_starved: false, is_stuck: false };
+        let status = Status {
+            pace,
+            authority: Authority::Full,
+            contact: Contact::now(None),
+            endorsed: None,
+            is_starved: false,
+            is_stuck: false,
+        };
         Self {
             id: identity.id,
             cluster: identity.cluster,
@@ -101,6 +112,7 @@ impl Local {
             peers: peers.clone(),
             disk_latency,
             is_witness: false,
+            forked: CancellationToken::new(),
             deadlines: Mutex::default(),
             started: Instant::now(),
             status: Mutex::new(status),
@@ -180,7 +192,7 @@ impl Local {
         self.is_witness || status.is_starved || status.is_stuck || self.disk_latency.is_slow()
     }
 
-    /// Whether this member has heard a leader so recently that it refuses other candidates.
+    /// Whether this member has heard a leader so recently that it refuses pre-votes.
     pub(super) fn holds_lease(&self) -> bool {
         let status = self.status();
         !self.is_leader() && status.contact.holds_lease(self.vote(), status.pace.lease())
@@ -217,9 +229,12 @@ impl Local {
         self.status().contact.vote.is_some() && self.since_leader_contact() < self.heartbeat_overdue()
     }
 
-    /// Records a sign of life from the leader with this vote, unless it was deposed.
+    /// Records a sign of life from the leader with this vote, unless it was deposed or signals that it cannot commit.
+    /// Such a leader still sends the entries or the snapshot that this member lacks.
     pub(super) fn record_leader_contact(&self, vote: Vote) {
-        if vote >= self.vote() {
+        let signal = self.life(vote.leader_id.node_id).signal();
+        let has_resigned = signal.is_some_and(|signal| signal.vote == vote && !signal.leads);
+        if vote >= self.vote() && (!has_resigned || mutant!(FollowsSender)) {
             self.update(|status| status.contact = Contact::now(Some(vote)));
         }
     }
@@ -240,6 +255,11 @@ impl Local {
     pub(crate) async fn answer(&self, request: Request) -> Reply {
         match request {
             Request::Append(append) => {
+                let named =
+                    append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
+                if let Some(refusal) = self.refuse_fork(append.vote, named, append.leader_commit) {
+                    return refusal;
+                }
                 self.record_leader_contact(append.vote);
                 self.peers.record_committed(append.leader_commit);
                 self.raft.append_entries(append).await.map_or_else(|e| failed(&e), Reply::Append)

@@ -208,7 +208,8 @@ impl Local {
         Ok(LeaderView { published, ..self.as_leader() })
     }
 
-    fn answers(&self, member: u64) -> bool {
+    /// Whether a member is alive.
+    pub(crate) fn answers(&self, member: u64) -> bool {
         self.life(member).has_answered(LIVENESS_TIMEOUT + 2 * self.pace().round_trip)
     }
 
@@ -266,11 +267,11 @@ impl Local {
         }
     }
 
-    /// The followers that answer, if this member leads, each with the last entry that it is known to have.
-    pub(crate) fn live_followers(&self) -> Vec<(u64, u64)> {
+    /// The followers, if this member leads, each with the last entry that it is known to have.
+    pub(crate) fn followers(&self) -> Vec<(u64, u64)> {
         let view = self.as_leader();
         let members = view.membership.nodes().map(|(id, _)| *id);
-        let followers = members.filter(|id| *id != self.id && self.is_leader() && self.answers(*id));
+        let followers = members.filter(|id| *id != self.id && self.is_leader());
         followers.map(|id| (id, view.matched.get(&id).copied().unwrap_or_default())).collect()
     }
 

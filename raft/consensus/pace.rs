@@ -22,9 +22,11 @@ pub(crate) struct Pace {
     pub(crate) own_sync: Duration,
     /// The time in which this member would commit an entry. `None` without a majority.
     pub(crate) commit: Option<Duration>,
+    /// The time in which the leader commits one, if this member follows.
+    pub(crate) leader_commit: Option<Duration>,
 }
 
-/// The measurements of a voter that is alive.
+/// The measurements of a voter that is alive, and receives this member's requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerSpeed {
     pub(crate) round_trip: Duration,
@@ -62,7 +64,8 @@ impl Pace {
 
     /// The timeout for something that needs a majority, and may take `base` in a fast cluster.
     pub(crate) fn allow(&self, base: Duration) -> Duration {
-        let delay = (self.round_trip + self.sync).max(self.commit.unwrap_or_default());
+        let commit = self.commit.max(self.leader_commit).unwrap_or_default();
+        let delay = commit.max(self.round_trip + self.sync);
         base + MAX_SLACK.min(4 * delay)
     }
 
@@ -71,7 +74,7 @@ impl Pace {
         self.election + 2 * self.round_trip
     }
 
-    /// The time after a contact with the leader in which a follower votes for no other member.
+    /// The time after a contact with the leader in which a follower grants no pre-vote.
     pub(crate) fn lease(&self) -> Duration {
         self.election / 2 + 2 * self.round_trip
     }
@@ -128,5 +131,7 @@ mod tests {
         check(1, [2000, 2000], 8000);
         check(60_000, [5, 5], 20);
         check(5, [5, 60_000], 20);
+        let follower = Pace { leader_commit: Some(Duration::from_secs(2)), ..Pace::default() };
+        assert_eq!(follower.allow(Duration::ZERO).as_millis(), 8000);
     }
 }

@@ -23,7 +23,7 @@ pub(super) async fn watch(node: &Node) {
             streaks.clear();
             continue;
         };
-        let commit = |id| Some((id, local.life(id).signal()?.commit?));
+        let commit = |id| Some((id, local.life(id).signal().filter(|signal| !signal.is_reluctant)?.commit?));
         streaks = advance(&streaks, own, local.voters().into_iter().filter_map(commit));
         let Some(&(best, _)) = streaks.iter().find(|(_, checks)| *checks >= STEADY_CHECKS) else { continue };
         streaks.clear();

@@ -17,13 +17,14 @@ use crate::{
     identity::{self, Identity},
     network::{
         handshake,
+        liveness::MAX_ROUND_TRIP,
         messages::{Hello, Listed, Refusal, Replacement, Reply, Roster},
         transport::Transport,
     },
     work::mutant,
 };
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 /// How long the first start waits for all peers before it goes on with those that have answered.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,6 +51,17 @@ pub(crate) fn initial_peer_urls(config: &Config) -> BTreeSet<String> {
     let own = config.own_urls();
     let urls = config.initial.values().flat_map(|peer| &peer.urls);
     urls.filter(|url| !own.contains(url)).cloned().collect()
+}
+
+/// The peers that a member without its data can ask.
+pub(crate) fn helpers(config: &Config) -> io::Result<BTreeSet<String>> {
+    let urls = initial_peer_urls(config);
+    if urls.is_empty() {
+        return Err(io::Error::other(
+            "there are no other members in --initial-cluster: if the cluster has some, add them",
+        ));
+    }
+    Ok(urls)
 }
 
 /// The listed member that has one of this member's peer URLs.
@@ -98,7 +110,10 @@ pub(crate) async fn check_moved(config: &Config, transport: &Transport, local: &
     }
     for url in &before {
         let hello = Hello { cluster: config.cluster, from: this, to: this };
-        if handshake::greet(transport, url, hello, local.machine.levels.supported).await.is_some() {
+        if handshake::greet(transport, url, hello, local.machine.levels.supported, MAX_ROUND_TRIP)
+            .await
+            .is_some()
+        {
             return foreign(format!("is a copy: member {this:x} runs at {url}"));
         }
     }
@@ -164,7 +179,8 @@ pub(crate) async fn detect_removal(config: &Config, transport: &Transport, local
     std::future::pending().await
 }
 
-/// Queries the peers until all have answered, or until [`JOIN_TIMEOUT`] has passed and at least one has.
+/// Queries the peers until all have answered, or until [`JOIN_TIMEOUT`] has passed and at least one has. A query that
+/// is under way still counts, because the only member with data may be a distant one.
 ///
 /// A restored member passes its `instance`, so that its own record does not count as an earlier run. A member
 /// that was not restored counts as known if the peers form a restored cluster that lists its URLs.
@@ -179,10 +195,9 @@ pub(crate) async fn bootstrap_state(
     let mut rosters = Rosters::new(transport, others.clone(), RETRY_INTERVAL / 2);
     let deadline = Instant::now() + JOIN_TIMEOUT;
     while answered.len() < others.len() {
-        let next = rosters.next(None);
-        let next =
-            if answered.is_empty() { next.await } else { timeout_at(deadline, next).await.ok().flatten() };
-        let Some((url, roster)) = next else { break };
+        let Some((url, roster)) = rosters.next((!answered.is_empty()).then_some(deadline)).await else {
+            break;
+        };
         if roster.cluster != config.cluster {
             let same = instance.is_none() && roster.token == config.token;
             if same && member_with_own_url(config, &roster).is_some() {
@@ -216,12 +231,8 @@ pub(crate) async fn replace(config: &Config) -> io::Result<()> {
     let transport = Transport::new(config.peer_tls.clone()).map_err(io::Error::other)?;
     let own = config.own_urls();
     let id = config.new_member_id(&own);
-    let others = initial_peer_urls(config);
-    if others.is_empty() {
-        return Err(io::Error::other("there are no other members"));
-    }
     let mut why = io::Error::other("no other member answers");
-    let mut rosters = Rosters::new(&transport, others, RETRY_INTERVAL);
+    let mut rosters = Rosters::new(&transport, helpers(config)?, RETRY_INTERVAL);
     let deadline = Instant::now() + REPLACE_TIMEOUT;
     while let Some((url, roster)) = rosters.next(Some(deadline)).await {
         match request_replacement(config, &transport, &url, roster, id).await {

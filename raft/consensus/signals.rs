@@ -47,14 +47,14 @@ impl Local {
     /// This member's current signal.
     pub(crate) fn signal(&self) -> Signal {
         let applied = self.raft.metrics().borrow_watched().last_applied;
-        let commit = self.pace().commit.filter(|_| !self.is_reluctant());
         Signal {
             vote: self.vote(),
             leads: self.leads(),
             applied,
             sync: self.disk_latency.sync_time(),
             stall: self.disk_latency.stall(),
-            commit,
+            commit: self.pace().commit,
+            is_reluctant: self.is_reluctant(),
         }
     }
 }

@@ -6,7 +6,12 @@
 //!   on one machine, it stays. It also stays while it lacks CPU time, because its writes may only seem to stall.
 //! - A witness campaigns late too. It must be able to win, because it may be the only survivor with the latest entries.
 
-use super::{local::Local, node::Node, pace::PeerSpeed};
+use super::{
+    local::Local,
+    node::Node,
+    pace::{Pace, PeerSpeed},
+};
+use crate::network::liveness::Life;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -19,10 +24,9 @@ pub(super) async fn measure(local: &Local) {
     loop {
         let voters = local.voters();
         let lives = Vec::from_iter(voters.iter().filter(|id| **id != local.id).map(|id| local.life(*id)));
-        let speeds = lives
-            .iter()
-            .filter_map(|life| Some(PeerSpeed { round_trip: life.round_trip(), sync: life.signal()?.sync }));
-        let pace = local.pace().measured(voters.len(), disk.sync_time(), &Vec::from_iter(speeds));
+        let speeds = Vec::from_iter(lives.iter().filter_map(speed));
+        let leader_commit = local.followed().and_then(|leader| local.life(leader).signal()?.commit);
+        let pace = Pace { leader_commit, ..local.pace().measured(voters.len(), disk.sync_time(), &speeds) };
         disk.set_threshold(pace.slow_sync());
         local.update(|status| {
             status.pace = pace;
@@ -35,6 +39,12 @@ pub(super) async fn measure(local: &Local) {
             starved_until = Instant::now() + pace.election * 10;
         }
     }
+}
+
+/// A peer that gets no entries syncs nothing, and would seem to be the fastest.
+fn speed(life: &Life) -> Option<PeerSpeed> {
+    let signal = life.signal().filter(|_| !life.is_stuck())?;
+    Some(PeerSpeed { round_trip: life.round_trip(), sync: signal.sync })
 }
 
 /// Transfers leadership while this member is a witness or its disk stalls. Never returns.

@@ -49,6 +49,7 @@ const MARKER_FILE: &str = "differs";
 pub(crate) async fn watch(node: &Node, interval: Duration) {
     let decidable = Notify::new();
     tokio::select! {
+        () = node.local.forked.cancelled() => {}
         () = watch_writes(node, &decidable) => {}
         () = watch_keys(node, &decidable, if interval.is_zero() { HASH_INTERVAL } else { interval }) => {}
     }

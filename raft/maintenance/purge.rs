@@ -62,11 +62,12 @@ pub(crate) async fn watch(config: &Config, node: &Node, log: &Log) {
             let _ = local.raft.trigger().snapshot().await;
             let _ = timeout(POLL_INTERVAL, snapshots.changed()).await;
         }
-        let followers = if mutant!(PurgesDuringSnapshot) { Vec::new() } else { local.live_followers() };
+        let followers = local.followers();
+        let live = followers.iter().filter(|(id, _)| local.answers(*id) && !mutant!(PurgesDuringSnapshot));
         let positions = Positions {
             first: log.first(),
             snapshot: snapshots.get().map_or(0, |id| id.index),
-            replicated: followers.iter().map(|(_, matched)| *matched).min().unwrap_or(u64::MAX),
+            replicated: live.map(|(_, matched)| *matched).min().unwrap_or(u64::MAX),
         };
         let by_size = positions.by_size().filter(|_| is_large);
         let Some(upto) = positions.by_count(config.flags.snapshot_count / 2).max(by_size) else { continue };

@@ -74,8 +74,13 @@ pub(crate) async fn roster(transport: &Transport, url: &str) -> io::Result<Roste
 }
 
 /// The member's highest supported cluster level, if it accepts the greeting at this URL.
-pub(crate) async fn greet(transport: &Transport, url: &str, hello: Hello, supported: u32) -> Option<u32> {
-    let round_trip = transport.liveness.get(hello.to).round_trip();
+pub(crate) async fn greet(
+    transport: &Transport,
+    url: &str,
+    hello: Hello,
+    supported: u32,
+    round_trip: Duration,
+) -> Option<u32> {
     match handshake(transport, url, &Request::Hello(hello), supported, round_trip).await {
         Ok((_, Reply::Done, supported)) => Some(supported),
         _ => None,

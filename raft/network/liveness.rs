@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 /// The round trip that a first contact allows for. It only sets how long a silent peer is awaited.
-pub(super) const MAX_ROUND_TRIP: Duration = Duration::from_secs(3);
+pub(crate) const MAX_ROUND_TRIP: Duration = Duration::from_secs(3);
 /// How long a connection to a nearby, live peer may make no progress. TCP retransmits four times within it.
 pub(super) const STUCK_TIMEOUT: Duration = Duration::from_millis(3200);
 

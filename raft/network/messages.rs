@@ -46,8 +46,10 @@ pub(crate) struct Signal {
     pub(crate) sync: Duration,
     /// The time that the current write has taken so far.
     pub(crate) stall: Duration,
-    /// The time in which the sender would commit an entry. `None` if it should not lead.
+    /// The time in which the sender would commit an entry. `None` without a majority.
     pub(crate) commit: Option<Duration>,
+    /// Another member would probably be a better leader.
+    pub(crate) is_reluctant: bool,
 }
 
 /// A request to a peer.

@@ -16,7 +16,7 @@ use crate::{
     types::{LogId, Membership, PeerNode, TypeConfig, Vote},
     work::mutant,
 };
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt, poll, stream};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, poll, stream};
 use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
@@ -25,12 +25,13 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use std::{collections::BTreeMap, sync::Arc, task::Poll};
+use std::{collections::BTreeMap, sync::Arc, task::Poll, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, watch},
+    time::{Instant, sleep},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +42,10 @@ const MAX_IN_FLIGHT: usize = 32;
 const MAX_EXTRA_HEARTBEATS: usize = 32;
 /// Maximum number of chunks of a snapshot in flight.
 const MAX_CHUNKS_IN_FLIGHT: usize = 16;
+/// The pause after a refused snapshot is this many times as long as the attempt, within these limits.
+const PAUSE_FACTOR: u32 = 20;
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// The four connections to a peer.
 pub(crate) struct Peer {
@@ -154,7 +159,8 @@ impl Peers {
     /// A peer's highest supported cluster level, if it answers.
     pub(crate) async fn supported_by(&self, id: u64, url: &str) -> Option<u32> {
         let hello = Hello { cluster: self.cluster, from: self.this, to: id };
-        handshake::greet(&self.transport, url, hello, self.levels.supported).await
+        let round_trip = self.transport.liveness.get(id).round_trip();
+        handshake::greet(&self.transport, url, hello, self.levels.supported, round_trip).await
     }
 
     fn link(&self, id: u64, node: &PeerNode, heartbeats: bool) -> Link {
@@ -292,25 +298,54 @@ impl Link {
 
     fn record_delivery(&self, has_data: bool) {
         self.peers.transport.liveness.update(self.id, |life| {
-            life.answered = Some(tokio::time::Instant::now());
+            life.answered = Some(Instant::now());
             life.stuck.take_if(|_| has_data);
         });
     }
 
-    async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> RpcResult<SnapshotResponse<TypeConfig>> {
+    /// Sends a snapshot. openraft tries again at once, so a follower that refuses it, as for lack of space, gets a pause.
+    async fn send_snapshot_or_pause(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> RpcResult<SnapshotResponse<TypeConfig>> {
+        let begun = Instant::now();
+        match self.send_snapshot(vote, snapshot).await {
+            Ok(Reply::Snapshot(response)) => Ok(response),
+            Ok(refusal) => {
+                let pause = (PAUSE_FACTOR * begun.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
+                tracing::warn!(
+                    member = format!("{:x}", self.id),
+                    ?refusal,
+                    ?pause,
+                    "a member has refused a snapshot"
+                );
+                sleep(pause).await;
+                Err(unexpected(&refusal))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the reply to the snapshot's end, or the first refusal.
+    async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> RpcResult<Reply> {
         let connection = &self.peer.snapshot;
         let SnapshotData::Live(chunks) = snapshot.snapshot else {
             return Err(unexpected(&Reply::Done));
         };
-        done(connection.call(&Request::SnapshotBegin).await)?;
-        let mut replies = ReceiverStream::new(chunks)
+        let chunks = ReceiverStream::new(chunks)
             .map_err(|error| RPCError::Network(NetworkError::new(&error)))
-            .map_ok(|chunk| connection.start_call(&Request::SnapshotChunk(chunk)).map(done))
-            .try_buffered(MAX_CHUNKS_IN_FLIGHT);
-        while replies.try_next().await?.is_some() {
-            self.record_delivery(true);
+            .map_ok(|chunk| connection.start_call(&Request::SnapshotChunk(chunk)).map_err(rpc_error))
+            .try_buffered(MAX_CHUNKS_IN_FLIGHT)
+            .inspect_ok(|_| self.record_delivery(true));
+        let begin = connection.call(&Request::SnapshotBegin).await.map_err(rpc_error);
+        let mut replies = stream::iter([begin]).chain(chunks);
+        while let Some(reply) = replies.try_next().await? {
+            if !matches!(reply, Reply::Done) {
+                return Ok(reply);
+            }
         }
-        call!(connection, Request::SnapshotEnd { vote, meta: snapshot.meta }, Reply::Snapshot)
+        connection.call(&Request::SnapshotEnd { vote, meta: snapshot.meta }).await.map_err(rpc_error)
     }
 }
 
@@ -335,13 +370,6 @@ where
 /// deposed leader's entry may have been replaced.
 fn precedes(entry: LogId, later: LogId) -> bool {
     entry.index <= later.index && (entry.leader_id == later.leader_id || mutant!(SkipsReplacedEntries))
-}
-
-fn done(reply: Result<Reply, CallError>) -> RpcResult<()> {
-    match reply.map_err(rpc_error)? {
-        Reply::Done => Ok(()),
-        other => Err(unexpected(&other)),
-    }
 }
 
 impl RaftNetworkV2<TypeConfig> for Link {
@@ -409,7 +437,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_snapshot(vote, snapshot) => Ok(sent?),
+            sent = self.send_snapshot_or_pause(vote, snapshot) => Ok(sent?),
         }
     }
 }

@@ -49,6 +49,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Capacity of the reply queue. When a peer stops reading replies, its requests are no longer read.
 const REPLY_QUEUE_LEN: usize = 1024;
+/// A disk that takes longer for one chunk of a snapshot has hung, and must not hold the leader's view of its state.
+const MAX_SPOOL_WRITE: Duration = Duration::from_secs(60);
 /// How long a nearby majority may take to confirm that this member leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -332,14 +334,28 @@ impl Session<'_> {
         let _ = self.replies.send(frame(id, &codec::encode(reply))).await;
     }
 
-    /// Writes to the file of a snapshot, off the Raft thread.
+    /// Writes to the file of a snapshot, off the Raft thread. Pings get no answer meanwhile, so a slow disk sends notices.
     async fn spool(&mut self, write: impl FnOnce() -> io::Result<Spool> + Send + 'static) -> Reply {
-        match threads::blocking(write).await.flatten() {
+        let (mut write, begun) = (pin!(threads::blocking(write)), Instant::now());
+        let written = loop {
+            match timeout(PING_INTERVAL, &mut write).await {
+                Ok(written) => break written,
+                Err(_) if begun.elapsed() < MAX_SPOOL_WRITE => self.report_progress().await,
+                Err(_) => {}
+            }
+        };
+        match written.flatten() {
             Ok(spool) => {
                 self.spool = Some(spool);
                 Reply::Done
             }
-            Err(error) => failed(&error),
+            Err(error) => {
+                // The chunks that follow a failed one find no file.
+                if error.raw_os_error().is_some() {
+                    tracing::warn!(%error, "cannot write the leader's snapshot to the data directory");
+                }
+                failed(&error)
+            }
         }
     }
 }
@@ -352,6 +368,9 @@ async fn install(local: &Local, vote: Vote, meta: SnapshotMeta, spool: Option<Sp
     let Some(spool) = spool else {
         return Reply::Refused(Refusal::Failed("a snapshot ended before it began".into()));
     };
+    if let Some(refusal) = local.refuse_fork(vote, std::iter::empty(), meta.last_log_id) {
+        return refusal;
+    }
     let snapshot = match threads::blocking(move || spool.finish()).await.flatten() {
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),

@@ -6,7 +6,7 @@
 //! - Any member's state will do, because it holds only committed entries. No leader or quorum is needed.
 //! - The log keeps every entry that is committed or may become so, and the vote never goes back.
 
-use super::CLOSE_TIMEOUT;
+use super::REOPEN_TIMEOUT;
 use crate::{
     consensus::{rejoin, rosters::Rosters, state_machine::StateMachine},
     error::Error,
@@ -59,7 +59,7 @@ pub(super) async fn attempt(error: &Error, flags: &Flags) -> bool {
         }
         _ => return false,
     };
-    let _ = timeout(CLOSE_TIMEOUT, closed.recv()).await;
+    let _ = timeout(REOPEN_TIMEOUT, closed.recv()).await;
     repaired.inspect_err(|why| tracing::error!(%why, "cannot repair this member")).is_ok()
 }
 
@@ -90,7 +90,7 @@ async fn copy_state(flags: &Flags, guard: OpenGuard) -> io::Result<()> {
 /// Asks the other members in turn, until one has sent a state that the log can follow.
 async fn fetch(config: &Config, identity: &Identity, log: &mut Log, spool: &Path) -> io::Result<Snapshot> {
     let transport = Transport::new(config.peer_tls.clone()).map_err(io::Error::other)?;
-    let mut rosters = Rosters::new(&transport, rejoin::initial_peer_urls(config), RETRY_INTERVAL);
+    let mut rosters = Rosters::new(&transport, rejoin::helpers(config)?, RETRY_INTERVAL);
     let mut why = io::Error::other("no other member answers");
     let mut deadline = Instant::now() + TIMEOUT_WITHOUT_LEADER;
     while let Some((url, roster)) = rosters.next(Some(deadline)).await {

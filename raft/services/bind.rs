@@ -25,10 +25,7 @@ use std::{
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, BufWriter, ReadBuf, join, split},
-    time::timeout,
-};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, BufWriter, ReadBuf, join, split};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, codegen::Service as _};
 
@@ -37,7 +34,7 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::fro
 /// Streams that a client may reset before the server accepts them. Above this, h2 closes the connection and
 /// its watches. It is high because many requests time out together after a stall.
 const MAX_PENDING_RESETS: usize = 10_000;
-/// How long requests in flight may take when the member stops.
+/// How long requests in flight may take when the member stops, in a fast cluster.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(400);
 /// Bytes that a gRPC message may have beyond `--max-request-bytes`, as in etcd.
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
@@ -187,12 +184,13 @@ async fn connection(
         .initial_stream_window_size(2 << 20)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_concurrent_streams(None);
+    let node = services.0.node.clone();
     let mut serving = pin!(http.serve_connection(TokioIo::new(stream), services));
     let ended = tokio::select! {
         ended = serving.as_mut() => ended,
         () = stop.cancelled() => {
             serving.as_mut().graceful_shutdown();
-            match timeout(SHUTDOWN_GRACE, serving).await {
+            match node.within(SHUTDOWN_GRACE, serving).await {
                 Ok(ended) => ended,
                 Err(_) => return tracing::debug!("closed a client's connection at shutdown"),
             }

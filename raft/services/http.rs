@@ -57,7 +57,7 @@ async fn readiness(member: Arc<Member>) -> (StatusCode, &'static str) {
 }
 
 async fn serves_reads(member: &Member) -> bool {
-    tokio::time::timeout(Duration::from_secs(2), member.healthy()).await.is_ok_and(|read| read.is_ok())
+    member.node.within(Duration::from_secs(2), member.healthy()).await.is_ok_and(|read| read.is_ok())
 }
 
 /// The response for `/metrics`.

@@ -16,13 +16,13 @@ use crate::{
     },
 };
 use std::collections::BTreeSet;
-use tokio::{sync::Notify, time::timeout};
+use tokio::sync::Notify;
 use tonic::Status;
 
-/// A transaction that compares one of these keys may use half of the reserve, or all of it. Such a comparison means
-/// nothing to etcd or to an earlier release, so a client can send it to any store.
-const HALF_OF_RESERVE: &[u8] = b"trireme-reserve-half";
-const WHOLE_RESERVE: &[u8] = b"trireme-reserve-all";
+/// A transaction that compares one of these keys may use the reserve, divided by the key's number. Such a comparison
+/// means nothing to etcd or to an earlier release, so a client can send it to any store.
+const SHARES: [(&[u8], u64); 3] =
+    [(b"trireme-reserve-all", 1), (b"trireme-reserve-half", 2), (b"trireme-reserve-quarter", 4)];
 /// The reserve is the quota divided by this, and at least [`MIN_RESERVE_BYTES`].
 const RESERVE_DIVISOR: u64 = 10;
 const MIN_RESERVE_BYTES: u64 = 1 << 20;
@@ -92,8 +92,10 @@ impl Account {
 fn reserve_for(command: &Command, quota: u64) -> u64 {
     let whole = (quota / RESERVE_DIVISOR).max(MIN_RESERVE_BYTES);
     match command {
-        Command::Txn(txn) if txn.compare.iter().any(|compare| compare.key == WHOLE_RESERVE) => whole,
-        Command::Txn(txn) if txn.compare.iter().any(|compare| compare.key == HALF_OF_RESERVE) => whole / 2,
+        Command::Txn(txn) => {
+            let share = SHARES.iter().find(|(key, _)| txn.compare.iter().any(|compare| compare.key == key));
+            share.map_or(0, |(_, divisor)| whole / divisor)
+        }
         Command::Grant { ttl, .. } if *ttl <= MAX_RESERVE_TTL => whole / 2,
         _ => 0,
     }
@@ -150,7 +152,9 @@ impl Member {
             self.admit_exactly(command).await?.ok_or_else(|| Status::from(errors::NO_SPACE))
         };
         // Boxed because the future is large, and rarely needed.
-        Box::pin(timeout(self.config.request_timeout(), decided)).await.map_err(|_| NodeError::Timeout)?
+        Box::pin(self.node.within(self.config.request_timeout(), decided))
+            .await
+            .map_err(|_| NodeError::Timeout)?
     }
 
     /// Decides by what the command would add to this member's state. `None` is a refusal.

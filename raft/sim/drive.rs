@@ -4,7 +4,6 @@
 //! members must have the same data.
 
 use super::{
-    conditions::{Conditions, Extremes},
     faults::Faults,
     hosts::Hosts,
     leases, require,
@@ -12,8 +11,10 @@ use super::{
 };
 use crate::{mvcc::record::Record, services::member::Member};
 use guarantees::history::{Call, Request, Span};
-use rand::{SeedableRng, rngs::SmallRng};
-use simulation::elapsed;
+use simulation::{
+    conditions::{Conditions, Extremes},
+    elapsed,
+};
 use std::{
     fmt::{self, Display, Formatter},
     rc::Rc,
@@ -22,7 +23,7 @@ use std::{
 };
 
 /// Slower conditions leave few writes between two faults. `ordeals.rs` has them.
-const EXTREMES: Extremes = Extremes { round_trip_millis: 300, sync_millis: 300 };
+const EXTREMES: Extremes = Extremes { round_trip_millis: 300, sync_millis: 300, megabits: 1 };
 /// Timeout for the first election.
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long faults are injected.
@@ -63,7 +64,7 @@ impl Display for Report {
 /// Runs a seed. The error describes the violated guarantee.
 pub(super) async fn run(world: &Rc<World>) -> Result<Report, String> {
     if world.seed % 2 == 1 {
-        world.conditions.set(Conditions::draw(&mut SmallRng::seed_from_u64(world.seed), EXTREMES));
+        world.conditions.set(Conditions::draw(world.seed, EXTREMES));
     }
     let hosts = Hosts::start(world);
     let _slow = world.conditions.get().impose(&hosts.machines);

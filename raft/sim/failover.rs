@@ -4,14 +4,9 @@
 //! acknowledge a new write within half an election timeout (0.5 s), if the leader's kernel refuses connections or is
 //! silent. If the leader only hangs, one election timeout passes first (`consensus/elections.rs`).
 
-use super::{
-    conditions::{drop_packets, touches},
-    drive,
-    hosts::Hosts,
-    world::World,
-};
+use super::{drive, hosts::Hosts, world::World};
 use guarantees::history::Call;
-use simulation::elapsed;
+use simulation::{elapsed, network::drop_packets};
 use std::{rc::Rc, time::Duration};
 
 /// Timeout for the first election and the first writes.
@@ -49,7 +44,7 @@ pub(super) async fn run(world: &Rc<World>) -> Result<String, String> {
     match (loss, cluster.machines[leader]) {
         (Loss::Killed, _) => cluster.kill(leader),
         (Loss::Partitioned, lost) => {
-            _partition = Some(drop_packets(move |packet| touches(packet, lost)));
+            _partition = Some(drop_packets(move |packet| packet.touches(lost)));
         }
         (Loss::Hung, _) => cluster.processes[leader].set_paused(true),
     }

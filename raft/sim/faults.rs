@@ -80,7 +80,7 @@ impl Faults {
 
     fn heal_disk(&mut self, host: usize) {
         self.disks[host] = None;
-        self.hosts.machines[host].disk().set(self.hosts.world.conditions.get().disk());
+        self.hosts.machines[host].disk().set(disk::Faults::default());
     }
 
     fn inject(&mut self) {
@@ -125,7 +125,7 @@ impl Faults {
 
     fn disturb_disk(&mut self, host: usize, fails: bool) {
         self.hosts.world.count(if fails { "disk-errors" } else { "slow-disks" });
-        let (writes, healthy) = (self.random.random(), self.hosts.world.conditions.get().disk());
+        let (writes, healthy) = (self.random.random(), disk::Faults::default());
         self.hosts.machines[host].disk().set(if fails {
             disk::Faults { writes, syncs: !writes, ..healthy }
         } else {
@@ -137,9 +137,7 @@ impl Faults {
     fn hang_disk(&mut self, host: usize) {
         self.hosts.world.count("hung-disks");
         let stalled_until = elapsed() + self.millis(500, 4000);
-        self.hosts.machines[host]
-            .disk()
-            .set(disk::Faults { stalled_until, ..self.hosts.world.conditions.get().disk() });
+        self.hosts.machines[host].disk().set(disk::Faults { stalled_until, ..disk::Faults::default() });
         self.disks[host] = Some(stalled_until);
     }
 

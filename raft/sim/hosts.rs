@@ -4,16 +4,13 @@ use super::{
     member,
     world::{HOSTS, World, name},
 };
-use simulation::{Host, Process, network};
+use simulation::{Host, Process, conditions::PACKET_BYTES, network};
 use std::{net::Ipv4Addr, ops::Range, rc::Rc, time::Duration};
 
 /// The time between two looks at the members.
 const STEP: Duration = Duration::from_millis(2);
 /// The latency of a healthy network.
 const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(8);
-
-/// The size of a packet. Larger than a real one, which saves time.
-const PACKET_BYTES: usize = 8 << 10;
 
 /// A panic to ignore: openraft's debug assertion about a leader that its own membership change has removed.
 /// In production that member exits a moment later.

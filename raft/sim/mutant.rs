@@ -91,6 +91,12 @@ mutants! {
     IgnoresProgress,
     /// A follower whose disk hangs keeps the leader from purging its log.
     WaitsForHungFollower,
+    /// The entries that leave the log's cache stay in memory.
+    LeaksEntries,
+    /// A follower takes the entries of a leader without a majority as a sign that it still leads.
+    FollowsSender,
+    /// A leader waits for ever for the member to which it has offered the leadership.
+    TransfersForEver,
 }
 
 impl Mutant {
@@ -105,7 +111,10 @@ impl Mutant {
             | Self::VotesAfterSetBack
             | Self::PurgesDuringSnapshot
             | Self::IgnoresProgress
-            | Self::WaitsForHungFollower => Scenario::Ordeal,
+            | Self::WaitsForHungFollower
+            | Self::LeaksEntries
+            | Self::FollowsSender
+            | Self::TransfersForEver => Scenario::Ordeal,
             _ => Scenario::Faults,
         }
     }

@@ -41,6 +41,11 @@ impl Observer {
         self.commits.last_key_value().map_or(1, |(revision, _)| *revision)
     }
 
+    /// The size of all values that were written.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.commits.values().flatten().map(|kv| kv.value.len() as u64).sum()
+    }
+
     fn record_entry(&mut self, before: Option<LogId>, id: LogId, outcomes: &[Outcome]) -> Result<(), String> {
         let expect = before.map_or(0, |before| before.index + 1);
         if id.index != expect {

@@ -1,7 +1,7 @@
 //! The rules of service, and the clients that check them: a connected majority serves, a connected member catches
-//! up, and no log grows without bound. `ordeals.rs` has the faults under which they must hold.
+//! up, and no log or memory grows without bound. `ordeals.rs` has the faults under which they must hold.
 
-use super::{drive, hosts::Hosts, world::World};
+use super::{drive, hosts::Hosts, require, world::World};
 use crate::{
     flags::Config,
     maintenance::purge,
@@ -19,6 +19,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 const STEP: Duration = Duration::from_millis(20);
 /// A log may exceed its limit by what is written between two checks.
 const MAX_LOG_EXCESS: u64 = 3;
+
+/// The values that test the bound on memory. Together they fill each member's caches.
+const BULK: [usize; 400] = [24 << 10; 400];
 
 /// When the last successful write and linearizable read through a member began.
 #[derive(Clone, Copy, Debug, Default)]
@@ -83,6 +86,25 @@ impl Hosts {
     pub(super) async fn run_for(&self, length: Duration) -> Result<(), String> {
         let end = elapsed() + length;
         self.run_until(2 * length, "time passes", |_| elapsed() >= end).await
+    }
+
+    /// Writes much data twice. The first time fills the caches, and the second must not make the members' memory grow.
+    pub(super) async fn expect_bounded_memory(&self, limit: Duration) -> Result<(), String> {
+        let mut sizes = [0; 2];
+        for size in &mut sizes {
+            self.world.next_values.replace(BULK.to_vec());
+            self.run_until(limit / 2, "the writes do not succeed", |world| {
+                world.next_values.borrow().is_empty()
+            })
+            .await?;
+            let stored: u64 = self.machines.iter().map(|machine| machine.disk().bytes()).sum();
+            *size = simulation::heap_bytes()
+                .saturating_sub(stored + self.world.observer.borrow().written_bytes());
+        }
+        let (growth, written) = (sizes[1].saturating_sub(sizes[0]), BULK.iter().sum::<usize>() as u64);
+        require(growth < written / 2, || {
+            format!("the memory has grown by {growth} bytes, with {written} written")
+        })
     }
 
     /// Runs until each of these members has served a new write and a new read. That may take `base` under fast conditions.

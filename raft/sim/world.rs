@@ -1,9 +1,8 @@
 //! The shared state of a simulation: hosts, their disks and members, and the records of the run.
 
-use super::{
-    conditions::Conditions, observer::Observer, ordeals::Ordeal, recorder::Recorder, service::Served,
-};
+use super::{observer::Observer, ordeals::Ordeal, recorder::Recorder, service::Served};
 use crate::services::member::Member;
+use simulation::conditions::Conditions;
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},

@@ -71,7 +71,15 @@ fn log_id() -> LogId {
 
 fn signal() -> Signal {
     let (sync, commit) = (Duration::from_nanos(1), Some(Duration::from_nanos(2)));
-    Signal { vote: vote(), leads: true, applied: Some(log_id()), sync, stall: Duration::ZERO, commit }
+    Signal {
+        vote: vote(),
+        leads: true,
+        applied: Some(log_id()),
+        sync,
+        stall: Duration::ZERO,
+        commit,
+        is_reluctant: true,
+    }
 }
 
 fn vote() -> Vote {
@@ -166,7 +174,7 @@ fn messages_between_members_are_frozen() {
     request("Replace", Request::Replace(replacement), "020f010203010175");
     request("Sums", Request::Sums, "0210");
     request("Hash", Request::Hash { index: 3, revision: 4 }, "02110308");
-    request("Signal", Request::Signal(signal()), "021205010101010501fb2c0100010000010002");
+    request("Signal", Request::Signal(signal()), "021205010101010501fb2c010001000001000201");
     request("State", Request::State { cluster: 1, from: 2 }, "02130102");
 }
 
@@ -228,6 +236,6 @@ fn responses_between_members_are_frozen() {
         "020901020101010175010201",
     );
     reply("Sums", Reply::Sums { format: 1, sums: vec![(1, 2)] }, "020a01010102");
-    reply("Signal", Reply::Signal(signal()), "020c05010101010501fb2c0100010000010002");
+    reply("Signal", Reply::Signal(signal()), "020c05010101010501fb2c010001000001000201");
     reply("Hash", Reply::Hash { hash: Some(7), is_copy: true }, "020b010701");
 }

@@ -47,8 +47,8 @@ pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>
 pub(crate) enum SnapshotData {
     /// Streamed from the state on demand.
     Live(mpsc::Receiver<io::Result<Bytes>>),
-    /// Completely received into a file.
-    File(PathBuf),
+    /// Completely received into a file, which is deleted if openraft declines the snapshot.
+    File(Spool),
 }
 
 #[derive(Deserialize, Serialize)]
@@ -129,6 +129,7 @@ fn read_chunk(view: &dyn View, family: &'static str, from: &[u8]) -> io::Result<
 }
 
 /// The temporary file of an incoming snapshot.
+#[derive(Debug)]
 pub(crate) struct Spool {
     path: PathBuf,
     file: BufWriter<File>,
@@ -159,14 +160,14 @@ impl Spool {
         // Sync the directory too: the installation marker will refer to this file.
         self.path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())?;
         each_item(open_verified(&self.path)?, |_, _| Ok(()))?;
-        Ok(SnapshotData::File(std::mem::take(&mut self.path)))
+        Ok(SnapshotData::File(self))
     }
 }
 
 impl Drop for Spool {
     fn drop(&mut self) {
         if !self.path.as_os_str().is_empty() {
-            // The transfer was interrupted. If this fails, the next start removes the file.
+            // The snapshot was not installed. If this fails, the next start removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -175,16 +176,13 @@ impl Drop for Spool {
 /// Returns the snapshot's file, writing one first if the snapshot is a stream.
 pub(crate) fn spool(data: SnapshotData, folder: &Path) -> io::Result<PathBuf> {
     match data {
-        SnapshotData::File(path) => Ok(path),
+        SnapshotData::File(mut file) => Ok(std::mem::take(&mut file.path)),
         SnapshotData::Live(mut chunks) => {
-            let mut spool = Spool::new(folder)?;
+            let mut file = Spool::new(folder)?;
             while let Some(chunk) = chunks.blocking_recv() {
-                spool.add(&chunk?)?;
+                file.add(&chunk?)?;
             }
-            match spool.finish()? {
-                SnapshotData::File(path) => Ok(path),
-                SnapshotData::Live(_) => Err(io::Error::other("a spooled snapshot is a file")),
-            }
+            spool(file.finish()?, folder)
         }
     }
 }
@@ -352,6 +350,15 @@ mod tests {
         std::fs::write(&file, bytes).unwrap();
         resume(&engine, folder.path()).map_err(|error| error.kind())?;
         Ok(engine.get(KV, b"k").unwrap())
+    }
+
+    #[test]
+    fn a_declined_snapshot_leaves_no_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut spool = Spool::new(folder.path()).unwrap();
+        spool.add(&chunks_of(&[])[0]).unwrap();
+        drop(spool.finish().unwrap());
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 
     #[test]

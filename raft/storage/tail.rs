@@ -3,7 +3,7 @@
 //! Invariants: the cache has no gaps and holds every entry that is not yet on disk. Entries that are on disk
 //! are evicted above [`TAIL_BYTES`].
 
-use crate::types::Entry;
+use crate::{types::Entry, work::mutant};
 use openraft::entry::RaftEntry;
 use std::collections::VecDeque;
 
@@ -39,8 +39,11 @@ impl Tail {
     }
 
     fn pop_front(&mut self) {
-        if let Some((_, bytes)) = self.entries.pop_front() {
+        if let Some((entry, bytes)) = self.entries.pop_front() {
             self.bytes -= bytes;
+            if mutant!(LeaksEntries) {
+                std::mem::forget(entry);
+            }
         }
     }
 

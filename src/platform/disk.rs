@@ -90,6 +90,9 @@ pub trait Database: View + Any {
         Ok(())
     }
 
+    /// Ends all compactions, so that the database can close soon. Later writes may not be synced any more.
+    fn stop_compactions(&self) {}
+
     /// Holds the guard until the database is closed, if closing takes time.
     fn hold_guard(&self, _: OpenGuard) {}
 

@@ -255,7 +255,8 @@ impl Database for Handle {
     }
 
     fn ready(&self) -> BoxFuture<'_, ()> {
-        let Faults { latency, stalled_until, .. } = self.disk.0.lock().faults;
+        let volume = self.disk.0.lock();
+        let (latency, stalled_until) = (volume.latency + volume.faults.latency, volume.faults.stalled_until);
         Box::pin(async move {
             if world::try_with(|_| ()).is_some() {
                 delay(stalled_until.saturating_sub(elapsed()) + SYNC_TIME + latency).await;

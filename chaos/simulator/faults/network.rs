@@ -53,11 +53,6 @@ impl Filter {
     }
 }
 
-/// Whether a packet leaves or enters a host.
-fn touches(packet: &Packet<'_>, host: simulation::Host) -> bool {
-    (packet.from == host) != (packet.to == host)
-}
-
 /// Whether a packet carries data of a controller's established connection to the API.
 fn is_controller_data(packet: &Packet<'_>) -> bool {
     let flow = packet.flow;
@@ -80,23 +75,23 @@ async fn drop_packets(
 
 pub(super) async fn partition(it: &Injection<'_>) -> Result<String> {
     let victim = it.machine();
-    drop_packets(it, move |packet| touches(packet, victim)).await
+    drop_packets(it, move |packet| packet.touches(victim)).await
 }
 
 pub(super) async fn one_way(it: &mut Injection<'_>) -> Result<String> {
     let (victim, is_mute) = (it.machine(), it.random.random::<bool>());
-    drop_packets(it, move |packet| touches(packet, victim) && (packet.from == victim) == is_mute).await
+    drop_packets(it, move |packet| packet.touches(victim) && (packet.from == victim) == is_mute).await
 }
 
 pub(super) async fn cut_between(it: &Injection<'_>) -> Result<String> {
     let (one, other) = (it.machine(), it.cluster.machine(&it.victims[1]));
-    drop_packets(it, move |packet| touches(packet, one) && touches(packet, other)).await
+    drop_packets(it, move |packet| packet.touches(one) && packet.touches(other)).await
 }
 
 pub(super) async fn flap(it: &mut Injection<'_>) -> Result<String> {
     let (victim, mut dropped) = (it.machine(), 0);
     let partition =
-        async |length| dropped += Filter::dropping(move |packet| touches(packet, victim)).hold(length).await;
+        async |length| dropped += Filter::dropping(move |packet| packet.touches(victim)).hold(length).await;
     let pulses = it.pulses(Duration::from_millis(1500), partition).await;
     counted(dropped, &format!("packets were dropped in {pulses} partitions"))
 }
@@ -110,7 +105,7 @@ pub(super) async fn cut_store(it: &Injection<'_>) -> Result<String> {
 pub(super) async fn loss(it: &mut Injection<'_>) -> Result<String> {
     let (victim, share, mut random) = (it.machine(), it.random.random_range(0.1..0.3), it.random.clone());
     drop_packets(it, move |packet| {
-        touches(packet, victim) && packet.kind != PacketKind::Ack && random.random_bool(share)
+        packet.touches(victim) && packet.kind != PacketKind::Ack && random.random_bool(share)
     })
     .await
 }
@@ -127,14 +122,14 @@ pub(super) async fn lose_large_packets(it: &Injection<'_>) -> Result<String> {
 
 pub(super) async fn delay(it: &mut Injection<'_>) -> Result<String> {
     let (victim, delay) = (it.machine(), Duration::from_millis(it.random.random_range(25..=100)));
-    let filter = Filter::new(move |packet| touches(packet, victim).then_some(Verdict::Delay(delay)));
+    let filter = Filter::new(move |packet| packet.touches(victim).then_some(Verdict::Delay(delay)));
     counted(filter.hold(it.hold).await, &format!("packets were delayed by {delay:?}"))
 }
 
 pub(super) async fn distance(it: &Injection<'_>) -> Result<String> {
     let masters: Vec<_> = it.victims.iter().map(|master| it.cluster.machine(master)).collect();
     let filter = Filter::new(move |packet| {
-        let ends = masters.iter().filter(|master| touches(packet, **master)).count();
+        let ends = masters.iter().filter(|master| packet.touches(**master)).count();
         (ends == 2).then_some(Verdict::Delay(Duration::from_millis(50)))
     });
     counted(filter.hold(it.hold).await, "packets were delayed")

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use rand::Rng;
 use rand::seq::IndexedRandom;
 use sandbox::{Host, power};
 use simulation::disk::Faults;
@@ -33,6 +34,12 @@ pub(super) async fn stall(it: &mut Injection<'_>) -> Result<String> {
     Ok(format!("the disk stalled {} times", it.pulses(Duration::from_secs(2), stall).await))
 }
 
+pub(super) async fn hang(it: &Injection<'_>) -> Result<String> {
+    it.machine().disk().set(Faults { stalled_until: simulation::elapsed() + it.hold, ..Faults::default() });
+    sleep(it.hold).await;
+    Ok(format!("no sync completed for {:.0?}", it.hold))
+}
+
 pub(super) async fn slow_syncs(it: &Injection<'_>) -> Result<String> {
     let set = |faults| it.victims.iter().for_each(|master| it.cluster.machine(master).disk().set(faults));
     set(Faults { latency: Duration::from_millis(200), ..Faults::default() });
@@ -60,17 +67,40 @@ async fn kill_member(it: &Injection<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Deletes or damages a member's data, and waits until the member has repaired itself.
-pub(super) async fn lose_data(it: &Injection<'_>, wipes: bool) -> Result<String> {
-    kill_member(it).await?;
-    if wipes {
-        power::remove(&it.victim().store_data())?;
-    } else {
-        it.machine().disk().damage();
-    }
+/// Starts the victim's member after the fault's duration, and waits until it has repaired itself.
+async fn await_repair(it: &Injection<'_>) -> Result<()> {
     it.hold_and_release().await?;
-    it.cluster.script.wait_for_store(it.cluster).await?;
-    Ok(if wipes { "the data directory was deleted" } else { "the databases were corrupt" }.into())
+    it.cluster.script.wait_for_store(it.cluster).await
+}
+
+pub(super) async fn wipe(it: &Injection<'_>) -> Result<String> {
+    kill_member(it).await?;
+    power::remove(&it.victim().store_data())?;
+    await_repair(it).await.map(|()| "the data directory was deleted".into())
+}
+
+/// Corrupts a member's state, its log, or both.
+pub(super) async fn damage(it: &mut Injection<'_>) -> Result<String> {
+    let names = [&["state"][..], &["log"], &["state", "log"]][it.random.random_range(0..3)];
+    kill_member(it).await?;
+    let folder = it.victim().store_data().join("member");
+    let damaged = names.iter().filter(|name| it.machine().disk().damage(&folder.join(name))).count();
+    await_repair(it).await?;
+    counted(damaged as u64, &format!("databases were corrupt: {}", names.join(", ")))
+}
+
+pub(super) async fn set_back(it: &Injection<'_>) -> Result<String> {
+    let (cluster, data) = (it.cluster, it.victim().store_data());
+    cluster.script.require_redundancy(cluster).await?;
+    let set_back = it.machine().disk().snapshot(&data).map_err(Error::file("copy", &data))?;
+    sleep(it.hold).await;
+    // No rule of Raft saves a write whose only other copy is on a member that is down.
+    cluster.script.require_redundancy(cluster).await?;
+    cluster.power_off(it.victim());
+    set_back().map_err(Error::file("set back", &data))?;
+    cluster.boot(it.victim())?;
+    cluster.script.wait_for_store(cluster).await?;
+    Ok(format!("the disk was set back by {:.1?}", it.hold))
 }
 
 pub(super) async fn falsify(it: &Injection<'_>) -> Result<String> {
@@ -79,8 +109,7 @@ pub(super) async fn falsify(it: &Injection<'_>) -> Result<String> {
     let changed =
         it.machine().disk().rewrite(&it.victim().store_data().join("member/state"), keys::falsified);
     it.cluster.processes(it.victim(), Some(&["store"])).into_iter().for_each(simulation::Process::kill);
-    it.hold_and_release().await?;
-    it.cluster.script.wait_for_store(it.cluster).await?;
+    await_repair(it).await?;
     counted(changed, "value was changed")
 }
 
@@ -101,8 +130,7 @@ pub(super) async fn replace_member(it: &Injection<'_>) -> Result<String> {
         None => store.add_member(other, host).await.and(Err("it is not listed yet".into())),
     };
     let new = script.wait("the addition of the member", add).await?;
-    it.hold_and_release().await?;
-    script.wait_for_store(it.cluster).await?;
+    await_repair(it).await?;
     Ok(format!("the member was replaced by {new:x}"))
 }
 

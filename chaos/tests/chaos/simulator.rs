@@ -109,7 +109,7 @@ fn planted_bugs_of_real_runs_are_caught_by_dense_plans() {
 #[ignore = "takes minutes; tests/run judge runs it"]
 fn planted_empty_start_is_caught_and_shrunk_to_the_restart() {
     let text = assert_caught("EmptyStart", "kill-all compact --minutes 0.2", "complete-lists");
-    assert!(text.contains("faults: kill-all\n"), "it is not shrunk");
+    assert!(text.contains("faults: kill-all ("), "it is not shrunk");
     let (_, replay) = text.split_once("replay: chaos/run simulate ").unwrap();
     let out = tempfile::tempdir().unwrap();
     let words = format!("{} --out {}", replay.lines().next().unwrap(), out.path().display());

@@ -270,6 +270,23 @@ fn deleted_data_take_space_until_a_compaction() {
 }
 
 #[test]
+fn after_compactions_have_stopped_a_sync_is_durable_or_fails() {
+    each_subject(|subject| {
+        let engine = subject.open();
+        write(&engine, |batch| batch.put(ONE, b"before", b"v")).unwrap();
+        engine.stop_compactions();
+        write(&engine, |batch| batch.put(ONE, b"after", b"v")).unwrap();
+        let is_synced = engine.sync().is_ok();
+        // It returns, with or without an error.
+        let _ = engine.compact_range(ONE);
+        drop(engine);
+        let engine = subject.open();
+        assert!(engine.get(ONE, b"before").unwrap().is_some());
+        assert!(!is_synced || engine.get(ONE, b"after").unwrap().is_some());
+    });
+}
+
+#[test]
 fn an_idle_database_is_ready_and_does_not_stall() {
     each_subject(|subject| {
         let engine = subject.open();

@@ -32,7 +32,8 @@ pub(super) fn database(usage: Usage) -> Options {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_db_write_buffer_size(TOTAL_MEMTABLE_BYTES);
-    options.set_max_background_jobs(2);
+    // One flush and two compactions. The log and the state share these threads, and a rewrite occupies one for long.
+    options.set_max_background_jobs(3);
     options.set_max_open_files(256);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(MAX_RECORD_FILE_BYTES);

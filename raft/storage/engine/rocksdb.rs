@@ -243,6 +243,10 @@ impl Database for RocksDb {
         )))
     }
 
+    fn stop_compactions(&self) {
+        self.db.cancel_all_background_work(false);
+    }
+
     fn hold_guard(&self, open: OpenGuard) {
         // One guard is enough.
         let _ = self.open.set(open);

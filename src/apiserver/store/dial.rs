@@ -35,8 +35,8 @@ pub struct EtcdConfig {
     /// Private key for `cert_file`.
     pub key_file: Option<PathBuf>,
     /// Interval and timeout of keep-alive pings. `None` means 250 ms, which detects a dead member within half
-    /// a second. A distant member gets a longer timeout. etcd closes connections that ping more often than its `--grpc-keepalive-min-time` (5 s by
-    /// default).
+    /// a second. A distant member gets a longer timeout. etcd closes connections that ping more often than its
+    /// `--grpc-keepalive-min-time` (5 s by default).
     pub keep_alive: Option<Duration>,
     /// A member that runs in this process: its endpoints are reached without a connection.
     pub in_process: InProcess,

@@ -1,4 +1,5 @@
-//! Members whose log or state alone is damaged repair themselves, and keep their ID and their vote.
+//! Members whose log or state alone is damaged repair themselves, and keep their ID and their vote. One whose
+//! history the cluster has lost gets a new ID.
 
 use super::{
     loss::{files, flip},
@@ -9,6 +10,7 @@ use std::{
     fs,
     os::unix::fs::FileExt,
     path::Path,
+    process::Command,
     time::{Duration, Instant},
 };
 
@@ -179,4 +181,40 @@ async fn a_member_is_repaired_after_it_reads_a_damaged_log() {
     cluster.start(behind);
     until_repaired(&cluster, leader, old, "log").await;
     assert_eq!(keys(&mut cluster.kv(behind)).await.len(), 12);
+}
+
+/// Member 1 forgets writes that only member 2 has too, and elects member 0, which never had them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_writes_that_the_cluster_has_lost_sets_them_aside_and_rejoins() {
+    let (mut cluster, ids) = stopped(3).await;
+    let (data, earlier) = (cluster.data(1), cluster.data(1).with_extension("earlier"));
+    assert!(Command::new("cp").arg("-a").args([&data, &earlier]).status().unwrap().success());
+    (1..3).for_each(|number| cluster.start(number));
+    cluster.leader().await;
+    for number in 0..5 {
+        cluster.kv(2).put(put(&format!("lost{number}"), "")).await.unwrap();
+    }
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&earlier, &data)).unwrap();
+    // The later history needs the higher term, whatever the members' IDs are.
+    for round in 0..4 {
+        (0..2).for_each(|number| cluster.start(number));
+        cluster.leader().await;
+        cluster.kv(0).put(put("later", "")).await.unwrap();
+        for number in (0..2).filter(|_| round < 3) {
+            cluster.stop(number).await;
+        }
+    }
+    cluster.start(2);
+    let is_aside = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with("member.lost");
+    let begun = Instant::now();
+    while !fs::read_dir(cluster.data(2)).unwrap().flatten().any(is_aside) {
+        assert!(begun.elapsed() < HANG_TIMEOUT, "the member keeps its own history");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    cluster.leader().await;
+    cluster.agree().await;
+    assert_ne!(id(&cluster, 2).await, ids[2]);
+    assert_eq!(keys(&mut cluster.kv(2)).await.len(), 101);
 }
