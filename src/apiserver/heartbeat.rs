@@ -18,7 +18,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 pub(crate) const PAUSE: Duration = Duration::from_secs(5);
 
 const GROUP: &str = "coordination.k8s.io";
-const LEADERS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
+/// The user names of the components that hold elections.
+pub(crate) const LEADERS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
 
 enum Holder {
     Leader,

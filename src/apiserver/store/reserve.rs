@@ -7,6 +7,8 @@ use api::meta::status::Status;
 /// How much of the reserve a write may use.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Share {
+    /// For all that a namespace's users and applications do. They must not take what the cluster needs.
+    Quarter,
     /// For the reports and bookkeeping of a running cluster. They must not take what deletions need.
     Half,
     /// For Leases, deletions and scaling down.
@@ -17,6 +19,7 @@ impl Share {
     /// The comparison by which a transaction asks for this share. It always holds, so any store accepts it.
     pub(crate) fn compare(self) -> Compare {
         let key = match self {
+            Self::Quarter => "trireme-reserve-quarter",
             Self::Half => "trireme-reserve-half",
             Self::All => "trireme-reserve-all",
         };

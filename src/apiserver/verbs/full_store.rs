@@ -1,7 +1,12 @@
 //! Which writes may use the reserve of a full store: those that keep leaders in office, and those that lead to less
 //! data. No I/O.
 
-use crate::{admission::scope::Scope, heartbeat, store::reserve::Share};
+use crate::{
+    admission::scope::Scope,
+    heartbeat,
+    store::reserve::Share,
+    user::{MASTERS, NODES, UserInfo},
+};
 use api::Object;
 
 /// A write that adds more than this to an object gets no reserve.
@@ -17,10 +22,21 @@ const COUNTS: [&str; 2] = ["spec.replicas", "spec.parallelism"];
 /// Fields that stop pods, or keep new ones away, when they become true.
 const SWITCHES: [&str; 2] = ["spec.suspend", "spec.unschedulable"];
 
-/// The share of a new object. The server's own objects have one, because it is not ready without them.
+/// The groups of the administrators and of the cluster's own components.
+const SYSTEM_GROUPS: [&str; 4] =
+    [MASTERS, "kubeadm:cluster-admins", NODES, "system:serviceaccounts:kube-system"];
+
+/// Whether a user is an administrator or a component of the cluster.
+fn is_system(user: &UserInfo) -> bool {
+    heartbeat::LEADERS.contains(&user.name.as_str()) || SYSTEM_GROUPS.iter().any(|group| user.in_group(group))
+}
+
+/// The share of a new object. The server is not ready without its own objects, and a StatefulSet whose template has
+/// changed is not scaled down without its ControllerRevision.
 pub(super) fn share_of_create(scope: &Scope<'_>, new: &Object) -> Option<Share> {
     match scope.user {
         None => Some(Share::Half),
+        Some(user) if is_system(user) && new.kind() == "ControllerRevision" => Some(Share::Half),
         Some(user) => heartbeat::is_heartbeat(user, new, None).then_some(Share::All),
     }
 }
@@ -39,7 +55,9 @@ impl Update<'_> {
     pub(super) fn share(&self, scope: &Scope<'_>) -> Option<Share> {
         let is_component = scope.fence.is_some() || scope.user.is_none_or(|user| user.node().is_some());
         let replicas = scope.resource.scaling.as_ref().map(|paths| paths.replicas.as_str());
-        self.decide(is_component || scope.subresource == "status", replicas)
+        let share = self.decide(is_component || scope.subresource == "status", replicas)?;
+        let is_tenant = !scope.namespace.is_empty() && !scope.user.is_none_or(is_system);
+        Some(if is_tenant { Share::Quarter } else { share })
     }
 
     /// `is_upkeep` says that it writes a status, or that a component of the cluster writes. `replicas` is the field
@@ -63,7 +81,20 @@ impl Update<'_> {
 #[cfg(test)]
 mod tests {
     use super::{Share::*, *};
+    use crate::user::account_groups;
     use serde_json::{Value, json};
+
+    #[test]
+    fn users_and_accounts_of_other_namespaces_are_tenants() {
+        let check = |name: &str, groups: Vec<String>, expect| {
+            assert_eq!(is_system(&UserInfo::authenticated(name, groups)), expect, "{name}");
+        };
+        check("kubernetes-admin", vec!["kubeadm:cluster-admins".into()], true);
+        check("system:kube-scheduler", Vec::new(), true);
+        check("a controller", account_groups("kube-system"), true);
+        check("an operator", account_groups("shop"), false);
+        check("ada", vec!["developers".into()], false);
+    }
 
     #[test]
     fn only_small_updates_that_a_full_cluster_needs_get_the_reserve() {
