@@ -130,6 +130,14 @@ pub fn set_packet_bytes(bytes: usize) {
     world::with(|world| world.network.packet_bytes = Some(bytes));
 }
 
+/// The bytes that wait in the hosts' kernels, also those of closed sockets.
+pub fn unsent_bytes() -> u64 {
+    world::with(|world| {
+        let ends = world.network.connections.values().flat_map(|connection| &connection.ends).flatten();
+        ends.map(|end| end.unsent_bytes() as u64).sum()
+    })
+}
+
 #[derive(Default)]
 pub(crate) struct Network {
     listeners: BTreeMap<(Host, SocketAddr), Backlog>,

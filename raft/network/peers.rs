@@ -42,10 +42,9 @@ const MAX_IN_FLIGHT: usize = 32;
 const MAX_EXTRA_HEARTBEATS: usize = 32;
 /// Maximum number of chunks of a snapshot in flight.
 const MAX_CHUNKS_IN_FLIGHT: usize = 16;
-/// The pause after a refused snapshot is this many times as long as the attempt, within these limits.
-const PAUSE_FACTOR: u32 = 20;
-const MIN_PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// The pause after a refused snapshot doubles between these limits.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 /// The four connections to a peer.
 pub(crate) struct Peer {
@@ -57,6 +56,8 @@ pub(crate) struct Peer {
     /// For client requests that this member forwards.
     pub(crate) forward: Connection,
     extra_heartbeats: Semaphore,
+    /// The pause after the last snapshot, if the peer has refused it.
+    snapshot_pause: Mutex<Duration>,
 }
 
 /// The connections to all peers. Clones share them.
@@ -115,7 +116,15 @@ impl Peers {
             let (control, append, snapshot, forward) =
                 (connection(), connection(), connection(), connection());
             let extra_heartbeats = Semaphore::new(MAX_EXTRA_HEARTBEATS);
-            Arc::new(Peer { url: address, control, append, snapshot, forward, extra_heartbeats })
+            Arc::new(Peer {
+                url: address,
+                control,
+                append,
+                snapshot,
+                forward,
+                extra_heartbeats,
+                snapshot_pause: Mutex::default(),
+            })
         };
         let peer = self.lock().entry(id).or_insert_with(make).clone();
         peer.set_url(url);
@@ -309,11 +318,12 @@ impl Link {
         vote: Vote,
         snapshot: Snapshot,
     ) -> RpcResult<SnapshotResponse<TypeConfig>> {
-        let begun = Instant::now();
-        match self.send_snapshot(vote, snapshot).await {
-            Ok(Reply::Snapshot(response)) => Ok(response),
-            Ok(refusal) => {
-                let pause = (PAUSE_FACTOR * begun.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
+        let last_pause = std::mem::take(&mut *self.peer.snapshot_pause.lock());
+        match self.send_snapshot(vote, snapshot).await? {
+            Reply::Snapshot(response) => Ok(response),
+            refusal => {
+                let pause = (2 * last_pause).clamp(MIN_PAUSE, MAX_PAUSE);
+                *self.peer.snapshot_pause.lock() = pause;
                 tracing::warn!(
                     member = format!("{:x}", self.id),
                     ?refusal,
@@ -323,7 +333,6 @@ impl Link {
                 sleep(pause).await;
                 Err(unexpected(&refusal))
             }
-            Err(error) => Err(error),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::{
     services::member::Member,
     storage::log::Log,
 };
-use simulation::elapsed;
+use simulation::{elapsed, heap_bytes, network::unsent_bytes};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -22,6 +22,9 @@ const MAX_LOG_EXCESS: u64 = 3;
 
 /// The values that test the bound on memory. Together they fill each member's caches.
 const BULK: [usize; 400] = [24 << 10; 400];
+/// The memory is the lowest of this many samples.
+const SAMPLES: usize = 8;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// When the last successful write and linearizable read through a member began.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,18 +91,27 @@ impl Hosts {
         self.run_until(2 * length, "time passes", |_| elapsed() >= end).await
     }
 
+    /// The members' memory: the heap without the simulated disks and network, and the observer's record.
+    fn memory(&self) -> u64 {
+        let stored: u64 = self.machines.iter().map(|machine| machine.disk().bytes()).sum();
+        let recorded = self.world.observer.borrow().written_bytes();
+        heap_bytes().saturating_sub(stored + unsent_bytes() + recorded)
+    }
+
     /// Writes much data twice. The first time fills the caches, and the second must not make the members' memory grow.
     pub(super) async fn expect_bounded_memory(&self, limit: Duration) -> Result<(), String> {
-        let mut sizes = [0; 2];
+        let mut sizes = [u64::MAX; 2];
         for size in &mut sizes {
             self.world.next_values.replace(BULK.to_vec());
             self.run_until(limit / 2, "the writes do not succeed", |world| {
                 world.next_values.borrow().is_empty()
             })
             .await?;
-            let stored: u64 = self.machines.iter().map(|machine| machine.disk().bytes()).sum();
-            *size = simulation::heap_bytes()
-                .saturating_sub(stored + self.world.observer.borrow().written_bytes());
+            // The requests for a stuck follower fill and empty a queue every few seconds.
+            for _ in 0..SAMPLES {
+                self.advance_by(SAMPLE_INTERVAL).await?;
+                *size = self.memory().min(*size);
+            }
         }
         let (growth, written) = (sizes[1].saturating_sub(sizes[0]), BULK.iter().sum::<usize>() as u64);
         require(growth < written / 2, || {

@@ -83,6 +83,14 @@ impl Connection {
 }
 
 impl End {
+    /// The bytes that have not left yet.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.outbox
+            .iter()
+            .map(|segment| if let Segment::Data(bytes) = segment { bytes.len() } else { 0 })
+            .sum()
+    }
+
     pub(super) fn wake(&mut self) {
         [self.reader.take(), self.writer.take()].into_iter().flatten().for_each(Waker::wake);
     }
