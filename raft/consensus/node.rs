@@ -326,9 +326,9 @@ impl Node {
         match asked.await? {
             (Reply::Proposed { index, outcomes }, here) => {
                 if !here {
-                    // Lets clients read their own writes here. The write has succeeded even if this times
-                    // out.
-                    let _ = self.within(self.timeout, self.local.machine.wait_applied(index)).await;
+                    // As in etcd, a write that cannot be read here in time has an unknown outcome.
+                    let applied = self.within(self.timeout, self.local.machine.wait_applied(index));
+                    applied.await.map_err(|_| NodeError::Timeout)?;
                 }
                 Ok(outcomes)
             }

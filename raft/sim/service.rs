@@ -42,8 +42,10 @@ pub(super) async fn run_clients(world: &World, host: usize, server: &Member) {
             let bytes = world.next_values.borrow_mut().pop();
             let value = vec![b'v'; bytes.unwrap_or(world.conditions.get().value_bytes)];
             let put = Put { key: host.to_string().into(), value: value.into(), ..Put::default() };
-            if server.node.propose(Command::Put(put)).await.is_ok() {
-                world.served.borrow_mut()[host].write = begun;
+            let Ok(outcome) = server.node.propose(Command::Put(put)).await else { continue };
+            world.served.borrow_mut()[host].write = begun;
+            if outcome.revision > server.node.local.machine.revision() {
+                world.fail(format!("member {host} lacks its own write at revision {}", outcome.revision));
             }
         }
     };
