@@ -47,9 +47,10 @@ deployment() { # two pods that share the claim web, and prefer h2
 END
 }
 
-other_zone() {
+other_zone() { # h2 then gets a zone of its own, or the standby of data would leave it at its first failure after five minutes
     is_ready h3 && k label node h1 h2 topology.kubernetes.io/zone=east && k label node h3 topology.kubernetes.io/zone=west &&
-        deployment && replicated busy && workload h2 busy && is_protected web h3 && is_protected busy h3
+        deployment && replicated busy && workload h2 busy && is_protected web h3 && is_protected busy h3 &&
+        k label --overwrite node h2 topology.kubernetes.io/zone=north
 }
 
 # Settings
@@ -151,9 +152,8 @@ expanded_without_room() {
         run_in data 'dd if=/dev/zero of=/data/large bs=1M count=200' && runs_unprotected data "node h2"
 }
 
-restored() { # h2 becomes the best place again. The comparison fails for as long as it has two standbys
-    k label --overwrite node h2 topology.kubernetes.io/zone=north && volume restore data --force &&
-        holds data after && store data restored && catches_up data h2 && is_protected data h2
+restored() { # h2 has the most space. The comparison fails for as long as it has two standbys
+    volume restore data --force && holds data after && store data restored && catches_up data h2 && is_protected data h2
 }
 
 web_runs_on() { until_true 120 gives "$1 $1" placed && matches in_volume web "$listing"; }
