@@ -97,6 +97,11 @@ pub trait Strategy: Sync {
         false
     }
 
+    /// Whether a controller must create such an object before it can scale down, also in a full store.
+    fn precedes_scaling_down(&self) -> bool {
+        false
+    }
+
     /// Whether a pending deletion sets `deletionGracePeriodSeconds` and increments the generation.
     fn records_grace_period(&self) -> bool {
         true

@@ -267,6 +267,10 @@ impl Strategy for PodTemplate {
 pub(super) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
+    fn precedes_scaling_down(&self) -> bool {
+        true
+    }
+
     fn validate(&self, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
         let (at, data, mut errors) = (Path::new("data"), new.get("data").unwrap_or(&Value::Null), Vec::new());
         check(&new.0, &Path::root(), &[("revision", Rule::NotNegative)], &mut errors);

@@ -31,12 +31,13 @@ fn is_system(user: &UserInfo) -> bool {
     heartbeat::LEADERS.contains(&user.name.as_str()) || SYSTEM_GROUPS.iter().any(|group| user.in_group(group))
 }
 
-/// The share of a new object. The server is not ready without its own objects, and a StatefulSet whose template has
-/// changed is not scaled down without its ControllerRevision.
+/// The share of a new object. The server's own objects have one, because it is not ready without them.
 pub(super) fn share_of_create(scope: &Scope<'_>, new: &Object) -> Option<Share> {
     match scope.user {
         None => Some(Share::Half),
-        Some(user) if is_system(user) && new.kind() == "ControllerRevision" => Some(Share::Half),
+        Some(user) if is_system(user) && strategy::of(scope.resource).precedes_scaling_down() => {
+            Some(Share::Half)
+        }
         Some(user) => heartbeat::is_heartbeat(user, new, None).then_some(Share::All),
     }
 }
