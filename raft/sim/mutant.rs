@@ -126,15 +126,18 @@ pub(super) const SEED_HINTS: &[(Mutant, u64)] = &[
     (Mutant::IgnoresSyncErrors, 56),
     (Mutant::OvertakesVote, 21),
     (Mutant::TrustsFollower, 58),
-    (Mutant::ShortVoteTimeout, 18),
-    (Mutant::ShortHeartbeatTimeout, 18),
-    (Mutant::FixedTimers, 18),
+    (Mutant::ShortVoteTimeout, 3),
+    (Mutant::ShortHeartbeatTimeout, 3),
+    (Mutant::FixedTimers, 3),
     (Mutant::LeadsWithoutQuorum, 5),
-    (Mutant::IgnoresSetBack, 26),
+    (Mutant::IgnoresSetBack, 28),
     (Mutant::VotesAfterSetBack, 10),
     (Mutant::PurgesDuringSnapshot, 12),
     (Mutant::IgnoresProgress, 11),
     (Mutant::WaitsForHungFollower, 9),
+    (Mutant::LeaksEntries, 9),
+    (Mutant::FollowsSender, 16),
+    (Mutant::TransfersForEver, 17),
 ];
 
 /// Whether this process has the bug.
