@@ -10,7 +10,7 @@ use simulation::network::{Verdict, intercept};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Setting, Story, replicated};
-use crate::workloads::{Query, keys};
+use crate::workloads::{Query, items, keys};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -123,4 +123,22 @@ async fn falsify(story: &Story, master: &Host) -> impl AsyncFn() -> serde_json::
     async move || {
         api.send_with_retry(&Query::get(format!("{maps}/k0?resourceVersion=0"))).await.unwrap()["data"]["value"].take()
     }
+}
+
+#[test]
+fn the_endpoints_settle_while_writes_take_a_second() {
+    replicated().play(async |story| {
+        let (cluster, path) = (&story.cluster, "/api/v1/namespaces/default/endpoints/kubernetes");
+        let masters = Vec::from_iter(cluster.script.masters());
+        masters.iter().for_each(|master| cluster.machine(master).disk().set_latency(Duration::from_secs(1)));
+        cluster.power_off(masters[0]);
+        sleep(Duration::from_secs(20)).await;
+        cluster.boot(masters[0]).unwrap();
+        sleep(Duration::from_secs(40)).await;
+        story.api.close();
+        let settled = story.get(path).await;
+        assert_eq!(items(&settled["subsets"][0]["addresses"]).len(), 3, "{settled}");
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(story.get(path).await, settled);
+    });
 }

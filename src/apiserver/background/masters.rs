@@ -14,6 +14,7 @@ use api::Object;
 use api::meta::status::Reason;
 use bytes::Bytes;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -88,27 +89,35 @@ struct Presence {
     served: u64,
 }
 
-/// Renews this server's lease and keeps the endpoints equal to the set of live servers.
-async fn announce(server: &Server, stop: &CancellationToken) {
+/// Renews this server's lease until `stop`, and notifies `renewed` each time. Returns the last lease.
+async fn keep_alive(server: &Server, renewed: &Notify, stop: &CancellationToken) -> i64 {
     let mut presence = Presence::default();
-    let mut served = server.served().subscribe();
+    let (mut served, mut others) = (server.served().subscribe(), server.cache().follow_others());
     let mut ticks = tokio::time::interval(RENEW_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Log each error only once: some are permanent, such as an advertise address that is invalid for
-    // Endpoints.
-    let mut last_error = None;
-    let (mut others, mut reconciled) = (server.cache().follow_others(), None);
     loop {
         tokio::select! {
-            () = stop.cancelled() => break,
+            () = stop.cancelled() => return presence.lease,
             _ = ticks.tick() => {}
             Ok(()) = others.changed() => {}
             Ok(()) = served.changed() => {}
         }
-        if let Err(error) = heartbeat(server, &mut presence).await {
-            tracing::warn!(error = &error as &dyn std::error::Error, "could not renew the master lease");
-            continue;
+        match heartbeat(server, &mut presence).await {
+            Ok(()) => renewed.notify_one(),
+            Err(error) => {
+                tracing::warn!(error = &error as &dyn std::error::Error, "could not renew the master lease");
+            }
         }
+    }
+}
+
+/// Keeps the endpoints equal to the set of live servers, after each renewal until `stop`.
+async fn keep_endpoints(server: &Server, renewed: &Notify, stop: &CancellationToken) {
+    // Log each error only once: some are permanent, such as an advertise address that is invalid for
+    // Endpoints.
+    let mut last_error = None;
+    let mut reconciled = None;
+    while stop.run_until_cancelled(renewed.notified()).await.is_some() {
         let current = Some(inputs(server));
         if current != reconciled {
             let problem = reconcile(server).await.err().map(|error| error.message().to_owned());
@@ -119,9 +128,16 @@ async fn announce(server: &Server, stop: &CancellationToken) {
             last_error = problem;
         }
     }
+}
+
+/// Renewals do not wait for the reconciler, whose writes can outlast the lease in a slow store.
+async fn announce(server: &Server, stop: &CancellationToken) {
+    let renewed = Notify::new();
+    let (lease, ()) =
+        tokio::join!(keep_alive(server, &renewed, stop), keep_endpoints(server, &renewed, stop));
     // On a clean shutdown, leave the endpoints now instead of when the lease expires.
     let goodbye = async {
-        let _ = server.kv().lease_revoke(presence.lease).await;
+        let _ = server.kv().lease_revoke(lease).await;
         if in_endpoints(server.config()) {
             let _ = reconcile(server).await;
         }
