@@ -12,16 +12,13 @@ use http::{HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::{
-    CertificateError, ClientConfig, Error, RootCertStore,
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier, verify_server_name},
+    CertificateError, ClientConfig, Error,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
-    server::ParsedCertificate,
 };
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Size limit of a response, bytes; larger for requests that are large themselves.
 const MAX_RESPONSE_BYTES: usize = 3 << 20;
@@ -207,9 +204,7 @@ fn handshake_error(error: std::io::Error) -> String {
     }
 }
 
-/// A TLS configuration that trusts a caBundle (PEM in base64), or the system's CAs. Server certificates that are in the
-/// bundle themselves are accepted, too: many webhooks use a self-signed CA certificate as their serving certificate,
-/// which rustls refuses.
+/// A TLS configuration that trusts a caBundle (PEM in base64), or the system's CAs.
 pub(crate) fn tls_config(bundle: Option<&str>) -> Result<ClientConfig, String> {
     let certificates: Vec<CertificateDer<'static>> = match bundle {
         Some(bundle) => {
@@ -218,26 +213,8 @@ pub(crate) fn tls_config(bundle: Option<&str>) -> Result<ClientConfig, String> {
         }
         None => rustls_native_certs::load_native_certs().certs,
     };
-    let mut roots = RootCertStore::empty();
-    if roots.add_parsable_certificates(certificates.iter().cloned()).0 == 0 {
-        return Err("unable to load root certificates: none found in caBundle or on the system".into());
-    }
-    let verifier = WebPkiServerVerifier::builder(Arc::new(roots)).build();
-    let verifier = verifier.map_err(|error| format!("unable to load root certificates: {error}"))?;
-    let known = if bundle.is_some() { certificates } else { Vec::new() };
-    Ok(serve::with_verifier(move |certificate, chain, name, now| {
-        let verdict = verifier.verify_server_cert(certificate, chain, name, &[], now);
-        if verdict.is_ok() || !known.iter().any(|known| known == certificate) {
-            return verdict.map(drop);
-        }
-        verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-        let validity = X509Certificate::from_der(certificate).map(|(_, parsed)| parsed.validity().clone());
-        if validity.is_ok_and(|validity| validity.is_valid()) {
-            Ok(())
-        } else {
-            Err(Error::InvalidCertificate(CertificateError::Expired))
-        }
-    }))
+    serve::trusting(certificates)
+        .ok_or_else(|| "unable to load root certificates: none found in caBundle or on the system".into())
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ pub mod pem;
 pub mod slis;
 mod status;
 mod tls;
+mod trust;
 mod unverified;
 pub mod version;
 
@@ -28,6 +29,7 @@ pub use listen::{Answer, Routes, ShutdownPhases, http, https};
 pub use peer::{Identity, Peer};
 pub use status::{Authorizer, Scraper, Status, authorized};
 pub use tls::{ServerTls, Tls};
+pub use trust::trusting;
 pub use unverified::{unverified, with_verifier};
 
 use std::{net::SocketAddr, path::PathBuf};
