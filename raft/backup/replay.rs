@@ -31,11 +31,19 @@ use openraft::{EntryPayload, entry::RaftEntry};
 use std::{io, path::Path};
 use tokio_util::sync::CancellationToken;
 
-/// Commands applied in one batch.
+/// A batch is written once it has this many commands, or commands of this size.
 const BATCH_COMMANDS: usize = 512;
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Receives each changed key, with the time of the change in milliseconds since 1970.
 pub(super) type Observer<'a> = &'a mut dyn FnMut(i64, &KeyValue);
+
+/// The commands that are applied, but not yet written.
+#[derive(Default)]
+struct Pending {
+    commands: usize,
+    bytes: usize,
+}
 
 /// A replay in progress.
 pub(crate) struct Replay<'a> {
@@ -44,7 +52,7 @@ pub(crate) struct Replay<'a> {
     saved: Saved,
     at: u64,
     effects: Effects,
-    pending: usize,
+    pending: Pending,
     /// Every change up to this time has been read.
     complete_until: i64,
     /// The member whose segments are replayed.
@@ -60,7 +68,8 @@ impl<'a> Replay<'a> {
         // The base of an empty store has its time only in its name.
         let complete_until = plan.base.at.time;
         let effects = Effects::default();
-        Ok(Self { engine, state, saved, at, effects, pending: 0, complete_until, head: None, observer: None })
+        let pending = Pending::default();
+        Ok(Self { engine, state, saved, at, effects, pending, complete_until, head: None, observer: None })
     }
 
     pub(super) fn observed_by(self, observer: Observer<'a>) -> Self {
@@ -184,10 +193,11 @@ impl<'a> Replay<'a> {
                     changes.for_each(|change| observer(self.state.time, &change.kv));
                 }
             }
-            self.pending += batch.commands.count;
+            self.pending.commands += batch.commands.count;
+            self.pending.bytes += batch.commands.bytes();
         }
         self.at = index;
-        if self.pending >= BATCH_COMMANDS {
+        if self.pending.commands >= BATCH_COMMANDS || self.pending.bytes >= BATCH_BYTES {
             self.write()?;
         }
         Ok(false)
@@ -195,7 +205,7 @@ impl<'a> Replay<'a> {
 
     fn write(&mut self) -> io::Result<()> {
         let effects = std::mem::take(&mut self.effects);
-        self.pending = 0;
+        self.pending = Pending::default();
         self.saved.revision = self.state.revision;
         self.saved.compacted = self.state.compacted;
         schema::write(self.engine, &effects, &self.saved)?;

@@ -40,6 +40,11 @@ impl Commands {
         Self { count: packed.len(), bytes: bytes.into() }
     }
 
+    /// Their encoded size.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Decodes the commands.
     pub(crate) fn open(&self) -> io::Result<Vec<Command>> {
         codec::unpack(&self.bytes, self.count)
