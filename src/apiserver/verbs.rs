@@ -15,6 +15,7 @@ mod deletecollection;
 pub(crate) mod encode;
 mod full_store;
 mod get;
+mod kept_status;
 pub(crate) mod list;
 mod list_body;
 pub(crate) mod managed_fields;

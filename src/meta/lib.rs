@@ -12,6 +12,7 @@ pub mod name;
 pub mod network;
 pub mod object;
 pub mod quantity;
+pub mod restore;
 pub mod revocation;
 pub mod rules;
 pub mod selector;

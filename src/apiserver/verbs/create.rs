@@ -1,6 +1,6 @@
 //! The `create` verb. The name is given, or generated from `generateName`.
 
-use super::{context::Context, decode, encode, managed_fields, owners};
+use super::{context::Context, decode, encode, kept_status, managed_fields, owners};
 use crate::{
     admission::{self, Operation, parents, resource_quota, scope::Scope},
     registry,
@@ -101,7 +101,11 @@ async fn try_insert(scope: &Scope<'_>, sent_name: &str, mut object: Object) -> a
         strategy::of(scope.resource).default(&mut object);
     }
     owners::deduplicate(scope, &mut object);
+    let status = kept_status::take(scope, &mut object).await?;
     strategy::prepare_create(scope.resource, &mut object);
+    if let Some(status) = status {
+        object.0.insert("status".into(), status);
+    }
     if let Some(user) = scope.user {
         let requester =
             Requester { name: &user.name, uid: &user.uid, groups: &user.groups, extra: &user.extra };
