@@ -28,14 +28,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// process exits while a database is closing.
 struct TestDir {
     folder: tempfile::TempDir,
-    open: Option<OpenGuard>,
+    open: OpenGuard,
     closed: mpsc::Receiver<Infallible>,
 }
 
 impl TestDir {
     fn new() -> Self {
         let (open, closed) = mpsc::channel(1);
-        Self { folder: tempfile::tempdir().unwrap(), open: Some(open), closed }
+        Self { folder: tempfile::tempdir().unwrap(), open, closed }
     }
 
     fn in_memory() -> Self {
@@ -46,39 +46,26 @@ impl TestDir {
 
     fn machine(&self) -> io::Result<(Arc<StateMachine>, Applier)> {
         let (machine, applier) = StateMachine::open(self.folder.path(), crate::level::NEWEST)?;
-        machine.engine.hold_guard(self.open.clone().unwrap());
+        machine.engine.hold_guard(self.open.clone());
         Ok((machine, applier))
     }
 
     fn log(&self) -> io::Result<Log> {
         let log = Log::open(&self.folder.path().join("log"), |_| {})?;
-        log.hold_guard(self.open.clone().unwrap());
+        log.hold_guard(self.open.clone());
         Ok(log)
     }
 
+    /// Waits until the databases are closed. An attempt to open one before that would already rotate its `LOG`.
     fn close(&mut self) {
-        self.open = None;
+        let (open, closed) = mpsc::channel(1);
+        self.open = open;
+        let mut closed = std::mem::replace(&mut self.closed, closed);
         let begun = Instant::now();
-        while !matches!(self.closed.try_recv(), Err(mpsc::error::TryRecvError::Disconnected)) {
+        while !matches!(closed.try_recv(), Err(mpsc::error::TryRecvError::Disconnected)) {
             assert!(begun.elapsed() < TIMEOUT || std::thread::panicking(), "a database is not closed");
             std::thread::sleep(Duration::from_millis(1));
         }
-    }
-
-    /// As [`TestDir::machine`], retrying until the previous instance has closed the database.
-    fn machine_again(&self) -> (Arc<StateMachine>, Applier) {
-        again(|| self.machine())
-    }
-}
-
-fn again<T>(mut open: impl FnMut() -> io::Result<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        match open() {
-            Ok(opened) => return opened,
-            Err(error) => assert!(begun.elapsed() < TIMEOUT, "{error}"),
-        }
-        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
@@ -195,12 +182,13 @@ fn a_restart_neither_reapplies_nor_loses_entries() {
     [TestDir::new(), TestDir::in_memory()].into_iter().for_each(check_restart);
 }
 
-fn check_restart(dir: TestDir) {
+fn check_restart(mut dir: TestDir) {
     let (machine, applier) = machine_with(&dir, 30);
     machine.apply(vec![(of(30, Command::Compact(20)), None)]).unwrap();
     let (before, hash, saved) = (machine.range(&all()).unwrap(), machine.hash(0).unwrap(), machine.saved());
     drop((machine, applier));
-    let (machine, _applier) = dir.machine_again();
+    dir.close();
+    let (machine, _applier) = dir.machine().unwrap();
     assert_eq!(machine.range(&all()).unwrap(), before);
     assert_eq!(machine.hash(0).unwrap(), hash);
     assert_eq!(machine.saved().applied, saved.applied);
@@ -276,7 +264,7 @@ fn an_interrupted_installation_resumes_in_a_moved_directory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_in_the_log_is_detected_at_startup() {
-    let dir = TestDir::new();
+    let mut dir = TestDir::new();
     {
         let mut log = dir.log().unwrap();
         for index in [1, 2, 4] {
@@ -288,20 +276,15 @@ async fn a_gap_in_the_log_is_detected_at_startup() {
         // Waits for the writer.
         log.read_committed().await.unwrap();
     }
-    let error = loop {
-        match dir.log() {
-            Err(error) if error.to_string().contains("lock") => tokio::task::yield_now().await,
-            Err(error) => break error,
-            Ok(_) => panic!("a hole was not found"),
-        }
-    };
+    dir.close();
+    let error = dir.log().err().expect("a hole was not found");
     assert!(error.to_string().contains("hole before entry 4"), "{error}");
 }
 
 /// After a restart, older entries are only on disk and newer ones are in memory. One read spans both.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_may_begin_on_disk_and_end_in_memory() {
-    let dir = TestDir::new();
+    let mut dir = TestDir::new();
     {
         let mut log = dir.log().unwrap();
         log.append((0..10).map(|index| entry(index, "k", "v")), openraft::storage::IOFlushed::noop())
@@ -309,7 +292,8 @@ async fn a_read_may_begin_on_disk_and_end_in_memory() {
             .unwrap();
         log.read_committed().await.unwrap();
     }
-    let mut log = again(|| dir.log());
+    dir.close();
+    let mut log = dir.log().unwrap();
     log.append((10..20).map(|index| entry(index, "k", "v")), openraft::storage::IOFlushed::noop())
         .await
         .unwrap();
