@@ -220,6 +220,11 @@ fn a_connected_majority_serves_and_a_connected_member_catches_up() {
 }
 
 #[test]
+fn voters_with_slow_disks_do_not_depose_the_leader_that_they_elect() {
+    assert_seeds_pass(Scenario::Ordeal, 20_119..20_120);
+}
+
+#[test]
 fn a_seed_replays_exactly() {
     let run = |(scenario, seed)| run_seed(scenario, seed, None).unwrap();
     let runs = [(Scenario::Faults, 0), (Scenario::Faults, 1), (Scenario::Ordeal, 2)];

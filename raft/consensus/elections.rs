@@ -24,7 +24,7 @@ type Ballot = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
 struct Timer {
     /// Since this member last heard a leader, or led.
     silence: Duration,
-    /// Since it last campaigned or granted a pre-vote, or its vote changed.
+    /// Since it last campaigned or granted a pre-vote or a vote, or its vote changed.
     quiet: Duration,
     /// The elections that it has begun since there was a leader.
     failures: u32,
@@ -63,7 +63,9 @@ pub(super) async fn run(local: &Local) {
             local.update(|status| status.endorsed = None);
         }
         let silence = local.since_leader_contact().min(led.elapsed());
-        let quiet = local.status().endorsed.map_or(stirred, |endorsed| endorsed.max(stirred)).elapsed();
+        let status = local.status();
+        let quiet =
+            status.endorsed.max(status.voted).map_or(stirred, |granted| granted.max(stirred)).elapsed();
         let timer = Timer { silence, quiet, failures, draw, is_reluctant: local.is_reluctant() };
         let remaining = timer.remaining(&local.pace());
         if remaining.is_zero() {
@@ -87,6 +89,11 @@ pub(crate) async fn campaign(local: &Local) {
     let _ = local.raft.trigger().elect(true).await;
 }
 
+/// Whether an election in which this member has voted may still be under way.
+pub(crate) fn awaits_result(local: &Local) -> bool {
+    local.status().voted.is_some_and(|voted| voted.elapsed() < local.pace().round())
+}
+
 /// Answers a pre-vote. If it is granted, this member leaves the candidate the time for its election. It does so only
 /// once between its own campaigns, because it may be the only member that can win.
 pub(super) async fn pre_vote(local: &Local, request: VoteRequest<TypeConfig>) -> Ballot {
@@ -108,8 +115,15 @@ pub(super) async fn vote(local: &Local, request: VoteRequest<TypeConfig>) -> Bal
     if local.peers.lacks_committed(&request) {
         return Ok(VoteResponse::new(local.vote(), None, false));
     }
+    // A vote shows only after its sync. A campaign that began meanwhile would depose the member that it has elected.
+    let earlier = local.status().voted;
+    let arrived = Some(Instant::now());
+    local.update(|status| status.voted = arrived);
     // The flag's only effect is that openraft ignores its lease.
     let reply = local.raft.vote(VoteRequest { leadership_transfer: true, ..request }).await;
+    if !reply.as_ref().is_ok_and(|reply| reply.vote_granted) && local.status().voted == arrived {
+        local.update(|status| status.voted = earlier);
+    }
     #[cfg(test)]
     crate::sim::observer::voted(local.id, &reply);
     reply

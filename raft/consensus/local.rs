@@ -59,6 +59,8 @@ pub(super) struct Status {
     pub(super) contact: Contact,
     /// When the member first granted a pre-vote, since it has heard a leader or campaigned.
     pub(super) endorsed: Option<Instant>,
+    /// When the request arrived for the last vote that the member has granted, or is still writing to its disk.
+    pub(super) voted: Option<Instant>,
     /// The member's timers have fired late, for lack of CPU time.
     pub(super) is_starved: bool,
     /// The member's requests do not reach a majority, although its signals do.
@@ -100,6 +102,7 @@ impl Local {
             authority: Authority::Full,
             contact: Contact::now(None),
             endorsed: None,
+            voted: None,
             is_starved: false,
             is_stuck: false,
         };

@@ -131,7 +131,9 @@ async fn first_election(config: &Config, node: &Node) {
             _ = node::leader_elected(&mut leaders) => return,
             () = node.local.wait(move |pace| pause + pace.round()) => {}
         }
-        elections::campaign(&node.local).await;
+        if !elections::awaits_result(&node.local) {
+            elections::campaign(&node.local).await;
+        }
         pause = FIRST_ELECTION_STAGGER * members;
     }
 }
