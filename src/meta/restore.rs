@@ -3,7 +3,7 @@
 //! An operator acts as soon as the object exists, so a status that is written afterwards comes too late.
 
 /// The query parameter with which a `create` keeps the status of a custom resource.
-pub const KEEP_STATUS: &str = "trireme.io/keepStatus";
+pub const KEEP_STATUS: &str = "triremeKeepStatus";
 
 /// The verb that the user needs on the resource's `status` for that.
 pub const VERB: &str = "restore";

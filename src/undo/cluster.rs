@@ -37,7 +37,7 @@ pub struct Cluster {
     pub failures: BTreeMap<String, String>,
 }
 
-type BuiltRequest = std::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>;
+pub(super) type BuiltRequest = std::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>;
 /// A result whose error is a message for the operator.
 pub type Outcome<T> = std::result::Result<T, String>;
 
@@ -141,10 +141,6 @@ impl Cluster {
                     }
                 }
             }
-            let id = Id::typed(&typed, "");
-            if id.is_custom() && self.keeps_status(&typed) {
-                state.keeps_status.insert((id.group, id.kind));
-            }
         }
         state.directories = self.directories(state).await;
         Ok(())
@@ -164,13 +160,6 @@ impl Cluster {
             (Id::of(&item), item)
         };
         Ok(items(&list, "/items").iter().map(with_type).collect())
-    }
-
-    /// Whether a kind is served without the subresource `status`.
-    fn keeps_status(&self, typed: &Value) -> bool {
-        let all = self.served.get(text(typed, "/apiVersion")).map_or(&[][..], Vec::as_slice);
-        self.resource(typed)
-            .is_some_and(|own| all.iter().all(|one| one.name != format!("{}/status", own.name)))
     }
 
     /// Asks the kubelets whether they have the namespace's local snapshots, and its volumes that are no longer bound.

@@ -153,8 +153,13 @@ pub(super) fn may_remove_pods(id: &Id) -> bool {
     rank(id) >= rank(&Id::core("ReplicationController", "")) && id.builtin() != "ResourceQuota"
 }
 
+/// Whether an object is created again with its status, in which an operator keeps what it has decided, such as a
+/// database's primary. A snapshot gets a new content, and so a new status.
+pub(super) fn keeps_status(id: &Id) -> bool {
+    id.is_custom() && !matches!(id.builtin(), SNAPSHOT | SNAPSHOT_CONTENT)
+}
+
 /// Prepares the object `past` to be created again. Its owner references are left out and are restored later.
-/// The server drops the status if it is a subresource.
 pub(super) fn recreated(past: &Value) -> Value {
     let mut object = past.clone();
     object["metadata"] = json!({});
@@ -162,6 +167,15 @@ pub(super) fn recreated(past: &Value) -> Value {
         set(&mut object, field, past.pointer(field));
     }
     pointers(&GENERATED_FIELDS, past).into_iter().for_each(|pointer| set(&mut object, pointer, None));
+    // Generations begin anew, and no controller has seen the first one.
+    let conditions =
+        (0..items(past, "/status/conditions").len()).map(|index| format!("/status/conditions/{index}"));
+    for parent in conditions.chain(["/status".into()]) {
+        if let Some(observed @ Value::Number(_)) = object.pointer_mut(&format!("{parent}/observedGeneration"))
+        {
+            *observed = 0.into();
+        }
+    }
     object
 }
 

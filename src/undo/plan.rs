@@ -105,7 +105,7 @@ fn with_precautions(mut step: Step, is_named: bool, state: &State) -> Step {
 /// Whether a deleted object had finished its work, then or since, and would not know that once it is restored.
 fn would_run_again(step: &Step, state: &State) -> bool {
     if live_state::has_finished(&step.past) {
-        !state.keeps_status.contains(&(step.id.group.clone(), step.id.kind.clone()))
+        !kinds::keeps_status(&step.id)
     } else {
         state.last.get(&step.id).is_some_and(live_state::has_finished)
     }

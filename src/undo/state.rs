@@ -1,6 +1,6 @@
 //! The input of a plan, and its steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
@@ -19,8 +19,6 @@ pub struct State {
     pub live: Objects,
     /// For the local volumes and snapshot contents whose kubelet has answered: whether the node has the data.
     pub directories: BTreeMap<String, bool>,
-    /// The groups and kinds whose status is no subresource, so that a recreated object keeps it.
-    pub keeps_status: BTreeSet<(String, String)>,
 }
 
 impl State {

@@ -8,12 +8,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use cluster::volumes::take_back;
 use host_base::StepProgress;
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::{
+    api::{Patch, PatchParams, PostParams},
+    core::Request,
+};
+use meta::restore::KEEP_STATUS;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    cluster::{Cluster, KUBELET_TIMEOUT, Outcome, core, error_message},
+    cluster::{BuiltRequest, Cluster, KUBELET_TIMEOUT, Outcome, core, error_message},
     kinds::{self, FIELD_MANAGER},
     object::{CLAIM, Id, VOLUME, is_terminating, items, owners, set, text, uid},
     state::{Action, Step},
@@ -79,6 +83,16 @@ struct Writer<'a> {
 
 fn post_params() -> PostParams {
     PostParams { field_manager: Some(FIELD_MANAGER.into()), ..PostParams::default() }
+}
+
+/// The request that creates an object again.
+fn creation(collection: &Request, past: &Value) -> BuiltRequest {
+    let mut request = collection.create(&post_params(), kinds::recreated(past).to_string().into())?;
+    if kinds::keeps_status(&Id::of(past)) {
+        let uri = http::Uri::try_from(format!("{}&{KEEP_STATUS}=true", request.uri()));
+        *request.uri_mut() = uri.map_err(|error| kube::core::request::Error::BuildRequest(error.into()))?;
+    }
+    Ok(request)
 }
 
 fn is_over_quota(refusal: &str) -> bool {
@@ -173,7 +187,7 @@ impl Writer<'_> {
         let (mut past, mut refusal) = (wanted.clone(), String::new());
         for _ in 0..CONFLICT_ATTEMPTS {
             let request = match self.live_after_deletion(wanted).await? {
-                None => collection.create(&post_params(), kinds::recreated(&past).to_string().into()),
+                None => creation(&collection, &past),
                 Some(mut live) => {
                     if doomed == Some(uid(&live)) {
                         set(&mut live, "/metadata/ownerReferences", None);

@@ -11,13 +11,24 @@ past() { on h1 trireme history --namespace $namespace "$@"; }
 field() { k get "$1" --output "jsonpath={$2}"; }
 is() { gives "$3" field "$1" "$2"; }
 
+operator() { # gives each Database that it sees without a primary a new one, at once, and notes that in /root/elected
+    on h1 systemd-run --property Restart=always --setenv KUBECONFIG=/etc/kubernetes/admin.conf sh -c '
+        kubectl --namespace shop get databases --watch --output "jsonpath={.metadata.name} {.status.primary}{\"\n\"}" |
+            while read -r name primary; do
+                [ -z "$$primary" ] || continue
+                echo "$$name" >>/root/elected
+                kubectl --namespace shop patch database "$$name" --subresource status --type merge \
+                    --patch "{\"status\": {\"primary\": \"db-$$(wc -l </root/elected)\", \"observedGeneration\": 1}}"
+            done'
+}
+
 shop() {
     local pause='{name: main, image: "trireme.local/pause:1", command: [/bin/sh, -c, "trap exit TERM; sleep 9999 & wait"]'
     k_yaml apply <<<"
 {apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: databases.example.com}, spec: {
   group: example.com, scope: Namespaced, names: {kind: Database, plural: databases}, versions: [{name: v1, served: true,
-  storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}" &&
-        k wait --for=condition=Established crd/databases.example.com && k_yaml apply --server-side <<EOF &&
+  storage: true, subresources: {status: {}}, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}" &&
+        k wait --for=condition=Established crd/databases.example.com && operator && k_yaml apply --server-side <<EOF &&
 {apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {team: a}}}
 ---
 {apiVersion: example.com/v1, kind: Database, metadata: {name: orders}, spec: {size: 3}}
@@ -40,7 +51,7 @@ shop() {
   metadata: {labels: {app: web}}, spec: {volumes: [{name: data, persistentVolumeClaim: {claimName: data}}],
   containers: [$pause, volumeMounts: [{name: data, mountPath: /data}]}]}}}}
 EOF
-        k_yaml create <<<"{apiVersion: v1, kind: Secret, stringData: {password: swordfish}, metadata: {name: orders,
+        until_true 30 is database/orders .status.primary db-1 && k_yaml create <<<"{apiVersion: v1, kind: Secret, stringData: {password: swordfish}, metadata: {name: orders,
             ownerReferences: [{apiVersion: example.com/v1, kind: Database, name: orders, controller: true,
             uid: $(field database/orders .metadata.uid)}]}}" &&
         until_true 20 k run bare --image=trireme.local/pause:1 --command -- /bin/sh -c 'trap exit TERM; sleep 9999 & wait' &&
@@ -94,8 +105,9 @@ bound_again() {
 }
 
 skipped() {
-    says "skip +statefulset.apps/db .*DELETES DATA.*data-db-1" undo --since "$before" --yes && gives 4 grep -c "^  skip" "$work/said" &&
-        is statefulset/db .spec.replicas 2 && is endpoints/db .metadata.annotations.leader db-1 && prints_no . k get jobs,runs --output name
+    says "skip +statefulset.apps/db .*DELETES DATA.*data-db-1" undo --since "$before" --yes && gives 3 grep -c "^  skip" "$work/said" &&
+        is statefulset/db .spec.replicas 2 && is endpoints/db .metadata.annotations.leader db-1 && prints_no . k get jobs --output name &&
+        is run/payout ".status.conditions[0].type" Succeeded
 }
 
 delete_set() { k exec db-0 -- touch /data/slow && k delete statefulset db && until_true 20 prints_no data-db-1 k get pv --output yaml; }
@@ -132,6 +144,8 @@ step "an unknown object is refused" refused "had no such object" past deployment
 step "trireme undo" says "service/other: with a new address" undo --since "$before" --yes
 step "the Secret is back, with its owner" eval 'is secret/orders .data.password "$(printf swordfish | base64)" &&
     is secret/orders ".metadata.ownerReferences[0].uid" "$(field database/orders .metadata.uid)"'
+step "the operator has never seen the Database without its primary" eval 'is database/orders .status.primary db-1 &&
+    is database/orders .status.observedGeneration 0 && gives orders on h1 cat /root/elected'
 step "the Service has its address and port" eval 'is service/web .spec.clusterIP $service &&
     is service/web ".spec.ports[0].nodePort" $port'
 step "pods run, and the volume has its data" until_true 60 eval 'k exec deployment/web -- grep kept /data/file &&
@@ -160,8 +174,8 @@ step "a revert of the set alone retains the volume first" eval 'k delete pvc dat
 step "the set grows, the leader changes, work ends and is pruned" eval 'k scale statefulset/db --replicas=2 &&
     k annotate --overwrite endpoints/db leader=db-1 && k exec job/late -- touch /dev/shm/end && k wait --for=condition=Complete job/late &&
     k delete job/late run/payout && k rollout status statefulset/db --timeout=60s'
-step "undo leaves all that, and says why" skipped
-step "named objects are written" eval 'undo --since "$before" --yes run/payout endpoints/db && k get run/payout &&
+step "undo leaves that, says why, and restores a run as finished" skipped
+step "named objects are written" eval 'undo --since "$before" --yes job/late endpoints/db && k get job/late &&
     is endpoints/db .metadata.annotations.leader db-0'
 step "a Secret that was created and deleted since is listed" eval 'k create secret generic brief --from-literal a=b &&
     k delete secret brief && says "restore +secret/brief" undo --since "$before" --dry-run'

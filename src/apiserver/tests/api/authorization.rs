@@ -1,6 +1,6 @@
 //! Webhook authorizers: one configured by flags, and several by a configuration file.
 
-use crate::common::{Api, call};
+use crate::common::{Api, call, custom, wait};
 use apiserver::store::memory::Memory;
 use axum::{
     Json, Router,
@@ -206,4 +206,40 @@ authorizers:
     }
     api.stop().await;
     judge.task.abort();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn creating_a_custom_resource_with_its_status_needs_a_verb_of_its_own() {
+    let api = Api::start(Arc::new(Memory::new()), &[]).await;
+    let mut things = custom::definition("example.com", json!({}));
+    things["spec"]["versions"][0]["subresources"] = json!({"status": {}});
+    let things = custom::define(&api, &things).await;
+    let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+    let rule = json!({"apiGroups": ["example.com"], "resources": ["things", "things/status"], "verbs": ["create", "update"]});
+    custom::done(
+        &api,
+        "POST",
+        &format!("{rbac}/roles"),
+        &json!({"metadata": {"name": "r"}, "rules": [rule]}),
+    )
+    .await;
+    let binding = json!({"metadata": {"name": "r"}, "subjects": [{"kind": "User", "name": "jane"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r"}});
+    custom::done(&api, "POST", &format!("{rbac}/rolebindings"), &binding).await;
+    let create = async |client: &Client, query: &str| {
+        let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"generateName": "t"},
+            "status": {"primary": "db-2"}});
+        call(client, "POST", &format!("{things}{query}"), &[("content-type", JSON)], &thing.to_string()).await
+    };
+    let jane = api.client("jane");
+    let plain = wait::eventually(async || match create(&jane, "").await {
+        (201, text) => Ok(text),
+        (_, text) => Err(text),
+    });
+    assert!(!plain.await.contains("db-2"));
+    let (code, text) = create(&jane, "?triremeKeepStatus=true").await;
+    assert!(code == 403 && text.contains(r#"the verb \"restore\" on things/status"#), "{text}");
+    let (code, text) = create(&api.admin, "?triremeKeepStatus=true").await;
+    assert!(code == 201 && text.contains(r#""status":{"primary":"db-2"}"#), "{text}");
+    api.stop().await;
 }

@@ -15,11 +15,11 @@ fn finished_work_of_any_kind_runs_again_only_when_named() {
         "readyToUse: true",
     ];
     for status in finished {
-        let state = state(&[&format!("x.io/v1/Run a status: {{{status}}}")], &[]);
+        let finished = format!("x.io/v1/Run a status: {{{status}}}");
+        check(&[&finished], &[], &["Restore run.x.io/a"]);
+        let state = State { last: state(&[&finished], &[]).past, ..state(&["x.io/v1/Run a"], &[]) };
         begins(&state, Included, &["Skip run.x.io/a it had finished"]);
         begins(&state, Named, &["Restore run.x.io/a"]);
-        let keeps_status = [("x.io".into(), "Run".into())].into();
-        begins(&State { keeps_status, ..state }, Included, &["Restore run.x.io/a"]);
     }
     let running = [
         "conditions: [{type: Succeeded, status: Unknown}, {type: Ready, status: 'True'}]",
@@ -27,7 +27,8 @@ fn finished_work_of_any_kind_runs_again_only_when_named() {
         "operationState: {phase: Succeeded}",
     ];
     for status in running {
-        check(&[&format!("x.io/v1/Run a status: {{{status}}}")], &[], &["Restore run.x.io/a"]);
+        let last = state(&[&format!("x.io/v1/Run a status: {{{status}}}")], &[]).past;
+        begins(&State { last, ..state(&["x.io/v1/Run a"], &[]) }, Included, &["Restore run.x.io/a"]);
     }
 }
 
