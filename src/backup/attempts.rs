@@ -7,7 +7,7 @@ use host_base::Result;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{folder::Folder, mirror::Declined};
+use super::{audit::Audit, folder::Folder, mirror::Declined};
 
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -24,6 +24,7 @@ pub(super) struct Attempts {
     /// When the bucket was last brought up to date.
     pub(super) uploaded: Option<Timestamp>,
     pub(super) declined: Declined,
+    pub(super) audit: Audit,
     /// The cluster's other histories.
     pub(super) others: Vec<Other>,
 }

@@ -1,10 +1,14 @@
-//! The credentials of a bucket, from an AWS credentials file or an environment file. Errors never quote the file.
+//! The credentials of a bucket, from an AWS credentials file or an environment file. Errors never quote a value.
 
-use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-use host_base::{Error, Result};
+use configparser::ini::{Ini, IniDefault};
+use host_base::{Error, Result, printable};
 use host_config::sources;
 use rusty_s3::Credentials;
+
+/// The profile that is used. The lines of an environment file belong to it too.
+const PROFILE: &str = "default";
 
 /// Reads a file that only its owner may read. `what` names its content.
 pub(super) fn read_private(file: &Path, what: &str) -> Result<String> {
@@ -19,31 +23,46 @@ pub(super) fn read_private(file: &Path, what: &str) -> Result<String> {
 }
 
 pub(super) fn read(file: &Path) -> Result<Credentials> {
-    let name = file.display();
-    parse(&read_private(file, "the bucket's credentials")?).ok_or_else(|| {
-        Error::Refused(format!(
-            "{name} has no credentials: write the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=… into it"
-        ))
+    parse(&read_private(file, "the bucket's credentials")?)
+        .map_err(|why| Error::Refused(format!("{} has no credentials: {why}", file.display())))
+}
+
+fn parse(text: &str) -> std::result::Result<Credentials, String> {
+    let mut syntax = IniDefault::default();
+    syntax.delimiters = vec!['='];
+    // A password may contain these characters: see `unquoted`.
+    syntax.inline_comment_symbols = Some(Vec::new());
+    let profiles = Ini::new_from_defaults(syntax).read(text.replace('\r', "\n"))?;
+    let Some(settings) = profiles.get(PROFILE) else {
+        let Some(name) = profiles.keys().min() else { return Err(missing("AWS_ACCESS_KEY_ID")) };
+        return Err(format!("only the profile [{PROFILE}] is read: rename [{}] to that", printable(name)));
+    };
+    let get = |name: &str| {
+        let key = name.to_ascii_lowercase();
+        let value = settings.get(&key).or_else(|| settings.get(&format!("export {key}")));
+        let value = value.and_then(Option::as_deref).map(unquoted);
+        value.filter(|value| !value.is_empty()).ok_or_else(|| missing(name))
+    };
+    let id = get("AWS_ACCESS_KEY_ID")?;
+    let secret = get("AWS_SECRET_ACCESS_KEY")?;
+    Ok(match get("AWS_SESSION_TOKEN") {
+        Ok(token) => Credentials::new_with_token(id, secret, token),
+        Err(_) => Credentials::new(id, secret),
     })
 }
 
-/// Parses the credentials in `text`. Only settings outside any profile or in the profile `default` are used.
-fn parse(text: &str) -> Option<Credentials> {
-    let (mut keys, mut is_default) = (BTreeMap::new(), true);
-    for line in text.lines().map(str::trim) {
-        if line.starts_with('[') {
-            is_default = line == "[default]";
-        } else if let Some((key, value)) = line.split_once('=').filter(|_| is_default) {
-            let key = key.trim_start_matches("export ").trim().to_ascii_lowercase();
-            keys.insert(key, value.trim().trim_matches(['"', '\'']));
-        }
+fn missing(name: &str) -> String {
+    format!("write the line {name}=… into it")
+}
+
+/// A value without its quotes, and without a comment after white space. Nothing in it is expanded.
+fn unquoted(value: &str) -> &str {
+    let quoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.split_once(quote));
+    if let Some((inner, _)) = quoted {
+        return inner;
     }
-    let get = |key: &str| keys.get(key).copied().filter(|value| !value.is_empty());
-    let (id, secret) = (get("aws_access_key_id")?, get("aws_secret_access_key")?);
-    Some(match get("aws_session_token") {
-        Some(token) => Credentials::new_with_token(id, secret, token),
-        None => Credentials::new(id, secret),
-    })
+    let comment = [" #", "\t#", " ;", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
+    value[..comment.unwrap_or(value.len())].trim_end()
 }
 
 #[cfg(test)]
@@ -51,22 +70,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_formats_are_read() {
-        let check = |text: &str, expect: Option<(&str, &str)>| {
-            assert_eq!(parse(text).as_ref().map(|found| (found.key(), found.secret())), expect, "{text}");
-        };
-        check("AWS_ACCESS_KEY_ID=id\nexport AWS_SECRET_ACCESS_KEY=\"a/b=\"\n", Some(("id", "a/b=")));
+    fn files_are_read_as_people_write_them() {
+        let secret =
+            |line: &str| parse(&format!("AWS_ACCESS_KEY_ID=id\n{line}")).unwrap().secret().to_owned();
+        for (value, expect) in [
+            ("a/b=", "a/b="),
+            ("\"a #b\" # for backups", "a #b"),
+            ("'a\"b'", "a\"b"),
+            ("a#b;c:$HOME\\n[d]", "a#b;c:$HOME\\n[d]"),
+            ("#a", "#a"),
+            ("a b\t# for backups", "a b"),
+            (" a ; for backups", "a"),
+        ] {
+            assert_eq!(secret(&format!("AWS_SECRET_ACCESS_KEY={value}")), expect);
+            assert_eq!(secret(&format!("set -a\n  export AWS_SECRET_ACCESS_KEY ={value}\n")), expect);
+        }
         let profile =
-            |name: &str| format!("[{name}]\naws_access_key_id = {name}\naws_secret_access_key = s\n");
-        check(&(profile("default") + &profile("other")), Some(("default", "s")));
-        check(&profile("other"), None);
-        check("AWS_ACCESS_KEY_ID=id\n# AWS_SECRET_ACCESS_KEY=s", None);
+            |name: &str| format!("[{name}] # x\raws_access_key_id = {name}\raws_secret_access_key = s\r");
+        assert_eq!(parse(&(profile("default") + &profile("other"))).unwrap().key(), "default");
+        assert_eq!(parse(&(profile("default") + "aws_session_token=t")).unwrap().token(), Some("t"));
+        for (text, expect) in [
+            (&*profile("shop"), "rename [shop] to that"),
+            ("AWS_ACCESS_KEY_ID=id\n# AWS_SECRET_ACCESS_KEY=s", "the line AWS_SECRET_ACCESS_KEY="),
+            ("", "the line AWS_ACCESS_KEY_ID="),
+            ("[default\n", "line 1"),
+        ] {
+            let why = parse(text).unwrap_err();
+            assert!(why.contains(expect), "{text}: {why}");
+        }
     }
 
     #[test]
     fn a_file_that_others_read_is_refused() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, "AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=s\r\n").unwrap();
+        fs::write(&file, "\u{feff}AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=s\r\n").unwrap();
         assert_eq!(read(file.path()).unwrap().secret(), "s");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(read(file.path()).unwrap_err().to_string().contains("chmod 600"));

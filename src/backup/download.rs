@@ -1,48 +1,145 @@
 //! Downloads and decrypts backups, and the archive files for a point in time.
+//!
+//! A restore that the bucket has interrupted leaves its downloads, and the next one goes on with them.
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs::{self, File},
+    io,
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, os::files::create_private};
+use host_base::{
+    Error, Result,
+    os::files::{self, create_private},
+};
+use host_config::previous_cluster::sha256_hex;
 use jiff::Timestamp;
 use raft::backup::history::Files;
+use tempfile::TempDir;
 
 use super::{
     age::Identities,
-    bucket::Bucket,
+    bucket::{Bucket, Cause, Patience, Received},
     check,
+    folder::{self, DOWNLOADS_DIR, Entry},
     remote::{Object, split_block},
 };
 
-/// Writes the plain contents of objects into one private file, one after the other.
-pub(super) fn fetch(
-    bucket: &Bucket,
-    identities: &Identities,
-    objects: &[&Object],
-    path: &Path,
-) -> Result<()> {
-    // An encrypted object is on the disk twice while it is decrypted.
-    check::require_space(
-        path,
-        objects.iter().map(|one| one.file.size * if one.suffix.is_empty() { 1 } else { 2 }).sum(),
-    )?;
-    let parent = path.parent().unwrap_or(path);
-    fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
-    let (mut file, encrypted) = (create_private(path)?, path.with_added_extension("age"));
-    for Object { key, suffix, .. } in objects {
-        if suffix.is_empty() {
-            bucket.get(key, &mut file)?;
-            continue;
-        }
-        identities.require(&bucket.url(key))?;
-        bucket.get(key, &mut create_private(&encrypted)?)?;
-        identities.decrypt(&bucket.url(key), &encrypted, &mut file)?;
-        fs::remove_file(&encrypted).map_err(Error::file("remove", &encrypted))?;
+/// The ending of an object that has not arrived whole.
+const PARTIAL: &str = "partial";
+
+/// The private directory of a restore. It is removed when it is dropped, unless it has an interrupted download.
+pub(super) struct Scratch(TempDir);
+
+impl Scratch {
+    pub(super) fn beside(store: &Path) -> Result<Self> {
+        folder::temp_dir_beside(store).map(Self)
     }
-    Ok(())
+
+    pub(super) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// Removes the downloads that are kept for another attempt.
+    pub(super) fn forget_downloads(&self) -> Result<()> {
+        files::remove(&self.path().join(DOWNLOADS_DIR))
+    }
+
+    /// Downloads an object as it is. `entry` has its key in the bucket.
+    pub(super) fn download(&self, bucket: &Bucket, entry: &Entry) -> Result<PathBuf> {
+        let whole = self.place(bucket, &[entry])?.with_extension("object");
+        if whole.exists() {
+            return Ok(whole);
+        }
+        let partial = whole.with_extension(PARTIAL);
+        let unwritable = || Error::file("write", &partial);
+        let opened = File::options().read(true).append(true).create(true).mode(0o600).open(&partial);
+        let mut file = opened.map_err(unwritable())?;
+        // A range must have a byte, and only a response has the checksum.
+        let kept = file.metadata().map_err(unwritable())?.len().min(entry.size.saturating_sub(1));
+        check::require_space(&partial, entry.size - kept)?;
+        let received =
+            file.set_len(kept).and_then(|()| Received::from_earlier(&file)).map_err(unwritable())?;
+        if let Err(failed) = bucket.with(Patience::RESTORE).get_rest(&entry.key, received, &mut file) {
+            if matches!(failed.cause, Cause::Missing | Cause::Unusable) {
+                return files::remove(&partial).and(Err(failed.error));
+            }
+            return Err(Error::Refused(format!("{}. The next restore goes on from here", failed.error)));
+        }
+        file.sync_all().and_then(|()| fs::rename(&partial, &whole)).map_err(unwritable())?;
+        Ok(whole)
+    }
+
+    /// Makes `path` a private file with the plain contents of objects, one after the other.
+    pub(super) fn fetch(
+        &self,
+        bucket: &Bucket,
+        identities: &Identities,
+        objects: &[&Object],
+        path: &Path,
+    ) -> Result<()> {
+        let entries =
+            Vec::from_iter(objects.iter().map(|one| Entry { key: one.key.clone(), ..one.file.clone() }));
+        let plain = match objects {
+            [only] if only.suffix.is_empty() => self.download(bucket, &entries[0])?,
+            _ => self.join(bucket, identities, &Vec::from_iter(&entries))?,
+        };
+        let parent = path.parent().unwrap_or(path);
+        files::remove(path)?;
+        fs::create_dir_all(parent)
+            .and_then(|()| fs::hard_link(plain, path))
+            .map_err(Error::file("create", path))
+    }
+
+    fn join(&self, bucket: &Bucket, identities: &Identities, entries: &[&Entry]) -> Result<PathBuf> {
+        let joined = self.place(bucket, entries)?;
+        if joined.exists() {
+            return Ok(joined);
+        }
+        let growing = joined.with_extension("joining");
+        let mut file = create_private(&growing)?;
+        let mut pieces = Vec::new();
+        for entry in entries {
+            let name = bucket.url(&entry.key);
+            let is_encrypted = !super::age::split_suffix(&entry.key).1.is_empty();
+            if is_encrypted {
+                identities.require(&name)?;
+            }
+            let piece = self.download(bucket, entry)?;
+            check::require_space(&growing, entry.size)?;
+            if is_encrypted {
+                identities.decrypt(&name, &piece, &mut file)?;
+            } else {
+                let copied = File::open(&piece).and_then(|mut piece| io::copy(&mut piece, &mut file));
+                copied.map_err(Error::file("write", &growing))?;
+            }
+            pieces.push(piece);
+        }
+        file.sync_all()
+            .and_then(|()| fs::rename(&growing, &joined))
+            .map_err(Error::file("write", &growing))?;
+        pieces.iter().try_for_each(|piece| files::remove(piece))?;
+        Ok(joined)
+    }
+
+    /// A path that stands for these versions of objects.
+    fn place(&self, bucket: &Bucket, entries: &[&Entry]) -> Result<PathBuf> {
+        let folder = self.path().join(DOWNLOADS_DIR);
+        fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
+        let version =
+            |entry: &&Entry| format!("{} {} {}\n", bucket.url(&entry.key), entry.size, entry.modified);
+        Ok(folder.join(sha256_hex(entries.iter().map(version).collect::<String>().as_bytes())))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let downloads = files::entries(&self.path().join(DOWNLOADS_DIR)).unwrap_or_default();
+        self.0
+            .disable_cleanup(downloads.iter().any(|file| file.extension().is_some_and(|end| end == PARTIAL)));
+    }
 }
 
 /// Maps each file of one member's folder that `time` needs to the objects that hold it. `None` means the latest time.
@@ -91,7 +188,7 @@ pub(super) fn has_gap(objects: &[&Object]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::folder::Entry, *};
+    use super::*;
 
     fn objects(names: &[&str]) -> Vec<Object> {
         let entry = |(name, second)| Entry {

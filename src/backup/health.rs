@@ -12,7 +12,7 @@ use jiff::Timestamp;
 
 use super::{
     attempts::{Attempts, Failure, Other},
-    folder::{Entry, Folder, newest_first},
+    folder::{Entry, Folder, backups, newest_first},
     local::{Local, Record},
 };
 
@@ -20,6 +20,10 @@ use super::{
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const RETRY: &str = "fix the cause; the master retries automatically, and trireme backup retries immediately";
 const ARCHIVE_REMEDY: &str = "check the free space and journalctl -u trireme; after a change of the backup options, run trireme config apply";
+
+const SHORTENED_REMEDY: &str = "raise backup.max-disk-percent, put backup.dir on a larger disk, or lower backup.archive-retention; \
+                                then run trireme config apply";
+const UNREADABLE_REMEDY: &str = "the master has tried to replace them, and does so every hour; trireme backup does so now. Delete nothing";
 
 /// A problem's description, start time and remedy.
 type Problem = (String, Option<Timestamp>, &'static str);
@@ -32,6 +36,8 @@ pub struct Health {
     pub problems: Vec<Problem>,
     /// The time of the last backup that was loaded as a test.
     pub verified: Option<Timestamp>,
+    /// Whether the bucket has all that a new machine needs to get the cluster's objects back.
+    pub is_in_bucket: bool,
 }
 
 /// The facts about the present history.
@@ -42,6 +48,8 @@ struct State<'a> {
     attempts: Attempts,
     policy: Policy,
     has_bucket: bool,
+    /// The size to which the store limits its archive.
+    archive_limit: u64,
     now: Timestamp,
 }
 
@@ -64,10 +72,13 @@ pub fn inspect(setup: &Setup) -> Health {
     let history = attempts.history.as_ref().or(record.map(|record| &record.history.id));
     let mut files = history.map_or_else(|| local.files.clone(), |id| local.files_of(id));
     files.retain(|file| file.backup().is_none_or(|backup| backup.host == *host));
-    let (policy, has_bucket) = (options.policy(&setup.cluster.settings), options.s3_bucket.is_some());
-    let state = State { files, record, attempts, policy, has_bucket, now: Timestamp::now() };
+    let policy = options.policy(&setup.cluster.settings);
+    let has_bucket = options.s3_bucket.is_some();
+    let archive_limit = folder.disk().half_share(policy.disk_percent);
+    let state = State { files, record, attempts, policy, has_bucket, archive_limit, now: Timestamp::now() };
     let summary = format!("Backups in {}: {}.\n{}", folder.path.display(), state.facts(), state.notes());
-    Health { summary, problems: state.problems(), verified: state.verified() }
+    let is_in_bucket = has_bucket && policy.interval.is_some() && state.attempts.uploaded.is_some();
+    Health { summary, problems: state.problems(), verified: state.verified(), is_in_bucket }
 }
 
 impl State<'_> {
@@ -78,6 +89,33 @@ impl State<'_> {
     fn verified(&self) -> Option<Timestamp> {
         let key = &self.record?.checked.as_ref()?.key;
         Some(self.files.iter().find(|file| file.key == *key)?.backup()?.created_at)
+    }
+
+    /// The files of the archive folder that the store writes.
+    fn archive(&self) -> impl Iterator<Item = &Entry> {
+        let folder = self.policy.archive.and(self.record).and_then(|record| record.archive.as_deref());
+        self.files.iter().filter(move |file| folder.is_some() && file.member() == folder)
+    }
+
+    /// The earliest time that the archive has.
+    fn reach(&self) -> Option<Timestamp> {
+        self.archive().filter_map(Entry::base).map(|base| base.time).min()
+    }
+
+    /// The problem of an archive whose size limit has cut it to less than half of its retention.
+    fn shortened(&self) -> Option<Problem> {
+        let retention = self.policy.archive?;
+        let reach = self.reach().filter(|time| *time > before(self.now, retention / 2))?;
+        // A master's archive begins before its first backup.
+        let is_cut = backups(&self.files).first()?.created_at < reach;
+        let is_large = self.archive().map(|file| file.size).sum::<u64>() > self.archive_limit / 4;
+        let what = format!(
+            "the archive reaches back {} instead of {}, because it may take only {} MB",
+            age(reach, self.now),
+            age(before(self.now, retention), self.now),
+            self.archive_limit >> 20
+        );
+        (is_cut && is_large).then_some((what, None, SHORTENED_REMEDY))
     }
 
     fn facts(&self) -> String {
@@ -91,6 +129,7 @@ impl State<'_> {
             Some(checked) => Some(format!("a restore was last known to be possible {} ago", age(checked.at))),
             None => self.newest().map(|_| "none is checked yet".into()),
         });
+        facts.extend(self.reach().map(|time| format!("trireme undo reaches back {}", age(time))));
         if self.policy.interval.is_none() {
             facts.push(
                 "none are scheduled (backup.interval in /etc/trireme/config.yaml turns them on)".into(),
@@ -161,7 +200,26 @@ impl State<'_> {
             attempts.check.as_ref().map(|failure| (failure.why.clone(), Some(failure.since), ARCHIVE_REMEDY));
         let upload = attempts.upload.as_ref().filter(|_| self.has_bucket);
         let upload = upload.map(|failure| failing("uploads to the bucket fail: ", failure));
-        [backups, archive, check, upload].into_iter().flatten().collect()
+        let stale = attempts.uploaded.filter(|time| self.has_bucket && is_late(time, self.policy.pause));
+        let stale = stale.filter(|_| backups.is_none()).map(|time| {
+            (
+                "the bucket is out of date".to_owned(),
+                Some(time),
+                "a large upload may be under way: see journalctl -u trireme",
+            )
+        });
+        let unreadable = attempts.audit.faults().next().filter(|_| self.has_bucket).map(|why| {
+            let count = attempts.audit.faults().count();
+            (
+                format!("a restore from the bucket would lack {count} of this master's objects: {why}"),
+                None,
+                UNREADABLE_REMEDY,
+            )
+        });
+        [backups, archive, self.shortened(), check, upload.or(stale), unreadable]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 
@@ -184,8 +242,15 @@ mod tests {
             let files =
                 [(backup_key(at(created_at), "m1"), created_at), ("archive/c/m/log-1.part".into(), archived)];
             let files = files.map(|(key, minute)| Entry { key, size: 1, modified: at(minute) }).to_vec();
-            let state =
-                State { files, record: Some(&record), attempts, policy, has_bucket: true, now: at(200) };
+            let state = State {
+                files,
+                record: Some(&record),
+                attempts,
+                policy,
+                has_bucket: true,
+                archive_limit: 9,
+                now: at(200),
+            };
             let problems: String = state.problems().iter().map(|(what, ..)| format!("; {what}")).collect();
             let said = state.facts() + &state.notes() + &problems;
             assert!(said.ends_with(expect), "{said}");
@@ -219,8 +284,48 @@ mod tests {
         check(170, 190, fine(), policy, "ago; the store does not write its archive");
         let gone = Attempts { upload: failure(1), uploaded: Some(at(190)), ..fine() };
         check(170, 200, gone, policy, "up to date 10 min ago; uploads to the bucket fail: no space");
+        check(
+            170,
+            200,
+            Attempts { uploaded: Some(at(190)), ..fine() },
+            policy,
+            "ago; the bucket is out of date",
+        );
         let others = vec![Other { id: "5c1e09ab".into(), bytes: 9, ended: at(0) }];
         check(170, 200, Attempts { others, ..fine() }, policy, "trireme backup --delete-history ID.\n");
         check(20, 20, fine(), Policy { interval: None, archive: None, ..policy }, "turns them on)");
+    }
+
+    #[test]
+    fn an_archive_that_its_size_limit_has_cut_is_reported() {
+        let at = |hour: i64| Timestamp::from_second(hour * 3600).unwrap();
+        let days = Some(Duration::from_secs(48 * 3600));
+        let policy =
+            Policy { interval: days, keep: 2, archive: days, disk_percent: 10, pause: Duration::ZERO };
+        let record = Record { archive: Some("archive/c/m".into()), ..Record::default() };
+        let check = |first_backup: i64, base: i64, megabytes: u64| {
+            let keys = [
+                backup_key(at(first_backup), "m1"),
+                format!("archive/c/m/base-1-1-{}.db", at(base).as_millisecond()),
+            ];
+            let files = keys.map(|key| Entry { key, size: megabytes << 20, modified: at(100) }).to_vec();
+            let attempts = Attempts::default();
+            let state = State {
+                files,
+                record: Some(&record),
+                attempts,
+                policy,
+                has_bucket: false,
+                archive_limit: 100 << 20,
+                now: at(100),
+            };
+            assert!(state.facts().contains("trireme undo reaches back"));
+            state.shortened().map(|(what, ..)| what)
+        };
+        assert_eq!(
+            check(60, 97, 70).unwrap(),
+            "the archive reaches back 3 h instead of 2 days, because it may take only 100 MB"
+        );
+        assert_eq!([check(60, 70, 70), check(98, 97, 70), check(60, 97, 9)], [None, None, None]);
     }
 }

@@ -12,6 +12,7 @@
 mod age;
 pub mod archive;
 mod attempts;
+mod audit;
 mod bucket;
 mod catalog;
 mod check;

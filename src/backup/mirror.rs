@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{ErrorKind, Read, Seek, SeekFrom},
+    io::{self, ErrorKind, Read, Seek, SeekFrom},
     path::Path,
     time::Duration,
 };
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     age::Cipher,
+    audit::Audit,
     bucket::Bucket,
     folder::{Entry, Folder},
     local::Record,
@@ -71,6 +72,7 @@ impl Mirror<'_> {
         plan: &Plan,
         record: impl FnOnce() -> Result<Record>,
         declined: &mut Declined,
+        audit: &mut Audit,
         now: Timestamp,
     ) -> Result<()> {
         self.bucket.abort_interrupted(self.journal);
@@ -81,24 +83,33 @@ impl Mirror<'_> {
             let record = record()?;
             self.bucket.put(&record_key(&record), record.text().as_bytes())?;
         }
+        audit.retain(|key| plan.needed.iter().chain(&plan.uploads).any(|(_, needed)| needed == key));
         let mut is_complete = true;
         for (piece, key) in &plan.uploads {
-            is_complete &= self.upload(piece, key)?;
+            match self.upload(piece, key)? {
+                Some(sha256) => audit.uploaded(key, sha256),
+                None => is_complete = false,
+            }
         }
-        if is_complete {
+        for (piece, key) in &plan.needed {
+            let read = || Ok(self.bucket.get(key, &mut io::sink())?);
+            audit.examine(key, now, read, || self.upload(piece, key));
+        }
+        if is_complete && audit.faults().next().is_none() {
             declined.delete(self.bucket, &plan.superseded, now)?;
         }
         expired
     }
 
-    /// Returns `false` if the store has renamed or removed the file. The next round picks up the result.
-    fn upload(&self, piece: &Entry, key: &str) -> Result<bool> {
+    /// Returns the object's SHA-256, or `None` if the store has renamed or removed the file. The next round picks up the
+    /// result.
+    fn upload(&self, piece: &Entry, key: &str) -> Result<Option<String>> {
         let (name, block) = split_block(&piece.key).unwrap_or((&piece.key, 0));
         let path = self.folder.path.join(name);
         let start = SeekFrom::Start(block * BLOCK_BYTES);
         let unreadable = || Error::file("read", &path);
         let mut file = match File::open(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(unreadable())?,
         };
         let is_large = self.cipher.stored_size(piece.size) > self.bucket.part_bytes;
@@ -111,10 +122,10 @@ impl Mirror<'_> {
         file.seek(start).map_err(unreadable())?;
         let mut stream = self.cipher.apply(file.take(piece.size))?;
         if is_large {
-            return self.bucket.put_in_parts(key, piece.size, sha256, stream, self.journal).map(|()| true);
+            return self.bucket.put_in_parts(key, piece.size, sha256, stream, self.journal).map(Some);
         }
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).map_err(unreadable())?;
-        self.bucket.put(key, &bytes).map(|()| true)
+        self.bucket.put(key, &bytes).map(Some)
     }
 }

@@ -30,7 +30,9 @@ pub(super) struct Plan {
     pub(super) has_record: bool,
     /// Local files and blocks, each with its object's key.
     pub(super) uploads: Vec<(Entry, String)>,
-    /// Objects that other objects replace once all uploads have succeeded.
+    /// The files and blocks that a restore of the latest time takes, each with its object's key.
+    pub(super) needed: Vec<(Entry, String)>,
+    /// Objects that other objects replace once all uploads have succeeded, and the needed ones were read back.
     pub(super) superseded: Vec<String>,
 }
 
@@ -54,9 +56,18 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
     let mut wanted = pieces(&files, owner);
     let unwanted = expired(&[files_of(&held), wanted.clone()].concat());
     wanted.retain(|piece| !unwanted.contains(&piece.key));
-    let missing = wanted.iter().filter(|piece| !held.iter().any(|object| holds(object, piece, cipher)));
-    let uploads: Vec<_> =
-        missing.map(|piece| (piece.clone(), format!("{id}/{}{}", piece.key, cipher.suffix))).collect();
+    let holder = |piece: &Entry| held.iter().find(|object| holds(object, piece, cipher));
+    let with_key = |piece: &Entry| {
+        let new = || format!("{id}/{}{}", piece.key, cipher.suffix);
+        (piece.clone(), holder(piece).map_or_else(new, |object| object.key.clone()))
+    };
+    let uploads: Vec<_> = wanted.iter().filter(|piece| holder(piece).is_none()).map(with_key).collect();
+    // A file that is shorter than its object must not replace that.
+    let may_replace = |piece: &&Entry| {
+        let is_longer = |object: &&Object| object.file.size > cipher.stored_size(piece.size) + HEADER_SLACK;
+        holder(piece).is_none_or(|object| object.is_in(id) && !is_longer(object))
+    };
+    let needed = latest(&wanted, owner).into_iter().filter(may_replace).map(with_key).collect();
 
     let mut old = keys_of(&held, &expired(&files_of(&held)));
     let earlier = files_of(&earlier_archive);
@@ -69,6 +80,14 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
         }
         object.file.member() == written && is_stale_block(&object.file.key, &wanted, &retention)
     };
+    // An unread record may promise a longer retention.
+    if remote.unread.iter().any(|unread| unread.key != record_key(record)) {
+        let is_own = |file: &Entry| {
+            file.member() == written && written.is_some()
+                || file.backup().is_some_and(|one| one.host == record.host)
+        };
+        old.retain(|key| held.iter().any(|object| object.key == *key && is_own(&object.file)));
+    }
     let stored = remote.record(id, &record.member).map(|stored| Record { token: None, ..stored.clone() });
     // An earlier release's archive stays for a rollback, unless it would defeat the encryption.
     let replaceable = held.iter().chain(earlier_archive.iter().filter(|_| !cipher.is_plain()));
@@ -77,6 +96,7 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
         has_record: !uploads.is_empty() || stored.as_ref() != Some(record),
         expired: old,
         uploads,
+        needed,
     }
 }
 
@@ -117,6 +137,17 @@ fn pieces(files: &[Entry], owner: &Owner) -> Vec<Entry> {
     }
     pieces.extend(backups);
     pieces
+}
+
+/// The pieces that a restore of the latest time takes.
+fn latest<'a>(pieces: &'a [Entry], owner: &Owner) -> Vec<&'a Entry> {
+    let file_of =
+        |piece: &Entry| PathBuf::from(split_block(&piece.key).map_or(&*piece.key, |(file, _)| file));
+    let archive =
+        Files::new(BTreeSet::from_iter(pieces.iter().filter(|piece| piece.member().is_some()).map(file_of)));
+    let files = archive.needed(None);
+    let archived = pieces.iter().filter(|piece| files.contains(&&*file_of(piece)));
+    owner.backups(pieces).first().map(|backup| backup.entry).into_iter().chain(archived).collect()
 }
 
 /// Whether an object has a piece's contents. A whole file never grows, so if it is shorter than its object, the host's

@@ -18,7 +18,6 @@ use raft::backup::{
     BackupError,
     history::{self, Moment},
 };
-use tempfile::TempDir;
 use volume_model::backups::Lineage;
 
 use super::{
@@ -26,7 +25,9 @@ use super::{
     attempts::Attempts,
     bucket::Bucket,
     catalog::{Catalog, Stored, UNNAMED},
-    check, download, encryption,
+    check,
+    download::{self, Scratch},
+    encryption,
     file::{self, Contents, PkiFiles},
     folder::{self, Entry, Folder, backups, by_member, newest_first},
     history::Ledger,
@@ -52,7 +53,7 @@ pub struct Recovery {
     /// The saved state's place in the archive; `None` for a backup file.
     moment: Option<Moment>,
     /// Holds the unpacked and downloaded files.
-    scratch: TempDir,
+    scratch: Scratch,
 }
 
 /// A point in time to restore.
@@ -70,7 +71,7 @@ struct Copies<'a> {
     folder: Folder,
     bucket: Option<Bucket>,
     catalog: Catalog,
-    scratch: &'a Path,
+    scratch: &'a Scratch,
 }
 
 /// One member's archive folder, on this host or in the bucket.
@@ -86,16 +87,16 @@ impl Recovery {
         file: &Path,
         identities: &Identities,
         options: &Options,
-        scratch: TempDir,
+        scratch: Scratch,
     ) -> Result<Self> {
-        let [store, copy, plain] =
-            ["store.db", "download", "backup.tar"].map(|name| scratch.path().join(name));
-        let (name, mut path) = (file.display().to_string(), file);
+        let [store, plain] = ["store.db", "backup.tar"].map(|name| scratch.path().join(name));
+        let name = file.display().to_string();
+        let downloaded;
+        let mut path = file;
         if let Some((bucket, key)) = name.strip_prefix("s3://").and_then(|rest| rest.split_once('/')) {
             let bucket = Bucket::open(bucket, options)?;
-            check::require_space(&copy, bucket.size(key)?)?;
-            bucket.get(key, &mut create_private(&copy)?)?;
-            path = &copy;
+            downloaded = scratch.download(&bucket, &bucket.entry(key)?)?;
+            path = &downloaded;
         }
         let size = fs::metadata(path).map_err(Error::file("read", path))?.len();
         check::require_space(&store, size.saturating_mul(LOAD_FACTOR))?;
@@ -110,13 +111,14 @@ impl Recovery {
         };
         let (contents, authorities) = file::unpack(path, Some(&store)).map_err(|error| named(error, path))?;
         check::snapshot(&store, scratch.path()).map_err(|fault| named(fault.into(), &store))?;
+        scratch.forget_downloads()?;
         let tool = vec!["snapshot".into(), "restore".into(), store.display().to_string()];
         Ok(Self { time: contents.created_at, contents, authorities, tool, moment: None, scratch })
     }
 
     /// Loads a point in time from a cluster's archive. Without an answer from the bucket, only a time that this host's
     /// archive has can be restored.
-    pub(super) fn from_archive(wanted: &Wanted<'_>, options: &Options, scratch: TempDir) -> Result<Self> {
+    pub(super) fn from_archive(wanted: &Wanted<'_>, options: &Options, scratch: Scratch) -> Result<Self> {
         let (dir, root) = (options.backup.dir(), Bucket::from_options(options));
         let id = match wanted.cluster.map(str::to_owned).or_else(own_cluster_id) {
             Some(id) => id,
@@ -136,12 +138,13 @@ impl Recovery {
         };
         let folder = Folder::new(dir, &id);
         let catalog = Catalog::new(&Local::read(&folder)?, &remote.unwrap_or_default());
-        let copies = Copies { wanted, folder, bucket, catalog, scratch: scratch.path() };
+        let copies = Copies { wanted, folder, bucket, catalog, scratch: &scratch };
         let (stored, moment) = copies.find().map_err(|error| match &unreachable {
             Some(why) => Error::Refused(format!("{}\nThe bucket may have more: {why}", error.with_cause())),
             None => error,
         })?;
         let (contents, authorities) = copies.keys(stored, moment.time)?;
+        scratch.forget_downloads()?;
         let (archive, to) =
             (format!("--archive={}", moment.folder.display()), format!("--to-time={}", moment.time));
         let tool = ["restore".into(), archive].into_iter().chain(wanted.time.map(|_| to)).collect();
@@ -277,7 +280,7 @@ impl Copies<'_> {
         let time = self.wanted.time;
         let (mut views, mut ends, mut failures) = (Vec::new(), Vec::new(), Vec::new());
         for (number, source) in sources(stored, time).iter().enumerate() {
-            let place = self.scratch.join(format!("{}-{number}", stored.id));
+            let place = self.scratch.path().join(format!("{}-{number}", stored.id));
             let fetched =
                 self.fetch(source, &place).and_then(|folder| Ok((check::view(&folder, &place)?, folder)));
             let (view, folder) = match fetched {
@@ -295,7 +298,7 @@ impl Copies<'_> {
             }
             match located {
                 Ok(moment) if time.is_none() => ends.push(moment),
-                Ok(moment) => match check::replay(&moment.folder, time, self.scratch) {
+                Ok(moment) => match check::replay(&moment.folder, time, self.scratch.path()) {
                     Ok(()) => return Ok(moment),
                     Err(fault) => failures.push((moment.time, fault.into())),
                 },
@@ -324,7 +327,7 @@ impl Copies<'_> {
     ) -> Result<Option<Moment>> {
         ends.sort_by_key(|moment| std::cmp::Reverse(moment.time));
         for moment in ends {
-            if let Err(fault) = check::replay(&moment.folder, None, self.scratch) {
+            if let Err(fault) = check::replay(&moment.folder, None, self.scratch.path()) {
                 failures.push((moment.time, fault.into()));
                 continue;
             }
@@ -372,7 +375,7 @@ impl Copies<'_> {
             return Ok(self.folder.path.join(source.key));
         };
         for (key, objects) in needed {
-            download::fetch(bucket, &self.wanted.identities, &objects, &place.join(key))?;
+            self.scratch.fetch(bucket, &self.wanted.identities, &objects, &place.join(key))?;
         }
         Ok(place.join(source.key))
     }
@@ -389,8 +392,8 @@ impl Copies<'_> {
         let Some((bucket, object)) = self.object_of(backup) else {
             return file::unpack(&self.folder.path.join(&backup.key), None);
         };
-        let copy = self.scratch.join("backup.tar");
-        download::fetch(bucket, &self.wanted.identities, &[object], &copy)?;
+        let copy = self.scratch.path().join("backup.tar");
+        self.scratch.fetch(bucket, &self.wanted.identities, &[object], &copy)?;
         file::unpack(&copy, None)
     }
 

@@ -10,13 +10,13 @@
 
 use std::path::Path;
 
-use host_base::Result;
+use host_base::{Error, Result};
 use jiff::Timestamp;
 use raft::backup::history::Files;
 
 use super::{
     age,
-    bucket::Bucket,
+    bucket::{Bucket, Cause, Failed},
     folder::{Entry, RECORDS_DIR, member_ids},
     history::Seen,
     local::Record,
@@ -42,13 +42,26 @@ pub(super) struct Object {
 pub(super) struct Remote {
     pub(super) objects: Vec<Object>,
     pub(super) records: Vec<Record>,
+    /// The records that cannot be downloaded.
+    pub(super) unread: Vec<Unread>,
     /// The time by the service's clock.
     pub(super) now: Option<Timestamp>,
 }
 
+#[derive(Clone, Debug)]
+pub(super) struct Unread {
+    pub(super) key: String,
+    pub(super) cause: Cause,
+    pub(super) why: String,
+}
+
 /// The key of a master's record.
 pub(super) fn record_key(record: &Record) -> String {
-    format!("{}/{RECORDS_DIR}/{}.json", record.history.id, record.member)
+    key_of_record(&record.history.id, &record.member)
+}
+
+fn key_of_record(history: &str, member: &str) -> String {
+    format!("{history}/{RECORDS_DIR}/{member}.json")
 }
 
 /// Splits a block's key into its file and block number.
@@ -89,16 +102,34 @@ impl Remote {
     pub(super) fn read(bucket: &Bucket, history: Option<&str>) -> Result<Self> {
         let (entries, now) = bucket.list()?;
         let objects: Vec<Object> = entries.into_iter().filter_map(Object::parse).collect();
-        let mut records = Vec::new();
+        let mut remote = Self { now, ..Self::default() };
         for object in objects.iter().filter(|one| one.is_record() && history.is_none_or(|id| one.is_in(id))) {
+            let key = object.key.clone();
             let mut text = Vec::new();
-            match bucket.get(&object.key, &mut text) {
-                // A restore can do without a record, but a master must know whether a copy has written its own.
-                Err(error) if history.is_some() => return Err(error),
-                _ => records.extend(Record::parse(&text).filter(|record| record_key(record) == object.key)),
+            match bucket.get(&key, &mut text) {
+                Ok(_) => {
+                    remote.records.extend(Record::parse(&text).filter(|record| record_key(record) == key))
+                }
+                Err(Failed { cause, error }) => {
+                    remote.unread.push(Unread { key, cause, why: error.to_string() })
+                }
             }
         }
-        Ok(Self { objects, records, now })
+        Ok(Self { objects, ..remote })
+    }
+
+    /// Fails if a master's own record may be intact, but cannot be read: it may show that the master is a copy. One that
+    /// is lost, corrupt or in cold storage is written again.
+    pub(super) fn require_record(&self, history: &str, member: &str) -> Result<()> {
+        let is_hidden = |unread: &&Unread| {
+            unread.key == key_of_record(history, member)
+                && !matches!(unread.cause, Cause::Missing | Cause::Unusable)
+        };
+        self.unread.iter().find(is_hidden).map_or(Ok(()), |Unread { why, .. }| {
+            Err(Error::Refused(format!(
+                "{why}. If only this object fails, delete it: the master writes it again"
+            )))
+        })
     }
 
     pub(super) fn record(&self, history: &str, member: &str) -> Option<&Record> {

@@ -3,6 +3,9 @@
 //! A backup is one file, `/NAMESPACE_CLAIM.tar`. Its host name is the ID of the history that made it, so a copy of the
 //! cluster never expires the original's. Its tags have the volume's identity.
 
+mod sample;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 use std::{
@@ -22,16 +25,16 @@ use serde::Deserialize;
 use tokio::{
     io::AsyncWriteExt,
     process::{Child, Command},
-    task::spawn_blocking,
+    sync::oneshot,
 };
 use tokio_util::io::ReaderStream;
 use volume_model::backups::{Backup, Health};
 
-pub use self::verify::Sample;
+pub use self::verify::{Findings, Progress};
 use super::{bucket::Bucket, credentials, folder::Folder};
 
-/// The encrypted copy of the repository's index, which saves its download for each backup.
-const CACHE_DIR: &str = "/var/cache/trireme/restic";
+/// The oldest restic that opens today's repositories, and that sends the `Content-MD5` which Object Lock requires.
+const MIN_VERSION: [u32; 2] = [0, 14];
 /// The timeout of a command that moves no volume's data.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const BUFFER_BYTES: usize = 64 << 10;
@@ -43,6 +46,16 @@ pub struct Repository {
     password_file: PathBuf,
     bucket: Arc<Bucket>,
     exists: bool,
+    paths: Paths,
+}
+
+/// The repository's folders on this master.
+#[derive(Clone)]
+struct Paths {
+    /// The encrypted copy of the index, which saves its download for each backup.
+    cache: PathBuf,
+    /// The corrupt objects that were removed from the bucket.
+    damaged: PathBuf,
 }
 
 /// An entry of `restic snapshots --json`.
@@ -105,7 +118,7 @@ impl Repository {
             let folder = Folder::of(options.backup.dir(), &HostPaths::standard().config.join("pki"))?;
             Self::of_cluster(&folder.id, &options)
         };
-        spawn_blocking(open).await.map_err(Error::api("open the bucket"))?
+        detached(open).await
     }
 
     /// As [`Self::open`], for the cluster with this ID. Blocks.
@@ -127,13 +140,20 @@ impl Repository {
         }
         let bucket = Arc::new(bucket.folder("volumes").folder(id));
         let (arguments, environment) = bucket.for_restic(options);
-        Ok(Self {
-            arguments,
-            environment,
-            password_file: file.clone(),
-            exists: bucket.has("config")?,
-            bucket,
-        })
+        let exists = bucket.has("config")?;
+        // A new repository in the same folder would have another key.
+        if !exists && !bucket.folder("snapshots").list()?.0.is_empty() {
+            return Err(Error::Refused(format!(
+                "{} is missing, without which no backup of a volume opens: put an earlier version or a copy of it back. \
+                 If there is none, move that folder away, and new backups begin",
+                bucket.url("config")
+            )));
+        }
+        let paths = Paths {
+            cache: "/var/cache/trireme/restic".into(),
+            damaged: "/var/backups/trireme-damaged".into(),
+        };
+        Ok(Self { arguments, environment, password_file: file.clone(), exists, bucket, paths })
     }
 
     /// The backups, oldest first.
@@ -154,6 +174,7 @@ impl Repository {
 
     /// Creates the repository unless it exists, and checks the password.
     pub async fn prepare(&self) -> Result<()> {
+        check_version(&String::from_utf8_lossy(&self.run(&["version"], TIMEOUT).await?))?;
         // `unlock` removes only the locks of processes that have ended.
         self.run(&[if self.exists { "unlock" } else { "init" }], TIMEOUT).await.map(drop)
     }
@@ -217,6 +238,14 @@ impl Repository {
         self.run(&[&["forget", "--prune", "--quiet", "--"], ids].concat(), Duration::MAX).await.map(drop)
     }
 
+    async fn on_bucket<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Bucket) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let bucket = self.bucket.clone();
+        detached(move || call(&bucket)).await
+    }
+
     async fn run(&self, arguments: &[&str], limit: Duration) -> Result<Vec<u8>> {
         let output =
             tokio::time::timeout(limit, self.spawn(arguments, Stdio::null())?.wait_with_output()).await;
@@ -226,7 +255,7 @@ impl Repository {
     fn spawn(&self, arguments: &[&str], input: Stdio) -> Result<Child> {
         // restic shares the master's CPUs with the store.
         let mut command = Command::new("nice");
-        command.arg("restic").args(&self.arguments).arg("--cache-dir").arg(CACHE_DIR);
+        command.arg("restic").args(&self.arguments).arg("--cache-dir").arg(&self.paths.cache);
         command.arg("--password-file").arg(&self.password_file).args(arguments);
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("TZ", "UTC");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
@@ -261,6 +290,28 @@ impl Repository {
     }
 }
 
+/// Runs requests to the bucket on a thread that the runtime does not wait for, so that a process can end while they stall.
+async fn detached<T: Send + 'static>(call: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new()
+        .spawn(move || sender.send(call()).is_ok())
+        .map_err(Error::api("start a thread"))?;
+    result.await.map_err(Error::api("read the bucket"))?
+}
+
+/// Checks what `restic version` prints: `restic 0.14.0 compiled with …`.
+fn check_version(printed: &str) -> Result<()> {
+    let version = printed.split_whitespace().nth(1).unwrap_or_default();
+    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).take(2).collect();
+    if numbers.len() == 2 && numbers[..] < MIN_VERSION[..] {
+        let [major, minor] = MIN_VERSION;
+        return Err(Error::Refused(format!(
+            "restic {version} is too old: install {major}.{minor} or a later one"
+        )));
+    }
+    Ok(())
+}
+
 fn check_password(file: &Path) -> Result<()> {
     if credentials::read_private(file, "the password of the volumes' backups")?.trim().is_empty() {
         return Err(Error::Refused(format!(
@@ -277,27 +328,4 @@ fn saved_id(printed: &[u8]) -> Option<String> {
         .into_iter::<serde_json::Value>()
         .map_while(|line| line.ok());
     lines.find_map(|line| Some(line["snapshot_id"].as_str()?.to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, from_value, json};
-
-    use super::*;
-
-    #[test]
-    fn tags_have_the_identity_that_release_0_2_did_not_record() {
-        let read = |entry: &Value| from_value::<Listed>(entry.clone()).unwrap().backup();
-        let mut entry = json!({"id": "1", "tree": "2", "time": "1970-01-01T00:00:00Z", "hostname": "h", "paths": ["/shop_db.a.tar"]});
-        let former =
-            Backup { id: "1".into(), history: "h".into(), claim: "shop/db.a".into(), ..Backup::default() };
-        assert_eq!(read(&entry).unwrap(), former);
-        let current =
-            Backup { volume: Some("v".into()), generation: 7, bytes: Some(9), is_live: true, ..former };
-        assert_eq!(tags(&current), ["volume=v", "generation=7", "bytes=9", "live=true"]);
-        entry["tags"] = json!(tags(&current));
-        assert_eq!(read(&entry), Some(current));
-        entry["paths"] = json!(["/etc"]);
-        assert_eq!(read(&entry), None);
-    }
 }

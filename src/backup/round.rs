@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use super::{
     age::Cipher,
     attempts::{self, Attempts, Other, note},
+    audit::Audit,
     bucket::Bucket,
     catalog::Catalog,
     check::{self, Fault},
@@ -64,8 +65,13 @@ impl Round {
 
     /// The round's line in a dry run.
     pub fn describe(&self) -> String {
-        let upload: String =
-            self.options.backup.s3_bucket.iter().map(|name| format!(" upload it to {name},")).collect();
+        let upload: String = self
+            .options
+            .backup
+            .s3_bucket
+            .iter()
+            .map(|name| format!(" upload it and the local volumes to {name},"))
+            .collect();
         format!("save a backup in {},{upload} and delete those that have expired", self.folder.path.display())
     }
 
@@ -122,7 +128,12 @@ impl Round {
     /// Finds the history. The bucket is consulted first, because it may show that this master is a copy.
     pub(super) fn identify(&self, member: &Member<'_>) -> Result<(Ledger, Result<Survey>)> {
         let ledger = member.settle(None)?;
-        let survey = self.survey(Some(&ledger.history.id));
+        let survey = self.survey(Some(&ledger.history.id)).and_then(|survey| {
+            survey
+                .iter()
+                .try_for_each(|(_, remote)| remote.require_record(&ledger.history.id, member.id()))?;
+            Ok(survey)
+        });
         let Ok(Some((_, remote))) = &survey else { return Ok((ledger, survey)) };
         Ok((member.settle(Some(&remote.seen(&ledger.history.id, member.id())))?, survey))
     }
@@ -157,6 +168,7 @@ impl Round {
         }
         if !if_due {
             attempts.declined = Declined::default();
+            attempts.audit.make_faults_due();
             attempts.damaged = None;
         }
         let done = self.run_locked(if_due, &mut attempts, steps, handle);
@@ -403,6 +415,7 @@ impl Work<'_> {
     fn upload(&mut self, survey: Survey) -> Result<Option<(Bucket, String)>> {
         let Some((bucket, remote)) = survey else {
             self.attempts.declined = Declined::default();
+            self.attempts.audit = Audit::default();
             self.note_others(&Remote::default());
             return Ok(None);
         };
@@ -420,8 +433,8 @@ impl Work<'_> {
         let record = || {
             Ok(Record { token: member.next_token(&remote.seen(id, member.id()))?, ..owner.record.clone() })
         };
-        self.steps
-            .step("upload", |_| mirror.perform(&plan, record, &mut self.attempts.declined, owner.now))?;
+        let Attempts { declined, audit, .. } = &mut *self.attempts;
+        self.steps.step("upload", |_| mirror.perform(&plan, record, declined, audit, owner.now))?;
         self.attempts.uploaded = Some(Timestamp::now());
         Ok(Some((bucket.folder(id), cipher.suffix)))
     }

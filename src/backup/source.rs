@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::{
     age::Identities,
-    folder,
+    download::Scratch,
     recovery::{Recovery, Wanted},
 };
 
@@ -54,7 +54,8 @@ impl RestoreSource {
     /// Locates the backup, unpacks it into a temporary directory near the store's, and loads it once. Changes
     /// nothing else.
     pub fn open(&self, options: &Options, store: &Path) -> Result<Recovery> {
-        let (identities, scratch) = (Identities::new(&self.identity)?, folder::temp_dir_beside(store)?);
+        let identities = Identities::new(&self.identity)?;
+        let scratch = Scratch::beside(store)?;
         let time = match (&self.file, self.to_time) {
             (Some(file), _) => return Recovery::from_file(file, &identities, options, scratch),
             (None, Some(TargetTime::Time(time))) => Some(time),

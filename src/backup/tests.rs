@@ -1,5 +1,7 @@
 //! Tests from a real store's files to a mock bucket and back, and of the choice among histories.
 
+mod faults;
+
 use std::{fs, net::TcpListener, path::PathBuf, time::Duration};
 
 use clap::Parser;
@@ -11,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     age::Cipher,
+    audit::Audit,
     bucket::{Bucket, mock::Mock},
     catalog::Catalog,
     check::{self, Fault},
@@ -90,6 +93,7 @@ struct Site {
     backup: String,
     owner: Owner,
     declined: Declined,
+    audit: Audit,
 }
 
 impl Site {
@@ -113,7 +117,7 @@ impl Site {
         let record = Record { checked, ..local.claim(&history, &claimant, &POLICY) };
         let owner =
             Owner { record, policy: POLICY, members: [("1".to_owned(), "m1".to_owned())].into(), now };
-        Self { mock, folder, backup, owner, declined: Declined::default() }
+        Self { mock, folder, backup, owner, declined: Declined::default(), audit: Audit::default() }
     }
 
     /// Returns the requests that have changed the bucket.
@@ -121,9 +125,19 @@ impl Site {
         let bucket = Bucket::from_options(&self.mock.options).unwrap().unwrap().folder(CLUSTER);
         let local = Local { records: vec![self.owner.record.clone()], ..Local::read(&self.folder).unwrap() };
         let (cipher, journal) = (Cipher::new(recipients).unwrap(), self.folder.path.join("journal"));
-        let plan = plan(&local, &Remote::read(&bucket, Some("5c1e09ab")).unwrap(), &self.owner, &cipher);
+        let remote = Remote::read(&bucket, Some("5c1e09ab")).unwrap();
+        remote.require_record("5c1e09ab", "1").unwrap();
+        let plan = plan(&local, &remote, &self.owner, &cipher);
         let mirror = Mirror { folder: &self.folder, bucket: &bucket, cipher: &cipher, journal: &journal };
-        mirror.perform(&plan, || Ok(self.owner.record.clone()), &mut self.declined, self.owner.now).unwrap();
+        mirror
+            .perform(
+                &plan,
+                || Ok(self.owner.record.clone()),
+                &mut self.declined,
+                &mut self.audit,
+                self.owner.now,
+            )
+            .unwrap();
         self.mock.changes()
     }
 
@@ -182,10 +196,13 @@ fn encryption_replaces_plain_objects_and_a_restore_needs_the_identity() {
     site.refused(&format!("--to-time latest --identity {other}"), "is not a private key");
     assert_eq!(site.restore(&format!("--to-time latest --identity {identity}")).unwrap().time, plain);
     let key = site.mock.service.lock().objects.keys().find(|key| key.contains(".tar.")).cloned().unwrap();
-    site.refused(&format!("s3://b/{key}"), "is encrypted");
-    assert_eq!(site.restore(&format!("s3://b/{key} --identity {identity}")).unwrap().authorities.len(), 1);
+    site.refused(&format!("s3://bucket/{key}"), "is encrypted");
+    assert_eq!(
+        site.restore(&format!("s3://bucket/{key} --identity {identity}")).unwrap().authorities.len(),
+        1
+    );
     site.mock.service.lock().objects.get_mut(&key).unwrap().bytes.pop();
-    site.refused(&format!("s3://b/{key} --identity {identity}"), "cannot download");
+    site.refused(&format!("s3://bucket/{key} --identity {identity}"), "cannot download");
 
     let secret = fs::read_to_string(identity).unwrap().lines().last().unwrap().to_owned();
     for (wrong, expect) in
@@ -237,7 +254,7 @@ fn the_files_of_earlier_releases_open_and_damaged_ones_do_not() {
     let mut site = Site::new();
     site.upload_as_earlier_release();
     let time = site.restore("--to-time latest").unwrap().time;
-    site.refused("--to-time 24h", &format!("with trireme restore s3://b/{CLUSTER}/{}", site.backup));
+    site.refused("--to-time 24h", &format!("with trireme restore s3://bucket/{CLUSTER}/{}", site.backup));
     site.refused("--to-time latest --history 0000", "has no history \"0000\"");
 
     let (archive, scratch) =
@@ -285,7 +302,10 @@ fn the_latest_time_is_never_a_stale_one() {
     site.mock.service.lock().objects.remove(&beyond);
     let backup = add(&backup_key(later, "m1"));
     std::thread::sleep(later.duration_since(Timestamp::now()).try_into().unwrap_or_default());
-    site.refused("--to-time latest", &format!("newer than the archive: use trireme restore s3://b/{backup}"));
+    site.refused(
+        "--to-time latest",
+        &format!("newer than the archive: use trireme restore s3://bucket/{backup}"),
+    );
 }
 
 #[test]

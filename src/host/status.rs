@@ -130,6 +130,9 @@ pub(crate) fn samples() -> Result<String> {
 fn diagnosis(outcome: &Outcome) -> String {
     let verdict = match outcome.problems.as_slice() {
         [] if outcome.is_incomplete => "No problem was found, but not everything could be tested.\n".into(),
+        [] if outcome.is_unprotected => {
+            "No problem was found, but a new machine could not get everything back.\n".into()
+        }
         [] => "Nothing is wrong.\n".into(),
         problems => problems.iter().map(ToString::to_string).collect::<String>(),
     };

@@ -31,6 +31,9 @@ use super::{
     survey::readiness,
 };
 
+/// The remedy for claims that lack backups in a cluster with a bucket.
+pub const SET_UP: &str = "set backup.volumes-password-file on each master, as docs/volume-backups.md says, or annotate the \
+                          claims that need no backup with trireme.io/backup-interval=0";
 /// The bounds of a claim's interval, which a tenant can set.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3650 * 24 * 3600);
@@ -61,6 +64,12 @@ pub fn interval(options: &BackupOptions, claim: &PersistentVolumeClaim) -> Resul
     let Some(default) = options.volume_interval() else { return Ok(None) };
     let interval = notes::duration(claim, BACKUP_INTERVAL)?.unwrap_or(default);
     Ok((!interval.is_zero()).then(|| interval.clamp(MIN_INTERVAL, MAX_INTERVAL)))
+}
+
+/// Whether a claim is meant to have backups: neither its annotation nor the options turn them off.
+pub fn is_wanted(options: &BackupOptions, claim: &PersistentVolumeClaim) -> bool {
+    let default = options.volumes_interval.as_ref().map(|period| period.duration);
+    notes::duration(claim, BACKUP_INTERVAL).unwrap_or_default().or(default) != Some(Duration::ZERO)
 }
 
 /// Whether a volume's last backup is of its current copy, and can be restored.

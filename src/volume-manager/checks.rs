@@ -1,10 +1,10 @@
 //! The checks of the volumes' backups, and their result, which a ConfigMap keeps for all masters and for `trireme doctor`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use backup::{
     lineage,
-    restic::{Repository, Sample},
+    restic::{Progress, Repository},
 };
 use cluster::api::apply;
 use host_base::Result;
@@ -37,9 +37,8 @@ pub struct Verdict {
     pub error: Option<String>,
     /// Why expired backups were not deleted.
     pub expiry_error: Option<String>,
-    /// The position of the next [`Sample`].
-    pub since: Option<Timestamp>,
-    pub after: String,
+    #[serde(flatten)]
+    pub progress: Progress,
 }
 
 impl Verdict {
@@ -76,11 +75,14 @@ pub async fn catalog(client: &Client) -> Result<Catalog> {
     Ok(Catalog { backups, lineage: lineage::read().await? })
 }
 
-/// Checks the repository, and records the result. `named` are the last backups of volumes, as claim and ID.
+/// Checks the repository, and records the result. `named` are the last backups of volumes, as claim and ID. Damage
+/// that a repair has left is a result, and no failure: trying again at once would only repeat the downloads.
 pub(super) async fn run(client: &Client, named: &[(String, String)]) -> Result<Verdict> {
     let mut verdict = Verdict::read(client).await?;
     let checked = check(&mut verdict, named).await;
-    verdict.error = checked.as_ref().err().map(host_base::Error::with_cause);
+    if let Err(error) = &checked {
+        verdict.error = Some(error.with_cause());
+    }
     verdict.write(client).await?;
     checked.map(|()| verdict)
 }
@@ -88,18 +90,12 @@ pub(super) async fn run(client: &Client, named: &[(String, String)]) -> Result<V
 async fn check(verdict: &mut Verdict, named: &[(String, String)]) -> Result<()> {
     let now = *verdict.attempted.insert(Timestamp::now());
     let repository = Repository::open().await?;
-    let elapsed = verdict.checked.and_then(|last| Duration::try_from(now.duration_since(last)).ok());
-    let sample = Sample {
-        since: verdict.since,
-        after: verdict.after.clone(),
-        elapsed: elapsed.unwrap_or_default(),
-        min_bytes: 1,
-    };
-    let reading = repository.read_back(&sample).await?;
-    for key in reading.corrupt {
-        repository.set_aside(key).await?;
+    let findings = repository.check(&mut verdict.progress, now).await?;
+    verdict.error = findings.unexplained;
+    if verdict.error.is_some() {
+        return Ok(());
     }
-    let catalog = Catalog { backups: repository.examine(true).await?, ..Catalog::default() };
+    let catalog = Catalog { backups: findings.backups, ..Catalog::default() };
     let damaged = catalog.backups.iter().filter(|backup| backup.health == Health::Damaged);
     let vanished = named.iter().filter(|(_, id)| catalog.find(id).is_none()).map(|(claim, id)| (claim, id));
     verdict.damaged.clear();
@@ -108,6 +104,5 @@ async fn check(verdict: &mut Verdict, named: &[(String, String)]) -> Result<()> 
     }
     verdict.covered = catalog.backups.last().map(|backup| backup.time.min(now));
     verdict.checked = Some(now);
-    Sample { since: verdict.since, after: verdict.after, .. } = reading.next;
     Ok(())
 }

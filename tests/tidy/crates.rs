@@ -44,7 +44,17 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "src/backup",
-        &["admin", "cluster", "encryption", "etcd", "host-base", "host-config", "raft", "volume-model"],
+        &[
+            "admin",
+            "cluster",
+            "encryption",
+            "etcd",
+            "host-base",
+            "host-config",
+            "raft",
+            "serve",
+            "volume-model",
+        ],
     ),
     ("src/apply", &["admin", "host-base", "host-config"]),
     ("src/undo", &["api", "backup", "client", "cluster", "host-base", "meta"]),

@@ -6,37 +6,43 @@ use std::{fs, io::Read, path::Path};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use host_base::Result;
 use md5::Md5;
-use rusty_s3::actions::CreateMultipartUpload;
 use sha2::{Digest, Sha256};
 
-use super::{Bucket, Failure, NOT_S3, SHA256_HEADER, error_message, header};
+use super::{
+    Bucket, SHA256_HEADER,
+    failure::{Cause, Failure},
+    request::{document, header},
+    xml::Document,
+};
 
 /// S3 allows 10,000 parts. The rest is a margin for the overhead of encryption.
 const MAX_PARTS: u64 = 9000;
-/// The attempts for each part, so that one lost connection does not restart a large upload.
-const PART_ATTEMPTS: u32 = 3;
+
+/// The parts of an upload that the service has.
+#[derive(Default)]
+struct Parts {
+    tags: Vec<String>,
+    bytes: u64,
+    digest: Sha256,
+}
 
 fn content_md5(bytes: &[u8]) -> (&'static str, String) {
     ("content-md5", STANDARD.encode(Md5::digest(bytes)))
 }
 
 impl Bucket {
-    /// Stores bytes under a key.
-    pub(crate) fn put(&self, key: &str, bytes: &[u8]) -> Result<()> {
+    /// Stores bytes under a key, and returns their SHA-256.
+    pub(crate) fn put(&self, key: &str, bytes: &[u8]) -> Result<String> {
         let object = self.object(key);
-        let headers = [content_md5(bytes), (SHA256_HEADER, hex::encode(Sha256::digest(bytes)))];
-        self.call(
-            "upload",
-            key,
-            self.s3.put_object(Some(&self.credentials), &object),
-            &headers,
-            Some(bytes),
-        )?;
-        Ok(())
+        let sha256 = hex::encode(Sha256::digest(bytes));
+        let headers = [content_md5(bytes), (SHA256_HEADER, sha256.clone())];
+        let action = || self.s3.put_object(Some(&self.credentials), &object);
+        self.retry("upload", key, || self.send(action(), &headers, Some(bytes)))?;
+        Ok(sha256)
     }
 
-    /// Stores a stream of about `size` bytes in parts. A failed upload is aborted. `journal` names the upload while it
-    /// is under way, for [`Self::abort_interrupted`].
+    /// Stores a stream of about `size` bytes in parts, and returns its SHA-256. A failed upload is aborted. `journal` names
+    /// the upload while it is under way, for [`Self::abort_interrupted`].
     pub(crate) fn put_in_parts(
         &self,
         key: &str,
@@ -44,22 +50,24 @@ impl Bucket {
         sha256: Option<String>,
         stream: impl Read,
         journal: &Path,
-    ) -> Result<()> {
+    ) -> Result<String> {
         let object = self.object(key);
-        let action = self.s3.create_multipart_upload(Some(&self.credentials), &object);
+        let action = || self.s3.create_multipart_upload(Some(&self.credentials), &object);
         let headers = Vec::from_iter(sha256.map(|sum| (SHA256_HEADER, sum)));
-        let text = self.call("upload", key, action, &headers, Some(&[]))?.body_mut().read_to_string();
-        let created = CreateMultipartUpload::parse_response(&text.unwrap_or_default());
-        let created = created.map_err(|_| self.failure("upload", key, NOT_S3))?;
-        let id = created.upload_id();
+        let id = self.retry("upload", key, || {
+            match document(&mut self.send(action(), &headers, Some(&[]))?)? {
+                Document::Initiated { id } => Ok(id),
+                _ => Err(Failure::not_s3()),
+            }
+        })?;
         let _ = fs::write(journal, format!("{key}\n{id}"));
-        let sent = self.send_parts(key, id, self.part_bytes.max(size.div_ceil(MAX_PARTS)), stream);
-        let done = sent.and_then(|tags| self.complete(key, id, &tags));
+        let sent = self.send_parts(key, &id, self.part_bytes.max(size.div_ceil(MAX_PARTS)), stream);
+        let done = sent.and_then(|parts| self.complete(key, &id, &parts).map(|()| parts.digest.finalize()));
         match done {
-            Ok(()) => drop(fs::remove_file(journal)),
+            Ok(_) => drop(fs::remove_file(journal)),
             Err(_) => self.abort_interrupted(journal),
         }
-        done
+        done.map(hex::encode)
     }
 
     /// Aborts the upload that `journal` names, because the service keeps and bills its parts.
@@ -67,67 +75,47 @@ impl Bucket {
         let text = fs::read_to_string(journal).unwrap_or_default();
         let Some((key, id)) = text.split_once('\n') else { return };
         let object = self.object(key);
-        let action = self.s3.abort_multipart_upload(Some(&self.credentials), &object, id);
-        if !self
-            .call("abort the upload of", key, action, &[], None)
-            .is_err_and(|failure| is_transient(&failure))
-        {
+        let action = || self.s3.abort_multipart_upload(Some(&self.credentials), &object, id);
+        let aborted = self.retry("abort the upload of", key, || self.send(action(), &[], None));
+        if !aborted.is_err_and(|failed| failed.cause == Cause::Transient) {
             let _ = fs::remove_file(journal);
         }
     }
 
-    /// Returns the parts' ETags.
-    fn send_parts(&self, key: &str, id: &str, part_bytes: u64, mut stream: impl Read) -> Result<Vec<String>> {
-        let (mut tags, mut part) = (Vec::new(), Vec::new());
+    fn send_parts(&self, key: &str, id: &str, part_bytes: u64, mut stream: impl Read) -> Result<Parts> {
+        let object = self.object(key);
+        let mut parts = Parts::default();
+        let mut part = Vec::new();
         for number in 1..=u16::MAX {
             part.clear();
             let read = stream.by_ref().take(part_bytes).read_to_end(&mut part);
-            if read.map_err(|why| self.failure("upload", key, why))? == 0 {
+            if read.map_err(|why| self.failed("upload", key, &Failure::new(Cause::Other, why)))? == 0 {
                 break;
             }
-            tags.push(self.send_part(key, id, number, &part)?);
+            let headers = [content_md5(&part)];
+            let action = || self.s3.upload_part(Some(&self.credentials), &object, number, id);
+            let send =
+                || header(&self.send(action(), &headers, Some(&part))?, "etag").ok_or_else(Failure::not_s3);
+            parts.tags.push(self.retry("upload", key, send)?);
+            parts.bytes += part.len() as u64;
+            parts.digest.update(&part);
         }
-        Ok(tags)
+        Ok(parts)
     }
 
-    fn send_part(&self, key: &str, id: &str, number: u16, part: &[u8]) -> Result<String> {
-        let (object, headers, mut attempt) = (self.object(key), [content_md5(part)], 1);
-        loop {
-            let action = self.s3.upload_part(Some(&self.credentials), &object, number, id);
-            match self.call("upload", key, action, &headers, Some(part)) {
-                Ok(answer) => {
-                    return header(&answer, "etag").ok_or_else(|| self.failure("upload", key, NOT_S3));
-                }
-                Err(failure) if is_transient(&failure) && attempt < PART_ATTEMPTS => attempt += 1,
-                Err(failure) => return Err(failure.error),
-            }
-        }
-    }
-
-    fn complete(&self, key: &str, id: &str, tags: &[String]) -> Result<()> {
+    fn complete(&self, key: &str, id: &str, parts: &Parts) -> Result<()> {
         let object = self.object(key);
-        let action = || {
-            self.s3.complete_multipart_upload(
-                Some(&self.credentials),
-                &object,
-                id,
-                tags.iter().map(String::as_str),
-            )
+        let tags = || parts.tags.iter().map(String::as_str);
+        let action = || self.s3.complete_multipart_upload(Some(&self.credentials), &object, id, tags());
+        let body = action().body();
+        let send = || match document(&mut self.send(action(), &[], Some(body.as_bytes()))?)? {
+            Document::Completed {} => Ok(()),
+            _ => Err(Failure::not_s3()),
         };
-        let mut answer = self.call("upload", key, action(), &[], Some(action().body().as_bytes()))?;
-        let text = answer.body_mut().read_to_string().map_err(|why| self.failure("upload", key, why))?;
-        // The service sends the status 200 before it knows the outcome.
-        if text.contains("<CompleteMultipartUploadResult") {
-            return Ok(());
+        match self.retry("upload", key, send) {
+            // An attempt whose response was lost has completed it.
+            Err(failed) if failed.cause == Cause::Missing && self.entry(key)?.size == parts.bytes => Ok(()),
+            done => Ok(done?),
         }
-        Err(self.failure(
-            "upload",
-            key,
-            error_message(http::StatusCode::INTERNAL_SERVER_ERROR, &text, "upload"),
-        ))
     }
-}
-
-fn is_transient(failure: &Failure) -> bool {
-    failure.status.is_none_or(|status| status >= 500)
 }

@@ -1,115 +1,212 @@
-//! Reads backups back, and lets restic upload again what the bucket has lost.
+//! Reads backups back, repairs the repository, and lets restic upload again what the bucket has lost.
 //!
 //! `restic check` finds missing objects, but cannot be told to read just the new ones. An object's name is the SHA-256 of
 //! its content, so those are read and compared here.
+//!
+//! Invariants:
+//! - A backup is called damaged only after a repair has not helped.
+//! - Only an object that was read twice and found corrupt is deleted, after this master has saved it.
 
-use std::{collections::BTreeSet, fs, path::Path, process::Stdio, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    process::Stdio,
+    time::Duration,
+};
 
-use host_base::{Error, Result, os::files::create_private};
+use host_base::{Error, Result, os::files};
+use host_config::time::before;
 use jiff::Timestamp;
-use sha2::{Digest, Sha256};
-use tokio::task::spawn_blocking;
+use serde::{Deserialize, Serialize};
 use volume_model::backups::{Backup, Health};
 
-use super::{Listed, Repository};
-use crate::{bucket::Bucket, folder::Entry};
+use super::{Listed, Repository, sample::Position};
+use crate::{bucket::Cause, folder::Entry};
 
-/// The folder for damaged objects, of which restic's own tools may still save parts.
-const DAMAGED_DIR: &str = "/var/backups/trireme-damaged";
-/// The time in which the samples add up to the whole repository.
-const SAMPLE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The folders whose objects are named by their content.
+const HASHED: [&str; 4] = ["data/", "index/", "keys/", "snapshots/"];
+/// The number of faulty objects at which the reading stops until they are mended.
+const MAX_FAULTS: usize = 10;
+/// The pause before a repair is tried again for the same damage.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// The objects that a check reads.
-#[derive(Clone, Debug, Default)]
-pub struct Sample {
-    /// All objects that the bucket has written since this time by its clock; all of them if it is `None`.
-    pub since: Option<Timestamp>,
-    /// The older objects that follow this key.
-    pub after: String,
-    /// The time that they stand for. It decides how many are read.
-    pub elapsed: Duration,
-    /// The least amount of them.
-    pub min_bytes: u64,
+/// What the checks have done so far. It is kept also if one fails.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Progress {
+    #[serde(flatten)]
+    position: Position,
+    /// The objects that are faulty and still in the bucket, by key.
+    faults: BTreeMap<String, Fault>,
+    /// The time of the last repair, and a digest of the damage that it has left.
+    repaired: Option<(Timestamp, String)>,
+    /// Whether a repair that has yet to succeed has read the lists.
+    has_read_lists: bool,
 }
 
-/// The result of reading a sample.
-pub struct Reading {
-    /// The keys of the objects whose content has changed.
-    pub corrupt: Vec<String>,
-    /// The sample that goes on from this one.
-    pub next: Sample,
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Fault {
+    why: String,
+    /// The time of the version that was found corrupt, which need not be read again.
+    corrupt: Option<Timestamp>,
 }
 
-impl Sample {
-    /// The new and the old objects to read, of all in the order of their keys.
-    fn select<'a>(&self, objects: &'a [Entry]) -> (Vec<&'a Entry>, Vec<&'a Entry>) {
-        let (new, mut old): (Vec<_>, Vec<_>) =
-            objects.iter().partition(|object| Some(object.modified) >= self.since);
-        let start = old.partition_point(|object| object.key <= self.after);
-        old.rotate_left(start);
-        let per_second = old.iter().map(|object| object.size).sum::<u64>().div_ceil(SAMPLE_PERIOD.as_secs());
-        let mut left = per_second.saturating_mul(self.elapsed.as_secs()).max(self.min_bytes);
-        old.retain(|object| {
-            let is_due = left > 0;
-            left = left.saturating_sub(object.size);
-            is_due
-        });
-        (new, old)
+/// The result of `restic check`.
+#[derive(Debug)]
+pub struct Findings {
+    /// The backups, each with its health.
+    pub backups: Vec<Backup>,
+    /// A fault that restic has not traced to particular backups.
+    pub unexplained: Option<String>,
+}
+
+impl Findings {
+    /// A digest of the damage; `None` if there is none.
+    fn damage(&self) -> Option<String> {
+        let damaged = self.backups.iter().filter(|backup| backup.health == Health::Damaged);
+        let mut text: String = damaged.map(|backup| &*backup.id).collect();
+        text.extend(self.unexplained.is_some().then_some('?'));
+        (!text.is_empty()).then(|| host_config::previous_cluster::sha256_hex(text.as_bytes()))
     }
 }
 
 impl Repository {
-    /// Reads objects, and compares them with their names.
-    pub async fn read_back(&self, sample: &Sample) -> Result<Reading> {
-        let (mut objects, now) = self.on_data(Bucket::list).await?;
-        objects.retain(|object| hash_in(&object.key).is_some());
-        objects.sort_by(|a, b| a.key.cmp(&b.key));
-        let (new, old) = sample.select(&objects);
-        let mut corrupt = Vec::new();
-        for object in new.iter().chain(&old) {
-            let key = object.key.clone();
-            // The second reading rules out a fault on the way.
-            if !self.on_data(move |data| Ok(is_intact(data, &key)? || is_intact(data, &key)?)).await? {
-                corrupt.push(object.key.clone());
-            }
+    /// Reads the objects that are due, and examines and repairs the repository. Fails while an object cannot be read.
+    pub async fn check(&self, progress: &mut Progress, now: Timestamp) -> Result<Findings> {
+        let (objects, listed) = self.objects().await?;
+        let known = std::mem::take(&mut progress.faults);
+        for (object, fault) in objects.iter().filter_map(|one| Some((one, known.get(&one.key)?))) {
+            self.mend(object, fault.corrupt == Some(object.modified), progress).await;
         }
-        let after = old.last().map_or(&sample.after, |object| &object.key).clone();
-        let since = now.or_else(|| objects.iter().map(|object| object.modified).max());
-        Ok(Reading { corrupt, next: Sample { since, after, ..Sample::default() } })
+        for (object, next) in progress.position.steps(&objects, listed.unwrap_or(now), now) {
+            if progress.faults.len() >= MAX_FAULTS {
+                break;
+            }
+            if !known.contains_key(&object.key) {
+                self.mend(object, false, progress).await;
+            }
+            progress.position = next;
+        }
+        progress.require_readable()?;
+        let findings = self.examine().await;
+        let damage = findings.as_ref().map_or_else(|_| Some(String::new()), Findings::damage);
+        let is_known = |(time, left): &(Timestamp, String)| {
+            Some(left) == damage.as_ref() && (before(now, REPAIR_INTERVAL)..=now).contains(time)
+        };
+        if damage.is_none() || progress.repaired.as_ref().is_some_and(is_known) {
+            progress.has_read_lists = false;
+            return findings;
+        }
+        self.repair(progress).await?;
+        progress.has_read_lists = false;
+        let findings = self.examine().await;
+        let left = findings.as_ref().map_or_else(|_| Some(String::new()), Findings::damage);
+        progress.repaired = left.map(|left| (now, left));
+        findings
     }
 
-    /// Moves a corrupt object from the bucket to this master. New backups would otherwise rely on it.
-    pub async fn set_aside(&self, key: String) -> Result<()> {
-        let path = Path::new(DAMAGED_DIR).join(hash_in(&key).unwrap_or_default());
-        tracing::warn!(path = %path.display(), "setting a corrupt object of the volumes' backups aside");
-        self.on_data(move |data| {
-            fs::create_dir_all(DAMAGED_DIR).map_err(Error::file("create", DAMAGED_DIR))?;
-            let mut copy = create_private(&path)?;
-            data.get(&key, &mut copy)?;
-            copy.sync_all().map_err(Error::file("write", &path))?;
-            match data.delete(&key)? {
-                Some(why) => {
-                    Err(Error::Refused(format!("{} is corrupt, and must be deleted: {why}", data.url(&key))))
-                }
-                None => Ok(()),
+    /// Sets corrupt lists aside, and builds the index from the data. Only that tells which backups lack data; it also
+    /// makes the next backups upload those again.
+    async fn repair(&self, progress: &mut Progress) -> Result<()> {
+        for object in self.objects().await?.0.iter().filter(|object| !object.key.starts_with("data/")) {
+            if !progress.has_read_lists && progress.faults.len() < MAX_FAULTS {
+                self.mend(object, false, progress).await;
             }
+        }
+        progress.has_read_lists = progress.faults.len() < MAX_FAULTS;
+        progress.require_readable()?;
+        self.prepare().await?;
+        self.run(&["rebuild-index", "--quiet"], Duration::MAX).await.map(drop)
+    }
+
+    /// Reads objects of at least `bytes`, from a random place. Fails for one that is corrupt, and changes nothing.
+    pub async fn read_sample(&self, bytes: u64) -> Result<()> {
+        let (mut objects, _) = self.objects().await?;
+        let start = Timestamp::now().subsec_nanosecond().unsigned_abs() as usize % objects.len().max(1);
+        objects.rotate_left(start);
+        let mut left = bytes;
+        for Entry { key, size, .. } in objects {
+            let name = self.bucket.url(&key);
+            let is_intact =
+                self.on_bucket(move |bucket| Ok(key.ends_with(&bucket.get(&key, &mut io::sink())?)));
+            if !is_intact.await? {
+                return Err(Error::Refused(format!("the object {name} of the volumes' backups is corrupt")));
+            }
+            left = left.saturating_sub(size);
+            if left == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The objects that are named by their content, in the order of their keys, and the bucket's time.
+    async fn objects(&self) -> Result<(Vec<Entry>, Option<Timestamp>)> {
+        let (mut objects, now) = self.on_bucket(crate::bucket::Bucket::list).await?;
+        objects.retain(|object| {
+            HASHED.iter().any(|folder| object.key.starts_with(folder)) && hash_in(&object.key).is_some()
+        });
+        objects.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok((objects, now))
+    }
+
+    /// Reads an object unless it is known to be corrupt, and removes a corrupt one: new backups would rely on it. Notes
+    /// a fault that remains.
+    async fn mend(&self, object: &Entry, is_known_corrupt: bool, progress: &mut Progress) {
+        let key = &object.key;
+        let is_corrupt = if is_known_corrupt { Ok(true) } else { self.save_if_corrupt(key.clone()).await };
+        let fault = match is_corrupt {
+            Ok(false) => None,
+            Ok(true) => self.remove(key.clone()).await.err().map(|error| (error, Some(object.modified))),
+            Err(error) => Some((error, None)),
+        };
+        progress
+            .faults
+            .extend(fault.map(|(error, corrupt)| (key.clone(), Fault { why: error.with_cause(), corrupt })));
+    }
+
+    /// Whether an object is corrupt. This master then has a copy, of which restic's own tools may still save parts.
+    async fn save_if_corrupt(&self, key: String) -> Result<bool> {
+        let folder = self.paths.damaged.clone();
+        self.on_bucket(move |bucket| {
+            match bucket.get(&key, &mut io::sink()) {
+                Ok(sha256) if !key.ends_with(&sha256) => {}
+                // restic notices a missing object.
+                Err(failed) if failed.cause != Cause::Missing => return Err(failed.error),
+                _ => return Ok(false),
+            }
+            // The second reading rules out a fault on the way.
+            let path = folder.join(hash_in(&key).unwrap_or_default());
+            fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
+            let mut copy = files::create_private(&path)?;
+            if key.ends_with(&bucket.get(&key, &mut copy)?) {
+                return files::remove(&path).map(|()| false);
+            }
+            tracing::warn!(path = %path.display(), "setting a corrupt object of the volumes' backups aside");
+            copy.sync_all().map(|()| true).map_err(Error::file("write", &path))
         })
         .await
     }
 
-    /// The backups, each with its health. If objects are missing, only a repair of the index tells which backups
-    /// lack them; it also makes the next backups upload those data again.
-    pub async fn examine(&self, may_repair: bool) -> Result<Vec<Backup>> {
+    async fn remove(&self, key: String) -> Result<()> {
+        self.on_bucket(move |bucket| {
+            let why = if key.starts_with("keys/") {
+                "it has the repository's key, so put an earlier version or a copy of it back".into()
+            } else if let Some(why) = bucket.delete(&key)? {
+                format!("it must be deleted, so that it is uploaded again: {why}")
+            } else {
+                return Ok(());
+            };
+            Err(Error::Refused(format!("{} is corrupt; {why}", bucket.url(&key))))
+        })
+        .await
+    }
+
+    /// Runs `restic check`, and changes nothing.
+    pub async fn examine(&self) -> Result<Findings> {
         let listed = self.snapshots().await?;
-        let mut faults = if listed.is_empty() { String::new() } else { self.faults().await? };
-        if may_repair && unexplained(&faults).is_some() {
-            self.prepare().await?;
-            self.run(&["rebuild-index", "--quiet"], Duration::MAX).await?;
-            faults = self.faults().await?;
-        }
-        if let Some(line) = unexplained(&faults) {
-            return Err(Error::Refused(format!("the bucket has lost data of the volumes' backups: {line}")));
-        }
+        let faults = if listed.is_empty() { String::new() } else { self.faults().await? };
         let trees: BTreeSet<&str> = faults.lines().filter_map(damaged_tree).collect();
         let examine = |snapshot: &Listed| {
             let is_damaged = trees.iter().any(|tree| snapshot.tree.starts_with(tree));
@@ -118,7 +215,9 @@ impl Repository {
                 ..snapshot.backup()?
             })
         };
-        Ok(listed.iter().filter_map(examine).collect())
+        let unexplained = unexplained(&faults)
+            .map(|line| format!("the bucket has lost data of the volumes' backups: {line}"));
+        Ok(Findings { backups: listed.iter().filter_map(examine).collect(), unexplained })
     }
 
     /// The errors that `restic check` finds in the repository; empty if there are none.
@@ -135,13 +234,18 @@ impl Repository {
             _ => self.result("check", output).map(|_| String::new()),
         }
     }
+}
 
-    async fn on_data<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&Bucket) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let data = self.bucket.folder("data");
-        spawn_blocking(move || call(&data)).await.map_err(Error::api("read the bucket"))?
+impl Progress {
+    fn require_readable(&self) -> Result<()> {
+        let Some(Fault { why, .. }) = self.faults.values().next() else { return Ok(()) };
+        let count = match self.faults.len() {
+            MAX_FAULTS.. => format!("{MAX_FAULTS} or more"),
+            count => count.to_string(),
+        };
+        Err(Error::Refused(format!(
+            "{count} of their objects cannot be used, which any backup may need: {why}"
+        )))
     }
 }
 
@@ -149,12 +253,6 @@ fn hash_in(key: &str) -> Option<&str> {
     key.rsplit('/')
         .next()
         .filter(|name| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
-}
-
-fn is_intact(data: &Bucket, key: &str) -> Result<bool> {
-    let mut digest = Sha256::new();
-    data.get(key, &mut digest)?;
-    Ok(hash_in(key) == Some(&hex::encode(digest.finalize())))
 }
 
 /// The beginning of the ID of the directory that a line of `restic check` calls damaged.
@@ -173,25 +271,6 @@ fn unexplained(faults: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn all_new_objects_are_read_and_the_old_ones_in_turn() {
-        let at = |second| Timestamp::from_second(second).unwrap();
-        let objects = [("a", 1), ("b", 9), ("c", 1), ("d", 1), ("e", 1)].map(|(key, second)| Entry {
-            key: key.into(),
-            size: SAMPLE_PERIOD.as_secs(),
-            modified: at(second),
-        });
-        let check = |since: Option<i64>, after: &str, elapsed, min_bytes| {
-            let (new, old) =
-                Sample { since: since.map(at), after: after.into(), elapsed, min_bytes }.select(&objects);
-            [new, old].map(|read| read.iter().map(|object| &*object.key).collect::<String>())
-        };
-        assert_eq!(check(None, "", Duration::ZERO, 0), ["abcde", ""]);
-        assert_eq!(check(Some(9), "", Duration::ZERO, 1), ["b", "a"]);
-        assert_eq!(check(Some(9), "d", SAMPLE_PERIOD / 2, 0), ["b", "ea"]);
-        assert_eq!(check(Some(10), "b", Duration::MAX, 0), ["", "cdeab"]);
-    }
 
     #[test]
     fn a_fault_belongs_to_a_backup_or_to_the_repository() {

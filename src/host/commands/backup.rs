@@ -4,14 +4,16 @@ use std::path::{Path, PathBuf};
 
 use backup::{cleanup, file, round::Round};
 use host_base::{DryRun, Error, Output, Result, Steps};
-use host_config::{components::Role, setup::Setup};
+use host_config::{components::Role, options::Options, setup::Setup};
 use tokio::runtime::Handle;
+
+const NO_VOLUMES: &str = "This backup has no data of volumes. Those are backed up only into a bucket.";
 
 /// The flags of `trireme backup`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct BackupFlags {
     /// File to write. If omitted, the backup is stored with the scheduled ones, on this master and in the S3
-    /// bucket.
+    /// bucket. The bucket then also gets the local volumes.
     pub file: Option<PathBuf>,
     /// Do only the scheduled work that is due. The master's agent uses this flag.
     #[arg(long, hide = true, conflicts_with = "file")]
@@ -53,9 +55,27 @@ pub(crate) fn backup(flags: &BackupFlags, steps: &Steps, handle: &Handle) -> Res
         (None, None) if flags.list => cleanup::list(&Round::read()?, flags.output),
         (None, None) => {
             let round = Round::read()?;
-            flags.plan.perform(&round.describe(), || round.run(flags.scheduled, steps, handle))
+            flags.plan.perform(&round.describe(), || {
+                let saved = round.run(flags.scheduled, steps, handle)?;
+                if flags.scheduled {
+                    return Ok(saved);
+                }
+                host_base::print(&saved)?;
+                volumes(&setup, steps, handle)
+            })
         }
     }
+}
+
+/// Adds the local volumes to a backup in the bucket.
+fn volumes(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    let options = Options::current().backup;
+    if options.s3_bucket.is_none() {
+        return Ok(format!("{NO_VOLUMES}\n"));
+    }
+    let client = handle.block_on(client::connect(&setup.host.paths.config.join("admin.conf"), "trireme"));
+    let client = client.map_err(Error::api("look for local volumes"))?.kube();
+    super::volume::backup::of_all_claims(&client, &options, steps, handle)
 }
 
 fn to_file(setup: &Setup, file: &Path, steps: &Steps, handle: &Handle) -> Result<String> {
@@ -64,7 +84,7 @@ fn to_file(setup: &Setup, file: &Path, steps: &Steps, handle: &Handle) -> Result
     let size = steps.step("save", |_| file::save(setup, &part, file, || Ok(()), handle))?;
     Ok(format!(
         "\n{} holds the whole cluster in {size} bytes, including its Secrets and CA keys: keep it private. trireme \
-         restore creates a cluster from it.\n",
+         restore creates a cluster from it.\n{NO_VOLUMES}\n",
         file.display()
     ))
 }

@@ -1,7 +1,7 @@
 //! `trireme volume`: lists, backs up, restores and moves local volumes, and turns on their snapshots.
 
 mod adopt;
-mod backup;
+pub(super) mod backup;
 mod claim;
 mod list;
 mod switch;
@@ -86,8 +86,9 @@ pub(crate) fn volume(command: &VolumeCommand, steps: &Steps, handle: &Handle) ->
         VolumeCommand::Backup(ClaimFlags { claim, plan }) => {
             let volume = handle.block_on(backup::check(client, claim))?;
             plan.perform(&format!("back up the claim {claim}, and verify the backup"), || {
-                let made = steps
-                    .step("back up", |progress| handle.block_on(backup::make(client, &volume, progress)))?;
+                let made = steps.step("back up", |progress| {
+                    handle.block_on(backup::make(client, &volume.name, progress))
+                })?;
                 steps.step("verify", |progress| handle.block_on(backup::verify(client, &made, progress)))?;
                 Ok(format!("\nThe claim {claim} has the backup {:.8} of {:.0}.\n", made.id, made.time))
             })

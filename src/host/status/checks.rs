@@ -272,9 +272,18 @@ fn backups(context: &Context) -> Result<Outcome> {
     let host = [&*context.setup.host.name];
     let mut samples =
         vec![Metric::BackupVerified.of(&host, backups.verified.unwrap_or_default().as_second())];
-    let interval = Options::current().backup.policy(&context.setup.cluster.settings).interval;
+    let options = Options::current().backup;
+    let interval = options.policy(&context.setup.cluster.settings).interval;
     samples.extend(interval.map(|interval| Metric::BackupInterval.of(&host, interval.as_secs())));
-    Ok(Outcome { problems, samples, summary: backups.summary, ..Outcome::default() })
+    let mut summary = backups.summary;
+    if options.s3_bucket.is_none() {
+        let disks = if context.setup.cluster.masters.len() < 2 { "its disk" } else { "all masters' disks" };
+        summary += &format!(
+            "This master has no bucket (backup.s3-bucket): losing {disks} costs the cluster, and losing a node's disk its \
+             local volumes without a standby.\n"
+        );
+    }
+    Ok(Outcome { problems, samples, summary, is_unprotected: !backups.is_in_bucket, ..Outcome::default() })
 }
 
 fn stored_objects(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {

@@ -41,6 +41,8 @@ pub(super) struct Outcome {
     pub(super) untested: Vec<String>,
     /// Whether too little was tested to say that nothing is wrong.
     pub(super) is_incomplete: bool,
+    /// Whether a new machine could not get everything back from the bucket.
+    pub(super) is_unprotected: bool,
     /// Lines that are printed with or without problems.
     pub(super) summary: String,
     pub(super) samples: Vec<Sample>,
@@ -55,6 +57,7 @@ impl Outcome {
         self.problems.extend(other.problems);
         self.untested.extend(other.untested);
         self.is_incomplete |= other.is_incomplete;
+        self.is_unprotected |= other.is_unprotected;
         self.summary += &other.summary;
         self.samples.extend(other.samples);
     }

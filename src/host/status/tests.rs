@@ -75,6 +75,11 @@ fn a_check_that_hangs_fails_or_lacks_the_api_never_counts_as_passed() {
     assert!(text.contains("m1: cannot check the units: no systemd"), "{text}");
     let text = diagnosis(&run(context, Check::Api(|_, _| Ok(Outcome::default()))));
     assert!(text.starts_with("No problem was found, but") && text.contains("needs the API: it."), "{text}");
+    let text = diagnosis(&run(
+        context,
+        Check::Master(|_| Ok(Outcome { is_unprotected: true, ..Outcome::default() })),
+    ));
+    assert!(text.starts_with("No problem was found, but a new machine"), "{text}");
     assert_eq!(diagnosis(&run(context, Check::Master(|_| Ok(Outcome::default())))), "Nothing is wrong.\n");
 }
 

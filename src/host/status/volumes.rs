@@ -47,6 +47,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// The free space below which an image counts as full.
 const MIN_FREE_BYTES: u64 = 12 << 20;
 pub(super) const RETRY: &str = "fix the cause; a master retries automatically";
+const BUSY: &str = "the master whose store member leads may be busy with another volume, wait for the bucket, or lack the \
+                    backup options: trireme status names it, and its journalctl -u trireme says which";
 
 /// A bound local volume.
 struct Volume<'a> {
@@ -112,6 +114,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
     if options.volume_interval().is_some() {
         let verdict = context.block_on(Verdict::read(&client))?;
         outcome.add(repository::examine(&verdict, Timestamp::now()));
+        outcome.add(unverified(&used, &options, &verdict));
         outcome
             .samples
             .extend(used.iter().filter_map(|volume| samples(volume, &options, &verdict)).flatten());
@@ -139,6 +142,21 @@ fn samples(volume: &Volume<'_>, options: &BackupOptions, verdict: &Verdict) -> O
         Metric::VolumeBackupDamaged.of(&[&claim], i64::from(health == Some(Health::Damaged))),
         Metric::VolumeBackupInterval.of(&[&claim], interval.as_secs()),
     ])
+}
+
+/// Names the claims with scheduled backups whose last one is not known to be sound.
+fn unverified(volumes: &[Volume<'_>], options: &BackupOptions, verdict: &Verdict) -> Outcome {
+    let is_waiting = |volume: &&Volume<'_>| {
+        let last = notes::record(volume.object).and_then(|record| record.last_backup);
+        let is_verified = last.is_some_and(|last| verdict.health(&last.id, last.time) == Health::Verified);
+        matches!(backups::interval(options, volume.claim), Ok(Some(_))) && !is_verified
+    };
+    let names = Vec::from_iter(volumes.iter().filter(is_waiting).map(Volume::claim_name));
+    if names.is_empty() {
+        return Outcome::default();
+    }
+    let summary = format!("The last backups of these claims are not verified yet: {}.\n", some_of(&names));
+    Outcome { summary, is_unprotected: true, ..Outcome::default() }
 }
 
 /// The line about the Released volumes of former copies and of found folders.
@@ -169,12 +187,18 @@ fn unfinished(volume: &Volume<'_>) -> Option<Problem> {
 fn examine_backups(volumes: &[Volume<'_>], options: &BackupOptions, now: Timestamp) -> Outcome {
     let mut outcome: Outcome =
         volumes.iter().filter_map(|volume| backup_problem(volume, options, now)).collect();
-    let unscheduled =
-        volumes.iter().filter(|volume| matches!(backups::interval(options, volume.claim), Ok(None)));
-    let names = Vec::from_iter(unscheduled.map(Volume::claim_name));
-    if !names.is_empty() {
-        let hint = options.volume_interval().map_or(" (backup.volumes-password-file turns them on)", |_| "");
-        outcome.summary = format!("These claims have no scheduled backups{hint}: {}.\n", some_of(&names));
+    let names = |is_wanted: &dyn Fn(&PersistentVolumeClaim) -> bool| {
+        let names =
+            Vec::from_iter(volumes.iter().filter(|volume| is_wanted(volume.claim)).map(Volume::claim_name));
+        (!names.is_empty()).then(|| some_of(&names))
+    };
+    let lacks_password = options.s3_bucket.is_some() && options.volumes_password_file.is_none();
+    if let Some(claims) = names(&|claim| lacks_password && backups::is_wanted(options, claim)) {
+        let what = format!("the bucket lacks the data of these claims: {claims}");
+        outcome.problems.push(problem("cluster", what, None, backups::SET_UP));
+    } else if let Some(claims) = names(&|claim| matches!(backups::interval(options, claim), Ok(None))) {
+        outcome.summary = format!("These claims have no scheduled backups: {claims}.\n");
+        outcome.is_unprotected = true;
     }
     outcome
 }
@@ -203,8 +227,7 @@ fn backup_problem(volume: &Volume<'_>, options: &BackupOptions, now: Timestamp) 
         .map_or_else(|| "has no backup".into(), |time| format!("was last backed up {} ago", age(time, now)));
     match error {
         Some(why) => Some(volume.problem(&format!("{what}: {why}"), RETRY)),
-        None => (due < before(now, GRACE_PERIOD))
-            .then(|| volume.problem(&what, "check that all masters have the same backup options")),
+        None => (due < before(now, GRACE_PERIOD)).then(|| volume.problem(&what, BUSY)),
     }
 }
 
@@ -336,7 +359,10 @@ mod tests {
         check(on, none(), json!({LAST_ERROR: "wrong\npassword"}), "has no backup: wrong password");
         check(on, json!({BACKUP_INTERVAL: "daily"}), none(), "has a wrong setting");
         check(on, json!({BACKUP_INTERVAL: "0"}), none(), "no scheduled backups: shop/db");
-        check("{}", none(), none(), "turns them on): shop/db");
+        check("{}", none(), none(), "no scheduled backups: shop/db");
+        check("s3-bucket: b", none(), none(), "the bucket lacks the data of these claims: shop/db");
+        check("s3-bucket: b", json!({BACKUP_INTERVAL: "0"}), none(), "no scheduled backups: shop/db");
+        check("{s3-bucket: b, volumes-interval: 0}", none(), none(), "no scheduled backups: shop/db");
         check("{}", json!({FAILOVER_AFTER: "5m"}), none(), "asks for failover");
     }
 }

@@ -2,6 +2,7 @@
 
 . tests/hosts.d/cluster.sh
 observer=h1
+healthy="No problem was found, but a new machine could not get everything back." # The cluster has no bucket.
 
 in_time() { # in_time HOST [COMMAND]: doctor, or that command, ends within 10 s. Its output is in $work/answer
     local start=${EPOCHREALTIME/./}
@@ -12,12 +13,12 @@ in_time() { # in_time HOST [COMMAND]: doctor, or that command, ends within 10 s.
 
 finds() { # finds HOST PATTERN…: doctor on the host prints all patterns, and is not content
     local pattern
-    in_time "$1" && ! grep -q "Nothing is wrong" "$work/answer" || return 1
+    in_time "$1" && ! grep -qF "$healthy" "$work/answer" || return 1
     for pattern in "${@:2}"; do grep -q -- "$pattern" "$work/answer" || return 1; done
 }
 
 content() {
-    until_true 30 eval 'in_time h1 && grep -x "Nothing is wrong." "$work/answer"'
+    until_true 30 eval 'in_time h1 && grep -xF "$healthy" "$work/answer"'
 }
 
 follow() { # follow HOST: runs the nft commands that doctor has printed
@@ -83,7 +84,7 @@ step "the demo app, with a pod on each Node" eval 'demo && [ "$(placed)" = "h1 h
 step "nothing is wrong, and all was tested" all_tested
 target=1 step "that takes little time" well
 step "a master without a kubelet says what it cannot test" eval 'until_true 10 on h3 trireme doctor && in_time h3 &&
-    grep -x "Nothing is wrong." "$work/answer" && grep "Not tested: the network from a pod" "$work/answer"'
+    grep -xF "$healthy" "$work/answer" && grep "Not tested: the network from a pod" "$work/answer"'
 step "a worker points to a master" refused "run this on a master" on h4 trireme doctor
 step "hosts without news write nothing" eval 'before=$(versions) && sleep 6 && [ "$(versions)" = "$before" ]'
 

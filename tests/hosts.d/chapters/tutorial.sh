@@ -45,7 +45,7 @@ failed_over() {
     follow 9 && follow 10 | tee "$work/orders" && gives $'oars\nsails' head -2 "$work/orders" && differs_from "$lost" shop_node
 }
 
-returned() { boot "$lost" && until_true 240 follow 11 && until_true 60 prints Released k get pv; }
+returned() { boot "$lost" && until_true 240 prints '^Nothing is wrong' follow 11 && until_true 60 prints Released k get pv; }
 
 step "the page has no other commands than those below" has_blocks 11 sh
 step "and no other files" has_blocks 3 yaml

@@ -1,13 +1,8 @@
 //! The part of `trireme restore --check` that opens the volumes' backups, reads a sample, and finds each claim's backup.
 
-use backup::{
-    archive, file, folder,
-    recovery::Recovery,
-    restic::{Repository, Sample},
-};
+use backup::{archive, file, folder, recovery::Recovery, restic::Repository};
 use host_base::{Error, Result};
 use host_config::{options::Options, previous_cluster::IDENTITY_FILE};
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tokio::runtime::Handle;
 use volume_manager::{notes, survey};
@@ -17,6 +12,8 @@ use volume_model::{
 };
 
 const SAMPLE_BYTES: u64 = 256 << 20;
+const REPAIR: &str = "Delete no backup: only the index may be damaged. A running or restored cluster repairs that by itself, and \
+                      so does restic rebuild-index";
 
 /// The lines about the saved cluster's claims. Fails if one that had a backup cannot get it.
 pub(super) fn check(saved: &Recovery, options: &Options, handle: &Handle) -> Result<String> {
@@ -36,14 +33,12 @@ pub(super) fn check(saved: &Recovery, options: &Options, handle: &Handle) -> Res
     }
     let id = folder::id(saved.contents.pki.get(IDENTITY_FILE).map_or("", String::as_str));
     let repository = Repository::of_cluster(&id, options)?;
-    let backups = handle.block_on(repository.examine(false))?;
-    // Keys begin with a hash, so each run starts its sample at another place.
-    let after = format!("{:02x}", Timestamp::now().subsec_microsecond() % 256);
-    let sample = Sample { since: Some(Timestamp::MAX), after, min_bytes: SAMPLE_BYTES, ..Sample::default() };
-    if let Some(key) = handle.block_on(repository.read_back(&sample))?.corrupt.first() {
-        return Err(Error::Refused(format!("the object data/{key} of the volumes' backups is corrupt")));
-    }
-    describe(&volumes, &Catalog { backups, lineage })
+    let findings = handle.block_on(repository.examine())?;
+    handle.block_on(repository.read_sample(SAMPLE_BYTES))?;
+    let catalog = Catalog { backups: findings.backups, lineage };
+    let described =
+        findings.unexplained.map_or_else(|| describe(&volumes, &catalog), |why| Err(Error::Refused(why)));
+    described.map_err(|error| Error::Refused(format!("{error}\n{REPAIR}")))
 }
 
 fn bound(object: &PersistentVolume) -> Option<Volume> {

@@ -1,15 +1,21 @@
-//! `trireme volume backup`: asks the volume manager for a backup, and waits until that has been read back.
+//! `trireme volume backup`, and the volumes' part of `trireme backup`: asks the volume manager for a backup, and waits
+//! until that has been read back.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use backup::restic::Repository;
-use host_base::{Error, Result, StepProgress, os::exec::shorten};
+use host_base::{Error, Result, StepProgress, Steps, os::exec::shorten, printable};
+use host_config::backup::BackupOptions;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::{Api, Client};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::{Api, Client, ResourceExt};
 use meta::rules::storage::annotation;
 use serde_json::json;
+use tokio::runtime::Handle;
 use volume_manager::{
+    backups,
     checks::Verdict,
-    context::get,
+    context::{get, list},
     notes::{self, BACKUP_REQUEST, LAST_ERROR},
 };
 use volume_model::{BackupRef, Phase, Volume, backups::Health};
@@ -31,15 +37,69 @@ pub(super) async fn check(client: &Client, claim: &ClaimName) -> Result<Volume> 
     Ok(volume)
 }
 
-pub(super) async fn make(client: &Client, volume: &Volume, progress: &mut StepProgress) -> Result<BackupRef> {
+/// Backs up each claim with local data that has not opted out. Fails with the names of those that then lack a backup.
+pub(crate) fn of_all_claims(
+    client: &Client,
+    options: &BackupOptions,
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<String> {
+    let wanted = handle.block_on(wanted(client, options)).map_err(|error| {
+        Error::Refused(format!("the backup lacks the data of any local volumes: {}", error.with_cause()))
+    })?;
+    if wanted.is_empty() {
+        return Ok(String::new());
+    }
+    let lacking = |claims: String| {
+        Error::Refused(format!("the backup lacks the data of these claims:\n{}", claims.trim_end()))
+    };
+    let opened = match options.volumes_password_file {
+        None => Err(backups::SET_UP.to_owned()),
+        Some(_) => handle.block_on(Repository::open()).map_err(|error| error.with_cause()),
+    };
+    if let Err(why) = opened {
+        return Err(lacking(wanted.iter().map(|(claim, _)| format!("  {claim}\n")).chain([why]).collect()));
+    }
+    // One check then covers all backups.
+    let made = Vec::from_iter(wanted.iter().map(|(claim, volume)| {
+        steps.step(&format!("back up {claim}"), |progress| handle.block_on(make(client, volume, progress)))
+    }));
+    let mut saved = String::new();
+    let mut failed = String::new();
+    for ((claim, _), made) in wanted.iter().zip(made) {
+        let verified = made.and_then(|backup| {
+            let step = |progress: &mut _| handle.block_on(verify(client, &backup, progress));
+            steps.step(&format!("verify {claim}"), step).map(|()| backup)
+        });
+        match verified {
+            Ok(backup) => saved += &format!("saved   the claim {claim}, as {:.8}\n", backup.id),
+            Err(error) => failed += &format!("  {claim}: {}\n", printable(&error.with_cause())),
+        }
+    }
+    if failed.is_empty() { Ok(saved) } else { Err(lacking(failed)) }
+}
+
+/// Those claims, each with the name of its volume.
+async fn wanted(client: &Client, options: &BackupOptions) -> Result<Vec<(String, String)>> {
+    let volumes = list(Api::<PersistentVolume>::all(client.clone())).await?;
+    let claims = list(Api::<PersistentVolumeClaim>::all(client.clone())).await?;
+    let claims = BTreeMap::from_iter(claims.iter().map(|claim| (claim.uid(), claim)));
+    let entry = |volume: &PersistentVolume| {
+        let claim = claims.get(&volume.spec.as_ref()?.claim_ref.as_ref()?.uid)?;
+        let has_data = notes::has_data(volume, claim) && !notes::record(volume)?.is_in_doubt;
+        (has_data && backups::is_wanted(options, claim))
+            .then_some((notes::claim_name(volume)?, volume.name_any()))
+    };
+    Ok(BTreeSet::from_iter(volumes.iter().filter_map(entry)).into_iter().collect())
+}
+
+pub(super) async fn make(client: &Client, volume: &str, progress: &mut StepProgress) -> Result<BackupRef> {
     let request = notes::annotations(&json!({BACKUP_REQUEST: Timestamp::now()}));
-    notes::edit(client, &volume.name, |_| Ok(request.clone())).await?;
+    notes::edit(client, volume, |_| Ok(request.clone())).await?;
     let volumes = Api::<PersistentVolume>::all(client.clone());
     loop {
-        let latest = poll(async || get(&volumes, &volume.name).await)
-            .await?
-            .filter(notes::is_bound)
-            .unwrap_or_default();
+        let latest =
+            poll(async || get(&volumes, volume).await).await?.filter(notes::is_bound).unwrap_or_default();
         if annotation(&latest.metadata, BACKUP_REQUEST).is_none() {
             return match (
                 annotation(&latest.metadata, LAST_ERROR),

@@ -1,5 +1,7 @@
 //! `trireme volume list` and `trireme volume backups`.
 
+use std::time::Duration;
+
 use host_base::{Error, Output, Result, steps::table};
 use host_config::options::Options;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -15,6 +17,9 @@ use volume_model::{
 };
 
 use super::{adopt::is_reserved, claim::ClaimName};
+
+/// How long the list of volumes waits for its column of backups.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Output) -> Result<String> {
     let mut survey = Survey::take(client).await?;
@@ -32,7 +37,7 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
     survey.add_usage(client, names).await;
     let world = survey.world;
     let has_backups = Options::current().backup.volume_interval().is_some();
-    let catalog = if has_backups { checks::catalog(client).await } else { Ok(Catalog::default()) };
+    let catalog = if has_backups { catalog_in_time(client).await } else { Ok(Catalog::default()) };
     let mut listed: Vec<&Volume> = world.volumes.values().filter(is_listed).collect();
     listed.sort_by_key(|volume| (owner(volume), volume.claim.is_none()));
     if output == Output::Json {
@@ -70,6 +75,15 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
         table(["CLAIM", "NODE", "STATUS", "SIZE", "USED", "VERIFIED BACKUP", "STANDBY", "VOLUME"], rows);
     text.extend(catalog.err().map(|error| format!("\nThe backups are unknown: {}.\n", error.with_cause())));
     Ok(text)
+}
+
+async fn catalog_in_time(client: &Client) -> Result<Catalog> {
+    tokio::time::timeout(BUCKET_TIMEOUT, checks::catalog(client)).await.unwrap_or_else(|_| {
+        let seconds = BUCKET_TIMEOUT.as_secs();
+        Err(Error::Refused(format!(
+            "the bucket has not listed them in {seconds} s; trireme volume backups waits longer"
+        )))
+    })
 }
 
 fn status(world: &World, volume: &Volume, object: &PersistentVolume) -> String {

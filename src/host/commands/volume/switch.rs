@@ -141,11 +141,16 @@ pub(super) async fn plan_move(client: &Client, flags: &VolumeMoveFlags) -> Resul
 }
 
 pub(super) async fn plan_failover(client: &Client, claim: &ClaimName) -> Result<Switch> {
-    // Another claim of its pods may have no standby, and need its backup.
-    let catalog = checks::catalog(client).await.map_err(|error| error.with_cause());
-    let (mut survey, volume) = claim.find(client).await?;
-    survey.world.catalog = Some(catalog);
-    plan(client, survey, &volume, |world| volume_model::failover(world, &volume)).await
+    let attempt = async |catalog| {
+        let (mut survey, volume) = claim.find(client).await?;
+        survey.world.catalog = catalog;
+        plan(client, survey, &volume, |world| volume_model::failover(world, &volume)).await
+    };
+    // The bucket is asked only if the standbys do not suffice: another claim of the pods may need its backup.
+    match attempt(None).await {
+        Err(_) => attempt(Some(checks::catalog(client).await.map_err(|error| error.with_cause()))).await,
+        planned => planned,
+    }
 }
 
 async fn plan(

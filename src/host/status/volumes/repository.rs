@@ -17,8 +17,8 @@ pub(super) fn examine(verdict: &Verdict, now: Timestamp) -> Outcome {
             damaged.map(|claims| {
                 format!("backups of these claims are damaged, and cannot be restored: {claims}")
             }),
-            "make sure that nothing deletes or changes the bucket's objects, such as an expiry rule. A master makes new \
-             backups. trireme volume backups shows the damaged ones, which restic forget deletes",
+            "a repair has not helped. Make sure that nothing deletes or changes the bucket's objects, such as an expiry \
+             rule. A master makes new backups, which often mend the old ones; trireme volume backups shows them",
         ),
         (
             verdict.error.as_ref().map(|why| format!("the volumes' backups cannot be verified: {why}")),
@@ -33,7 +33,7 @@ pub(super) fn examine(verdict: &Verdict, now: Timestamp) -> Outcome {
         ),
         (
             late.map(|time| format!("the volumes' backups were last checked {} ago", age(time, now))),
-            "check that all masters have the same backup options",
+            super::BUSY,
         ),
     ];
     let mut outcome: Outcome = findings
