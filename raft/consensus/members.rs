@@ -67,6 +67,8 @@ struct LeaderView {
     last: u64,
     /// Members that responded within [`LIVENESS_TIMEOUT`], and whose disks and links take entries.
     alive: BTreeSet<u64>,
+    /// Members that would pass the leadership on, such as a witness.
+    reluctant: BTreeSet<u64>,
     /// Members that have published their identity. Only these may be promoted to voters. If a member restarts
     /// without data before it has published its identity, it is treated as new, which is safe only if it has
     /// never voted.
@@ -101,12 +103,13 @@ impl LeaderView {
         there && self.matched.get(&id).is_some_and(|at| at + MAX_LAG_ENTRIES >= self.last)
     }
 
-    /// Returns the ID and last log index of the live voter with the longest log. Considers only voters other
-    /// than `this` for which `such` returns `true`.
+    /// Returns the ID and last log index of the live voter with the longest log. One that has caught up and is
+    /// willing to lead comes first. Considers only voters other than `this` for which `such` returns `true`.
     fn most_up_to_date(&self, this: u64, such: impl Fn(u64) -> bool) -> Option<(u64, u64)> {
         let voters = self.voters().into_iter();
         let others = voters.filter(|id| *id != this && self.alive.contains(id) && such(*id));
-        others.map(|id| (id, self.matched.get(&id).copied().unwrap_or_default())).max_by_key(|(_, at)| *at)
+        let logs = others.map(|id| (id, self.matched.get(&id).copied().unwrap_or_default()));
+        logs.max_by_key(|(id, at)| (at + MAX_LAG_ENTRIES >= self.last && !self.reluctant.contains(id), *at))
     }
 
     /// As [`LeaderView::most_up_to_date`], but only if that voter has caught up, because the cluster has no
@@ -230,7 +233,9 @@ impl Local {
             .chain([self.id])
             .collect();
         let membership = (*metrics.membership_config).clone();
-        LeaderView { membership, matched, last, alive, published: BTreeSet::new() }
+        let is_reluctant = |id: &u64| self.life(*id).signal().is_some_and(|signal| signal.is_reluctant);
+        let reluctant = membership.voter_ids().filter(|id| *id != self.id && is_reluctant(id)).collect();
+        LeaderView { membership, matched, last, alive, reluctant, published: BTreeSet::new() }
     }
 
     /// Changes the membership, if this member leads. Returns once the change is committed.
@@ -353,6 +358,7 @@ mod tests {
             matched: BTreeMap::from([(1, 1000), (2, 990), (3, 5), (4, learner_at)]),
             last: 1000,
             alive: alive.iter().copied().collect(),
+            reluctant: BTreeSet::new(),
             published: (1..=5).collect(),
         }
     }
@@ -403,6 +409,15 @@ mod tests {
         assert_eq!(leader(&[1, 2, 3], 900).ready(), None, "it does not answer");
         let unknown = LeaderView { published: (1..=3).collect(), ..leader(&[1, 2, 3, 4], 900) };
         assert_eq!(unknown.ready(), None, "it has not published its identity");
+    }
+
+    /// A witness would hand the leadership back, so a leader could never be removed.
+    #[test]
+    fn a_reluctant_voter_succeeds_only_if_no_other_has_caught_up() {
+        let mut view = LeaderView { reluctant: [2].into(), ..leader(&[1, 2, 3], 0) };
+        assert_eq!(view.successor(1, |_| true), Some((2, 990)));
+        view.matched.insert(3, 980);
+        assert_eq!(view.successor(1, |_| true), Some((3, 980)));
     }
 
     #[test]

@@ -33,8 +33,6 @@ use tempfile::TempDir;
 
 pub(super) const ARCHIVE_DIR: &str = "archive";
 pub(super) const RECORDS_DIR: &str = "masters";
-/// The folder of a temporary directory in which a restore keeps what it has downloaded.
-pub(super) const DOWNLOADS_DIR: &str = "downloads";
 const BACKUPS_DIR: &str = "backups";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// The length of a cluster's ID.
@@ -126,7 +124,7 @@ pub(super) fn member_ids(folder: &str) -> (&str, &str, &str) {
 }
 
 /// Creates a private temporary directory next to a path, or in the nearest of its ancestors that exists. Removes
-/// those that killed or interrupted commands have left there, because they hold keys, but takes over their downloads.
+/// those that killed commands have left there, because they hold keys.
 pub(crate) fn temp_dir_beside(beside: &Path) -> Result<TempDir> {
     let parent = beside.ancestors().skip(1).find(|path| path.is_dir()).unwrap_or(Path::new("/"));
     let prefix = format!("trireme-scratch-{}@", gethostname().unwrap_or_default().display());
@@ -135,15 +133,11 @@ pub(crate) fn temp_dir_beside(beside: &Path) -> Result<TempDir> {
         let process = name.strip_prefix(&prefix).and_then(|rest| rest.split_once('-'));
         process.is_some_and(|(process, _)| !Path::new("/proc").join(process).exists())
     };
-    let private = fs::Permissions::from_mode(0o700);
-    let own = format!("{prefix}{}-", std::process::id());
-    let created = tempfile::Builder::new().prefix(&own).permissions(private).tempdir_in(parent);
     for left in fs::read_dir(parent).into_iter().flatten().flatten().filter(is_left) {
-        if let Ok(created) = &created {
-            let _ = fs::rename(left.path().join(DOWNLOADS_DIR), created.path().join(DOWNLOADS_DIR));
-        }
         let _ = files::remove(&left.path());
     }
+    let (prefix, private) = (format!("{prefix}{}-", std::process::id()), fs::Permissions::from_mode(0o700));
+    let created = tempfile::Builder::new().prefix(&prefix).permissions(private).tempdir_in(parent);
     created.map_err(Error::file("create a directory in", parent))
 }
 
