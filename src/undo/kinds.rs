@@ -171,9 +171,11 @@ pub(super) fn recreated(past: &Value) -> Value {
     let conditions =
         (0..items(past, "/status/conditions").len()).map(|index| format!("/status/conditions/{index}"));
     for parent in conditions.chain(["/status".into()]) {
-        if let Some(observed @ Value::Number(_)) = object.pointer_mut(&format!("{parent}/observedGeneration"))
-        {
-            *observed = 0.into();
+        match object.pointer_mut(&format!("{parent}/observedGeneration")) {
+            Some(observed @ Value::Number(_)) => *observed = 0.into(),
+            // Some operators keep a hash there.
+            Some(Value::String(text)) if text.parse::<u64>().is_ok() => *text = "0".into(),
+            _ => {}
         }
     }
     object

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     cluster::{BuiltRequest, Cluster, KUBELET_TIMEOUT, Outcome, core, error_message},
     kinds::{self, FIELD_MANAGER},
+    live_state::has_finished,
     object::{CLAIM, Id, VOLUME, is_terminating, items, owners, set, text, uid},
     state::{Action, Step},
     volumes::{self, VOLUME_NAME},
@@ -93,6 +94,12 @@ fn creation(collection: &Request, past: &Value) -> BuiltRequest {
         *request.uri_mut() = uri.map_err(|error| kube::core::request::Error::BuildRequest(error.into()))?;
     }
     Ok(request)
+}
+
+/// Whether an object is invalid only for its status, as after a change of its schema.
+fn is_about_status(refusal: &kube::core::Status) -> bool {
+    let causes = refusal.details.as_ref().map_or(&[][..], |details| &details.causes);
+    !causes.is_empty() && causes.iter().all(|cause| cause.field.split(['.', '[']).next() == Some("status"))
 }
 
 fn is_over_quota(refusal: &str) -> bool {
@@ -201,7 +208,15 @@ impl Writer<'_> {
             };
             match self.cluster.call(request).await {
                 Ok(_) if past == *wanted => return Ok(String::new()),
+                Ok(_) if id.is_custom() => return Ok(format!("without its status: {refusal}")),
                 Ok(_) => return Ok("with a new address or node port: another Service has taken it".into()),
+                // Finished work would run again without its status.
+                Err(kube::Error::Api(status))
+                    if id.is_custom() && is_about_status(&status) && !has_finished(&past) =>
+                {
+                    refusal = status.message.clone();
+                    set(&mut past, "/status", None);
+                }
                 Err(kube::Error::Api(status)) if status.code == 409 => refusal = status.message.clone(),
                 Err(error) => {
                     refusal = error_message(error);
