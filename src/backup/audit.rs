@@ -1,14 +1,16 @@
 //! The daily reading of the objects that a restore of the latest time would take from this master's part of the bucket.
 //!
-//! Invariants: an object is read at most once a day. One that cannot be read is uploaded again, and is a fault only if
-//! that does not help; it is then tried once an hour.
+//! Invariants: an object is read at most once a day, or once an hour while it has a fault. It is uploaded again only if it
+//! is known to be unusable: after a failure of the service, it may be sounder than the host's file.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use host_base::{Error, Result};
+use host_base::Result;
 use host_config::time::before;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+
+use super::bucket::{Cause, Failed};
 
 const INTERVAL: Duration = Duration::from_secs(86_400);
 const FAULT_INTERVAL: Duration = Duration::from_secs(3600);
@@ -50,7 +52,7 @@ impl Audit {
         &mut self,
         key: &str,
         now: Timestamp,
-        read: impl Fn() -> Result<String>,
+        read: impl Fn() -> std::result::Result<String, Failed>,
         upload: impl FnOnce() -> Result<Option<String>>,
     ) {
         let known = self.0.entry(key.into()).or_default();
@@ -58,22 +60,23 @@ impl Audit {
         if known.read.is_some_and(|time| (before(now, interval)..=now).contains(&time)) {
             return;
         }
-        let check = |expected: &Option<String>| match read()? {
-            found if expected.as_ref().is_none_or(|expected| *expected == found) => Ok(()),
-            _ => Err(Error::Refused(format!("{key} is not what was uploaded"))),
+        let check = |expected: &Option<String>| match read() {
+            Ok(found) if expected.as_ref().is_none_or(|expected| *expected == found) => Ok(()),
+            Ok(_) => Err((Cause::Unusable, format!("{key} is not what was uploaded"))),
+            Err(failed) => Err((failed.cause, failed.error.to_string())),
         };
-        let outcome = check(&known.sha256).or_else(|fault| {
-            tracing::warn!("uploading an object again: {fault}");
-            match upload() {
+        known.fault = match check(&known.sha256) {
+            Ok(()) => None,
+            Err((Cause::Missing | Cause::Unusable, why)) => match upload() {
                 Ok(Some(sha256)) => {
                     known.sha256 = Some(sha256);
-                    check(&known.sha256)
+                    check(&known.sha256).err().map(|(_, why)| why)
                 }
-                Ok(None) => Err(fault),
-                Err(error) => Err(Error::Refused(format!("{fault}; {}", error.with_cause()))),
-            }
-        });
+                Ok(None) => Some(why),
+                Err(error) => Some(format!("{why}; {}", error.with_cause())),
+            },
+            Err((_, why)) => Some(why),
+        };
         known.read = Some(now);
-        known.fault = outcome.err().map(|error| error.with_cause());
     }
 }

@@ -11,7 +11,7 @@ mod transport;
 mod upload;
 mod xml;
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use host_base::{Error, Result};
 use host_config::{backup::Addressing, options::Options};
@@ -48,6 +48,8 @@ pub(super) struct Bucket {
 pub(super) struct Failed {
     pub(super) cause: Cause,
     pub(super) error: Error,
+    /// Whether a part of an object had been downloaded.
+    pub(super) has_begun: bool,
 }
 
 impl From<Failed> for Error {
@@ -117,17 +119,18 @@ impl Bucket {
     pub(super) fn list(&self) -> Result<(Vec<Entry>, Option<Timestamp>)> {
         let mut entries = Vec::new();
         let mut token = String::new();
+        let mut seen = BTreeSet::new();
         loop {
             let (page, now) = self.retry("list", "", || self.page(&token))?;
             entries.extend(page.contents.into_iter().filter_map(|object| {
                 let key = object.key.strip_prefix(&self.prefix)?.to_owned();
-                Some(Entry { key, size: object.size?, modified: object.last_modified? })
+                Some(Entry { key, size: object.size?, modified: object.last_modified?.parse().ok()? })
             }));
             let next = page.next_continuation_token;
             if !page.is_truncated.unwrap_or(!next.is_empty()) {
                 return Ok((entries, now));
             }
-            if next.is_empty() || next == token {
+            if next.is_empty() || !seen.insert(next.clone()) {
                 let why = "the service does not continue its listing: it must support ListObjectsV2";
                 return Err(self.failed("list", "", &Failure::new(Cause::Other, why)).error);
             }
@@ -200,7 +203,7 @@ impl Bucket {
         let action = || self.s3.delete_object(Some(&self.credentials), &object);
         match self.retry("delete", key, || self.send(action(), &[], None)) {
             Ok(_) | Err(Failed { cause: Cause::Missing, .. }) => Ok(None),
-            Err(Failed { cause: Cause::Declined, error }) => Ok(Some(error.to_string())),
+            Err(Failed { cause: Cause::Declined, error, .. }) => Ok(Some(error.to_string())),
             Err(failed) => Err(failed.error),
         }
     }

@@ -61,6 +61,9 @@ fn unquoted(value: &str) -> &str {
     if let Some((inner, _)) = quoted {
         return inner;
     }
+    if value.starts_with("# ") {
+        return "";
+    }
     let comment = [" #", "\t#", " ;", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
     value[..comment.unwrap_or(value.len())].trim_end()
 }
@@ -89,6 +92,7 @@ mod tests {
             |name: &str| format!("[{name}] # x\raws_access_key_id = {name}\raws_secret_access_key = s\r");
         assert_eq!(parse(&(profile("default") + &profile("other"))).unwrap().key(), "default");
         assert_eq!(parse(&(profile("default") + "aws_session_token=t")).unwrap().token(), Some("t"));
+        assert_eq!(parse(&(profile("default") + "aws_session_token= # none")).unwrap().token(), None);
         for (text, expect) in [
             (&*profile("shop"), "rename [shop] to that"),
             ("AWS_ACCESS_KEY_ID=id\n# AWS_SECRET_ACCESS_KEY=s", "the line AWS_SECRET_ACCESS_KEY="),

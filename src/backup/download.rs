@@ -23,28 +23,43 @@ use super::{
     age::Identities,
     bucket::{Bucket, Cause, Patience, Received},
     check,
-    folder::{self, DOWNLOADS_DIR, Entry},
+    folder::{self, Entry},
     remote::{Object, split_block},
 };
 
+/// The folder beside the new store in which a restore keeps what it has downloaded.
+pub const DOWNLOADS_DIR: &str = "downloads";
 /// The ending of an object that has not arrived whole.
 const PARTIAL: &str = "partial";
 
-/// The private directory of a restore. It is removed when it is dropped, unless it has an interrupted download.
-pub(super) struct Scratch(TempDir);
+/// Whether such a folder has a download that can be continued.
+pub fn is_interrupted(downloads: &Path) -> bool {
+    let found = files::entries(downloads).unwrap_or_default();
+    found.iter().any(|file| file.extension().is_some_and(|end| end == PARTIAL))
+}
+
+/// The directories of a restore.
+pub(super) struct Scratch {
+    temporary: TempDir,
+    downloads: PathBuf,
+}
 
 impl Scratch {
+    /// The parent of `store` must be private.
     pub(super) fn beside(store: &Path) -> Result<Self> {
-        folder::temp_dir_beside(store).map(Self)
+        Ok(Self {
+            temporary: folder::temp_dir_beside(store)?,
+            downloads: store.with_file_name(DOWNLOADS_DIR),
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
-        self.0.path()
+        self.temporary.path()
     }
 
     /// Removes the downloads that are kept for another attempt.
     pub(super) fn forget_downloads(&self) -> Result<()> {
-        files::remove(&self.path().join(DOWNLOADS_DIR))
+        files::remove(&self.downloads)
     }
 
     /// Downloads an object as it is. `entry` has its key in the bucket.
@@ -126,19 +141,10 @@ impl Scratch {
 
     /// A path that stands for these versions of objects.
     fn place(&self, bucket: &Bucket, entries: &[&Entry]) -> Result<PathBuf> {
-        let folder = self.path().join(DOWNLOADS_DIR);
-        fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
+        fs::create_dir_all(&self.downloads).map_err(Error::file("create", &self.downloads))?;
         let version =
             |entry: &&Entry| format!("{} {} {}\n", bucket.url(&entry.key), entry.size, entry.modified);
-        Ok(folder.join(sha256_hex(entries.iter().map(version).collect::<String>().as_bytes())))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let downloads = files::entries(&self.path().join(DOWNLOADS_DIR)).unwrap_or_default();
-        self.0
-            .disable_cleanup(downloads.iter().any(|file| file.extension().is_some_and(|end| end == PARTIAL)));
+        Ok(self.downloads.join(sha256_hex(entries.iter().map(version).collect::<String>().as_bytes())))
     }
 }
 

@@ -161,7 +161,9 @@ fn header() -> Header {
 
 /// Reads `backup.json` and the CA files, and copies the store's snapshot to `store` if given.
 pub(crate) fn unpack(file: &Path, store: Option<&Path>) -> Result<(Contents, PkiFiles)> {
-    let damaged = |why: String| Error::Refused(format!("{} is no whole backup: {why}", file.display()));
+    let damaged = |why: String| {
+        Error::Refused(format!("{} is no whole backup: {}", file.display(), host_base::printable(&why)))
+    };
     let broken = |error: io::Error| damaged(format!("{error}. Use another copy"));
     let mut archive = Archive::new(File::open(file).map_err(Error::file("read", file))?);
     let mut contents: Option<Contents> = None;

@@ -23,7 +23,7 @@ const ARCHIVE_REMEDY: &str = "check the free space and journalctl -u trireme; af
 
 const SHORTENED_REMEDY: &str = "raise backup.max-disk-percent, put backup.dir on a larger disk, or lower backup.archive-retention; \
                                 then run trireme config apply";
-const UNREADABLE_REMEDY: &str = "the master has tried to replace them, and does so every hour; trireme backup does so now. Delete nothing";
+const UNREADABLE_REMEDY: &str = "fix the cause, and delete nothing. The master reads and replaces them every hour, and trireme backup does so now";
 
 /// A problem's description, start time and remedy.
 type Problem = (String, Option<Timestamp>, &'static str);

@@ -18,7 +18,7 @@ mod catalog;
 mod check;
 pub mod cleanup;
 mod credentials;
-mod download;
+pub mod download;
 pub mod encryption;
 pub mod file;
 pub mod folder;

@@ -92,7 +92,7 @@ impl Mirror<'_> {
             }
         }
         for (piece, key) in &plan.needed {
-            let read = || Ok(self.bucket.get(key, &mut io::sink())?);
+            let read = || self.bucket.get(key, &mut io::sink());
             audit.examine(key, now, read, || self.upload(piece, key));
         }
         if is_complete && audit.faults().next().is_none() {

@@ -64,7 +64,7 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
     let uploads: Vec<_> = wanted.iter().filter(|piece| holder(piece).is_none()).map(with_key).collect();
     // A file that is shorter than its object must not replace that.
     let may_replace = |piece: &&Entry| {
-        let is_longer = |object: &&Object| object.file.size > cipher.stored_size(piece.size) + HEADER_SLACK;
+        let is_longer = |object: &&Object| object.file.size > cipher.stored_size(piece.size) + slack(cipher);
         holder(piece).is_none_or(|object| object.is_in(id) && !is_longer(object))
     };
     let needed = latest(&wanted, owner).into_iter().filter(may_replace).map(with_key).collect();
@@ -150,16 +150,19 @@ fn latest<'a>(pieces: &'a [Entry], owner: &Owner) -> Vec<&'a Entry> {
     owner.backups(pieces).first().map(|backup| backup.entry).into_iter().chain(archived).collect()
 }
 
+fn slack(cipher: &Cipher) -> u64 {
+    if cipher.is_plain() { 0 } else { HEADER_SLACK }
+}
+
 /// Whether an object has a piece's contents. A whole file never grows, so if it is shorter than its object, the host's
 /// copy is the damaged one.
 fn holds(object: &Object, piece: &Entry, cipher: &Cipher) -> bool {
     let size = cipher.stored_size(piece.size);
-    let slack = if cipher.is_plain() { 0 } else { HEADER_SLACK };
     let fits = || {
         if split_block(&piece.key).is_some() {
             object.file.size == size
         } else {
-            object.file.size + slack >= size
+            object.file.size + slack(cipher) >= size
         }
     };
     object.file.key == piece.key && object.suffix == cipher.suffix && fits()

@@ -110,7 +110,7 @@ impl Remote {
                 Ok(_) => {
                     remote.records.extend(Record::parse(&text).filter(|record| record_key(record) == key))
                 }
-                Err(Failed { cause, error }) => {
+                Err(Failed { cause, error, .. }) => {
                     remote.unread.push(Unread { key, cause, why: error.to_string() })
                 }
             }

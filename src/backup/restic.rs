@@ -3,6 +3,7 @@
 //! A backup is one file, `/NAMESPACE_CLAIM.tar`. Its host name is the ID of the history that made it, so a copy of the
 //! cluster never expires the original's. Its tags have the volume's identity.
 
+mod object;
 mod sample;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use tokio::{
 use tokio_util::io::ReaderStream;
 use volume_model::backups::{Backup, Health};
 
+use self::object::Paths;
 pub use self::verify::{Findings, Progress};
 use super::{bucket::Bucket, credentials, folder::Folder};
 
@@ -47,15 +49,6 @@ pub struct Repository {
     bucket: Arc<Bucket>,
     exists: bool,
     paths: Paths,
-}
-
-/// The repository's folders on this master.
-#[derive(Clone)]
-struct Paths {
-    /// The encrypted copy of the index, which saves its download for each backup.
-    cache: PathBuf,
-    /// The corrupt objects that were removed from the bucket.
-    damaged: PathBuf,
 }
 
 /// An entry of `restic snapshots --json`.

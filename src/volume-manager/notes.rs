@@ -201,7 +201,7 @@ pub fn has_data(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> boo
 }
 
 /// Whether a volume still waits for its first pod, which gets an empty folder.
-pub(super) fn is_unused(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub fn is_unused(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     annotation(&volume.metadata, PROVISIONED_FOR) == claim.metadata.uid.as_deref() && !is_created(claim)
 }
 

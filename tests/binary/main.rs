@@ -7,5 +7,6 @@ mod all;
 mod clients;
 mod disk;
 mod docs;
+mod restore;
 
 use support::port;

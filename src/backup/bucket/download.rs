@@ -45,19 +45,27 @@ impl Bucket {
         mut received: Received,
         to: &mut impl Write,
     ) -> Result<String, Failed> {
-        // Only the attempts that bring no byte use up the retries.
-        let mut attempt = || {
+        loop {
             let before = received.bytes;
-            match self.receive(key, &mut received, to) {
+            // Only the attempts that bring no byte use up the retries.
+            let attempt = || match self.receive(key, &mut received, to) {
                 Err(failure) if failure.cause == Cause::Transient && received.bytes > before => Ok(false),
                 done => done.map(|()| true),
+            };
+            if self
+                .retry("download", key, attempt)
+                .map_err(|failed| Failed { has_begun: received.bytes > 0, ..failed })?
+            {
+                break;
             }
-        };
-        while !self.retry("download", key, &mut attempt)? {}
+        }
         let sha256 = hex::encode(received.digest.finalize());
         if received.expected.is_some_and(|expected| expected != sha256) {
             let why = "its SHA-256 is not the one that was uploaded: try again, or use another copy";
-            return Err(self.failed("download", key, &Failure::new(Cause::Unusable, why)));
+            return Err(Failed {
+                has_begun: true,
+                ..self.failed("download", key, &Failure::new(Cause::Unusable, why))
+            });
         }
         Ok(sha256)
     }

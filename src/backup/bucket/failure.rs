@@ -44,7 +44,9 @@ const CREDENTIALS: &str =
 const UNAVAILABLE: &str = "the service is overloaded or failing: check its state";
 
 /// Parts of error codes, with their causes and remedies. The first match counts, whatever the status is.
-const CODES: [(&str, Cause, &str); 20] = [
+const CODES: [(&str, Cause, &str); 22] = [
+    ("NoSuchKey", Cause::Missing, ""),
+    ("NoSuchUpload", Cause::Missing, ""),
     ("NoSuchBucket", Cause::Other, "create the bucket, or correct s3-bucket"),
     ("InvalidObjectState", Cause::Unusable, COLD),
     ("ExpiredToken", Cause::Other, EXPIRED),
@@ -81,13 +83,13 @@ impl Failure {
         let known = CODES.iter().find(|(part, ..)| refusal.code.contains(part));
         let (cause, remedy) = match (known, status.as_u16()) {
             (Some((_, cause, remedy)), _) => (*cause, *remedy),
-            (_, 404) => (Cause::Missing, ""),
+            (_, 404) if is_deletion => (Cause::Missing, ""),
             (_, 507) => (Cause::Declined, FULL),
             (_, 501) => (Cause::Declined, "the service lacks this part of S3"),
             (_, 408 | 429 | 500..) => (Cause::Transient, UNAVAILABLE),
             // Services answer in many ways for a locked object.
             (_, 400 | 403 | 405 | 409 | 423) if is_deletion => (Cause::Declined, ""),
-            (_, 301 | 307 | 400) => (Cause::Other, ENDPOINT),
+            (_, 301 | 307 | 400 | 404) => (Cause::Other, ENDPOINT),
             (_, 401 | 403) => (Cause::Declined, CREDENTIALS),
             _ => (Cause::Other, ""),
         };
@@ -131,7 +133,8 @@ impl From<io::Error> for Failure {
                 | Invalid::NotValidYetContext { .. },
             )) => "renew the service's certificate, or set this host's clock",
             Some(Tls::InvalidCertificate(_)) => {
-                "name the service's CA certificate, or its self-signed one, with s3-ca-file"
+                "name the service's CA certificate, or its self-signed one, with s3-ca-file. If it is named, issue the \
+                 service's certificate again, with a subjectAltName"
             }
             Some(Tls::InvalidMessage(_)) => "the service may speak plain HTTP: check s3-endpoint",
             _ => return Self::new(Cause::Transient, error),

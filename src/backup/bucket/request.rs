@@ -16,6 +16,8 @@ use super::{
 
 /// The validity of a signature, long enough to tolerate clock skew.
 const SIGNATURE_TTL: Duration = Duration::from_secs(900);
+/// The retries that a request gets however long its attempts take, as those of a large part on a slow link do.
+const MIN_RETRIES: usize = 2;
 /// The size above which the service is asked to accept an upload before its body is sent.
 const LARGE_BODY_BYTES: usize = 64 << 10;
 
@@ -31,7 +33,7 @@ pub(crate) struct Patience {
     /// The pause before the first retry. It doubles, up to 64 times that.
     pub(crate) pause: Duration,
     pub(crate) retries: usize,
-    /// The time after which no retry begins.
+    /// The time after which only the first [`MIN_RETRIES`] begin.
     pub(crate) limit: Duration,
     /// Whether each retry is announced on the standard error.
     pub(crate) is_verbose: bool,
@@ -61,10 +63,14 @@ impl Bucket {
     ) -> Result<T, Failed> {
         let Patience { pause, retries, limit, is_verbose, .. } = self.patience;
         let begun = Instant::now();
+        let mut failures = 0;
         let pauses = ExponentialBuilder::new().with_min_delay(pause).with_max_delay(pause * 64);
         attempt
             .retry(pauses.with_max_times(retries).with_jitter())
-            .when(|failure| failure.cause == Cause::Transient && begun.elapsed() < limit)
+            .when(|failure| {
+                failures += 1;
+                failure.cause == Cause::Transient && (failures <= MIN_RETRIES || begun.elapsed() < limit)
+            })
             .notify(|failure, _| {
                 if is_verbose {
                     eprintln!("warning: {}. Trying again", self.failed(verb, key, failure).error);
@@ -78,7 +84,7 @@ impl Bucket {
         let service = self.s3.base_url().origin().ascii_serialization();
         let route = if self.agent.config().proxy().is_some() { " through the proxy" } else { "" };
         let text = format!("cannot {verb} {} at {service}{route}: {}", self.url(key), failure.why);
-        Failed { cause: failure.cause, error: Error::Refused(text) }
+        Failed { cause: failure.cause, error: Error::Refused(text), has_begun: false }
     }
 
     /// Sends a request once. A response without success is a failure.

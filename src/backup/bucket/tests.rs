@@ -66,7 +66,7 @@ fn retries_end_and_skip_what_cannot_pass() {
     assert_eq!(left_of(SLOW_DOWN, 9, &bucket, "SlowDown: the service is overloaded"), 3);
     assert_eq!(
         left_of(SLOW_DOWN, 9, &bucket.with(Patience { limit: Duration::ZERO, ..HASTY }), "SlowDown"),
-        8
+        6
     );
     assert_eq!(left_of(Some(Mishap::Refused(400, "ExpiredToken")), 9, &bucket, "have expired"), 8);
     let hurried = bucket.with(Patience { timeout: Duration::from_secs(1), retries: 100, ..HASTY });

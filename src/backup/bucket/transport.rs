@@ -17,7 +17,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use ureq::{
-    Agent, Proxy,
+    Agent, Proxy, ProxyProtocol,
     unversioned::{
         resolver::DefaultResolver,
         transport::{
@@ -46,13 +46,18 @@ pub(super) fn agent(s3: &rusty_s3::Bucket, options: &Options) -> Result<Agent> {
     let proxy =
         proxy.as_deref().filter(|_| !bypasses_proxy(url.host_str().unwrap_or_default(), &options.no_proxy));
     // The URL of a proxy may hold a password.
-    let wrong = |_| Error::Refused("the option http-proxy or https-proxy is not a URL".into());
+    let wrong = || {
+        Error::Refused("the option http-proxy or https-proxy is not a URL with http:// or https://".into())
+    };
+    let is_http = |proxy: &Proxy| matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https);
+    let proxy = proxy.map(|url| Proxy::new(url).ok().filter(is_http).ok_or_else(wrong)).transpose()?;
+    let needs_tls = is_tls || proxy.as_ref().is_some_and(|proxy| proxy.protocol() == ProxyProtocol::Https);
     let config = Agent::config_builder()
-        .proxy(proxy.map(Proxy::new).transpose().map_err(wrong)?)
+        .proxy(proxy)
         .http_status_as_error(false)
         .max_redirects(0)
         .user_agent("trireme");
-    let tls = is_tls.then(|| tls_config(options.backup.s3_ca_file.as_deref())).transpose()?;
+    let tls = needs_tls.then(|| tls_config(options.backup.s3_ca_file.as_deref())).transpose()?;
     let connector = ConnectProxyConnector::default().chain(TcpConnector::default()).chain(TlsConnector(tls));
     Ok(Agent::with_parts(config.build(), connector, DefaultResolver::default()))
 }

@@ -1,6 +1,5 @@
 //! The documents that an S3 service sends. Their XML namespace is ignored: Google's has its own, and some have none.
 
-use jiff::Timestamp;
 use serde::Deserialize;
 
 /// A response's root element.
@@ -32,7 +31,7 @@ pub(super) struct Page {
 pub(super) struct Listed {
     pub(super) key: String,
     pub(super) size: Option<u64>,
-    pub(super) last_modified: Option<Timestamp>,
+    pub(super) last_modified: Option<String>,
 }
 
 /// An error. Its other elements are left out, because they may quote the request.

@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 pub(super) struct Position {
     /// The objects that the bucket has written before this time, by its clock, were read.
     since: Option<Timestamp>,
-    /// The keys of those of that second and later that were read too.
+    /// The keys of those of that second that were read too.
     recent: Vec<String>,
     /// The key of the last old object that was read.
     after: String,
@@ -30,17 +30,26 @@ pub(super) type Step<'a> = (&'a Entry, Position);
 
 impl Position {
     /// The steps that are due, for all objects in the order of their keys. `listed` is the bucket's time of the listing.
-    pub(super) fn steps<'a>(&self, objects: &'a [Entry], listed: Timestamp, now: Timestamp) -> Vec<Step<'a>> {
-        let is_new =
-            |object: &&Entry| Some(object.modified) >= self.since && !self.recent.contains(&object.key);
+    pub(super) fn steps<'a>(
+        &mut self,
+        objects: &'a [Entry],
+        listed: Timestamp,
+        now: Timestamp,
+    ) -> Vec<Step<'a>> {
+        let was_read = |object: &Entry| {
+            self.since.is_some_and(|since| since.as_second() == object.modified.as_second())
+                && self.recent.contains(&object.key)
+        };
+        let is_new = |object: &&Entry| Some(object.modified) >= self.since && !was_read(object);
         let (mut new, mut old): (Vec<_>, Vec<_>) = objects.iter().partition(is_new);
         new.sort_by_key(|object| object.modified);
         let start = old.partition_point(|object| object.key <= self.after);
         old.rotate_left(start);
-        // A time in the future comes from a large object, or from a wrong clock.
-        let sampled = self.sampled.filter(|time| before(*time, PERIOD) <= now).unwrap_or(now);
+        // A time in the future comes from a wrong clock.
+        let sampled = self.sampled.filter(|time| *time <= now).unwrap_or(now);
         let mut sampled = sampled.max(before(now, PERIOD));
-        let mut next = Self { sampled: Some(sampled), ..self.clone() };
+        self.sampled = Some(sampled);
+        let mut next = self.clone();
         let mut steps = Vec::new();
         for object in new {
             // Objects with the same second may still appear.
@@ -95,5 +104,16 @@ mod tests {
         assert_eq!(read(&objects, days(900), 9), "abcde");
         objects[2].modified = days(901);
         assert_eq!([(); 2].map(|()| read(&objects, days(901), 9)), ["c", ""]);
+        objects[2].modified = days(902);
+        assert_eq!(read(&objects, days(902), 9), "c", "the last one that was read is replaced");
+    }
+
+    #[test]
+    fn sampling_goes_on_from_a_position_that_release_1_0_has_written() {
+        let mut position: Position =
+            serde_json::from_str(r#"{"since": "1970-01-02T00:00:00Z", "after": "ab/ab12"}"#).unwrap();
+        let objects = [Entry { key: "data/cd/cd34".into(), size: 1, modified: Timestamp::UNIX_EPOCH }];
+        let now = Timestamp::now();
+        assert_eq!([now, now + PERIOD].map(|time| position.steps(&objects, time, time).len()), [0, 1]);
     }
 }

@@ -8,7 +8,10 @@ use rand::{RngCore, SeedableRng, rngs::StdRng};
 use serde_json::{Value, from_value, json};
 
 use super::*;
-use crate::bucket::mock::{Mock, Service};
+use crate::{
+    bucket::mock::{Mock, Service},
+    folder::Entry,
+};
 
 const CLAIM: &str = "shop/db";
 
@@ -103,10 +106,11 @@ fn a_lost_or_corrupt_index_costs_no_backup() {
         site.change("index/", damage);
         assert_eq!(site.check(), Ok(0));
     }
+    site.change("snapshots/", rot);
     site.mock.service.lock().insert(&format!("volumes/c/snapshots/{}", "a".repeat(64)), vec![7; 300]);
     assert_eq!(site.check(), Ok(0));
     assert!(site.saved.iter().all(|saved| site.restores(saved)));
-    assert_eq!(fs::read_dir(site.mock.dir.path().join("master/damaged")).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(site.mock.dir.path().join("master/damaged")).unwrap().count(), 3);
     assert_eq!(
         Vec::from_iter(site.downloaded().values().map(|bytes| bytes / 200_000)),
         [2, 2],
@@ -154,6 +158,27 @@ fn a_check_that_keeps_failing_downloads_nothing_twice_and_deletes_nothing() {
     assert!(site.mock.service.lock().objects.contains_key(&key));
     site.change("config", lose);
     assert!(site.check().unwrap_err().contains("config is missing"));
+}
+
+#[test]
+fn an_object_that_does_not_arrive_as_listed_is_neither_verified_nor_deleted() {
+    let mock = Mock::start();
+    let bucket = Bucket::from_options(&mock.options).unwrap().unwrap();
+    let paths = Paths { cache: mock.dir.path().join("cache"), damaged: mock.dir.path().join("damaged") };
+    let now = Timestamp::now();
+    let listed = Entry { key: format!("data/aa/{}", "a".repeat(64)), size: 9000, modified: now };
+    let mend = |known, now| object::mend(&bucket, &paths, &listed, known, now).unwrap();
+    let missing = mend(object::Fault::default(), now);
+    assert!(missing.why.contains("NoSuchKey"), "{missing:?}");
+    mock.service.lock().insert(&listed.key, b"<html>Down for maintenance".to_vec());
+    let wrong = mend(missing, now);
+    assert!(wrong.why.contains("does not arrive as it is listed"), "{wrong:?}");
+    assert_eq!(mock.changes(), [""; 0]);
+    let requests = |seconds| {
+        mend(wrong.clone(), now + Duration::from_secs(seconds));
+        std::mem::take(&mut mock.service.lock().requests).len()
+    };
+    assert_eq!([600, 3601].map(requests), [0, 2]);
 }
 
 #[test]

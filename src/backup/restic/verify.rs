@@ -3,30 +3,34 @@
 //! `restic check` finds missing objects, but cannot be told to read just the new ones. An object's name is the SHA-256 of
 //! its content, so those are read and compared here.
 //!
-//! Invariants:
-//! - A backup is called damaged only after a repair has not helped.
-//! - Only an object that was read twice and found corrupt is deleted, after this master has saved it.
+//! Invariant: a backup is called damaged only after a repair has not helped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     process::Stdio,
     time::Duration,
 };
 
-use host_base::{Error, Result, os::files};
+use host_base::{Error, Result};
 use host_config::time::before;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use volume_model::backups::{Backup, Health};
 
-use super::{Listed, Repository, sample::Position};
-use crate::{bucket::Cause, folder::Entry};
+use super::{
+    Listed, Repository,
+    object::{self, Fault, hash_in},
+    sample::Position,
+};
+use crate::{bucket::Bucket, folder::Entry};
 
 /// The folders whose objects are named by their content.
 const HASHED: [&str; 4] = ["data/", "index/", "keys/", "snapshots/"];
 /// The number of faulty objects at which the reading stops until they are mended.
 const MAX_FAULTS: usize = 10;
+/// The repairs that are tried for new damage. restic leaves out of the index what it could not download in one.
+const REPAIRS: usize = 2;
 /// The pause before a repair is tried again for the same damage.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -44,14 +48,6 @@ pub struct Progress {
     has_read_lists: bool,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Fault {
-    why: String,
-    /// The time of the version that was found corrupt, which need not be read again.
-    corrupt: Option<Timestamp>,
-}
-
 /// The result of `restic check`.
 #[derive(Debug)]
 pub struct Findings {
@@ -61,63 +57,75 @@ pub struct Findings {
     pub unexplained: Option<String>,
 }
 
-impl Findings {
-    /// A digest of the damage; `None` if there is none.
-    fn damage(&self) -> Option<String> {
-        let damaged = self.backups.iter().filter(|backup| backup.health == Health::Damaged);
-        let mut text: String = damaged.map(|backup| &*backup.id).collect();
-        text.extend(self.unexplained.is_some().then_some('?'));
-        (!text.is_empty()).then(|| host_config::previous_cluster::sha256_hex(text.as_bytes()))
-    }
+/// A digest of the damage that a check has found; `None` if there is none.
+fn damage(findings: &Result<Findings>) -> Option<String> {
+    let Ok(findings) = findings else { return Some("error".into()) };
+    let damaged = findings.backups.iter().filter(|backup| backup.health == Health::Damaged);
+    let mut text: String = damaged.map(|backup| &*backup.id).collect();
+    text.extend(findings.unexplained.is_some().then_some('?'));
+    (!text.is_empty()).then(|| host_config::previous_cluster::sha256_hex(text.as_bytes()))
 }
 
 impl Repository {
     /// Reads the objects that are due, and examines and repairs the repository. Fails while an object cannot be read.
     pub async fn check(&self, progress: &mut Progress, now: Timestamp) -> Result<Findings> {
+        self.read_back(progress, now).await?;
+        let mut findings = self.examine().await;
+        let is_known = |(time, left): &(Timestamp, String)| {
+            Some(left) == damage(&findings).as_ref() && (before(now, REPAIR_INTERVAL)..=now).contains(time)
+        };
+        if !progress.repaired.as_ref().is_some_and(is_known) {
+            for _ in 0..REPAIRS {
+                if damage(&findings).is_some() {
+                    self.repair(progress, now).await?;
+                    findings = self.examine().await;
+                }
+            }
+            progress.repaired = damage(&findings).map(|left| (now, left));
+        }
+        progress.has_read_lists = false;
+        findings
+    }
+
+    /// Reads the faulty objects, the new ones and a sample.
+    async fn read_back(&self, progress: &mut Progress, now: Timestamp) -> Result<()> {
         let (objects, listed) = self.objects().await?;
         let known = std::mem::take(&mut progress.faults);
         for (object, fault) in objects.iter().filter_map(|one| Some((one, known.get(&one.key)?))) {
-            self.mend(object, fault.corrupt == Some(object.modified), progress).await;
+            self.mend(object, fault.clone(), progress, now).await?;
         }
         for (object, next) in progress.position.steps(&objects, listed.unwrap_or(now), now) {
             if progress.faults.len() >= MAX_FAULTS {
                 break;
             }
             if !known.contains_key(&object.key) {
-                self.mend(object, false, progress).await;
+                self.mend(object, Fault::default(), progress, now).await?;
             }
             progress.position = next;
         }
-        progress.require_readable()?;
-        let findings = self.examine().await;
-        let damage = findings.as_ref().map_or_else(|_| Some(String::new()), Findings::damage);
-        let is_known = |(time, left): &(Timestamp, String)| {
-            Some(left) == damage.as_ref() && (before(now, REPAIR_INTERVAL)..=now).contains(time)
-        };
-        if damage.is_none() || progress.repaired.as_ref().is_some_and(is_known) {
-            progress.has_read_lists = false;
-            return findings;
-        }
-        self.repair(progress).await?;
-        progress.has_read_lists = false;
-        let findings = self.examine().await;
-        let left = findings.as_ref().map_or_else(|_| Some(String::new()), Findings::damage);
-        progress.repaired = left.map(|left| (now, left));
-        findings
+        progress.require_readable()
     }
 
-    /// Sets corrupt lists aside, and builds the index from the data. Only that tells which backups lack data; it also
-    /// makes the next backups upload those again.
-    async fn repair(&self, progress: &mut Progress) -> Result<()> {
+    /// Mends corrupt lists, and builds the index from the data. Only that tells which backups lack data; it also makes
+    /// the next backups upload those again.
+    async fn repair(&self, progress: &mut Progress, now: Timestamp) -> Result<()> {
         for object in self.objects().await?.0.iter().filter(|object| !object.key.starts_with("data/")) {
             if !progress.has_read_lists && progress.faults.len() < MAX_FAULTS {
-                self.mend(object, false, progress).await;
+                self.mend(object, Fault::default(), progress, now).await?;
             }
         }
         progress.has_read_lists = progress.faults.len() < MAX_FAULTS;
         progress.require_readable()?;
         self.prepare().await?;
         self.run(&["rebuild-index", "--quiet"], Duration::MAX).await.map(drop)
+    }
+
+    async fn mend(&self, entry: &Entry, known: Fault, progress: &mut Progress, now: Timestamp) -> Result<()> {
+        let paths = self.paths.clone();
+        let own = entry.clone();
+        let fault = self.on_bucket(move |bucket| Ok(object::mend(bucket, &paths, &own, known, now))).await?;
+        progress.faults.extend(fault.map(|fault| (entry.key.clone(), fault)));
+        Ok(())
     }
 
     /// Reads objects of at least `bytes`, from a random place. Fails for one that is corrupt, and changes nothing.
@@ -143,64 +151,12 @@ impl Repository {
 
     /// The objects that are named by their content, in the order of their keys, and the bucket's time.
     async fn objects(&self) -> Result<(Vec<Entry>, Option<Timestamp>)> {
-        let (mut objects, now) = self.on_bucket(crate::bucket::Bucket::list).await?;
+        let (mut objects, now) = self.on_bucket(Bucket::list).await?;
         objects.retain(|object| {
             HASHED.iter().any(|folder| object.key.starts_with(folder)) && hash_in(&object.key).is_some()
         });
         objects.sort_by(|a, b| a.key.cmp(&b.key));
         Ok((objects, now))
-    }
-
-    /// Reads an object unless it is known to be corrupt, and removes a corrupt one: new backups would rely on it. Notes
-    /// a fault that remains.
-    async fn mend(&self, object: &Entry, is_known_corrupt: bool, progress: &mut Progress) {
-        let key = &object.key;
-        let is_corrupt = if is_known_corrupt { Ok(true) } else { self.save_if_corrupt(key.clone()).await };
-        let fault = match is_corrupt {
-            Ok(false) => None,
-            Ok(true) => self.remove(key.clone()).await.err().map(|error| (error, Some(object.modified))),
-            Err(error) => Some((error, None)),
-        };
-        progress
-            .faults
-            .extend(fault.map(|(error, corrupt)| (key.clone(), Fault { why: error.with_cause(), corrupt })));
-    }
-
-    /// Whether an object is corrupt. This master then has a copy, of which restic's own tools may still save parts.
-    async fn save_if_corrupt(&self, key: String) -> Result<bool> {
-        let folder = self.paths.damaged.clone();
-        self.on_bucket(move |bucket| {
-            match bucket.get(&key, &mut io::sink()) {
-                Ok(sha256) if !key.ends_with(&sha256) => {}
-                // restic notices a missing object.
-                Err(failed) if failed.cause != Cause::Missing => return Err(failed.error),
-                _ => return Ok(false),
-            }
-            // The second reading rules out a fault on the way.
-            let path = folder.join(hash_in(&key).unwrap_or_default());
-            fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
-            let mut copy = files::create_private(&path)?;
-            if key.ends_with(&bucket.get(&key, &mut copy)?) {
-                return files::remove(&path).map(|()| false);
-            }
-            tracing::warn!(path = %path.display(), "setting a corrupt object of the volumes' backups aside");
-            copy.sync_all().map(|()| true).map_err(Error::file("write", &path))
-        })
-        .await
-    }
-
-    async fn remove(&self, key: String) -> Result<()> {
-        self.on_bucket(move |bucket| {
-            let why = if key.starts_with("keys/") {
-                "it has the repository's key, so put an earlier version or a copy of it back".into()
-            } else if let Some(why) = bucket.delete(&key)? {
-                format!("it must be deleted, so that it is uploaded again: {why}")
-            } else {
-                return Ok(());
-            };
-            Err(Error::Refused(format!("{} is corrupt; {why}", bucket.url(&key))))
-        })
-        .await
     }
 
     /// Runs `restic check`, and changes nothing.
@@ -247,12 +203,6 @@ impl Progress {
             "{count} of their objects cannot be used, which any backup may need: {why}"
         )))
     }
-}
-
-fn hash_in(key: &str) -> Option<&str> {
-    key.rsplit('/')
-        .next()
-        .filter(|name| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// The beginning of the ID of the directory that a line of `restic check` calls damaged.

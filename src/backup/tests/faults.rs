@@ -5,8 +5,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use super::*;
 use crate::{
     bucket::mock::{BRIEF, Mishap},
-    download::Scratch,
-    folder::DOWNLOADS_DIR,
+    download::{self, DOWNLOADS_DIR, Scratch},
 };
 
 const A_DAY_LATER: Duration = Duration::from_secs(86_401);
@@ -64,6 +63,14 @@ fn objects_are_read_once_a_day_and_a_failed_repair_is_named() {
     let size = fs::read(site.folder.path.join(&site.backup)).unwrap().len();
     assert_eq!([0, 0, 23, 1].map(|hours| round(&mut site, &[], hours)), [size, 0, 0, size]);
 
+    // The listing and the record arrive, and the backup does not.
+    let pages = site.mock.service.lock().objects.len() / 3 + 1;
+    site.mock.service.lock().mishaps = vec![None; pages + 1].into();
+    site.mock.service.lock().mishaps.push_back(Some(Mishap::Refused(403, "AccessDenied")));
+    site.owner.now += A_DAY_LATER;
+    assert_eq!(site.upload(&[]), [""; 0], "only an unusable object is replaced");
+    assert!(site.audit.faults().eq([site.audit.faults().find(|why| why.contains(".tar")).unwrap()]));
+
     site.mock.service.lock().freezes = true;
     round(&mut site, &recipient, 0);
     let fault = site.audit.faults().next().unwrap().to_owned();
@@ -113,17 +120,14 @@ fn a_restore_goes_on_with_the_downloads_of_an_interrupted_one() {
     mock.service.lock().mishaps = [Some(Mishap::Cut), Some(Mishap::Refused(400, "ExpiredToken"))].into();
     let error = scratch.download(&bucket, &entries[1]).unwrap_err().to_string();
     assert!(error.contains("have expired") && error.contains("goes on from here"), "{error}");
-    let left = scratch.path().to_owned();
     drop(scratch);
-    // Its process ends.
-    fs::rename(&left, left.to_str().unwrap().replace(&format!("@{}-", std::process::id()), "@0-")).unwrap();
+    let downloads = mock.dir.path().join(DOWNLOADS_DIR);
+    assert!(download::is_interrupted(&downloads));
 
     let scratch = Scratch::beside(&store).unwrap();
     assert!(
         entries.iter().all(|entry| fs::read(scratch.download(&bucket, entry).unwrap()).unwrap() == bytes)
     );
     assert!(mock.service.lock().downloaded.values().all(|count| *count == bytes.len()));
-    let downloads = scratch.path().join(DOWNLOADS_DIR);
-    drop(scratch);
-    assert!(!downloads.exists());
+    assert!(!download::is_interrupted(&downloads));
 }

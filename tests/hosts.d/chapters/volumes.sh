@@ -14,6 +14,14 @@ first_backup() {
         prints "$(volume_of db) +verified" volume backups db
 }
 
+whole_backup() { # the options turn scheduled backups off, so only the annotation asks for this claim's
+    prints_no 'the claim' on h1 trireme backup && k annotate pvc db trireme.io/backup-interval=1w &&
+        prints '^saved +the claim default/db' on h1 trireme backup && doctor_says "Nothing is wrong" &&
+        on h1 sed -i.whole /volumes-password-file/d /etc/trireme/config.yaml &&
+        refused "lacks the data of these claims" on h1 trireme backup && doctor_says "the bucket lacks the data of these claims: default/db" &&
+        on h1 mv /etc/trireme/config.yaml.whole /etc/trireme/config.yaml && k annotate pvc db trireme.io/backup-interval-
+}
+
 repair() { store db damaged && before_repair=$(now) && volume restore db --force && holds db good && store db present; }
 
 goes_back() { # without a copy: the claim gets the very folder again
@@ -143,6 +151,7 @@ step "h1: trireme init" join_node h1 trireme init "${options[@]}"
 join=$(on h1 trireme token create)
 step "h2: trireme join" join_node h2 $join
 step "trireme volume backup" first_backup
+step "trireme backup covers the claim, or names it" whole_backup
 step "trireme volume restore" repair
 step "going back copies nothing" goes_back
 step "a cluster that is set back keeps the present data" set_back

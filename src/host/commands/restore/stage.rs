@@ -4,11 +4,12 @@
 
 use std::{
     fs::{self, File},
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
 use admin::Mode;
+use backup::download::{self, DOWNLOADS_DIR};
 use backup::file::PkiFiles;
 use host_base::{
     Error, Result,
@@ -34,7 +35,7 @@ pub(super) enum Load {
     Final,
 }
 
-/// A staging directory. It is deleted when dropped, unless a journal names it.
+/// A staging directory. It is deleted when dropped, unless a journal names it or it has an interrupted download.
 pub(super) struct Stage {
     path: PathBuf,
     is_kept: bool,
@@ -42,29 +43,30 @@ pub(super) struct Stage {
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        if !self.is_kept {
+        if !self.is_kept && !download::is_interrupted(&self.path.join(DOWNLOADS_DIR)) {
             let _ = self.remove();
         }
     }
 }
 
 impl Stage {
-    /// Creates a private directory for a new `store`, and deletes those of runs that were killed.
+    /// Creates a private directory for a new `store`, and deletes those of earlier runs, but takes over their downloads.
     pub(super) fn create(store: &Path) -> Result<Self> {
         let parent = parent_for(store, &Mounts::read()?)?;
         let is_stale = |entry: &PathBuf| {
             entry.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
         };
-        for folder in parent.ancestors() {
-            // A store process of a killed run may still write there.
-            files::entries(folder)?
-                .into_iter()
-                .filter(is_stale)
-                .for_each(|stale| drop(files::remove(&stale)));
-        }
+        let earlier = parent.ancestors().map(files::entries).collect::<Result<Vec<_>>>()?;
         let mut builder = tempfile::Builder::new();
         builder.prefix(PREFIX).permissions(fs::Permissions::from_mode(0o700));
         let created = fs::create_dir_all(&parent).and_then(|()| builder.tempdir_in(&parent));
+        for stale in earlier.into_iter().flatten().filter(is_stale) {
+            if let Some(created) = created.as_ref().ok().filter(|_| is_private(&stale)) {
+                let _ = fs::rename(stale.join(DOWNLOADS_DIR), created.path().join(DOWNLOADS_DIR));
+            }
+            // A store process of a killed run may still write there.
+            let _ = files::remove(&stale);
+        }
         Ok(Self {
             path: created.map_err(Error::file("create a directory in", parent))?.keep(),
             is_kept: false,
@@ -187,6 +189,12 @@ impl Stage {
         }
         Ok(())
     }
+}
+
+/// Whether only root can have written into a directory. An ancestor of the store may be open to all users.
+fn is_private(folder: &Path) -> bool {
+    fs::symlink_metadata(folder)
+        .is_ok_and(|found| found.is_dir() && found.uid() == 0 && found.mode() & 0o077 == 0)
 }
 
 /// The directory for staging: the closest one above the store that exists. If the store is a mount point, it is the

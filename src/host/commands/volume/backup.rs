@@ -9,7 +9,7 @@ use host_config::backup::BackupOptions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, Client, ResourceExt};
-use meta::rules::storage::annotation;
+use meta::rules::{local_volume::FILL, storage::annotation};
 use serde_json::json;
 use tokio::runtime::Handle;
 use volume_manager::{
@@ -64,9 +64,11 @@ pub(crate) fn of_all_claims(
     let made = Vec::from_iter(wanted.iter().map(|(claim, volume)| {
         steps.step(&format!("back up {claim}"), |progress| handle.block_on(make(client, volume, progress)))
     }));
+    let remaining = handle.block_on(self::wanted(client, options))?;
     let mut saved = String::new();
     let mut failed = String::new();
-    for ((claim, _), made) in wanted.iter().zip(made) {
+    // A claim that was deleted meanwhile lacks nothing.
+    for ((claim, _), made) in wanted.iter().zip(made).filter(|(claim, _)| remaining.contains(claim)) {
         let verified = made.and_then(|backup| {
             let step = |progress: &mut _| handle.block_on(verify(client, &backup, progress));
             steps.step(&format!("verify {claim}"), step).map(|()| backup)
@@ -80,17 +82,17 @@ pub(crate) fn of_all_claims(
 }
 
 /// Those claims, each with the name of its volume.
-async fn wanted(client: &Client, options: &BackupOptions) -> Result<Vec<(String, String)>> {
+async fn wanted(client: &Client, options: &BackupOptions) -> Result<BTreeSet<(String, String)>> {
     let volumes = list(Api::<PersistentVolume>::all(client.clone())).await?;
     let claims = list(Api::<PersistentVolumeClaim>::all(client.clone())).await?;
     let claims = BTreeMap::from_iter(claims.iter().map(|claim| (claim.uid(), claim)));
     let entry = |volume: &PersistentVolume| {
         let claim = claims.get(&volume.spec.as_ref()?.claim_ref.as_ref()?.uid)?;
-        let has_data = notes::has_data(volume, claim) && !notes::record(volume)?.is_in_doubt;
+        let has_data = notes::record(volume).is_some() && !notes::is_unused(volume, claim);
         (has_data && backups::is_wanted(options, claim))
             .then_some((notes::claim_name(volume)?, volume.name_any()))
     };
-    Ok(BTreeSet::from_iter(volumes.iter().filter_map(entry)).into_iter().collect())
+    Ok(volumes.iter().filter_map(entry).collect())
 }
 
 pub(super) async fn make(client: &Client, volume: &str, progress: &mut StepProgress) -> Result<BackupRef> {
@@ -110,6 +112,13 @@ pub(super) async fn make(client: &Client, volume: &str, progress: &mut StepProgr
                     Err(Error::Refused(shorten(why.unwrap_or("the claim was deleted or restored meanwhile"))))
                 }
             };
+        }
+        if annotation(&latest.metadata, FILL).is_some()
+            || notes::record(&latest).is_none_or(|record| record.is_in_doubt)
+        {
+            return Err(Error::Refused(
+                "its volume is waiting for its data or its node: trireme doctor says why".into(),
+            ));
         }
         progress.waiting("a master backs up one volume at a time; this goes on if you interrupt the command");
         tokio::time::sleep(POLL_INTERVAL).await;
