@@ -18,7 +18,7 @@ whole_backup() { # the options turn scheduled backups off, so only the annotatio
     prints_no 'the claim' on h1 trireme backup && k annotate pvc db trireme.io/backup-interval=1w &&
         prints '^saved +the claim default/db' on h1 trireme backup && doctor_says "Nothing is wrong" &&
         on h1 sed -i.whole /volumes-password-file/d /etc/trireme/config.yaml &&
-        refused "lacks the data of these claims" on h1 trireme backup && doctor_says "the bucket lacks the data of these claims: default/db" &&
+        refused "lacks the volumes of these claims" on h1 trireme backup && doctor_says "the bucket lacks the data of these claims: default/db" &&
         on h1 mv /etc/trireme/config.yaml.whole /etc/trireme/config.yaml && k annotate pvc db trireme.io/backup-interval-
 }
 

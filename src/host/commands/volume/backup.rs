@@ -51,7 +51,7 @@ pub(crate) fn of_all_claims(
         return Ok(String::new());
     }
     let lacking = |claims: String| {
-        Error::Refused(format!("the backup lacks the data of these claims:\n{}", claims.trim_end()))
+        Error::Refused(format!("the backup lacks the volumes of these claims:\n{}", claims.trim_end()))
     };
     let opened = match options.volumes_password_file {
         None => Err(backups::SET_UP.to_owned()),
