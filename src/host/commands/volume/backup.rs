@@ -60,21 +60,18 @@ pub(crate) fn of_all_claims(
     if let Err(why) = opened {
         return Err(lacking(wanted.iter().map(|(claim, _)| format!("  {claim}\n")).chain([why]).collect()));
     }
-    // One check then covers all backups.
-    let made = Vec::from_iter(wanted.iter().map(|(claim, volume)| {
-        steps.step(&format!("back up {claim}"), |progress| handle.block_on(make(client, volume, progress)))
-    }));
-    let remaining = handle.block_on(self::wanted(client, options))?;
+    let back_up = |volume: &str, progress: &mut StepProgress| {
+        let backup = handle.block_on(make(client, volume, progress))?;
+        handle.block_on(verify(client, &backup, progress)).map(|()| backup)
+    };
     let mut saved = String::new();
     let mut failed = String::new();
-    // A claim that was deleted meanwhile lacks nothing.
-    for ((claim, _), made) in wanted.iter().zip(made).filter(|(claim, _)| remaining.contains(claim)) {
-        let verified = made.and_then(|backup| {
-            let step = |progress: &mut _| handle.block_on(verify(client, &backup, progress));
-            steps.step(&format!("verify {claim}"), step).map(|()| backup)
-        });
-        match verified {
+    for entry @ (claim, volume) in &wanted {
+        match steps.step(&format!("back up {claim}"), |progress| back_up(volume, progress)) {
             Ok(backup) => saved += &format!("saved   the claim {claim}, as {:.8}\n", backup.id),
+            // A claim that was deleted meanwhile lacks nothing.
+            Err(_)
+                if handle.block_on(self::wanted(client, options)).is_ok_and(|now| !now.contains(entry)) => {}
             Err(error) => failed += &format!("  {claim}: {}\n", printable(&error.with_cause())),
         }
     }
