@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use admin::Mode;
 use host_base::{Error, Result, Steps, printable};
-use host_config::{previous_cluster::sha256_hex, sources::CONFIG};
+use host_config::{backup::PASSWORD_FILE, previous_cluster::sha256_hex, sources::CONFIG};
 
 use crate::{
     file::{ClusterFile, Entry, Keys, Role},
@@ -43,6 +43,20 @@ impl Executor<'_> {
 
     fn perform(&self, action: &Action<'_>, lead: &Entry) -> Result<()> {
         match action {
+            Action::SavePassword => {
+                let saved = self.file.password().zip(self.survey.files.texts.get(PASSWORD_FILE));
+                Ok(saved.into_iter().try_for_each(|(path, text)| admin::write(path, text, Mode::Secret))?)
+            }
+            Action::Send(sites) => {
+                let send = |site: &&Site| {
+                    self.survey
+                        .files
+                        .texts
+                        .iter()
+                        .try_for_each(|(place, text)| self.replace(site, place, text, ":", ":"))
+                };
+                in_parallel(sites, send).into_iter().collect()
+            }
             Action::Install(sites, _) => {
                 in_parallel(sites, |site| self.with_package(site, INSTALL)).into_iter().collect()
             }
@@ -109,9 +123,14 @@ impl Executor<'_> {
         let yaml = serde_saphyr::to_string(keys).map_err(Error::api("encode config.yaml"))?;
         let text = format!("# trireme apply has written this file, and replaces edits.\n{yaml}");
         let check = if site.setup().is_some() { "trireme config check $new >/dev/null" } else { ":" };
+        self.replace(site, CONFIG, &text, check, command)
+    }
+
+    /// Replaces a private file if its successor `$new` passes `check`, and then runs `command`.
+    fn replace(&self, site: &Site, file: &str, text: &str, check: &str, command: &str) -> Result<()> {
         let script = format!(
-            "new={CONFIG}.new; trap 'rm -f $new' EXIT; mkdir -p ${{new%/*}}; read -r sum; (umask 077; cat >$new); \
-             echo \"$sum  $new\" | sha256sum --check --quiet >&2; {check}; sync $new; mv $new {CONFIG}; {command}"
+            "new={file}.new; trap 'rm -f $new' EXIT; mkdir -p ${{new%/*}}; read -r sum; (umask 077; cat >$new); \
+             echo \"$sum  $new\" | sha256sum --check --quiet >&2; {check}; sync $new; mv $new {file}; {command}"
         );
         self.run(&site.entry, &script, &format!("{}\n{text}", sha256_hex(text.as_bytes())))
     }

@@ -7,6 +7,7 @@ use std::{
 
 use host_base::{Error, Result, manual};
 use host_config::{
+    backup::{BackupOptions, PASSWORD_FILE},
     components::{self, Host},
     options::{Options, endpoint_url},
     parse_error, schema,
@@ -15,6 +16,8 @@ use host_config::{
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+
+use crate::bucket;
 
 /// Keys of `config.yaml` with their values. An empty list is a value too.
 pub(crate) type Keys = Map<String, Value>;
@@ -69,6 +72,8 @@ pub(crate) struct ClusterFile {
     /// The keys of the cluster.
     pub(crate) settings: Keys,
     pub(crate) hosts: Vec<Entry>,
+    /// The bucket's files on this machine.
+    pub(crate) sources: bucket::Sources,
 }
 
 /// A host as the file wants it.
@@ -89,6 +94,11 @@ impl ClusterFile {
             .map_err(|why| Error::Refused(format!("{}: {why}", path.display())))
     }
 
+    /// The file on this machine that has the bucket's password.
+    pub(crate) fn password(&self) -> Option<&Path> {
+        self.sources.get(PASSWORD_FILE).map(PathBuf::as_path)
+    }
+
     /// The master with the lowest address.
     pub(crate) fn a_master(&self) -> &Entry {
         self.hosts.iter().min_by_key(|host| (host.role, host.address)).expect("a cluster file has a master")
@@ -99,8 +109,9 @@ impl ClusterFile {
             (Some(line), why) => format!("line {line}: {why}"),
             (None, why) => why,
         };
-        let written: Written = serde_saphyr::from_str(text).map_err(describe)?;
+        let mut written: Written = serde_saphyr::from_str(text).map_err(describe)?;
         let raw: Value = serde_saphyr::from_str(text).map_err(describe)?;
+        let sources = written.options.as_mut().map(|options| bucket::relocate(&mut options.backup));
         let common = keys(written.options, &raw, is_for_all)?;
         let mut hosts: Vec<Entry> = Vec::new();
         for (index, WrittenHost { address, role, ssh, options }) in written.hosts.into_iter().enumerate() {
@@ -120,9 +131,18 @@ impl ClusterFile {
             return Err("a cluster needs a host with the role master, and more masters than witnesses".into());
         }
         let beside = |file: PathBuf| path.with_file_name("").join(in_home(&file).unwrap_or(file));
+        let kubeconfig = written.kubeconfig.map(beside).unwrap_or_else(|| path.with_extension("kubeconfig"));
+        let mut sources: bucket::Sources =
+            sources.into_iter().flatten().map(|(place, file)| (place, beside(file))).collect();
+        let needs_password =
+            |options: BackupOptions| options.bucket().is_some() && options.password_file.is_none();
+        if hosts.iter().any(|host| host.is_master() && needs_password(options(&host.keys).backup)) {
+            sources.entry(PASSWORD_FILE).or_insert_with(|| kubeconfig.with_extension("password"));
+        }
         Ok(Self {
             package: written.package.map(beside),
-            kubeconfig: written.kubeconfig.map(beside).unwrap_or_else(|| path.with_extension("kubeconfig")),
+            kubeconfig,
+            sources,
             settings: select(&common, |key| key.scope == Scope::Cluster),
             hosts,
         })
@@ -130,6 +150,11 @@ impl ClusterFile {
 }
 
 impl Entry {
+    /// Whether it has a store member.
+    pub(crate) fn is_master(&self) -> bool {
+        self.role < Role::Worker
+    }
+
     fn with(mut self, common: &Keys) -> Self {
         let host = self.host("");
         let is_master_only = |key: &Key| key.name == "dedicated" && self.role == Role::Worker;
@@ -245,5 +270,29 @@ mod tests {
         let file = ClusterFile::parse(text, "site/c.yaml".as_ref()).unwrap();
         assert_eq!(file.package.unwrap(), Path::new("site/a.deb"));
         assert_eq!(file.kubeconfig, std::env::home_dir().unwrap().join("k"));
+    }
+
+    #[test]
+    fn the_masters_get_the_files_of_a_bucket_that_have_relative_paths() {
+        let check = |backup: &str| {
+            let text =
+                format!("options: {{backup: {{{backup}}}}}\nhosts: [{{address: 10.0.0.1, role: master}}]");
+            let file = ClusterFile::parse(&text, "site/c.yaml".as_ref()).unwrap();
+            (
+                Vec::from_iter(file.sources.values().map(|path| path.display().to_string())).join(" "),
+                file.hosts[0].keys["backup"].clone(),
+            )
+        };
+        assert_eq!(
+            check("s3-bucket: b, s3-credentials-file: s3.env, s3-ca-file: /ca"),
+            (
+                "site/s3.env site/c.password".into(),
+                json!({"s3-bucket": "b", "s3-credentials-file": bucket::PLACES[0], "s3-ca-file": "/ca"})
+            )
+        );
+        assert_eq!(check("s3-bucket: b, password-file: p"), ("site/p".into(), json!({"s3-bucket": "b"})));
+        for backup in ["s3-bucket: b, volumes-password-file: /p", "s3-bucket: none", "keep: 1"] {
+            assert_eq!(check(backup).0, "", "{backup}");
+        }
     }
 }

@@ -5,9 +5,10 @@
 //! ```
 //!
 //! Invariants:
-//! - It keeps no state on this machine. A plan follows from the hosts, so a second run finishes an interrupted one.
+//! - It needs no state on this machine. A plan follows from the hosts, so a second run finishes an interrupted one.
 //! - A host is removed only if the file says so, and never with a claim's data or at the cost of the quorum.
 
+mod bucket;
 mod executor;
 mod file;
 mod kubeconfig;
@@ -68,8 +69,15 @@ pub fn apply(flags: &Flags, steps: &Steps) -> Result<String> {
     Executor { file: &file, survey: &survey, ssh: &ssh, steps }.perform_all(&actions).map_err(|error| {
         Error::Refused(format!("{}\nRemove the cause, and run the same command again", error.with_cause()))
     })?;
+    let password = file.password().filter(|_| survey.files.is_password_unsaved).map(|path| {
+        format!(
+            "Keep a copy of {} elsewhere: without it, nothing in the bucket can be restored.\n",
+            path.display()
+        )
+    });
     Ok(format!(
-        "\nThe cluster is as the file says. For kubectl: export KUBECONFIG={}\n",
+        "\n{}The cluster is as the file says. For kubectl: export KUBECONFIG={}\n",
+        password.unwrap_or_default(),
         file.kubeconfig.display()
     ))
 }

@@ -21,6 +21,10 @@ use crate::{
 };
 
 pub(crate) enum Action<'a> {
+    /// Write the bucket's password to this machine.
+    SavePassword,
+    /// Give masters the bucket's files.
+    Send(Vec<&'a Site>),
     /// Install this version on hosts that are in no cluster.
     Install(Vec<&'a Site>, &'a str),
     /// Create the cluster, with these keys in `config.yaml`.
@@ -47,6 +51,8 @@ impl fmt::Display for Action<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |sites: &[&Site]| Vec::from_iter(sites.iter().map(|site| site.name())).join(", ");
         match self {
+            Self::SavePassword => f.write_str("save the bucket's password on this machine"),
+            Self::Send(sites) => write!(f, "copy the bucket's files to {}", names(sites)),
             Self::Install(sites, version) => write!(f, "install {version} on {}", names(sites)),
             Self::Create(site, _) => write!(f, "create a cluster on {}", site.name()),
             Self::Join(sites) => write!(f, "join {} as {}", names(sites), sites[0].entry.role.name()),
@@ -83,6 +89,11 @@ pub(crate) fn plan<'a>(file: &ClusterFile, survey: &'a Survey) -> Result<Vec<Act
 
     let mut actions: Vec<Action> =
         lost.iter().filter_map(|site| Some(Action::Remove(survey.member(site)?.name.clone()))).collect();
+    actions.extend(survey.files.is_password_unsaved.then_some(Action::SavePassword));
+    let lacking =
+        members.iter().chain(&new).filter(|site| site.entry.is_master() && !survey.files.are_on(site));
+    actions
+        .extend(Some(Vec::from_iter(lacking.copied())).filter(|sites| !sites.is_empty()).map(Action::Send));
     actions.extend(packages(survey, &members, &new));
     match survey.lead() {
         Some(lead) => {

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, net::IpAddr};
 use admin::Kubeconfig;
 use host_base::{Error, Result, printable};
 use host_config::{
-    components, journal,
+    backup::PASSWORD_FILE,
+    bucket, components, journal,
     last_known_good::{LastKnownGood, UNITS},
     setup::{self, MAX_LAG_SECONDS, Setup, spares_master},
     sources::{CONFIG, Sources, set_keys},
@@ -14,6 +15,7 @@ use host_config::{
 use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{
+    bucket::{Files, PLACES},
     file::{ClusterFile, Entry, Keys, Role},
     kubeconfig,
     package::Package,
@@ -37,6 +39,7 @@ pub(crate) struct Survey {
     /// Read only if a host is to be removed.
     pub(crate) volumes: Vec<Volume>,
     pub(crate) kubeconfig: Option<Kubeconfig>,
+    pub(crate) files: Files,
 }
 
 /// A host of the file, with the state of its machine.
@@ -66,6 +69,12 @@ pub(crate) struct Facts {
     pub(crate) file: Keys,
     /// The keys with which each unit has started.
     pub(crate) running: Vec<Keys>,
+    /// The output of sha256sum(1) for the bucket's files.
+    pub(crate) sums: String,
+    /// The content of the default password file.
+    pub(crate) password: Option<String>,
+    /// The host's copy of the cluster's password.
+    pub(crate) cluster_password: Option<String>,
 }
 
 /// The output of `trireme status`.
@@ -124,6 +133,7 @@ impl Survey {
         if !problems.is_empty() {
             return Err(refusal(&problems));
         }
+        survey.files = Files::read(&file.sources, &survey.hosts)?;
         survey.package = file.package.as_ref().map(|file| Package::open(file, ssh, first)).transpose()?;
         if let Some(lead) = survey.lead().map(|site| site.entry.clone()) {
             survey.status = query(ssh, &lead, "status")?;
@@ -222,7 +232,7 @@ impl Facts {
     fn read(ssh: &Ssh, host: &Entry) -> Result<Self> {
         let stale = "for pid in $(systemctl show --value -p MainPID trireme kubelet); do readlink /proc/$pid/exe || :; done";
         let cat = |file: &std::path::Path| format!("cat {}", file.display());
-        let queries: [(&str, Take); 15] = [
+        let queries: [(&str, Take); 18] = [
             ("uname -n", |facts, text| facts.hostname = printable(text)),
             ("hostname -I", |facts, text| facts.addresses = text.split(' ').flat_map(str::parse).collect()),
             ("dpkg --print-architecture", |facts, text| facts.architecture = printable(text)),
@@ -245,6 +255,11 @@ impl Facts {
                     ..Sources::default()
                 });
             }),
+            (&format!("sha256sum {}", PLACES.join(" ")), |facts, text| facts.sums = text.into()),
+            (&cat(PASSWORD_FILE.as_ref()), |facts, text| {
+                facts.password = Some(text.trim_start_matches('\u{feff}').trim().into())
+            }),
+            (&cat(&bucket::file(bucket::PASSWORD)), |facts, text| facts.cluster_password = Some(text.into())),
             (&cat(&LastKnownGood::file(UNITS[0])), Self::add_running),
             (&cat(&LastKnownGood::file(UNITS[1])), Self::add_running),
         ];

@@ -1,4 +1,4 @@
-//! Encryption of the bucket's objects in the age format, by the program `age`. Masters have only public keys.
+//! Encryption of the bucket's objects in the age format, by the program `age`.
 
 use std::{
     fs::File,
@@ -12,7 +12,10 @@ use host_base::{Error, Result, os::exec::shorten};
 use host_config::backup::{BackupOptions, invalid_recipient};
 use sha2::{Digest, Sha256};
 
+use super::password;
+
 const PROGRAM: &str = "age";
+const KEY_FLAGS: &str = "--backup-password-file FILE, or --identity FILE for a private key";
 /// The format encrypts chunks of this size, and adds a tag to each.
 const CHUNK_BYTES: u64 = 64 << 10;
 const TAG_BYTES: u64 = 16;
@@ -27,9 +30,12 @@ pub(super) struct Cipher {
     empty_bytes: u64,
 }
 
-/// The files with the private keys that a restore was given.
-#[derive(Debug, Default)]
-pub(super) struct Identities(Vec<PathBuf>);
+/// The private keys and the password that a restore was given.
+#[derive(Clone, Debug)]
+pub(super) struct Identities {
+    files: Vec<PathBuf>,
+    password_file: PathBuf,
+}
 
 /// The output of `age`. It ends with an error unless all input was encrypted, so no truncated object is stored.
 struct Ciphertext {
@@ -149,7 +155,7 @@ impl Drop for Ciphertext {
 
 impl Identities {
     /// Fails if a file cannot be read.
-    pub(super) fn new(files: &[PathBuf]) -> Result<Self> {
+    pub(super) fn new(files: &[PathBuf], options: &BackupOptions) -> Result<Self> {
         for file in files {
             let found = file.metadata().map_err(Error::file("read the identity file", file))?;
             if !found.is_file() {
@@ -160,17 +166,32 @@ impl Identities {
                 )));
             }
         }
-        Ok(Self(files.to_vec()))
+        Ok(Self { files: files.to_vec(), password_file: options.password_file().into() })
+    }
+
+    /// Adds the key that follows from the password, if there is one. `scratch` is a private directory.
+    pub(super) fn in_cluster(&self, cluster: &str, scratch: &Path) -> Result<Self> {
+        let mut all = self.clone();
+        if self.password_file.exists() {
+            let key = password::Key::derive(&password::read(&self.password_file)?, cluster)?;
+            let file = scratch.join("identity");
+            admin::write(&file, &key.identity()?, admin::Mode::Secret)?;
+            all.files.push(file);
+        }
+        Ok(all)
     }
 
     /// Fails if there is no key. `name` is that of an encrypted object.
     pub(super) fn require(&self, name: &str) -> Result<()> {
-        if self.0.is_empty() {
-            return Err(Error::Refused(format!(
-                "{name} is encrypted: give its private key with --identity FILE"
-            )));
+        if !self.files.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let remedy = if self.password_file.exists() {
+            "give the name of its cluster's folder in the bucket with --cluster".into()
+        } else {
+            format!("put the bucket's password into {}, or give {KEY_FLAGS}", self.password_file.display())
+        };
+        Err(Error::Refused(format!("{name} is encrypted: {remedy}")))
     }
 
     /// Appends the plain contents of the file `encrypted` to `to`.
@@ -181,14 +202,14 @@ impl Identities {
         let mut command = Command::new(PROGRAM);
         command
             .arg("--decrypt")
-            .args(self.0.iter().flat_map(|file| [Path::new("--identity"), file.as_path()]));
+            .args(self.files.iter().flat_map(|file| [Path::new("--identity"), file.as_path()]));
         let done = command.stdin(input).stdout(output).output().map_err(|error| not_started(&error))?;
         if done.status.success() {
             return Ok(());
         }
         let why = match message(&done.stderr) {
             said if said.contains("no identity matched") => {
-                "it is encrypted to another key: give that one with --identity".into()
+                format!("it is encrypted with another password or key: give {KEY_FLAGS}")
             }
             // The message may quote a line of the file.
             said if said.starts_with("reading ") => {
@@ -200,7 +221,7 @@ impl Identities {
     }
 }
 
-/// Fails if uploads are to be encrypted, and the program `age` is missing or rejects a recipient.
+/// Fails if there are further recipients, and the program `age` is missing or rejects a recipient.
 pub fn check_encryption(options: &BackupOptions) -> std::result::Result<(), String> {
     Cipher::new(options.recipients()).map(drop).map_err(|error| error.with_cause())
 }

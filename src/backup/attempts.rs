@@ -1,6 +1,6 @@
 //! The outcome of a master's latest rounds. It is stored in `/run`, so that a full disk can still be reported.
 
-use std::{fs, path::PathBuf};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use admin::Mode;
 use host_base::Result;
@@ -27,6 +27,8 @@ pub(super) struct Attempts {
     pub(super) audit: Audit,
     /// The cluster's other histories.
     pub(super) others: Vec<Other>,
+    /// The histories of which the bucket has plain objects.
+    pub(super) plain: BTreeSet<String>,
 }
 
 /// The latest of a series of failures.

@@ -1,6 +1,6 @@
 //! An S3 bucket: its address, listings and deletions. Requests are signed URLs, which never appear in an error.
 
-mod download;
+pub(super) mod download;
 mod failure;
 #[cfg(test)]
 pub(super) mod mock;
@@ -11,7 +11,7 @@ mod transport;
 mod upload;
 mod xml;
 
-use std::{collections::BTreeSet, path::Path};
+use std::collections::BTreeSet;
 
 use host_base::{Error, Result};
 use host_config::{backup::Addressing, options::Options};
@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::Agent;
 
-pub(super) use self::{download::Received, failure::Cause, request::Patience};
+pub(super) use self::{failure::Cause, request::Patience};
 use self::{
     failure::Failure,
     request::{Attempt, document, time},
@@ -61,7 +61,7 @@ impl From<Failed> for Error {
 impl Bucket {
     /// Opens the bucket and prefix given by `--backup-s3-bucket`; `None` if that option is not set.
     pub(super) fn from_options(options: &Options) -> Result<Option<Self>> {
-        options.backup.s3_bucket.as_deref().map(|location| Self::open(location, options)).transpose()
+        options.backup.bucket().map(|location| Self::open(location, options)).transpose()
     }
 
     /// Opens `NAME[/PREFIX]` at the configured service, without sending a request.
@@ -89,9 +89,8 @@ impl Bucket {
                  a URL such as https://s3.example.com:9000"
             ))
         })?;
-        let file = backup.s3_credentials_file.as_deref().unwrap_or(Path::new("/root/.aws/credentials"));
         let root = Self {
-            credentials: credentials::read(file)?,
+            credentials: credentials::read(backup.credentials_file())?,
             agent: transport::agent(&s3, options)?,
             s3,
             prefix: String::new(),

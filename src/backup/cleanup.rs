@@ -85,6 +85,7 @@ pub fn delete(round: &Round, id: &str, force: bool, plan: DryRun, handle: &Handl
     round.folder.remove(&Vec::from_iter(stored.local.iter().map(|file| file.key.clone()).chain(records)))?;
     let mut attempts = Attempts::read(&round.folder);
     attempts.others.retain(|other| other.id != id);
+    attempts.plain.remove(id);
     attempts.write(&round.folder)?;
     Ok(format!("Deleted the history {id} from {place}. Other masters may have files of it too.\n"))
 }

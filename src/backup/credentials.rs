@@ -27,6 +27,22 @@ pub(super) fn read(file: &Path) -> Result<Credentials> {
         .map_err(|why| Error::Refused(format!("{} has no credentials: {why}", file.display())))
 }
 
+/// The credentials in a file, as a file without its other profiles.
+pub(super) fn normalized(file: &Path) -> Result<String> {
+    Ok(text(&read(file)?))
+}
+
+fn text(credentials: &Credentials) -> String {
+    let values = [Some(credentials.key()), Some(credentials.secret()), credentials.token()];
+    let line = |(name, value): (&str, Option<&str>)| {
+        let value = value?;
+        // A value with both kinds of quotes has had none around it.
+        let quote = ["\"", "'"].into_iter().find(|quote| !value.contains(quote)).unwrap_or_default();
+        Some(format!("AWS_{name}={quote}{value}{quote}\n"))
+    };
+    ["ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN"].into_iter().zip(values).filter_map(line).collect()
+}
+
 fn parse(text: &str) -> std::result::Result<Credentials, String> {
     let mut syntax = IniDefault::default();
     syntax.delimiters = vec!['='];
@@ -86,6 +102,7 @@ mod tests {
             (" a ; for backups", "a"),
         ] {
             assert_eq!(secret(&format!("AWS_SECRET_ACCESS_KEY={value}")), expect);
+            assert_eq!(parse(&text(&Credentials::new("id", expect))).unwrap().secret(), expect);
             assert_eq!(secret(&format!("set -a\n  export AWS_SECRET_ACCESS_KEY ={value}\n")), expect);
         }
         let profile =

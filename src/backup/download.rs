@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use super::{
     age::Identities,
-    bucket::{Bucket, Cause, Patience, Received},
+    bucket::{Bucket, Cause, Patience, download::Received},
     check,
     folder::{self, Entry},
     remote::{Object, split_block},

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use host_base::printable;
 use host_config::{
     backup::Policy,
     options::Options,
@@ -14,6 +15,7 @@ use super::{
     attempts::{Attempts, Failure, Other},
     folder::{Entry, Folder, backups, newest_first},
     local::{Local, Record},
+    shared,
 };
 
 /// How much later than planned a backup or the archive may be.
@@ -24,6 +26,8 @@ const ARCHIVE_REMEDY: &str = "check the free space and journalctl -u trireme; af
 const SHORTENED_REMEDY: &str = "raise backup.max-disk-percent, put backup.dir on a larger disk, or lower backup.archive-retention; \
                                 then run trireme config apply";
 const UNREADABLE_REMEDY: &str = "fix the cause, and delete nothing. The master reads and replaces them every hour, and trireme backup does so now";
+const PLAIN_REMEDY: &str = "delete other histories with trireme backup --delete-history ID. For the present one, upgrade all masters, \
+                            and run trireme backup on each";
 
 /// A problem's description, start time and remedy.
 type Problem = (String, Option<Timestamp>, &'static str);
@@ -73,12 +77,25 @@ pub fn inspect(setup: &Setup) -> Health {
     let mut files = history.map_or_else(|| local.files.clone(), |id| local.files_of(id));
     files.retain(|file| file.backup().is_none_or(|backup| backup.host == *host));
     let policy = options.policy(&setup.cluster.settings);
-    let has_bucket = options.s3_bucket.is_some();
+    let has_bucket = options.bucket().is_some();
     let archive_limit = folder.disk().half_share(policy.disk_percent);
     let state = State { files, record, attempts, policy, has_bucket, archive_limit, now: Timestamp::now() };
-    let summary = format!("Backups in {}: {}.\n{}", folder.path.display(), state.facts(), state.notes());
+    let mut summary = format!("Backups in {}: {}.\n{}", folder.path.display(), state.facts(), state.notes());
+    let overridden = shared::overridden(&setup.host);
+    if !overridden.is_empty() {
+        summary += &format!(
+            "The cluster's bucket is {}, and has other values than this master for: {}.\n",
+            printable(options.bucket().unwrap_or("none")),
+            overridden.join(", ")
+        );
+    }
+    let mut problems = state.problems();
+    if let Some(why) = shared::problem(&setup.host).map(|error| error.with_cause()) {
+        problems.retain(|(what, ..)| !what.ends_with(&why));
+        problems.push((why, None, "then run trireme backup"));
+    }
     let is_in_bucket = has_bucket && policy.interval.is_some() && state.attempts.uploaded.is_some();
-    Health { summary, problems: state.problems(), verified: state.verified(), is_in_bucket }
+    Health { summary, problems, verified: state.verified(), is_in_bucket }
 }
 
 impl State<'_> {
@@ -161,7 +178,7 @@ impl State<'_> {
         }
         if !declined.objects.is_empty() {
             notes += &format!(
-                "The bucket keeps {} expired objects, which are locked or which the credentials may not delete. Each is \
+                "The bucket keeps {} objects that were to be deleted or replaced, as it does if they are locked. Each is \
                  tried again daily. The last answer: {}.\n",
                 declined.objects.len(),
                 declined.why
@@ -216,7 +233,11 @@ impl State<'_> {
                 UNREADABLE_REMEDY,
             )
         });
-        [backups, archive, self.shortened(), check, upload.or(stale), unreadable]
+        let plain = (!attempts.plain.is_empty()).then(|| {
+            let histories = Vec::from_iter(attempts.plain.iter().cloned()).join(", ");
+            (format!("the bucket has unencrypted backups, which hold the cluster's keys, of the histories {histories}"), None, PLAIN_REMEDY)
+        });
+        [backups, archive, self.shortened(), check, upload.or(stale), unreadable, plain]
             .into_iter()
             .flatten()
             .collect()
@@ -293,6 +314,13 @@ mod tests {
         );
         let others = vec![Other { id: "5c1e09ab".into(), bytes: 9, ended: at(0) }];
         check(170, 200, Attempts { others, ..fine() }, policy, "trireme backup --delete-history ID.\n");
+        check(
+            170,
+            200,
+            Attempts { plain: ["5c1e09ab".into()].into(), ..fine() },
+            policy,
+            "keys, of the histories 5c1e09ab",
+        );
         check(20, 20, fine(), Policy { interval: None, archive: None, ..policy }, "turns them on)");
     }
 

@@ -1,5 +1,6 @@
 //! Cluster backups: made on a schedule on each master, checked, copied to an S3 bucket, and restorable to any point
 //! in time. Every file belongs to a history (`history.rs`), and a master writes and expires only in its own.
+//! The bucket and its password belong to the cluster (`shared.rs`).
 //!
 //! ```text
 //! store ── --archive-dir ────► DIR/CLUSTER/archive/ ─┐
@@ -18,18 +19,21 @@ mod catalog;
 mod check;
 pub mod cleanup;
 mod credentials;
+mod detached;
 pub mod download;
 pub mod encryption;
 pub mod file;
 pub mod folder;
 pub mod health;
 mod history;
+mod kv;
 pub mod lineage;
 mod local;
 mod member;
 mod mirror;
 #[cfg(test)]
 mod model;
+mod password;
 mod plan;
 pub mod recovery;
 mod remote;
@@ -37,6 +41,7 @@ pub mod restic;
 mod retention;
 pub mod round;
 pub mod schedule;
+pub mod shared;
 pub mod source;
 #[cfg(test)]
 mod tests;

@@ -6,23 +6,15 @@ use admin::Mode;
 use host_base::{Error, Result, error::warn};
 use host_config::{components::Host, options::Options, setup::Setup};
 use jiff::Timestamp;
-use tokio::{
-    runtime::{Builder, Handle},
-    task::spawn_blocking,
-};
+use tokio::{runtime::Handle, task::spawn_blocking};
 use volume_model::backups::Lineage;
 
-use super::{attempts::Attempts, folder::Folder, member::Member};
+use super::{attempts::Attempts, folder::Folder, kv::with_runtime, member::Member};
 
 /// The lineage of the history that this master's store is in.
 pub async fn read() -> Result<Lineage> {
-    let read = || {
-        // The caller's runtime may stop meanwhile, and its timers would then panic.
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = runtime.map_err(Error::api("start a runtime"))?;
-        let _context = runtime.enter();
-        Ok(Member::connect(&Setup::read()?.host, runtime.handle())?.settle(None)?.lineage())
-    };
+    let read =
+        || with_runtime(|handle| Ok(Member::connect(&Setup::read()?.host, handle)?.settle(None)?.lineage()));
     spawn_blocking(read).await.map_err(Error::api("read the cluster's history"))?
 }
 

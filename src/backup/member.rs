@@ -4,37 +4,28 @@ use std::{
     collections::BTreeMap,
     fs::{self, File, TryLockError},
     path::Path,
-    time::Duration,
 };
 
 use bytes::Bytes;
 use cluster::store_members::{self, StoreClient};
-use etcd::pb::{self, compare, kv_client::KvClient, request_op};
 use host_base::{Error, Result, os::address};
-use host_config::{
-    components::{Host, url},
-    previous_cluster::sha256_hex,
-};
+use host_config::{components::Host, previous_cluster::sha256_hex};
 use jiff::Timestamp;
-use tokio::{runtime::Handle, time::timeout};
-use tonic::transport::{Channel, Endpoint};
+use tokio::runtime::Handle;
 
 use super::{
     folder::{ARCHIVE_DIR, Folder},
     history::{Ledger, Machine, Reader, Reading, Seen},
+    kv::{ATTEMPTS, Found, Kv},
     local::Claimant,
 };
 
-/// The store's key of the [`Ledger`]. It is outside the API server's prefix.
+/// The store's key of the [`Ledger`].
 pub(super) const KEY: Bytes = Bytes::from_static(b"/trireme/backup-history");
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The attempts to change the ledger, which other masters may change at the same time.
-const ATTEMPTS: usize = 8;
 
 /// A connection to this master's store member, which has a quorum.
 pub(super) struct Member<'a> {
-    kv: KvClient<Channel>,
-    handle: &'a Handle,
+    kv: Kv<'a>,
     host: &'a Host,
     reader: Reader,
     /// Whether changes of the ledger are only computed.
@@ -45,13 +36,7 @@ pub(super) struct Member<'a> {
 
 impl<'a> Member<'a> {
     pub(super) fn connect(host: &'a Host, handle: &'a Handle) -> Result<Self> {
-        if !address::is_local(host.address) {
-            // The store at that address may be the original of this machine.
-            return Err(Error::Refused(format!(
-                "this host lacks its address {}: run trireme doctor",
-                host.address
-            )));
-        }
+        let kv = Kv::new(host, handle, KEY, "the history of the backups")?;
         let mut client =
             handle.block_on(StoreClient::connect(&host.paths.config.join("pki"), host.address))?;
         let all = handle.block_on(client.members())?;
@@ -60,8 +45,7 @@ impl<'a> Member<'a> {
         })?;
         let reader = Reader { member: format!("{:016x}", own.id), machine: machine(host) };
         let members = all.into_iter().map(|member| (format!("{:016x}", member.id), member.name)).collect();
-        let kv = handle.block_on(async { kv_client(host) })?;
-        Ok(Self { kv, handle, host, reader, is_dry_run: false, members })
+        Ok(Self { kv, host, reader, is_dry_run: false, members })
     }
 
     pub(super) fn id(&self) -> &str {
@@ -121,63 +105,28 @@ impl<'a> Member<'a> {
         for _ in 0..ATTEMPTS {
             let reading = self.read()?;
             let ledger = change(&reading);
-            if self.is_dry_run || !reading.needs(&ledger) || self.write(&ledger, reading.written)? {
+            let value = serde_json::to_vec(&ledger).expect("a Ledger is plain data");
+            if self.is_dry_run || !reading.needs(&ledger) || self.kv.write(value, reading.written)? {
                 return Ok(ledger);
             }
         }
-        Err(Error::Refused("other masters keep changing the history of the backups: try again".into()))
+        Err(self.kv.contended())
     }
 
     fn read(&self) -> Result<Reading> {
-        let (mut kv, request) = (self.kv.clone(), pb::RangeRequest { key: KEY, ..Default::default() });
-        let answer = self.ask("read the history of the backups from the store", kv.range(request))?;
-        let found = answer.key_values().map_err(Error::api("decode the history of the backups"))?;
-        let (header, found) = (answer.header.unwrap_or_default(), found.first());
+        let Found { value, written, header } = self.kv.read()?;
         Ok(Reading {
-            ledger: found.and_then(|found| serde_json::from_slice(&found.value).ok()),
+            ledger: value.and_then(|value| serde_json::from_slice(&value).ok()),
             store: format!("{:016x}", header.cluster_id),
             revision: header.revision,
-            written: found.map_or(0, |found| found.mod_revision),
+            written,
         })
-    }
-
-    /// Returns `false` if the key has changed since the revision `written`.
-    fn write(&self, ledger: &Ledger, written: i64) -> Result<bool> {
-        let unchanged = pb::Compare {
-            result: compare::CompareResult::Equal.into(),
-            target: compare::CompareTarget::Mod.into(),
-            key: KEY,
-            target_union: Some(compare::TargetUnion::ModRevision(written)),
-            ..Default::default()
-        };
-        let value = serde_json::to_vec(ledger).expect("a Ledger is plain data").into();
-        let put = request_op::Request::RequestPut(pb::PutRequest { key: KEY, value, ..Default::default() });
-        let success = vec![pb::RequestOp { request: Some(put) }];
-        let (mut kv, request) =
-            (self.kv.clone(), pb::TxnRequest { compare: vec![unchanged], success, failure: Vec::new() });
-        Ok(self.ask("record the history of the backups in the store", kv.txn(request))?.succeeded)
-    }
-
-    fn ask<T>(
-        &self,
-        action: &str,
-        request: impl Future<Output = tonic::Result<tonic::Response<T>>>,
-    ) -> Result<T> {
-        let answer = self.handle.block_on(async { timeout(REQUEST_TIMEOUT, request).await });
-        Ok(answer.map_err(Error::api(action))?.map_err(Error::api(action))?.into_inner())
     }
 }
 
 /// The error for a round in whose course another history has begun.
 pub(super) fn changed_error() -> Error {
     Error::Refused("another history has just begun: run trireme backup again".into())
-}
-
-fn kv_client(host: &Host) -> Result<KvClient<Channel>> {
-    let tls = store_members::master_tls(&host.paths.config.join("pki"))?;
-    let endpoint =
-        Endpoint::from_shared(url(host.address, 2379)).and_then(|endpoint| endpoint.tls_config(tls));
-    Ok(KvClient::new(endpoint.map_err(Error::api("reach this master's store member"))?.connect_lazy()))
 }
 
 fn modified(path: &Path) -> Option<Timestamp> {

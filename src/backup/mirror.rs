@@ -17,9 +17,10 @@ use super::{
     age::Cipher,
     audit::Audit,
     bucket::Bucket,
+    check,
     folder::{Entry, Folder},
     local::Record,
-    plan::Plan,
+    plan::{Plain, Plan},
     remote::{BLOCK_BYTES, record_key, split_block},
 };
 
@@ -48,14 +49,23 @@ pub(super) struct Mirror<'a> {
 
 impl Declined {
     fn delete(&mut self, bucket: &Bucket, keys: &[String], now: Timestamp) -> Result<()> {
+        self.try_each(keys.iter().map(|key| (key, || bucket.delete(key))), now)
+    }
+
+    /// Makes the deletions that are due. Each returns the reason if its object stays.
+    fn try_each<'a>(
+        &mut self,
+        deletions: impl Iterator<Item = (&'a String, impl FnOnce() -> Result<Option<String>>)>,
+        now: Timestamp,
+    ) -> Result<()> {
         let mut count = 0;
-        for key in keys {
+        for (key, delete) in deletions {
             let is_recent = |tried: &Timestamp| (before(now, DELETE_RETRY)..=now).contains(tried);
             if count >= MAX_DECLINED || self.objects.get(key).is_some_and(is_recent) {
                 continue;
             }
             self.objects.remove(key);
-            if let Some(why) = bucket.delete(key)? {
+            if let Some(why) = delete()? {
                 self.objects.insert(key.clone(), now);
                 self.why = why;
                 count += 1;
@@ -76,7 +86,7 @@ impl Mirror<'_> {
         now: Timestamp,
     ) -> Result<()> {
         self.bucket.abort_interrupted(self.journal);
-        declined.objects.retain(|key, _| plan.expired.contains(key) || plan.superseded.contains(key));
+        declined.objects.retain(|key, _| plan.deletions().any(|planned| planned == key));
         // This error is returned last, so that it does not block uploads.
         let expired = declined.delete(self.bucket, &plan.expired, now);
         if plan.has_record {
@@ -98,7 +108,34 @@ impl Mirror<'_> {
         if is_complete && audit.faults().next().is_none() {
             declined.delete(self.bucket, &plan.superseded, now)?;
         }
+        let replace = |object: &Plain| match self.encrypt(object) {
+            Ok(()) => self.bucket.delete(&object.key),
+            Err(error) => Ok(Some(error.with_cause())),
+        };
+        declined.try_each(plan.plain.iter().map(|object| (&object.key, || replace(object))), now)?;
         expired
+    }
+
+    /// Uploads the encrypted successor of a plain object, and reads it back.
+    fn encrypt(&self, object: &Plain) -> Result<()> {
+        let key = format!("{}{}", object.key, self.cipher.suffix);
+        if object.is_outgrown {
+            return Ok(self.bucket.get(&key, &mut io::sink()).map(drop)?);
+        }
+        let path = &self.folder.path;
+        check::require_space(&path.join("plain"), object.size)?;
+        let mut file = tempfile::tempfile_in(path).map_err(Error::file("create a file in", path))?;
+        self.bucket.get(&object.key, &mut file)?;
+        let size = file.stream_position().map_err(Error::file("read a file in", path))?;
+        let sent = self.send(file, 0, size, &key, path)?;
+        self.read_back(&key, &sent)
+    }
+
+    fn read_back(&self, key: &str, sha256: &str) -> Result<()> {
+        if self.bucket.get(key, &mut io::sink())? == sha256 {
+            return Ok(());
+        }
+        Err(Error::Refused(format!("{} is not what was uploaded", self.bucket.url(key))))
     }
 
     /// Returns the object's SHA-256, or `None` if the store has renamed or removed the file. The next round picks up the
@@ -106,26 +143,30 @@ impl Mirror<'_> {
     fn upload(&self, piece: &Entry, key: &str) -> Result<Option<String>> {
         let (name, block) = split_block(&piece.key).unwrap_or((&piece.key, 0));
         let path = self.folder.path.join(name);
-        let start = SeekFrom::Start(block * BLOCK_BYTES);
-        let unreadable = || Error::file("read", &path);
-        let mut file = match File::open(&path) {
+        let file = match File::open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(unreadable())?,
+            opened => opened.map_err(Error::file("read", &path))?,
         };
-        let is_large = self.cipher.stored_size(piece.size) > self.bucket.part_bytes;
+        self.send(file, block * BLOCK_BYTES, piece.size, key, &path).map(Some)
+    }
+
+    /// Uploads `size` bytes of a file, and returns the object's SHA-256.
+    fn send(&self, mut file: File, start: u64, size: u64, key: &str, path: &Path) -> Result<String> {
+        let unreadable = || Error::file("read", path);
+        let is_large = self.cipher.stored_size(size) > self.bucket.part_bytes;
         // The age format has checksums of its own.
         let sha256 = if is_large && self.cipher.is_plain() {
             Some(admin::file_sha256(&file).map_err(unreadable())?)
         } else {
             None
         };
-        file.seek(start).map_err(unreadable())?;
-        let mut stream = self.cipher.apply(file.take(piece.size))?;
+        file.seek(SeekFrom::Start(start)).map_err(unreadable())?;
+        let mut stream = self.cipher.apply(file.take(size))?;
         if is_large {
-            return self.bucket.put_in_parts(key, piece.size, sha256, stream, self.journal).map(Some);
+            return self.bucket.put_in_parts(key, size, sha256, stream, self.journal);
         }
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).map_err(unreadable())?;
-        self.bucket.put(key, &bytes).map(Some)
+        self.bucket.put(key, &bytes)
     }
 }

@@ -12,8 +12,10 @@ use raft::backup::history::Files;
 
 use super::{
     age::Cipher,
-    folder::Entry,
+    catalog::UNNAMED,
+    folder::{Entry, member_ids},
     local::{Local, Record},
+    mirror::Declined,
     remote::{BLOCK_BYTES, Object, Remote, record_key, split_block},
     retention::{Owner, Retention},
 };
@@ -34,6 +36,31 @@ pub(super) struct Plan {
     pub(super) needed: Vec<(Entry, String)>,
     /// Objects that other objects replace once all uploads have succeeded, and the needed ones were read back.
     pub(super) superseded: Vec<String>,
+    /// Plain objects of release 1.0.0 that no master has as files. Each is encrypted in its place.
+    pub(super) plain: Vec<Plain>,
+}
+
+/// A plain object.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) struct Plain {
+    pub(super) key: String,
+    pub(super) size: u64,
+    /// Whether its encrypted successor exists and is longer, as that of a block that has grown.
+    pub(super) is_outgrown: bool,
+}
+
+impl Plan {
+    /// The histories that still have plain objects after this plan.
+    pub(super) fn left_plain(&self, remote: &Remote, declined: &Declined) -> BTreeSet<String> {
+        let deleted =
+            BTreeSet::from_iter(self.deletions().filter(|key| !declined.objects.contains_key(*key)));
+        let left = remote.objects.iter().filter(|object| is_plain(object) && !deleted.contains(&object.key));
+        left.map(|object| object.history.clone().unwrap_or_else(|| UNNAMED.into())).collect()
+    }
+
+    pub(super) fn deletions(&self) -> impl Iterator<Item = &String> {
+        self.expired.iter().chain(&self.superseded).chain(self.plain.iter().map(|object| &object.key))
+    }
 }
 
 pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Cipher) -> Plan {
@@ -91,13 +118,43 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
     let stored = remote.record(id, &record.member).map(|stored| Record { token: None, ..stored.clone() });
     // An earlier release's archive stays for a rollback, unless it would defeat the encryption.
     let replaceable = held.iter().chain(earlier_archive.iter().filter(|_| !cipher.is_plain()));
+    let (replaced, mut kept): (Vec<&Object>, Vec<&Object>) = replaceable.partition(|one| is_replaced(one));
+    kept.retain(|object| !old.contains(&object.key));
     Plan {
-        superseded: replaceable.filter(|one| is_replaced(one)).map(|object| object.key.clone()).collect(),
+        superseded: replaced.iter().map(|object| object.key.clone()).collect(),
+        plain: to_encrypt(&kept, owner, cipher),
         has_record: !uploads.is_empty() || stored.as_ref() != Some(record),
         expired: old,
         uploads,
         needed,
     }
+}
+
+fn is_plain(object: &Object) -> bool {
+    object.suffix.is_empty() && !object.is_record()
+}
+
+/// The plain objects that are the owner's. The member with the lowest ID also takes those of masters that have left.
+fn to_encrypt(kept: &[&Object], owner: &Owner, cipher: &Cipher) -> Vec<Plain> {
+    let Owner { record, members, .. } = owner;
+    let is_in_charge = |file: &Entry| {
+        let by_name = |host: &str| members.iter().find(|(_, name)| *name == host).map(|(id, _)| id);
+        let by_id = |folder| members.keys().find(|id| *id == member_ids(folder).1);
+        let writer =
+            file.backup().map_or_else(|| file.member().and_then(by_id), |backup| by_name(backup.host));
+        writer.or(members.keys().next()) == Some(&record.member)
+    };
+    let plain = |object: &&Object| {
+        let is_longer = |other: &&Object| {
+            other.key.strip_suffix(&cipher.suffix) == Some(&object.key)
+                && other.file.size > cipher.stored_size(object.file.size)
+        };
+        Plain { key: object.key.clone(), size: object.file.size, is_outgrown: kept.iter().any(is_longer) }
+    };
+    kept.iter()
+        .filter(|object| !cipher.is_plain() && is_plain(object) && is_in_charge(&object.file))
+        .map(plain)
+        .collect()
 }
 
 fn files_of(objects: &[&Object]) -> Vec<Entry> {

@@ -85,6 +85,7 @@ impl Recovery {
     /// Loads a backup from a file, or from `s3://BUCKET/KEY`.
     pub(super) fn from_file(
         file: &Path,
+        cluster: Option<&str>,
         identities: &Identities,
         options: &Options,
         scratch: Scratch,
@@ -101,6 +102,11 @@ impl Recovery {
         let size = fs::metadata(path).map_err(Error::file("read", path))?.len();
         check::require_space(&store, size.saturating_mul(LOAD_FACTOR))?;
         if age::is_encrypted(path) {
+            let named = cluster.or_else(|| name.rsplit('/').find(|part| folder::is_id(part)));
+            let identities = match named.map(str::to_owned).or_else(own_cluster_id) {
+                Some(id) => identities.in_cluster(&id, scratch.path())?,
+                None => identities.clone(),
+            };
             identities.decrypt(&name, path, &mut create_private(&plain)?)?;
             path = &plain;
         }
@@ -137,7 +143,14 @@ impl Recovery {
             Err(error) => ((None, None), Some(error.with_cause())),
         };
         let folder = Folder::new(dir, &id);
-        let catalog = Catalog::new(&Local::read(&folder)?, &remote.unwrap_or_default());
+        let remote = remote.unwrap_or_default();
+        let identities = if remote.objects.iter().any(|object| !object.suffix.is_empty()) {
+            wanted.identities.in_cluster(&id, scratch.path())?
+        } else {
+            wanted.identities.clone()
+        };
+        let wanted = &Wanted { identities, ..*wanted };
+        let catalog = Catalog::new(&Local::read(&folder)?, &remote);
         let copies = Copies { wanted, folder, bucket, catalog, scratch: &scratch };
         let (stored, moment) = copies.find().map_err(|error| match &unreachable {
             Some(why) => Error::Refused(format!("{}\nThe bucket may have more: {why}", error.with_cause())),

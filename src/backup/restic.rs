@@ -10,8 +10,8 @@ mod tests;
 mod verify;
 
 use std::{
-    io,
-    path::{Path, PathBuf},
+    io::{self, Write},
+    path::PathBuf,
     process::{Output, Stdio},
     sync::Arc,
     time::Duration,
@@ -20,20 +20,20 @@ use std::{
 use cluster::volumes::Archive;
 use futures::{StreamExt, stream};
 use host_base::{Error, Result, os::exec};
-use host_config::{components::HostPaths, options::Options};
+use host_config::{backup::PASSWORD_FILE, components::HostPaths, options::Options};
 use jiff::Timestamp;
 use serde::Deserialize;
+use tempfile::NamedTempFile;
 use tokio::{
     io::AsyncWriteExt,
     process::{Child, Command},
-    sync::oneshot,
 };
 use tokio_util::io::ReaderStream;
 use volume_model::backups::{Backup, Health};
 
 use self::object::Paths;
 pub use self::verify::{Findings, Progress};
-use super::{bucket::Bucket, credentials, folder::Folder};
+use super::{bucket::Bucket, detached::detached, folder::Folder, password};
 
 /// The oldest restic that opens today's repositories, and that sends the `Content-MD5` which Object Lock requires.
 const MIN_VERSION: [u32; 2] = [0, 14];
@@ -81,6 +81,7 @@ impl Listed {
             generation: number("generation").unwrap_or_default(),
             bytes: number("bytes"),
             is_live: tag("live") == Some("true"),
+            is_partial: tag("partial") == Some("true"),
             is_ephemeral: tag("ephemeral") == Some("true"),
             health: Health::Unchecked,
         })
@@ -93,6 +94,7 @@ fn tags(backup: &Backup) -> Vec<String> {
         Some(format!("generation={}", backup.generation)),
         backup.bytes.map(|bytes| format!("bytes={bytes}")),
         backup.is_live.then(|| "live=true".into()),
+        backup.is_partial.then(|| "partial=true".into()),
         backup.is_ephemeral.then(|| "ephemeral=true".into()),
     ];
     tags.into_iter().flatten().collect()
@@ -116,16 +118,16 @@ impl Repository {
 
     /// As [`Self::open`], for the cluster with this ID. Blocks.
     pub fn of_cluster(id: &str, options: &Options) -> Result<Self> {
-        let (Some(bucket), Some(file)) =
-            (Bucket::from_options(options)?, &options.backup.volumes_password_file)
-        else {
+        let Some(bucket) = Bucket::from_options(options)? else {
             return Err(Error::Refused(
-                "the backups of volumes are not set up on this master: set backup.s3-bucket and \
-                 backup.volumes-password-file in /etc/trireme/config.yaml"
-                    .into(),
+                "the cluster has no bucket for the backups of volumes: set backup.s3-bucket in /etc/trireme/config.yaml".into(),
             ));
         };
-        check_password(file)?;
+        let file = options.backup.password_file();
+        if !file.exists() {
+            return Err(password::missing(file));
+        }
+        password::read(file)?;
         if !exec::is_installed("restic") {
             return Err(Error::Refused(
                 "the backups of volumes need restic on each master: install that package".into(),
@@ -146,7 +148,7 @@ impl Repository {
             cache: "/var/cache/trireme/restic".into(),
             damaged: "/var/backups/trireme-damaged".into(),
         };
-        Ok(Self { arguments, environment, password_file: file.clone(), exists, bucket, paths })
+        Ok(Self { arguments, environment, password_file: file.into(), exists, bucket, paths })
     }
 
     /// The backups, oldest first.
@@ -170,6 +172,21 @@ impl Repository {
         check_version(&String::from_utf8_lossy(&self.run(&["version"], TIMEOUT).await?))?;
         // `unlock` removes only the locks of processes that have ended.
         self.run(&[if self.exists { "unlock" } else { "init" }], TIMEOUT).await.map(drop)
+    }
+
+    /// Makes a password open the repository in place of the present one, unless it opens it already.
+    pub(super) async fn change_password(&self, password: &str) -> Result<()> {
+        // restic takes a byte-order mark in the operator's file for a part of a new password.
+        let copy =
+            NamedTempFile::new().and_then(|mut copy| copy.write_all(password.as_bytes()).map(|()| copy));
+        let copy = copy.map_err(Error::api("give restic the new password"))?;
+        let file = copy.path();
+        let with_new = Self { password_file: file.into(), ..self.clone() };
+        if with_new.snapshots().await.is_ok() {
+            return Ok(());
+        }
+        let new = format!("--new-password-file={}", file.display());
+        self.run(&["key", "passwd", &new], TIMEOUT).await.map(drop)
     }
 
     /// Removes all locks, also those of processes that may still run.
@@ -263,9 +280,9 @@ impl Repository {
         let message = if output.status.success() {
             return Ok(output.stdout);
         } else if said.contains("wrong password") {
-            let file = self.password_file.display();
             format!(
-                "the password in {file} is not that of the volumes' backups in the bucket: put the original one there"
+                "the password is not that of the volumes' backups in the bucket: put the original one into {PASSWORD_FILE}, \
+                 or into the file that backup.password-file names. On a master, then run trireme backup --change-password"
             )
         } else if said.contains("already locked") {
             "another restic has locked the repository. The lock of one that has died is removed after 30 minutes. If you \
@@ -283,15 +300,6 @@ impl Repository {
     }
 }
 
-/// Runs requests to the bucket on a thread that the runtime does not wait for, so that a process can end while they stall.
-async fn detached<T: Send + 'static>(call: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let (sender, result) = oneshot::channel();
-    std::thread::Builder::new()
-        .spawn(move || sender.send(call()).is_ok())
-        .map_err(Error::api("start a thread"))?;
-    result.await.map_err(Error::api("read the bucket"))?
-}
-
 /// Checks what `restic version` prints: `restic 0.14.0 compiled with …`.
 fn check_version(printed: &str) -> Result<()> {
     let version = printed.split_whitespace().nth(1).unwrap_or_default();
@@ -300,16 +308,6 @@ fn check_version(printed: &str) -> Result<()> {
         let [major, minor] = MIN_VERSION;
         return Err(Error::Refused(format!(
             "restic {version} is too old: install {major}.{minor} or a later one"
-        )));
-    }
-    Ok(())
-}
-
-fn check_password(file: &Path) -> Result<()> {
-    if credentials::read_private(file, "the password of the volumes' backups")?.trim().is_empty() {
-        return Err(Error::Refused(format!(
-            "{} is empty: write a password into it, and keep a copy",
-            file.display()
         )));
     }
     Ok(())

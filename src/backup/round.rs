@@ -28,6 +28,7 @@ use super::{
     plan,
     remote::Remote,
     retention::Owner,
+    shared,
 };
 
 /// The pause before a damaged archive is replayed again.
@@ -65,13 +66,9 @@ impl Round {
 
     /// The round's line in a dry run.
     pub fn describe(&self) -> String {
-        let upload: String = self
-            .options
-            .backup
-            .s3_bucket
-            .iter()
-            .map(|name| format!(" upload it and the local volumes to {name},"))
-            .collect();
+        let upload =
+            self.options.backup.bucket().map(|name| format!(" upload it and the local volumes to {name},"));
+        let upload = upload.unwrap_or_default();
         format!("save a backup in {},{upload} and delete those that have expired", self.folder.path.display())
     }
 
@@ -90,7 +87,7 @@ impl Round {
     /// The time until the next round, if rounds repeat: for uploads, or after a failure other than the store's.
     pub(super) fn pause(&self) -> Option<Duration> {
         let Attempts { store, backup, check, .. } = Attempts::read(&self.folder);
-        let repeats = self.options.backup.s3_bucket.is_some() || backup.is_some() || check.is_some();
+        let repeats = self.options.backup.bucket().is_some() || backup.is_some() || check.is_some();
         if repeats && store.is_none() { Some(self.policy.pause) } else { None }
     }
 
@@ -254,19 +251,9 @@ impl Round {
         self.folder.path.join(format!("{}.{ending}", self.setup.host.name))
     }
 
-    /// The form of the uploads. It is never plain by accident.
-    fn cipher(&self, remote: &Remote) -> Result<Cipher> {
-        let options = &self.options.backup;
-        if options.s3_age_recipients.is_empty()
-            && remote.objects.iter().any(|object| !object.suffix.is_empty())
-        {
-            return Err(Error::Refused(
-                "the bucket has encrypted backups of this cluster, and this master would upload plain ones: set \
-                 backup.s3-age-recipients in /etc/trireme/config.yaml to the public key, or to none"
-                    .into(),
-            ));
-        }
-        Cipher::new(options.recipients())
+    /// The form of the uploads. Without a password there is none.
+    fn cipher(&self) -> Result<Cipher> {
+        Cipher::new(&[self.options.backup.recipients(), &[shared::recipient(&self.setup.host)?]].concat())
     }
 }
 
@@ -416,6 +403,7 @@ impl Work<'_> {
         let Some((bucket, remote)) = survey else {
             self.attempts.declined = Declined::default();
             self.attempts.audit = Audit::default();
+            self.attempts.plain.clear();
             self.note_others(&Remote::default());
             return Ok(None);
         };
@@ -425,7 +413,7 @@ impl Work<'_> {
         let round = self.round;
         let member = self.member;
         let owner = self.owner();
-        let cipher = round.cipher(&remote)?;
+        let cipher = round.cipher()?;
         let id = &owner.record.history.id;
         let journal = attempts::journal(&round.folder);
         let mirror = Mirror { folder: &round.folder, bucket: &bucket, cipher: &cipher, journal: &journal };
@@ -435,6 +423,7 @@ impl Work<'_> {
         };
         let Attempts { declined, audit, .. } = &mut *self.attempts;
         self.steps.step("upload", |_| mirror.perform(&plan, record, declined, audit, owner.now))?;
+        self.attempts.plain = plan.left_plain(&remote, &self.attempts.declined);
         self.attempts.uploaded = Some(Timestamp::now());
         Ok(Some((bucket.folder(id), cipher.suffix)))
     }

@@ -25,14 +25,14 @@ pub struct RestoreSource {
     pub to_time: Option<TargetTime>,
     /// Cluster to restore with --to-time, given as the name of its folder in the backup directory. The
     /// default is the last cluster in which this host was a master. If this host never was a master
-    /// and only one cluster has backups, that cluster is restored.
-    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    /// and only one cluster has backups, that cluster is restored. An encrypted file needs it if its path lacks that name.
+    #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
     /// History to restore with --to-time. It is needed if a copy of the cluster has run at the same time as the
     /// original; restore then lists the histories.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     pub history: Option<String>,
-    /// File with the private key that decrypts the bucket's objects, as age-keygen writes it (repeatable).
+    /// File with a private key of s3-age-recipients, as age-keygen writes it, in place of the password (repeatable).
     #[arg(long, alias = "identity-file", value_name = "FILE")]
     pub identity: Vec<PathBuf>,
 }
@@ -54,10 +54,12 @@ impl RestoreSource {
     /// Locates the backup, unpacks it into a temporary directory near the store's, and loads it once. Changes
     /// nothing else.
     pub fn open(&self, options: &Options, store: &Path) -> Result<Recovery> {
-        let identities = Identities::new(&self.identity)?;
+        let identities = Identities::new(&self.identity, &options.backup)?;
         let scratch = Scratch::beside(store)?;
         let time = match (&self.file, self.to_time) {
-            (Some(file), _) => return Recovery::from_file(file, &identities, options, scratch),
+            (Some(file), _) => {
+                return Recovery::from_file(file, self.cluster.as_deref(), &identities, options, scratch);
+            }
             (None, Some(TargetTime::Time(time))) => Some(time),
             (None, _) => None,
         };

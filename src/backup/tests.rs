@@ -23,6 +23,7 @@ use super::{
     history::{Cause, History},
     local::{Checked, Claimant, Local, Record},
     mirror::{Declined, Mirror},
+    password::Key,
     plan::plan,
     recovery::Recovery,
     remote::{Object, Remote, record_key},
@@ -189,8 +190,8 @@ fn encryption_replaces_plain_objects_and_a_restore_needs_the_identity() {
     assert!(!site.upload(&recipient).is_empty() && !site.has_plain_secret());
     assert_eq!(site.upload(&recipient), [""; 0]);
 
-    site.refused("--to-time latest", "is encrypted: give its private key with --identity");
-    site.refused(&format!("--to-time latest --identity {other}"), "encrypted to another key");
+    site.refused("--to-time latest", "is encrypted: put the bucket's password into");
+    site.refused(&format!("--to-time latest --identity {other}"), "encrypted with another password or key");
     site.refused("--to-time latest --identity /nowhere", "cannot read the identity file");
     fs::write(&other, "a password\n").unwrap();
     site.refused(&format!("--to-time latest --identity {other}"), "is not a private key");
@@ -211,6 +212,42 @@ fn encryption_replaces_plain_objects_and_a_restore_needs_the_identity() {
         let error = Cipher::new(&[wrong]).unwrap_err().to_string();
         assert!(error.contains(expect) && !error.contains(&secret), "{error}");
     }
+}
+
+#[test]
+fn the_password_opens_all_and_the_objects_of_a_former_master_are_encrypted_too() {
+    let mut site = Site::new();
+    site.upload(&[]);
+    let time = site.restore("--to-time latest").unwrap().time;
+    // Another master takes the place of m1, and has none of its files.
+    let names = || [("2".to_owned(), "m2".to_owned()), ("3".into(), "m3".into())];
+    site.folder = Folder::new(&site.mock.dir.path().join("m2"), CLUSTER);
+    drop(site.folder.lock("m2").unwrap());
+    let record = Record { checked: None, archive: None, claims: [].into(), ..site.owner.record.clone() };
+    let recipient = [Key::derive("correct horse", CLUSTER).unwrap().recipient().unwrap()];
+    for ((member, host), is_left_plain) in names().into_iter().rev().zip([true, false]) {
+        site.owner = Owner {
+            record: Record { member, host, ..record.clone() },
+            members: names().into(),
+            ..site.owner
+        };
+        site.upload(&recipient);
+        assert_eq!(site.has_plain_secret(), is_left_plain, "only the first member does it");
+    }
+    assert_eq!(site.upload(&recipient), [""; 0]);
+
+    let file = site.mock.dir.path().join("password");
+    site.mock.options.backup.password_file = Some(file.clone());
+    admin::write(&file, "another\n", admin::Mode::Secret).unwrap();
+    site.refused("--to-time latest", "another password");
+    admin::write(&file, "correct horse\r\n", admin::Mode::Secret).unwrap();
+    assert_eq!(site.restore("--to-time latest").unwrap().time, time);
+    let key = site.mock.service.lock().objects.keys().find(|key| key.contains(".tar.")).cloned().unwrap();
+    site.restore(&format!("s3://bucket/{key}")).unwrap();
+    let copy = site.mock.dir.path().join("copy.age");
+    fs::write(&copy, &site.mock.service.lock().objects[&key].bytes).unwrap();
+    site.refused(&copy.display().to_string(), "with --cluster");
+    site.restore(&format!("{} --cluster {CLUSTER}", copy.display())).unwrap();
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
-    rand,
+    hmac, rand,
 };
 use host_base::{Error, Result};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
@@ -84,6 +84,14 @@ impl Key {
         })
     }
 
+    /// A key for one `purpose` that every master of the cluster has. It follows from `sa.key`, which never changes.
+    pub fn of_masters(pki: &Path, purpose: &str) -> Result<Self> {
+        let file = pki.join("sa.key");
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &fs::read(&file).map_err(Error::file("read", file))?);
+        let key = hmac::sign(&secret, purpose.as_bytes()).as_ref().try_into();
+        key.map(Self).map_err(Error::api("derive a key"))
+    }
+
     pub fn text(&self) -> String {
         hex::encode(self.0)
     }
@@ -92,14 +100,15 @@ impl Key {
         RandomizedNonceKey::new(&AES_256_GCM, &self.0).map_err(Error::api("use a key"))
     }
 
-    fn seal(&self, file: &str, text: &[u8]) -> Result<Vec<u8>> {
+    /// Encrypts `text`, so that it opens only under the name `file`.
+    pub fn seal(&self, file: &str, text: &[u8]) -> Result<Vec<u8>> {
         let mut sealed = text.to_vec();
         let nonce = self.cipher()?.seal_in_place_append_tag(Aad::from(file), &mut sealed);
         let nonce = nonce.map_err(Error::api(format!("encrypt {file}")))?;
         Ok([&nonce.as_ref()[..], &sealed].concat())
     }
 
-    fn open(&self, file: &str, sealed: &[u8]) -> Option<String> {
+    pub fn open(&self, file: &str, sealed: &[u8]) -> Option<String> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let mut text = sealed.to_vec();
         let opened =

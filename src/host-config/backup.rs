@@ -15,7 +15,11 @@ pub const HOUR: Duration = Duration::from_secs(3600);
 pub const MINUTE: Duration = Duration::from_secs(60);
 /// The archive's retention, unless an option sets it.
 pub const DEFAULT_RETENTION: Duration = Duration::from_secs(48 * 3600);
-const HELP_HEADING: &str = "Backups of a master (keys below `backup:` in /etc/trireme/config.yaml)";
+/// The value that turns the bucket or the further recipients off.
+pub const NONE: &str = "none";
+/// The default of `password-file`.
+pub const PASSWORD_FILE: &str = "/etc/trireme/backup.password";
+const HELP_HEADING: &str = "Backups (keys below `backup:` in /etc/trireme/config.yaml)";
 
 /// The options of scheduled backups and of the store's archive.
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
@@ -39,7 +43,7 @@ pub struct BackupOptions {
     /// they need more, the oldest files are deleted early [default: 10].
     #[arg(long = "backup-max-disk-percent", help_heading = HELP_HEADING, value_name = "PERCENT")]
     pub max_disk_percent: Option<u8>,
-    /// S3 bucket to which backups and the archive are copied.
+    /// S3 bucket for the backups, the archive and the local volumes of the whole cluster, or "none" to stop using one.
     #[arg(long = "backup-s3-bucket", help_heading = HELP_HEADING, value_name = "NAME[/PREFIX]")]
     pub s3_bucket: Option<String>,
     /// URL of the S3 service [default: the AWS endpoint of the region].
@@ -66,14 +70,15 @@ pub struct BackupOptions {
     /// Size in MiB above which a file is uploaded in parts of this size, from 5 to 1024 [default: 32].
     #[arg(long = "backup-s3-part-size", help_heading = HELP_HEADING, value_name = "MIB")]
     pub s3_part_size: Option<u16>,
-    /// Public key to which uploads are encrypted with the program age (repeatable), or "none" to stop encrypting.
+    /// Public key in the format of age that opens the cluster's backups as the password does, but not the volumes'
+    /// (repeatable).
     #[arg(long = "backup-s3-age-recipients", help_heading = HELP_HEADING, value_name = "KEY", value_delimiter = ',')]
     #[serde(deserialize_with = "comma_separated")]
     pub s3_age_recipients: Vec<String>,
-    /// File with the password that encrypts the backups of local volumes. It turns those backups on; they need the S3
-    /// bucket and the program restic.
-    #[arg(long = "backup-volumes-password-file", help_heading = HELP_HEADING, value_name = "FILE")]
-    pub volumes_password_file: Option<PathBuf>,
+    /// File with the password that encrypts everything in the bucket [default: /etc/trireme/backup.password].
+    #[arg(long = "backup-password-file", alias = "backup-volumes-password-file", help_heading = HELP_HEADING, value_name = "FILE")]
+    #[serde(alias = "volumes-password-file")]
+    pub password_file: Option<PathBuf>,
     /// Interval between two backups of a local volume, unless its claim has the annotation trireme.io/backup-interval.
     /// 0 backs up only the claims that have it [default: 1h].
     #[arg(long = "backup-volumes-interval", help_heading = HELP_HEADING, value_name = "DURATION")]
@@ -113,9 +118,22 @@ impl BackupOptions {
         self.dir.as_deref().unwrap_or(Path::new("/var/backups/trireme"))
     }
 
+    /// The bucket's name and prefix.
+    pub fn bucket(&self) -> Option<&str> {
+        self.s3_bucket.as_deref().filter(|name| *name != NONE)
+    }
+
+    pub fn credentials_file(&self) -> &Path {
+        self.s3_credentials_file.as_deref().unwrap_or(Path::new("/root/.aws/credentials"))
+    }
+
+    pub fn password_file(&self) -> &Path {
+        self.password_file.as_deref().unwrap_or(Path::new(PASSWORD_FILE))
+    }
+
     /// The values that cannot be used, each with the reason.
     pub fn invalid_values(&self) -> Vec<(String, &'static str)> {
-        let paths = [&self.dir, &self.s3_credentials_file, &self.s3_ca_file, &self.volumes_password_file]
+        let paths = [&self.dir, &self.s3_credentials_file, &self.s3_ca_file, &self.password_file]
             .into_iter()
             .flatten();
         let relative = paths.filter(|path| path.is_relative());
@@ -131,7 +149,6 @@ impl BackupOptions {
         let is_virtual = self.s3_url_style == Some(Addressing::VirtualHost);
         let address = self.s3_endpoint.clone().filter(|text| is_virtual && is_address(text));
         let part = self.s3_part_size.filter(|size| !(5..=1024).contains(size));
-        let password = self.volumes_password_file.as_ref().filter(|_| self.s3_bucket.is_none());
         relative
             .map(|path| (path.display().to_string(), "must be an absolute path"))
             .chain(percent.map(|percent| (percent.to_string(), "max-disk-percent must be from 1 to 100")))
@@ -142,19 +159,18 @@ impl BackupOptions {
                 address.map(|text| (text, "s3-url-style virtual-host needs an s3-endpoint with a DNS name")),
             )
             .chain(part.map(|size| (size.to_string(), "s3-part-size must be from 5 to 1024")))
-            .chain(password.map(|path| (path.display().to_string(), "volumes-password-file needs s3-bucket")))
             .chain(self.recipients().iter().filter_map(|key| invalid_recipient(key)))
             .collect()
     }
 
-    /// The keys to which uploads are encrypted; none if they are plain.
+    /// The keys to which uploads are encrypted besides the password.
     pub fn recipients(&self) -> &[String] {
-        if self.s3_age_recipients == ["none"] { &[] } else { &self.s3_age_recipients }
+        if self.s3_age_recipients == [NONE] { &[] } else { &self.s3_age_recipients }
     }
 
     /// The default time between two backups of a local volume; `None` if no volume is backed up.
     pub fn volume_interval(&self) -> Option<Duration> {
-        self.volumes_password_file.as_ref()?;
+        self.bucket()?;
         Some(self.volumes_interval.as_ref().map_or(HOUR, |period| period.duration))
     }
 
@@ -190,7 +206,7 @@ pub fn invalid_recipient(key: &str) -> Option<(String, &'static str)> {
         return Some(("AGE-SECRET-KEY-…".into(), why));
     }
     let is_key = ["age1", "ssh-ed25519 ", "ssh-rsa "].iter().any(|start| key.starts_with(start));
-    (!is_key).then(|| (key.into(), "s3-age-recipients must be public keys such as age1…, or only \"none\""))
+    (!is_key).then(|| (key.into(), "s3-age-recipients must be public keys such as age1…"))
 }
 
 #[cfg(test)]
@@ -219,7 +235,8 @@ mod tests {
             "max-disk-percent: 101",
             "s3-endpoint: nas:9000",
             "s3-part-size: 4",
-            "volumes-password-file: /etc/trireme/password",
+            "password-file: password",
+            "volumes-password-file: password",
             "s3-age-recipients: bob",
             "{s3-endpoint: 'http://10.0.0.1:9000', s3-url-style: virtual-host}",
         ] {

@@ -91,9 +91,15 @@ impl LastKnownGood {
 }
 
 impl Options {
+    /// Returns the options in effect: this host's own, with the cluster's bucket.
+    pub fn current() -> Self {
+        let own = Self::own();
+        Self { backup: own.backup.with_cluster(|_| false), ..own }
+    }
+
     /// Returns the options in `config.yaml`. If that file cannot be parsed, returns the last options that
     /// worked.
-    pub fn current() -> Self {
+    pub fn own() -> Self {
         let good = UNITS.into_iter().filter_map(|unit| LastKnownGood::read(unit).good);
         let mut sources = Sources::read().into_iter().chain(good);
         sources.find_map(|sources| sources.options().ok()).unwrap_or_default()

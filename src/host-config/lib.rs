@@ -5,6 +5,7 @@
 pub mod applied;
 pub mod backup;
 pub mod balancer;
+pub mod bucket;
 pub mod change;
 pub mod components;
 pub mod hardening;

@@ -80,6 +80,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         job("faults", &stop, status::publish_faults),
         job("history", &stop, || history_loop(is_master)),
         job("backups", &stop, backup::schedule::run),
+        job("bucket", &stop, backup::shared::follow),
         job("volumes", &stop, || volume_loop(is_server)),
         job("manifests", &stop, || manifest_loop(is_server)),
         async { if is_master { None } else { images.await } },

@@ -41,6 +41,7 @@ pub const LOCAL_VOLUMES: &str = "local-volumes";
 const STATE_DIR: &str = "/var/lib/trireme";
 /// The names in [`STATE_DIR`].
 const STATE_NAMES: &[&str] = &[
+    "bucket",
     "config",
     "former-cluster",
     "image-archive.tar",

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use meta::rules::local_volume::{self, Disk, Kind, image_bytes};
+use meta::rules::local_volume::{self, Disk, Kind};
 use meta::rules::storage::{
     HOSTNAME, LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, best_match, claim_of,
     class_of_claim, class_of_volume, has_claim_ref_to, is_bound, requested, volume_name, waits_for_consumer,
@@ -237,7 +237,7 @@ impl Storage {
         (class.provisioner == LOCAL_PROVISIONER).then(|| Kind::for_new(class, disk))
     }
 
-    /// The size of the local volumes' images on a node: those that exist, those that are reserved, and those of `chosen`.
+    /// The space for the local volumes' images on a node: those that exist, those that are reserved, and those of `chosen`.
     fn reserved(&self, node: &str, labels: &Labels, disk: Disk, chosen: &[(ClaimKey, Choice)]) -> u64 {
         let promised = self.promises.iter().map(|(key, promise)| (key, &promise.choice));
         let coming =
@@ -245,11 +245,11 @@ impl Storage {
                 let claim =
                     self.claims.get(key).filter(|_| matches!(choice, Choice::MadeOn(on) if on == node))?;
                 let is_coming = !self.volumes.contains_key(&local_volume::volume_name(claim));
-                (is_coming && self.local_kind(claim, disk)? == Kind::Image)
-                    .then(|| image_bytes(requested(claim)))
+                (is_coming && self.local_kind(claim, disk)? == Kind::Image).then(|| disk.planned(claim))
             });
         let host = labels.get(HOSTNAME).map_or(node, String::as_str);
-        coming.fold(local_volume::reserved(self.volumes.values().map(Arc::as_ref), host), u64::saturating_add)
+        let find = |namespace: &str, name: &str| self.claims.get(&(namespace.into(), name.into())).cloned();
+        coming.fold(disk.reserved(self.volumes.values().map(Arc::as_ref), host, find), u64::saturating_add)
     }
 
     /// Volumes that are not bound, pre-bound or reserved.

@@ -8,14 +8,20 @@
 use std::{sync::Arc, time::Duration};
 
 use backup::{lineage, restic::Repository};
-use client::{EventType, WorkQueue, reference};
+use client::{EventType, WorkQueue};
 use cluster::volumes;
 use host_base::{Error, Result};
 use host_config::{backup::BackupOptions, time::before};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::{Api, ResourceExt};
-use meta::rules::{local_volume::Location, storage::annotation};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use kube::{
+    Api, ResourceExt,
+    api::{Patch, PatchParams},
+};
+use meta::rules::{
+    local_volume::{ALL_CLAIMS, ANNOTATED_CLAIMS, BACKUP_INTERVAL, BACKUPS, Location},
+    storage::annotation,
+};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -27,13 +33,10 @@ use volume_model::{
 use super::{
     checks::{self, Verdict},
     context::{Bound, Context, get, list},
-    notes::{self, BACKUP_INTERVAL, BACKUP_REQUEST, LAST_BACKUP, LAST_ERROR, UNCHANGED, Unchanged},
+    notes::{self, BACKUP_REQUEST, LAST_BACKUP, LAST_ERROR, UNCHANGED, Unchanged},
     survey::readiness,
 };
 
-/// The remedy for claims that lack backups in a cluster with a bucket.
-pub const SET_UP: &str = "set backup.volumes-password-file on each master, as docs/volume-backups.md says, or annotate the \
-                          claims that need no backup with trireme.io/backup-interval=0";
 /// The bounds of a claim's interval, which a tenant can set.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3650 * 24 * 3600);
@@ -66,10 +69,22 @@ pub fn interval(options: &BackupOptions, claim: &PersistentVolumeClaim) -> Resul
     Ok((!interval.is_zero()).then(|| interval.clamp(MIN_INTERVAL, MAX_INTERVAL)))
 }
 
-/// Whether a claim is meant to have backups: neither its annotation nor the options turn them off.
-pub fn is_wanted(options: &BackupOptions, claim: &PersistentVolumeClaim) -> bool {
-    let default = options.volumes_interval.as_ref().map(|period| period.duration);
-    notes::duration(claim, BACKUP_INTERVAL).unwrap_or_default().or(default) != Some(Duration::ZERO)
+/// The value of the nodes' annotation [`BACKUPS`], by which the scheduler plans the space for backups.
+pub(super) fn planned_claims(options: &BackupOptions) -> Option<&'static str> {
+    options.volume_interval().map(|interval| if interval.is_zero() { ANNOTATED_CLAIMS } else { ALL_CLAIMS })
+}
+
+/// Sets or removes that annotation.
+pub(super) async fn annotate_node(
+    client: kube::Client,
+    node: String,
+    claims: Option<&str>,
+) -> Result<Option<Duration>> {
+    let patch = Patch::Merge(notes::annotations(&json!({BACKUPS: claims})));
+    match Api::<Node>::all(client).patch_metadata(&node, &PatchParams::default(), &patch).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
+        patched => patched.map(|_| None).map_err(Error::api(format!("annotate node {node}"))),
+    }
 }
 
 /// Whether a volume's last backup is of its current copy, and can be restored.
@@ -95,6 +110,8 @@ fn time_left(
 struct Saved {
     backup: BackupRef,
     unchanged: Option<Unchanged>,
+    /// Why the backup counts as failed, although it has the other files.
+    lack: Option<String>,
 }
 
 impl Backups {
@@ -150,7 +167,7 @@ impl Backups {
         let saved = self.save_if_changed(&volume, &claim, &record, known).await.inspect_err(warn);
         notes::edit(&client, name, |latest| Ok(notes::annotations(&outcome(&volume, latest, &saved))))
             .await?;
-        saved?;
+        saved?.lack.into_iter().for_each(|why| warn(&Error::Refused(why)));
         let pause = self.rested.lock().saturating_duration_since(Instant::now());
         self.queue.add_after(Job::Check, if is_requested { Duration::ZERO } else { pause });
         Ok(interval)
@@ -178,21 +195,26 @@ impl Backups {
         let digest = tokio::time::timeout(KUBELET_TIMEOUT, volumes::digest(&client, at)).await;
         let digest = digest.ok().and_then(Result::ok).flatten();
         let is_same = known.is_some_and(|known| Some(known.digest) == digest);
+        let omitted = volumes::omitted(&client, at).await;
         let backup = match record.last_backup.clone() {
-            Some(last) if is_same && self.is_stored(&last).await? => last,
-            _ => self.save(&repository, volume, claim, record).await?,
+            Some(last) if is_same && self.is_stored(&last, omitted.is_some()).await? => last,
+            _ => self.save(&repository, volume, claim, record, omitted.is_some()).await?,
         };
-        self.context.warn_if_incomplete(at, &reference(claim), "BackupIncomplete").await;
         Ok(Saved {
+            lack: omitted.map(|files| {
+                format!("the backup lacks {files}: replace the subvolumes with plain directories")
+            }),
             unchanged: digest.map(|digest| Unchanged { backup: backup.id.clone(), digest, until }),
             backup,
         })
     }
 
     /// Whether the repository has a backup in this history. The original of a restored cluster may expire any other.
-    async fn is_stored(&self, backup: &BackupRef) -> Result<bool> {
+    async fn is_stored(&self, backup: &BackupRef, is_partial: bool) -> Result<bool> {
         let catalog = checks::catalog(&self.context.kube()).await?;
-        Ok(catalog.find(&backup.id).is_some_and(|found| found.history == catalog.lineage.own))
+        Ok(catalog
+            .find(&backup.id)
+            .is_some_and(|found| found.history == catalog.lineage.own && found.is_partial == is_partial))
     }
 
     async fn save(
@@ -201,6 +223,7 @@ impl Backups {
         volume: &PersistentVolume,
         claim: &PersistentVolumeClaim,
         record: &Record,
+        is_partial: bool,
     ) -> Result<BackupRef> {
         let client = self.context.kube();
         let at = &record.at;
@@ -221,6 +244,7 @@ impl Backups {
             generation: record.generation,
             bytes: usage.ok().and_then(Result::ok).map(|usage| usage.used),
             is_live,
+            is_partial,
             is_ephemeral: notes::is_ephemeral(claim),
             ..Backup::default()
         };
@@ -272,8 +296,8 @@ impl Backups {
 fn outcome(volume: &PersistentVolume, latest: &PersistentVolume, saved: &Result<Saved>) -> Value {
     let mut changes = match saved {
         _ if Location::of(latest) != Location::of(volume) => return json!({}),
-        Ok(Saved { backup, unchanged }) => {
-            json!({LAST_BACKUP: notes::text(backup), UNCHANGED: unchanged.as_ref().map(notes::text), LAST_ERROR: null})
+        Ok(Saved { backup, unchanged, lack }) => {
+            json!({LAST_BACKUP: notes::text(backup), UNCHANGED: unchanged.as_ref().map(notes::text), LAST_ERROR: lack})
         }
         Err(error) => json!({LAST_ERROR: error.with_cause()}),
     };
@@ -291,7 +315,7 @@ mod tests {
 
     #[test]
     fn an_extreme_interval_is_bounded() {
-        let options = serde_saphyr::from_str("volumes-password-file: /p").unwrap();
+        let options = serde_saphyr::from_str("s3-bucket: b").unwrap();
         for (text, expect) in
             [("0", None), ("1ms", Some(MIN_INTERVAL)), ("9223372036854775807s", Some(MAX_INTERVAL))]
         {
@@ -319,6 +343,14 @@ mod tests {
             [check("good", 0, 161), check("good", 0, 99), check("good", 1, 110), check("bad", 0, 110)],
             [None; 4]
         );
+    }
+
+    #[test]
+    fn a_backup_without_subvolumes_is_kept_and_counts_as_failed() {
+        let backup = BackupRef::from(&Backup::default());
+        let saved = Ok(Saved { backup, unchanged: None, lack: Some("x".into()) });
+        let changes = outcome(&volume(json!({})), &volume(json!({})), &saved);
+        assert!(changes[LAST_BACKUP].is_string() && changes[LAST_ERROR] == "x", "{changes}");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use kube::{
     runtime::{WatchStreamExt, watcher},
 };
 use meta::rules::{
-    local_volume::{self, FILL},
+    local_volume::{self, BACKUPS, FILL},
     storage::{annotation, volume_name},
 };
 use serde_json::json;
@@ -56,6 +56,9 @@ struct Queues {
     snapshots: WorkQueue<snapshots::Job>,
     /// restic's jobs take turns, because it deletes nothing while a backup runs.
     backups: WorkQueue<backups::Job>,
+    /// The nodes whose annotation [`BACKUPS`] is not `planned`.
+    nodes: WorkQueue<String>,
+    planned: Option<&'static str>,
 }
 
 /// Waits until this master's store member is the leader, and manages the volumes until another one is, or the
@@ -84,12 +87,18 @@ async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
         changes: Arc::default(),
         snapshots: WorkQueue::new(BACKOFF),
         backups: WorkQueue::new(BACKUP_BACKOFF),
+        nodes: WorkQueue::new(BACKOFF),
+        planned: backups::planned_claims(&options),
     };
     let mut tasks = JoinSet::new();
     let context = Arc::new(watch_volumes(setup, client, &queues, &mut tasks));
     let backups = Arc::new(Backups::new(context.clone(), options.clone(), queues.backups.clone()));
     tasks.spawn(driver::run(context.clone(), queues.changes, queues.backups.clone(), keep));
     tasks.spawn(work(context.clone(), queues.backups, move |job| backups.clone().perform(job)));
+    let own = context.clone();
+    tasks.spawn(work(context.clone(), queues.nodes, move |node| {
+        backups::annotate_node(own.kube(), node, queues.planned)
+    }));
     for _ in 0..WORKERS {
         let own = context.clone();
         let perform = move |job| snapshots::perform(own.clone(), job, keep);
@@ -153,6 +162,9 @@ impl Queues {
     }
 
     fn on_node(&self, change: &Change<Node>) {
+        if annotation(&change.latest().metadata, BACKUPS) != self.planned {
+            self.nodes.add(change.latest().name_any());
+        }
         let state = |node| survey::readiness(node).map(|condition| &condition.status);
         if change
             .differs(|node| (&node.spec, state(node), node.status.as_ref().map(|status| &status.node_info)))

@@ -20,8 +20,6 @@ use volume_model::{BackupRef, Failure, Former, Phase, Record, Source, Standby, T
 
 use super::context::{is_conflict, update};
 
-/// Annotation of a claim: the interval of its backups; 0 turns them off.
-pub const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 /// Annotation of a claim: the time for which its node may be Unknown before the volume is restored on another one.
 pub const FAILOVER_AFTER: &str = "trireme.io/failover-after";
 /// Annotation of a claim or of its StorageClass: whether the volume has a standby.

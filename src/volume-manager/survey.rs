@@ -223,7 +223,7 @@ fn claim(
         return None;
     }
     let class = classes.iter().find(|class| class.name_any() == class_of_volume(volume));
-    let disk_with_images = Disk { size: None, space: Some(0) };
+    let disk_with_images = Disk { space: Some(0), ..Disk::default() };
     // A volume whose class was removed or replaced keeps its kind.
     let kind = match class.filter(|class| class.provisioner == LOCAL_PROVISIONER) {
         Some(class) => Kind::for_new(class, disk_with_images),

@@ -30,6 +30,8 @@ pub struct Backup {
     pub bytes: Option<u64>,
     /// Whether it is of a directory in use, and thus not of one moment.
     pub is_live: bool,
+    /// Whether it lacks the files in Btrfs subvolumes that a pod has made.
+    pub is_partial: bool,
     /// Whether its claim ends with its pod.
     pub is_ephemeral: bool,
     /// The result of its last check.

@@ -16,7 +16,7 @@ ANNOTATIONS = {
     "io/unchanged",
     "snapshot content": "io/restore-size io/storage-class io/max-size",
     "node": "io/behind-nat io/faults io/kubelet-server io/local-volume-space io/local-volumes-unsized "
-    "io/wireguard-endpoints io/wireguard-public-key io/answer io/reboot",
+    "io/local-volume-backups io/wireguard-endpoints io/wireguard-public-key io/answer io/reboot",
     "node lease": "io/self-fence-after-seconds",
     "election": "local/epoch local/quiet-holder",
     "cron job": "io/schedule-changed-at",

@@ -4,7 +4,7 @@
 
 export loop_devices=1
 observer=h1
-with_packages btrfs-progs postgresql-15 restic
+with_packages postgresql-15
 programs=/usr/lib/postgresql/15/bin
 options=("${bucket[@]}" --backup-volumes-password-file /root/password --backup-volumes-interval 0)
 

@@ -5,7 +5,7 @@
 # programs under test neither see nor disturb it. Unlike in a container, `on` reads all of its standard input.
 # shellcheck disable=SC2034,SC2154 # the variables are shared with library.sh
 
-machine_packages=(udev apparmor systemd-resolved e2fsprogs btrfs-progs)
+machine_packages=(udev apparmor systemd-resolved e2fsprogs)
 [ "$kernel" != stock ] || machine_packages+=(linux-image-amd64)
 root_on_disk=.
 slowness=${TRIREME_SLOWNESS:-10}

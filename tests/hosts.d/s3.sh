@@ -25,3 +25,5 @@ credentials() { # credentials HOST SECRET
     on "$1" install -D --mode 600 /dev/stdin /root/.aws/credentials \
         <<<$'[default]\naws_access_key_id = backup\naws_secret_access_key = '"$2"
 }
+
+password() { on "$1" install -D --mode 600 /dev/stdin /etc/trireme/backup.password <<<"${2:-correct horse}"; } # password HOST [TEXT]

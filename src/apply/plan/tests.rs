@@ -1,9 +1,13 @@
 //! Files and surveys, with their plans. The host `hN` has the address 10.0.0.N.
 
-use host_config::components::{self, Cluster, Master};
+use host_config::{
+    backup::PASSWORD_FILE,
+    components::{self, Cluster, Master},
+};
 
 use super::*;
 use crate::{
+    bucket::Files,
     package::Package,
     survey::{Facts, Lag, Status, Volume},
 };
@@ -190,5 +194,36 @@ fn mistakes_in_the_file() {
     ] {
         let why = file(roles, options).err().unwrap();
         assert!(why.contains(expect), "{why}");
+    }
+}
+
+#[test]
+fn the_password_is_saved_and_sent_before_an_upgrade_and_never_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let sources = [(PASSWORD_FILE, folder.path().join("c.password"))].into();
+    let check = |of_cluster: Option<&str>| {
+        let mut sent = Err(String::new());
+        let plan = outcome("master worker", "master worker", "", |survey| {
+            survey.hosts[0].facts.version = "1".into();
+            survey.hosts[0].facts.cluster_password = of_cluster.map(Into::into);
+            sent = Files::read(&sources, &survey.hosts).map_err(|error| error.to_string()).map(|files| {
+                survey.files = files;
+                survey.files.texts[PASSWORD_FILE].clone()
+            });
+        });
+        sent.map(|sent| (sent, plan))
+    };
+    let (made, plan) = check(None).unwrap();
+    assert!(made.len() > 40 && made != check(None).unwrap().0);
+    assert_eq!(
+        plan,
+        "save the bucket's password on this machine; copy the bucket's files to h1; restart h1 with 2; restart cluster DNS"
+    );
+    assert_eq!(check(Some("theirs")).unwrap(), ("theirs\n".into(), plan));
+    std::fs::write(&sources[PASSWORD_FILE], "\u{feff}ours\r\n").unwrap();
+    assert!(check(Some("theirs")).unwrap_err().contains("is not the password of the cluster's bucket"));
+    for of_cluster in [None, Some("ours")] {
+        let (sent, plan) = check(of_cluster).unwrap();
+        assert!(sent == "ours\n" && plan.starts_with("copy"), "{plan}");
     }
 }

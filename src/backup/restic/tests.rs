@@ -30,7 +30,7 @@ impl Site {
         let password = mock.dir.path().join("password");
         fs::write(&password, "correct horse").unwrap();
         fs::set_permissions(&password, fs::Permissions::from_mode(0o600)).unwrap();
-        mock.options.backup.volumes_password_file = Some(password);
+        mock.options.backup.password_file = Some(password);
         let mut site = Self { mock, saved: Vec::new(), progress: Progress::default(), now: Timestamp::now() };
         site.mock.runtime.block_on(site.open("master").unwrap().prepare()).unwrap();
         [1, 2].into_iter().for_each(|seed| site.save(seed));
@@ -195,10 +195,31 @@ fn tags_have_the_identity_that_release_0_2_did_not_record() {
     let former =
         Backup { id: "1".into(), history: "h".into(), claim: "shop/db.a".into(), ..Backup::default() };
     assert_eq!(read(&entry).unwrap(), former);
-    let current = Backup { volume: Some("v".into()), generation: 7, bytes: Some(9), is_live: true, ..former };
-    assert_eq!(tags(&current), ["volume=v", "generation=7", "bytes=9", "live=true"]);
+    let current = Backup {
+        volume: Some("v".into()),
+        generation: 7,
+        bytes: Some(9),
+        is_live: true,
+        is_partial: true,
+        ..former
+    };
+    assert_eq!(tags(&current), ["volume=v", "generation=7", "bytes=9", "live=true", "partial=true"]);
     entry["tags"] = json!(tags(&current));
     assert_eq!(read(&entry), Some(current));
     entry["paths"] = json!(["/etc"]);
     assert_eq!(read(&entry), None);
+}
+
+#[test]
+fn a_change_of_the_password_can_be_repeated_and_keeps_the_backups() {
+    let mut site = Site::new();
+    let former = site.open("master").unwrap();
+    for _ in 0..2 {
+        site.mock.runtime.block_on(former.change_password("another one")).unwrap();
+    }
+    let error = site.mock.runtime.block_on(former.list()).unwrap_err().with_cause();
+    assert!(error.contains("is not that of the volumes"), "{error}");
+    fs::write(site.mock.options.backup.password_file(), "another one").unwrap();
+    assert_eq!(site.check(), Ok(0));
+    assert_eq!(site.mock.runtime.block_on(site.open("master").unwrap().list()).unwrap().len(), 2);
 }

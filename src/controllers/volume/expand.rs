@@ -66,7 +66,8 @@ fn grow(stores: &Stores, claim: &PersistentVolumeClaim, volume: &PersistentVolum
     };
     let others = volumes.iter().map(AsRef::as_ref).filter(|other| name(other) != name(volume));
     let disk = node.map(|node| Disk::of(node)).unwrap_or_default();
-    if let Err(size) = disk.fit(Kind::of(folder), claim, local_volume::reserved(others, host)) {
+    let reserved = disk.reserved(others, host, |namespace, name| stores.pvcs.named(namespace, name));
+    if let Err(size) = disk.fit(Kind::of(folder), claim, reserved) {
         let wanted = requested(claim);
         return refuse(format!(
             "{wanted} requested, the disk of node {host} has {size}; request less, or enlarge the disk"

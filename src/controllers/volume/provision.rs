@@ -124,8 +124,8 @@ fn fit(
     node: &Node,
 ) -> Result<(), Quantity> {
     let (disk, volumes) = (Disk::of(node), stores.pvs.all());
-    let reserved =
-        local_volume::reserved(volumes.iter().map(Arc::as_ref), hostname(node).unwrap_or_default());
+    let find = |namespace: &str, name: &str| stores.pvcs.named(namespace, name);
+    let reserved = disk.reserved(volumes.iter().map(Arc::as_ref), hostname(node).unwrap_or_default(), find);
     disk.fit(Kind::for_new(class, disk), claim, reserved)
 }
 

@@ -2,7 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use backup::{cleanup, file, round::Round};
+use backup::{
+    cleanup, file,
+    round::Round,
+    shared::{self, Take},
+};
 use host_base::{DryRun, Error, Output, Result, Steps};
 use host_config::{components::Role, options::Options, setup::Setup};
 use tokio::runtime::Handle;
@@ -28,6 +32,9 @@ pub struct BackupFlags {
     /// Delete the history even if its cluster may still be running, or may be the original of this one.
     #[arg(long, requires = "delete_history")]
     pub force: bool,
+    /// First make the content of this master's password file the cluster's password.
+    #[arg(long, conflicts_with_all = ["file", "scheduled", "list", "delete_history"])]
+    pub change_password: bool,
     /// Output format of --list.
     #[arg(short, long, value_enum, default_value = "table", requires = "list")]
     pub output: Output,
@@ -54,23 +61,32 @@ pub(crate) fn backup(flags: &BackupFlags, steps: &Steps, handle: &Handle) -> Res
         (None, Some(id)) => cleanup::delete(&Round::read()?, id, flags.force, flags.plan, handle),
         (None, None) if flags.list => cleanup::list(&Round::read()?, flags.output),
         (None, None) => {
-            let round = Round::read()?;
-            flags.plan.perform(&round.describe(), || {
-                let saved = round.run(flags.scheduled, steps, handle)?;
-                if flags.scheduled {
-                    return Ok(saved);
-                }
-                host_base::print(&saved)?;
-                volumes(&setup, steps, handle)
-            })
+            flags.plan.perform(&Round::read()?.describe(), || round(flags, &setup, steps, handle))
         }
     }
+}
+
+fn round(flags: &BackupFlags, setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    if flags.change_password {
+        steps.step("change the password", |_| shared::change_password(&setup.host, handle))?;
+    }
+    // The backup is made all the same, with the bucket that the cluster has.
+    let synced = shared::sync(&setup.host, Take::Edited, handle);
+    let saved = Round::read()?.run(flags.scheduled, steps, handle)?;
+    if flags.scheduled {
+        return Ok(saved);
+    }
+    host_base::print(&saved)?;
+    host_base::print(&volumes(setup, steps, handle)?)?;
+    synced
+        .and(shared::check(&setup.host, &Options::own().backup, Take::Edited, handle))
+        .map(|()| String::new())
 }
 
 /// Adds the local volumes to a backup in the bucket.
 fn volumes(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     let options = Options::current().backup;
-    if options.s3_bucket.is_none() {
+    if options.bucket().is_none() {
         return Ok(format!("{NO_VOLUMES}\n"));
     }
     let client = handle.block_on(client::connect(&setup.host.paths.config.join("admin.conf"), "trireme"));

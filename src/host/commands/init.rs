@@ -5,6 +5,7 @@
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
+use backup::shared::{self, Take};
 use cluster::{
     addons::built_in,
     api::{self, JOURNAL_HINT, apply, connect_to, wait_until_ready},
@@ -74,7 +75,7 @@ pub(crate) fn create(
         Some(setup) => setup,
         None => {
             let request = Request::new(&flags.options)?;
-            let (setup, endpoint) = check_host(flags, &request, &job, steps)?;
+            let (setup, endpoint) = check_host(flags, &request, &job, steps, runtime)?;
             if flags.plan.dry_run {
                 return node::preview(
                     &setup,
@@ -89,6 +90,7 @@ pub(crate) fn create(
     let config = &setup.host.paths.config;
     let addons = built_in::manifests(&setup.cluster.settings, address::has_resolver());
     let joining = bootstrap_cluster(&setup, &api::endpoint(config)?, &addons, steps, runtime)?;
+    shared::sync(&setup.host, Take::Edited, runtime)?;
     if let Some(secret) = secret {
         let activate = async {
             token::activate(&api::connect_locally(&setup.host).await?, secret, FIRST_TOKEN_TTL).await
@@ -105,7 +107,13 @@ pub(crate) fn create(
 }
 
 /// Checks the host. Returns its setup and the URL of the endpoint.
-fn check_host(flags: &InitFlags, request: &Request, job: &Job, steps: &Steps) -> Result<(Setup, String)> {
+fn check_host(
+    flags: &InitFlags,
+    request: &Request,
+    job: &Job,
+    steps: &Steps,
+    runtime: &Handle,
+) -> Result<(Setup, String)> {
     preflight::check_unused()?;
     let options = &request.options;
     let toward = options.endpoint.as_deref().map(endpoint_url).transpose()?;
@@ -132,6 +140,7 @@ fn check_host(flags: &InitFlags, request: &Request, job: &Job, steps: &Steps) ->
             leftovers::check_keys_for_init(&pki)?;
         }
         request.check(&setup)?;
+        shared::check(&setup.host, &options.backup, Take::All, runtime)?;
         preflight::check_requirements(&setup)?;
         if options.address.is_none()
             && let Some(text) = address::alternatives_note(setup.host.address)

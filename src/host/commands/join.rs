@@ -7,6 +7,7 @@
 use std::{fs, net::Ipv4Addr};
 
 use admin::{Credential, Kubeconfig, Mode};
+use backup::shared::{self, Take};
 use cluster::{
     api,
     ca_transfer::{self, Key},
@@ -15,7 +16,7 @@ use cluster::{
     info::ClusterInfo,
     reachability, skew,
 };
-use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, os::address};
+use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, os::address};
 use host_config::{
     balancer,
     components::{Cluster, Role, unnamed_masters},
@@ -114,6 +115,10 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
             format!("\nNode {} has joined the cluster: kubectl get nodes shows it.\n", setup.host.name)
         }
     };
+    if role == Role::Master {
+        warn(shared::sync(&setup.host, Take::Edited, handle));
+        warn(shared::check(&setup.host, &Options::own().backup, Take::Edited, handle));
+    }
     let notes = node::await_node(&setup, steps, handle)?;
     token::erase(&setup.host)?;
     unfinished::finish()?;

@@ -20,7 +20,10 @@ mod volumes;
 
 use std::time::Duration;
 
-use backup::lineage::Replaced;
+use backup::{
+    lineage::Replaced,
+    shared::{self, Take},
+};
 use cluster::{
     addons::built_in,
     api::{JOURNAL_HINT, apply, connect_to, wait_until_ready},
@@ -30,6 +33,7 @@ use cluster::{
 use host_base::{Consent, Error, Result, StepProgress, Steps, conclude, consent, steps};
 use host_config::{
     components::{API_PORT, url},
+    options::Options,
     setup::Setup,
     unfinished::{self, Job},
 };
@@ -140,6 +144,14 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
     let client = steps.step("the restored API", |progress| {
         handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
         replaced.record(&setup.host, handle)?;
+        // A master's file may be older than its copy of the cluster's bucket.
+        let take = if journal.was_master { Take::Edited } else { Take::All };
+        let shared = shared::sync(&setup.host, take, handle);
+        if let Err(error) =
+            shared.and(shared::check(&setup.host, &Options::own().backup, Take::Edited, handle))
+        {
+            progress.note(&format!("warning: {}", error.with_cause()));
+        }
         handle.block_on(connect_to(&admin, &here))
     })?;
     let (deleted, is_reachable) = steps.step("cluster-info and former masters", |progress| {

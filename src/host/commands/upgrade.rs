@@ -10,14 +10,16 @@ use std::{
     time::Duration,
 };
 
+use backup::shared::{self, Take};
 use cluster::{
     addons::built_in,
     api::{apply, connect, connect_locally, create_missing},
     skew,
 };
-use host_base::{DryRun, Error, Result, Steps};
+use host_base::{DryRun, Error, Result, Steps, error::warn};
 use host_config::{
-    components::Role, journal::Entry, runtime::Runtime, settings::Settings, setup::Setup, units::Unit,
+    components::Role, journal::Entry, options::Options, runtime::Runtime, settings::Settings, setup::Setup,
+    units::Unit,
 };
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Namespace};
 use kube::{
@@ -77,6 +79,9 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     let fits = |version: &str| skew::check(setup.host.role, version, &masters);
     let Some(file) = &flags.package else {
         fits(KUBERNETES)?;
+        if setup.host.role == Role::Master {
+            shared::check(&setup.host, &Options::own().backup, Take::Edited, handle)?;
+        }
         if flags.plan.dry_run {
             return converge::preview(&setup, Goal::Running(Unit::of(&setup.host))).map(DryRun::report);
         }
@@ -272,6 +277,10 @@ async fn restart_dns(kubeconfig: &Path) -> Result<()> {
 fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     restart::all(setup, steps, handle)?;
     token::erase(&setup.host)?;
+    if setup.host.role == Role::Master {
+        // The next master's upgrade looks for the password in the store.
+        warn(shared::sync(&setup.host, Take::Edited, handle));
+    }
     if setup.host.is_server() {
         let client = handle.block_on(connect_locally(&setup.host))?;
         steps.step("RBAC rules for hosts", |_| handle.block_on(apply(&client, built_in::RBAC)))?;

@@ -276,10 +276,10 @@ fn backups(context: &Context) -> Result<Outcome> {
     let interval = options.policy(&context.setup.cluster.settings).interval;
     samples.extend(interval.map(|interval| Metric::BackupInterval.of(&host, interval.as_secs())));
     let mut summary = backups.summary;
-    if options.s3_bucket.is_none() {
+    if options.bucket().is_none() {
         let disks = if context.setup.cluster.masters.len() < 2 { "its disk" } else { "all masters' disks" };
         summary += &format!(
-            "This master has no bucket (backup.s3-bucket): losing {disks} costs the cluster, and losing a node's disk its \
+            "The cluster has no bucket (backup.s3-bucket): losing {disks} costs the cluster, and losing a node's disk its \
              local volumes without a standby.\n"
         );
     }

@@ -9,7 +9,7 @@ use std::{
 
 use cluster::{
     conflicts::is_ready,
-    volumes::{Directory, directory, omitted, usage},
+    volumes::{Directory, directory, usage},
 };
 use futures::{StreamExt, stream};
 use host_base::{Error, Result, printable};
@@ -72,8 +72,6 @@ impl Volume<'_> {
 enum State {
     Present,
     Full,
-    /// The volume's backups lack these files.
-    PartlyBackedUp(String),
     Kept,
     Missing,
     NotMounted,
@@ -96,7 +94,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         None => Some(Ok(State::WithoutNode)),
         // A Node that is not Ready has its own problem.
         Some(node) if !is_ready(node) => None,
-        Some(_) => Some(ask(QUERY_TIMEOUT.min(context.time_left()), state(&client, volume, &options)).await),
+        Some(_) => Some(ask(QUERY_TIMEOUT.min(context.time_left()), state(&client, volume)).await),
     };
     let bound = volumes.iter().filter_map(|object| {
         let claim = claims.get(&object.spec.as_ref()?.claim_ref.as_ref()?.uid)?;
@@ -187,17 +185,11 @@ fn unfinished(volume: &Volume<'_>) -> Option<Problem> {
 fn examine_backups(volumes: &[Volume<'_>], options: &BackupOptions, now: Timestamp) -> Outcome {
     let mut outcome: Outcome =
         volumes.iter().filter_map(|volume| backup_problem(volume, options, now)).collect();
-    let names = |is_wanted: &dyn Fn(&PersistentVolumeClaim) -> bool| {
-        let names =
-            Vec::from_iter(volumes.iter().filter(|volume| is_wanted(volume.claim)).map(Volume::claim_name));
-        (!names.is_empty()).then(|| some_of(&names))
-    };
-    let lacks_password = options.s3_bucket.is_some() && options.volumes_password_file.is_none();
-    if let Some(claims) = names(&|claim| lacks_password && backups::is_wanted(options, claim)) {
-        let what = format!("the bucket lacks the data of these claims: {claims}");
-        outcome.problems.push(problem("cluster", what, None, backups::SET_UP));
-    } else if let Some(claims) = names(&|claim| matches!(backups::interval(options, claim), Ok(None))) {
-        outcome.summary = format!("These claims have no scheduled backups: {claims}.\n");
+    let without =
+        volumes.iter().filter(|volume| matches!(backups::interval(options, volume.claim), Ok(None)));
+    let names = Vec::from_iter(without.map(Volume::claim_name));
+    if !names.is_empty() {
+        outcome.summary = format!("These claims have no scheduled backups: {}.\n", some_of(&names));
         outcome.is_unprotected = true;
     }
     outcome
@@ -231,15 +223,11 @@ fn backup_problem(volume: &Volume<'_>, options: &BackupOptions, now: Timestamp) 
     }
 }
 
-async fn state(client: &Client, volume: &Volume<'_>, options: &BackupOptions) -> Result<State> {
+async fn state(client: &Client, volume: &Volume<'_>) -> Result<State> {
     let at = &volume.at;
-    let is_backed_up = matches!(backups::interval(options, volume.claim), Ok(Some(_)));
     let is_full = async || usage(client, at).await.is_ok_and(|usage| usage.free < MIN_FREE_BYTES);
     Ok(match directory(client, at).await? {
         Directory::Present if Kind::of(&at.folder) == Kind::Image && is_full().await => State::Full,
-        Directory::Present if is_backed_up => {
-            omitted(client, at).await.map_or(State::Present, State::PartlyBackedUp)
-        }
         Directory::Present => State::Present,
         Directory::Kept => State::Kept,
         Directory::Missing => State::Missing,
@@ -258,10 +246,6 @@ fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -
             Ok(State::Full) => (
                 "is full".into(),
                 "raise the claim's spec.resources.requests.storage, or delete files".into(),
-            ),
-            Ok(State::PartlyBackedUp(files)) => (
-                format!("is backed up without {files}"),
-                "replace the subvolumes with plain directories, or turn the claim's backups off".into(),
             ),
             Ok(State::Kept) => (
                 "was deleted, and its node keeps the data only for a while".into(),
@@ -299,41 +283,11 @@ fn evaluate<'a>(states: impl Iterator<Item = (&'a Volume<'a>, Answer<State>)>) -
 
 #[cfg(test)]
 mod tests {
-    use axum::{Router, extract::Path, http::StatusCode, routing::get};
+    use meta::rules::local_volume::BACKUP_INTERVAL;
     use serde_json::{Value, from_value, json};
-    use volume_manager::notes::{BACKUP_INTERVAL, LAST_BACKUP};
+    use volume_manager::notes::LAST_BACKUP;
 
     use super::*;
-
-    #[tokio::test]
-    async fn subvolumes_that_backups_lack_are_named() {
-        let routes: Router = Router::new()
-            .route("/api/v1/nodes/{node}/proxy/local-volumes/{name}", get(async || ""))
-            .route("/api/v1/nodes/{node}/proxy/local-volumes/{name}/subvolumes", get(subvolumes));
-        let client = Client::new(routes, "default");
-        let object = volume_manager::example::volume(json!({}));
-        let claim = PersistentVolumeClaim::default();
-        let on = "volumes-password-file: /p";
-        for (host, options, count) in
-            [("nested", on, 1), ("nested", "{}", 0), ("plain", on, 0), ("earlier", on, 0)]
-        {
-            let at = Location { host: host.into(), folder: "v.image".into() };
-            let volume = Volume { object: &object, claim: &claim, at };
-            let options: BackupOptions = serde_saphyr::from_str(options).unwrap();
-            let found = state(&client, &volume, &options).await.unwrap();
-            let problems = evaluate(std::iter::once((&volume, Ok(found)))).problems;
-            assert_eq!(problems.len(), count, "{host}: {problems:?}");
-            assert!(problems.iter().all(|problem| problem.what.contains("docker/layer")), "{problems:?}");
-        }
-    }
-
-    async fn subvolumes(Path((node, _)): Path<(String, String)>) -> (StatusCode, &'static str) {
-        match node.as_str() {
-            "nested" => (StatusCode::OK, r#"["docker/layer"]"#),
-            "plain" => (StatusCode::OK, "[]"),
-            _ => (StatusCode::NOT_FOUND, ""),
-        }
-    }
 
     #[test]
     fn a_missing_or_old_backup_is_named() {
@@ -350,7 +304,7 @@ mod tests {
                 found.problems.iter().map(|problem| &*problem.what).collect::<String>() + &found.summary;
             assert!(said.contains(expect) && said.is_empty() == expect.is_empty(), "{said}");
         };
-        let (on, none) = ("volumes-password-file: /p", || json!({}));
+        let (on, none) = ("s3-bucket: b", || json!({}));
         let last = |minute| json!({LAST_BACKUP: notes::text(&json!({"time": at(minute), "id": "a"}))});
         check(on, none(), last(140), "");
         check(on, none(), last(130), "of the claim shop/db was last backed up 70 min ago");
@@ -360,8 +314,7 @@ mod tests {
         check(on, json!({BACKUP_INTERVAL: "daily"}), none(), "has a wrong setting");
         check(on, json!({BACKUP_INTERVAL: "0"}), none(), "no scheduled backups: shop/db");
         check("{}", none(), none(), "no scheduled backups: shop/db");
-        check("s3-bucket: b", none(), none(), "the bucket lacks the data of these claims: shop/db");
-        check("s3-bucket: b", json!({BACKUP_INTERVAL: "0"}), none(), "no scheduled backups: shop/db");
+        check("s3-bucket: none", none(), none(), "no scheduled backups: shop/db");
         check("{s3-bucket: b, volumes-interval: 0}", none(), none(), "no scheduled backups: shop/db");
         check("{}", json!({FAILOVER_AFTER: "5m"}), none(), "asks for failover");
     }

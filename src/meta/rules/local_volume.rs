@@ -3,7 +3,7 @@
 //! Each volume has a folder on its node. The ending of the folder's name tells its [`Kind`], because a pod could forge
 //! anything inside a folder.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
@@ -11,8 +11,8 @@ use k8s_openapi::api::{
 };
 
 use super::storage::{
-    HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY, annotation, capacity, has_foreign_kubelet,
-    requested,
+    HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY, annotation, capacity, claim_of,
+    has_claim_ref_to, has_foreign_kubelet, requested,
 };
 use crate::{name::dns1123_subdomain, quantity::Quantity};
 
@@ -20,6 +20,15 @@ use crate::{name::dns1123_subdomain, quantity::Quantity};
 pub const SPACE: &str = "trireme.io/local-volume-space";
 /// Annotation of a node: the reason why it cannot hold images.
 pub const UNSIZED: &str = "trireme.io/local-volumes-unsized";
+/// Annotation of a node: the claims that get backups, and whose images are therefore planned with headroom. It is
+/// [`ALL_CLAIMS`] or [`ANNOTATED_CLAIMS`], and missing in a cluster without a bucket.
+pub const BACKUPS: &str = "trireme.io/local-volume-backups";
+/// The value of [`BACKUPS`] for the claims that have not opted out.
+pub const ALL_CLAIMS: &str = "all";
+/// The value of [`BACKUPS`] for the claims that have asked for backups.
+pub const ANNOTATED_CLAIMS: &str = "annotated";
+/// Annotation of a claim: the time between its backups. Zero turns them off.
+pub const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 /// Annotation of a volume: the UID of its first claim. The kubelet creates the folder only for that claim.
 pub const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
 /// Annotation of a volume: no pod may mount it, because a master has yet to fill its folder or to finish a switch.
@@ -197,18 +206,6 @@ pub fn image_bytes(capacity: Quantity) -> u64 {
     wanted.max(MIN_IMAGE_BYTES).next_multiple_of(1 << 20)
 }
 
-/// The size of the images of those `volumes` that are on a host.
-pub fn reserved<'a>(volumes: impl IntoIterator<Item = &'a PersistentVolume>, host: &str) -> u64 {
-    let is_here = |volume: &&PersistentVolume| {
-        hosts(volume) == [host] && folder(volume).map(Kind::of) == Some(Kind::Image)
-    };
-    volumes
-        .into_iter()
-        .filter(is_here)
-        .map(|volume| image_bytes(capacity(volume)))
-        .fold(0, u64::saturating_add)
-}
-
 /// The disk of a node's local volumes, as the node reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
@@ -216,6 +213,8 @@ pub struct Disk {
     pub size: Option<Quantity>,
     /// The value of [`SPACE`]; `None` if the node cannot hold images.
     pub space: Option<u64>,
+    /// Whether a claim without [`BACKUP_INTERVAL`] gets backups; `None` if no claim does.
+    pub backups: Option<bool>,
 }
 
 impl Disk {
@@ -223,7 +222,7 @@ impl Disk {
     #[must_use]
     pub fn of(node: &Node) -> Self {
         if has_foreign_kubelet(node) {
-            return Self { size: Some(Quantity::default()), space: None };
+            return Self { size: Some(Quantity::default()), ..Self::default() };
         }
         let status = node.status.as_ref();
         let size =
@@ -236,6 +235,7 @@ impl Disk {
         Self {
             size: size.filter(|size: &Quantity| !size.is_zero()),
             space: space.map(|space: Quantity| space.value().unsigned_abs()),
+            backups: annotation(&node.metadata, BACKUPS).map(|claims| claims == ALL_CLAIMS),
         }
     }
 
@@ -245,10 +245,44 @@ impl Disk {
         if self.space.is_some() { Kind::Image } else { Kind::Directory }
     }
 
+    /// The number of times that a claim's image is planned. A backup needs headroom of up to the image's size.
+    fn copies(self, claim: &PersistentVolumeClaim) -> u64 {
+        let is_positive = |interval: &str| interval.contains(|one| matches!(one, '1'..='9'));
+        let is_asked_for = annotation(&claim.metadata, BACKUP_INTERVAL).map(is_positive);
+        1 + u64::from(self.backups.is_some_and(|by_default| is_asked_for.unwrap_or(by_default)))
+    }
+
+    /// The space that is planned for the image of a claim without a volume.
+    #[must_use]
+    pub fn planned(self, claim: &PersistentVolumeClaim) -> u64 {
+        image_bytes(requested(claim)).saturating_mul(self.copies(claim))
+    }
+
+    /// The space that is planned for the images of those `volumes` that are on this disk's host. `find` returns the claim
+    /// with a namespace and a name.
+    pub fn reserved<'a>(
+        self,
+        volumes: impl IntoIterator<Item = &'a PersistentVolume>,
+        host: &str,
+        find: impl Fn(&str, &str) -> Option<Arc<PersistentVolumeClaim>>,
+    ) -> u64 {
+        let is_here = |volume: &&PersistentVolume| {
+            hosts(volume) == [host] && folder(volume).map(Kind::of) == Some(Kind::Image)
+        };
+        let copies = |volume: &PersistentVolume| {
+            let named = claim_of(volume)?;
+            let claim = find(named.namespace.as_deref()?, named.name.as_deref()?)?;
+            has_claim_ref_to(volume, &claim).then(|| self.copies(&claim))
+        };
+        let planned = |volume| image_bytes(capacity(volume)).saturating_mul(copies(volume).unwrap_or(1));
+        volumes.into_iter().filter(is_here).map(planned).fold(0, u64::saturating_add)
+    }
+
     /// Checks that a volume for `claim` fits beside the images that take `reserved` bytes. A directory reserves
     /// nothing, and only has to be smaller than the disk. The error is the space that the disk has for it.
     pub fn fit(self, kind: Kind, claim: &PersistentVolumeClaim, reserved: u64) -> Result<(), Quantity> {
-        let (wanted, left) = (requested(claim), self.space.map(|space| space.saturating_sub(reserved)));
+        let wanted = requested(claim);
+        let left = self.space.map(|space| space.saturating_sub(reserved) / self.copies(claim));
         match (kind, left, self.size) {
             (Kind::Image, Some(left), _) if image_bytes(wanted) > left => {
                 let usable = left.saturating_sub(OVERHEAD_BYTES) * u64::from(left >= MIN_IMAGE_BYTES);
@@ -292,12 +326,13 @@ mod tests {
         let on = |folder, hosts: &[&str]| volume(LOCAL_PROVISIONER, &path(folder), hosts);
         let all =
             [on("a.image", &["w1"]), on("b", &["w1"]), on("c.image", &["w2"]), on("d.image", &["w1", "w2"])];
-        assert_eq!(reserved(&all, "w1"), 1056 << 20);
+        let reserved = Disk::default().reserved(&all, "w1", |_, _| None);
+        assert_eq!(reserved, 1056 << 20);
         let check = |kind, wanted: &str, space: u64| {
             let claim =
                 from_value(json!({"spec": {"resources": {"requests": {"storage": wanted}}}})).unwrap();
-            let disk = Disk { size: "10Gi".parse().ok(), space: Some(space << 20) };
-            disk.fit(kind, &claim, reserved(&all, "w1")).map_err(|left| left.to_string())
+            let disk = Disk { size: "10Gi".parse().ok(), space: Some(space << 20), backups: None };
+            disk.fit(kind, &claim, reserved).map_err(|left| left.to_string())
         };
         assert_eq!(check(Kind::Image, "1Gi", 2112), Ok(()));
         assert_eq!(check(Kind::Image, "1Gi", 2111), Err("1023Mi".into()));
@@ -305,6 +340,33 @@ mod tests {
         assert_eq!(check(Kind::Image, "7Ei", 1000), Err("0".into()));
         assert_eq!(check(Kind::Directory, "10Gi", 0), Ok(()));
         assert_eq!(check(Kind::Directory, "11Gi", 0), Err("10Gi".into()));
+    }
+
+    #[test]
+    fn a_claim_with_backups_is_planned_with_headroom() {
+        let mut bound = volume(LOCAL_PROVISIONER, &path("a.image"), &["w1"]);
+        bound.spec.as_mut().unwrap().claim_ref = from_value(json!({"namespace": "n", "name": "a"})).unwrap();
+        // The space for a second claim like the first, in MiB.
+        let left = |backups: Option<&str>, interval: Option<&str>| {
+            let annotated =
+                |key: &str, value: Option<&str>| value.map_or(json!({}), |value| json!({key: value}));
+            let mut annotations = annotated(BACKUPS, backups);
+            annotations[SPACE] = "4Gi".into();
+            let disk = Disk::of(&from_value(json!({"metadata": {"annotations": annotations}})).unwrap());
+            let metadata =
+                json!({"namespace": "n", "name": "a", "annotations": annotated(BACKUP_INTERVAL, interval)});
+            let claim =
+                json!({"metadata": metadata, "spec": {"resources": {"requests": {"storage": "1Ti"}}}});
+            let claim: Arc<PersistentVolumeClaim> = Arc::new(from_value(claim).unwrap());
+            let reserved = disk.reserved([&bound], "w1", |_, _| Some(claim.clone()));
+            disk.fit(Kind::Image, &claim, reserved).unwrap_err().value() >> 20
+        };
+        let [all, annotated] = [ALL_CLAIMS, ANNOTATED_CLAIMS].map(Some);
+        assert_eq!([left(all, None), left(all, Some("10m")), left(annotated, Some("1h"))], [960; 3]);
+        assert_eq!(
+            [left(None, Some("1h")), left(all, Some("0")), left(all, Some("0s")), left(annotated, None)],
+            [3008; 4]
+        );
     }
 
     #[test]

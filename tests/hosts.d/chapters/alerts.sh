@@ -26,13 +26,13 @@ is_quiet() { # all masters have reported, and the rules have been evaluated sinc
         prints_no . query '{__name__=~"ALERTS|trireme_doctor_problem_info"}'
 }
 
-faults() { # the folder of h2's backups is read-only, the volumes' password is wrong, and a certificate ends tomorrow
+faults() { # the folder of h2's backups is read-only, restic fails, and a certificate ends tomorrow
     on h2 find /var/backups/trireme -ignore_readdir_race -type d -exec chattr -f +i {} \; &&
-        each lose_password h1 h2 h3 && k annotate --overwrite pvc db trireme.io/backup-interval=5s &&
+        each break_restic h1 h2 h3 && k annotate --overwrite pvc db trireme.io/backup-interval=5s &&
         on h1 openssl req -x509 -nodes -days 1 -subj /CN=old -keyout /dev/null -out /etc/kubernetes/pki/old.crt && lose_power h3
 }
 
-lose_password() { on "$1" tee /root/password <<<wrong; }
+break_restic() { on "$1" ln -sf false /usr/bin/restic; }
 fires() { until_true 150 prints "${2:-.}" query "ALERTS{alertname='Trireme$1', alertstate='firing'}"; } # fires ALERT [PATTERN]
 
 large_write() { # through h1, whose member does not lag

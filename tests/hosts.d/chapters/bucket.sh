@@ -1,5 +1,5 @@
 # Backups go to an S3 bucket, encrypted, beside those of copies; a fresh host restores from it. Needs SeaweedFS's weed in the PATH.
-# With TRIREME_PREVIOUS, a cluster of the last release is upgraded too.
+# The bucket outlives the master that has named it. With TRIREME_PREVIOUS, a cluster of the last release is upgraded too.
 
 . tests/hosts.d/s3.sh
 
@@ -23,16 +23,18 @@ large() { # makes the store larger than one part of an upload
 
 all_encrypted() { on h1 trireme backup | grep 's3://.*age$' && until_true 20 prints_only '\.age$|/masters/' objects /; }
 
+suffixes() { objects '\.age$' | grep -o '\.[^.]*\.age$' | sort -u | wc -l; }
+
 original_is_kept() {
     local before
     before=$(objects "/$original/") && on h2 trireme backup && on h2 trireme backup && gives "$before" objects "/$original/" &&
         differs_from "$original" own h2 && refused "add --force" on h2 trireme backup --delete-history "$original"
 }
 
-with_packages age
 hosts h1 h2
 step "an S3 server" s3
-step "h1: trireme init" eval 'credentials h1 $secret && join_node h1 trireme init --endpoint $endpoint --backup-keep 2 "${bucket[@]}"'
+step "a bucket without a password is refused" eval 'credentials h1 $secret && refused "needs a password" on h1 trireme init "${bucket[@]}"'
+step "h1: trireme init" eval 'password h1 && join_node h1 trireme init --endpoint $endpoint --backup-keep 2 "${bucket[@]}"'
 step "doctor names a bucket that is missing" until_true 30 eval 'doctor | grep "uploads to the bucket fail.*NoSuchBucket"'
 step "uploads begin once it exists" eval 'shell "s3.bucket.create -name backups" &&
     until_true 30 eval "doctor | grep \"brought up to date\""'
@@ -41,7 +43,7 @@ step "wrong credentials are named" eval 'credentials h1 wrong && refused "check 
 step "so is a full bucket" eval 'shell "fs.configure -locationPrefix /buckets/backups/ -readOnly -apply" &&
     until_true 30 refused "cannot upload" on h1 trireme backup && doctor | grep "uploads to the bucket fail" &&
     shell "fs.configure -locationPrefix /buckets/backups/ -delete -apply"'
-step "the credentials are in no log" prints_no "${secret//+/[+]}|X-Amz" on h1 journalctl
+step "the credentials and the password are in no log" prints_no "${secret//+/[+]}|X-Amz|correct horse" on h1 journalctl
 
 head -c 400000 /dev/urandom | on h1 kubectl create secret generic one --from-file=key=/dev/stdin >/dev/null
 first=$(date -u +%FT%T.%3NZ)
@@ -50,6 +52,9 @@ step "uploads go on" until_true 30 eval 'sleep 2 && on h1 trireme backup'
 step "a large backup is uploaded in parts" eval 'large && on h1 trireme backup | tee $work/saved &&
     request "$(grep -oP "(?<=s3://).*" $work/saved)" --head | grep -i "etag.*-[0-9]"'
 original=$(own h1)
+step "nothing is plain" all_encrypted
+step "another password file changes nothing, and is named" eval 'password h1 other && refused "is not the cluster" on h1 trireme backup &&
+    doctor | grep "is not the cluster" && password h1'
 
 on h1 age-keygen 2>/dev/null >"$shared/identity"
 on h1 age-keygen 2>/dev/null >"$shared/other"
@@ -58,15 +63,17 @@ step "a wrong recipient stops the uploads" eval 'option h1 "s3-age-recipients: $
     refused "age rejects" on h1 trireme backup'
 step "so does a missing program" eval 'option h1 "s3-age-recipients: $recipient" && on h1 mv /usr/bin/age /root &&
     refused "apt-get install age" on h1 trireme backup && on h1 mv /root/age /usr/bin'
-step "encrypted objects replace the plain ones" all_encrypted
+step "objects for both keys replace the others" eval 'all_encrypted && until_true 20 gives 1 suffixes'
+step "h2: the password alone opens them" eval 'credentials h2 $secret && password h2 &&
+    on h2 trireme restore --check --to-time latest "${bucket[@]}" && on h2 rm /etc/trireme/backup.password'
 
 drill=("${bucket[@]}" --identity /shared/identity)
-step "h2: a restore needs the right identity" eval 'credentials h2 $secret && isolated on &&
+step "h2: a restore needs the password or the right identity" eval 'isolated on &&
     refused "is encrypted" on h2 trireme restore --to-time latest "${bucket[@]}" &&
-    refused "another key" on h2 trireme restore --to-time latest "${bucket[@]}" --identity /shared/other'
+    refused "another password or key" on h2 trireme restore --to-time latest "${bucket[@]}" --identity /shared/other'
 step "h2: a drill in another network, with the same bucket" on h2 trireme restore --to-time latest "${drill[@]}" --backup-keep 1
-step "it uploads nothing plain" refused "would upload plain ones" on h2 trireme backup
-step "the original takes a last write" eval 'option h2 "s3-age-recipients: $recipient" && on h2 trireme backup &&
+step "it has the cluster's password" gives "correct horse" on h2 cat /var/lib/trireme/bucket/password-file
+step "the original takes a last write" eval 'on h2 trireme backup &&
     on h1 kubectl create secret generic last && on h1 trireme backup && until_true 20 eval "[ \$(objects $original/backups | wc -l) = 2 ]"'
 step "h1 is lost with its disk" lose_power h1
 step "the copy leaves the original's objects alone" original_is_kept
@@ -95,12 +102,27 @@ step "a restart keeps the history" eval 'on h2 trireme backup && last=$(own h2) 
 step "a snapshot of the disk begins another" eval 'stopped sh -c "rm -r $disk && tar xPf /root/snapshot" && begins'
 step "so does another machine" eval 'on h2 ip link set eth0 address 02:00:00:00:00:42 && begins'
 
+hosts h4
+uploads() { on "$1" trireme backup | grep "s3://backups/$2/.*-$1.tar.*age$"; } # uploads HOST PREFIX
+edit() { set_key h4 backup "{$1}" && on h4 trireme config apply; }             # edit KEYS
+follows() { until_true 30 prints "$1" on h2 cat /var/lib/trireme/bucket/options.json; }
+step "h4 joins without any file, and has the bucket" eval 'join_node h4 $(on h2 trireme token create --master) && uploads h4 site-1'
+step "its edit reaches h2, whose file reverts nothing" eval 'edit "volumes-retention: 9w, s3-interval: 3s" && follows 9w &&
+    on h2 trireme config apply && uploads h2 site-1 && follows 3s && diagnosis h2 | grep "other values than this master for: s3-interval"'
+step "the store has no plain password" greps_none h2 -rlsF -e "correct horse" -e "$secret" /var/lib/trireme/store /var/backups/trireme
+step "h2 leaves, and the uploads go on" eval 'on h2 trireme leave --yes && uploads h4 site-1 && on h4 trireme restore --check --to-time latest --history "$(own h4)"'
+step "the password is changed" eval 'password h4 "battery staple" && on h4 trireme backup --change-password && password h2 &&
+    refused "another password" on h2 trireme restore --check --to-time latest --history "$(own h4)" "${bucket[@]}" &&
+    password h2 "battery staple" && on h2 trireme restore --check --to-time latest --history "$(own h4)" "${bucket[@]}"'
+step "the bucket is turned off" eval 'edit "s3-bucket: none" && prints_no s3:// on h4 trireme backup && absent h4 /var/lib/trireme/bucket/password-file'
+step "h4 is lost" lose_power h4
+
 [ -n "${TRIREME_PREVIOUS:-}" ] || exit 0
 cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
 deb=/shared/previous.deb hosts h3
 earlier=(--backup-s3-bucket backups/site-2 "${bucket[@]:2:6}" --backup-keep 2)
 replaced() { # the bucket has two backups of each master, and none of the last release
-    objects 'site-2/.*tar$' | tee "$work/present" && ! grep -Ff "$work/earlier" "$work/present" &&
+    objects 'site-2/.*tar' | tee "$work/present" && ! grep -Ff "$work/earlier" "$work/present" &&
         [ "$(grep -o 'h[23].tar' "$work/present" | sort | xargs)" = "h2.tar h2.tar h3.tar h3.tar" ]
 }
 earlier_expire() {
@@ -109,10 +131,18 @@ earlier_expire() {
     until_true 20 replaced
 }
 one_history() { gives "$(own h2)" own h3 && [ "$(on h3 trireme backup --list | tee /dev/stderr | wc -l)" = 2 ]; }
+asks_for_password() {
+    local before
+    before=$(state_of h3 && on h3 trireme --version) && refused "/dev/stdin /etc/trireme/backup.password" on h3 trireme upgrade /shared/trireme.deb &&
+        gives "$before" eval 'state_of h3 && on h3 trireme --version'
+}
 step "h3: the last release uploads" eval 'credentials h3 $secret && join_node h3 trireme init "${earlier[@]}" &&
     on h3 trireme backup && sleep 1 && on h3 trireme backup && objects "site-2/.*tar$" >$work/earlier'
-step "h3: trireme upgrade" eval 'on h3 dpkg --install /shared/trireme.deb && on h3 trireme upgrade --here'
-step "h2 joins it as a master" eval 'on h2 trireme reset --force && on h2 rm -f /etc/trireme/config.yaml &&
-    join_node h2 $(on h3 trireme token create --master) "${earlier[@]}"'
+step "h2: its plain bucket needs no password" eval 'on h2 rm -f /etc/trireme/{config.yaml,backup.password} &&
+    on h2 trireme restore --check --to-time latest --other-cluster --cluster "$(on h3 ls /var/backups/trireme)" "${earlier[@]}"'
+step "h3: trireme upgrade asks for one, and changes nothing" asks_for_password
+step "h3: trireme upgrade" eval 'password h3 && on h3 trireme upgrade /shared/trireme.deb'
+step "encrypted objects replace the plain ones" until_true 60 prints_only '\.age$|/masters/' objects site-2/
+step "h2 joins it as a master" eval 'join_node h2 $(on h3 trireme token create --master) --backup-keep 2'
 step "the earlier backups expire, and each master keeps its own" earlier_expire
 step "both have the same history, and there is no other" one_history

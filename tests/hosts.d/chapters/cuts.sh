@@ -219,7 +219,6 @@ join_worker() {
 
 nothing_is_left() { k delete pods --all --wait=false && until_true 90 holds_only; }
 
-with_packages btrfs-progs
 hosts h1 h3
 step "a registry" servers
 step "the first layer" base_layer

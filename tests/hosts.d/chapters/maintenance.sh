@@ -162,7 +162,7 @@ trim() {
         on h2 dd "if=$folder/file" iflag=nocache count=0 && k exec files -- sh -ec 'cd /data; md5sum -c sum; cp file copy; sync copy'
 }
 
-with_packages btrfs-progs network-manager wireguard-go wireguard-tools
+with_packages network-manager wireguard-go wireguard-tools
 idle_manager
 hosts h1 h2
 step "a DHCP server" serve_leases

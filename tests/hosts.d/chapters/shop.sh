@@ -56,7 +56,12 @@ all_whole() { # each backup is a whole archive of the database
     for id in $ids; do restic dump --no-lock "$id" /default_db.tar | tar --list | grep -x ./db/postmaster.pid || return 1; done
 }
 
-passwords() { for host in h1 h2 h3; do on $host tee /root/password <<<"$1" && on $host sync /root/password || return 1; done; }
+put_password() { on "$1" tee /root/password <<<"$2" && on "$1" sync /root/password; } # put_password HOST TEXT
+
+new_password() { # new_password TEXT
+    put_password h1 "$1" && until_true 40 doctor_says "is not the cluster's" && on h1 trireme backup --change-password &&
+        put_password h2 "$1" && put_password h3 "$1" && next_backup
+}
 
 delete_full() {
     local gone host
@@ -74,7 +79,7 @@ hosts h1 h2 h3
 step "an S3 server" eval 'start_bucket && each prepare_host h1 h2 h3'
 step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint "${options[@]}"
 master=$(on h1 trireme token create --master)
-step "h2, h3: trireme join --master" eval 'join_node h2 $master "${options[@]}" && join_node h3 $master "${options[@]}"'
+step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master "${options[@]}"'
 step "PostgreSQL on a claim" eval 'claim db 300Mi && database db && until_true 90 sql db "select 1" && inside db $programs/pgbench --initialize'
 step "pgbench runs" load
 step "its volume cannot be given another folder" refused immutable k patch pv "$(volume_of db)" --patch '{"spec": {"local": {"path": "/srv"}}}'
@@ -108,8 +113,8 @@ step "backups under load" eval 'k annotate pvc db trireme.io/backup-interval=5s 
 step "restic alone reads them" eval 'restic dump --no-lock latest /default_db.tar | tar --extract --to-stdout ./db/PG_VERSION | grep -x 15'
 step "a master is killed during a backup, and no part of it counts" eval 'interrupted && until_true 60 last_backup && next_backup &&
     all_whole && until_true 60 well'
-step "a wrong password is named" eval 'passwords wrong && refused "is not that of the volumes" on h1 trireme volume restore db --force &&
-    until_true 40 doctor_says "is not that of the volumes" && passwords "correct horse" && next_backup'
+step "the password is changed, and changed back" eval 'new_password other && refused "wrong password" restic list snapshots --no-lock &&
+    new_password "correct horse"'
 step "a time before the first backup is refused" refused "first backup is of" on h1 trireme volume restore db --to-time 1h --force
 step "pgbench rests" eval 'rest && latest=$(transactions db)'
 step "trireme volume restore --to-time, on $other" eval 'on h1 trireme volume restore db --to-time $noon --node $other --force &&

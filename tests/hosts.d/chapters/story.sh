@@ -1,4 +1,5 @@
-# A seeded story: a cluster with drawn options goes through a dozen operations, and keeps its promises after each.
+# A seeded story: a cluster with drawn options goes through a dozen operations, and keeps its promises after each. At the end
+# it gets a bucket, and is rebuilt from that on a new host. Needs SeaweedFS's weed in the PATH.
 #
 #     TRIREME_SEED     the story, as tests/stories/plan.py prints it (1)
 #     TRIREME_STORY    a file with some of those lines, to run instead
@@ -7,11 +8,12 @@
 # With TRIREME_RELEASE and the package of 0.2.0, the files tests/stories/*.txt must fail at their restores.
 
 . tests/hosts.d/operations.sh
+. tests/hosts.d/s3.sh
 
 export loop_devices=1
 balancer=$gateway
 ledger="$cache/story-pairs"
-secret=canary-$RANDOM$RANDOM
+canary=canary-$RANDOM$RANDOM
 written="" # the last line that the writer is known to have synced
 kept=""    # the last line of the keeper that no failover may lose
 serial=0
@@ -23,14 +25,14 @@ choose_addresses() {
     [ "${cluster[nat]}" = no ] || address[h4]=192.168.1.4
     [ "${cluster[family]}" = ipv6 ] || return 0
     endpoint=fd00:92::100 balancer=fd00:92::254
-    for host in h1 h2 h3 h4; do address[$host]=fd00:92::${host#h}; done
+    for host in h1 h2 h3 h4 h5; do address[$host]=fd00:92::${host#h}; done
 }
 
 start_balancer() {
     local number
     printf '%s\n' "listen api" "mode tcp" "timeout connect 1s" "timeout client 1h" "timeout server 1h" "option redispatch 1" \
         "bind $balancer:6443" >"$work/balancer.cfg"
-    for number in {,1}{1,2,3}; do
+    for number in {,1}{1,2,3} 5; do
         echo "server $number ${balancer%254}$number:6443 check inter 500ms rise 1 fall 2 on-marked-down shutdown-sessions"
     done >>"$work/balancer.cfg"
     install_packages "$work/packages.log" haproxy && ip -n "$switch" address add fd00:92::254/64 dev br0 nodad && serve haproxy -f "$work/balancer.cfg"
@@ -64,7 +66,7 @@ surroundings() {
 }
 
 application() {
-    web_everywhere && k create secret generic canary --from-literal "value=$secret" && writer writer h1 false && writer keeper h4 true
+    web_everywhere && k create secret generic canary --from-literal "value=$canary" && writer writer h1 false && writer keeper h4 true
 }
 
 writer() { # writer NAME HOST HAS-STANDBY: it appends a numbered, random line to its volume twice a second
@@ -128,8 +130,8 @@ clear_packets() { ip netns exec "$switch" nft reset counter bridge watch clear |
 
 is_encrypted() { # is_encrypted FORMER-TUNNEL
     local host encoded
-    encoded=$(printf %s "$secret" | base64) && gives "$encoded" k get secret canary --output 'jsonpath={.data.value}' || return 1
-    for host in $(masters); do greps_none "$host" -rlsF -e "$secret" -e "$encoded" /var/lib/trireme/store || return 1; done
+    encoded=$(printf %s "$canary" | base64) && gives "$encoded" k get secret canary --output 'jsonpath={.data.value}' || return 1
+    for host in $(masters); do greps_none "$host" -rlsF -e "$canary" -e "$encoded" /var/lib/trireme/store || return 1; done
     if [ "${cluster[tunnel]}" = wireguard ]; then
         ip netns exec "$switch" nft list set bridge watch recent
         { [ "$1" = wireguard ] || { clear_packets && pods_connect; }; } && gives 0 clear_packets
@@ -172,6 +174,34 @@ promises() { # promises FORMER-TUNNEL
         keeps_records && is_encrypted "$1" && { stays_on_0_x || each has_loopback_api $(nodes); }
 }
 
+# The drill
+
+# The bucket's server has only an IPv4 address.
+reach_bucket() { [ "${cluster[family]}" != ipv6 ] || on "$1" ip address replace "10.92.0.${1#h}/24" dev eth0; } # reach_bucket HOST
+
+name_bucket() { # on one master
+    s3 && shell "s3.bucket.create -name backups" && each reach_bucket $(masters) && credentials "$observer" "$secret" && password "$observer" &&
+        set_key "$observer" backup "{s3-bucket: backups/site-1, s3-endpoint: 'https://$gateway:8334', s3-ca-file: /shared/ca.crt}" &&
+        trireme backup
+}
+
+last_backup() { # on another one
+    keeps_records && keeps_writing && keeps_standby && observer=${cluster[servers]##* } &&
+        prints "the claim default/data-writer-0" trireme backup && exits_with 1 grep -rlaF -e "$canary" -e "PRIVATE KEY" "$work/s3"
+}
+
+rebuilt() {
+    observer=h5
+    prepare_host h5 && reach_bucket h5 && credentials h5 "$secret" && password h5 &&
+        trireme restore --to-time latest --yes --address "${address[h5]}" "${bucket[@]}" &&
+        { [ -z "${cluster[worker]}" ] || until_true 150 trireme remove "${cluster[worker]}"; }
+}
+
+has_everything() {
+    keeps_records && gives "$(printf %s "$canary" | base64)" k get secret canary --output 'jsonpath={.data.value}' &&
+        until_true 240 line_after writer-0 "$written" && until_true 240 line_after keeper-0 "$kept"
+}
+
 # The story
 
 read_step() { # read_step LINE: sets $words, $cluster and $pairs
@@ -194,7 +224,7 @@ if [[ ${lines[1]} = upgrade* || ${TRIREME_RELEASE:-} = previous ]]; then
     release=previous
     step "the previous package" cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
 fi
-with_packages btrfs-progs wireguard-go wireguard-tools
+with_packages wireguard-go wireguard-tools
 installer=install_release hosts h1 h2 h3 h4
 step "SSH, a load balancer, and NAT: ${cluster[nat]}" surroundings
 step "init: ${cluster[family]}, endpoint ${cluster[endpoint]}, tunnel ${cluster[tunnel]}" init
@@ -212,3 +242,10 @@ for line in "${lines[@]:1}"; do
     [ -n "${TRIREME_RELEASE:-}" ] || echo "$pairs" >>"$ledger"
 done
 python3 tests/stories/plan.py --report "$ledger"
+[ -z "${TRIREME_RELEASE:-}" ] || exit 0
+step "one master names a bucket" name_bucket
+step "the last backup" last_backup
+step "all hosts are destroyed" each destroy $(members)
+hosts h5
+step "h5: trireme restore, with the bucket's options and the password" rebuilt
+step "it has the records, the Secret and both volumes" has_everything

@@ -5,7 +5,7 @@
 . tests/hosts.d/traefik.sh
 
 export loop_devices=1
-with_packages btrfs-progs busybox curl openssl restic sudo # Debian installs this BusyBox by default, and it must stay
+with_packages busybox curl openssl sudo # Debian installs this BusyBox by default, and it must stay
 
 block() { # block NUMBER LANGUAGE: that block of the page, with this network's addresses and bucket, and without questions
     example tutorial "$@" | sed "s|YOUR_ID|backup|; s|YOUR_SECRET|$secret|; s|my-backups|backups|; s|^trireme apply|& --yes|
@@ -35,6 +35,11 @@ deployed() { append 2 shop.yaml && follow 2; }
 published() { follow 3 && prints '^oars$' follow 4; }
 backed_up() { follow 5 && append 3 cluster.yaml && follow 6 && prints '\bverified' on h1 trireme volume backups orders; }
 
+keeps_password() { # a colleague's machine lacks it
+    laptop mv cluster.password kept && laptop trireme apply cluster.yaml --yes && laptop cmp kept cluster.password &&
+        prints "Nothing was changed" laptop trireme apply cluster.yaml
+}
+
 unplugged() {
     lost=$(shop_node) || return 1
     if [ "$lost" = h1 ]; then observer=h2; fi
@@ -55,6 +60,7 @@ step "1. the cluster" created
 step "2. the shop" deployed
 step "3. an order over HTTPS" published
 step "4. the backups" backed_up
+step "trireme apply makes no second password" keeps_password
 step "5. an order that no backup has" prints '^sails$' follow 7
 target=60 step "the shop's host loses power, and the claim names the choice" unplugged
 step "after the failover, both orders are there" failed_over

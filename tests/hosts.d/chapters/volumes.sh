@@ -17,9 +17,23 @@ first_backup() {
 whole_backup() { # the options turn scheduled backups off, so only the annotation asks for this claim's
     prints_no 'the claim' on h1 trireme backup && k annotate pvc db trireme.io/backup-interval=1w &&
         prints '^saved +the claim default/db' on h1 trireme backup && doctor_says "Nothing is wrong" &&
-        on h1 sed -i.whole /volumes-password-file/d /etc/trireme/config.yaml &&
-        refused "lacks the volumes of these claims" on h1 trireme backup && doctor_says "the bucket lacks the data of these claims: default/db" &&
-        on h1 mv /etc/trireme/config.yaml.whole /etc/trireme/config.yaml && k annotate pvc db trireme.io/backup-interval-
+        on h1 mv /usr/bin/restic /root && refused "lacks the volumes of these claims" on h1 trireme backup &&
+        doctor_says "apt-get install restic" && on h1 mv /root/restic /usr/bin && k annotate pvc db trireme.io/backup-interval-
+}
+
+subvolume() {
+    on h2 btrfs subvolume create "$(folder_of db)/nested" && refused 'lacks the files in the Btrfs subvolumes ["nested"]' volume backup db &&
+        prints "LACKS SUBVOLUMES" volume backups db && on h2 btrfs subvolume delete "$(folder_of db)/nested" && volume backup db
+}
+
+placed() { prints . k get pod "$1-0" --output 'jsonpath={.spec.nodeName}'; } # placed WORKLOAD
+
+headroom() { # the claim fits on a node once, but not twice
+    local size
+    size=$(k get node h2 --output 'jsonpath={.metadata.annotations.trireme\.io/local-volume-space}' | numfmt --from auto) &&
+        claim large $((size * 2 / 3)) && k annotate pvc large trireme.io/backup-interval=1h && database large &&
+        until_true 30 says pod large-0 "not have enough free storage" && k annotate --overwrite pvc large trireme.io/backup-interval=0 &&
+        until_true 30 placed large && drop large
 }
 
 repair() { store db damaged && before_repair=$(now) && volume restore db --force && holds db good && store db present; }
@@ -95,7 +109,7 @@ corrupt_object() {
 }
 
 wrong_password() {
-    check h3 && on h3 tee /root/password <<<wrong && refused "is not that of the volumes" check h3 && on h3 tee /root/password <<<"correct horse"
+    check h3 && on h3 tee /root/password <<<wrong && refused "another password" check h3 && on h3 tee /root/password <<<"correct horse"
 }
 
 created_again() {
@@ -152,6 +166,7 @@ join=$(on h1 trireme token create)
 step "h2: trireme join" join_node h2 $join
 step "trireme volume backup" first_backup
 step "trireme backup covers the claim, or names it" whole_backup
+step "a backup without a subvolume fails" subvolume
 step "trireme volume restore" repair
 step "going back copies nothing" goes_back
 step "a cluster that is set back keeps the present data" set_back
@@ -163,11 +178,12 @@ step "restore --check finds a missing object" lose_object
 step "its restore fails, and the pod keeps running" harmless
 step "the next backup is whole" healed
 step "a corrupt object is found and replaced" corrupt_object
-step "h3: restore --check needs the volumes' password" wrong_password
+step "h3: restore --check needs the password" wrong_password
 step "a claim that is created again must choose its backup" created_again
 step "a missing folder is restored on its node" lost_folder
 step "a claim's deletion waits for its snapshot" snapshot_outlives
 step "undo brings a snapshot's data back" snapshot_undone
+step "a claim with backups is placed only with their headroom" headroom
 step "a pod with two claims, of which one asks for failover" pair
 step "h2 loses power, and neither fails over" not_alone
 step "both fail over, until h2 returns before their pod" returns_in_time

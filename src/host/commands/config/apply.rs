@@ -1,5 +1,6 @@
 //! `trireme config apply`, and the restart with which a host follows the cluster's settings.
 
+use backup::shared::{self, Take};
 use cluster::{
     api,
     info::{self, ClusterInfo},
@@ -46,12 +47,17 @@ pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Resul
         Role::Master if flags.force => Applied::default().edited(&sources),
         Role::Master => Applied::read(&setup).edited(&sources),
     };
+    let is_master = setup.host.role == Role::Master;
+    let take = if flags.force { Take::All } else { Take::Edited };
     steps.step("checks", |progress| {
         let options = sources.options().unwrap_or_default();
         let has_pool = !options.load_balancer_addresses.is_empty();
         let nodes = has_pool.then(|| handle.block_on(node_addresses(&setup))).flatten();
         warnings(&options, &setup).iter().for_each(|text| progress.note(text));
         check::ensure_valid(&validate(&sources, &setup, &nodes.unwrap_or_default()))?;
+        if is_master {
+            shared::check(&setup.host, &options.backup, take, handle)?;
+        }
         restart::check(&setup)?;
         handle.block_on(check_cluster(&setup, &keys, progress))
     })?;
@@ -77,6 +83,12 @@ pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Resul
     if changes.is_none() && !edits.keys.is_empty() {
         let why = "the cluster's settings are unchanged: remove the cause of the warning above, and run this command again";
         return Err(Error::Refused(why.into()));
+    }
+    if is_master && let Err(error) = shared::sync(&setup.host, take, handle) {
+        steps.progress().note(&format!(
+            "warning: {}; edits of the bucket's options take effect later",
+            error.with_cause()
+        ));
     }
     let mut text = format!("\n{} runs with its configuration.\n", setup.host.name);
     text.extend(handle.block_on(missing_taints(&edits.sources.options().unwrap_or_default(), &setup)));

@@ -10,6 +10,7 @@ use std::{
 use backup::{
     file::{Contents, PkiFiles},
     recovery::Recovery,
+    shared::for_restore,
     source::TargetTime,
 };
 use cluster::{
@@ -126,7 +127,8 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         stage.load(Load::First, &setup, &saved.tool)?;
         stage.check_space(0)
     })?;
-    let check_volumes = |_: &mut StepProgress| volume_backups::check(&saved, options, handle);
+    let check_volumes =
+        |_: &mut StepProgress| volume_backups::check(&saved, &for_restore(options, &flags.options), handle);
     let volumes =
         if flags.check { steps.step("the volumes' backups", check_volumes)? } else { String::new() };
     let journal = Journal {
@@ -211,7 +213,7 @@ pub(super) fn open(flags: &RestoreFlags, options: &Options, stage: &Stage) -> Re
         let age = Duration::try_from(Timestamp::now().duration_since(time)).unwrap_or_default();
         std::thread::sleep(MAX_ARCHIVE_LAG.saturating_sub(age));
     }
-    source.open(options, &stage.store(Load::First))
+    source.open(&for_restore(options, &flags.options), &stage.store(Load::First))
 }
 
 /// This host's setup if it is a master, also one whose `host.json` is lost or damaged.

@@ -25,10 +25,9 @@ pub(super) fn check(saved: &Recovery, options: &Options, handle: &Handle) -> Res
     }
     let volumes: Vec<Volume> =
         stored.iter().filter_map(|(_, value)| bound(&serde_json::from_slice(value).ok()?)).collect();
-    if options.backup.volume_interval().is_none() {
+    if options.backup.bucket().is_none() || !options.backup.password_file().exists() {
         let has_backups = volumes.iter().any(|volume| volume.record.last_backup.is_some());
-        let warning =
-            "\nThe backups of the local volumes are NOT CHECKED: give --backup-volumes-password-file.\n";
+        let warning = "\nThe backups of the local volumes are NOT CHECKED: give the bucket and --backup-password-file.\n";
         return if has_backups { Ok(warning.into()) } else { describe(&volumes, &Catalog::default()) };
     }
     let id = folder::id(saved.contents.pki.get(IDENTITY_FILE).map_or("", String::as_str));
@@ -56,6 +55,9 @@ fn describe(volumes: &[Volume], catalog: &Catalog) -> Result<String> {
         let (is_good, text) = match catalog.newest(&subject) {
             Some(backup) if is_damaged => {
                 (false, format!("its last backup is damaged; it gets that of {:.0}", backup.time))
+            }
+            Some(backup) if backup.is_partial => {
+                (false, format!("its backup of {:.0}, without its subvolumes", backup.time))
             }
             Some(backup) => (true, format!("its backup of {:.0}", backup.time)),
             None if is_damaged || subject.named.is_some() => {

@@ -53,11 +53,7 @@ pub(crate) fn of_all_claims(
     let lacking = |claims: String| {
         Error::Refused(format!("the backup lacks the volumes of these claims:\n{}", claims.trim_end()))
     };
-    let opened = match options.volumes_password_file {
-        None => Err(backups::SET_UP.to_owned()),
-        Some(_) => handle.block_on(Repository::open()).map_err(|error| error.with_cause()),
-    };
-    if let Err(why) = opened {
+    if let Err(why) = handle.block_on(Repository::open()).map_err(|error| error.with_cause()) {
         return Err(lacking(wanted.iter().map(|(claim, _)| format!("  {claim}\n")).chain([why]).collect()));
     }
     let back_up = |volume: &str, progress: &mut StepProgress| {
@@ -86,7 +82,7 @@ async fn wanted(client: &Client, options: &BackupOptions) -> Result<BTreeSet<(St
     let entry = |volume: &PersistentVolume| {
         let claim = claims.get(&volume.spec.as_ref()?.claim_ref.as_ref()?.uid)?;
         let has_data = notes::record(volume).is_some() && !notes::is_unused(volume, claim);
-        (has_data && backups::is_wanted(options, claim))
+        (has_data && !matches!(backups::interval(options, claim), Ok(None)))
             .then_some((notes::claim_name(volume)?, volume.name_any()))
     };
     Ok(volumes.iter().filter_map(entry).collect())

@@ -122,6 +122,7 @@ fn verified<'a>(catalog: &'a Catalog, volume: &Volume) -> Option<&'a Backup> {
 
 fn last_verified(catalog: &Catalog, volume: &Volume) -> String {
     match verified(catalog, volume) {
+        Some(backup) if backup.is_partial => format!("{:.0} (lacks subvolumes)", backup.time),
         Some(backup) if backup.is_live => format!("{:.0} (not of one moment)", backup.time),
         Some(backup) => format!("{:.0}", backup.time),
         None => "none".into(),
@@ -156,6 +157,7 @@ pub(super) async fn backups(client: &Client, claim: &ClaimName, output: Output) 
                 "volume": backup.volume,
                 "state": health(backup).to_lowercase(),
                 "isOfOneMoment": !backup.is_live,
+                "isWhole": !backup.is_partial,
             })
         };
         return Ok(Output::json(backups.map(item)));
@@ -167,7 +169,9 @@ pub(super) async fn backups(client: &Client, claim: &ClaimName, output: Output) 
             backup.history.clone() + if catalog.is_ours(backup) { "" } else { " (another)" },
             size(backup.bytes),
             backup.volume.clone().unwrap_or_else(|| "-".into()),
-            health(backup).to_owned() + if backup.is_live { ", not of one moment" } else { "" },
+            health(backup).to_owned()
+                + if backup.is_live { ", not of one moment" } else { "" }
+                + if backup.is_partial { ", LACKS SUBVOLUMES" } else { "" },
         ]
     };
     let rows: Vec<_> = backups.map(row).collect();

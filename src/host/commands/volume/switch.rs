@@ -215,6 +215,7 @@ fn describe(world: &World, part: &Part) -> String {
     let remarks = [
         (!catalog.is_ours(backup), "was made by ANOTHER HISTORY of this cluster, such as a drill"),
         (!volume.subject().owns(backup), "is of an earlier volume of the claim"),
+        (backup.is_partial, "LACKS the files in Btrfs subvolumes"),
         (backup.is_live, "is of a directory in use, and not of one moment"),
         (backup.health == Health::Damaged, "was found damaged"),
         (is_larger, &format!("has more than the claim's {size}: enlarge the claim afterwards")),
