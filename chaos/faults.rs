@@ -12,7 +12,7 @@ mod wire;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use sandbox::{Host, interrupt};
 use tokio::sync::oneshot;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::{Error, Result};
 pub(crate) use kinds::{Action, CLOCK_JUMPS, CONTROL_PLANE, Target};

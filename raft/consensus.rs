@@ -17,6 +17,7 @@ mod placement;
 mod proposals;
 mod reads;
 pub(crate) mod rejoin;
+mod roles;
 pub(crate) mod rosters;
 mod signals;
 mod silence;

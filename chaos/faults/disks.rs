@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rocksdb::{DB, IteratorMode};
 use sandbox::disk::{self, Disk};

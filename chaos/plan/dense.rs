@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Action, Event, FaultKind, Plan, Selection, Step};
 use crate::{Error, Result, workloads};
@@ -31,11 +31,11 @@ impl Plan {
         let is_useful = |kind: &&FaultKind| {
             kind.is_short() && (separation.is_some() || !kind.action.needs_separate_processes())
         };
-        let kinds = selection.kinds()?.into_iter().filter(is_useful).choose_multiple(&mut random, KINDS);
+        let kinds = selection.kinds()?.into_iter().filter(is_useful).sample(&mut random, KINDS);
         if kinds.is_empty() {
             return Err(Error::Invalid("these faults last too long for --dense: leave it out".into()));
         }
-        let drawn = workloads::optional().choose_multiple(&mut random, WORKLOADS);
+        let drawn = workloads::optional().sample(&mut random, WORKLOADS);
         let mut rounds = Vec::new();
         let mut planned = Duration::ZERO;
         while planned < length || rounds.is_empty() {
@@ -49,7 +49,7 @@ impl Plan {
 
 fn next_round(kinds: &[&'static FaultKind], random: &mut StdRng) -> Vec<Step> {
     let mut round: Vec<Step> = Vec::new();
-    for kind in Vec::from_iter(kinds.choose_multiple(random, 3).copied()) {
+    for kind in Vec::from_iter(kinds.sample(random, 3).copied()) {
         let hold = Duration::from_millis(HOLD_MILLISECONDS[random.random_range(0..HOLD_MILLISECONDS.len())]);
         let (delay, event) = match round.first() {
             None => (Duration::ZERO, None),

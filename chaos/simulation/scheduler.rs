@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use rand::Rng;
+use rand::RngExt;
 use tokio::runtime::{Builder, Handle};
 
 use crate::{

@@ -9,7 +9,7 @@ use platform::{
     net::{KeepAlive, Listener, Socket},
     threads::{Priority, RuntimeThread},
 };
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinHandle;
 
 use crate::{

@@ -45,8 +45,10 @@ pub(super) fn write(layout: &Layout) -> Result<()> {
     let write_all = || -> BoxResult<()> {
         let (authority, hosts) = (Authority::new("kubernetes", layout.endpoint())?, layout.hosts());
         // No token is issued in a simulation, so this key may be random.
-        let (tokens, front_proxies) =
-            (KeyPair::generate()?, Authority::new("front-proxy-ca", String::new())?);
+        let (tokens, front_proxies) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            Authority::new("front-proxy-ca", String::new())?,
+        );
         for host in &hosts {
             authority.write_kubeconfigs(host)?;
             if host.role == Role::Master {

@@ -6,7 +6,7 @@ mod store;
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use sandbox::Host;
 use tokio::runtime::Handle;

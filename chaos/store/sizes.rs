@@ -2,7 +2,7 @@
 //! the time. With the store's own sizes they meet once in hundreds of purges.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The sizes of one run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

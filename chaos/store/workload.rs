@@ -17,7 +17,7 @@ use etcd_client::{Client, Compare, CompareOp, Txn, TxnOp};
 use guarantees::history::{Answer, Call, History, Mark, MemberEvent, Request, Watch};
 use guarantees::mix::{self, Generator, Mix};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use http::Method;
 use http_body_util::BodyExt;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use serde_json::{Value, json};
 

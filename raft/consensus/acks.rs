@@ -1,8 +1,7 @@
 //! Tracks which appends and heartbeats the peers have acknowledged, to confirm leadership for reads.
 //!
-//! Invariant: an acknowledgement counts only for the request that it answers. openraft instead counts it for
-//! all requests that end with the same log entry, including later ones. A response sent before a read arrived
-//! could then confirm that read after a new leader was elected.
+//! Invariant: only a peer's reply counts, and only for the request that it answers. openraft cannot confirm reads,
+//! because it does not see the extra heartbeats, and `network/peers.rs` answers some of its probes without the peer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

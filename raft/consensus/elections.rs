@@ -119,14 +119,27 @@ pub(super) async fn vote(local: &Local, request: VoteRequest<TypeConfig>) -> Bal
     let earlier = local.status().voted;
     let arrived = Some(Instant::now());
     local.update(|status| status.voted = arrived);
-    // The flag's only effect is that openraft ignores its lease.
-    let reply = local.raft.vote(VoteRequest { leadership_transfer: true, ..request }).await;
+    let reply = vote_despite_lease(local, &request).await;
     if !reply.as_ref().is_ok_and(|reply| reply.vote_granted) && local.status().voted == arrived {
         local.update(|status| status.voted = earlier);
     }
     #[cfg(test)]
     crate::sim::observer::voted(local.id, &reply);
     reply
+}
+
+/// openraft ignores its lease for a request that names its present vote. [`Local::vote`] lacks one that is being synced,
+/// which the refusal then shows.
+async fn vote_despite_lease(local: &Local, request: &VoteRequest<TypeConfig>) -> Ballot {
+    let mut present = local.vote();
+    loop {
+        let reply =
+            local.raft.vote(VoteRequest { leadership_transfer_from: Some(present), ..*request }).await?;
+        if reply.vote_granted || reply.vote == present {
+            return Ok(reply);
+        }
+        present = reply.vote;
+    }
 }
 
 #[cfg(test)]

@@ -58,13 +58,15 @@ pub(super) async fn run(local: &Local) {
     }
 }
 
-/// Ends a transfer that nobody has taken up. openraft never does, and a leader cannot campaign, although it may be the
-/// only member that reaches a majority. So it votes for nobody in the next term, with a log that no real one exceeds.
+/// Ends a transfer that nobody has taken up. With its timers off, openraft does not, and a leader cannot campaign,
+/// although it may be the only member that reaches a majority. So it votes for nobody in the next term, with a log that
+/// no real one exceeds.
 async fn step_down(local: &Local) {
     tracing::warn!("no member has taken the leadership over: stepping down");
-    let vote = Vote::new(local.vote().leader_id.term + 1, NOBODY);
-    let request =
-        VoteRequest { vote, last_log_id: Some(LogId::new(vote.leader_id, 0)), leadership_transfer: true };
+    let own = local.vote();
+    let vote = Vote::new(own.leader_id.term + 1, NOBODY);
+    let last_log_id = Some(LogId::new(vote.leader_id, 0));
+    let request = VoteRequest { vote, last_log_id, leadership_transfer_from: Some(own) };
     // This fails only while the member is stopping.
     let _ = local.raft.vote(request).await;
 }

@@ -265,7 +265,10 @@ impl Local {
                 }
                 self.record_leader_contact(append.vote);
                 self.peers.record_committed(append.leader_commit);
-                self.raft.append_entries(append).await.map_or_else(|e| failed(&e), Reply::Append)
+                self.raft
+                    .append_entries(append)
+                    .await
+                    .map_or_else(|e| failed(&e), |result| Reply::Append(result.into()))
             }
             Request::Vote(vote) => elections::vote(self, vote).await.map_or_else(|e| failed(&e), Reply::Vote),
             Request::PreVote(vote) => {

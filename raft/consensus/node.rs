@@ -155,7 +155,7 @@ impl Node {
 
     pub(super) async fn track_leadership(&self) -> String {
         use openraft::async_runtime::watch::WatchReceiver;
-        let mut changes = self.local.raft.server_metrics();
+        let mut roles = super::roles::Roles::watch(&self.local.raft);
         let mut is_closed = false;
         loop {
             let metrics = self.local.raft.metrics().borrow_watched().clone();
@@ -190,7 +190,7 @@ impl Node {
             });
             // Check again after a change or the timeout.
             let due = self.local.next_tick(LEADER_POLL_INTERVAL * if leader.is_some() { 2 } else { 1 });
-            is_closed = matches!(timeout_at(due, changes.changed()).await, Ok(Err(_)));
+            is_closed = matches!(timeout_at(due, roles.changed()).await, Ok(None));
         }
     }
 

@@ -3,7 +3,7 @@
 //! The leader signals at each heartbeat interval, and so does a member without a leader. Followers reply to each
 //! signal, and send their own only to measure the round trips.
 
-use super::local::Local;
+use super::{local::Local, roles::Roles};
 use crate::network::{
     messages::Signal,
     signals::{self, Source},
@@ -19,11 +19,11 @@ const FOLLOWER_INTERVAL: Duration = Duration::from_millis(950);
 
 /// Exchanges signals with every other member. Never returns.
 pub(super) async fn run(local: &Local) {
-    let mut changes = local.raft.server_metrics();
+    let mut roles = Roles::watch(&local.raft);
     let mut exchanges = FuturesUnordered::new();
     let mut stops = BTreeMap::new();
     loop {
-        let membership = changes.borrow_watched().membership_config.clone();
+        let membership = roles.current().membership_config;
         stops.retain(|id, _| membership.nodes().any(|(known, _)| known == id));
         for (id, node) in membership.nodes().filter(|(id, _)| **id != local.id) {
             let Some(url) = node.urls.first() else { continue };
@@ -36,7 +36,7 @@ pub(super) async fn run(local: &Local) {
         }
         tokio::select! {
             Some(_) = exchanges.next() => {}
-            Ok(()) = changes.changed() => {}
+            Some(()) = roles.changed() => {}
             // Raft has stopped, which `node.rs` reports.
             else => std::future::pending().await,
         }

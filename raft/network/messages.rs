@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
@@ -95,11 +95,47 @@ pub(crate) enum Request {
     },
 }
 
+/// A follower's reply to an [`Append`]. The leader knows which entries it is about.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Appended {
+    Success,
+    /// The last entry that the follower has, if it has taken only a part.
+    PartialSuccess(#[serde(with = "frozen")] Option<LogId>),
+    Conflict,
+    HigherVote(#[serde(with = "frozen")] Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for Appended {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
+
+impl Appended {
+    /// openraft's form, for a request with the entries after `prev` up to `last`. `None` for a conflict with no entry.
+    pub(crate) fn into_result(
+        self,
+        prev: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        Some(match self {
+            Self::Success => Ok(last.or(prev)),
+            Self::PartialSuccess(matched) => Ok(matched),
+            Self::Conflict => Err(AppendError::Conflict { log_id: prev?, hint: None }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}
+
 /// A peer's reply.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Reply {
     Done,
-    Append(#[serde(with = "frozen")] AppendEntriesResponse<TypeConfig>),
+    Append(Appended),
     Vote(#[serde(with = "frozen")] VoteResponse<TypeConfig>),
     Transfer(#[serde(with = "frozen")] TransferLeaderResponse<TypeConfig>),
     Snapshot(#[serde(with = "frozen")] SnapshotResponse<TypeConfig>),

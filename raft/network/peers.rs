@@ -9,7 +9,7 @@ use crate::{
     network::{
         connection::{CallError, Connection},
         handshake::{self, Dialer},
-        messages::{Append, Hello, Reply, Request},
+        messages::{Append, Appended, Hello, Reply, Request},
         transport::Transport,
     },
     storage::snapshot::{Snapshot, SnapshotData},
@@ -21,8 +21,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
     raft::{
-        AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
     },
 };
 use std::{collections::BTreeMap, sync::Arc, task::Poll, time::Duration};
@@ -187,7 +187,7 @@ impl Peers {
         });
     }
 
-    /// Updates the peers' URLs. openraft does not recreate its client when only a member's URL changes.
+    /// Updates the peers' URLs, also of the connections that openraft does not use.
     pub(crate) fn update_urls(&self, membership: &Membership) {
         let peers = self.lock();
         let known = membership.nodes().filter_map(|(id, node)| Some((peers.get(id)?, node)));
@@ -272,14 +272,11 @@ impl Link {
     }
 
     /// Writes an append to the connection at once. The future yields the reply.
-    fn start_append(
-        &self,
-        request: Append,
-    ) -> impl Future<Output = RpcResult<StreamAppendResult<TypeConfig>>> {
+    fn start_append(&self, request: Append) -> impl Future<Output = RpcResult<AppendResult<TypeConfig>>> {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
         let (number, term) = (self.peers.acks.next(), request.vote.leader_id.term);
-        // A new leader searches the end of each follower's log, with a round trip for each step. Most steps name
+        // A new leader searches the end of a lagging follower's log, with a round trip for each step. Most steps name
         // entries that the follower has applied.
         let applied = self.peers.transport.liveness.get(self.id).signal().and_then(|signal| signal.applied);
         let is_needed = !last.zip(applied).is_some_and(|(last, applied)| precedes(last, applied));
@@ -290,18 +287,18 @@ impl Link {
                 Reply::Append(reply) => reply,
                 other => return Err(unexpected(&other)),
             };
-            if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            if !matches!(reply, Appended::HigherVote(_)) {
                 self.peers.acks.acknowledged(self.id, number, term);
                 self.record_delivery(last.is_some());
             }
             // A heartbeat names only entries that the follower has acknowledged.
-            if self.heartbeats && matches!(reply, AppendEntriesResponse::Conflict) {
+            if self.heartbeats && matches!(reply, Appended::Conflict) {
                 tracing::warn!(
                     member = format!("{:x}", self.id),
                     "a member lacks entries that it acknowledged, as after its disk was set back: sending them again"
                 );
             }
-            Ok(reply.into_stream_result(prev, last.or(prev)))
+            reply.into_result(prev, last).ok_or_else(|| unexpected(&Reply::Append(Appended::Conflict)))
         }
     }
 
@@ -312,7 +309,7 @@ impl Link {
         });
     }
 
-    /// Sends a snapshot. openraft tries again at once, so a follower that refuses it, as for lack of space, gets a pause.
+    /// Sends a snapshot. openraft tries again within 200 ms, so a follower that refuses it, as for lack of space, gets a pause.
     async fn send_snapshot_or_pause(
         &self,
         vote: Vote,
@@ -384,22 +381,15 @@ fn precedes(entry: LogId, later: LogId) -> bool {
 impl RaftNetworkV2<TypeConfig> for Link {
     type SnapshotData = SnapshotData;
 
-    async fn append_entries(
-        &mut self,
-        request: Append,
-        _: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        call!(self.bulk(), Request::Append(request), Reply::Append)
+    async fn append_entries(&mut self, request: Append, _: RPCOption) -> RpcResult<AppendResult<TypeConfig>> {
+        self.start_append(request).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> futures::future::BoxFuture<
-        's,
-        RpcResult<stream::BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>,
-    >
+    ) -> futures::future::BoxFuture<'s, RpcResult<stream::BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {

@@ -133,7 +133,7 @@ fn client_config(files: &PeerTls) -> io::Result<Arc<ClientConfig>> {
     let roots = pem::roots(ca).map_err(io::Error::other)?;
     let certs = pem::certs(&files.cert).map_err(io::Error::other)?;
     let key = pem::key(&files.key).map_err(io::Error::other)?;
-    let config = ClientConfig::builder()
+    let config = serve::crypto::client()
         .with_root_certificates(roots)
         .with_client_auth_cert(certs, key)
         .map_err(io::Error::other)?;
@@ -179,7 +179,7 @@ mod tests {
     fn peer_urls_must_match_the_peer_certificate() {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let folder = tempfile::tempdir().unwrap();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let names = vec!["10.0.0.1".to_owned(), "m1".to_owned()];
         let made = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
         let path = |name: &str| folder.path().join(name);

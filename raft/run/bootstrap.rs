@@ -15,10 +15,10 @@ use crate::{
     types::{PeerNode, TypeConfig},
     work::mutant,
 };
-use openraft::{SnapshotPolicy, errors::Fatal};
+use openraft::{ConfigError, SnapshotPolicy, errors::RaftError};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// How long openraft waits for the answer to a vote request. Connections detect a dead peer much sooner.
+/// The base of openraft's own timers.
 const RAFT_TIMEOUT_MILLIS: u64 = 60_000;
 
 /// Delay between two candidates in the first election, and the number of attempts of each.
@@ -37,18 +37,19 @@ pub(crate) async fn start(
     peers: Peers,
     log: Log,
     applier: Applier,
-) -> Result<Raft, Fatal<TypeConfig>> {
+) -> Result<Raft, RaftError<TypeConfig, ConfigError>> {
     let raft = Raft::new(id, config, peers, log, applier).await?;
     raft.is_initialized().await?;
     Ok(raft)
 }
 
-/// Builds openraft's configuration. Its timers serve as the timeouts of heartbeats and votes too, and cannot change, so
-/// they are long. `consensus/elections.rs` and `consensus/leadership.rs` have the real ones.
+/// Builds openraft's configuration. Its timers and its lease cannot follow the cluster's pace, so they are off or long.
+/// `consensus/elections.rs` and `consensus/leadership.rs` have the real ones.
 pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Error> {
     let mut raft = openraft::Config {
         cluster_name: format!("{:x}", config.cluster),
         enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: RAFT_TIMEOUT_MILLIS / 2,
         election_timeout_min: RAFT_TIMEOUT_MILLIS,
         // The lease must outlast the leader's longest pause between heartbeats, whatever `--heartbeat-interval` is.
@@ -59,15 +60,12 @@ pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Erro
         // `maintenance/purge.rs` decides.
         max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 1024,
-        backoff: "20ms 50ms 100ms ...200ms".into(),
-        // openraft could safely let a restarted leader resume leading, but we require a new election.
+        backoff: Some("20ms 50ms 100ms ...200ms".into()),
+        // A restarted leader would campaign at once, before `join` has checked its directory.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
-    if mutant!(ShortVoteTimeout) {
-        (raft.heartbeat_interval, raft.election_timeout_min) = (150, 300);
-    }
-    if mutant!(ShortHeartbeatTimeout) {
+    if mutant!(ShortLease) {
         (raft.heartbeat_interval, raft.election_timeout_min, raft.election_timeout_max) = (100, 300, 500);
     }
     raft.validate().map(Arc::new).map_err(|error| Error::Stopped(error.to_string()))

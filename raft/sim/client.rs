@@ -14,7 +14,7 @@ use crate::services::member::Member;
 use etcd::pb::{self, cluster_server::Cluster, watch_request::RequestUnion};
 use futures::StreamExt;
 use guarantees::history::{Answer, Compare, Kv, Request, Span, Watch, Write};
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{rc::Rc, sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc,

@@ -4,7 +4,7 @@
 //! supervisor. A member without power goes silent; a killed one has its connections closed, as by its kernel.
 
 use super::{hosts::Hosts, world::HOSTS};
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use simulation::{
     disk, elapsed,
     network::{Interception, Verdict, intercept},

@@ -12,10 +12,6 @@ const STEP: Duration = Duration::from_millis(2);
 /// The latency of a healthy network.
 const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(8);
 
-/// A panic to ignore: openraft's debug assertion about a leader that its own membership change has removed.
-/// In production that member exits a moment later.
-const IGNORED_PANIC: &str = "Only leader is allowed to call update_effective_membership()";
-
 /// All hosts, including those without a member.
 pub(super) struct Hosts {
     pub(super) world: Rc<World>,
@@ -68,7 +64,7 @@ impl Hosts {
     /// Lets some time pass. Fails if a task has panicked or a guarantee was violated.
     pub(super) async fn advance_by(&self, time: Duration) -> Result<(), String> {
         simulation::delay(time).await;
-        let panic = simulation::take_panics().into_iter().find(|panic| !panic.text.contains(IGNORED_PANIC));
+        let panic = simulation::take_panics().into_iter().next();
         let panic = panic.map(|panic| format!("a task panicked: {}", panic.text));
         panic.or_else(|| self.world.violation.take()).map_or(Ok(()), Err)
     }

@@ -73,10 +73,8 @@ mutants! {
     TrustsFollower,
     /// A deposed leader takes the entries that a follower has applied for its own.
     SkipsReplacedEntries,
-    /// A vote that takes more than 300 ms is ignored.
-    ShortVoteTimeout,
-    /// The answer to a heartbeat that takes more than 100 ms is ignored, and the lease ends after half a second.
-    ShortHeartbeatTimeout,
+    /// The leader's lease, without which it accepts no write, ends after half a second.
+    ShortLease,
     /// Timers ignore the measured round trips and syncs.
     FixedTimers,
     /// A leader without a majority keeps its remaining followers from voting (openraft#2080).
@@ -103,8 +101,7 @@ impl Mutant {
     /// The scenario that is meant to find it.
     pub(super) fn scenario(self) -> Scenario {
         match self {
-            Self::ShortVoteTimeout
-            | Self::ShortHeartbeatTimeout
+            Self::ShortLease
             | Self::FixedTimers
             | Self::LeadsWithoutQuorum
             | Self::IgnoresSetBack
@@ -126,8 +123,7 @@ pub(super) const SEED_HINTS: &[(Mutant, u64)] = &[
     (Mutant::IgnoresSyncErrors, 56),
     (Mutant::OvertakesVote, 21),
     (Mutant::TrustsFollower, 58),
-    (Mutant::ShortVoteTimeout, 3),
-    (Mutant::ShortHeartbeatTimeout, 3),
+    (Mutant::ShortLease, 3),
     (Mutant::FixedTimers, 3),
     (Mutant::LeadsWithoutQuorum, 5),
     (Mutant::IgnoresSetBack, 28),

@@ -13,7 +13,7 @@ use crate::{
         revision::Position,
     },
     network::messages::{
-        Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster, Signal,
+        Appended, Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster, Signal,
     },
     storage::{codec, frozen::Frozen, schema::Saved},
     types::{Entry, LogId, Membership, PeerNode, SnapshotMeta, TypeConfig, Vote},
@@ -21,8 +21,8 @@ use crate::{
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-        TransferLeaderRequest, VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+        VoteResponse,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -144,7 +144,8 @@ fn messages_between_members_are_frozen() {
         leader_commit: None,
     };
     request("Append", Request::Append(append), "0202050101010501fb2c01010501fb2c010000");
-    let stands = VoteRequest { vote: vote(), last_log_id: Some(log_id()), leadership_transfer: true };
+    let stands =
+        VoteRequest { vote: vote(), last_log_id: Some(log_id()), leadership_transfer_from: Some(vote()) };
     request("Vote", Request::Vote(stands.clone()), "0203050101010501fb2c0101");
     request("PreVote", Request::PreVote(stands), "0204050101010501fb2c0101");
     request(
@@ -199,12 +200,8 @@ fn responses_between_members_are_frozen() {
     let mut formats = Formats::default();
     let mut reply = |name, reply: Reply, expect| formats.check(name, &reply, expect);
     reply("Done", Reply::Done, "0200");
-    reply(
-        "Append",
-        Reply::Append(AppendEntriesResponse::PartialSuccess(Some(log_id()))),
-        "020101010501fb2c01",
-    );
-    reply("Append, refused", Reply::Append(AppendEntriesResponse::HigherVote(vote())), "020103050101");
+    reply("Append", Reply::Append(Appended::PartialSuccess(Some(log_id()))), "020101010501fb2c01");
+    reply("Append, refused", Reply::Append(Appended::HigherVote(vote())), "020103050101");
     reply("Vote", Reply::Vote(VoteResponse::new(vote(), Some(log_id()), true)), "020205010101010501fb2c01");
     reply("Transfer", Reply::Transfer(Ok(())), "020300");
     let behind = TransferLeaderError::LogNotFlushed { expected: Some(log_id()), actual: None };

@@ -12,8 +12,8 @@ use crate::{
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
     vote::leader_id_adv::LeaderId,
 };
@@ -75,11 +75,10 @@ by_fields! {
     LeaderId<u64, u64> { term: u64, node_id: u64 }
     Vote { leader_id: LeaderId<u64, u64>, committed: bool }
     LogId { leader_id: LeaderId<u64, u64>, index: u64 }
-    Entry { log_id: LogId, payload: EntryPayload<Batch, u64, PeerNode> }
+    Entry { log_id: LogId, payload: EntryPayload<Batch, Configuration> }
     AppendEntriesRequest<TypeConfig> {
         vote: Vote, prev_log_id: Option<LogId>, entries: Vec<Entry>, leader_commit: Option<LogId>
     }
-    VoteRequest<TypeConfig> { vote: Vote, last_log_id: Option<LogId>, leadership_transfer: bool }
     VoteResponse<TypeConfig> { vote: Vote, vote_granted: bool, last_log_id: Option<LogId> }
     SnapshotResponse<TypeConfig> { vote: Vote }
 }
@@ -184,7 +183,7 @@ pub(crate) enum Payload {
     Membership(Form<Configuration>),
 }
 
-impl Frozen for EntryPayload<Batch, u64, PeerNode> {
+impl Frozen for EntryPayload<Batch, Configuration> {
     type Form = Payload;
 
     fn freeze(&self) -> Payload {
@@ -204,33 +203,18 @@ impl Frozen for EntryPayload<Batch, u64, PeerNode> {
     }
 }
 
-#[derive(Deserialize, Serialize)]
-pub(crate) enum Appended {
-    Success,
-    PartialSuccess(Form<Option<LogId>>),
-    Conflict,
-    HigherVote(Form<Vote>),
-}
+impl Frozen for VoteRequest<TypeConfig> {
+    /// The flag marks a leadership transfer. `consensus/elections.rs` sets the vote that has authorized it.
+    type Form = (Form<Vote>, Form<Option<LogId>>, bool);
 
-impl Frozen for AppendEntriesResponse<TypeConfig> {
-    type Form = Appended;
-
-    fn freeze(&self) -> Appended {
-        match self {
-            Self::Success => Appended::Success,
-            Self::PartialSuccess(matched) => Appended::PartialSuccess(matched.freeze()),
-            Self::Conflict => Appended::Conflict,
-            Self::HigherVote(vote) => Appended::HigherVote(vote.freeze()),
-        }
+    fn freeze(&self) -> Self::Form {
+        let Self { vote, last_log_id, leadership_transfer_from } = self;
+        (vote.freeze(), last_log_id.freeze(), leadership_transfer_from.is_some())
     }
 
-    fn thaw(form: Appended) -> io::Result<Self> {
-        Ok(match form {
-            Appended::Success => Self::Success,
-            Appended::PartialSuccess(matched) => Self::PartialSuccess(Frozen::thaw(matched)?),
-            Appended::Conflict => Self::Conflict,
-            Appended::HigherVote(vote) => Self::HigherVote(Frozen::thaw(vote)?),
-        })
+    fn thaw((vote, last_log_id, is_transfer): Self::Form) -> io::Result<Self> {
+        let (vote, last_log_id) = (Frozen::thaw(vote)?, Frozen::thaw(last_log_id)?);
+        Ok(Self { vote, last_log_id, leadership_transfer_from: is_transfer.then_some(vote) })
     }
 }
 

@@ -50,9 +50,9 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
 
 /// The SHA-256 in hex of a file, from its current position to its end.
 pub fn file_sha256(mut file: &fs::File) -> io::Result<String> {
-    let mut digest = Sha256::new();
+    let mut digest = digest_io::IoWrapper(Sha256::new());
     io::copy(&mut file, &mut digest)?;
-    Ok(hex::encode(digest.finalize()))
+    Ok(hex::encode(digest.0.finalize()))
 }
 
 /// Prints a command's result. A broken pipe, as with `head`, is not an error.

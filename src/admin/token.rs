@@ -8,7 +8,7 @@ use std::{path::Path, time::Duration};
 use aws_lc_rs::hmac;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jiff::Timestamp;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::Error;
 use crate::files::{self, Mode};

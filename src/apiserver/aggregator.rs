@@ -173,7 +173,7 @@ fn tls(service: &Object, flags: &Flags) -> Result<ClientConfig, String> {
     if let (Some(certificate), Some(key)) = (&flags.proxy_client_cert_file, &flags.proxy_client_key_file) {
         let say = |error: serve::Error| error.to_string();
         let (chain, key) = (serve::pem::certs(certificate).map_err(say)?, serve::pem::key(key).map_err(say)?);
-        let builder = ClientConfig::builder().with_root_certificates(RootCertStore::empty());
+        let builder = serve::crypto::client().with_root_certificates(RootCertStore::empty());
         let own = builder.with_client_auth_cert(chain, key).map_err(|error| error.to_string())?;
         config.client_auth_cert_resolver = own.client_auth_cert_resolver;
     }

@@ -88,7 +88,10 @@ fn config(flags: &Flags, pin: Option<String>) -> Result<ClientConfig, String> {
         return Err("--kubelet-certificate-authority is not set, kubelets cannot be verified".into());
     };
     let say = |error: serve::Error| error.to_string();
-    let by_ca = WebPkiServerVerifier::builder(serve::pem::roots(ca).map_err(say)?.into());
+    let by_ca = WebPkiServerVerifier::builder_with_provider(
+        serve::pem::roots(ca).map_err(say)?.into(),
+        serve::crypto::provider(),
+    );
     let by_ca = by_ca.build().map_err(|error| error.to_string())?;
     let mut config = serve::with_verifier(move |leaf, chain, name, now| {
         if is_pinned(leaf, pin.as_deref()) {

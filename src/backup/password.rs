@@ -43,7 +43,7 @@ impl Key {
     pub(super) fn derive(password: &str, cluster: &str) -> Result<Self> {
         let mut key = [0; 32];
         let failed = || Error::Refused("cannot derive a key from the password".into());
-        let costs = scrypt::Params::new(COSTS.0, COSTS.1, COSTS.2, key.len()).map_err(|_| failed())?;
+        let costs = scrypt::Params::new(COSTS.0, COSTS.1, COSTS.2).map_err(|_| failed())?;
         let salt = format!("trireme backups {cluster}");
         scrypt::scrypt(password.as_bytes(), salt.as_bytes(), &costs, &mut key).map_err(|_| failed())?;
         Ok(Self(key))

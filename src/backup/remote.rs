@@ -67,7 +67,7 @@ fn key_of_record(history: &str, member: &str) -> String {
 /// Splits a block's key into its file and block number.
 pub(super) fn split_block(key: &str) -> Option<(&str, u64)> {
     let (file, number) = key.rsplit_once('.')?;
-    Some((file, number.parse().ok()?)).filter(|_| Files::is_growing(Path::new(file)))
+    Files::is_growing(Path::new(file)).then_some((file, number.parse().ok()?))
 }
 
 impl Object {

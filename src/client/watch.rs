@@ -40,7 +40,6 @@ pub(crate) fn with_backoff<T: Send + 'static>(events: WatchStream<T>) -> WatchSt
 
 /// Lists and watches the metadata of a resource's objects in all namespaces, with backoff after errors. Invalid
 /// metadata fields are omitted.
-#[must_use]
 pub fn watch_metadata(client: kube::Client, resource: &ApiResource) -> WatchStream<ObjectMeta> {
     let metadata = |raw: RawObject<true>| match raw.decode::<PartialObjectMeta<DynamicObject>>() {
         crate::Decoded::Object(object) => object.metadata,

@@ -6,7 +6,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use host_config::components::{API_PORT, host_of};
-use rustls::{CertificateError, ClientConfig, RootCertStore, pki_types::ServerName};
+use rustls::{CertificateError, RootCertStore, pki_types::ServerName};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 
@@ -37,7 +37,7 @@ pub async fn server_at(url: &str, authorities: &str) -> Server {
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(admin::ca_certificates(authorities).map(|(_, der)| der.into()));
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = serve::crypto::client().with_root_certificates(roots).with_no_client_auth();
     let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a DNS name");
     match timeout(TIMEOUT, TlsConnector::from(Arc::new(config)).connect(name, stream)).await {
         Ok(Ok(_)) => Server::Ours,
@@ -87,7 +87,7 @@ mod tests {
         .unwrap();
         let chain = vec![CertificateDer::from_pem_file(pki.join("apiserver.crt")).unwrap()];
         let key = PrivateKeyDer::from_pem_file(pki.join("apiserver.key")).unwrap();
-        let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+        let config = serve::crypto::server().with_no_client_auth().with_single_cert(chain, key);
         (std::fs::read_to_string(pki.join("ca.crt")).unwrap(), Arc::new(config.unwrap()).into())
     }
 

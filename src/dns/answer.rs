@@ -139,11 +139,8 @@ impl Zone<'_> {
     }
 
     fn text(&self, text: &str) -> Answer {
-        let mut records = Vec::new();
-        if self.wants(RecordType::TXT) {
-            records.push(self.record(RData::TXT(TXT::new(vec![text.to_owned()]))));
-        }
-        Self::found(records)
+        let text = TXT::try_new([text.as_bytes()].into_iter()).ok().filter(|_| self.wants(RecordType::TXT));
+        Self::found(Vec::from_iter(text.map(|text| self.record(RData::TXT(text)))))
     }
 
     /// The records of the zone's name server: those of the Service `kube-system/kube-dns`.

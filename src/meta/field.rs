@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 /// A field path such as `spec.containers[0].env[x]`. Short paths do not allocate, because validation builds
 /// one for every field.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Path(SmallVec<[u8; 64]>);
+pub struct Path(SmallVec<u8, 64>);
 
 impl Path {
     /// A path that starts with a field.
@@ -45,8 +45,8 @@ impl Path {
     }
 
     fn with(&self, texts: &[&str]) -> Self {
-        let mut bytes = SmallVec::from_slice(&self.0);
-        texts.iter().for_each(|text| bytes.extend_from_slice(text.as_bytes()));
+        let mut bytes = self.0.clone();
+        texts.iter().for_each(|text| bytes.extend(text.as_bytes()));
         Self(bytes)
     }
 }

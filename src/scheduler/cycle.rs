@@ -8,8 +8,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use smallvec::smallvec;
-
 use crate::plugins::{Context, Plugin, Reject};
 use crate::pod::PendingPod;
 use crate::profile::{ConfiguredPlugin, Profile};
@@ -184,7 +182,7 @@ impl<'a> PreparedPlugins<'a> {
         let snapshot = self.context.snapshot;
         let mut search = self.search(names.iter().filter_map(|name| snapshot.node(name)), enough);
         if search.fitting.is_empty() {
-            let reasons = smallvec![format!("node(s) didn't satisfy plugin(s) [{plugin}]").into()];
+            let reasons = [format!("node(s) didn't satisfy plugin(s) [{plugin}]").into()].into();
             let rejection = Rejection { plugin, reject: Reject { reasons, resolvable: false } };
             let others = snapshot.nodes().filter(|node| !names.contains(node.name()));
             search.rejected.extend(others.map(|node| (node, rejection.clone())));

@@ -14,7 +14,6 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Resource;
 use serde_json::{Value, json};
 use serve::flags::{ConfigError, invalid};
-use smallvec::smallvec;
 
 use crate::cycle::{Decision, Diagnosis, PreparedPlugins, Rejection, best};
 use crate::file::{ExtenderFile, ManagedResource};
@@ -228,7 +227,7 @@ impl ExtenderResults {
                     .filter(|why| !why.is_empty())
             });
             let reasons =
-                smallvec![why.unwrap_or_else(|| "node(s) were refused by an extender".to_owned()).into()];
+                [why.unwrap_or_else(|| "node(s) were refused by an extender".to_owned()).into()].into();
             // Preemption cannot help: the scheduler does not know which pods caused the extender's rejection.
             let reject = Reject { reasons, resolvable: false };
             self.rejected.push((name(&node).to_owned(), Rejection { plugin: NAME, reject }));

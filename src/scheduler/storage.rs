@@ -318,7 +318,7 @@ impl<'a> VolumeConstraints<'a> {
         node: &str,
         labels: &Labels,
         disk: Disk,
-    ) -> Result<Vec<(ClaimKey, Choice)>, SmallVec<[&'static str; 2]>> {
+    ) -> Result<Vec<(ClaimKey, Choice)>, SmallVec<&'static str, 2>> {
         let is_elsewhere = || !self.has.iter().all(|volume| matches_node_affinity(volume, node, labels));
         let conflict =
             self.is_missing.then_some(MISSING_VOLUME).or_else(|| is_elsewhere().then_some(AFFINITY_CONFLICT));

@@ -9,6 +9,7 @@
 mod coalesce;
 pub mod config_file;
 mod connections;
+pub mod crypto;
 pub mod error;
 pub mod file;
 pub mod flags;

@@ -47,7 +47,7 @@ impl ServerTls {
     }
 
     fn load(&self) -> Result<ServerConfig, Error> {
-        let builder = ServerConfig::builder();
+        let builder = crate::crypto::server();
         let builder = match self.client_ca_files.first() {
             None => builder.with_no_client_auth(),
             Some(first) => {
@@ -55,7 +55,8 @@ impl ServerTls {
                 for path in &self.client_ca_files {
                     roots.roots.extend(pem::roots(path)?.roots);
                 }
-                let verifier = WebPkiClientVerifier::builder(Arc::new(roots));
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crate::crypto::provider());
                 let verifier =
                     if self.require_client_cert { verifier } else { verifier.allow_unauthenticated() };
                 let refused = |source| Error::ClientCa { path: first.clone(), source };

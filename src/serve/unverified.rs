@@ -30,7 +30,7 @@ where
         .unwrap_or_else(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     let verifier =
         Arc::new(CustomVerifier { accepts, algorithms: provider.signature_verification_algorithms });
-    ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
+    crate::crypto::client().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
 }
 
 struct CustomVerifier<F> {

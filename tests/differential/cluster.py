@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import yaml
@@ -21,7 +21,6 @@ MERGE_PATCH = "application/merge-patch+json"
 TIMEOUT = 60.0
 
 Json = Any
-T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -115,7 +114,7 @@ class Cluster:
         return connection
 
 
-def wait(what: str, find: Callable[[], T | None], seconds: float = TIMEOUT) -> T:
+def wait[T](what: str, find: Callable[[], T | None], seconds: float = TIMEOUT) -> T:
     """Returns the first true result of `find`."""
     deadline = time.monotonic() + seconds
     while not (found := find()):

@@ -54,9 +54,8 @@ struct Driver(Child);
 
 impl Driver {
     fn start(demo: &Demo, node: &str, data: &Path) -> Self {
-        // `cargo test` builds examples into a sibling of the test binary's folder.
-        let program =
-            std::env::current_exe().expect("the test has a path").with_file_name("../examples/csi_driver");
+        // `cargo test` builds examples beside the debug binary.
+        let program = Path::new(env!("CARGO_BIN_EXE_trireme")).with_file_name("examples/csi_driver");
         assert!(program.exists(), "{} is missing: cargo test --workspace --no-run", program.display());
         let kubelet = demo.sandbox.host(node).expect("the worker exists").folder.join("kubelet");
         let mut command =

@@ -60,7 +60,7 @@ def get(item: Any, place: Place) -> Any:
     try:
         for step in place:
             item = item[step]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return None
     return item
 

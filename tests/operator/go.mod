@@ -1,9 +1,9 @@
 module trireme.local/operator
 
-go 1.26.0
+go 1.27.0
 
 require (
-	go.uber.org/zap v1.27.1
+	go.uber.org/zap v1.28.0
 	k8s.io/api v0.37.0
 	k8s.io/apimachinery v0.37.0
 	k8s.io/client-go v0.37.0

@@ -55,7 +55,7 @@ class Cluster:
     def hosts(self) -> list[str]:
         return sorted({*self.masters(), *self.nodes()})
 
-    def without(self, host: str) -> "Cluster":
+    def without(self, host: str) -> Cluster:
         servers = tuple(one for one in self.servers if one != host)
         return replace(
             self, servers=servers, witness=self.witness.replace(host, ""), worker=self.worker.replace(host, "")

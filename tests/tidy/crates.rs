@@ -33,7 +33,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/proxy", &["client", "meta", "probe", "serve"]),
     ("src/dns", &["client", "platform", "serve"]),
     ("src/admin", &["meta", "serve"]),
-    ("raft/histogram", &[]),
     // Hosts. The scheduler is only a library here, which says on which nodes a pod could run.
     ("src/host-base", &["admin", "client", "meta"]),
     ("src/host-config", &["admin", "host-base", "meta", "serve"]),

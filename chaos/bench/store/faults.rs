@@ -92,7 +92,7 @@ async fn write(clients: Vec<Client>, acknowledged: Arc<Mutex<Vec<Instant>>>) {
     let mut ticks = tokio::time::interval(WRITE_INTERVAL);
     // Aborting this task drops the set, which aborts all pending writes.
     let mut writes = JoinSet::new();
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         ticks.tick().await;
         let mut kv = clients[number as usize % clients.len()].kv_client();
         let acknowledged = acknowledged.clone();

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use host_config::components::API_PORT;
-use rand::Rng;
+use rand::{RngExt, SeedableRng};
 use simulation::network::{Interception, Packet, PacketKind, Verdict, intercept};
 use tokio::time::sleep;
 
@@ -103,7 +103,7 @@ pub(super) async fn cut_store(it: &Injection<'_>) -> Result<String> {
 
 /// Acknowledgements are spared, because a later one makes up for a lost one.
 pub(super) async fn loss(it: &mut Injection<'_>) -> Result<String> {
-    let (victim, share, mut random) = (it.machine(), it.random.random_range(0.1..0.3), it.random.clone());
+    let (victim, share, mut random) = (it.machine(), it.random.random_range(0.1..0.3), it.random.fork());
     drop_packets(it, move |packet| {
         packet.touches(victim) && packet.kind != PacketKind::Ack && random.random_bool(share)
     })
@@ -165,7 +165,7 @@ pub(super) async fn lag_informers(it: &mut Injection<'_>) -> Result<String> {
 }
 
 pub(super) async fn lose_answers(it: &mut Injection<'_>) -> Result<String> {
-    let (share, mut random) = (it.random.random_range(0.1..0.5), it.random.clone());
+    let (share, mut random) = (it.random.random_range(0.1..0.5), it.random.fork());
     let filter = Filter::new(move |packet| {
         (is_controller_data(packet) && is_answer(packet) && random.random_bool(share))
             .then_some(Verdict::Reset)

@@ -4,8 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use rand::Rng;
 use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use sandbox::{Host, power};
 use simulation::disk::Faults;
 use tokio::sync::oneshot;
@@ -49,7 +49,7 @@ pub(super) async fn slow_syncs(it: &Injection<'_>) -> Result<String> {
 }
 
 pub(super) async fn compact(it: &mut Injection<'_>) -> Result<String> {
-    let (cluster, mut random, mut compactions) = (it.cluster, it.random.clone(), 0);
+    let (cluster, mut random, mut compactions) = (it.cluster, it.random.fork(), 0);
     let masters: Vec<&Host> = cluster.script.masters().collect();
     let compact = async |_| {
         let Some(master) = masters.choose(&mut random) else { return };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use etcd_client::{Client, EventType, WatchOptions, WatchStream};
 use guarantees::history::{Event, Span, Watch, WatchResponse};
 use guarantees::mix;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
 

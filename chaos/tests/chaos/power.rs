@@ -23,7 +23,7 @@ use guarantees::mix::EVERYTHING;
 use guarantees::{Rule, Violation, check, check_hashes};
 use rand::rngs::StdRng;
 use rand::seq::index::sample;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const MEMBERS: usize = 3;
 /// The default number of power cuts.

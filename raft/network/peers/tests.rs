@@ -112,7 +112,7 @@ fn answer(request: &Request) -> Reply {
         Request::Vote(asked) | Request::PreVote(asked) => {
             Reply::Vote(VoteResponse::new(asked.vote, asked.last_log_id, true))
         }
-        Request::Append(_) => Reply::Append(AppendEntriesResponse::Success),
+        Request::Append(_) => Reply::Append(Appended::Success),
         _ => Reply::Done,
     }
 }
@@ -214,10 +214,10 @@ async fn an_abandoned_joint_configuration_is_completed() {
     // The first step cannot be committed without answers, so the second cannot begin, however late this
     // thread runs.
     let gates = (peers[0].gate.lock().await, peers[1].gate.lock().await);
-    // Drop the change halfway, as happens when leadership moves.
+    // Drop the change halfway, as happens when leadership moves. That of a single voter would have one step.
     tokio::select! {
         begun = timeout(TIMEOUT, begun) => begun.expect("the change begins"),
-        done = leader.raft.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([3])), false) => {
+        done = leader.raft.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([2, 3])), false) => {
             panic!("nothing interrupted it: {done:?}")
         }
     }
@@ -230,7 +230,7 @@ async fn an_abandoned_joint_configuration_is_completed() {
         leader.leave_joint_config(&mut half).await;
         sleep(LATENCY).await;
     }
-    assert_eq!(leader.voters(), BTreeSet::from([1, 2]));
+    assert_eq!(leader.voters(), BTreeSet::from([1]));
 }
 
 /// After a panic openraft records no error. The member must exit instead of refusing all requests.

@@ -3,7 +3,7 @@
 
 use super::{Engine, Usage};
 use platform::disk::{Batch, ColumnFamily, View, VisitValue};
-use rand::{Rng, RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use simulation::disk::{Crash, Disk};
 use std::{
     collections::{BTreeMap, BTreeSet},

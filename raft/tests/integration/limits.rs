@@ -16,7 +16,7 @@ use etcd::pb::{
     watch_client::WatchClient,
     watch_request::RequestUnion,
 };
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::time::{Duration, Instant};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -151,7 +151,7 @@ impl NewAuthority {
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         (params.not_before, params.not_after) = leaf::validity(CA_VALIDITY);
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let certificate = params.self_signed(&key).map_err(failed)?.pem();
         Ok(Self { params, key, certificate })
     }
@@ -192,7 +192,7 @@ fn service_account_key(folder: &Path) -> Result<(), Error> {
         }
         None => {
             let failed = |source| Error::Issue { what: "the service-account key".into(), source };
-            let pair = KeyPair::generate().map_err(failed)?;
+            let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
             files::write(&key, &pair.serialize_pem(), Mode::Secret)?;
             pair
         }

@@ -73,7 +73,7 @@ pub(super) fn issue_for(
     params.extended_key_usages = subject.usage.purposes();
     params.use_authority_key_identifier_extension = true;
     (params.not_before, params.not_after) = validity(life);
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = params.signed_by(&key, &authority.issuer).map_err(failed)?;
     let certificate = match subject.organizations.as_slice() {
         [] => certificate.pem(),

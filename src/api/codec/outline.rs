@@ -6,7 +6,7 @@ use std::fmt::{self, Formatter};
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Value, value::RawValue};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// The fields to read, parents before their children.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ struct Field {
 pub(crate) struct Parts<'o, 'j> {
     outline: &'o Outline,
     /// Indexed like the outline's fields; `None` for fields that are not captured.
-    found: SmallVec<[Option<&'j str>; 16]>,
+    found: SmallVec<Option<&'j str>, 16>,
 }
 
 impl Outline {
@@ -56,7 +56,7 @@ impl Outline {
     /// Reads the fields from an object. Returns `None` if `json` is not an object, if a selected field is
     /// duplicated, or if the parent of one is not an object.
     pub(crate) fn read<'j>(&self, json: &'j [u8]) -> Option<Parts<'_, 'j>> {
-        let mut parts = Parts { outline: self, found: smallvec![None; self.0.len()] };
+        let mut parts = Parts { outline: self, found: std::iter::repeat_n(None, self.0.len()).collect() };
         let mut deserializer = serde_json::Deserializer::from_str(str::from_utf8(json).ok()?);
         Children { parts: &mut parts, parent: None }.deserialize(&mut deserializer).ok()?;
         deserializer.end().ok().map(|()| parts)

@@ -186,7 +186,11 @@ pub(super) mod tests {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.distinguished_name.push(DnType::OrganizationName, organization);
-        let pem = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+        let pem = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .pem()
+            .unwrap();
         let mut request = Object::new("certificates.k8s.io/v1", "CertificateSigningRequest");
         request.set("spec.request", BASE64_STANDARD.encode(pem));
         request.set("spec.signerName", signer);

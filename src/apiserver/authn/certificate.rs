@@ -41,7 +41,7 @@ fn modified_at(path: &Path) -> Option<SystemTime> {
 
 fn load(path: &Path) -> Result<(Arc<RootCertStore>, Arc<dyn ClientCertVerifier>), serve::Error> {
     let roots = Arc::new(serve::pem::roots(path)?);
-    let verifier = WebPkiClientVerifier::builder(roots.clone())
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), serve::crypto::provider())
         .build()
         .map_err(|source| serve::Error::ClientCa { path: path.into(), source })?;
     Ok((roots, verifier))
@@ -126,7 +126,7 @@ mod tests {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.self_signed(&key).unwrap();
         (certificate.pem(), Issuer::new(params, key))
     }
@@ -137,7 +137,13 @@ mod tests {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
         params.not_before = rcgen::date_time_ymd(valid_years.0, 1, 1);
         params.not_after = rcgen::date_time_ymd(valid_years.1, 1, 1);
-        peer(vec![params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap().der().clone()])
+        peer(vec![
+            params
+                .signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), issuer)
+                .unwrap()
+                .der()
+                .clone(),
+        ])
     }
 
     fn peer(chain: Vec<rustls::pki_types::CertificateDer<'static>>) -> Peer {

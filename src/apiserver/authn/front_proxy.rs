@@ -128,7 +128,7 @@ mod tests {
             ("x-remote-group", "ops"),
             ("x-remote-extra-example.org%2fteam", "blue"),
         ] {
-            headers.append(name, value.parse().unwrap());
+            headers.append(name, value.as_bytes().try_into().unwrap());
         }
         let name = names.first(&headers, &names.user).unwrap();
         let user = names.user(name, &headers);

@@ -356,7 +356,7 @@ pub(crate) mod tests {
         let hmac = jsonwebtoken::encode(
             &Header::new(Algorithm::HS256),
             &claims(),
-            &EncodingKey::from_secret(keys.jwks().to_string().as_bytes()),
+            &EncodingKey::from_secret(keys.jwks().to_string().as_bytes()).unwrap(),
         )
         .unwrap();
         let forged = [

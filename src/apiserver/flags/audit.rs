@@ -106,11 +106,21 @@ macro_rules! queue_flags {
 
 queue_flags!(
     /// Batching and truncation of the log backend.
-    LogQueue, "audit-log", "0s", false, 0.0, 0
+    LogQueue,
+    "audit-log",
+    "0s",
+    false,
+    0.0,
+    0
 );
 queue_flags!(
     /// Batching and truncation of the webhook backend.
-    WebhookQueue, "audit-webhook", "30s", true, 10.0, 15
+    WebhookQueue,
+    "audit-webhook",
+    "30s",
+    true,
+    10.0,
+    15
 );
 
 /// Whether requests wait for a backend (`--audit-log-mode`, `--audit-webhook-mode`).

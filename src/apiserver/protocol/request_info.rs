@@ -7,7 +7,7 @@ use http::{Method, Uri};
 use smallvec::SmallVec;
 
 /// The segments of a path; a subresource of a namespaced object has eight.
-type Parts<T> = SmallVec<[T; 8]>;
+type Parts<T> = SmallVec<T, 8>;
 
 pub(crate) fn parse(method: &Method, uri: &Uri) -> RequestInfo {
     let info = RequestInfo {

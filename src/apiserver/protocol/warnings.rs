@@ -44,7 +44,7 @@ impl Warnings {
         let texts = std::mem::take(&mut *self.0.lock());
         for text in truncate_to_limit(texts) {
             let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
-            if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
+            if let Ok(value) = HeaderValue::try_from(format!("299 - \"{quoted}\"").into_bytes()) {
                 headers.append("warning", value);
             }
         }

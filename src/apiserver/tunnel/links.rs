@@ -59,7 +59,8 @@ impl Backend {
     /// Rewrites the links in a response.
     pub(crate) fn rewrite_links(self, mut answer: Response) -> Response {
         let location = answer.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
-        let location = location.and_then(|link| HeaderValue::from_str(&self.rewrite_link(link)?).ok());
+        let location =
+            location.and_then(|link| HeaderValue::from_bytes(self.rewrite_link(link)?.as_bytes()).ok());
         if let Some(location) = location {
             answer.headers_mut().insert(header::LOCATION, location);
         }

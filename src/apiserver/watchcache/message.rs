@@ -35,7 +35,7 @@ impl Message {
         }
         let bytes: Arc<[u8]> = encode()?.into();
         let add = |kept: usize| Some(kept + bytes.len()).filter(|total| *total <= MAX_CACHED_BYTES);
-        if CACHED_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok() {
+        if CACHED_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok() {
             *place = Some(Box::new(Cached { bytes: bytes.clone(), used: true }));
         }
         Some(bytes)

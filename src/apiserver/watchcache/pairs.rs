@@ -24,7 +24,7 @@ static NONE: LazyLock<PackedStrings> = LazyLock::new(|| PackedStrings::new(std::
 
 impl Pairs {
     pub(super) fn new<'t>(pairs: impl Iterator<Item = (&'t str, &'t str)>) -> Self {
-        let mut pairs: SmallVec<[_; 16]> = pairs.collect();
+        let mut pairs: SmallVec<_, 16> = pairs.collect();
         if pairs.is_empty() {
             return Self { names: NONE.clone(), values: NONE.clone() };
         }
@@ -65,12 +65,12 @@ impl Pairs {
 impl PackedStrings {
     fn new<'t>(texts: impl ExactSizeIterator<Item = &'t str> + Clone) -> Self {
         let mut at = (texts.len() + 1) * OFFSET_BYTES;
-        let mut packed = SmallVec::<[u8; 256]>::new();
+        let mut packed = SmallVec::<u8, 256>::new();
         for text in texts.clone().chain([""]) {
-            packed.extend_from_slice(&(at as u32).to_le_bytes());
+            packed.extend((at as u32).to_le_bytes());
             at += text.len();
         }
-        texts.for_each(|text| packed.extend_from_slice(text.as_bytes()));
+        texts.for_each(|text| packed.extend(text.as_bytes()));
         Self(packed[..].into())
     }
 

@@ -27,8 +27,8 @@ pub(crate) struct Received {
 impl Received {
     /// The beginning of an object, from an earlier download.
     pub(crate) fn from_earlier(mut beginning: impl Read) -> io::Result<Self> {
-        let mut digest = Sha256::new();
-        Ok(Self { bytes: io::copy(&mut beginning, &mut digest)?, digest, ..Self::default() })
+        let mut digest = digest_io::IoWrapper(Sha256::new());
+        Ok(Self { bytes: io::copy(&mut beginning, &mut digest)?, digest: digest.0, ..Self::default() })
     }
 }
 

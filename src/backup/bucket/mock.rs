@@ -22,7 +22,7 @@ use host_config::options::Options;
 use jiff::Timestamp;
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

@@ -104,12 +104,12 @@ fn a_download_goes_on_from_the_byte_that_it_has_reached() {
 
 /// Serves the mock over TLS, with a certificate as `openssl req -x509` makes it. Returns the port and the certificate.
 fn self_signed(mock: &Mock) -> (u16, String) {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = serve::crypto::server().with_no_client_auth();
     let config = config.with_single_cert(vec![certificate.der().clone()], key).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = mock.runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();

@@ -4,7 +4,7 @@
 use std::{fs, io::Read, path::Path};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use host_base::Result;
+use host_base::{Error, Result};
 use md5::Md5;
 use sha2::{Digest, Sha256};
 
@@ -107,7 +107,7 @@ impl Bucket {
         let object = self.object(key);
         let tags = || parts.tags.iter().map(String::as_str);
         let action = || self.s3.complete_multipart_upload(Some(&self.credentials), &object, id, tags());
-        let body = action().body();
+        let body = action().body().map_err(Error::api("encode the list of parts"))?;
         let send = || match document(&mut self.send(action(), &[], Some(body.as_bytes()))?)? {
             Document::Completed {} => Ok(()),
             _ => Err(Failure::not_s3()),

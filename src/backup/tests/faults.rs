@@ -1,6 +1,6 @@
 //! Tests of uploads and restores with a bucket that fails, and that loses, changes and freezes objects.
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::*;
 use crate::{

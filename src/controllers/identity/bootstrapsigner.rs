@@ -86,7 +86,7 @@ impl<'a> Token<'a> {
     fn sign(&self, content: &str) -> Option<String> {
         let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"HS256","kid":"{}"}}"#, self.id));
         let message = format!("{header}.{}", BASE64_URL_SAFE_NO_PAD.encode(content));
-        let key = EncodingKey::from_secret(self.secret.as_bytes());
+        let key = EncodingKey::from_secret(self.secret.as_bytes()).ok()?;
         let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, Algorithm::HS256).ok()?;
         Some(format!("{header}..{signature}"))
     }

@@ -172,7 +172,7 @@ mod tests {
     };
 
     fn controller() -> Tokens {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         Tokens { signer: Signer::new(&key.serialize_pem()).unwrap(), root_ca: Some("PEM".into()) }
     }
 

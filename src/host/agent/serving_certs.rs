@@ -158,7 +158,11 @@ mod tests {
         let mut params =
             CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
         params.distinguished_name.push(DnType::CommonName, user.clone());
-        let pem = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+        let pem = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .pem()
+            .unwrap();
         let spec = json!({"signerName": SIGNER, "username": user, "groups": ["system:nodes"],
             "extra": {CREDENTIAL_ID: [credential]}, "request": ByteString(pem.into_bytes())});
         let request = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();

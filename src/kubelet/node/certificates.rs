@@ -167,7 +167,8 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
 
 /// Creates a CSR, waits for the certificate and makes it the current one.
 async fn request(config: &Config, kube: &kube::Client, purpose: &Purpose, names: Vec<String>) -> Result<()> {
-    let key = KeyPair::generate().map_err(Error::certificate("generate a key"))?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .map_err(Error::certificate("generate a key"))?;
     let pem =
         signing_request(&config.node, names, &key).map_err(Error::certificate("create a signing request"))?;
     let wanted = CertificateSigningRequest {
@@ -364,7 +365,7 @@ mod tests {
 
     #[test]
     fn requests_name_the_node() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = signing_request("w1", vec!["w1".into(), "10.90.0.21".into()], &key).unwrap();
         assert!(pem.starts_with("-----BEGIN CERTIFICATE REQUEST-----"));
     }
@@ -372,7 +373,7 @@ mod tests {
     #[test]
     fn certificates_are_for_names_and_addresses() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let made = CertificateParams::new(names(&["w1", "10.0.0.1", "fd00::1"])).unwrap().self_signed(&key);
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("current.pem");

@@ -1,18 +1,14 @@
 //! The D-Bus interface of systemd's manager, as far as the kubelet uses it.
 
-use zbus::{
-    Result,
-    zvariant::{OwnedObjectPath, Value},
-};
+use zbus::{OwnedObjectPath, Result, Variant};
 
 /// Unit properties by name.
-pub(crate) type Properties<'a> = Vec<(&'a str, Value<'a>)>;
+pub(crate) type Properties<'a> = Vec<(&'a str, Variant<'a>)>;
 
 #[zbus::proxy(
     interface = "org.freedesktop.systemd1.Manager",
     default_service = "org.freedesktop.systemd1",
-    default_path = "/org/freedesktop/systemd1",
-    gen_blocking = false
+    default_path = "/org/freedesktop/systemd1"
 )]
 pub(crate) trait Systemd {
     fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> Result<()>;

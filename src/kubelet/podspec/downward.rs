@@ -1,8 +1,9 @@
 //! The pod fields of the downward API, for environment variables and volumes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use k8s_openapi::api::core::v1::Pod;
+use regex::Regex;
 
 use super::{annotations, name, namespace, spec, uid};
 
@@ -59,9 +60,11 @@ fn quoted(value: &str) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
-/// Rust has no public test for this. It escapes the same characters, and combining marks only at a text's start.
+/// Go's definition: letters, marks, numbers, punctuation, symbols and the space.
 fn is_printable(letter: char) -> bool {
-    letter.is_ascii() || format!("a{letter}").escape_debug().count() == 2
+    static PRINTABLE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"[\pL\pM\pN\pP\pS]").expect("the pattern is valid"));
+    letter.is_ascii() || PRINTABLE.is_match(letter.encode_utf8(&mut [0; 4]))
 }
 
 #[cfg(test)]

@@ -284,9 +284,7 @@ const CONTAINER_METRICS: [(&str, &str, Getter); 15] = [
     ("container_memory_cache", "gauge", |one| Some(one.kernel.memory?.cache.to_string())),
     ("container_memory_swap", "gauge", |one| Some(one.kernel.memory?.swap.to_string())),
     ("container_spec_memory_limit_bytes", "gauge", |one| Some(one.limits[0].to_string())),
-    ("container_spec_cpu_quota", "gauge", |one| {
-        Some(one.limits[1].to_string()).filter(|_| one.limits[1] > 0)
-    }),
+    ("container_spec_cpu_quota", "gauge", |one| (one.limits[1] > 0).then(|| one.limits[1].to_string())),
     ("container_spec_cpu_period", "gauge", |_| Some(CPU_PERIOD.to_string())),
     ("container_fs_usage_bytes", "gauge", |one| {
         number(one.stats.writable_layer.as_ref()?.used_bytes.as_ref()).map(|bytes| bytes.to_string())

@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Duration};
 
 use futures::StreamExt;
 use meta::rules::logind::{DROP_IN, DROP_IN_DIR, FORMER_DROP_IN, HEADER};
-use zbus::{Connection, zvariant::OwnedFd};
+use zbus::{Connection, OwnedFd};
 
 use crate::os::{atomic_file, systemd::SystemdProxy};
 
@@ -15,8 +15,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 #[zbus::proxy(
     interface = "org.freedesktop.login1.Manager",
     default_service = "org.freedesktop.login1",
-    default_path = "/org/freedesktop/login1",
-    gen_blocking = false
+    default_path = "/org/freedesktop/login1"
 )]
 trait Login {
     fn inhibit(&self, what: &str, who: &str, why: &str, mode: &str) -> zbus::Result<OwnedFd>;

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use meta::rules::{device_claims, placement::matches_selector};
-use smallvec::smallvec;
 
 use super::interface::{Context, Plugin, Reject};
 use crate::devices::{Needs, Refusal};
@@ -32,7 +31,7 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
 
 /// Preemption does not help, because only the removal of a whole claim's pods frees its devices.
 fn reject(why: impl Into<Cow<'static, str>>) -> Reject {
-    Reject { reasons: smallvec![why.into()], resolvable: false }
+    Reject { reasons: [why.into()].into(), resolvable: false }
 }
 
 impl Plugin for Claims<'_> {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::args::Args;
 use crate::event::Event;
@@ -27,7 +27,7 @@ pub(crate) struct Context<'a> {
 
 /// Rejection reasons as they appear in the event. Stored inline: there is usually one, and thousands of nodes
 /// may have it.
-pub(crate) type Reasons = SmallVec<[Cow<'static, str>; 1]>;
+pub(crate) type Reasons = SmallVec<Cow<'static, str>, 1>;
 
 /// Why a node was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,12 +40,12 @@ pub(crate) struct Reject {
 impl Reject {
     /// A rejection that preemption may resolve (upstream's `Unschedulable`).
     pub(crate) fn new(reason: &'static str) -> Result<(), Self> {
-        Err(Self { reasons: smallvec![reason.into()], resolvable: true })
+        Err(Self { reasons: [reason.into()].into(), resolvable: true })
     }
 
     /// A rejection that preemption cannot resolve (upstream's `UnschedulableAndUnresolvable`).
     pub(crate) fn unresolvable(reason: &'static str) -> Result<(), Self> {
-        Err(Self { reasons: smallvec![reason.into()], resolvable: false })
+        Err(Self { reasons: [reason.into()].into(), resolvable: false })
     }
 }
 

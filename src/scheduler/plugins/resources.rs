@@ -169,7 +169,7 @@ impl Plugin for Balanced<'_> {
         let share = |(name, _): (&Name, i64)| {
             (used.get(name).saturating_add(pod.get(name)) as f64 / all.get(name) as f64).min(1.0)
         };
-        let shares: SmallVec<[f64; 4]> = counted(self.resources, pod, all).map(share).collect();
+        let shares: SmallVec<f64, 4> = counted(self.resources, pod, all).map(share).collect();
         ((1.0 - deviation(&shares)) * MAX_SCORE as f64) as i64
     }
 }

@@ -1,7 +1,5 @@
 //! VolumeBinding: a pod fits only on nodes where its volumes are accessible or can be provisioned.
 
-use smallvec::smallvec;
-
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
 use crate::pod::PendingPod;
@@ -28,7 +26,7 @@ impl Plugin for Binding<'_> {
     fn pre_filter(&self) -> Result<(), Reject> {
         match &self.0 {
             Ok(_) => Ok(()),
-            Err(why) => Err(Reject { reasons: smallvec![why.clone().into()], resolvable: false }),
+            Err(why) => Err(Reject { reasons: [why.clone().into()].into(), resolvable: false }),
         }
     }
 

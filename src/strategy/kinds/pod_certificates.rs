@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn an_answer_fits_its_request_and_stays() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let chain = |key: &KeyPair, days: u8| {
             let mut params = CertificateParams::default();
             (params.not_before, params.not_after) =
@@ -185,7 +185,10 @@ mod tests {
             ("conditions", json!([condition("Issued"), condition("Failed")])),
             ("certificateChain", json!("text")),
             ("certificateChain", json!(chain(&key, 2))),
-            ("certificateChain", json!(chain(&KeyPair::generate().unwrap(), 1))),
+            (
+                "certificateChain",
+                json!(chain(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), 1)),
+            ),
             ("notBefore", json!("2030-01-01T00:00:01Z")),
             ("notAfter", Value::Null),
             ("beginRefreshAt", json!("2030-01-03T00:00:00Z")),

@@ -81,7 +81,7 @@ mod tests {
     fn certificate(is_ca: IsCa) -> String {
         let mut params = CertificateParams::default();
         params.is_ca = is_ca;
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+        params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem()
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
         check(
             "a",
             None,
-            &(a.clone() + &KeyPair::generate().unwrap().serialize_pem()),
+            &(a.clone() + &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem()),
             "entry 1 has the block type",
         );
     }

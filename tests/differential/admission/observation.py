@@ -34,7 +34,7 @@ class Answer:
     retry_after: str | None
 
     @staticmethod
-    def read(response: http.client.HTTPResponse) -> "Answer":
+    def read(response: http.client.HTTPResponse) -> Answer:
         text = response.read().decode()
         is_json = bool(text) and "json" in response.getheader("Content-Type", "")
         warnings = [json.loads(header.removeprefix("299 - ")) for header in response.headers.get_all("Warning", [])]

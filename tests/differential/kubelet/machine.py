@@ -146,7 +146,7 @@ def _files(root: Path, path: str) -> Iterator[tuple[str, str]]:
     file = root / path.lstrip("/")
     try:
         facts = file.lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return
     head = f"{stat.filemode(facts.st_mode)} {facts.st_uid}:{facts.st_gid}"
     if stat.S_ISLNK(facts.st_mode):

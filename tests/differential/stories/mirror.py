@@ -41,7 +41,7 @@ class Snapshot:
 class Store:
     """The objects and events of one story on one side."""
 
-    def __init__(self, mirror: "Mirror", start: str) -> None:
+    def __init__(self, mirror: Mirror, start: str) -> None:
         self.names = Names(start)
         self.uids: set[str] = set()
         self.has_gap = False
@@ -147,7 +147,7 @@ class Mirror:
                     version = event["object"]["metadata"]["resourceVersion"]
                     if event["type"] != "BOOKMARK":
                         self._file(name, event["object"], event["type"] != "DELETED")
-            except (Failure, OSError, http.client.HTTPException, ValueError):
+            except Failure, OSError, http.client.HTTPException, ValueError:
                 time.sleep(1)
 
     def _file(self, kind: str, item: Json, exists: bool) -> None:

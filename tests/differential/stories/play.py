@@ -17,9 +17,9 @@ from stories.actions import Actor
 from stories.mirror import Mirror, Snapshot
 from stories.races import is_race
 from stories.recording import Take
-from stories.view import View
 from stories.stage import Stage
 from stories.story import Step, Story, condition, dig, line
+from stories.view import View
 
 ROUNDS = 15
 LAST_QUIET = 2.5
@@ -44,7 +44,7 @@ class Judge:
     # In a survey, the signatures that have persisted once, and are not waited for again.
     familiar: set[str] | None = None
     stopped: threading.Event = field(default_factory=threading.Event)
-    numbers: "itertools.count[int]" = field(default_factory=lambda: itertools.count(1))
+    numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
 
 @dataclass
@@ -118,7 +118,7 @@ class Play:
         self._settle(timers.QUIET)
         for _ in range(step.get("rounds", ROUNDS)):
             sides = zip(self._actors, self._snapshots, strict=True)
-            if self._outcome.ending or not any([actor.round(snapshot) for actor, snapshot in sides]):
+            if self._outcome.ending or True not in [actor.round(snapshot) for actor, snapshot in sides]:
                 break
             self._settle(timers.QUIET)
         if is_last and not self._outcome.ending:

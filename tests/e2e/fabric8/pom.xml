@@ -9,7 +9,7 @@
     <dependency>
       <groupId>io.fabric8</groupId>
       <artifactId>kubernetes-client</artifactId>
-      <version>7.6.1</version>
+      <version>8.0.0</version>
     </dependency>
   </dependencies>
 </project>

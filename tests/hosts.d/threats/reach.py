@@ -79,7 +79,7 @@ class Client:
     def gets(self, host: str, port: int, path: str) -> bool:
         try:
             status, text = self.send(HOSTS[host], port, path)
-        except (ssl.SSLError, ConnectionResetError, BrokenPipeError):
+        except ssl.SSLError, ConnectionResetError, BrokenPipeError:
             assert port == 2379, f"only the store refuses a handshake, not port {port}"
             return False
         assert status in (200, 401, 403), (port, path, status, text)

@@ -8,7 +8,7 @@ use std::collections::BinaryHeap;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::check::model::{Change, Model};
 use crate::check::{Rule, check, search};

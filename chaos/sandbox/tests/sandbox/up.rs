@@ -98,7 +98,7 @@ fn path_without(program: &str, folder: &Path) -> String {
 fn tools_are_missing() {
     let copy = DeployCopy::new();
     for (program, expect) in [
-        ("cargo", "error: there is no cargo in the PATH: install Rust 1.95 or newer from https://rustup.rs"),
+        ("cargo", "error: there is no cargo in the PATH: install Rust 1.100 or newer from https://rustup.rs"),
         ("apt-get", "error: there is no apt-get: run it on a Debian 12 machine"),
     ] {
         let folder = tempfile::tempdir().unwrap();

@@ -8,7 +8,7 @@ use super::{
 use crate::harness::{Cluster, all, fast_temp_dir, port, put};
 use etcd::pb::{self, lease_client::LeaseClient};
 use futures::future::join_all;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},

@@ -4,7 +4,7 @@ use crate::harness::{Cluster, TIMEOUT, all};
 use etcd::pb::{
     self, alarm_request::AlarmAction, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
 };
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 

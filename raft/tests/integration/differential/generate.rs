@@ -5,7 +5,7 @@
 //! stable only up to that many.
 
 use etcd::pb::{self, compare, request_op::Request, watch_create_request::FilterType};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// The store's current and compacted revisions.
 #[derive(Clone, Copy, Default)]

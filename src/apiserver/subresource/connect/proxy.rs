@@ -116,7 +116,7 @@ fn redirect_to_slash(base: &str, query: &str) -> Response {
     let query = if query.is_empty() { String::new() } else { format!("?{query}") };
     let mut response = Response::default();
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    if let Ok(value) = HeaderValue::from_str(&format!("{base}/{query}")) {
+    if let Ok(value) = HeaderValue::try_from(format!("{base}/{query}").into_bytes()) {
         response.headers_mut().insert(header::LOCATION, value);
     }
     response
@@ -125,7 +125,7 @@ fn redirect_to_slash(base: &str, query: &str) -> Response {
 fn set_forwarded_headers(request: &mut Request, path: &str) {
     let host = request.headers().get(header::HOST).cloned();
     let headers = request.headers_mut();
-    if let Ok(path) = HeaderValue::from_str(path) {
+    if let Ok(path) = HeaderValue::from_bytes(path.as_bytes()) {
         headers.insert("x-forwarded-uri", path);
     }
     if let Some(host) = host {

@@ -181,7 +181,7 @@ pub async fn call(
 ) -> (u16, String) {
     let mut request = http::Request::builder().method(method).uri(path);
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     let request = request.body(kube::client::Body::from(body.as_bytes().to_vec())).unwrap();
     let answer = send(client, request).await;
@@ -251,7 +251,11 @@ pub fn certificates(folder: &Path) {
     issue(folder, &proxies, "other-proxy", "somebody", &["system:masters"], &[], GOOD);
     let unknown = authority(folder, "unknown-ca", "kubernetes");
     issue(folder, &unknown, "stranger", "kubernetes-admin", &["system:masters"], &[], GOOD);
-    std::fs::write(folder.join("sa.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    std::fs::write(
+        folder.join("sa.key"),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),
+    )
+    .unwrap();
 }
 
 /// First and last year of a currently valid certificate.
@@ -261,7 +265,7 @@ fn authority(folder: &Path, file: &str, name: &str) -> Issuer<'static, KeyPair> 
     let mut params = CertificateParams::new(vec![]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, name);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.self_signed(&key).unwrap();
     std::fs::write(folder.join(format!("{file}.crt")), certificate.pem()).unwrap();
     Issuer::new(params, key)
@@ -289,7 +293,7 @@ fn issue(
     if params.subject_alt_names.is_empty() {
         params.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ClientAuth);
     }
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.signed_by(&key, ca).unwrap();
     std::fs::write(folder.join(format!("{file}.crt")), certificate.pem()).unwrap();
     std::fs::write(folder.join(format!("{file}.key")), key.serialize_pem()).unwrap();
@@ -298,8 +302,7 @@ fn issue(
 /// Opens a raw TLS connection with this user's certificate, if any, and these ALPN protocols.
 pub(crate) async fn tls(api: &Api, user: Option<&str>, alpn: &[&[u8]]) -> TlsStream<TcpStream> {
     let at = |name: &str, end: &str| api.folder().join(format!("{name}.{end}"));
-    let config =
-        rustls::ClientConfig::builder().with_root_certificates(serve::pem::roots(&at("ca", "crt")).unwrap());
+    let config = serve::crypto::client().with_root_certificates(serve::pem::roots(&at("ca", "crt")).unwrap());
     let mut config = match user {
         Some(user) => {
             let (chain, key) = (serve::pem::certs(&at(user, "crt")), serve::pem::key(&at(user, "key")));

@@ -128,7 +128,7 @@ async fn handshake_fails(api: &Api, name: &str, alert: &str) {
     roots.add(CertificateDer::from_pem_slice(&read("ca.crt".into())).unwrap()).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(&read(format!("{name}.crt"))).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(&read(format!("{name}.key"))).unwrap();
-    let config = rustls::ClientConfig::builder().with_root_certificates(roots);
+    let config = serve::crypto::client().with_root_certificates(roots);
     let config = config.with_client_auth_cert(chain, key).unwrap();
     let stream = tokio::net::TcpStream::connect(api.url.trim_start_matches("https://")).await.unwrap();
     let server = ServerName::try_from("127.0.0.1").unwrap();
@@ -176,7 +176,8 @@ async fn invalid_tokens_are_rejected() {
     assert_eq!(code, 201, "{text}");
     let good = parse(&text)["status"]["token"].as_str().unwrap().to_owned();
     let own = std::fs::read(api.folder().join("sa.key")).unwrap();
-    let foreign = rcgen::KeyPair::generate().unwrap().serialize_pem().into_bytes();
+    let foreign =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem().into_bytes();
     let parts: Vec<&str> = good.split('.').collect();
     let tampered = format!("{}.{}.{}", parts[0], BASE64_URL_SAFE_NO_PAD.encode("{}"), parts[2]);
     let bearer = async |token: &str| {
@@ -290,7 +291,7 @@ impl Issuer {
     }
 
     fn key(id: &str) -> (EncodingKey, String) {
-        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         (EncodingKey::from_ec_pem(pem.as_bytes()).unwrap(), id.to_owned())
     }
 

@@ -114,7 +114,8 @@ async fn webhooks_receive_what_kubernetes_sends() {
     let routes = Router::new().route("/{hook}", post(answer)).with_state(calls.clone());
     let (url, pem) = https("127.0.0.1", routes, &stop).await;
     register(&api, &url, &pem).await;
-    let signing_request = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap());
+    let signing_request = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let signing_request = BASE64_STANDARD.encode(signing_request.unwrap().pem().unwrap());
     let (mut request, mut seen, mut wrong) = ("", Value::Null, Vec::new());
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {

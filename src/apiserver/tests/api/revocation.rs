@@ -171,7 +171,9 @@ fn request_for(names: &str) -> String {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, format!("system:node:{node}"));
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
-        let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let request = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
         before.replace(" REQUEST", "") + &request.pem().unwrap()
     });
     let spec = json!({"signerName": "kubernetes.io/kube-apiserver-client-kubelet",

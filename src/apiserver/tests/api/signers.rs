@@ -21,7 +21,7 @@ async fn a_bundle_of_a_signer_needs_the_permission_to_attest() {
     let api = Api::start(Arc::new(Memory::new()), &[]).await;
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let spec = json!({"signerName": "a.io/b", "trustBundle": params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()});
+    let spec = json!({"signerName": "a.io/b", "trustBundle": params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem()});
     let (jane, bundle) =
         (api.client("jane"), json!({"metadata": {"name": "a.io:b:c"}, "spec": spec}).to_string());
     let_jane(&api, "bundles", rule("*", "clustertrustbundles")).await;
@@ -68,7 +68,9 @@ async fn a_node_requests_for_its_own_pods_and_only_the_signer_answers() {
         ];
         call(&api.admin, method, path, &headers, body).await.0
     };
-    let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+    let stub = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap();
     let request =
         json!({"metadata": {"name": "r"}, "spec": {"signerName": "a.io/b", "podName": "p", "podUID": pod,
         "serviceAccountName": "default", "serviceAccountUID": account, "nodeName": "w1", "nodeUID": node,

@@ -103,7 +103,10 @@ async fn account_token(api: &Api) -> String {
 #[tokio::test]
 async fn an_rsa_key_takes_over_and_earlier_tokens_stay_valid() {
     let (folder, kv) = (tempfile::tempdir().unwrap(), Arc::new(Memory::new()));
-    let (ec, rsa) = (KeyPair::generate().unwrap(), KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap());
+    let (ec, rsa) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap(),
+    );
     let both = flag(folder.path(), "service-account-key-file", &(ec.public_key_pem() + &rsa.serialize_pem()));
     let start = async |key: &KeyPair| {
         let signer = flag(folder.path(), "service-account-signing-key-file", &key.serialize_pem());

@@ -30,7 +30,11 @@ fn request(common_name: &str, organization: &str, names: &[&str], ca: bool) -> S
     if ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }
-    let pem = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+    let pem = params
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
+        .pem()
+        .unwrap();
     STANDARD.encode(pem)
 }
 
@@ -138,7 +142,7 @@ static AUTHORITY: LazyLock<(String, String)> = LazyLock::new(|| {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, "kubernetes");
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
 });
 

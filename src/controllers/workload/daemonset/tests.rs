@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 
 use super::*;

@@ -5,7 +5,7 @@ mod stuck;
 use std::collections::HashMap;
 
 use jiff::SignedDuration;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
 
 use super::*;

@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     apps::v1::{ControllerRevision, StatefulSet},
     core::v1::{Node, PersistentVolumeClaim},
 };
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Pod cgroups as systemd slices. With the systemd cgroup driver, limits must be set through systemd, which resets
 //! values that are written directly.
 
-use zbus::{Connection, Error, Result, zvariant::Value};
+use zbus::{Connection, Error, Result, Variant};
 
 use super::Limits;
 use crate::{
@@ -55,7 +55,7 @@ pub(super) async fn stop(path: &str) -> Result<()> {
     }
 }
 
-fn weight(shares: i64) -> (&'static str, Value<'static>) {
+fn weight(shares: i64) -> (&'static str, Variant<'static>) {
     ("CPUWeight", cpu_weight(shares).unsigned_abs().into())
 }
 
@@ -87,8 +87,8 @@ mod tests {
         assert_eq!([0, 1, 100, 5_000, 150_000].map(quota_per_second), [0, 10_000, 10_000, 50_000, 1_500_000]);
         let of = |limits: Limits| properties(limits).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
         let none = Limits { shares: 2, quota: 0, memory: 0, pids: 0 };
-        assert_eq!(of(none), [Value::from(1_u64), u64::MAX.into(), u64::MAX.into(), u64::MAX.into()]);
+        assert_eq!(of(none), [Variant::from(1_u64), u64::MAX.into(), u64::MAX.into(), u64::MAX.into()]);
         let some = Limits { shares: 1024, quota: 50_000, memory: 1 << 20, pids: 7 };
-        assert_eq!(of(some)[1..], [Value::from(500_000_u64), (1_u64 << 20).into(), 7_u64.into()]);
+        assert_eq!(of(some)[1..], [Variant::from(500_000_u64), (1_u64 << 20).into(), 7_u64.into()]);
     }
 }

@@ -275,7 +275,7 @@ async fn get(
         request = request.header("connection", "close");
     }
     for (name, value) in with_defaults(headers, caller) {
-        request = request.header(name, value);
+        request = request.header(name, value.as_bytes());
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
     let sent = if url.scheme_str() == Some("https") {

@@ -56,11 +56,11 @@ async fn shutdowns_wait_for_the_lock() {
     let systemd = Systemd { asked: asked.clone(), limit };
     let (theirs, ours) = UnixStream::pair().unwrap();
     let server = async {
-        let builder = Builder::unix_stream(theirs).server(zbus::Guid::generate()).unwrap().p2p();
-        let builder = builder.serve_at("/org/freedesktop/login1", login).unwrap();
-        builder.serve_at("/org/freedesktop/systemd1", systemd).unwrap().build().await.unwrap()
+        let builder = Builder::unix_stream(theirs.into_std().unwrap()).server(zbus::Guid::generate()).p2p();
+        let builder = builder.serve_at("/org/freedesktop/login1", login);
+        builder.serve_at("/org/freedesktop/systemd1", systemd).build().await.unwrap()
     };
-    let client = async { Builder::unix_stream(ours).p2p().build().await.unwrap() };
+    let client = async { Builder::unix_stream(ours.into_std().unwrap()).p2p().build().await.unwrap() };
     let (server, client) = tokio::join!(server, client);
 
     let mut logind = Logind::on(&client).await.unwrap();

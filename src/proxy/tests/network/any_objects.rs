@@ -6,7 +6,7 @@ use std::sync::Arc;
 use meta::network::Family;
 use proxy::{KernelTable, LocalNode, NodeView, Options, Table, plan, plan_policies, validate};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -3,13 +3,10 @@
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from cluster import Json
 
 from stories.story import Step, Story
-
-T = TypeVar("T")
 
 
 class Draft:
@@ -22,7 +19,7 @@ class Draft:
         self.steps: Story = []
         self._serial = 1
 
-    def pick(self, *options: T) -> T:
+    def pick[T](self, *options: T) -> T:
         return self.random.choice(options)
 
     def some(self, chance: float = 0.4, **options: Sequence[Json]) -> dict[str, Json]:

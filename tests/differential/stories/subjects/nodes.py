@@ -57,7 +57,7 @@ NODES = Subject(
 
 def _toleration(d: Draft) -> Json:
     key = d.pick("a", "b")
-    timed = {"effect": "NoExecute", "tolerationSeconds": d.pick(*SECONDS)}
+    timed: Json = {"effect": "NoExecute", "tolerationSeconds": d.pick(*SECONDS)}
     if d.random.random() < 0.15:
         return {"operator": "Exists", **timed}
     match = d.pick({"key": key, "operator": "Exists"}, {"key": key, "value": d.pick("x", "y")})

@@ -11,7 +11,7 @@ use std::{
 };
 
 use prost::Message;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use volume_model::disk::Role;
 
 use super::{

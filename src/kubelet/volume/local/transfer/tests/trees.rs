@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, RenameFlags, XattrFlags};
 use sha2::{Digest, Sha256};
 
