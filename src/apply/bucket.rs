@@ -12,6 +12,7 @@ use std::{
 use host_base::{Error, Result};
 use host_config::{
     backup::{BackupOptions, PASSWORD_FILE},
+    bucket::PASSWORD,
     previous_cluster::sha256_hex,
     sources::read_text,
 };
@@ -73,6 +74,8 @@ impl Files {
 /// The cluster's password, or else the one that is `saved` in `file`, or else a new one.
 fn password(file: &Path, saved: &str, hosts: &[Site]) -> Result<String> {
     let members = || hosts.iter().filter(|site| site.setup().is_some());
+    let names_file =
+        |site: &Site| site.facts.file.get("backup").is_some_and(|keys| keys.get(PASSWORD).is_some());
     let of_cluster = members().find_map(|site| site.facts.cluster_password.as_deref());
     match of_cluster.or(members().find_map(|site| site.facts.password.as_deref())) {
         Some(present) if saved.is_empty() || saved == present => Ok(present.into()),
@@ -80,6 +83,11 @@ fn password(file: &Path, saved: &str, hosts: &[Site]) -> Result<String> {
             "{} is not the password of the cluster's bucket, and nothing was changed. Move it away, and this command saves the \
              right one. To change the cluster's, put the new one into {PASSWORD_FILE} on a master, and run trireme backup \
              --change-password there",
+            file.display()
+        ))),
+        None if saved.is_empty() && members().any(names_file) => Err(Error::Refused(format!(
+            "the hosts have a password for the bucket, and nothing was changed. Copy the file that backup.password-file or \
+                 backup.volumes-password-file names in their config.yaml to {}",
             file.display()
         ))),
         None if saved.is_empty() => {

@@ -81,7 +81,7 @@ pub fn inspect(setup: &Setup) -> Health {
     let archive_limit = folder.disk().half_share(policy.disk_percent);
     let state = State { files, record, attempts, policy, has_bucket, archive_limit, now: Timestamp::now() };
     let mut summary = format!("Backups in {}: {}.\n{}", folder.path.display(), state.facts(), state.notes());
-    let overridden = shared::overridden(&setup.host);
+    let overridden = shared::overridden();
     if !overridden.is_empty() {
         summary += &format!(
             "The cluster's bucket is {}, and has other values than this master for: {}.\n",
@@ -90,7 +90,7 @@ pub fn inspect(setup: &Setup) -> Health {
         );
     }
     let mut problems = state.problems();
-    if let Some(why) = shared::problem(&setup.host).map(|error| error.with_cause()) {
+    if let Some(why) = shared::problem().map(|error| error.with_cause()) {
         problems.retain(|(what, ..)| !what.ends_with(&why));
         problems.push((why, None, "then run trireme backup"));
     }

@@ -105,9 +105,10 @@ impl Mirror<'_> {
             let read = || self.bucket.get(key, &mut io::sink());
             audit.examine(key, now, read, || self.upload(piece, key));
         }
-        if is_complete && audit.faults().next().is_none() {
-            declined.delete(self.bucket, &plan.superseded, now)?;
+        if !is_complete || audit.faults().next().is_some() {
+            return expired;
         }
+        declined.delete(self.bucket, &plan.superseded, now)?;
         let replace = |object: &Plain| match self.encrypt(object) {
             Ok(()) => self.bucket.delete(&object.key),
             Err(error) => Ok(Some(error.with_cause())),
@@ -119,7 +120,7 @@ impl Mirror<'_> {
     /// Uploads the encrypted successor of a plain object, and reads it back.
     fn encrypt(&self, object: &Plain) -> Result<()> {
         let key = format!("{}{}", object.key, self.cipher.suffix);
-        if object.is_outgrown {
+        if object.has_successor {
             return Ok(self.bucket.get(&key, &mut io::sink()).map(drop)?);
         }
         let path = &self.folder.path;

@@ -36,7 +36,7 @@ pub(super) struct Plan {
     pub(super) needed: Vec<(Entry, String)>,
     /// Objects that other objects replace once all uploads have succeeded, and the needed ones were read back.
     pub(super) superseded: Vec<String>,
-    /// Plain objects of release 1.0.0 that no master has as files. Each is encrypted in its place.
+    /// Plain objects of release 1.0.0. Each is deleted once its encrypted successor was read back.
     pub(super) plain: Vec<Plain>,
 }
 
@@ -45,8 +45,8 @@ pub(super) struct Plan {
 pub(super) struct Plain {
     pub(super) key: String,
     pub(super) size: u64,
-    /// Whether its encrypted successor exists and is longer, as that of a block that has grown.
-    pub(super) is_outgrown: bool,
+    /// Whether its successor comes from a file that is as long, or is longer, as that of a block that has grown.
+    pub(super) has_successor: bool,
 }
 
 impl Plan {
@@ -102,8 +102,9 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
     old.extend(keys_of(&earlier_archive, &outlived.collect()));
     old.extend(retention.records(&files_of(&held)).into_iter().map(record_key));
     let is_replaced = |object: &Object| {
-        if wanted.iter().any(|piece| piece.key == object.file.key) {
-            return object.suffix != cipher.suffix;
+        if let Some(piece) = wanted.iter().find(|piece| piece.key == object.file.key) {
+            let is_longer = object.file.size > cipher.stored_size(piece.size) + HEADER_SLACK;
+            return object.suffix != cipher.suffix && !is_plain(object) && !is_longer;
         }
         object.file.member() == written && is_stale_block(&object.file.key, &wanted, &retention)
     };
@@ -122,7 +123,7 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
     kept.retain(|object| !old.contains(&object.key));
     Plan {
         superseded: replaced.iter().map(|object| object.key.clone()).collect(),
-        plain: to_encrypt(&kept, owner, cipher),
+        plain: to_encrypt(&kept, &wanted, owner, cipher),
         has_record: !uploads.is_empty() || stored.as_ref() != Some(record),
         expired: old,
         uploads,
@@ -135,7 +136,7 @@ fn is_plain(object: &Object) -> bool {
 }
 
 /// The plain objects that are the owner's. The member with the lowest ID also takes those of masters that have left.
-fn to_encrypt(kept: &[&Object], owner: &Owner, cipher: &Cipher) -> Vec<Plain> {
+fn to_encrypt(kept: &[&Object], wanted: &[Entry], owner: &Owner, cipher: &Cipher) -> Vec<Plain> {
     let Owner { record, members, .. } = owner;
     let is_in_charge = |file: &Entry| {
         let by_name = |host: &str| members.iter().find(|(_, name)| *name == host).map(|(id, _)| id);
@@ -149,7 +150,10 @@ fn to_encrypt(kept: &[&Object], owner: &Owner, cipher: &Cipher) -> Vec<Plain> {
             other.key.strip_suffix(&cipher.suffix) == Some(&object.key)
                 && other.file.size > cipher.stored_size(object.file.size)
         };
-        Plain { key: object.key.clone(), size: object.file.size, is_outgrown: kept.iter().any(is_longer) }
+        let is_source = |piece: &Entry| piece.key == object.file.key && piece.size >= object.file.size;
+        let has_successor =
+            kept.iter().any(is_longer) || object.is_in(&record.history.id) && wanted.iter().any(is_source);
+        Plain { key: object.key.clone(), size: object.file.size, has_successor }
     };
     kept.iter()
         .filter(|object| !cipher.is_plain() && is_plain(object) && is_in_charge(&object.file))

@@ -3,6 +3,7 @@
 //! A backup is one file, `/NAMESPACE_CLAIM.tar`. Its host name is the ID of the history that made it, so a copy of the
 //! cluster never expires the original's. Its tags have the volume's identity.
 
+mod keys;
 mod object;
 mod sample;
 #[cfg(test)]
@@ -10,7 +11,7 @@ mod tests;
 mod verify;
 
 use std::{
-    io::{self, Write},
+    io,
     path::PathBuf,
     process::{Output, Stdio},
     sync::Arc,
@@ -23,7 +24,6 @@ use host_base::{Error, Result, os::exec};
 use host_config::{backup::PASSWORD_FILE, components::HostPaths, options::Options};
 use jiff::Timestamp;
 use serde::Deserialize;
-use tempfile::NamedTempFile;
 use tokio::{
     io::AsyncWriteExt,
     process::{Child, Command},
@@ -39,6 +39,9 @@ use super::{bucket::Bucket, detached::detached, folder::Folder, password};
 const MIN_VERSION: [u32; 2] = [0, 14];
 /// The timeout of a command that moves no volume's data.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// Parts of restic's errors. Version 0.14 has one exit status for all.
+const WRONG_PASSWORD: &str = "wrong password";
+const LOCKED: &str = "already locked";
 const BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone)]
@@ -174,21 +177,6 @@ impl Repository {
         self.run(&[if self.exists { "unlock" } else { "init" }], TIMEOUT).await.map(drop)
     }
 
-    /// Makes a password open the repository in place of the present one, unless it opens it already.
-    pub(super) async fn change_password(&self, password: &str) -> Result<()> {
-        // restic takes a byte-order mark in the operator's file for a part of a new password.
-        let copy =
-            NamedTempFile::new().and_then(|mut copy| copy.write_all(password.as_bytes()).map(|()| copy));
-        let copy = copy.map_err(Error::api("give restic the new password"))?;
-        let file = copy.path();
-        let with_new = Self { password_file: file.into(), ..self.clone() };
-        if with_new.snapshots().await.is_ok() {
-            return Ok(());
-        }
-        let new = format!("--new-password-file={}", file.display());
-        self.run(&["key", "passwd", &new], TIMEOUT).await.map(drop)
-    }
-
     /// Removes all locks, also those of processes that may still run.
     pub async fn unlock(&self) -> Result<()> {
         self.run(&["unlock", "--remove-all"], TIMEOUT).await.map(drop)
@@ -257,9 +245,13 @@ impl Repository {
     }
 
     async fn run(&self, arguments: &[&str], limit: Duration) -> Result<Vec<u8>> {
+        self.result(arguments[0], self.output(arguments, limit).await?)
+    }
+
+    async fn output(&self, arguments: &[&str], limit: Duration) -> Result<io::Result<Output>> {
         let output =
             tokio::time::timeout(limit, self.spawn(arguments, Stdio::null())?.wait_with_output()).await;
-        self.result(arguments[0], output.unwrap_or_else(|late| Err(late.into())))
+        Ok(output.unwrap_or_else(|late| Err(late.into())))
     }
 
     fn spawn(&self, arguments: &[&str], input: Stdio) -> Result<Child> {
@@ -279,12 +271,12 @@ impl Repository {
         let said = String::from_utf8_lossy(&output.stderr);
         let message = if output.status.success() {
             return Ok(output.stdout);
-        } else if said.contains("wrong password") {
+        } else if said.contains(WRONG_PASSWORD) {
             format!(
                 "the password is not that of the volumes' backups in the bucket: put the original one into {PASSWORD_FILE}, \
                  or into the file that backup.password-file names. On a master, then run trireme backup --change-password"
             )
-        } else if said.contains("already locked") {
+        } else if said.contains(LOCKED) {
             "another restic has locked the repository. The lock of one that has died is removed after 30 minutes. If you \
              are sure that none runs, remove it now: trireme volume unlock"
                 .into()

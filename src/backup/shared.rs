@@ -7,7 +7,8 @@
 //! Invariants:
 //! - Only an edit changes the cluster's values, so an older file on another master reverts nothing.
 //! - The later record wins, so a restore of the store reverts nothing that a master's copy has.
-//! - The password changes only together with the bucket, or by [`change_password`].
+//! - The password changes only together with the bucket, by [`change_password`] or by [`adopt_password`].
+//! - The cluster's password always opens the volumes' backups: restic gets a new one first, and loses the former last.
 
 mod edits;
 
@@ -32,7 +33,7 @@ use host_config::{
     options::Options,
     previous_cluster,
     setup::Setup,
-    sources::read_text,
+    sources::{Sources, read_text},
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -64,17 +65,25 @@ struct Record {
     changed: Timestamp,
     /// The shared keys. One that names a file has that file's content.
     values: Values,
-    /// The public key that follows from the password.
-    recipient: Option<String>,
+    /// The passwords that the cluster has replaced. Other masters' files may still have them.
+    former: Vec<String>,
+}
+
+/// A public key, with what it follows from. The cluster's ID changes when `sa.key` is replaced.
+#[derive(Clone, Deserialize, Serialize)]
+struct Recipient {
+    cluster: String,
+    password: String,
+    key: String,
 }
 
 /// What a master knows.
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 struct State {
-    /// The name of the cluster's folder.
-    cluster: String,
     record: Record,
+    /// The last one that was derived, because that is slow.
+    recipient: Option<Recipient>,
     /// This master's own values at the last sync.
     seen: Option<Values>,
 }
@@ -88,8 +97,14 @@ struct Stored<'a> {
 /// Gives the cluster this master's edits, and this master the cluster's bucket. With an error in its own values, it still
 /// does the latter.
 pub fn sync(host: &Host, take: Take, handle: &Handle) -> Result<()> {
-    let options = Options::own().backup;
-    update(host, handle, |state| state.edit(&options, take))
+    // The options of the last start, which stand in for a file with a typo, are no edit.
+    let options = Sources::read().ok().and_then(|sources| sources.options().ok());
+    update(host, handle, |state| options.as_ref().map_or(Ok(()), |options| state.edit(&options.backup, take)))
+}
+
+/// As [`sync`], for a task that runs on a master.
+pub async fn refresh() -> Result<()> {
+    detached(|| with_runtime(|handle| sync(&Setup::read()?.host, Take::Edited, handle))).await
 }
 
 /// The agent's loop. On a worker it returns immediately.
@@ -97,14 +112,13 @@ pub async fn follow() {
     let mut last_error = String::new();
     while Setup::read().is_ok_and(|setup| setup.host.role == Role::Master) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let synced = detached(|| with_runtime(|handle| sync(&Setup::read()?.host, Take::Edited, handle)));
-        warn_once(synced.await, &mut last_error);
+        warn_once(refresh().await, &mut last_error);
     }
 }
 
 /// Fails if this master's options would leave the cluster with a bucket that it cannot use. Changes nothing.
 pub fn check(host: &Host, options: &BackupOptions, take: Take, handle: &Handle) -> Result<()> {
-    let mut state = State::read(host);
+    let mut state = State::read();
     if state.seen.is_none() && options.bucket().is_some() && Setup::exists() {
         // Another master may have been upgraded before this one.
         state.record = Stored::new(host, handle).and_then(|stored| stored.read()).unwrap_or_default().0;
@@ -113,30 +127,27 @@ pub fn check(host: &Host, options: &BackupOptions, take: Take, handle: &Handle) 
 }
 
 /// The reason why this master's options or files need attention.
-pub(super) fn problem(host: &Host) -> Option<Error> {
-    State::read(host).check(&Options::own().backup, Take::Edited).err()
+pub(super) fn problem() -> Option<Error> {
+    State::read().check(&Options::own().backup, Take::Edited).err()
 }
 
 /// The keys for which the cluster has other values than this master's `config.yaml`.
-pub(super) fn overridden(host: &Host) -> Vec<String> {
+pub(super) fn overridden() -> Vec<String> {
     let own = own_values(&Options::own().backup).unwrap_or_default();
-    edits::differences(&own, &State::read(host).record.values).into_iter().map(str::to_owned).collect()
+    edits::differences(&own, &State::read().record.values).into_iter().map(str::to_owned).collect()
 }
 
 /// The public key to which uploads are encrypted.
 pub(super) fn recipient(host: &Host) -> Result<String> {
-    let options = Options::own().backup;
-    State::read(host)
-        .record
-        .recipient
-        .ok_or_else(|| problem(host).unwrap_or_else(|| password::missing(options.password_file())))
+    let missing = || problem().unwrap_or_else(|| password::missing(Options::own().backup.password_file()));
+    State::read().recipient(&cluster_id(host))?.map(|recipient| recipient.key).ok_or_else(missing)
 }
 
 /// The options with which a restore reads the bucket. On a master they are the cluster's, except for the `flags` and for
 /// edits that a lost store could not take.
 pub fn for_restore(options: &Options, flags: &Options) -> Options {
     let own = own_values(&options.backup).unwrap_or_default();
-    let seen = State::saved().and_then(|state| state.seen).unwrap_or_default();
+    let seen = State::read().seen.unwrap_or_default();
     let flags = flags.backup.shared();
     let is_given = |key: &str| {
         flags.contains_key(key)
@@ -154,11 +165,31 @@ pub fn change_password(host: &Host, handle: &Handle) -> Result<()> {
     sync(host, Take::Edited, handle)?;
     let options = Options::own().backup;
     let new = password::read(options.password_file())?;
-    handle.block_on(async { Repository::open().await?.change_password(&new).await })?;
+    handle.block_on(async { Repository::open().await?.add_password(&new).await })?;
+    set_password(host, &new, handle)?;
+    let former = State::read().record.former;
+    handle.block_on(async { Repository::open().await?.remove_passwords(&former).await })
+}
+
+/// Makes this master's password the cluster's, unless the volumes' backups refuse it. A restored store may have one that
+/// was replaced since.
+pub fn adopt_password(host: &Host, handle: &Handle) -> Result<()> {
+    let (options, record) = (Options::own().backup, State::read().record);
+    if !has_bucket(&record.values) || !options.password_file().exists() {
+        return Ok(());
+    }
+    let own = password::read(options.password_file())?;
+    let is_later = record.password() != Some(&own)
+        && handle.block_on(async { Repository::open().await?.accepts(&own).await })?;
+    if is_later { set_password(host, &own, handle) } else { Ok(()) }
+}
+
+fn set_password(host: &Host, password: &str, handle: &Handle) -> Result<()> {
     update(host, handle, |state| {
         let mut values = state.record.values.clone();
-        values.insert(PASSWORD.into(), new.clone().into());
-        state.change(values)
+        values.insert(PASSWORD.into(), password.into());
+        state.record.change(values);
+        Ok(())
     })
 }
 
@@ -168,11 +199,12 @@ fn update(host: &Host, handle: &Handle, change: impl Fn(&mut State) -> Result<()
     let stored = Stored::new(host, handle)?;
     for _ in 0..ATTEMPTS {
         let (found, written) = stored.read()?;
-        let mut state = State::read(host);
+        let mut state = State::read();
         if found.changed >= state.record.changed {
             state.record = found.clone();
         }
         let changed = change(&mut state);
+        state.recipient = state.recipient(&cluster_id(host))?;
         match if state.record == found { Ok(true) } else { stored.write(&state.record, written) } {
             Ok(false) => {}
             // A store that is out of space takes the record later.
@@ -207,30 +239,61 @@ fn pki(host: &Host) -> PathBuf {
     host.paths.config.join("pki")
 }
 
-impl State {
-    fn saved() -> Option<Self> {
-        serde_json::from_slice(&fs::read(bucket::file(STATE_FILE)).ok()?).ok()
+/// The name of the cluster's folder.
+fn cluster_id(host: &Host) -> String {
+    previous_cluster::identity(&pki(host)).map(|identity| folder::id(&identity)).unwrap_or_default()
+}
+
+impl Record {
+    fn password(&self) -> Option<&str> {
+        self.values.get(PASSWORD)?.as_str()
     }
 
-    /// The state is empty if it is missing, or of another cluster.
-    fn read(host: &Host) -> Self {
-        let cluster =
-            previous_cluster::identity(&pki(host)).map(|identity| folder::id(&identity)).unwrap_or_default();
-        Self::saved()
-            .filter(|state| state.cluster == cluster)
-            .unwrap_or_else(|| Self { cluster, ..Self::default() })
+    fn change(&mut self, values: Values) {
+        if values == self.values {
+            return;
+        }
+        self.former.extend(self.password().map(str::to_owned));
+        self.former.retain(|former| values.get(PASSWORD).is_none_or(|present| present != former));
+        // Another master's clock may be ahead.
+        self.changed = Timestamp::now()
+            .max(self.changed.saturating_add(Duration::from_nanos(1)).unwrap_or(Timestamp::MAX));
+        self.values = values;
+    }
+}
+
+impl State {
+    /// The state is empty if it is missing.
+    fn read() -> Self {
+        let saved = fs::read(bucket::file(STATE_FILE)).unwrap_or_default();
+        serde_json::from_slice(&saved).unwrap_or_default()
+    }
+
+    fn recipient(&self, cluster: &str) -> Result<Option<Recipient>> {
+        let Some(password) = self.record.password() else { return Ok(None) };
+        if self.recipient.as_ref().is_some_and(|last| last.cluster == cluster && last.password == password) {
+            return Ok(self.recipient.clone());
+        }
+        let key = password::Key::derive(password, cluster)?.recipient()?;
+        Ok(Some(Recipient { cluster: cluster.into(), password: password.into(), key }))
     }
 
     /// Takes the edits of `options`, or fails without a change.
     fn edit(&mut self, options: &BackupOptions, take: Take) -> Result<()> {
         let own = own_values(options)?;
-        self.change(self.edited(&own, options, take)?)?;
+        self.record.change(self.edited(&own, options, take)?);
         self.seen = Some(edits::seen(self.seen.as_ref(), own));
         Ok(())
     }
 
     fn edited(&self, own: &Values, options: &BackupOptions, take: Take) -> Result<Values> {
-        let values = edits::apply(&self.record.values, self.seen.as_ref(), own, take);
+        let mut own = own.clone();
+        if self.record.password().is_some()
+            && self.record.former.iter().any(|former| own[PASSWORD] == *former)
+        {
+            own[PASSWORD] = Value::Null;
+        }
+        let values = edits::apply(&self.record.values, self.seen.as_ref(), &own, take);
         let is_lacking = |key: &&str| own.contains_key(*key) && !values.contains_key(*key);
         match [CREDENTIALS, AUTHORITIES].into_iter().find(is_lacking).filter(|_| has_bucket(&values)) {
             None => Ok(values),
@@ -256,8 +319,8 @@ impl State {
         }
         if edits::differences(&own, &values).contains(&PASSWORD) {
             return Err(Error::Refused(format!(
-                "the password in {} is not the cluster's, and does not open the bucket: replace it with {}, or delete it. To \
-                 change the cluster's password to it, run trireme backup --change-password",
+                "the password in {} is not the cluster's, which is in {}. To make it the cluster's, or to complete that, run \
+                 trireme backup --change-password. Otherwise move the file away, and keep it, because older backups may need it",
                 file.display(),
                 bucket::file(PASSWORD).display()
             )));
@@ -268,22 +331,6 @@ impl State {
             ))),
             None => Ok(()),
         }
-    }
-
-    fn change(&mut self, values: Values) -> Result<()> {
-        let record = &mut self.record;
-        if values == record.values {
-            return Ok(());
-        }
-        if values.get(PASSWORD) != record.values.get(PASSWORD) {
-            let derive = |text| password::Key::derive(text, &self.cluster)?.recipient();
-            record.recipient = values.get(PASSWORD).and_then(Value::as_str).map(derive).transpose()?;
-        }
-        // Another master's clock may be ahead.
-        record.changed = Timestamp::now()
-            .max(record.changed.saturating_add(Duration::from_nanos(1)).unwrap_or(Timestamp::MAX));
-        record.values = values;
-        Ok(())
     }
 
     /// Writes this master's copy.
@@ -348,25 +395,46 @@ mod tests {
         assert!(refusal(&state).contains("needs a password"));
         state.edit(&options, Take::Edited).unwrap();
         assert!(
-            state.record.recipient.is_none()
+            state.record.password().is_none()
                 && !state.record.values[CREDENTIALS].to_string().contains("private")
         );
 
         save("password", "first");
         state.edit(&options, Take::Edited).unwrap();
         let first = state.record.clone();
-        assert!(refusal(&state).is_empty() && first.recipient.is_some());
+        assert!(refusal(&state).is_empty() && first.password() == Some("first"));
         save("password", "second");
         state.edit(&options, Take::All).unwrap();
         assert!(refusal(&state).contains("is not the cluster's") && state.record == first);
         ["env", "password"].iter().for_each(|name| fs::remove_file(folder.path().join(name)).unwrap());
         state.edit(&options, Take::All).unwrap();
         assert!(refusal(&state).is_empty() && state.record == first, "the files are needed only once");
+
+        // Another master has replaced the password, and this one names another bucket.
+        let mut values = first.values;
+        values[PASSWORD] = "later".into();
+        state.record.change(values);
+        save("password", "first");
+        state.edit(&BackupOptions { s3_bucket: Some("other".into()), ..options }, Take::Edited).unwrap();
+        assert_eq!(
+            (state.record.values[BUCKET].as_str(), state.record.password()),
+            (Some("other"), Some("later"))
+        );
+        assert_eq!(state.record.former, ["first"]);
+    }
+
+    #[test]
+    fn the_public_key_follows_the_clusters_id() {
+        let mut state = State::default();
+        state.record.values.insert(PASSWORD.into(), "p".into());
+        state.recipient = state.recipient("before").unwrap();
+        let expect = password::Key::derive("p", "after").unwrap().recipient().unwrap();
+        assert_eq!(state.recipient("after").unwrap().unwrap().key, expect);
     }
 
     #[test]
     fn the_record_is_frozen() {
-        let text = r#"{"changed":"2027-01-06T00:00:00Z","values":{"s3-bucket":"b"},"recipient":"age1"}"#;
+        let text = r#"{"changed":"2027-01-06T00:00:00Z","values":{"s3-bucket":"b"},"former":["p"]}"#;
         assert_eq!(serde_json::to_string(&serde_json::from_str::<Record>(text).unwrap()).unwrap(), text);
     }
 }

@@ -84,7 +84,7 @@ impl Key {
         })
     }
 
-    /// A key for one `purpose` that every master of the cluster has. It follows from `sa.key`, which never changes.
+    /// A key for one `purpose` that every master of the cluster has. It follows from `sa.key`.
     pub fn of_masters(pki: &Path, purpose: &str) -> Result<Self> {
         let file = pki.join("sa.key");
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &fs::read(&file).map_err(Error::file("read", file))?);

@@ -102,16 +102,19 @@ pub async fn digest(client: &Client, at: &Location) -> Result<Option<String>> {
     Ok(digest.filter(|text| is_name(text)))
 }
 
-/// Describes the files that an archive of a folder lacks. `None` also if the kubelet does not say, as in release 0.2.
-pub async fn omitted(client: &Client, at: &Location) -> Option<String> {
+/// Describes the files that an archive of a folder lacks.
+pub async fn omitted(client: &Client, at: &Location) -> Result<Option<String>> {
     if Kind::of(&at.folder) != Kind::Image {
-        return None;
+        return Ok(None);
     }
-    let request = build(Method::GET, url(at, "/subvolumes"), Vec::new()).ok()?;
+    let request = build(Method::GET, url(at, "/subvolumes"), Vec::new())?;
     let answer =
         tokio::time::timeout(SUBVOLUMES_TIMEOUT, Box::pin(client.request::<Vec<String>>(request))).await;
-    let paths = answer.ok()?.ok()?;
-    (!paths.is_empty()).then(|| shorten(&format!("the files in the Btrfs subvolumes {paths:?}")))
+    let paths = match answer.map_err(Error::api(format!("list the subvolumes on node {}", at.host)))? {
+        Err(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND => Vec::new(),
+        answer => answer.map_err(|error| failure(&at.host, error))?,
+    };
+    Ok((!paths.is_empty()).then(|| shorten(&format!("the files in the Btrfs subvolumes {paths:?}"))))
 }
 
 /// Tells a kubelet how to reach the other ends of its standbys.

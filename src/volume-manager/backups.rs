@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::{lineage, restic::Repository};
+use backup::{lineage, restic::Repository, shared};
 use client::{EventType, WorkQueue};
 use cluster::volumes;
 use host_base::{Error, Result};
@@ -188,6 +188,8 @@ impl Backups {
         if node.as_ref().and_then(readiness).is_none_or(|ready| ready.status == "Unknown") {
             return Err(Error::Refused(format!("node {} does not answer", at.host)));
         }
+        // Another master may just have changed the bucket. This one's agent reports a failure.
+        let _ = shared::refresh().await;
         let repository = Repository::open().await?;
         repository.prepare().await?;
         let until = Timestamp::now();
@@ -195,7 +197,7 @@ impl Backups {
         let digest = tokio::time::timeout(KUBELET_TIMEOUT, volumes::digest(&client, at)).await;
         let digest = digest.ok().and_then(Result::ok).flatten();
         let is_same = known.is_some_and(|known| Some(known.digest) == digest);
-        let omitted = volumes::omitted(&client, at).await;
+        let omitted = volumes::omitted(&client, at).await?;
         let backup = match record.last_backup.clone() {
             Some(last) if is_same && self.is_stored(&last, omitted.is_some()).await? => last,
             _ => self.save(&repository, volume, claim, record, omitted.is_some()).await?,

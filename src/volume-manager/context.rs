@@ -80,10 +80,14 @@ impl Context {
 
     /// Records a warning of `object` if the copy that was just made of a folder lacks files.
     pub(super) async fn warn_if_incomplete(&self, from: &Location, object: &ObjectReference, reason: &str) {
-        if let Some(files) = cluster::volumes::omitted(&self.kube(), from).await {
-            let message = format!("the copy lacks {files}: replace the subvolumes with plain directories");
-            self.recorder.event(object, EventType::Warning, reason, message);
-        }
+        let message = match cluster::volumes::omitted(&self.kube(), from).await {
+            Ok(None) => return,
+            Ok(Some(files)) => {
+                format!("the copy lacks {files}: replace the subvolumes with plain directories")
+            }
+            Err(error) => format!("the copy may lack files in subvolumes: {}", error.with_cause()),
+        };
+        self.recorder.event(object, EventType::Warning, reason, message);
     }
 
     /// Records an event of a volume's claim.

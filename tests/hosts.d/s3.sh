@@ -1,6 +1,6 @@
 # Sourced, not run. An S3 server on the hosts' network, from SeaweedFS's weed. $bucket has the flags that name it.
 
-. tests/hosts.d/cluster.sh
+declare -F on >/dev/null || . tests/hosts.d/cluster.sh
 
 shell() { ip netns exec "$switch" weed shell -master $gateway:9333 <<<"$1"; }
 secret=$(head -c 15 /dev/urandom | base64)

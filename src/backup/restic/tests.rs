@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, from_value, json};
 
 use super::*;
@@ -214,12 +214,24 @@ fn tags_have_the_identity_that_release_0_2_did_not_record() {
 fn a_change_of_the_password_can_be_repeated_and_keeps_the_backups() {
     let mut site = Site::new();
     let former = site.open("master").unwrap();
+    let file = site.mock.options.backup.password_file();
+    let passwords = [password::read(file).unwrap(), "another one".into()];
+    let accepted =
+        || passwords.each_ref().map(|one| site.mock.runtime.block_on(former.accepts(one)).unwrap());
+    assert_eq!(accepted(), [true, false]);
     for _ in 0..2 {
-        site.mock.runtime.block_on(former.change_password("another one")).unwrap();
+        site.mock.runtime.block_on(former.add_password(&passwords[1])).unwrap();
+        assert_eq!(accepted(), [true, true]);
     }
+    fs::write(file, &passwords[1]).unwrap();
+    for _ in 0..2 {
+        site.mock.runtime.block_on(former.remove_passwords(&passwords[..1])).unwrap();
+        assert_eq!(accepted(), [false, true]);
+    }
+    fs::write(file, &passwords[0]).unwrap();
     let error = site.mock.runtime.block_on(former.list()).unwrap_err().with_cause();
     assert!(error.contains("is not that of the volumes"), "{error}");
-    fs::write(site.mock.options.backup.password_file(), "another one").unwrap();
+    fs::write(file, &passwords[1]).unwrap();
     assert_eq!(site.check(), Ok(0));
     assert_eq!(site.mock.runtime.block_on(site.open("master").unwrap().list()).unwrap().len(), 2);
 }

@@ -6,6 +6,7 @@ use host_config::{
     backup::NONE,
     bucket::{AUTHORITIES, BUCKET, PASSWORD, Values},
 };
+use serde_json::Value;
 
 /// The keys that say how a bucket is reached. They come with its name, whereas the intervals and retentions stay.
 const SERVICE_KEYS: [&str; 4] = ["s3-endpoint", "s3-region", "s3-url-style", AUTHORITIES];
@@ -45,10 +46,13 @@ pub(super) fn apply(cluster: &Values, seen: Option<&Values>, own: &Values, take:
     values
 }
 
-/// The values to remember for the next sync. A file that returns unchanged is no edit.
+/// The values to remember for the next sync. A file or a section that returns unchanged is no edit.
 pub(super) fn seen(before: Option<&Values>, mut own: Values) -> Values {
-    for (key, value) in own.iter_mut().filter(|(_, value)| value.is_null()) {
-        *value = before.and_then(|before| before.get(key)).cloned().unwrap_or_default();
+    let lacks_section = !own.contains_key(BUCKET);
+    for (key, value) in before.into_iter().flatten() {
+        if own.get(key).map_or(lacks_section, Value::is_null) {
+            own.insert(key.clone(), value.clone());
+        }
     }
     own
 }
@@ -122,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_on_a_new_host_keeps_the_password_and_the_retention() {
+    fn taking_all_keeps_the_password_and_the_retention() {
         let file = own("s3-bucket: a, s3-credentials-file: d, password-file: q");
         let after = apply(&values(&format!("{CLUSTER}, volumes-retention: 9w")), None, &file, Take::All);
         assert_eq!(
@@ -134,8 +138,10 @@ mod tests {
 
     #[test]
     fn a_file_that_returns_is_no_edit() {
-        let away = seen(Some(&own(CLUSTER)), own(&CLUSTER.replace(": c", ": null")));
         let renewed = values(&CLUSTER.replace(": c", ": d"));
-        assert_eq!(apply(&renewed, Some(&away), &own(CLUSTER), Take::Edited), renewed);
+        for meanwhile in [&CLUSTER.replace(": c", ": null"), ""] {
+            let away = seen(Some(&own(CLUSTER)), own(meanwhile));
+            assert_eq!(apply(&renewed, Some(&away), &own(CLUSTER), Take::Edited), renewed);
+        }
     }
 }

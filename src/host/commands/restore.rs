@@ -146,7 +146,8 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
         replaced.record(&setup.host, handle)?;
         // A master's file may be older than its copy of the cluster's bucket.
         let take = if journal.was_master { Take::Edited } else { Take::All };
-        let shared = shared::sync(&setup.host, take, handle);
+        let adopt = || if journal.was_master { Ok(()) } else { shared::adopt_password(&setup.host, handle) };
+        let shared = shared::sync(&setup.host, take, handle).and_then(|()| adopt());
         if let Err(error) =
             shared.and(shared::check(&setup.host, &Options::own().backup, Take::Edited, handle))
         {

@@ -117,6 +117,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
             .samples
             .extend(used.iter().filter_map(|volume| samples(volume, &options, &verdict)).flatten());
     }
+    outcome.add(of_others(&volumes.items));
     outcome.summary.extend(unclaimed(&volumes.items));
     for (host, node) in nodes.iter().filter(|(host, _)| used.iter().any(|volume| volume.at.host == **host)) {
         let line = |why| {
@@ -193,6 +194,22 @@ fn examine_backups(volumes: &[Volume<'_>], options: &BackupOptions, now: Timesta
         outcome.is_unprotected = true;
     }
     outcome
+}
+
+/// Names the claims of other provisioners whose data lie on a node's disk. No backup has them.
+fn of_others(volumes: &[PersistentVolume]) -> Outcome {
+    let is_on_node = |volume: &&PersistentVolume| {
+        let has_path =
+            volume.spec.as_ref().is_some_and(|spec| spec.local.is_some() || spec.host_path.is_some());
+        has_path && notes::is_bound(volume) && Location::of(volume).is_none()
+    };
+    let names = Vec::from_iter(volumes.iter().filter(is_on_node).filter_map(notes::claim_name));
+    if names.is_empty() {
+        return Outcome::default();
+    }
+    let summary =
+        format!("No backup has these claims, whose volumes Trireme has not made: {}.", some_of(&names));
+    Outcome { summary: printable(&summary) + "\n", is_unprotected: true, ..Outcome::default() }
 }
 
 fn backup_problem(volume: &Volume<'_>, options: &BackupOptions, now: Timestamp) -> Option<Problem> {

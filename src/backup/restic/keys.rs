@@ -1,0 +1,94 @@
+//! The passwords that open the repository. restic has a key for each.
+
+use std::{
+    io::{self, Write},
+    process::Output,
+    time::Duration,
+};
+
+use host_base::{Error, Result};
+use serde::Deserialize;
+use tempfile::NamedTempFile;
+use tokio::time::{Instant, sleep};
+
+use super::{LOCKED, Repository, TIMEOUT, WRONG_PASSWORD};
+
+const LOCK_RETRY: Duration = Duration::from_millis(500);
+
+/// An entry of `restic key list --json`.
+#[derive(Deserialize)]
+struct Key {
+    id: String,
+    current: bool,
+}
+
+impl Repository {
+    /// Whether a password opens the repository. Any does before that exists.
+    pub(crate) async fn accepts(&self, password: &str) -> Result<bool> {
+        Ok(!self.exists || self.key_of(password).await?.is_some())
+    }
+
+    /// Lets a further password open the repository.
+    pub(crate) async fn add_password(&self, password: &str) -> Result<()> {
+        if self.accepts(password).await? {
+            return Ok(());
+        }
+        let file = file_with(password)?;
+        self.edit_keys(&["key", "add", &format!("--new-password-file={}", file.path().display())]).await
+    }
+
+    /// Ends the access with these passwords.
+    pub(crate) async fn remove_passwords(&self, passwords: &[String]) -> Result<()> {
+        for password in passwords.iter().filter(|_| self.exists) {
+            while let Some(id) = self.key_of(password).await? {
+                self.edit_keys(&["key", "remove", &id]).await.map_err(|error| {
+                    Error::Refused(format!(
+                        "the new password is in effect, but a former one still opens the volumes' backups: run this \
+                         command again. {}",
+                        error.with_cause()
+                    ))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The ID of a key that a password opens.
+    async fn key_of(&self, password: &str) -> Result<Option<String>> {
+        let file = file_with(password)?;
+        let opened = Self { password_file: file.path().into(), ..self.clone() };
+        let output = opened.when_unlocked(&["key", "list", "--json"]).await?;
+        if says(&output, WRONG_PASSWORD) {
+            return Ok(None);
+        }
+        let keys: Vec<Key> =
+            serde_json::from_slice(&self.result("key", output)?).map_err(Error::api("read restic's keys"))?;
+        Ok(keys.into_iter().find(|key| key.current).map(|key| key.id))
+    }
+
+    async fn edit_keys(&self, arguments: &[&str]) -> Result<()> {
+        self.result("key", self.when_unlocked(arguments).await?).map(drop)
+    }
+
+    /// Runs a command as soon as no backup or check holds the repository's lock.
+    async fn when_unlocked(&self, arguments: &[&str]) -> Result<io::Result<Output>> {
+        let end = Instant::now() + TIMEOUT;
+        loop {
+            let output = self.output(arguments, TIMEOUT).await?;
+            if !says(&output, LOCKED) || Instant::now() > end {
+                return Ok(output);
+            }
+            sleep(LOCK_RETRY).await;
+        }
+    }
+}
+
+fn says(output: &io::Result<Output>, text: &str) -> bool {
+    output.as_ref().is_ok_and(|output| String::from_utf8_lossy(&output.stderr).contains(text))
+}
+
+/// restic would take a byte-order mark in the operator's own file for a part of a new password.
+fn file_with(password: &str) -> Result<NamedTempFile> {
+    let file = NamedTempFile::new().and_then(|mut file| file.write_all(password.as_bytes()).map(|()| file));
+    file.map_err(Error::api("give restic a password"))
+}
