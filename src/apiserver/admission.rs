@@ -13,6 +13,7 @@ mod device_admin_access;
 mod effect;
 mod event_rate_limit;
 mod external_ips;
+mod host_names;
 mod limit_ranger;
 mod matching;
 mod mutated;
@@ -98,7 +99,7 @@ const fn disabled_by_default(
 /// All plugins, in execution order. Policies and webhooks run after them; ResourceQuota is part of the
 /// write's transaction. CertificateRequester, which runs after all mutations, and the plugins of [`MANDATORY`]
 /// are registry logic upstream; here they are plugins because only admission knows the user and other objects.
-/// Effect and RestrictServiceExternalIPs have no upstream counterpart.
+/// Effect and those that begin with Restrict have no upstream counterpart.
 const PLUGINS: &[Registration] = &[
     enabled_by_default("NamespaceLifecycle", ALL, &namespace_lifecycle::NamespaceLifecycle),
     enabled_by_default("LimitRanger", &["pods", "persistentvolumeclaims"], &limit_ranger::LimitRanger),
@@ -107,6 +108,7 @@ const PLUGINS: &[Registration] = &[
     enabled_by_default("TaintNodesByCondition", &["nodes"], &taint_nodes_by_condition::TaintNodesByCondition),
     disabled_by_default("AlwaysPullImages", PODS, &always_pull_images::AlwaysPullImages),
     enabled_by_default("PodSecurity", ALL, &pod_security::PodSecurity),
+    disabled_by_default("RestrictPodAuthors", ALL, &pod_security::RestrictAuthors),
     enabled_by_default("Priority", &["pods", "priorityclasses"], &priority::Priority),
     enabled_by_default(
         "DefaultTolerationSeconds",
@@ -141,6 +143,7 @@ const PLUGINS: &[Registration] = &[
     enabled_by_default("DefaultIngressClass", &["ingresses"], &default_class::INGRESS),
     disabled_by_default("DenyServiceExternalIPs", &["services"], &external_ips::Deny),
     disabled_by_default("RestrictServiceExternalIPs", &["services"], &external_ips::Restrict),
+    disabled_by_default("RestrictHostNames", ALL, &host_names::Restrict),
     enabled_by_default("PodTopologyLabels", &["pods", "bindings"], &pod_topology_labels::PodTopologyLabels),
 ];
 

@@ -15,6 +15,7 @@ pub mod info;
 pub mod join_secret;
 pub mod membership;
 pub mod nodes;
+pub mod privileged;
 pub mod probe;
 pub mod reachability;
 pub mod reboot;

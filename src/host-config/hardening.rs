@@ -47,7 +47,7 @@ const MEASURES: [Measure; 11] = [
     Measure {
         levels: &[Default, Cis],
         program: API,
-        flags: "--enable-admission-plugins=RestrictServiceExternalIPs",
+        flags: "--enable-admission-plugins=RestrictHostNames,RestrictPodAuthors,RestrictServiceExternalIPs",
         unless: &[],
     },
     Measure {

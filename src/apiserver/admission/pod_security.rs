@@ -3,6 +3,7 @@
 //!
 //! The checks are pure functions of the policy and the pod. This file looks up their inputs.
 
+mod authors;
 mod checks;
 mod pod;
 mod policy;
@@ -13,12 +14,13 @@ mod tests;
 use super::review::{Operation, Plugin, Review};
 use crate::registry::Reads;
 use api::{Object, meta::status::Status};
+pub(super) use authors::RestrictAuthors;
 use checks::{Violation, violations};
 use pod::{Pod, quoted};
 use policy::{Level, LevelVersion, PREFIX, Policy};
 use serde_json::Value;
 pub(super) use settings::Settings;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) struct PodSecurity;
 
@@ -48,11 +50,7 @@ impl Plugin for PodSecurity {
         if review.is("", "namespaces") {
             return namespace(review, object).await;
         }
-        if review.is_any("", "pods") && !IGNORED_SUBRESOURCES.contains(&review.scope.subresource) {
-            if review.old.is_some_and(|old| !is_significant_update(object, old)) {
-                return Ok(());
-            }
-            let Some(pod) = pod_at(object, "").filter(|pod| !is_exempt(review, *pod)) else { return Ok(()) };
+        if let Some(pod) = written_pod(review).filter(|pod| !is_exempt(review, *pod)) {
             let policy = namespace_policy(review).await?;
             annotate(review, "enforce-policy", || Some(policy.enforce.to_string()));
             audit(review, pod, policy.audit);
@@ -74,6 +72,13 @@ impl Plugin for PodSecurity {
     }
 }
 
+/// The pod that a write creates, or whose containers or images it changes.
+fn written_pod<'a>(review: &'a Review<'_>) -> Option<Pod<'a>> {
+    let is_pod = review.is_any("", "pods") && !IGNORED_SUBRESOURCES.contains(&review.scope.subresource);
+    let is_changed = |new: &&Object| is_pod && review.old.is_none_or(|old| is_significant_update(new, old));
+    pod_at(review.object.as_deref().filter(is_changed)?, "")
+}
+
 /// Whether the configuration exempts the request. The audit event gets the reason.
 fn is_exempt(review: &Review<'_>, pod: Pod<'_>) -> bool {
     let (settings, class) = (Settings::of(review.scope.server), pod::text(pod.spec, "runtimeClassName"));
@@ -82,17 +87,19 @@ fn is_exempt(review: &Review<'_>, pod: Pod<'_>) -> bool {
     reason.is_some()
 }
 
-/// The policy of the request's namespace.
-async fn namespace_policy(review: &Review<'_>) -> api::Result<Policy> {
-    let (namespaces, defaults) =
-        (review.scope.server.resource("", "namespaces"), Settings::of(review.scope.server).defaults);
-    Ok(match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
-        Some(namespace) => Policy::of(&namespace, defaults).0,
+/// The request's namespace.
+async fn namespace_of(review: &Review<'_>) -> api::Result<Arc<Object>> {
+    let (server, name) = (review.scope.server, review.scope.namespace);
+    let namespaces = server.resource("", "namespaces");
+    match server.cached_get(&namespaces, "", name) {
+        Some(namespace) => Ok(namespace),
         // The cache may not have a new namespace yet.
-        None => {
-            Policy::of(&review.scope.server.get(&namespaces, "", review.scope.namespace).await?, defaults).0
-        }
-    })
+        None => Ok(server.get(&namespaces, "", name).await?.into()),
+    }
+}
+
+async fn namespace_policy(review: &Review<'_>) -> api::Result<Policy> {
+    Ok(Policy::of(&*namespace_of(review).await?, Settings::of(review.scope.server).defaults).0)
 }
 
 fn warn(review: &Review<'_>, pod: Pod<'_>, demand: LevelVersion) {

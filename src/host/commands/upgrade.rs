@@ -14,11 +14,16 @@ use backup::shared::{self, Take};
 use cluster::{
     addons::built_in,
     api::{apply, connect, connect_locally, create_missing},
-    skew,
+    privileged, skew,
 };
 use host_base::{DryRun, Error, Result, Steps, error::warn};
 use host_config::{
-    components::Role, journal::Entry, options::Options, runtime::Runtime, settings::Settings, setup::Setup,
+    components::Role,
+    journal::Entry,
+    options::Options,
+    runtime::Runtime,
+    settings::{Hardening, Settings},
+    setup::Setup,
     units::Unit,
 };
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Namespace};
@@ -273,8 +278,20 @@ async fn restart_dns(kubeconfig: &Path) -> Result<()> {
     }
 }
 
+/// Keeps privileged pods possible where they are in use, if this master still runs a release that allows them for all.
+async fn label_namespaces(setup: &Setup) -> Result<Vec<String>> {
+    if !setup.host.is_server() || setup.cluster.settings.hardening == Hardening::None {
+        return Ok(Vec::new());
+    }
+    let client = connect_locally(&setup.host).await?;
+    let version = tokio::time::timeout(Duration::from_secs(5), client.apiserver_version()).await;
+    let is_earlier = version.is_ok_and(|got| got.is_ok_and(|got| got.git_version.contains("+trireme.1.0.")));
+    if is_earlier { privileged::label(&client).await } else { Ok(Vec::new()) }
+}
+
 /// Restarts this host's components with the installed binary, and installs its images and RBAC rules.
 fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    let labelled = handle.block_on(label_namespaces(setup));
     restart::all(setup, steps, handle)?;
     token::erase(&setup.host)?;
     if setup.host.role == Role::Master {
@@ -288,6 +305,16 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
         handle.block_on(set_rollback(client, None))?;
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
+    match labelled {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => eprintln!(
+            "warning: these namespaces have pods that reach their node, so they got the label {}=privileged, and their \
+             editors remain root on the nodes: {}",
+            privileged::LABEL,
+            names.join(", ")
+        ),
+        Err(error) => eprintln!("warning: {error}. See \"Pods that reach their node\" in docs/admission.md"),
+    }
     if setup.host.is_node() {
         NodeRuntime::of(&setup.host).update_images(steps)?;
         done += "After the last node, run trireme upgrade --finish on a master.\n";

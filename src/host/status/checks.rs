@@ -300,6 +300,7 @@ fn hardening_note(context: &Context) -> Result<Outcome> {
     let traefik = if settings.ingress == Ingress::Traefik { traefik } else { "" };
     let summary = format!(
         "\nThis cluster lacks the hardening of new clusters. Unless you have configured it yourself:\n{traefik}\
+         - Anyone who may create a pod is root on every node, and an Ingress can take any site's requests.\n\
          - Anyone who may edit a Service can divert traffic for outside addresses with externalIPs.\n\
          - One pod can use up the processes of its node.\n\
          - No audit log records who has made a change.\n\

@@ -115,11 +115,28 @@ replaced() {
     folder=$(pod_folder) && k delete pod db --timeout=60s && until_true 30 on h4 test ! -e "$folder" && database && holds /claim /part
 }
 
+namespaces() { # one with a pod that reaches its node, and one with an ordinary pod
+    local name
+    for name in true false; do
+        k create namespace "privileged-$name" &&
+            until_true 30 k --namespace "privileged-$name" run pod --image trireme.local/pause:1 --privileged="$name" || return 1
+    done
+}
+
+labelled() { # Releases before 1.0.0 have no hardening, which their upgrade keeps.
+    local names
+    on h1 grep -F '"hardening": "default"' /etc/trireme/host.json || return 0
+    names=$(k get namespaces --selector pod-security.kubernetes.io/enforce=privileged --output name) &&
+        grep -x namespace/privileged-true <<<"$names" && [[ $names != *privileged-false* ]]
+}
+
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
 cluster_of previous join_node
 step "a gang" eval 'gang_scheduling && gang_runs train'
 step "a pod with volumes, and a static pod" eval 'database && fill && static_pod && containers >"$work/containers"'
+step "two namespaces with pods" namespaces
 back_and_forth previous as_before
+step "only the one with a privileged pod has got a label" labelled
 step "the cluster is as it was" as_before
 step "the running pod's claim lies where backup agents look" found_by_agents
 step "the pod is replaced: its folder goes, the claim's data stays" replaced

@@ -27,6 +27,18 @@ credentials() {
         keep_admin && keep_node h2 worker && keep_join_token "$join"
 }
 
+stays_off_the_node() { # in a namespace without a label
+    local pod=(run reader --image trireme.local/pause:1 --privileged --dry-run=server)
+    k create rolebinding edit --clusterrole edit --user edit && k "${pod[@]}" &&
+        until_true 5 refused 'namespace default pod-security.kubernetes.io/enforce=privileged' k "${pod[@]}" --as edit
+}
+
+keeps_to_its_names() {
+    local ingress=(--namespace tenant --as edit create ingress site --dry-run=server --rule)
+    k --namespace other create ingress shop --rule 'shop.example.com/*=shop:80' && k "${ingress[@]}" 'blog.example.com/*=site:80' &&
+        refused 'belongs to another namespace' k "${ingress[@]}" 'shop.example.com/orders*=site:80'
+}
+
 listeners() { # listeners HOST: ports that are picked at random get a name, and UDP clients are left out
     local health
     health=$(k --namespace kube-system get service traefik --output 'jsonpath={.spec.healthCheckNodePort}') || return 1
@@ -65,4 +77,6 @@ step "two tenants, with a pod and a Secret each" tenants
 step "snapshots, Traefik, cluster DNS and WireGuard" add_ons
 step "credentials for each role" credentials
 step "the roles reach what the table says, and no more" is_as_in_table
+step "an editor makes no pod that reaches its node" stays_off_the_node
+step "a tenant takes no other site's host name" keeps_to_its_names
 step "a local user reads no key, log or pod data, and writes nothing" each local_user h1 h2

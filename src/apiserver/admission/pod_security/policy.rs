@@ -33,6 +33,8 @@ pub(super) struct LevelVersion {
     pub(super) version: Version,
 }
 
+pub(super) const BASELINE: LevelVersion = LevelVersion { level: Level::Baseline, version: Version::Latest };
+
 /// The levels of a namespace. Violating `enforce` rejects the pod, `warn` adds a warning, and `audit` adds an
 /// audit annotation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -34,6 +34,7 @@ mod security;
 mod signers;
 mod start;
 mod stored;
+mod tenants;
 mod tokens;
 mod tunnel;
 mod upstream;
