@@ -3,14 +3,24 @@
 //! A volume is copied before its pods stop, so its node must be chosen before the scheduler sees their replacements. The
 //! scheduler's filters are therefore run here, with their default settings.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodSpec};
 use kube::ResourceExt;
-use meta::rules::{fencing::is_stateful, placement::matches_selector, storage::claims_of_pod};
+use meta::rules::{
+    fencing::is_stateful,
+    placement::{is_tolerated, matches_node_affinity, matches_selector},
+    storage::claims_of_pod,
+};
 use scheduler::{PendingPod, PodInfo, Profile, Snapshot};
 
 use super::{notes, survey::Survey};
+
+/// The prefix of the taints that Kubernetes sets for a cordon or a node's conditions.
+const CONDITION_TAINTS: &str = "node.kubernetes.io/";
 
 /// The nodes on which a pod cannot run, each with the reason.
 type Obstacles = BTreeMap<String, String>;
@@ -41,14 +51,30 @@ pub(super) fn users(survey: &Survey) -> Vec<volume_model::Pod> {
         is_terminating: pod.metadata.deletion_timestamp.is_some(),
         is_stateful: is_stateful(&pod.metadata),
         obstacles: Obstacles::new(),
+        excluded: BTreeSet::new(),
     };
     let is_lasting =
         |name: &String| survey.world.volumes[name].claim.as_ref().is_some_and(|claim| !claim.is_ephemeral);
-    let mut users: Vec<_> = survey.pods.iter().map(describe).collect();
-    // A pod's replacement gets new ephemeral volumes.
-    users.iter_mut().for_each(|pod| pod.volumes.retain(is_lasting));
-    users.retain(|pod| !pod.volumes.is_empty());
-    users
+    let user = |pod: &Pod| {
+        let mut user = describe(pod);
+        // A pod's replacement gets new ephemeral volumes.
+        user.volumes.retain(is_lasting);
+        let spec = pod.spec.as_ref().filter(|_| !user.volumes.is_empty())?;
+        user.excluded =
+            survey.nodes.iter().filter(|node| excludes(spec, node)).map(ResourceExt::name_any).collect();
+        Some(user)
+    };
+    survey.pods.iter().filter_map(user).collect()
+}
+
+/// Whether a pod may never run on a node. The taints of cordons and outages pass.
+fn excludes(pod: &PodSpec, node: &Node) -> bool {
+    let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let mut lasting =
+        taints.filter(|taint| taint.effect != "PreferNoSchedule" && !taint.key.starts_with(CONDITION_TAINTS));
+    let tolerations = pod.tolerations.as_deref().unwrap_or_default();
+    !matches_node_affinity(pod, &node.name_any(), node.labels())
+        || lasting.any(|taint| !is_tolerated(tolerations, taint))
 }
 
 /// The obstacles of the pods with these UIDs. All of them are replaced, and may have an affinity for each other.
@@ -131,6 +157,21 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
+
+    #[test]
+    fn selectors_and_taints_exclude_a_node_but_outages_do_not() {
+        let check = |pod: Value, taint: &str| {
+            let (key, effect) = taint.split_once(':').unwrap();
+            let node = json!({"metadata": {"labels": {"trusted": "no"}}, "spec": {"taints": [{"key": key, "effect": effect}]}});
+            excludes(&from_value(pod).unwrap(), &from_value(node).unwrap())
+        };
+        assert!(check(json!({}), "gpu:NoSchedule") && check(json!({}), "gpu:NoExecute"));
+        assert!(!check(json!({"tolerations": [{"key": "gpu", "operator": "Exists"}]}), "gpu:NoSchedule"));
+        assert!(!check(json!({}), "node.kubernetes.io/unschedulable:NoSchedule"));
+        assert!(!check(json!({}), "node.kubernetes.io/unreachable:NoExecute"));
+        assert!(!check(json!({"nodeSelector": {"trusted": "no"}}), "gpu:PreferNoSchedule"));
+        assert!(check(json!({"nodeSelector": {"trusted": "yes"}}), "gpu:PreferNoSchedule"));
+    }
 
     #[test]
     fn a_pod_is_placed_as_its_replacement_would_be() {

@@ -142,6 +142,8 @@ pub struct Pod {
     pub is_stateful: bool,
     /// The hosts on which it could not run even if its local volumes were there, each with the reason.
     pub obstacles: BTreeMap<String, String>,
+    /// The hosts that its node selector, node affinity and tolerations exclude. They must not get its data.
+    pub excluded: BTreeSet<String>,
 }
 
 impl Volume {

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Only a folder without a label and without data becomes a standby.
-//! - A former standby with data stays until its successor has data, and becomes a Released volume if its own is lost.
+//! - A former standby with data stays until its successor has data, unless the pods exclude its node. It becomes a
+//!   Released volume if its own is lost.
 
 use std::time::Duration;
 
@@ -106,7 +107,7 @@ pub(super) fn fall_back(world: &World, volume: &Volume) -> Option<Step> {
     (is_lost && is_better).then(|| write(volume, Record { standby, ..record.clone() }))
 }
 
-/// The standby in a volume's record, unless its node was removed or its folder has got another use.
+/// The standby in a volume's record, unless its node was removed or excluded, or its folder has got another use.
 fn intact<'a>(world: &World, volume: &'a Volume) -> Option<&'a Standby> {
     let standby = volume.record.standby()?;
     let is_intact = match world.folder(&standby.at) {
@@ -114,7 +115,7 @@ fn intact<'a>(world: &World, volume: &'a Volume) -> Option<&'a Standby> {
         Some(Folder { label: Some(label), .. }) => label.follows(&volume.record.at),
         Some(folder) => folder.presence == Presence::Missing,
     };
-    is_intact.then_some(standby)
+    (is_intact && !world.must_erase(volume, &standby.at.host)).then_some(standby)
 }
 
 fn create(world: &World, volume: &Volume, host: &str, replaced: Option<Standby>) -> Standby {
@@ -147,8 +148,10 @@ pub(super) fn end(world: &World, at: &Location, label: &Label, of: &Location) ->
             Label { role: Role::Replaced(of.clone()), generation: 0, ..label.clone() },
         );
     }
-    let awaits_successor =
-        |volume: &Volume| volume.record.at == *of && volume.wants_standby() && !is_complete(world, volume);
+    let awaits_successor = |volume: &Volume| {
+        let is_needed = volume.record.at == *of && volume.wants_standby() && !is_complete(world, volume);
+        is_needed && !world.must_erase(volume, &at.host)
+    };
     until(!owner.is_some_and(awaits_successor))?;
     first([Step::Discard(at.clone())])
 }

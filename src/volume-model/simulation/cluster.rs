@@ -10,7 +10,7 @@ use meta::{
     quantity::Quantity,
     rules::local_volume::{Location, image_bytes},
 };
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::{
     Checked,
@@ -273,6 +273,7 @@ impl Cluster {
             is_terminating: app.is_terminating,
             is_stateful: index < self.stateful_sets,
             obstacles: cordoned.map(|(host, _)| (host.clone(), "cordoned".into())).collect(),
+            ..Pod::default()
         }
     }
 

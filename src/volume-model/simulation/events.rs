@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     Checked,

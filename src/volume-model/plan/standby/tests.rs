@@ -80,6 +80,27 @@ fn a_standby_goes_where_the_pod_can_run_and_then_to_another_zone() {
 }
 
 #[test]
+fn no_standby_stays_on_a_node_that_the_pod_excludes() {
+    let mut world = cluster();
+    assert_eq!(protect(&mut world).unwrap(), "n2");
+    let first = standby(&world);
+    world.pods[0].excluded = ["n2".into(), "n3".into()].into();
+
+    let mut pending = world.clone();
+    pending.pods[0].host = None;
+    assert_eq!((settle(&mut pending), standby(&pending)), (Vec::new(), first.clone()));
+    let mut unreachable = world.clone();
+    unreachable.sites.insert("n1".into(), Site::Silent(at(1000)));
+    assert_eq!((settle(&mut unreachable), standby(&unreachable)), (Vec::new(), first.clone()));
+
+    assert!(settle(&mut world).contains(&Step::Discard(first)));
+    assert!(protect(&mut world).unwrap_err().contains("n3: the pod's node selector"));
+    world.pods[0].excluded.remove("n3");
+    inventory(&mut world, "n2").folders.clear();
+    assert_eq!(protect(&mut world).unwrap(), "n3");
+}
+
+#[test]
 fn an_unprotected_claim_says_why() {
     let check = |edit: fn(&mut World), expect: &str| {
         let mut world = cluster();
