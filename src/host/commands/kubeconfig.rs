@@ -36,6 +36,12 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct KubeconfigFlags {
     #[command(subcommand)]
     what: Option<KubeconfigCommand>,
+    #[command(flatten)]
+    new: NewKubeconfig,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+struct NewKubeconfig {
     /// User name, as used in RBAC bindings.
     #[arg(required = true)]
     user: Option<String>,
@@ -57,6 +63,8 @@ pub struct KubeconfigFlags {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum KubeconfigCommand {
+    /// Issue a kubeconfig. The word create is needed only for a user whose name looks like a command.
+    Create(NewKubeconfig),
     /// List the kubeconfigs that have been issued and have not expired.
     List {
         /// Output format.
@@ -83,7 +91,19 @@ pub(crate) async fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
     }
     keys::check_usable(&pki, false)?;
     match &flags.what {
-        None => issue(flags.user.as_deref().unwrap_or_default(), flags).await,
+        None => match flags
+            .new
+            .user
+            .as_deref()
+            .filter(|user| looks_like_command(user) && flags.new.group.is_empty())
+        {
+            Some(word) => Err(Error::Refused(format!(
+                "{word} is no command of trireme kubeconfig, which has create, list and revoke. For a user with that \
+                 name, run trireme kubeconfig create {word}"
+            ))),
+            None => issue(&flags.new).await,
+        },
+        Some(KubeconfigCommand::Create(new)) => issue(new).await,
         Some(KubeconfigCommand::Revoke { target, unlisted, plan }) => revoke(target, *unlisted, *plan).await,
         Some(KubeconfigCommand::List { output }) => {
             let client = admin_client().await?;
@@ -110,7 +130,17 @@ fn check_name(user: &str) -> Result<()> {
     Ok(())
 }
 
-async fn issue(user: &str, flags: &KubeconfigFlags) -> Result<String> {
+/// Whether a word is a mistyped subcommand, or one that other programs have.
+fn looks_like_command(word: &str) -> bool {
+    const FOREIGN: &str =
+        "add del delete describe generate get help issue ls new remove renew rm show status";
+    let word = word.to_lowercase();
+    FOREIGN.split(' ').any(|command| command == word)
+        || ["create", "list", "revoke"].iter().any(|command| strsim::osa_distance(command, &word) <= 1)
+}
+
+async fn issue(flags: &NewKubeconfig) -> Result<String> {
+    let user = flags.user.as_deref().unwrap_or_default();
     check_name(user)?;
     if !(MIN_TTL..=MAX_TTL).contains(&flags.ttl.duration) {
         return Err(Error::Refused("--ttl must be from 1s to 3650d".into()));
@@ -194,5 +224,16 @@ async fn revoke(target: &str, is_unlisted: bool, plan: DryRun) -> Result<String>
             certs::renew(&setup, true)?;
             Ok("All copies of admin.conf are revoked. This master has a new one, and the others get theirs within a minute.\n".into())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_command_is_no_user() {
+        assert!(["ls", "lst", "lsit", "List", "revok", "rm", "help"].into_iter().all(looks_like_command));
+        assert!(!["alice", "li", "view", "edit", "developer"].into_iter().any(looks_like_command));
     }
 }
