@@ -1,6 +1,6 @@
 //! Tracks the live API servers and maintains the endpoints of the Service `default/kubernetes`.
 //!
-//! Each server holds two keys on a 3 s store lease, renewed every second. `masterleases/ADDRESS` puts it in
+//! Each server holds two keys on a store lease of 3 s, or more in a slow store. `masterleases/ADDRESS` puts it in
 //! the endpoints; `trireme/servers/ADDRESS:PORT` holds the CRD revision that it serves. The keys are removed
 //! when the lease expires, or at once on a clean shutdown. While the store is unavailable, the endpoints stay
 //! unchanged.
@@ -15,7 +15,7 @@ use api::meta::status::Reason;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -26,8 +26,8 @@ use crate::{
     verbs::own::OwnWrites,
 };
 
-/// TTL of the lease, in seconds.
-const LEASE_TTL_SECONDS: i64 = 3;
+/// The shortest TTL of the lease, in seconds.
+const MIN_TTL_SECONDS: i64 = 3;
 /// Interval between lease renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -87,6 +87,13 @@ struct Presence {
     /// 0 if there is no lease or it has expired.
     lease: i64,
     served: u64,
+    /// How long the last two grants took.
+    grants: [Duration; 2],
+}
+
+/// A lease must outlast the write of its keys and a renewal. A single slow grant may have waited for an election.
+fn ttl_seconds([earlier, last]: [Duration; 2]) -> i64 {
+    ((4 * earlier.min(last)).as_secs_f64().ceil() as i64).max(MIN_TTL_SECONDS)
 }
 
 /// Renews this server's lease until `stop`, and notifies `renewed` each time. Returns the last lease.
@@ -160,7 +167,12 @@ async fn heartbeat(server: &Server, presence: &mut Presence) -> KvResult<()> {
         }
     }
     let lease = match presence.lease {
-        0 => server.kv().lease_grant(LEASE_TTL_SECONDS).await?,
+        0 => {
+            let begun = Instant::now();
+            let lease = server.kv().lease_grant(ttl_seconds(presence.grants)).await?;
+            presence.grants = [presence.grants[1], begun.elapsed()];
+            lease
+        }
         lease => lease,
     };
     let key = format!("{}/{SERVERS}{}", config.prefix, name(config));
@@ -171,7 +183,7 @@ async fn heartbeat(server: &Server, presence: &mut Presence) -> KvResult<()> {
         then.push(Op::Put { key: format!("{}{address}", prefix(config)), value, lease });
     }
     reserve::txn(server.kv(), Txn { then, ..Txn::default() }).await?;
-    *presence = Presence { lease, served };
+    (presence.lease, presence.served) = (lease, served);
     Ok(())
 }
 
@@ -307,5 +319,12 @@ mod tests {
         assert_eq!(slice(&masters, &config).list_at("endpoints").len(), 2);
         assert_eq!(service(&config).str_at("spec.clusterIP"), "10.96.0.1");
         assert_eq!(slice(&masters, &config).list_at("ports")[0]["port"], 6443);
+    }
+
+    #[test]
+    fn the_lease_is_longer_only_in_a_store_that_stays_slow() {
+        for (millis, expect) in [([0, 0], 3), ([700, 750], 3), ([5, 6000], 3), ([2100, 4000], 9)] {
+            assert_eq!(ttl_seconds(millis.map(Duration::from_millis)), expect, "{millis:?}");
+        }
     }
 }
