@@ -111,9 +111,22 @@ step "its edit reaches h2, whose file reverts nothing" eval 'edit "volumes-reten
     on h2 trireme config apply && uploads h2 site-1 && follows 3s && diagnosis h2 | grep "other values than this master for: s3-interval"'
 step "the store has no plain password" greps_none h2 -rlsF -e "correct horse" -e "$secret" /var/lib/trireme/store /var/backups/trireme
 step "h2 leaves, and the uploads go on" eval 'on h2 trireme leave --yes && uploads h4 site-1 && on h4 trireme restore --check --to-time latest --history "$(own h4)"'
+before_change=$(date -u +%FT%T.%3NZ)
 step "the password is changed" eval 'password h4 "battery staple" && on h4 trireme backup --change-password && password h2 &&
     refused "another password" on h2 trireme restore --check --to-time latest --history "$(own h4)" "${bucket[@]}" &&
     password h2 "battery staple" && on h2 trireme restore --check --to-time latest --history "$(own h4)" "${bucket[@]}"'
+step "h2: a restore of an earlier time keeps the new one" eval 'on h2 trireme restore --to-time "$before_change" --history "$(own h4)" "${bucket[@]}" &&
+    on h2 grep -x "battery staple" /var/lib/trireme/bucket/password-file && on h2 trireme reset --force'
+step "a typo in h4's file reverts nothing" eval 'set_key h4 backup "{volumes-retention: 8w}" && uploads h4 site-1 &&
+    on h4 sh -c "echo { >>/etc/trireme/config.yaml" && uploads h4 site-1 && on h4 grep -F 8w /var/lib/trireme/bucket/options.json &&
+    on h4 sed -i "\$d" /etc/trireme/config.yaml'
+new_account_key() { # as docs/stolen.md says. The cluster gets another ID.
+    local saved
+    openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 | on h4 install --mode 600 /dev/stdin /etc/kubernetes/pki/sa.key &&
+        on h4 trireme config apply && saved=$(uploads h4 site-1 | grep -o 's3://.*') && credentials h2 "$secret" &&
+        password h2 "battery staple" && on h2 trireme restore --check --other-cluster "$saved" "${bucket[@]}"
+}
+step "with a new sa.key, the password opens the uploads" new_account_key
 step "the bucket is turned off" eval 'edit "s3-bucket: none" && prints_no s3:// on h4 trireme backup && absent h4 /var/lib/trireme/bucket/password-file'
 step "h4 is lost" lose_power h4
 
