@@ -108,9 +108,9 @@ fn dns(folder: &Path, binary: &Path) -> Result<Image> {
 }
 
 fn add_libraries(tar: &mut Tar, program: &Path) -> Result<()> {
-    for library in libraries(program)? {
-        let bytes = fs::read(&library).map_err(Error::file("read", &library))?;
-        tar.file(library.trim_start_matches('/'), 0o755, &bytes);
+    for (library, place) in places(&exec::output("ldd", &[program])?.text) {
+        let bytes = fs::read(library).map_err(Error::file("read", library))?;
+        tar.file(place.trim_start_matches('/'), 0o755, &bytes);
     }
     Ok(())
 }
@@ -126,16 +126,35 @@ fn base() -> Tar {
     tar
 }
 
-/// The shared libraries of a program and its loader, as paths; none for a static program.
-fn libraries(binary: &Path) -> Result<Vec<String>> {
-    let listed = exec::output("ldd", &[binary])?;
-    let path = |line: &str| line.split_whitespace().find(|w| w.starts_with('/')).map(str::to_string);
-    Ok(listed.text.lines().filter_map(path).collect())
+/// The libraries and the loader that `ldd` has listed, each with its path in an image. That has no `ld.so.cache`, so the
+/// libraries go where the C library is.
+fn places(listed: &str) -> Vec<(&str, String)> {
+    let path = |word: &&str| word.starts_with('/');
+    let folder = listed.split_whitespace().filter(path).find_map(|word| word.strip_suffix("/libc.so.6"));
+    let lines = listed.lines().map(|line| Vec::from_iter(line.split_whitespace()));
+    let places = lines.filter_map(|words| match (&words[..], folder) {
+        ([name, "=>", file, ..], Some(folder)) if path(file) && !path(name) => {
+            Some((*file, format!("{folder}/{name}")))
+        }
+        _ => words.iter().copied().find(path).map(|file| (file, file.to_owned())),
+    });
+    places.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_library_of_another_compiler_goes_where_the_loader_looks() {
+        let listed = "vdso.so.1 (0x1)\n a.so => /opt/a.so (0x2)\n libc.so.6 => /lib/x/libc.so.6 (0x3)\n /lib64/ld.so (0x4)\n";
+        let expect = [
+            ("/opt/a.so", "/lib/x/a.so"),
+            ("/lib/x/libc.so.6", "/lib/x/libc.so.6"),
+            ("/lib64/ld.so", "/lib64/ld.so"),
+        ];
+        assert_eq!(places(listed), expect.map(|(file, place)| (file, place.to_owned())));
+    }
 
     /// Debian's default BusyBox is linked dynamically, as `echo` is.
     #[test]
