@@ -72,7 +72,7 @@ def applied(api):
         apply("two", {"a": "2"})
         raise AssertionError("a conflict was expected")
     except dynamic.exceptions.ConflictError as conflict:
-        assert b'conflict with \\"one\\"' in conflict.body, conflict.body
+        assert 'conflict with \\"one\\"' in conflict.body, conflict.body
     assert apply("two", {"a": "2"}, force=True).data.to_dict() == {"a": "2"}
     maps.delete(name="python", namespace="default")
 
