@@ -1,4 +1,4 @@
-//! What the editor of one namespace cannot do on hosts: take over a node, or take another site's requests.
+//! Admission keeps a namespace's editor from taking over a node, and from taking another site's requests.
 
 use crate::common::{
     Api, call,
