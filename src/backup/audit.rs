@@ -46,6 +46,10 @@ impl Audit {
         self.0.values().filter_map(|known| known.fault.as_deref())
     }
 
+    pub(super) fn has_fault(&self, key: &str) -> bool {
+        self.0.get(key).is_some_and(|known| known.fault.is_some())
+    }
+
     /// Reads an object if that is due, and repairs it. `read` and `upload` return its SHA-256; `upload` returns `None` if
     /// the host's file no longer exists.
     pub(super) fn examine(

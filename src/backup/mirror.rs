@@ -105,21 +105,28 @@ impl Mirror<'_> {
             let read = || self.bucket.get(key, &mut io::sink());
             audit.examine(key, now, read, || self.upload(piece, key));
         }
-        if !is_complete || audit.faults().next().is_some() {
+        if !is_complete {
             return expired;
         }
-        declined.delete(self.bucket, &plan.superseded, now)?;
+        if audit.faults().next().is_none() {
+            declined.delete(self.bucket, &plan.superseded, now)?;
+        }
         let replace = |object: &Plain| match self.encrypt(object) {
             Ok(()) => self.bucket.delete(&object.key),
             Err(error) => Ok(Some(error.with_cause())),
         };
-        declined.try_each(plan.plain.iter().map(|object| (&object.key, || replace(object))), now)?;
+        let plain = plan.plain.iter().filter(|object| !audit.has_fault(&self.successor(object)));
+        declined.try_each(plain.map(|object| (&object.key, || replace(object))), now)?;
         expired
+    }
+
+    fn successor(&self, object: &Plain) -> String {
+        format!("{}{}", object.key, self.cipher.suffix)
     }
 
     /// Uploads the encrypted successor of a plain object, and reads it back.
     fn encrypt(&self, object: &Plain) -> Result<()> {
-        let key = format!("{}{}", object.key, self.cipher.suffix);
+        let key = self.successor(object);
         if object.has_successor {
             return Ok(self.bucket.get(&key, &mut io::sink()).map(drop)?);
         }

@@ -76,6 +76,16 @@ fn objects_are_read_once_a_day_and_a_failed_repair_is_named() {
     let fault = site.audit.faults().next().unwrap().to_owned();
     assert!(fault.contains("cold storage"), "{fault}");
     assert!(site.has_plain_secret(), "the plain objects stay until the encrypted ones were read");
+    let is_plain_log = |key: &String| key.contains("/log-") && !key.ends_with(".age");
+    for (key, object) in &mut site.mock.service.lock().objects {
+        object.is_frozen &= key.contains(".tar");
+    }
+    round(&mut site, &recipient, 1);
+    assert!(
+        !site.mock.service.lock().objects.keys().any(is_plain_log),
+        "each waits only for its own successor"
+    );
+    assert!(site.object(".tar").ends_with(".tar"));
     site.mock.service.lock().freezes = false;
     assert!(site.upload(&recipient).iter().all(|request| request.contains("/masters/")));
     round(&mut site, &recipient, 1);
