@@ -50,6 +50,8 @@ use crate::commands::{
 
 /// The first `Host-Format` with standbys of volumes.
 const STANDBY_FORMAT: u8 = 4;
+/// The wait for an API server, which the upgrade may be meant to repair.
+const API_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags of `trireme upgrade`.
 #[derive(clap::Args, Clone, Debug)]
@@ -201,7 +203,7 @@ fn unsupported(package: &Package, what: &str) -> Error {
 async fn has_standbys(setup: &Setup) -> bool {
     let listed =
         async { list(kube::Api::all(connect(&setup.host.paths.config.join("admin.conf")).await?)).await };
-    let Ok(Ok(volumes)) = tokio::time::timeout(Duration::from_secs(5), listed).await else { return false };
+    let Ok(Ok(volumes)) = tokio::time::timeout(API_TIMEOUT, listed).await else { return false };
     volumes
         .iter()
         .filter(|volume| notes::is_bound(volume))
@@ -235,12 +237,17 @@ fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Resul
 /// instead of failing, because the upgrade may be what repairs them.
 async fn cluster_version(setup: &Setup) -> String {
     let kubeconfig = if setup.host.role == Role::Master { "admin.conf" } else { "kubelet.conf" };
-    let asked = async {
-        let client = connect(&setup.host.paths.config.join(kubeconfig)).await.ok()?;
-        Some(client.apiserver_version().await.ok()?.git_version)
+    let asked = async { version(&connect(&setup.host.paths.config.join(kubeconfig)).await?).await };
+    asked.await.unwrap_or_else(|_| KUBERNETES.to_owned())
+}
+
+/// The version of an API server.
+async fn version(client: &kube::Client) -> Result<String> {
+    let late = |_| {
+        Error::Refused(format!("the API server has not stated its version in {} s", API_TIMEOUT.as_secs()))
     };
-    let answer = tokio::time::timeout(Duration::from_secs(5), asked).await.ok().flatten();
-    answer.unwrap_or_else(|| KUBERNETES.to_owned())
+    let answer = tokio::time::timeout(API_TIMEOUT, client.apiserver_version()).await.map_err(late)?;
+    Ok(answer.map_err(Error::api("read the API server's version"))?.git_version)
 }
 
 /// Names a feature that this cluster uses and that a downgrade would silently drop, if the package has this
@@ -284,8 +291,7 @@ async fn label_namespaces(setup: &Setup) -> Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let client = connect_locally(&setup.host).await?;
-    let version = tokio::time::timeout(Duration::from_secs(5), client.apiserver_version()).await;
-    let is_earlier = version.is_ok_and(|got| got.is_ok_and(|got| got.git_version.contains("+trireme.1.0.")));
+    let is_earlier = version(&client).await?.contains("+trireme.1.0.");
     if is_earlier { privileged::label(&client).await } else { Ok(Vec::new()) }
 }
 
@@ -313,7 +319,9 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
             privileged::LABEL,
             names.join(", ")
         ),
-        Err(error) => eprintln!("warning: {error}. See \"Pods that reach their node\" in docs/admission.md"),
+        Err(error) => eprintln!(
+            "warning: {error}, so namespaces may lack a label. See \"Pods that reach their node\" in docs/admission.md"
+        ),
     }
     if setup.host.is_node() {
         NodeRuntime::of(&setup.host).update_images(steps)?;
