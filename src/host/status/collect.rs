@@ -50,8 +50,11 @@ pub(crate) async fn full_report(setup: &Setup) -> Report {
 
 /// The number of other masters on which the quorum can rely.
 pub(crate) async fn ready_masters_except(setup: &Setup, name: &str) -> usize {
-    let hosts = Box::pin(masters(setup)).await.hosts;
-    hosts.iter().filter(|host| host.ready && !host.lags() && host.name != name).count()
+    count_ready_except(&Box::pin(masters(setup)).await.hosts, name)
+}
+
+fn count_ready_except(masters: &[HostReport], name: &str) -> usize {
+    masters.iter().filter(|host| host.ready && !host.lags() && host.name != name).count()
 }
 
 /// The names of the masters whose store members lag.
@@ -61,7 +64,9 @@ pub(crate) async fn lagging_masters(setup: &Setup) -> Vec<String> {
 
 /// Fails if the quorum depends on this master because another is down or lags.
 pub(crate) async fn check_spared(setup: &Setup, name: &str) -> Result<()> {
-    if spares_master(ready_masters_except(setup, name).await, setup.cluster.masters.len()) {
+    // The list in `setup` follows the store's members only seconds after a master has joined or left.
+    let masters = Box::pin(masters(setup)).await.hosts;
+    if spares_master(count_ready_except(&masters, name), masters.len()) {
         return Ok(());
     }
     Err(Error::Refused(format!(

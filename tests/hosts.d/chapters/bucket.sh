@@ -122,7 +122,7 @@ step "h2: a restore of an earlier time keeps the new one" eval 'history=$(own h4
 step "a typo in h4's file reverts nothing" eval 'set_key h4 backup "{volumes-retention: 8w}" && uploads h4 site-1 &&
     on h4 sh -c "echo { >>/etc/trireme/config.yaml" && uploads h4 site-1 && on h4 grep -F 8w /var/lib/trireme/bucket/options.json &&
     on h4 sed -i "\$d" /etc/trireme/config.yaml'
-new_account_key() { # as docs/stolen.md says. The cluster gets another ID.
+new_account_key() { # as the manual of 1.0.0 says. The cluster gets another ID.
     local saved
     openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 | on h4 install --mode 600 /dev/stdin /etc/kubernetes/pki/sa.key &&
         on h4 trireme config apply && saved=$(uploads h4 site-1 | grep -o 's3://.*') && credentials h2 "$secret" &&
@@ -134,7 +134,7 @@ step "h4 is lost" lose_power h4
 
 [ -n "${TRIREME_PREVIOUS:-}" ] || exit 0
 cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
-deb=/shared/previous.deb hosts h3
+deb=/shared/previous.deb hosts h3 h5
 earlier=(--backup-s3-bucket backups/site-2 "${bucket[@]:2:6}" --backup-keep 2)
 replaced() { # the bucket has two backups of each master, and none of the last release
     objects 'site-2/.*tar' | tee "$work/present" && ! grep -Ff "$work/earlier" "$work/present" &&
@@ -156,6 +156,11 @@ step "h3: the last release uploads" eval 'credentials h3 $secret && join_node h3
 step "h2: its plain bucket needs no password" eval 'on h2 rm -f /etc/trireme/{config.yaml,backup.password} &&
     on h2 trireme restore --check --to-time latest --other-cluster --cluster "$(on h3 ls /var/backups/trireme)" "${earlier[@]}"'
 step "h3: trireme upgrade asks for one, and changes nothing" asks_for_password
+step "h5, a master without the bucket, is upgraded first" eval 'join_node h5 $(on h3 trireme token create --master) &&
+    on h5 trireme upgrade --here /shared/trireme.deb'
+step "h3 then asks before it restarts" eval 'running=$(on h3 systemctl show --property MainPID trireme) &&
+    refused "needs a password" on h3 trireme upgrade --here /shared/trireme.deb &&
+    gives "$running" on h3 systemctl show --property MainPID trireme && on h5 trireme leave --yes'
 step "h3: trireme upgrade" eval 'password h3 && on h3 trireme upgrade /shared/trireme.deb'
 step "encrypted objects replace the plain ones" until_true 60 prints_only '\.age$|/masters/' objects site-2/
 step "h2 joins it as a master" eval 'join_node h2 $(on h3 trireme token create --master) --backup-keep 2'
