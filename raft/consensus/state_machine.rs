@@ -165,11 +165,10 @@ impl StateMachine {
         self.inner.try_read().is_some() && self.removing.try_read().is_some()
     }
 
-    /// Waits until an entry is applied.
-    pub(crate) async fn wait_applied(&self, index: u64) {
+    /// Waits until an entry is applied, or the state machine is dropped.
+    pub(crate) fn wait_applied(&self, index: u64) -> impl Future<Output = ()> + use<> {
         let mut applied = self.applied.subscribe();
-        // Cannot fail: `self` owns the sender.
-        let _ = applied.wait_for(|applied| *applied >= index).await;
+        async move { drop(applied.wait_for(|applied| *applied >= index).await) }
     }
 
     /// The recent changes, for watchers.

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A connection must open with a greeting that names this cluster and this member.
 //! - The reading task answers pings and signals itself, and reports the progress of a request that arrives slowly.
-//! - Appends reach openraft in arrival order.
+//! - Appends reach openraft in arrival order, and only as fast as their committed entries are applied.
 //! - A draining server leaves it to each peer to close its connection, because only the peer knows that no request
 //!   is on its way.
 
@@ -21,7 +21,10 @@ use crate::{
             CLOSE_NOTICE, Frames, PROGRESS_NOTICE, Received, first_frame, frame, framed, next_frame, parse,
             parse_first,
         },
-        messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
+        messages::{
+            Append, Appended, Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request,
+            Roster,
+        },
         signals::Source,
         state_copy,
         transport::{PeerCertificate, Transport},
@@ -34,7 +37,7 @@ use crate::{
     work::mutant,
 };
 use bytes::Bytes;
-use futures::{SinkExt, Stream, StreamExt, poll, stream::SplitStream};
+use futures::{FutureExt, SinkExt, Stream, StreamExt, poll, stream::SplitStream};
 use platform::{
     net::{Listener, Socket},
     threads,
@@ -42,15 +45,19 @@ use platform::{
 use serve::{Acceptor, Connection};
 use std::{collections::BTreeMap, io, pin::pin, sync::Arc, task::Poll, time::Duration};
 use tokio::{
-    sync::mpsc,
+    sync::{OwnedSemaphorePermit as Share, Semaphore, mpsc},
     time::{Instant, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Capacity of the reply queue. When a peer stops reading replies, its requests are no longer read.
 const REPLY_QUEUE_LEN: usize = 1024;
-/// A disk that takes longer for one chunk of a snapshot has hung, and must not hold the leader's view of its state.
-const MAX_SPOOL_WRITE: Duration = Duration::from_secs(60);
+/// Bytes of received entries that are not yet synced, or committed and not yet applied. openraft reads all committed
+/// entries into memory at once, so a member that catches up would otherwise need several times its backlog.
+const WINDOW_BYTES: u32 = 8 << 20;
+/// A disk that takes longer for one chunk of a snapshot, or for one window, has hung, and must not hold the leader's view
+/// of its state.
+const MAX_DISK_WAIT: Duration = Duration::from_secs(60);
 /// How long a nearby majority may take to confirm that this member leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -64,12 +71,14 @@ pub(crate) async fn serve(
 ) {
     let connections = TaskTracker::new();
     let acceptor = Acceptor::new(listener);
+    let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
     while let Some((stream, _, handle)) = drain.run_until_cancelled(acceptor.accept()).await {
         let (transport, local, drain, stop) = (transport.clone(), local.clone(), drain.clone(), stop.clone());
+        let window = window.clone();
         connections.spawn(async move {
             let ended = tokio::select! {
                 () = stop.cancelled() => Ok(()),
-                ended = serve_connection(stream, &handle, &transport, &local, &drain) => ended,
+                ended = serve_connection(stream, &handle, &transport, &local, &window, &drain) => ended,
             };
             if let Err(error) = ended {
                 tracing::debug!(%error, "a peer's connection ended");
@@ -86,6 +95,7 @@ async fn serve_connection(
     handle: &Connection,
     transport: &Arc<Transport>,
     local: &Arc<Local>,
+    window: &Arc<Semaphore>,
     drain: &CancellationToken,
 ) -> io::Result<()> {
     let (stream, shown) = transport.accept(stream).await?;
@@ -134,6 +144,7 @@ async fn serve_connection(
     let reader = async {
         let session = Session {
             local,
+            window,
             replies,
             from,
             spool: None,
@@ -228,6 +239,8 @@ async fn replace(
 
 struct Session<'a> {
     local: &'a Arc<Local>,
+    /// The free part of [`WINDOW_BYTES`].
+    window: &'a Arc<Semaphore>,
     replies: mpsc::Sender<Bytes>,
     from: u64,
     spool: Option<Spool>,
@@ -255,14 +268,15 @@ impl Session<'_> {
                 self.report_progress().await;
                 continue;
             };
-            self.traffic.received.inc_by(request.len() as u64);
+            let bytes = request.len();
+            self.traffic.received.inc_by(bytes as u64);
             let (id, request) = parse(&request)?;
             if self.local.machine.is_removed(self.from) {
                 // Close the connection. The peer gets `Refusal::Removed` at its next greeting.
                 return Err(io::Error::other(format!("member {:x} was removed", self.from)));
             }
             if self.local.has_joined() {
-                self.handle(id, request).await;
+                self.handle(id, request, bytes).await;
             } else {
                 let reply = Reply::Refused(Refusal::Failed("this member is still starting".into()));
                 self.reply(id, &reply).await;
@@ -283,7 +297,7 @@ impl Session<'_> {
         self.reply(PROGRESS_NOTICE, &Reply::Done).await;
     }
 
-    async fn handle(&mut self, id: u64, request: Request) {
+    async fn handle(&mut self, id: u64, request: Request, bytes: usize) {
         let local = self.local.clone();
         self.carries_log |= matches!(request, Request::Append(_) | Request::SnapshotBegin);
         match request {
@@ -309,7 +323,23 @@ impl Session<'_> {
                 let spool = self.spool.take();
                 self.start(id, async move { install(&local, vote, meta, spool).await }).await;
             }
+            Request::Append(append) if !append.entries.is_empty() => {
+                let share = self.reserve(bytes).await;
+                self.start(id, async move { append_within(&local, append, share).await }).await;
+            }
             request => self.start(id, async move { local.answer(request).await }).await,
+        }
+    }
+
+    /// Waits for a share of the window. Pings get no answer meanwhile, so the leader gets notices.
+    async fn reserve(&self, bytes: usize) -> Share {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(WINDOW_BYTES);
+        let mut share = pin!(self.window.clone().acquire_many_owned(bytes));
+        loop {
+            match timeout(PING_INTERVAL, &mut share).await {
+                Ok(share) => return share.expect("the window is never closed"),
+                Err(_) => self.reply(PROGRESS_NOTICE, &Reply::Done).await,
+            }
         }
     }
 
@@ -340,7 +370,7 @@ impl Session<'_> {
         let written = loop {
             match timeout(PING_INTERVAL, &mut write).await {
                 Ok(written) => break written,
-                Err(_) if begun.elapsed() < MAX_SPOOL_WRITE => self.report_progress().await,
+                Err(_) if begun.elapsed() < MAX_DISK_WAIT => self.report_progress().await,
                 Err(_) => {}
             }
         };
@@ -362,6 +392,18 @@ impl Session<'_> {
 
 fn failed(error: &dyn std::fmt::Display) -> Reply {
     Reply::Refused(Refusal::Failed(error.to_string()))
+}
+
+/// Appends entries. Their share of the window is free again once the committed ones are applied.
+async fn append_within(local: &Local, append: Append, share: Share) -> Reply {
+    let last = append.entries.last().map(|entry| entry.log_id.index);
+    let committed = append.leader_commit.map(|id| id.index).min(last).unwrap_or(0);
+    let reply = local.answer(Request::Append(append)).await;
+    if matches!(reply, Reply::Append(Appended::Success)) && local.machine.applied() < committed {
+        let applied = timeout(MAX_DISK_WAIT, local.machine.wait_applied(committed));
+        tokio::spawn(applied.map(|_| drop(share)));
+    }
+    reply
 }
 
 async fn install(local: &Local, vote: Vote, meta: SnapshotMeta, spool: Option<Spool>) -> Reply {

@@ -219,8 +219,8 @@ impl Cluster {
         self.members[number] = Some(Running { stop, task });
     }
 
-    /// Starts a member as a process of its own, with these variables in its environment.
-    pub(crate) fn start_process(&mut self, number: usize, environment: &[(&str, &Path)]) {
+    /// Starts a member as a process of its own, with these variables in its environment. Returns its process ID.
+    pub(crate) fn start_process(&mut self, number: usize, environment: &[(&str, &Path)]) -> u32 {
         let log = std::fs::File::create(self.data(number).with_extension("log")).unwrap();
         let mut child = test_command("cluster::stall::member_process")
             .env("MEMBER", self.command(number))
@@ -229,6 +229,7 @@ impl Cluster {
             .stderr(log)
             .spawn()
             .unwrap();
+        let id = child.id().unwrap();
         let stop = CancellationToken::new();
         let token = stop.clone();
         let task = tokio::spawn(async move {
@@ -238,6 +239,7 @@ impl Cluster {
             Ok(())
         });
         self.members[number] = Some(Running { stop, task });
+        id
     }
 
     /// Aborts a member without a graceful shutdown.

@@ -1,8 +1,8 @@
-//! The memory that watches cost. Each test runs in a process of its own, because it measures the resident size
+//! The memory that watches and backlogs cost. Each test runs in a process of its own, because it measures the resident size
 //! of the whole process.
 
 use super::{MIB, Store, Watching, creation, open, put};
-use crate::harness::{EXCLUSIVE, test_command};
+use crate::harness::{Cluster, EXCLUSIVE, TIMEOUT, test_command};
 use etcd::pb::{self, kv_client::KvClient};
 
 /// Runs a test of this file in a child process and checks that it passes. Returns `false` in that child.
@@ -104,4 +104,33 @@ async fn watchers_that_never_read_cost_a_bounded_amount() {
         }
     };
     assert_eq!((last.canceled, last.compact_revision), (true, revision));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_catches_up_needs_less_memory_than_its_backlog() {
+    const VALUES: usize = 160;
+    let mut cluster = Cluster::started(3, "").await;
+    let leader = cluster.leader().await;
+    let behind = (leader + 1) % 3;
+    cluster.stop(behind).await;
+    let mut value = vec![0; MIB];
+    rand::fill(&mut value[..]);
+    for number in 1..=VALUES {
+        let put = pb::PutRequest { value: value.clone().into(), ..put(&format!("k{number}"), 0) };
+        cluster.kv(leader).put(put).await.unwrap();
+    }
+    let process = cluster.start_process(behind, &[]);
+    let last = pb::RangeRequest { key: format!("k{VALUES}").into(), keys_only: true, ..Default::default() };
+    let caught_up = async {
+        while cluster.kv(behind).range(last.clone()).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(2 * TIMEOUT, caught_up).await.unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    let peak =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()).unwrap();
+    println!("a backlog of {VALUES} MiB: {peak} KiB");
+    assert!(peak.parse::<usize>().unwrap() << 10 < VALUES * MIB, "{peak} KiB");
+    cluster.kill(behind).await;
 }
