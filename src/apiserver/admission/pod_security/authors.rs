@@ -1,5 +1,7 @@
 //! RestrictPodAuthors: in a namespace without an `enforce` label, pods and pod templates must meet `baseline`, unless
-//! their author could write them in kube-system anyway. That exempts administrators, controllers and nodes.
+//! their author could write them in kube-system anyway. So must a pod that a user enters. That exempts administrators, controllers and nodes.
+
+use api::Object;
 
 use super::{
     PREFIX, Settings, TEMPLATES,
@@ -13,13 +15,16 @@ use super::{
 use crate::{
     admission::review::{Plugin, Review},
     attributes::Attributes,
+    registry::Reads,
 };
 
 pub(crate) struct RestrictAuthors;
 
 impl Plugin for RestrictAuthors {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
-        let Some(pod) = written_pod(review).or_else(|| changed_template(review)) else { return Ok(()) };
+        let entered = entered_pod(review).await?;
+        let pod = entered.as_ref().and_then(|pod| pod_at(pod, "")).or_else(|| written_pod(review));
+        let Some(pod) = pod.or_else(|| changed_template(review)) else { return Ok(()) };
         let found = violations(pod, BASELINE);
         if found.is_empty() || has_level(review).await? || is_trusted(review).await || is_exempt(review, pod)
         {
@@ -31,6 +36,19 @@ impl Plugin for RestrictAuthors {
             format_violations(&found),
             review.scope.namespace
         )))
+    }
+}
+
+/// The pod of an `exec`, `attach` or `port-forward`.
+async fn entered_pod(review: &Review<'_>) -> api::Result<Option<Object>> {
+    let scope = review.scope;
+    if !review.is_any("", "pods") || !["attach", "exec", "portforward"].contains(&scope.subresource) {
+        return Ok(None);
+    }
+    match scope.server.get(scope.resource, scope.namespace, review.name).await {
+        // The request itself reports that, after its other checks.
+        Err(status) if status.code() == 404 => Ok(None),
+        found => found.map(Some),
     }
 }
 
