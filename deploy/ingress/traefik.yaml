@@ -1,7 +1,10 @@
 # The objects of `ingress: traefik`; see docs/ingress.md. After a change, raise MODIFIED in src/cluster/addons/ingress.rs.
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: traefik, namespace: kube-system}
+metadata:
+  name: traefik
+  namespace: kube-system
+  annotations: {trireme.io/only-named-secrets: "true"}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -56,6 +59,11 @@ data:
   TRAEFIK_ENTRYPOINTS_WEBSECURE_ADDRESS: ":443"
   TRAEFIK_ENTRYPOINTS_WEBSECURE_ASDEFAULT: "true"
   TRAEFIK_ENTRYPOINTS_WEBSECURE_HTTP_TLS: "true"
+  # With Traefik's own limits, any client can fill its memory with headers over HTTP/2.
+  TRAEFIK_ENTRYPOINTS_WEB_HTTP_MAXHEADERBYTES: "65536"
+  TRAEFIK_ENTRYPOINTS_WEB_HTTP2_MAXCONCURRENTSTREAMS: "100"
+  TRAEFIK_ENTRYPOINTS_WEBSECURE_HTTP_MAXHEADERBYTES: "65536"
+  TRAEFIK_ENTRYPOINTS_WEBSECURE_HTTP2_MAXCONCURRENTSTREAMS: "100"
   TRAEFIK_PING: "true"
   TRAEFIK_PROVIDERS_KUBERNETESINGRESS_INGRESSENDPOINT_PUBLISHEDSERVICE: kube-system/traefik
   TRAEFIK_PROVIDERS_KUBERNETESGATEWAY_STATUSADDRESS_SERVICE_NAME: traefik
@@ -65,6 +73,11 @@ data:
   TRAEFIK_SERVERSTRANSPORT_MAXIDLECONNSPERHOST: "-1"
   TRAEFIK_PROVIDERS_KUBERNETESINGRESS_NATIVELBBYDEFAULT: "true"
   TRAEFIK_PROVIDERS_KUBERNETESGATEWAY_NATIVELBBYDEFAULT: "true"
+---
+# The masters write the redirects to HTTPS into this.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: traefik-redirects, namespace: kube-system}
 ---
 # One pod on each trusted node, so that any of them can take the address, and applications see their clients' addresses.
 apiVersion: apps/v1
@@ -82,7 +95,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: traefik}
     spec:
-      # A node can use the token of its pod, which reads all Secrets. A kubelet can set neither of these labels.
+      # A node can use the token of its pod, which reads the sites' keys. A kubelet can set neither of these labels.
       # With `hardening: none`, the affinity and the tolerations are left out.
       affinity:
         nodeAffinity:
@@ -104,7 +117,10 @@ spec:
         sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "0"}]
       containers:
       - name: traefik
-        image: docker.io/library/traefik:v3.7.1
+        image: docker.io/library/traefik:v3.7.23
+        env:
+        - {name: TRAEFIK_PROVIDERS_FILE_DIRECTORY, value: /redirects}
+        - {name: GOMEMLIMIT, value: 400MiB}
         envFrom:
         - configMapRef: {name: traefik-defaults}
         - configMapRef: {name: traefik, optional: true}
@@ -113,6 +129,9 @@ spec:
         - {name: websecure, containerPort: 443}
         resources:
           requests: {cpu: 50m, memory: 64Mi}
+          limits: {memory: 512Mi}
+        volumeMounts:
+        - {name: redirects, mountPath: /redirects, readOnly: true}
         # Traefik answers the probe before it has read the routes.
         readinessProbe:
           httpGet: {path: /ping, port: 8080}
@@ -126,6 +145,9 @@ spec:
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL]}
+      volumes:
+      - name: redirects
+        configMap: {name: traefik-redirects}
 ---
 apiVersion: v1
 kind: Service

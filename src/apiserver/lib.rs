@@ -27,6 +27,7 @@ mod health;
 mod heartbeat;
 mod kubelet;
 mod metrics;
+mod named_secrets;
 mod pod_addresses;
 mod protocol;
 mod registry;

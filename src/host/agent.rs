@@ -1,7 +1,7 @@
 //! `trireme agent`: the background tasks of a running host. The agent tracks the cluster's masters and
 //! settings, keeps the firewall open for pods, offers the API on loopback, and records that the host's configuration
-//! works. On a master it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons, copies
-//! local volumes, approves kubelets' certificates after a takeover, records the history for `trireme doctor`, and closes
+//! works. On a master it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons, keeps
+//! Traefik's redirects, copies local volumes, approves kubelets' certificates after a takeover, records the history for `trireme doctor`, and closes
 //! HAProxy's stale connections. On a node it imports image archives.
 //!
 //! This file has the loops; the modules below have one pass of each job.
@@ -13,6 +13,7 @@ mod images;
 mod loopback;
 mod manifests;
 mod master;
+mod redirects;
 mod requests;
 mod serving_certs;
 mod worker;
@@ -28,6 +29,7 @@ use host_base::{Result, error::warn_once};
 use host_config::{
     components::{Host, Role},
     last_known_good::{LastKnownGood, TRIAL_PERIOD},
+    settings::Ingress,
     setup::Setup,
     units::Unit,
 };
@@ -83,6 +85,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         job("bucket", &stop, backup::shared::follow),
         job("volumes", &stop, || volume_loop(is_server)),
         job("manifests", &stop, || manifest_loop(is_server)),
+        job("redirects", &stop, || redirect_loop(is_server)),
         async { if is_master { None } else { images.await } },
         job("host", &stop, || sync_loop(setup.clone(), &info_changed)),
     );
@@ -192,6 +195,24 @@ async fn manifest_loop(is_server: bool) {
         // Sleep first: the API server in this process has only just started.
         tokio::time::sleep(manifests::POLL_INTERVAL).await;
         warn_once(addons.tick().await, &mut last_error);
+    }
+}
+
+async fn redirect_loop(is_server: bool) {
+    if !is_server {
+        return;
+    }
+    let mut last_error = String::new();
+    loop {
+        tokio::time::sleep(manifests::POLL_INTERVAL).await;
+        let follow = async {
+            let Setup { cluster, host } = Setup::read()?;
+            if cluster.settings.ingress != Ingress::Traefik {
+                return Ok(());
+            }
+            redirects::follow(&connect_as_agent(&host).await?).await
+        };
+        warn_once(Box::pin(follow).await, &mut last_error);
     }
 }
 

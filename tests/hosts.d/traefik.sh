@@ -1,11 +1,11 @@
 # Sourced, not run. Gives the hosts Traefik's image without a registry, from the program TRIREME_TRAEFIK.
 # shellcheck disable=SC2154 # the variables are those of library.sh
 
-# An image with the name of Traefik's own, which has only the program, its loader and its libraries.
+# An image with the name of Traefik's own, which has only the program, its loader and its libraries. Its patch release may differ.
 traefik_image() {
-    local root=$work/image/root program=$TRIREME_TRAEFIK name host
+    local root=$work/image/root program=$TRIREME_TRAEFIK name version host
     name=$(sed -n 's/^ *image: //p' "$repository/deploy/ingress/traefik.yaml") &&
-        "$program" version | grep -F "${name##*:v}" && install -D "$program" "$root/traefik" &&
+        version=${name##*:v} && "$program" version | grep -F " ${version%.*}." && install -D "$program" "$root/traefik" &&
         { ldd "$program"; readelf --program-headers "$program"; true; } | { grep -o '/lib[^] ]*' || true; } |
         xargs -r cp --dereference --parents --target-directory "$root" &&
         tar -C "$root" -cf "$work/image/layer.tar" . &&

@@ -2,7 +2,7 @@
 //! write.
 
 use super::{context::Context, encode};
-use crate::{computed, conversion, registry};
+use crate::{computed, conversion, named_secrets, registry, store::keys};
 use api::meta::status::Status;
 use axum::response::Response;
 
@@ -26,6 +26,14 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
             true
         }
     };
+    let visible = named_secrets::visible(&ctx.server, &ctx.user, &ctx.stored);
+    if visible.is_some_and(|all| !all.contains(&keys::suffix(&ctx.stored, &ctx.namespace, name))) {
+        let why = format!(
+            "no Ingress or Gateway names it, and the service account has {}",
+            named_secrets::ANNOTATION
+        );
+        return Err(Status::forbidden(&ctx.resource.group_resource(), name, why));
+    }
     let mut entry = cache.get(&ctx.stored, &ctx.namespace, name);
     if !fresh || entry.as_ref().is_some_and(|entry| entry.is_damaged()) {
         let (object, _) =

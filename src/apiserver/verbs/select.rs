@@ -1,7 +1,11 @@
 //! The label and field selectors of a list, watch or deletecollection.
 
 use super::context::Context;
-use crate::{blocking, conversion, watchcache::Entry};
+use crate::{
+    blocking, conversion,
+    named_secrets::{self, Keys},
+    watchcache::Entry,
+};
 use api::{
     catalog::Resource,
     meta::{
@@ -19,6 +23,8 @@ const MAX_INLINE_OBJECTS: usize = 10_000;
 pub(super) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
+    /// The only objects that the user may see, if that is limited.
+    pub(super) visible: Option<Keys>,
 }
 
 impl Selection {
@@ -41,11 +47,11 @@ impl Selection {
                 }
             }
         }
-        Ok(Selection { labels, fields })
+        Ok(Selection { labels, fields, visible: named_secrets::visible(&ctx.server, &ctx.user, &ctx.stored) })
     }
 
     pub(super) fn is_everything(&self) -> bool {
-        self.labels.is_everything() && self.fields.is_everything()
+        self.labels.is_everything() && self.fields.is_everything() && self.visible.is_none()
     }
 
     /// A field with the one value that the selector accepts for it, if few objects have that value.
@@ -90,6 +96,14 @@ impl Selection {
     }
 
     pub(super) fn matches(&self, entry: &Entry) -> bool {
+        self.is_visible(entry) && self.matches_selectors(entry)
+    }
+
+    pub(super) fn is_visible(&self, entry: &Entry) -> bool {
+        self.visible.as_ref().is_none_or(|keys| keys.contains(&*entry.key))
+    }
+
+    pub(super) fn matches_selectors(&self, entry: &Entry) -> bool {
         self.labels.matches_by(|key| entry.label(key)) && self.fields.matches(|name| entry.field(name))
     }
 }

@@ -5,6 +5,7 @@
 //! ends the watch as expired: skipping it would lose it, and the object was not deleted.
 
 mod view;
+mod visibility;
 
 use super::{context::Context, list, options::ListOptions};
 use crate::{
@@ -19,12 +20,13 @@ use axum::{
     response::Response,
 };
 use bytes::{Bytes, BytesMut};
-use futures::stream;
+use futures::{future::OptionFuture, stream};
 use http::StatusCode;
 use std::{collections::VecDeque, convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use view::{PendingEvent, View};
+use visibility::Visibility;
 
 /// Maximum number of changes read at once.
 const BATCH_SIZE: usize = 256;
@@ -83,6 +85,8 @@ struct State {
 struct Watcher {
     view: View,
     cursor: Cursor,
+    /// Set if the user sees only some objects.
+    visibility: Option<Visibility>,
     cache: Arc<WatchCache>,
     /// The initial objects, if the watch starts with them.
     state: Option<State>,
@@ -157,6 +161,7 @@ impl Watcher {
         let end_at = Instant::now() + timeout(ctx, options.timeout_seconds);
         ctx.server.metrics().watchers.inc();
         Ok(Watcher {
+            visibility: Visibility::of(&view, wants_state),
             view,
             cursor,
             cache,
@@ -230,6 +235,9 @@ impl Watcher {
                 Ok(events) if !events.is_empty() => self.queue(events).await?,
                 Ok(_) => {
                     self.reported = self.reported.max(applied);
+                    if self.queue_visibility_changes() {
+                        continue;
+                    }
                     if self.alarm.is_elapsed() { self.on_timer() } else { self.wait().await }
                 }
             }
@@ -256,6 +264,18 @@ impl Watcher {
         Some(())
     }
 
+    /// Queues the objects that the user has begun or ceased to see, and returns whether there are any.
+    fn queue_visibility_changes(&mut self) -> bool {
+        let Some(visibility) = &mut self.visibility else { return false };
+        self.ready.extend(visibility.changes(&mut self.view));
+        let has_changes = !self.ready.is_empty();
+        // Their resourceVersions are old, and the client would resume from the last one.
+        if has_changes && self.bookmarks {
+            self.ready.push_back(PendingEvent::Encoded(self.view.bookmark(self.reported, false)));
+        }
+        has_changes
+    }
+
     /// Ends the watch with an error.
     fn fail(&mut self, status: &Status) {
         self.ready.push_back(PendingEvent::Encoded(self.view.failure(status)));
@@ -267,6 +287,7 @@ impl Watcher {
             biased;
             () = self.cursor.wait() => {}
             () = &mut self.stopped => self.ended = true,
+            Some(()) = OptionFuture::from(self.visibility.as_mut().map(Visibility::wait)) => {}
             // The caller reads the cursor once more, so that the bookmark has the latest revision.
             () = &mut self.alarm => {}
         }

@@ -11,7 +11,7 @@ use super::manifest::{Manifest, Object};
 pub const FILE: &str = "ingress: traefik";
 /// The add-on's modification time in seconds, with Traefik on all nodes. On trusted nodes it is one later, so that this
 /// placement wins while masters differ. Raise it by two with each change of the manifests, so that an upgraded master wins.
-const MODIFIED: i64 = 3;
+const MODIFIED: i64 = 5;
 /// The selector of the workers that may run Traefik.
 pub const TRUSTED_WORKERS: &str = "node-restriction.kubernetes.io/ingress=true";
 /// The annotation of the Gateway API's own CustomResourceDefinitions, which ours never replace.

@@ -296,7 +296,7 @@ fn hardening_note(context: &Context) -> Result<Outcome> {
     if settings.hardening != Hardening::None || Options::current().hardening == Some(Hardening::None) {
         return Ok(Outcome::default());
     }
-    let traefik = "- Traefik runs on every node, and its token there reads all Secrets.\n";
+    let traefik = "- Traefik runs on every node, and its token there reads the sites' keys.\n";
     let traefik = if settings.ingress == Ingress::Traefik { traefik } else { "" };
     let summary = format!(
         "\nThis cluster lacks the hardening of new clusters. Unless you have configured it yourself:\n{traefik}\

@@ -29,6 +29,12 @@ page() { # page URL: a client outside the cluster, for which all names have the 
     ip netns exec "$switch" curl --silent --show-error --fail --max-time 3 --cacert "$shared/tls.crt" --connect-to "::$site:" "$1" | grep '^web-'
 }
 
+answer() { # answer PATH [OPTION…]: the status and the redirect of a plain request to the shop
+    ip netns exec "$switch" curl --silent --max-time 3 --connect-to "::$site:" --output /dev/null \
+        --write-out '%{http_code} %{redirect_url}' "${@:2}" "http://shop.example.com$1"
+}
+redirected() { gives "301 https://shop.example.com/a?b" answer '/a?b' && gives "404 " answer /.well-known/acme-challenge/a; }
+
 plain_page() { ip netns exec "$switch" curl --silent --show-error --fail --max-time 3 "http://$1/" | grep '^web-'; }
 has_address() { k get "${@:2}" --output yaml | grep -E "(ip|value): $1$"; }
 traefik_ready() { k --namespace kube-system rollout status daemonset traefik --timeout=120s; }
@@ -152,7 +158,12 @@ configure "$site, shop=$plain-$taken" traefik
 three_masters --endpoint $endpoint
 step "Traefik runs on each master" eval 'traefik_ready && has_address $site --namespace kube-system service traefik'
 step "an Ingress, a Gateway and an HTTPRoute" routes
-for url in {http,https}://{shop,gateway}.example.com/; do step "$url answers" until_true 30 page "$url"; done
+for url in https://shop.example.com/ {http,https}://gateway.example.com/; do step "$url answers" until_true 30 page "$url"; done
+step "a host with a certificate is redirected, except for ACME" until_true 30 redirected
+step "an annotation allows plain HTTP" eval 'k annotate ingress shop trireme.io/allow-http=true && until_true 30 page http://shop.example.com/'
+step "large headers are refused" gives "431 " answer / --header "X-Large: $(printf %080000d 0)"
+step "Traefik's token reads only the site's Secret" eval 'k create secret generic other &&
+    gives secret/shop k get secrets --all-namespaces --output name --as system:serviceaccount:kube-system:traefik'
 hosts h4
 step "a worker runs no Traefik, and reaches the site" plain_worker
 step "with the label, it runs one" trusted_worker

@@ -1,9 +1,10 @@
-//! Admission keeps a namespace's editor from taking over a node, and from taking another site's requests.
+//! A namespace's editor takes over no node and no other site's requests, and an Ingress controller reads only its Secrets.
 
 use crate::common::{
     Api, call,
     custom::{define, definition, done},
     grants::let_jane,
+    socket::Socket,
 };
 use apiserver::store::memory::Memory;
 use serde_json::{Value, json};
@@ -125,6 +126,13 @@ async fn an_editor_changes_no_program_of_an_administrators_privileged_pod() {
     assert!(is_refused(&format!("{privileged_pod}/ephemeralcontainers"), debugger(false)).await);
     assert!(is_refused(&format!("{plain_pod}/ephemeralcontainers"), debugger(true)).await);
     assert!(!is_refused(&format!("{plain_pod}/ephemeralcontainers"), debugger(false)).await);
+    for way in ["exec?command=sh&stdout=1", "attach?stdout=1", "portforward?ports=80"] {
+        let enter =
+            async |pod: &str| call(&api.client("jane"), "POST", &format!("{pod}/{way}"), &[], "").await;
+        let (code, text) = enter(&privileged_pod).await;
+        assert!(code == 403 && text.contains("hostPID=true"), "{way}: {text}");
+        assert_ne!(enter(&plain_pod).await.0, 403, "{way}");
+    }
 
     // As a program that updates images in all namespaces.
     let_jane(
@@ -207,4 +215,63 @@ async fn routes_and_listeners_get_no_host_name_of_another_namespace() {
     assert!(!is_refused("Gateway", json!({"listeners": [{"port": 80}]})).await);
     let path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
     assert!(refusal(&api, "POST", path, &ingress("shop.example.com")).await.is_some());
+}
+
+#[tokio::test]
+async fn an_ingress_controller_sees_a_secret_only_while_an_ingress_names_it() {
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+    let api = start().await;
+    let account =
+        json!({"metadata": {"name": "proxy", "annotations": {"trireme.io/only-named-secrets": "true"}}});
+    done(&api, "POST", "/api/v1/namespaces/default/serviceaccounts", &account).await;
+    let binding = json!({"metadata": {"name": "proxy"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "proxy"}]});
+    done(&api, "POST", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await;
+    let publish = async |name: &str| {
+        let mut object = ingress(&format!("{name}.example.com"));
+        object["metadata"] = json!({"name": name});
+        object["spec"]["tls"] = json!([{"secretName": name}]);
+        done(&api, "POST", INGRESSES, &object).await;
+    };
+    for name in ["blog", "password", "shop"] {
+        done(&api, "POST", SECRETS, &json!({"metadata": {"name": name}})).await;
+    }
+    publish("shop").await;
+    api.cached().await;
+
+    let as_proxy = [("impersonate-user", "system:serviceaccount:default:proxy")];
+    let get = async |path: &str| call(&api.client("admin"), "GET", path, &as_proxy, "").await;
+    assert_eq!(
+        [get(&format!("{SECRETS}/shop")).await.0, get(&format!("{SECRETS}/password")).await.0],
+        [200, 403]
+    );
+    let list: Value = serde_json::from_str(&get("/api/v1/secrets").await.1).unwrap();
+    let version = list["metadata"]["resourceVersion"].as_str().unwrap();
+    for query in ["", "limit=1", &format!("resourceVersion={version}&resourceVersionMatch=Exact")] {
+        let text = get(&format!("/api/v1/secrets?{query}")).await.1;
+        assert!(
+            text.contains("\"shop\"") && !text.contains("password") && !text.contains("\"blog\""),
+            "{text}"
+        );
+    }
+
+    // The Ingress comes between the list and the watch.
+    publish("blog").await;
+    api.cached().await;
+    let path = format!("/api/v1/secrets?watch=1&resourceVersion={version}");
+    let mut watch = Socket::open(&api, Some("admin"), &path, &as_proxy).await.unwrap();
+    let mut next = async || {
+        let event: Value = serde_json::from_slice(&watch.next().await.unwrap().into_data()).unwrap();
+        format!("{} {}", event["type"], event["object"]["metadata"]["name"]).replace('"', "")
+    };
+    assert_eq!([next().await, next().await], ["ADDED blog", "ADDED shop"]);
+    for name in ["password", "shop"] {
+        done(&api, "PATCH", &format!("{SECRETS}/{name}"), &json!({"stringData": {"a": "b"}})).await;
+    }
+    assert_eq!(next().await, "MODIFIED shop");
+    done(&api, "DELETE", &format!("{INGRESSES}/blog"), &json!({})).await;
+    assert_eq!(next().await, "DELETED blog");
+    publish("password").await;
+    assert_eq!(next().await, "ADDED password");
 }

@@ -105,7 +105,12 @@ impl View {
     }
 
     fn matches(&self, entry: &Entry) -> bool {
-        entry.key.starts_with(&self.prefix) && !entry.is_damaged() && self.selection.matches(entry)
+        self.is_selected(entry) && self.selection.is_visible(entry)
+    }
+
+    /// Whether the request asks for an object, visible or not.
+    pub(super) fn is_selected(&self, entry: &Entry) -> bool {
+        entry.key.starts_with(&self.prefix) && !entry.is_damaged() && self.selection.matches_selectors(entry)
     }
 
     pub(super) fn write(&self, kind: EventType, entry: &Arc<Entry>, out: &mut BytesMut) {
