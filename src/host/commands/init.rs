@@ -9,7 +9,6 @@ use backup::shared::{self, Take};
 use cluster::{
     addons::built_in,
     api::{self, JOURNAL_HINT, apply, connect_to, wait_until_ready},
-    ca_transfer::{self, Key},
     dns_ready,
     info::ClusterInfo,
     join_secret::MasterSecret,
@@ -52,6 +51,8 @@ pub struct InitFlags {
 
 /// The TTL of the first bootstrap token.
 const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
+/// The TTL of the first join command for masters, which gives the cluster's keys.
+const MASTER_TOKEN_TTL: Duration = Duration::from_secs(2 * 3600);
 
 /// Sets up the master and waits until its API server is ready. Returns the join commands for other hosts.
 pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
@@ -199,7 +200,7 @@ pub(crate) fn bootstrap_cluster(
         runtime.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
         store_folder::confirm(&store_folder::of(&setup.host))
     })?;
-    let (invitation, key) = steps.step("add-ons and join token", |_| {
+    let (for_worker, for_master) = steps.step("add-ons and join token", |_| {
         let authority = cluster::api::authority(config)?;
         let info = ClusterInfo::new(endpoint, &authority, &setup.cluster);
         runtime.block_on(async {
@@ -209,9 +210,7 @@ pub(crate) fn bootstrap_cluster(
             }
             info.publish(&client).await?;
             let invitation = token::create(&client, FIRST_TOKEN_TTL).await?;
-            let key = Key::random()?;
-            ca_transfer::publish(&client, &config.join("pki"), &key, invitation.secret.clone()).await?;
-            Ok::<_, Error>((invitation, key))
+            Ok::<_, Error>((invitation.command(None), token::invite_master(&client, MASTER_TOKEN_TTL).await?))
         })
     })?;
     let hint = "make sure that the endpoint forwards to port 6443 of this host. All other steps are done: trireme token \
@@ -221,11 +220,9 @@ pub(crate) fn bootstrap_cluster(
     })?;
     let notes = node::await_node(setup, steps, runtime)?;
     Ok(format!(
-        "\nThe cluster serves at {endpoint}.{}\n{notes}\nWithin 24 hours, as root: add a worker\n\n  {}\n\nor a \
-         master\n\n  {}\n\nLater, trireme token create [--master] prints a new join command.\n",
+        "\nThe cluster serves at {endpoint}.{}\n{notes}\nAs root, add a worker within 24 hours\n\n  {for_worker}\n\nor a \
+         master within 2 hours\n\n  {for_master}\n\nLater, trireme token create [--master] prints a new join command.\n",
         install_root_kubeconfig(&admin),
-        invitation.command(None),
-        invitation.command(Some(&key))
     ))
 }
 

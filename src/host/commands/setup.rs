@@ -9,12 +9,14 @@ use std::{
 };
 
 use cluster::{
-    api::{poll, retry},
+    api::{connect_locally, poll, retry},
+    ca_transfer,
     join_secret::{self, WorkerSecret},
     rendezvous::{self, Founders, PORT},
+    store_members::StoreClient,
 };
 use futures::future::{OptionFuture, try_join_all};
-use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, manual};
+use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, manual};
 use host_config::{
     applied::published_keys,
     components::{API_PORT, Role, url},
@@ -92,6 +94,7 @@ pub(crate) fn setup(flags: &SetupFlags, steps: &Steps, handle: &Handle) -> Resul
     let options = Options::default();
     let Way::Join { url, ca_hash } = way else {
         init::create(&InitFlags { consent: YES, plan, options }, secret, steps, handle)?;
+        warn(handle.block_on(wish.end_masters_secret()));
         return Ok("\nThis host has created the cluster. The others can join within 24 hours.\n".into());
     };
     let flags = JoinFlags {
@@ -106,7 +109,7 @@ pub(crate) fn setup(flags: &SetupFlags, steps: &Steps, handle: &Handle) -> Resul
         plan,
         options,
     };
-    join::join(&flags, steps, handle)
+    join::join(&flags, steps, handle).inspect(|_| warn(handle.block_on(wish.end_masters_secret())))
 }
 
 /// Applies the file of a host that is in its cluster, if it has changed.
@@ -164,6 +167,17 @@ impl Wish {
     /// The masters, if this host is the first of them.
     fn as_first(&self) -> Option<&Founders> {
         self.master.as_ref().filter(|(all, own)| all.addresses.first() == Some(own)).map(|(all, _)| all)
+    }
+
+    /// Deletes the uploaded keys once all listed masters have them, because pods can often read the secret.
+    async fn end_masters_secret(&self) -> Result<()> {
+        let Some((founders, own)) = &self.master else { return Ok(()) };
+        let host = Setup::read()?.host;
+        let members = StoreClient::connect(&host.paths.config.join("pki"), *own).await?.masters().await?;
+        if founders.addresses.iter().all(|listed| members.iter().any(|member| member.address == *listed)) {
+            ca_transfer::delete_secret(&connect_locally(&host).await?).await?;
+        }
+        Ok(())
     }
 
     fn describe(&self) -> &'static str {

@@ -38,8 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub enum TokenCommand {
     /// Create a token and print the join command for a new host.
     Create {
-        /// Time until the token expires; 0 means never.
-        #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
+        /// Time until the token expires; 0 means never. With --master, the default is 2h.
+        #[arg(long, value_parser = serve::flags::duration, default_value = "24h", default_value_if("master", "true", "2h"))]
         ttl: Duration,
         /// Print the join command for a master instead of a worker. This also uploads the cluster's CA keys,
         /// encrypted, to a Secret from which the new master fetches them.
@@ -118,13 +118,20 @@ pub(crate) fn token(command: &TokenCommand, kubeconfig: &Path, handle: &Handle) 
 }
 
 async fn invite(client: &Client, ttl: Duration, is_for_master: bool) -> Result<String> {
-    let invitation = create(client, ttl).await?;
-    let key = is_for_master.then(Key::random).transpose()?;
-    if let Some(key) = &key {
-        let pki = HostPaths::standard().config.join("pki");
-        ca_transfer::publish(client, &pki, key, invitation.secret.clone()).await?;
-    }
-    Ok(format!("{}\n", invitation.command(key.as_ref())))
+    let command = if is_for_master {
+        invite_master(client, ttl).await?
+    } else {
+        create(client, ttl).await?.command(None)
+    };
+    Ok(format!("{command}\n"))
+}
+
+/// Uploads the cluster's keys, and returns the join command that opens them.
+pub(crate) async fn invite_master(client: &Client, ttl: Duration) -> Result<String> {
+    let (invitation, key) = (create(client, ttl).await?, Key::random()?);
+    let pki = HostPaths::standard().config.join("pki");
+    ca_transfer::publish(client, &pki, &key, invitation.secret.clone()).await?;
+    Ok(invitation.command(Some(&key)))
 }
 
 fn generate(output: Output) -> Result<String> {
