@@ -18,12 +18,14 @@ use crate::kubeconfig::{Credential, Kubeconfig};
 use crate::{Error, PkiFlags, Role};
 
 mod authority;
+mod data_keys;
 mod groups;
 mod leaf;
 mod pem;
 mod rotation;
 
 pub(crate) use authority::{Authority, Shared};
+pub use data_keys::{NewKeys, keeps_encrypting_keys, new_keys, without_old_token_keys};
 use leaf::{CERT_VALIDITY, Subject, Usage};
 pub use leaf::{alternative_names, matches_key};
 pub use rotation::{Files, new_authorities, without_old_authorities};
@@ -35,6 +37,9 @@ pub const CROSS_SIGNED_CA_FILE: &str = "ca-cross.crt";
 /// The EncryptionConfiguration, with its key. Clusters created before encryption at rest do not have this
 /// file.
 pub const ENCRYPTION_CONFIG_FILE: &str = "encryption-config.yaml";
+
+/// The private keys of service account tokens, once they have been rotated. The first signs, and all verify.
+pub const TOKEN_KEYS_FILE: &str = "sa.tokens.key";
 
 /// The host to generate certificates for. The fields are the flags of `trireme admin pki`.
 #[derive(Clone, Debug)]

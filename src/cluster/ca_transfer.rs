@@ -19,7 +19,7 @@ use kube::{
 const SECRET_NAME: &str = "kubeadm-certs";
 
 /// The files below `pki/` that all masters share.
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "ca.crt",
     "ca.key",
     admin::CROSS_SIGNED_CA_FILE,
@@ -32,11 +32,13 @@ const FILES: [&str; 12] = [
     "kubelet-ca.key",
     "sa.key",
     "sa.pub",
+    admin::TOKEN_KEYS_FILE,
 ];
 
-/// Files that not every cluster has: the cross-signed CA exists only after a rotation, and the
+/// Files that not every cluster has: the cross-signed CA and the token keys exist only after a rotation, and the
 /// EncryptionConfiguration only in clusters created with one.
-pub const OPTIONAL_FILES: [&str; 2] = [admin::CROSS_SIGNED_CA_FILE, admin::ENCRYPTION_CONFIG_FILE];
+pub const OPTIONAL_FILES: [&str; 3] =
+    [admin::CROSS_SIGNED_CA_FILE, admin::ENCRYPTION_CONFIG_FILE, admin::TOKEN_KEYS_FILE];
 
 /// The shared files that this master has.
 pub fn files(pki: &Path) -> impl Iterator<Item = &'static str> {
@@ -145,7 +147,8 @@ pub async fn fetch(client: &Client, key: &Key) -> Result<Vec<(&'static str, Stri
     let secret = api.get_opt(SECRET_NAME).await.map_err(Error::api("download the cluster's CAs"))?;
     let data = secret.and_then(|secret| secret.data).ok_or_else(|| {
         Error::Refused(
-            "the cluster has no uploaded CAs for a new master: run trireme token create --master on an existing master".into(),
+            "the cluster has no uploaded CAs for a new master: run trireme token create --master on an existing master, \
+             or trireme token activate for trireme setup".into(),
         )
     })?;
     let open = |file: &'static str| {
@@ -162,12 +165,12 @@ pub async fn fetch(client: &Client, key: &Key) -> Result<Vec<(&'static str, Stri
     FILES.into_iter().filter(kept).map(open).collect()
 }
 
-/// Deletes the Secret that [`publish`] created. During a CA rotation, that Secret still holds the old CAs.
+/// Deletes the Secret that [`publish`] created. During a rotation, that Secret still holds the old keys.
 pub async fn delete_secret(client: &Client) -> Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     match api.delete(SECRET_NAME, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop).map_err(Error::api("delete the uploaded copy of the old CAs")),
+        done => done.map(drop).map_err(Error::api("delete the uploaded copy of the cluster's keys")),
     }
 }
 

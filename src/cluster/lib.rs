@@ -23,6 +23,7 @@ pub mod records;
 pub mod rendezvous;
 pub mod requests;
 pub mod revocations;
+pub mod rewrite;
 pub mod skew;
 pub mod store_members;
 pub mod turns;

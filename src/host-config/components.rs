@@ -234,6 +234,12 @@ impl Host {
     pub(super) fn pki(&self, file: &str) -> String {
         text(&self.paths.config.join("pki").join(file))
     }
+
+    /// The file with the keys of service account tokens, which is `first` until they are rotated.
+    fn token_keys(&self, first: &str) -> String {
+        let rotated = self.pki(admin::TOKEN_KEYS_FILE);
+        if Path::new(&rotated).exists() { rotated } else { self.pki(first) }
+    }
 }
 
 /// The HTTPS URL of an address and port. An IPv6 address is put in brackets.
@@ -308,8 +314,8 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
             "service-account-issuer",
             format!("https://kubernetes.default.svc.{}", cluster.settings.cluster_domain),
         ),
-        ("service-account-key-file", pki("sa.pub")),
-        ("service-account-signing-key-file", pki("sa.key")),
+        ("service-account-key-file", host.token_keys("sa.pub")),
+        ("service-account-signing-key-file", host.token_keys("sa.key")),
         (
             "service-cluster-ip-range",
             cluster.settings.assignable(cluster.settings.service_network).to_string(),
@@ -384,7 +390,7 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
     words.extend(flags(&[
         ("root-ca-file", host.pki("ca.crt")),
         ("client-ca-file", host.pki("ca.crt")),
-        ("service-account-private-key-file", host.pki("sa.key")),
+        ("service-account-private-key-file", host.token_keys("sa.key")),
         ("use-service-account-credentials", "true".into()),
         ("allocate-node-cidrs", "true".into()),
         ("cluster-cidr", cluster.settings.assignable(cluster.settings.pod_network).to_string()),

@@ -34,19 +34,22 @@ pub enum Entry {
     Setup,
     /// The remaining stages, with the keys of the new CAs.
     Rotation,
+    /// The remaining stages, with the new keys for tokens and encryption.
+    KeyRotation,
     /// A line for each upgraded host, with the package's hash and the host's name.
     Upgrade,
 }
 
 impl Entry {
     /// In the order in which they must be finished.
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Leave,
         Self::Restore,
         Self::Takeover,
         Self::Recover,
         Self::Setup,
         Self::Rotation,
+        Self::KeyRotation,
         Self::Upgrade,
     ];
 
@@ -66,6 +69,7 @@ impl Entry {
                 ("/var/lib/trireme/unfinished", "init or join", "run it again there, with the same options")
             }
             Self::Rotation => ("/etc/trireme/rotation.json", "certs rotate-ca", again),
+            Self::KeyRotation => ("/etc/trireme/key-rotation.json", "certs rotate-keys", again),
             Self::Upgrade => ("/var/lib/trireme/upgraded-hosts", "upgrade", again),
         }
     }

@@ -22,6 +22,7 @@ pub(crate) mod restart;
 pub(crate) mod restore;
 pub(crate) mod rolling;
 pub(crate) mod rotate_ca;
+pub(crate) mod rotate_keys;
 pub(crate) mod run;
 pub(crate) mod setup;
 pub(crate) mod takeover;

@@ -20,7 +20,8 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::commands::{
-    certs, init, join, kubeconfig, leave, recover, remove, reset, restore, rotate_ca, token, upgrade,
+    certs, init, join, kubeconfig, leave, recover, remove, reset, restore, rotate_ca, rotate_keys, token,
+    upgrade,
 };
 
 pub use agent::agent;
@@ -41,6 +42,7 @@ pub use commands::reset::ResetFlags;
 pub use commands::restore::RestoreFlags;
 pub use commands::rolling::Ssh;
 pub use commands::rotate_ca::RotateFlags;
+pub use commands::rotate_keys::RotateKeysFlags;
 pub use commands::run::RunFlags;
 pub use commands::setup::SetupFlags;
 pub use commands::takeover::TakeoverFlags;
@@ -128,7 +130,7 @@ pub enum Command {
     Volume(VolumeCommand),
     /// Recover from the permanent loss of a majority of the masters, by making this host the only master.
     Recover(RecoverFlags),
-    /// Show when this host's certificates expire, renew them, or rotate the CAs.
+    /// Show when this host's certificates expire, renew them, or rotate the CAs and the keys.
     Certs {
         /// Without a subcommand, the certificates are listed.
         #[command(subcommand)]
@@ -211,6 +213,12 @@ pub enum CertsCommand {
     /// Install the certificate authorities that `rotate-ca` sends.
     #[command(hide = true)]
     Take,
+    /// Replace the key that encrypts Secrets and the key that signs service account tokens, one master at a time over
+    /// SSH, while the cluster runs. Old tokens stay valid until you run this command a second time with --finish.
+    RotateKeys(RotateKeysFlags),
+    /// Install the keys that `rotate-keys` sends.
+    #[command(hide = true)]
+    TakeKeys,
 }
 
 /// Runs a command. `stop` interrupts it; it can then be run again. `admission_plugins` are those of the API
@@ -274,6 +282,12 @@ fn perform(
         }
         Command::Certs { what: Some(CertsCommand::Take), .. } => {
             rotate_ca::install_from_stdin(&steps, handle)
+        }
+        Command::Certs { what: Some(CertsCommand::RotateKeys(flags)), .. } => {
+            rotate_keys::rotate(&flags, &steps, handle)
+        }
+        Command::Certs { what: Some(CertsCommand::TakeKeys), .. } => {
+            rotate_keys::install_from_stdin(&steps, handle)
         }
         Command::Certs { what: None, output } => certs::list(output),
         Command::Kubeconfig(flags) => handle.block_on(kubeconfig::kubeconfig(&flags)),

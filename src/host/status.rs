@@ -24,6 +24,7 @@ mod doctor;
 mod faults;
 mod history;
 mod invalid_objects;
+mod keys;
 mod kubelets;
 mod metrics;
 mod network;

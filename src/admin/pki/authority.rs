@@ -173,13 +173,22 @@ fn encryption(folder: &Path) -> Result<(), Error> {
     if path.exists() || folder.join("sa.key").exists() {
         return Ok(());
     }
-    let secret = BASE64_STANDARD.encode(rand::random::<[u8; 32]>());
+    let secret = new_encryption_secret();
     let text = format!(
         "# The cluster's Secrets cannot be read without this key. All masters have the same file.\napiVersion: \
          apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n- resources: [secrets]\n  providers:\n  \
          - secretbox:\n      keys:\n      - name: key1\n        secret: {secret}\n  - identity: {{}}\n"
     );
     files::write(&path, &text, Mode::Secret)
+}
+
+pub(super) fn new_encryption_secret() -> String {
+    BASE64_STANDARD.encode(rand::random::<[u8; 32]>())
+}
+
+pub(super) fn new_token_key() -> Result<KeyPair, Error> {
+    let failed = |source| Error::Issue { what: "the service-account key".into(), source };
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
 
 /// Ensures the key that signs service account tokens (ES256). The public key is regenerated if needed.
@@ -191,8 +200,7 @@ fn service_account_key(folder: &Path) -> Result<(), Error> {
             KeyPair::from_pem(&pem).map_err(|_| Error::Malformed { path, expected: "a private key" })?
         }
         None => {
-            let failed = |source| Error::Issue { what: "the service-account key".into(), source };
-            let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+            let pair = new_token_key()?;
             files::write(&key, &pair.serialize_pem(), Mode::Secret)?;
             pair
         }

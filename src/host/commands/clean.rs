@@ -257,8 +257,13 @@ fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup
         .into_iter()
         .map(|name| Path::new(logind::DROP_IN_DIR).join(name))
         .filter(|file| fs::read_to_string(file).is_ok_and(|text| text.starts_with(logind::HEADER)));
-    let fixed =
-        [status::HISTORY.as_ref(), FLAGS_FILE.as_ref(), PROXY_FAILURE_FILE.as_ref(), Entry::Rotation.file()];
+    let fixed = [
+        status::HISTORY.as_ref(),
+        FLAGS_FILE.as_ref(),
+        PROXY_FAILURE_FILE.as_ref(),
+        Entry::Rotation.file(),
+        Entry::KeyRotation.file(),
+    ];
     network
         .into_iter()
         .chain(files::root_kubeconfig_copy(&paths.config))

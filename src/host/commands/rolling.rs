@@ -120,6 +120,30 @@ impl Rollout {
         })
     }
 
+    /// As [`Self::begin`], for work on the masters alone that needs this release on all of them.
+    pub(crate) fn of_masters(setup: &Setup, ssh: &Ssh, handle: &Handle) -> Result<Self> {
+        let is_master = |target: &Target| target.role == Role::Master;
+        let check = |target: &Target| {
+            if !is_master(target) {
+                return Ok(());
+            }
+            let release = execute(ssh, &Target::local(setup), "trireme --version", io::empty())?;
+            ping(ssh, target, "")?;
+            if execute(ssh, target, "trireme --version", io::empty())? == release {
+                return Ok(());
+            }
+            let name = &target.name;
+            Err(Error::Refused(format!(
+                "{name} has another release, and nothing was changed: finish the upgrade first"
+            )))
+        };
+        let mut masters = Self::begin_with(setup, "", handle, check)?;
+        masters.retain(is_master);
+        // Only the control plane restarts, so no kubelet's heartbeat is awaited.
+        masters.targets.iter_mut().for_each(|target| target.is_node = false);
+        Ok(masters)
+    }
+
     pub(crate) fn targets(&self) -> &[Target] {
         &self.targets
     }

@@ -28,6 +28,7 @@ use super::{
     context::Context,
     deadline::{Answer, ask, reason},
     faults::{self, Fault},
+    keys::{self, Fingerprints},
     problem::{Outcome, problem, some_of},
     report::HostReport,
 };
@@ -55,6 +56,8 @@ pub(super) struct Record {
     pub(super) version: String,
     pub(super) has_kubelet: bool,
     pub(super) faults: Vec<Fault>,
+    #[serde(default, skip_serializing_if = "Fingerprints::is_empty")]
+    pub(super) keys: Fingerprints,
 }
 
 /// The version of a check's subject when the check last found no fault, and the time of that.
@@ -123,7 +126,12 @@ impl Record {
         .concat();
         faults.extend(is_rejected.then_some(Fault::Configuration));
         faults.truncate(MAX_FAULTS);
-        Ok(Self { version: serve::version::git_version().into(), has_kubelet: setup.host.is_node(), faults })
+        Ok(Self {
+            version: serve::version::git_version().into(),
+            has_kubelet: setup.host.is_node(),
+            faults,
+            keys: keys::fingerprints(&setup.host),
+        })
     }
 
     /// Whether the host asks for its turn to restart, or has not finished it.
@@ -258,6 +266,7 @@ pub(super) fn evaluate(
     record: impl Fn(&HostReport) -> Option<Record>,
 ) -> Outcome {
     let (mut outcome, mut silent) = (Outcome::default(), Vec::new());
+    let own_keys = keys::fingerprints(&setup.host);
     for host in hosts.iter().filter(|host| host.ready) {
         let has_kubelet = match record(host)
             .filter(|record| host.witness || Some(&record.version) == host.version.as_ref())
@@ -268,6 +277,9 @@ pub(super) fn evaluate(
                 outcome
                     .problems
                     .extend(faults.map(|one| one.problem(&host.name, setup.cluster.settings.pod_network)));
+                if host.role == Role::Master {
+                    outcome.problems.extend(keys::problems(&own_keys, &host.name, &record.keys));
+                }
                 record.has_kubelet
             }
             None => {

@@ -139,7 +139,7 @@ fn only_volumes_that_have_had_a_folder_are_missed() {
 }
 
 fn record(version: &str, faults: &[Fault]) -> Record {
-    Record { version: version.into(), has_kubelet: true, faults: faults.into() }
+    Record { version: version.into(), has_kubelet: true, faults: faults.into(), keys: [].into() }
 }
 
 #[test]

@@ -82,14 +82,11 @@ list_comes_back() {
 }
 
 master() {
-    local host
     on h3 cat /etc/kubernetes/admin.conf | keep_certificate master && k create token default >"$work/signed.token" &&
         has_access master && has_access signed && on h1 trireme remove h3 --force | grep rotate-ca && destroy h3 && keys &&
         on h1 trireme certs rotate-ca --ssh "$ssh" && on h1 trireme certs rotate-ca --finish --ssh "$ssh" &&
-        refused 000 has_access master && (cd "$work" && manual stolen 5 sh | sh -e) || return 1
+        refused 000 has_access master && manual stolen 5 sh | sed "s|\$| --ssh '$ssh'|" | on h1 sh -e || return 1
     masters=(h1 h2)
-    for host in "${masters[@]}"; do put "$host" "$work/sa.key" /etc/kubernetes/pki/sa.key || return 1; done
-    for host in "${masters[@]}"; do on "$host" trireme config apply || return 1; done
     is_locked_out signed && manual stolen 6 sh | on h1 sh -e && k --namespace kube-system rollout status deployment kube-dns --timeout 120s
 }
 

@@ -45,6 +45,17 @@ pub(super) fn after_rotation(saved: &PkiFiles, own: &PkiFiles) -> Option<PkiFile
     (is_whole && progress(own)? > progress(saved)?).then(|| all.cloned().collect())
 }
 
+/// The keys to restore, with those for tokens from a master of the same cluster. The backup's may have been ended after a theft.
+pub(super) fn with_token_keys(restored: &PkiFiles, own: Option<&PkiFiles>) -> PkiFiles {
+    let rotated = own.into_iter().flatten().find(|(file, _)| file == admin::TOKEN_KEYS_FILE);
+    restored
+        .iter()
+        .filter(|(file, _)| rotated.is_none_or(|(own, _)| own != file))
+        .chain(rotated)
+        .cloned()
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

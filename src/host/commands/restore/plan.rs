@@ -123,7 +123,8 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         .filter(|_| is_same && check_usable(&setup.host.paths.config.join("pki"), false).is_ok());
     steps.step("load the store and the keys", |_| {
         let authorities = rotated.as_ref().unwrap_or(&saved.authorities);
-        stage.issue(authorities, certs::pki_host(&setup, &endpoint.url(), options))?;
+        let authorities = keys::with_token_keys(authorities, is_same.then_some(&planner.own_keys));
+        stage.issue(&authorities, certs::pki_host(&setup, &endpoint.url(), options))?;
         stage.load(Load::First, &setup, &saved.tool)?;
         stage.check_space(0)
     })?;
@@ -397,7 +398,8 @@ impl Planner<'_> {
     /// `host.json` comes first, because no component starts without it.
     fn replaced(&self, Setup { cluster, host }: &Setup, stage: &Stage) -> Result<Vec<PathBuf>> {
         let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
-        let mut paths = vec![PathBuf::from(setup::FILE), Entry::Recover.file().into()];
+        let mut paths =
+            vec![PathBuf::from(setup::FILE), Entry::Recover.file().into(), Entry::KeyRotation.file().into()];
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.map(|file| config.join("pki").join(file));
         paths.extend(optional.into_iter().filter(|path| !paths.contains(path)).collect::<Vec<_>>());
