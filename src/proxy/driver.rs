@@ -24,18 +24,19 @@ use crate::addresses::{self, Freshness, View};
 use crate::cluster_info::ClusterInfo;
 use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
+use crate::guard::guarded_rules;
 use crate::health::{Health, Metrics};
 use crate::hosts::{HostSources, Hosts};
 use crate::interfaces::{is_link_local, local_addresses};
 use crate::liveness::{self, Findings, Silent, Target};
-use crate::nft::{Applied, drops_forwarded};
+use crate::nft::{Applied, watch_firewall};
 use crate::partial::{Inputs, Patch};
 use crate::refusals::Reported;
 use crate::routes::{self, Routes};
 use crate::ruleset::Ruleset;
 use crate::service_health::{self, ServiceHealthServer};
 use crate::tables::Tables;
-use crate::{Config, Error, Options, base_chains, conntrack, guard, host_ports, rules, sysctl};
+use crate::{Config, Error, Options, conntrack, host_ports, sysctl};
 
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,7 +101,11 @@ impl Driver {
                 }),
             )
         } else {
-            (Informer::fixed([]), Informer::fixed([]))
+            // This slice has the API servers, which call webhooks in pods.
+            let api = Api::namespaced(kube.clone(), "default");
+            let named = all().fields("metadata.name=kubernetes");
+            let on_slice = notifier();
+            (Informer::fixed([]), Informer::start(api, named, tasks, move |_| on_slice()))
         };
         let info = ClusterInfo::start(client, tasks, notifier());
         let on_node = notifier();
@@ -286,12 +291,8 @@ impl Driver {
         mut refusals: BTreeMap<NamespacedName, String>,
     ) -> Result<(Applied, Vec<(Family, Frontends)>), Error> {
         let plan = |family, services: &[_]| {
-            let Ruleset { mut table, frontends, refusals } = if self.config.proxy_services {
-                rules::plan(services, slices, node, &options[&family])
-            } else {
-                Ruleset { table: base_chains::pod_table(&options[&family]), ..Ruleset::default() }
-            };
-            guard(&mut table, &self.config, &node.hosts);
+            let Ruleset { table, frontends, refusals } =
+                guarded_rules(&self.config, services, slices, node, &options[&family]);
             (table, (frontends, refusals))
         };
         let (done, families) = self.tables.apply(services, plan).await?;
@@ -393,21 +394,6 @@ async fn probe_nodes(
     if config.probe_nodes {
         let error = liveness::run(config.options[0].family, others, findings).await;
         tracing::warn!(%error, "cannot ping other nodes, so a dead one gets connections until it is marked NotReady");
-    }
-}
-
-/// Warns when iptables drops traffic between pods of different nodes, which nothing else reports.
-async fn watch_firewall(period: Duration) {
-    let mut drops = false;
-    loop {
-        let dropped_before = std::mem::replace(&mut drops, drops_forwarded().await);
-        if drops && !dropped_before {
-            tracing::warn!(
-                "iptables drops forwarded packets (Docker sets this policy), so pods on different nodes can connect \
-                 only if the FORWARD chain accepts their addresses; trireme agent adds such rules on its hosts"
-            );
-        }
-        tokio::time::sleep(period).await;
     }
 }
 

@@ -108,7 +108,7 @@ pub struct Flags {
     /// Trireme only: the hosts' TCP ports for SSH, which no Service or hostPort gets.
     #[arg(long, value_delimiter = ',', default_values_t = [SSH.number])]
     pub ssh_ports: Vec<u16>,
-    /// Trireme only: further interfaces through which pods and cluster IPs can be reached beside WireGuard. A name may end with `*`.
+    /// Trireme only: further interfaces through which any machine can reach pods and cluster IPs. A name may end with `*`.
     #[arg(long, value_delimiter = ',', value_parser = interface)]
     pub trusted_interfaces: Vec<String>,
     /// Remove all rules and routes of this proxy, and exit.

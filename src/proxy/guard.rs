@@ -5,20 +5,43 @@
 //! Invariants:
 //! - No pod's hostPort gets a port of this host, and only this host reaches its loopback addresses.
 //! - Only hosts send into the VXLAN overlay.
-//! - With WireGuard as the only tunnel, other machines reach pods only through it, or through a published port.
-//!   Packets that belong into it leave by no uplink, even while a route or a routing rule is missing.
+//! - Other machines reach pods only through a published port. Without WireGuard, a host is known by its source address.
+//! - With WireGuard as the only tunnel, packets that belong into it leave by no uplink, even while a route or a routing
+//!   rule is missing.
+
+use std::sync::Arc;
 
 use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use meta::network::{Family, VXLAN_PORT};
 use meta::rules::hosts::API;
 
-use crate::routes::{FROM_NODE_MARK, Tunnel, VNI};
-use crate::{Config, Hosts, Options, Table};
+use crate::routes::{FROM_NODE_MARK, OVERLAY_DEVICE, Tunnel, VNI};
+use crate::rules::MASQUERADE_MARK;
+use crate::{Config, Hosts, NodeView, Options, Ruleset, Table, plan, pod_table};
 
 /// The bridge of this node's pods.
 const BRIDGE: &str = "cni0";
 /// The interfaces behind which there is only this host, with its pods and its containers.
 const LOCAL_INTERFACES: [&str; 3] = ["lo", BRIDGE, "docker0"];
+
+/// The table of Services, or the table that replaces it, with the rules of [`guard`].
+pub(crate) fn guarded_rules(
+    config: &Config,
+    services: &[Arc<Service>],
+    slices: &[Arc<EndpointSlice>],
+    node: &NodeView,
+    options: &Options,
+) -> Ruleset {
+    let mut rules = if config.proxy_services {
+        plan(services, slices, node, options)
+    } else {
+        Ruleset { table: pod_table(options), ..Ruleset::default() }
+    };
+    guard(&mut rules.table, config, &node.hosts);
+    rules
+}
 
 /// Adds the rules to the table of Services, or to the table that replaces it.
 pub fn guard(table: &mut Table, config: &Config, hosts: &Hosts) {
@@ -31,14 +54,21 @@ pub fn guard(table: &mut Table, config: &Config, hosts: &Hosts) {
     }
     let Some(pods) = options.cluster_cidr.filter(|_| config.manage_routes) else { return };
     limit_overlay(table, pods, hosts);
-    // During a change of the tunnel, other nodes still send beside WireGuard.
-    if config.tunnels.active == Tunnel::Wireguard && config.tunnels.standby.is_none() {
-        close_uplinks(table, pods, config, options);
+    close_uplinks(table, pods, config, options, hosts);
+    if config.tunnels.active == Tunnel::Auto {
+        send_as_known(table, pods, config, hosts);
+    }
+    if has_only_wireguard(config) {
         forbid_clear_text(table, pods, config, hosts);
         if table.family == Family::V4 {
             mark_nodes(table, pods);
         }
     }
+}
+
+/// During a change of the tunnel, other nodes still send beside WireGuard.
+fn has_only_wireguard(config: &Config) -> bool {
+    config.tunnels.active == Tunnel::Wireguard && config.tunnels.standby.is_none()
 }
 
 /// The plugin for hostPorts sets `route_localnet` on the bridge, which would open these addresses to pods (CVE-2020-8558).
@@ -96,13 +126,21 @@ fn limit_overlay(table: &mut Table, pods: IpNet, hosts: &Hosts) {
 }
 
 /// The chain runs before NAT, where a packet for a published port does not have a pod's address yet.
-fn close_uplinks(table: &mut Table, pods: IpNet, config: &Config, options: &Options) {
+fn close_uplinks(table: &mut Table, pods: IpNet, config: &Config, options: &Options, hosts: &Hosts) {
     let ip = table.family.keyword();
     let mut rules = accept_trusted("iif", config);
+    // Without masquerading, replies are addressed to pods. A pod's reply to a host's own address passes beside VXLAN.
+    if !options.masquerade_pods || !has_only_wireguard(config) {
+        rules.push("ct direction reply accept".into());
+    }
+    if !has_only_wireguard(config) {
+        rules.extend([format!("iifname {OVERLAY_DEVICE:?} accept"), "ct state related accept".into()]);
+    }
+    if config.tunnels.active == Tunnel::Auto || config.tunnels.standby == Some(Tunnel::Auto) {
+        rules.extend(accept_cluster(table, hosts));
+    }
     if options.masquerade_pods {
         rules.push(format!("{ip} saddr {pods} drop"));
-    } else {
-        rules.push("ct direction reply accept".into());
     }
     rules.push(format!("{ip} daddr {pods} drop"));
     if config.proxy_services {
@@ -112,6 +150,39 @@ fn close_uplinks(table: &mut Table, pods: IpNet, config: &Config, options: &Opti
     }
     add_chain(table, "uplinks", "prerouting priority mangle");
     rules.iter().for_each(|rule| add_rule(table, "uplinks", rule));
+}
+
+/// The rules that accept the packets of hosts and of their pods. The rest of the pod network is left out, because replies
+/// to it follow the default route.
+fn accept_cluster(table: &mut Table, hosts: &Hosts) -> [String; 2] {
+    let family = table.family;
+    table.declare("pod-ranges", "set", "{ type ADDRESS ; flags interval ; }");
+    for range in hosts.pod_ranges.iter().filter(|range| Family::of(**range) == family) {
+        table.put("pod-ranges", range.to_string(), "");
+    }
+    ["pod-ranges", "hosts"].map(|set| format!("{} saddr @{set} accept", family.keyword()))
+}
+
+/// Gives the packets for other nodes' pods a source that [`accept_cluster`] accepts there. The kernel may choose any
+/// address of the interface, also for masquerading.
+fn send_as_known(table: &mut Table, pods: IpNet, config: &Config, hosts: &Hosts) {
+    let Some(own) = hosts.known_as.iter().find(|address| Family::of(**address) == table.family) else {
+        return;
+    };
+    let ip = table.family.keyword();
+    let marked = format!("meta mark & {MASQUERADE_MARK} == {MASQUERADE_MARK}");
+    let mut rules =
+        vec![format!("{ip} daddr != {pods} accept"), format!("oifname {OVERLAY_DEVICE:?} accept")];
+    rules.extend(accept_trusted("oif", config));
+    rules.push(match config.tunnels.standby {
+        // The next chain gives these packets the tunnel's address.
+        Some(_) => format!("{marked} accept"),
+        None => format!("{marked} meta mark set meta mark xor {MASQUERADE_MARK} snat to {own} fully-random"),
+    });
+    rules.push(format!("{ip} saddr != {pods} {ip} saddr != {own} snat to {own} fully-random"));
+    let hook = "type nat hook postrouting priority srcnat - 1";
+    table.base.push(format!("add chain {} known-source {{ {hook} ; }}", table.id()));
+    rules.iter().for_each(|rule| add_rule(table, "known-source", rule));
 }
 
 /// The chain runs before masquerading, so it sees the addresses by which the packet was routed.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use meta::network::{Family, node_addresses, nth, pod_cidr};
@@ -11,7 +12,7 @@ use meta::rules::hosts::{OwnPort, SSH, UsedOn, is_master, own_ports};
 
 use crate::Config;
 use crate::frontends::{Frontend, Protocol, ingress};
-use crate::routes::own_addresses;
+use crate::routes::{own_addresses, pod_ranges};
 
 /// The places in which hosts' addresses are found.
 #[derive(Default)]
@@ -41,12 +42,17 @@ pub struct Hosts {
     is_master: bool,
     /// The addresses of the other Nodes, to which WireGuard carries the packets of pods.
     pub(crate) tunneled: Vec<IpAddr>,
+    /// The pod CIDRs of the other Nodes.
+    pub(crate) pod_ranges: Vec<IpNet>,
+    /// The addresses by which the other hosts know this one, at most one of each family.
+    pub(crate) known_as: Vec<IpAddr>,
 }
 
 impl Hosts {
     /// Collects the hosts.
     #[must_use]
     pub fn new(config: &Config, sources: HostSources<'_>) -> Self {
+        let known_as = known_as(&config.hostname, &sources);
         let mut endpoints = sources.endpoints;
         let mut addresses: BTreeMap<IpAddr, bool> =
             sources.masters.iter().map(|address| (*address, true)).collect();
@@ -75,7 +81,9 @@ impl Hosts {
         let others =
             sources.nodes.iter().filter(|node| node.metadata.name.as_ref() != Some(&config.hostname));
         let tunneled = others.flat_map(|node| own_addresses(node, &pods)).map(|own| own.addr()).collect();
-        Self { addresses, endpoints, ports: ports.collect(), is_master, tunneled }
+        let pod_ranges =
+            pod_ranges(sources.nodes, &config.hostname, &pods).into_iter().map(|(_, range)| range).collect();
+        Self { addresses, endpoints, ports: ports.collect(), is_master, tunneled, pod_ranges, known_as }
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
@@ -122,6 +130,19 @@ impl Hosts {
             frontend.protocol.name().to_uppercase()
         ))
     }
+}
+
+/// The first local address of each family that is published: in this host's Node, else as that of a master.
+fn known_as(name: &str, sources: &HostSources<'_>) -> Vec<IpAddr> {
+    let own = sources.nodes.iter().filter(|node| node.metadata.name.as_deref() == Some(name));
+    let published = own
+        .flat_map(|node| node_addresses(node, "InternalIP"))
+        .chain(sources.masters.iter().copied())
+        .chain(api_servers(sources.slices).map(|server| server.ip()));
+    let local: Vec<IpAddr> =
+        published.filter(|address| sources.local.contains(address) && !address.is_loopback()).collect();
+    let first = |family: Family| local.iter().copied().find(|address| Family::of(*address) == family);
+    Family::ALL.into_iter().filter_map(first).collect()
 }
 
 /// The addresses that a Node reports, and those of its tunnel and its bridge.

@@ -11,6 +11,7 @@
 //! - A connection to a Service reaches a ready endpoint or is refused.
 //! - An endpoint gets no new connections once it is removed from its EndpointSlice, or its node is silent.
 //! - No Service gets a port that a host needs at one of its addresses (`hosts`, `guard`).
+//! - Machines outside the cluster reach pods only at published ports (`guard`, `boot`).
 //! - An object whose rules are rejected does not affect the rules of other objects.
 //! - Rules change atomically, are restored when another program removes them, and stay when the proxy exits.
 //! - Session affinity outlasts a restart of the proxy, and any other replacement of the table by the proxy.
@@ -18,6 +19,7 @@
 mod addresses;
 mod affinity;
 mod base_chains;
+mod boot;
 mod cluster_info;
 mod conntrack;
 mod driver;
@@ -60,6 +62,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use crate::addresses::handover_table;
 pub use crate::base_chains::pod_table;
+pub use crate::boot::guard_after_boot;
 pub use crate::conntrack::clean;
 pub use crate::endpoints::NodeView;
 pub use crate::flags::{Config, Flags};
@@ -163,6 +166,9 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
     let why = "the proxy needs it to connect to the API server";
     let missing = || serve::flags::invalid("--kubeconfig is required", why);
     let path = config.kubeconfig.clone().ok_or_else(missing)?;
+    if let Err(error) = guard_after_boot(&config).await {
+        tracing::warn!(%error, "cannot close the pod network to other machines before the API answers");
+    }
     remove_unwanted_tables(&config).await?;
     let mut registry = serve::metrics::registry();
     client::register(&mut registry);

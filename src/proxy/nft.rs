@@ -3,6 +3,8 @@
 //! Invariants: each call is one transaction; after a failure nothing is assumed about the kernel, and the next call
 //! replaces the whole table. Acts in the network namespace of the calling thread.
 
+use std::time::Duration;
+
 use meta::network::Family;
 use nix::libc::{EINVAL, EOPNOTSUPP, EPROTONOSUPPORT};
 use tokio::process::Command;
@@ -124,6 +126,21 @@ pub async fn validate(table: &Table) -> Result<(), Error> {
 pub async fn drops_forwarded() -> bool {
     let chain = run(&["list", "chain", "ip", "filter", "FORWARD"], "").await;
     chain.is_ok_and(|chain| chain.contains("policy drop;"))
+}
+
+/// Warns when iptables drops traffic between pods of different nodes, which nothing else reports.
+pub(crate) async fn watch_firewall(period: Duration) {
+    let mut drops = false;
+    loop {
+        let dropped_before = std::mem::replace(&mut drops, drops_forwarded().await);
+        if drops && !dropped_before {
+            tracing::warn!(
+                "iptables drops forwarded packets (Docker sets this policy), so pods on different nodes can connect \
+                 only if the FORWARD chain accepts their addresses; trireme agent adds such rules on its hosts"
+            );
+        }
+        tokio::time::sleep(period).await;
+    }
 }
 
 /// Removes the tables of these families that have this name, if there are any.

@@ -15,7 +15,7 @@ use super::ip::{bring_up, exists, ip, remove, run};
 use crate::{Error, interfaces::local_addresses};
 
 /// Name of the VXLAN interface.
-pub(super) const DEVICE: &str = "trireme-vxlan";
+pub(crate) const DEVICE: &str = "trireme-vxlan";
 /// The VXLAN network identifier (VNI), which separates this overlay from others on the same port.
 pub(crate) const VNI: &str = "213";
 

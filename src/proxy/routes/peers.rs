@@ -51,6 +51,12 @@ pub(super) fn peers<'a>(
     all.filter(|peer| is_other(peer.node)).collect()
 }
 
+/// The pod CIDRs of [`peers`], each with its node. They do not overlap.
+pub(crate) fn pod_ranges<'a>(nodes: &'a [Arc<Node>], own: &str, pods: &[IpNet]) -> Vec<(&'a Node, IpNet)> {
+    let ranges = |Peer { node, ranges }: Peer<'a>| ranges.into_iter().map(move |range| (node, range));
+    peers(nodes, own, pods, &mut BTreeSet::new()).into_iter().flat_map(ranges).collect()
+}
+
 /// The network in `disjoint` that overlaps `range`. Only its neighbours in sort order need checking.
 fn overlapping(disjoint: &BTreeSet<IpNet>, range: IpNet) -> Option<&IpNet> {
     let before = disjoint.range(..range).next_back().filter(|other| other.contains(&range));

@@ -74,7 +74,7 @@ outlives_proxy() { # another program has kube-proxy's port, and then gives it up
         systemctl start trireme' &&
         until_true 60 refused "kube-proxy does not start: cannot listen" on h1 trireme doctor && until_true 60 writes h1 &&
         on h1 sh -c 'nft flush ruleset && systemctl stop squatter' && until_true 20 on h1 nft list table ip kube-proxy &&
-        absent h1 /run/trireme-proxy-failure && gives 0 on h1 systemctl show --value --property NRestarts trireme
+        until_true 20 absent h1 /run/trireme-proxy-failure && gives 0 on h1 systemctl show --value --property NRestarts trireme
 }
 
 outlives_kubelet() {

@@ -20,12 +20,18 @@ struct Cli {
     flags: Flags,
 }
 
-/// Applies the rules of a worker with these flags. The master has 10.90.0.99, and the Service leads to port 8080 of `a`.
-fn apply(world: &World, flags: &[&str], spec: &Value) {
+/// The configuration of a dual-stack cluster with these flags.
+pub(crate) fn config(flags: &[&str]) -> Config {
     let ranges =
         ["", "--cluster-cidr=10.244.0.0/16,fd00:244::/56", "--service-cluster-ip-range=10.96.0.0/12"];
-    let config = Config::new(Cli::parse_from(ranges.iter().chain(flags)).flags).unwrap();
-    let other = json!({"metadata": {"name": "other"}, "status": {"addresses": [{"type": "InternalIP", "address": "10.90.0.22"}]}});
+    Config::new(Cli::parse_from(ranges.iter().chain(flags)).flags).unwrap()
+}
+
+/// Applies the rules of a worker with these flags. The master has 10.90.0.99, and the Service leads to port 8080 of `a`.
+fn apply(world: &World, flags: &[&str], spec: &Value) {
+    let config = config(flags);
+    let other = json!({"metadata": {"name": "other"}, "spec": {"podCIDR": "10.244.2.0/24"},
+        "status": {"addresses": [{"type": "InternalIP", "address": "10.90.0.22"}]}});
     let nodes = [Arc::new(serde_json::from_value(other).unwrap())];
     let sources = HostSources {
         nodes: &nodes,
@@ -110,37 +116,51 @@ fn neither_a_service_nor_a_host_port_takes_a_port_of_a_host() {
 }
 
 #[test]
-fn with_wireguard_a_neighbor_reaches_only_published_ports() {
+fn a_neighbor_reaches_only_published_ports() {
     let world = World::new();
     world.serve_tcp("out", 80);
     world.ip(&format!("-n {} route add default via 10.90.0.21", world.name("out")));
-    world.ip(&format!("-n {} address add 10.244.9.9/32 dev lo", world.name("out")));
+    for address in ["10.90.0.98", "10.244.9.9", "10.244.2.9"] {
+        world.ip(&format!("-n {} address add {address}/32 dev lo", world.name("out")));
+    }
     world.ip(&format!("-n {} route add default via 10.90.0.99", world.name("node")));
     let pod = receiver(&world, "a", 8080);
     let spec = json!({"clusterIP": "10.96.0.5", "externalIPs": ["192.0.2.1"],
         "ports": [{"port": 80, "nodePort": 30080, "protocol": "UDP"}]});
     let ways = [
-        ("10.90.0.99", "10.244.1.2:8080"),
-        ("10.90.0.99", "10.96.0.5:80"),
-        ("10.244.9.9", "10.90.0.21:30080"),
-        ("10.90.0.99", "10.90.0.21:30080"),
-        ("10.90.0.99", "192.0.2.1:80"),
+        ("neighbor", "10.90.0.98", "10.244.1.2:8080"),
+        ("cluster-ip", "10.90.0.98", "10.96.0.5:80"),
+        ("no-pod", "10.244.9.9", "10.244.1.2:8080"),
+        ("master", "10.90.0.99", "10.244.1.2:8080"),
+        ("pod", "10.244.2.9", "10.244.1.2:8080"),
+        ("as-pod", "10.244.9.9", "10.90.0.21:30080"),
+        ("node-port", "10.90.0.98", "10.90.0.21:30080"),
+        ("external-ip", "10.90.0.98", "192.0.2.1:80"),
     ];
     let wireguard = "--pod-tunnel=wireguard";
+    let auto = "--pod-tunnel=auto";
+    let all = "neighbor cluster-ip no-pod master pod as-pod node-port external-ip";
     for (flags, expect) in [
-        ([wireguard, "--masquerade-pods"], [false, false, false, true, true]),
-        ([wireguard, "--masquerade-pods=false"], [false, false, true, true, true]),
-        ([wireguard, "--standby-pod-tunnel=auto"], [true; 5]),
-        ([wireguard, "--trusted-interfaces=eth*"], [true; 5]),
-        (["--pod-tunnel=auto", "--masquerade-pods"], [true; 5]),
+        ([wireguard, "--masquerade-pods"], "node-port external-ip"),
+        ([wireguard, "--masquerade-pods=false"], "as-pod node-port external-ip"),
+        ([wireguard, "--standby-pod-tunnel=auto"], "master pod as-pod node-port external-ip"),
+        ([wireguard, "--standby-pod-tunnel=vxlan"], "as-pod node-port external-ip"),
+        ([wireguard, "--trusted-interfaces=eth*"], all),
+        (["--pod-tunnel=vxlan", "--masquerade-pods"], "node-port external-ip"),
+        ([auto, "--masquerade-pods"], "master pod node-port external-ip"),
+        ([auto, "--masquerade-pods=false"], "master pod as-pod node-port external-ip"),
+        ([auto, "--manage-routes=false"], all),
+        ([auto, "--trusted-interfaces=eth0"], all),
         // The table of the previous row stays, as that of another proxy.
-        ([wireguard, "--proxy-services=false"], [false, false, true, true, true]),
+        ([auto, "--proxy-services=false"], "master pod as-pod node-port external-ip"),
+        ([wireguard, "--proxy-services=false"], "as-pod node-port external-ip"),
     ] {
         apply(&world, &flags, &spec);
         world.ask("a", "10.90.0.99:80").expect("a pod reaches the outside");
         let control: Datagram<'_> = ("b", "10.244.1.3", "10.96.0.5:80", b"control");
-        let found = ways.map(|(from, to)| arrives(&world, &pod, ("out", from, to, b"test"), control));
-        assert_eq!(found, expect, "{flags:?}");
+        let open =
+            ways.iter().filter(|(_, from, to)| arrives(&world, &pod, ("out", from, to, b"test"), control));
+        assert_eq!(open.map(|(name, ..)| *name).collect::<Vec<_>>().join(" "), expect, "{flags:?}");
     }
 }
 

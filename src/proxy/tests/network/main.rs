@@ -11,5 +11,6 @@ mod ipv6;
 mod policies;
 mod repairs;
 mod services;
+mod uplinks;
 mod wireguard;
 mod world;
