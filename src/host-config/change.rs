@@ -173,8 +173,7 @@ impl Plan {
     pub fn announcement(&self) -> Vec<String> {
         let (from, to) = (self.first(), self.last());
         let effect = if from.pod_tunnel != to.pod_tunnel {
-            "Connections that enter at one node for a pod on another, such as those to node ports, are reset once. \
-             Hosts reach pods from another address in a tunnel, so check NetworkPolicies that admit hosts by ipBlock"
+            "Connections that enter at one node for a pod on another, such as those to node ports, are reset once"
         } else if from.pod_network != to.pod_network {
             "The last stage cannot be taken back"
         } else {

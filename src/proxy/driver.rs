@@ -53,6 +53,7 @@ pub(crate) struct Driver {
     reported: Reported,
     changed: Arc<Notify>,
     nodes_changed: Arc<Notify>,
+    policies_changed: Arc<Notify>,
     tables: Tables,
     /// The inputs of the last sync if it has succeeded, and the time of the last full sync.
     last: Option<(Inputs, Instant)>,
@@ -109,11 +110,12 @@ impl Driver {
         };
         let info = ClusterInfo::start(client, tasks, notifier());
         let on_node = notifier();
-        let routes = nodes_changed.clone();
+        let policies_changed = Arc::new(Notify::new());
+        let others = [nodes_changed.clone(), policies_changed.clone()];
         let nodes = Informer::start(Api::all(kube), all(), tasks, move |change: Change<Node>| {
             if affects_proxy(&change) {
                 on_node();
-                routes.notify_one();
+                others.iter().for_each(|other| other.notify_one());
             }
         });
         Self {
@@ -129,6 +131,7 @@ impl Driver {
             reported: Reported::default(),
             changed,
             nodes_changed,
+            policies_changed,
             checks: ServiceHealthServer::new(health.clone()),
             last: None,
             cleaned: BTreeMap::new(),
@@ -137,6 +140,11 @@ impl Driver {
             health,
             metrics,
         }
+    }
+
+    /// The Nodes for NetworkPolicies, and the notification of their changes.
+    pub(crate) fn nodes(&self) -> (Informer<Node>, Arc<Notify>) {
+        (self.nodes.clone(), self.policies_changed.clone())
     }
 
     /// Runs until dropped.

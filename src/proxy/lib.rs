@@ -70,7 +70,7 @@ pub use crate::frontends::Frontends;
 pub use crate::guard::guard;
 pub use crate::hosts::{HostSources, Hosts};
 pub use crate::nft::{Applied, KernelTable, drops_forwarded, validate};
-pub use crate::policy::{LocalNode, Pod, plan as plan_policies};
+pub use crate::policy::{LocalNode, NodeAddresses, Pod, plan as plan_policies};
 pub use crate::routes::{Routes, Tunnel, Tunnels};
 pub use crate::rules::{Options, plan};
 pub use crate::ruleset::{Ruleset, TABLE};
@@ -192,12 +192,17 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
             let health = health.clone();
             let metrics = metrics.clone();
             let recorder = client::Recorder::new(&client, "kube-proxy", &config.hostname, &mut tasks);
-            let enforcer = if config.enforce_network_policy {
-                Some(policy::Enforcer::new(&config, &client, &mut tasks, metrics.clone(), recorder.clone()))
-            } else {
-                None
-            };
-            let driver = driver::Driver::new(config.clone(), &client, &mut tasks, health, metrics, recorder);
+            let driver = driver::Driver::new(
+                config.clone(),
+                &client,
+                &mut tasks,
+                health,
+                metrics.clone(),
+                recorder.clone(),
+            );
+            let enforcer = config.enforce_network_policy.then(|| {
+                policy::Enforcer::new(&config, &client, &mut tasks, driver.nodes(), metrics, recorder)
+            });
             let enforced = futures::future::OptionFuture::from(enforcer.map(policy::Enforcer::run));
             tokio::select! {
                 _ = futures::future::join(driver.run(), enforced) => return Ok(()),

@@ -8,6 +8,7 @@
 //! selected pod only after its rules are applied (`gate`). For a kubelet that does not wait, traffic of unknown addresses
 //! is dropped while a selected pod of this node has no address.
 
+mod blocks;
 mod gate;
 mod plan;
 mod pod;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Change, Client, Informer, Recorder};
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
@@ -26,6 +28,7 @@ use meta::network::{Family, Ranges, nth, pod_cidr};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+pub use blocks::NodeAddresses;
 pub(crate) use gate::Gate;
 pub(crate) use plan::TABLE;
 pub use plan::{LocalNode, plan};
@@ -49,11 +52,11 @@ pub(crate) struct Enforcer {
     name: String,
     sync_period: Duration,
     families: Vec<Family>,
+    pods: Vec<IpNet>,
     services: Option<Ranges>,
     gate: Gate,
     policies: Informer<NetworkPolicy>,
-    /// This host's Node object, if it has one.
-    node: Informer<Node>,
+    nodes: Informer<Node>,
     changed: Arc<Notify>,
     metrics: Metrics,
     recorder: Recorder,
@@ -71,10 +74,11 @@ impl Enforcer {
         config: &Config,
         client: &Client,
         tasks: &mut JoinSet<()>,
+        (nodes, changed): (Informer<Node>, Arc<Notify>),
         metrics: Metrics,
         recorder: Recorder,
     ) -> Self {
-        let (kube, changed) = (client.kube(), Arc::new(Notify::new()));
+        let kube = client.kube();
         let tell = changed.clone();
         let all = watcher::Config::default();
         let policies =
@@ -83,23 +87,17 @@ impl Enforcer {
                     tell.notify_one();
                 }
             });
-        let tell = changed.clone();
-        let own = watcher::Config::default().fields(&format!("metadata.name={}", config.hostname));
-        let node = Informer::start(Api::all(kube.clone()), own, tasks, move |change: Change<Node>| {
-            if change.differs(|node| Family::ALL.map(|family| pod_cidr(node, family))) {
-                tell.notify_one();
-            }
-        });
         let (name, gate) = (config.hostname.clone(), Gate(config.gate.clone()));
         Self {
             kube,
             name,
             sync_period: config.sync_period,
             families: config.families(),
+            pods: config.options.iter().filter_map(|options| options.cluster_cidr).collect(),
             services: config.service_cidr,
             gate,
             policies,
-            node,
+            nodes,
             changed,
             metrics,
             recorder,
@@ -108,7 +106,7 @@ impl Enforcer {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let lists = async { tokio::join!(self.policies.synced(), self.node.synced()) };
+        let lists = async { tokio::join!(self.policies.synced(), self.nodes.synced()) };
         synced("networkpolicies", lists, || self.policies.is_forbidden()).await;
         loop {
             if self.is_needed() {
@@ -130,7 +128,7 @@ impl Enforcer {
     }
 
     fn is_needed(&self) -> bool {
-        !self.policies.is_empty() && !self.node.is_empty()
+        !self.policies.is_empty() && self.nodes.get("", &self.name).is_some()
     }
 
     /// Keeps the table up to date until there are no policies.
@@ -178,8 +176,11 @@ impl Enforcer {
     fn local_node(&self, family: Family) -> LocalNode {
         let api =
             self.services.map(|ranges| nth(ranges.primary(), 1)).filter(|api| Family::of(*api) == family);
-        let pods = self.node.get("", &self.name).and_then(|node| pod_cidr(&node, family));
-        LocalNode { family, name: self.name.clone(), pods, api }
+        let pods = self.nodes.get("", &self.name).and_then(|node| pod_cidr(&node, family));
+        let network = self.pods.iter().find(|network| Family::of(**network) == family);
+        let nodes =
+            network.map(|network| blocks::node_addresses(&self.nodes.list(), *network)).unwrap_or_default();
+        LocalNode { family, name: self.name.clone(), pods, api, nodes }
     }
 
     /// Syncs the tables; false if that failed.

@@ -24,10 +24,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as Written;
 use meta::network::Family;
 use meta::selector::LabelSelector;
 
+use super::blocks::{Block, NodeAddresses};
 use super::pod::{NamedPort, Pod};
 use super::ports;
 use crate::quarantine::Source;
-use crate::table::{Table, network_set, unique_name};
+use crate::table::{Table, unique_name};
 
 /// Name of the table with all rules for policies.
 pub(crate) const TABLE: &str = "trireme-network-policy";
@@ -61,6 +62,8 @@ pub struct LocalNode {
     pub pods: Option<IpNet>,
     /// The cluster IP of the Service `kubernetes`.
     pub api: Option<IpAddr>,
+    /// The addresses of all nodes.
+    pub nodes: Vec<NodeAddresses>,
 }
 
 /// Peers and ports of a rule.
@@ -164,7 +167,7 @@ pub fn plan(
     for direction in Direction::ALL {
         table.declare(direction.map(), "map", "{ type ADDRESS : verdict ; }");
     }
-    let cluster = Cluster::new(pods, namespaces, here.api);
+    let cluster = Cluster::new(pods, namespaces, here);
     let (placed, coming): (Vec<&Pod>, Vec<&Pod>) =
         on_node(pods, here).partition(|pod| !pod.facts.addresses.is_empty());
     for direction in Direction::ALL {
@@ -252,17 +255,17 @@ fn owners<'a>(placed: &[&'a Pod], family: Family) -> BTreeMap<IpAddr, &'a Pod> {
 struct Cluster<'a> {
     pods: BTreeMap<&'a str, Vec<&'a Pod>>,
     namespaces: &'a [Arc<Namespace>],
-    api: Option<IpAddr>,
+    here: &'a LocalNode,
 }
 
 impl<'a> Cluster<'a> {
-    fn new(pods: &'a [Arc<Pod>], namespaces: &'a [Arc<Namespace>], api: Option<IpAddr>) -> Self {
+    fn new(pods: &'a [Arc<Pod>], namespaces: &'a [Arc<Namespace>], here: &'a LocalNode) -> Self {
         let mut by_namespace: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
         for pod in pods.iter().filter(|pod| pod.facts.has_own_address) {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             by_namespace.entry(namespace).or_default().push(pod);
         }
-        Self { pods: by_namespace, namespaces, api }
+        Self { pods: by_namespace, namespaces, here }
     }
 
     fn all(&self) -> impl Iterator<Item = &'a Pod> + '_ {
@@ -350,14 +353,14 @@ fn chain(table: &mut Table, cluster: &Cluster<'_>, direction: Direction, policy:
     }
     let mut lines = Vec::new();
     for (index, (peers, ports)) in direction.rules(policy.object).into_iter().enumerate() {
-        if let Some(api) = cluster.api.filter(|_| direction == Direction::Egress) {
+        if let Some(api) = cluster.here.api.filter(|_| direction == Direction::Egress) {
             lines.extend(api_rules(api, (peers, ports)));
         }
         let ports = port_matches(table, cluster, ports);
         let peers = match peers {
             [] => BTreeSet::from([String::new()]),
             some => {
-                some.iter().filter_map(|peer| peer_match(table, cluster, direction, policy, peer)).collect()
+                some.iter().flat_map(|peer| peer_matches(table, cluster, direction, policy, peer)).collect()
             }
         };
         let mut verdicts: Vec<String> = ports.iter().map(|port| rule(port, "accept")).collect();
@@ -384,12 +387,9 @@ fn api_rules(api: IpAddr, (peers, ports): Rule<'_>) -> BTreeSet<String> {
     let accept =
         format!("meta l4proto tcp ct original {ip} daddr {api} ct original proto-dst {API_PORT} accept");
     let of_block = |block: &IPBlock| {
-        let has_api = |network: &String| network.parse::<IpNet>().is_ok_and(|network| network.contains(&api));
-        let is_allowed = has_api(&block.cidr)
-            && has_valid_exceptions(block)
-            && !block.except.iter().flatten().any(has_api);
-        let outside = exceptions(block, family).map(|except| format!("{ip} daddr != {except}"));
-        is_allowed.then(|| rule(&outside.unwrap_or_default(), &accept))
+        let block = Block::read(block, family).filter(|block| block.contains(api))?;
+        let outside = block.exceptions().map(|except| format!("{ip} daddr != {except}"));
+        Some(rule(&outside.unwrap_or_default(), &accept))
     };
     match peers {
         [] => BTreeSet::from([accept.clone()]),
@@ -428,19 +428,32 @@ fn port_matches(
     ports.numbers.into_iter().chain(named).collect()
 }
 
-/// Builds the nftables match for a peer; `None` if no packet can match the peer.
-fn peer_match(
+/// Builds the nftables matches for a peer, of which one must hold.
+fn peer_matches(
     table: &mut Table,
     cluster: &Cluster<'_>,
     direction: Direction,
     policy: &Policy<'_>,
     peer: &NetworkPolicyPeer,
+) -> Vec<String> {
+    let (_, field) = direction.fields(table.family);
+    match &peer.ip_block {
+        Some(block) => Block::read(block, table.family)
+            .map(|block| block.matches(&field, &cluster.here.nodes))
+            .unwrap_or_default(),
+        None => Vec::from_iter(peer_set(table, cluster, policy, peer).map(|set| format!("{field} @{set}"))),
+    }
+}
+
+/// Returns the name of the set of the pods that a peer selects, and adds the set on first use; `None` if a selector is
+/// invalid.
+fn peer_set(
+    table: &mut Table,
+    cluster: &Cluster<'_>,
+    policy: &Policy<'_>,
+    peer: &NetworkPolicyPeer,
 ) -> Option<String> {
     let family = table.family;
-    let (_, field) = direction.fields(family);
-    if let Some(block) = &peer.ip_block {
-        return block_match(&field, block, family);
-    }
     let pods = compiled(peer.pod_selector.as_ref())?;
     let namespaces = match &peer.namespace_selector {
         Some(selector) => Some(compiled(Some(selector))?),
@@ -457,27 +470,7 @@ fn peer_match(
             table.put(&set, address.to_string(), "");
         }
     }
-    Some(format!("{field} @{set}"))
-}
-
-/// Match for an ipBlock. A block of the other family matches nothing.
-fn block_match(field: &str, block: &IPBlock, family: Family) -> Option<String> {
-    let cidr = family.network(&block.cidr).filter(|_| has_valid_exceptions(block))?;
-    let within = format!("{field} {}", cidr.trunc());
-    match exceptions(block, family) {
-        None => Some(within),
-        Some(except) => Some(format!("{within} {field} != {except}")),
-    }
-}
-
-/// The API accepts spellings that cannot be parsed here, such as `0010.0.0.0/8`. A block with such an exception
-/// allows nothing, because without the exception it would allow too much.
-fn has_valid_exceptions(block: &IPBlock) -> bool {
-    block.except.iter().flatten().all(|text| text.parse::<IpNet>().is_ok())
-}
-
-fn exceptions(block: &IPBlock, family: Family) -> Option<String> {
-    network_set(block.except.iter().flatten().filter_map(|text| family.network(text)))
+    Some(set)
 }
 
 #[cfg(test)]

@@ -201,7 +201,11 @@ fn any_policies_make_valid_rules() {
         [(); 2].map(|()| {
             let api = ["10.96.0.1", "fd00::1"].iter().find_map(|api| family.address(api));
             let pods = family.network(random.one(NETWORKS));
-            let here = LocalNode { family, name: "node".into(), pods, api };
+            let own = ["10.0.0.1", "fd00::2"].iter().find_map(|own| family.address(own));
+            let nodes = Vec::from_iter(
+                own.zip(pods).map(|(own, pods)| proxy::NodeAddresses { own, tunnel: pods.network() }),
+            );
+            let here = LocalNode { family, name: "node".into(), pods, api, nodes };
             let policies = read((0..10).map(|index| random.policy(index)));
             let pods = read((0..10).map(|index| random.pod(index)));
             let namespaces = read((0..2).map(|_| json!({"metadata": {"name": random.namespace()}})));

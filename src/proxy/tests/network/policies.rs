@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::process::Command;
 use std::sync::Arc;
 
-use proxy::{KernelTable, LocalNode, NodeView, Options, Pod, Table, plan, plan_policies};
+use proxy::{KernelTable, LocalNode, NodeAddresses, NodeView, Options, Pod, Table, plan, plan_policies};
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -28,6 +28,7 @@ fn rules(spec: Value, pods: &[Arc<Pod>]) -> Table {
         name: "node".into(),
         pods: Some("10.244.1.0/24".parse().unwrap()),
         api: "10.96.0.1".parse().ok(),
+        nodes: vec![NodeAddresses { own: [10, 90, 0, 11].into(), tunnel: [10, 244, 2, 0].into() }],
         ..LocalNode::default()
     };
     plan_policies(&[policy], pods, &[namespace], &here)
@@ -95,6 +96,25 @@ fn selected_pods_accept_only_allowed_traffic() {
     check(&world, &[("a", B, true), ("a", OUT, false), ("b", A, true), ("out", A, true)]);
     apply(json!({"policyTypes": ["Egress"]}));
     check(&world, &[("a", B, false), ("a", A, true), ("b", OUT, true)]);
+}
+
+/// The outside sends from the tunnel address of the node 10.90.0.11.
+#[test]
+fn a_block_with_a_node_matches_its_tunnel_address() {
+    let (world, mut kernel) = (served(), KernelTable::default());
+    let out = world.name("out");
+    world.ip(&format!("-n {out} address add 10.244.2.0/32 dev lo"));
+    world.ip(&format!("-n {out} route replace 10.244.1.0/24 via 10.90.0.21 src 10.244.2.0"));
+    world.ip(&format!("-n {} route add 10.244.2.0/24 via 10.90.0.99", world.name("node")));
+    for (block, is_open) in [
+        (json!({"cidr": "10.90.0.11/32"}), true),
+        (json!({"cidr": "10.90.0.12/32"}), false),
+        (json!({"cidr": "0.0.0.0/0", "except": ["10.244.0.0/16"]}), true),
+        (json!({"cidr": "0.0.0.0/0", "except": ["10.90.0.0/24"]}), false),
+    ] {
+        world.apply(&mut kernel, rules(for_a(json!({"ingress": [{"from": [{"ipBlock": block}]}]})), &pods()));
+        check(&world, &[("out", A, is_open)]);
+    }
 }
 
 /// For traffic through a Service, policies match the addresses of the client and of the endpoint.
