@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, runtime::watcher};
 use meta::rules::hosts::Published;
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::{sync::Notify, task::JoinSet};
 
 use crate::hosts::HostSources;
@@ -54,6 +55,10 @@ impl ClusterInfo {
         HostSources { masters: self.published().masters, endpoints, ..HostSources::default() }
     }
 
+    pub(crate) fn has_own_balancers(&self) -> bool {
+        self.store.all().pop().is_some_and(|info| has_own_balancers(&info))
+    }
+
     /// Keeps the endpoint's addresses current, until dropped. The last ones stay while DNS fails.
     pub(crate) async fn resolve_loop(&self, changed: &Notify, period: Duration) {
         self.synced().await;
@@ -68,6 +73,15 @@ impl ClusterInfo {
     }
 }
 
+/// Whether the masters are Trireme's, and the settings leave its load balancers on.
+fn has_own_balancers(info: &ConfigMap) -> bool {
+    let text = info.data.as_ref().and_then(|data| data.get("settings"));
+    let settings: Value = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let is_disabled =
+        settings["disable"].as_array().into_iter().flatten().any(|part| part == "load-balancer");
+    !is_disabled && !Published::read(info).masters.is_empty()
+}
+
 /// The addresses behind an HTTPS URL; `None` if its name cannot be resolved now.
 async fn resolve(url: &str) -> Option<BTreeSet<SocketAddr>> {
     let url: Uri = url.parse().ok()?;
@@ -78,6 +92,22 @@ async fn resolve(url: &str) -> Option<BTreeSet<SocketAddr>> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn load_balancers_are_ours_unless_they_are_disabled_or_the_masters_are_not() {
+        let masters = "m1=10.0.0.1";
+        for (data, expect) in [
+            (json!({"masterAddresses": masters}), true),
+            (json!({"masterAddresses": masters, "settings": r#"{"disable": ["dns"]}"#}), true),
+            (json!({"masterAddresses": masters, "settings": r#"{"disable": ["load-balancer"]}"#}), false),
+            (json!({"kubeconfig": ""}), false),
+        ] {
+            let info = serde_json::from_value(json!({"metadata": {}, "data": data})).unwrap();
+            assert_eq!(super::has_own_balancers(&info), expect, "{data}");
+        }
+    }
+
     #[tokio::test]
     async fn an_endpoint_has_the_port_of_its_url() {
         for (url, expect) in

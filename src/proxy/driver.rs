@@ -239,6 +239,7 @@ impl Driver {
                 .and_then(|own| own.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"))
                 .cloned(),
             hosts: Hosts::new(&self.config, sources),
+            has_own_balancers: self.info.has_own_balancers(),
         }
     }
 

@@ -25,6 +25,8 @@ pub struct NodeView {
     pub silent: BTreeSet<String>,
     /// The cluster's hosts, whose own ports no Service gets.
     pub hosts: Hosts,
+    /// Whether Trireme's own load balancers are on.
+    pub has_own_balancers: bool,
 }
 
 /// The selected endpoints of a Service port.
@@ -176,10 +178,10 @@ mod tests {
             "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]});
         let slice = serde_json::from_value(slice).unwrap();
         let node = NodeView {
-            hosts: crate::Hosts::default(),
             name: "w1".to_owned(),
             zone: Some("zone-w2".to_owned()),
             silent: ["dead".to_owned()].into(),
+            ..NodeView::default()
         };
         let got = choose(&service, &[&slice], Family::V4, ("http", "TCP"), &node, same_node);
         let text = |set: &std::collections::BTreeSet<std::net::SocketAddr>| -> Vec<String> {

@@ -37,6 +37,8 @@ pub(crate) const MASQUERADE_MARK: &str = "0x4000";
 const REJECT: &str = "goto reject-chain";
 /// The older form of `loadBalancerSourceRanges`, with commas between the ranges.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+/// The prefix of the classes of Trireme's load balancers, and of the conditions that they give a Service.
+const OWN_PREFIX: &str = "trireme.io/";
 const DEFAULT_AFFINITY_SECONDS: i32 = 10800;
 /// Maximum number of external address and port combinations in one Service. Each takes memory on every node.
 const MAX_FRONTENDS: usize = 65_536;
@@ -87,7 +89,7 @@ pub fn plan(
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             let wanted = (port.name.as_deref().unwrap_or_default(), protocol);
             let targets = choose(service, mine, options.family, wanted, node, options.prefer_same_node);
-            if let Some(port) = Port::new(service, options.family, port, targets, &assigned, &node.hosts) {
+            if let Some(port) = Port::new(service, options.family, port, targets, &assigned, node) {
                 port.emit(&mut rules, options);
             }
         }
@@ -181,6 +183,8 @@ struct Port<'a> {
     load_balancer_ips: BTreeSet<IpAddr>,
     /// The clients of the load balancer IPs; empty means all.
     source_ranges: Vec<&'a str>,
+    /// Whether they apply to the node port too. Another load balancer may connect to it from its own address.
+    limits_node_port: bool,
 }
 
 impl<'a> Port<'a> {
@@ -190,7 +194,7 @@ impl<'a> Port<'a> {
         port: &ServicePort,
         targets: Targets,
         assigned: &AssignedAddresses,
-        hosts: &'a Hosts,
+        node: &'a NodeView,
     ) -> Option<Self> {
         let spec = service.spec.as_ref()?;
         let address = cluster_ip(spec, family)?;
@@ -216,7 +220,7 @@ impl<'a> Port<'a> {
         Some(Self {
             service,
             spec,
-            hosts,
+            hosts: &node.hosts,
             family,
             targets,
             id,
@@ -227,6 +231,7 @@ impl<'a> Port<'a> {
             external,
             load_balancer_ips,
             source_ranges,
+            limits_node_port: node_port.is_some() && has_own_balancer(service, node),
         })
     }
 
@@ -272,7 +277,8 @@ impl<'a> Port<'a> {
             self.element(rules, map, (Some(address), self.port), verdict);
         }
         if let Some(port) = self.node_port {
-            self.element(rules, node_map, (None, port), &verdict);
+            let guarded = guarded.filter(|_| self.limits_node_port);
+            self.element(rules, node_map, (None, port), &guarded.unwrap_or(verdict));
         }
     }
 
@@ -319,14 +325,17 @@ impl<'a> Port<'a> {
     /// The chain that enforces `loadBalancerSourceRanges`. A load balancer IP is also an allowed source,
     /// because a node that holds the IP connects to it from that address.
     fn firewall_chain(&self, rules: &mut Ruleset, verdict: &str) -> Option<String> {
-        if self.source_ranges.is_empty() || self.load_balancer_ips.is_empty() {
+        if self.source_ranges.is_empty() || self.load_balancer_ips.is_empty() && !self.limits_node_port {
             return None;
         }
         let ranges = self.source_ranges.iter().filter_map(|range| self.family.network(range.trim()));
-        let sources = network_set(ranges.chain(self.load_balancer_ips.iter().copied().map(IpNet::from)))?;
+        let sources = network_set(ranges.chain(self.load_balancer_ips.iter().copied().map(IpNet::from)));
         let name = format!("firewall-{}", self.id);
         let ip = self.family.keyword();
-        let lines = vec![format!("{ip} saddr != {sources} drop"), verdict.to_owned()];
+        let lines = match sources {
+            Some(sources) => vec![format!("{ip} saddr != {sources} drop"), verdict.to_owned()],
+            None => vec!["drop".to_owned()],
+        };
         rules.table.chains.insert(name.clone(), lines);
         Some(format!("goto {name}"))
     }
@@ -413,6 +422,15 @@ fn source_ranges(service: &Service) -> Vec<&str> {
     }
     let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
     annotation.into_iter().flat_map(|text| text.split(',')).filter(|range| !range.trim().is_empty()).collect()
+}
+
+/// Whether one of Trireme's load balancers serves the Service, or is to serve it.
+fn has_own_balancer(service: &Service, node: &NodeView) -> bool {
+    let Some(spec) = &service.spec else { return false };
+    let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    spec.type_.as_deref() == Some("LoadBalancer")
+        && spec.load_balancer_class.as_ref().is_none_or(|class| class.starts_with(OWN_PREFIX))
+        && (node.has_own_balancers || conditions.any(|condition| condition.type_.starts_with(OWN_PREFIX)))
 }
 
 /// The load balancer IPs of a port. Traffic to an IP with `ipMode: Proxy` must go to the load balancer. An IP

@@ -127,6 +127,31 @@ fn load_balancers_admit_their_source_ranges_only() {
 }
 
 #[test]
+fn source_ranges_apply_to_the_node_ports_of_our_own_load_balancers() {
+    let served = json!({"conditions": [{"type": "trireme.io/PortsReserved", "status": "True", "reason": "Reserved",
+        "message": "80/TCP", "lastTransitionTime": "2026-01-01T00:00:00Z"}]});
+    let foreign = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+    for (has_own_balancers, class, status, expect) in [
+        (true, None, json!({}), "firewall"),
+        (true, Some("trireme.io/pool"), json!({}), "firewall"),
+        (false, None, served, "firewall"),
+        (true, Some("example.com/other"), foreign.clone(), "external"),
+        (false, None, foreign, "external"),
+    ] {
+        let mut web = service(
+            json!({"type": "LoadBalancer", "clusterIP": "10.96.0.5", "loadBalancerClass": class,
+            "ports": [{"name": "http", "port": 80, "nodePort": 30080}], "loadBalancerSourceRanges": ["10.0.0.0/8"]}),
+        );
+        web["status"] = status;
+        let services = [Arc::new(serde_json::from_value(web).unwrap())];
+        let slices = [Arc::new(serde_json::from_value(endpoints(&[("10.244.1.2", "w1")])).unwrap())];
+        let node = NodeView { has_own_balancers, ..NodeView::default() };
+        let text = text(&plan(&services, &slices, &node, &Options::default()));
+        assert!(text.contains(&format!("tcp . 30080 : goto {expect}-")), "{class:?}: {text}");
+    }
+}
+
+#[test]
 fn the_annotation_for_source_ranges_applies_without_the_field() {
     for (field, annotation, expect) in [
         (json!(null), "10.0.0.0/8, 172.16.0.0/12", Some("10.0.0.0/8, 172.16.0.0/12, 192.0.2.1/32")),

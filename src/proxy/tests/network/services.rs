@@ -40,7 +40,7 @@ fn ruleset(spec: Value, endpoints: &[(&str, &str)], options: &Options) -> Rulese
     let slice = json!({"metadata": {"name": "web-1", "namespace": "default",
         "labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4", "endpoints": list,
         "ports": [{"port": 8080, "protocol": protocol}]});
-    let node = NodeView { name: "node".to_owned(), ..NodeView::default() };
+    let node = NodeView { name: "node".to_owned(), has_own_balancers: true, ..NodeView::default() };
     let service = Arc::new(serde_json::from_value(service).unwrap());
     let slice = Arc::new(serde_json::from_value(slice).unwrap());
     plan(&[service], &[slice], &node, options)
@@ -188,7 +188,10 @@ fn load_balancers_drop_clients_outside_the_source_ranges() {
     let mut from = |ranges: &[&str]| {
         let spec = web(&json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ranges}));
         world.apply(&mut kernel, rules(spec, &[A], &options()));
-        world.ask("out", &format!("{BALANCED}:80")).map_err(|error| error.kind())
+        let [balanced, node_port] = [&format!("{BALANCED}:80"), "10.90.0.21:30080"]
+            .map(|to| world.ask("out", to).map_err(|error| error.kind()));
+        assert_eq!(balanced, node_port, "{ranges:?}");
+        balanced
     };
     assert!(from(&[]).unwrap().starts_with("a "));
     assert!(from(&["198.51.100.0/24", "10.90.0.0/24"]).unwrap().starts_with("a "));
