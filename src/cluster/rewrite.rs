@@ -30,7 +30,7 @@ impl Migration {
         Ok(migration)
     }
 
-    /// Whether all objects were written; `false` if the cluster lacks the resource. The error is the reason to wait.
+    /// Whether all objects were written; `false` if the API does not serve the resource. The error is the reason to wait.
     pub async fn outcome(&self) -> std::result::Result<bool, String> {
         let found = self.api.get(&self.name).await.map_err(|error| error.to_string())?;
         let conditions = found.status.and_then(|status| status.conditions).unwrap_or_default();
@@ -53,7 +53,8 @@ impl Migration {
     }
 }
 
-/// Clears the tokens in Secrets, so that the controller manager signs new ones. Returns their names.
+/// Clears the tokens in Secrets, so that the controller manager signs new ones. Returns their names, with a remark on
+/// those that cannot be changed.
 pub async fn secret_tokens(client: &Client) -> Result<Vec<String>> {
     let selector = ListParams::default().fields("type=kubernetes.io/service-account-token");
     let all = Api::<Secret>::all(client.clone()).list_metadata(&selector).await;
@@ -61,17 +62,15 @@ pub async fn secret_tokens(client: &Client) -> Result<Vec<String>> {
     for secret in all.map_err(Error::api("list the Secrets of service account tokens"))? {
         let (namespace, name) = (secret.namespace().unwrap_or_default(), secret.name_any());
         let secrets = Api::<Secret>::namespaced(client.clone(), &namespace);
-        match secrets
-            .patch_metadata(&name, &PatchParams::default(), &Patch::Merge(json!({"data": {"token": null}})))
-            .await
-        {
-            // Deleted meanwhile, or immutable.
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 422) => {}
-            done => {
-                drop(done.map_err(Error::api(format!("renew the token in the Secret {namespace}/{name}")))?)
-            }
-        }
-        names.push(format!("{namespace}/{name}"));
+        let patch = Patch::Merge(json!({"data": {"token": null}}));
+        let remark = match secrets.patch_metadata(&name, &PatchParams::default(), &patch).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => continue,
+            Err(kube::Error::Api(status)) if status.code == 422 => " (immutable: create it again first)",
+            done => done
+                .map(|_| "")
+                .map_err(Error::api(format!("renew the token in the Secret {namespace}/{name}")))?,
+        };
+        names.push(format!("{namespace}/{name}{remark}"));
     }
     Ok(names)
 }

@@ -71,8 +71,8 @@ impl Controller for Migrator {
                 "the API server has no stored resource {:?} in the group {:?}",
                 wanted.resource, wanted.group
             );
-            let is_unsure =
-                undiscovered.iter().any(|version| version.split('/').next() == Some(&wanted.group));
+            let start = if wanted.group.is_empty() { "v1:".into() } else { format!("{}/", wanted.group) };
+            let is_unsure = undiscovered.iter().any(|failure| failure.starts_with(&start));
             return if is_unsure { retry } else { Plan::of(vec![enter(context, &migration, "Failed", why)]) };
         };
         let progress =
@@ -107,7 +107,8 @@ mod tests {
                 &stores,
                 json!({"metadata": cluster_meta("m"), "spec": spec, "status": status}),
             );
-            let found = Answer::Resources(vec![Resource::of::<Secret>()], vec!["away.io/v1".into()]);
+            let failure = if resource == "configmaps" { "v1: refused" } else { "away.io/v1: refused" };
+            let found = Answer::Resources(vec![Resource::of::<Secret>()], vec![failure.into()]);
             let answers = HashMap::from([(Question::Discover, found)]);
             let plan = Migrator.reconcile(&context(&stores, &answers, at(NOON)), &Key::new("", "m"));
             let step = |action: &Action| match action {
@@ -127,5 +128,6 @@ mod tests {
         assert_eq!(steps("", "secrets", only("Succeeded")), (String::new(), false));
         assert_eq!(steps("", "nothings", Value::Null), ("Failed".into(), false));
         assert_eq!(steps("away.io", "things", Value::Null), (String::new(), true));
+        assert_eq!(steps("", "configmaps", Value::Null), (String::new(), true));
     }
 }

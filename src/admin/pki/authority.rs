@@ -186,9 +186,9 @@ pub(super) fn new_encryption_secret() -> String {
     BASE64_STANDARD.encode(rand::random::<[u8; 32]>())
 }
 
-pub(super) fn new_token_key() -> Result<KeyPair, Error> {
+pub(super) fn new_token_key(algorithm: &'static rcgen::SignatureAlgorithm) -> Result<KeyPair, Error> {
     let failed = |source| Error::Issue { what: "the service-account key".into(), source };
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
+    KeyPair::generate_for(algorithm).map_err(failed)
 }
 
 /// Ensures the key that signs service account tokens (ES256). The public key is regenerated if needed.
@@ -200,7 +200,7 @@ fn service_account_key(folder: &Path) -> Result<(), Error> {
             KeyPair::from_pem(&pem).map_err(|_| Error::Malformed { path, expected: "a private key" })?
         }
         None => {
-            let pair = new_token_key()?;
+            let pair = new_token_key(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             files::write(&key, &pair.serialize_pem(), Mode::Secret)?;
             pair
         }

@@ -7,6 +7,7 @@
 
 use std::path::Path;
 
+use rcgen::KeyPair;
 use serde_json::{Value, json};
 
 use super::{
@@ -20,6 +21,8 @@ const HEADER: &str =
 /// The providers whose keys are in the file.
 const CIPHERS: [&str; 3] = ["aescbc", "aesgcm", "secretbox"];
 const BLOCK_START: &str = "-----BEGIN ";
+/// The end of a file whose last key is newer than the one that signs.
+const UNUSED_MARK: &str = "# The last key does not sign yet.\n";
 
 /// The files of a rotation's stages.
 pub struct NewKeys {
@@ -38,7 +41,10 @@ pub struct NewKeys {
 /// # Errors
 /// When a file is missing or malformed.
 pub fn new_keys(pki: &Path) -> Result<NewKeys, Error> {
-    let (old, new) = (token_keys(pki)?, new_token_key()?.serialize_pem());
+    let old = token_keys(pki)?.replace(UNUSED_MARK, "");
+    // Verifiers outside the cluster may know only the present algorithm.
+    let algorithm = KeyPair::from_pem(&old).map_or(&rcgen::PKCS_ECDSA_P256_SHA256, |pair| pair.algorithm());
+    let new = new_token_key(algorithm)?.serialize_pem();
     let name = format!("key-{}", jiff::Timestamp::now().as_millisecond());
     let provider = json!({"secretbox": {"keys": [{"name": name, "secret": new_encryption_secret()}]}});
     let config = encryption_config(pki)?;
@@ -49,7 +55,9 @@ pub fn new_keys(pki: &Path) -> Result<NewKeys, Error> {
     };
     let rewritten = rules(&config).filter(|rule| is_rotated(rule) && !has_wildcard(rule));
     Ok(NewKeys {
-        accepted: stage(Some(format!("{}\n{new}", old.trim_end())), &|all, _| all.push(provider.clone())),
+        accepted: stage(Some(format!("{}\n{new}{UNUSED_MARK}", old.trim_end())), &|all, _| {
+            all.push(provider.clone())
+        }),
         used: stage(Some(format!("{new}{old}")), &|all, _| all.insert(0, provider.clone())),
         encrypted: rewritten.flat_map(resources).map(str::to_owned).collect(),
         rewritten: stage(None, &|all, has_wildcard| {
@@ -59,13 +67,13 @@ pub fn new_keys(pki: &Path) -> Result<NewKeys, Error> {
     })
 }
 
-/// The file of token keys with only the key that signs; `None` if it has no other.
+/// The file of token keys with only the key that signs; `None` unless that has replaced another.
 ///
 /// # Errors
 /// When the file cannot be read.
 pub fn without_old_token_keys(pki: &Path) -> Result<Option<Files>, Error> {
     let keys = files::read(&pki.join(TOKEN_KEYS_FILE))?.unwrap_or_default();
-    let second = keys.match_indices(BLOCK_START).nth(1);
+    let second = keys.match_indices(BLOCK_START).nth(1).filter(|_| !keys.contains(UNUSED_MARK));
     Ok(second.map(|(at, _)| [(TOKEN_KEYS_FILE.into(), keys[..at].to_owned())].into()))
 }
 
@@ -176,12 +184,23 @@ mod tests {
         assert!(!keeps(&accepted[ENCRYPTION_CONFIG_FILE], &rewritten));
 
         assert_eq!(without_old_token_keys(pki.path()).unwrap(), None);
+        fs::write(pki.path().join(TOKEN_KEYS_FILE), &accepted[TOKEN_KEYS_FILE]).unwrap();
+        assert_eq!(without_old_token_keys(pki.path()).unwrap(), None, "the old key still signs");
         fs::write(pki.path().join(TOKEN_KEYS_FILE), &used[TOKEN_KEYS_FILE]).unwrap();
         let new = &without_old_token_keys(pki.path()).unwrap().unwrap()[TOKEN_KEYS_FILE];
-        assert_eq!(accepted[TOKEN_KEYS_FILE], read("sa.key") + new);
+        assert_eq!(accepted[TOKEN_KEYS_FILE], read("sa.key") + new + UNUSED_MARK);
         assert_eq!(used[TOKEN_KEYS_FILE], new.clone() + &read("sa.key"));
         let again = new_keys(pki.path()).unwrap();
         assert!(again.accepted[TOKEN_KEYS_FILE].starts_with(&used[TOKEN_KEYS_FILE]));
+    }
+
+    #[test]
+    fn the_rsa_key_of_kubeadm_is_replaced_by_another_rsa_key() {
+        let pki = cluster();
+        fs::write(pki.path().join("sa.key"), include_str!("../../host/takeover/testdata/pki/sa.key"))
+            .unwrap();
+        let new = KeyPair::from_pem(&new_keys(pki.path()).unwrap().used[TOKEN_KEYS_FILE]).unwrap();
+        assert_eq!(new.algorithm(), &rcgen::PKCS_RSA_SHA256);
     }
 
     #[test]

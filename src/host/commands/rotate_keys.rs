@@ -58,29 +58,57 @@ enum Stage {
     RenewTokens,
 }
 
+/// The journal's entry.
+#[derive(Debug, Deserialize, Serialize)]
+struct Rotation {
+    /// The masters at the beginning. A later one has missed stages.
+    masters: Vec<String>,
+    stages: Vec<Stage>,
+}
+
 /// Runs the remaining stages of a rotation, or those of a new one.
 pub(crate) fn rotate(flags: &RotateKeysFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
-    let masters = Rollout::of_masters(&setup, &flags.ssh, handle)?;
+    let mut masters = Rollout::of_masters(&setup, &flags.ssh, handle)?;
     restart::check(&setup)?;
-    let mut stages = plan(&setup.host.paths.config.join("pki"), flags)?;
+    let mut rotation = match unfinished(flags)? {
+        Some(rotation) => rotation,
+        None => {
+            Rotation { masters: names(&masters), stages: plan(&setup.host.paths.config.join("pki"), flags)? }
+        }
+    };
     if flags.plan.dry_run {
-        return Ok(DryRun::report(stages.iter().flat_map(|stage| match stage {
+        return Ok(DryRun::report(rotation.stages.iter().flat_map(|stage| match stage {
             Stage::Install { effect, .. } => masters.preview(effect),
             other => vec![other.title()],
         })));
     }
     let mut renewed = Vec::new();
-    while let Some(stage) = stages.first() {
-        Entry::KeyRotation.write(&stages)?;
-        let done = stage.run(&setup, &masters, &flags.ssh, steps, handle);
-        renewed.extend(done.map_err(|error| {
-            Error::Refused(format!("{error}. No key was lost; run the command again to resume the rotation"))
-        })?);
-        stages.remove(0);
+    while let Some(stage) = rotation.stages.first() {
+        if let Some(new) = names(&masters).iter().find(|name| !rotation.masters.contains(name)) {
+            return abandon(&format!("{new} has joined during the rotation"));
+        }
+        Entry::KeyRotation.write(&rotation)?;
+        let done = stage.run(&setup, &masters, &flags.ssh, steps, handle).and_then(|secrets| {
+            renewed.extend(secrets);
+            Rollout::of_masters(&setup, &flags.ssh, handle)
+        });
+        masters =
+            done.map_err(|error| Error::Refused(format!("{error}. No key was lost; run the command again")))?;
+        rotation.stages.remove(0);
     }
     Entry::KeyRotation.remove()?;
     Ok(report(flags.finish, &renewed))
+}
+
+fn names(masters: &Rollout) -> Vec<String> {
+    masters.targets().iter().map(|master| master.name.clone()).collect()
+}
+
+/// Ends a rotation that cannot go on. The next one keeps the keys that this one has added.
+fn abandon<T>(why: &str) -> Result<T> {
+    Entry::KeyRotation.remove()?;
+    Err(Error::Refused(format!("{why}. The old keys stay, and a new rotation is needed")))
 }
 
 fn report(is_finished: bool, renewed: &[String]) -> String {
@@ -96,19 +124,21 @@ fn report(is_finished: bool, renewed: &[String]) -> String {
     )
 }
 
-/// Returns the remaining stages.
+/// The rotation to resume.
+fn unfinished(flags: &RotateKeysFlags) -> Result<Option<Rotation>> {
+    let Some(left) = Entry::KeyRotation.read::<Rotation>()? else { return Ok(None) };
+    let is_finishing = matches!(left.stages.last(), Some(Stage::RenewTokens));
+    let flag = if is_finishing { " --finish" } else { "" };
+    let why =
+        format!("a rotation on this master is incomplete: run trireme certs rotate-keys{flag} to resume it");
+    if is_finishing == flags.finish { Ok(Some(left)) } else { Err(Error::Refused(why)) }
+}
+
 fn plan(pki: &Path, flags: &RotateKeysFlags) -> Result<Vec<Stage>> {
     let install = |effect: &str, files| Stage::Install { effect: effect.into(), files };
-    if let Some(left) = Entry::KeyRotation.read::<Vec<Stage>>()? {
-        let is_finishing = matches!(left.last(), Some(Stage::RenewTokens));
-        let flag = if is_finishing { " --finish" } else { "" };
-        let why = format!(
-            "a rotation on this master is incomplete: run trireme certs rotate-keys{flag} to resume it"
-        );
-        return if is_finishing == flags.finish { Ok(left) } else { Err(Error::Refused(why)) };
-    }
     if flags.finish {
-        let nothing = || Error::Refused("no old key is accepted: there is nothing to finish".into());
+        let nothing =
+            || Error::Refused("there is nothing to finish: run the command without --finish first".into());
         let files = admin::without_old_token_keys(pki)?.ok_or_else(nothing)?;
         if !flags.now {
             check_tokens_renewed(&pki.join(TOKEN_KEYS_FILE))?;
@@ -176,10 +206,15 @@ impl Stage {
 
 async fn migrate(client: &kube::Client, resource: &str, progress: &mut StepProgress) -> Result<()> {
     let migration = Migration::begin(client, resource).await?;
-    if !poll(resource, REWRITE_TIMEOUT, POLL_INTERVAL, progress, async || migration.outcome().await).await? {
-        progress.note("the cluster has no such resource");
+    let is_rewritten =
+        poll(resource, REWRITE_TIMEOUT, POLL_INTERVAL, progress, async || migration.outcome().await).await?;
+    migration.delete().await?;
+    if is_rewritten {
+        return Ok(());
     }
-    migration.delete().await
+    abandon(&format!(
+        "{ENCRYPTION_CONFIG_FILE} lists {resource}, which the API does not serve. Remove it there on all masters"
+    ))
 }
 
 /// Installs the files from standard input, and restarts this master's control plane with them.

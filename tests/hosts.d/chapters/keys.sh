@@ -53,7 +53,7 @@ step "the end waits for the pods' tokens" refused "wait 60 minutes" rotate --fin
 step "with --now, it names the token in a Secret" eval 'rotate --finish --now | grep default/robot'
 step "only new tokens are valid" eval 'until_true 10 secret_token new-robot && everywhere 401 old old-robot && everywhere 200 new new-robot'
 step "the backups keep their folder, and the past its Secrets" eval 'gives "$identity" on h1 ls /var/backups/trireme &&
-    on h1 trireme history secret/door --at "$before" | grep c2VzYW1l'
+    on h1 trireme history secret/door --at "$before" | grep "word: .*(hidden)"'
 step "h3 joins again, and has the keys" eval 'on h3 trireme leave --yes && join_node h3 $(on h1 trireme token create --master) &&
     everywhere 200 new && everywhere 401 old && is_readable'
 step "a restore brings no old token back" eval 'each destroy h2 h3 && masters=(h1) && on h1 trireme restore /root/backup --force &&
