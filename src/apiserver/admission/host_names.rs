@@ -15,6 +15,8 @@ use crate::attributes::Attributes;
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const INGRESSES: &str = "ingresses";
 const GATEWAYS: &str = "gateways";
+/// The label of cert-manager's Ingresses and routes. It makes them for any name that a tenant asks for, so they own none.
+const ACME_SOLVER: &str = "acme.cert-manager.io/http01-solver";
 /// The name of a rule that has no host.
 const ANY: &str = "*";
 
@@ -58,9 +60,10 @@ async fn names_in_use(review: &Review<'_>, is_route: bool) -> api::Result<(Names
     server.cache().wait_until_fresh().await?;
     let (mut own, mut others) = (Names::new(), Names::new());
     for resource in RESOURCES.iter().filter_map(|(group, plural)| catalog.stored(group, plural)) {
-        for object in server.cached_list(resource, None) {
+        for object in server.cached_list(resource, None).iter().filter(|one| one.label(ACME_SOLVER).is_none())
+        {
             let all = if object.namespace() == review.scope.namespace { &mut own } else { &mut others };
-            all.extend(names(&resource.plural, &object, !is_route));
+            all.extend(names(&resource.plural, object, !is_route));
         }
     }
     Ok((own, others))

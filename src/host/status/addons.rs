@@ -23,8 +23,9 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         && !context.block_on(has_ingress_node(&cluster.client))?
     {
         let what = "no Node can serve Traefik: the masters are no Nodes, or are excluded from load balancers";
-        let remedy =
-            format!("choose workers that may read all Secrets: kubectl label node NODE {TRUSTED_WORKERS}");
+        let remedy = format!(
+            "choose workers that may read the sites' keys: kubectl label node NODE {TRUSTED_WORKERS}"
+        );
         problems.push(problem("cluster", what, None, remedy));
     }
     Ok(Outcome { problems, summary: context.block_on(grant_note(&cluster.client))?, ..Outcome::default() })

@@ -173,6 +173,11 @@ async fn an_ingress_gets_no_host_name_of_another_namespace() {
     certified["spec"]["tls"] = json!([{"hosts": ["shop.example.com"]}]);
     check(certified, "belongs to another namespace").await;
 
+    let mut solver = ingress("shop.example.com");
+    solver["metadata"]["labels"] = json!({"acme.cert-manager.io/http01-solver": "true"});
+    done(&api, "POST", &own, &solver).await;
+    check(ingress("shop.example.com"), "belongs to another namespace").await;
+
     // An administrator shares the name.
     done(&api, "POST", &own, &ingress("shop.example.com")).await;
     check(ingress("shop.example.com"), "created").await;
