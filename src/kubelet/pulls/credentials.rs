@@ -1,5 +1,7 @@
 //! Registry credentials, from pull secrets and from the node. All entries that match an image are returned, the most
 //! specific first. As upstream, an entry matches by host and port, with `*` within a label, and by path prefix.
+//!
+//! Invariant: a credential names the image's registry, because containerd offers one without a name to mirrors too.
 
 use std::path::Path;
 
@@ -22,6 +24,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 /// Docker Hub's name in Docker's configuration; image references use `docker.io`.
 const DOCKER_HUB: &str = "index.docker.io";
+/// The host that serves Docker Hub's images.
+const DOCKER_HUB_SERVER: &str = "registry-1.docker.io";
 
 /// An entry of a pull secret or of the node's file.
 #[derive(Clone, Debug)]
@@ -82,8 +86,18 @@ impl Keyring {
             found = self.0.iter().filter(|(key, _)| key == DOCKER_HUB).collect();
         }
         found.sort_by(|(one, _), (other, _)| other.cmp(one));
-        found.into_iter().map(|(_, credential)| credential.clone()).collect()
+        let for_registry = |(_, credential): &(String, Credential)| Credential {
+            auth: cri::AuthConfig { server_address: server_address(&image), ..credential.auth.clone() },
+            identity: credential.identity.clone(),
+        };
+        found.into_iter().map(for_registry).collect()
     }
+}
+
+/// The URL of a qualified image's registry. containerd compares only its host and port.
+fn server_address(image: &str) -> String {
+    let host = image.split('/').next().unwrap_or_default();
+    format!("https://{}", if host == "docker.io" { DOCKER_HUB_SERVER } else { host })
 }
 
 /// Normalizes a server to `HOST[:PORT][/PATH]`, without the scheme and the API version.
@@ -175,7 +189,19 @@ mod tests {
             let found = keyring(servers).credentials(image);
             let names: Vec<&str> = found.iter().map(|one| one.auth.username.as_str()).collect();
             assert_eq!(names, expect, "{image}");
-            assert!(found.iter().all(|one| one.auth.server_address.is_empty()));
+        }
+    }
+
+    #[test]
+    fn a_password_is_only_for_the_host_of_the_image() {
+        for (server, image, expect) in [
+            ("r.io/team", "r.io/team/a:1", "https://r.io"),
+            ("http://r.io:5000", "r.io:5000/a@sha256:1", "https://r.io:5000"),
+            ("*.example.com", "eu.example.com/a", "https://eu.example.com"),
+            ("https://index.docker.io/v1/", "web:1", "https://registry-1.docker.io"),
+            ("docker.io", "index.docker.io/team/web", "https://registry-1.docker.io"),
+        ] {
+            assert_eq!(keyring(&[server]).credentials(image)[0].auth.server_address, expect, "{image}");
         }
     }
 
