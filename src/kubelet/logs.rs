@@ -165,13 +165,8 @@ async fn continuation(path: &Path, file: &mut File) -> Option<File> {
         return open(path).ok();
     }
     let position = file.stream_position().await.ok()?;
-    if here.len() >= position {
-        return None;
-    }
-    // The log was truncated. If the kubelet copied it first, the lines not yet read are in that copy.
-    let Some(copy) = files::newest_rotated(path) else { return open(path).ok() };
-    let mut copy = open(&copy).ok()?;
-    copy.seek(SeekFrom::Start(position)).await.ok().map(|_| copy)
+    // With `max-file` 1, Docker truncates its log.
+    if here.len() < position { open(path).ok() } else { None }
 }
 
 /// The last lines of a log as text, for termination messages.
@@ -309,8 +304,7 @@ mod tests {
         };
         let writer = async {
             idle.notified().await;
-            append("before the kubelet rotates\n");
-            rotate(&link, 1, 5, async { Err("Docker cannot reopen logs") }).await.unwrap();
+            fs::write(&log, "").unwrap();
             append("after\n");
             resume.add_permits(1);
             idle.notified().await;
@@ -325,7 +319,7 @@ mod tests {
         let options = Options { follow: true, ..Options::default() };
         tokio::join!(read(link.clone(), options, send, alive), writer).0.unwrap();
         let seen: Vec<Bytes> = std::iter::from_fn(|| receive.try_recv().ok()).collect();
-        let expect = "a long first line\nbefore the kubelet rotates\nafter\nbefore Docker rotates\nend\n";
+        let expect = "a long first line\nafter\nbefore Docker rotates\nend\n";
         assert_eq!(String::from_utf8_lossy(&seen.concat()), expect);
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - If the runtime cannot reopen a log, the file keeps its name, so no output goes to a rotated file.
+//! - A log is never truncated, because a line that is written at that moment would be lost.
 //! - All rotated files but the newest are compressed; each is removed only once its compressed form is complete.
 
 use std::{
@@ -30,24 +31,26 @@ pub(crate) fn log_dir(config: &Config, pod: &Pod) -> PathBuf {
 
 /// Opens a log. Only Docker's link is followed, because a pod that mounts `/var/log` could link to any file of the node.
 pub(super) fn open(path: &Path) -> Result<File> {
-    without_links().open(docker::log_path(path).as_deref().unwrap_or(path))
-}
-
-fn without_links() -> fs::OpenOptions {
-    File::options().read(true).custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK).clone()
+    let log = docker::log_path(path);
+    let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
+    File::options().read(true).custom_flags(flags).open(log.as_deref().unwrap_or(path))
 }
 
 /// Rotates a log that has reached `size`, keeping `files` files including the new one. A missing log is reopened.
-/// Docker cannot reopen a log, so unless it rotates the log itself, the file is copied and truncated.
+/// Docker cannot reopen a log, so it must rotate its logs itself.
 ///
 /// # Errors
-/// When a file cannot be renamed, or the runtime does not reopen the log. The rename is then undone.
+/// When a file cannot be renamed, or the runtime does not reopen the log. The rename is then undone. Also when
+/// a log of Docker has reached `size` and has no limit.
 pub async fn rotate<E: std::fmt::Display>(
     path: &Path,
     size: u64,
     files: usize,
     reopen: impl Future<Output = std::result::Result<(), E>>,
 ) -> Result<()> {
+    if let Some(log) = docker::log_path(path) {
+        return check_docker_limit(&log, size);
+    }
     let reopen = async { reopen.await.map_err(|error| Error::other(error.to_string())) };
     match fs::metadata(path) {
         Ok(metadata) if metadata.len() < size => return Ok(()),
@@ -56,18 +59,12 @@ pub async fn rotate<E: std::fmt::Display>(
         Err(error) => return Err(error),
     }
     let rotated_path = with_suffix(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string());
-    match docker::log_path(path) {
-        Some(log) if is_rotated_by_docker(&log) => return Ok(()),
-        Some(log) => blocking(move || copy_and_truncate(&log, &rotated_path)).await?,
-        None => {
-            fs::rename(path, &rotated_path)?;
-            if let Err(error) = reopen.await {
-                if !path.exists() {
-                    fs::rename(&rotated_path, path)?;
-                }
-                return Err(error);
-            }
+    fs::rename(path, &rotated_path)?;
+    if let Err(error) = reopen.await {
+        if !path.exists() {
+            fs::rename(&rotated_path, path)?;
         }
+        return Err(error);
     }
     let path = path.to_owned();
     blocking(move || prune_rotated(&path, files.saturating_sub(1))).await
@@ -84,19 +81,14 @@ fn is_rotated_by_docker(log: &Path) -> bool {
     options["LogConfig"]["Config"]["max-size"].is_string()
 }
 
-/// Docker appends, so it continues at the start of the truncated file. A record written between the two steps is lost.
-fn copy_and_truncate(log: &Path, rotated_path: &Path) -> Result<()> {
-    let mut from = without_links().write(true).open(log)?;
-    let mut to = File::create_new(rotated_path)?;
-    to.set_permissions(from.metadata()?.permissions())?;
-    io::copy(&mut from, &mut to)
-        .and_then(|_| from.set_len(0))
-        .inspect_err(|_| drop(fs::remove_file(rotated_path)))
-}
-
-/// The newest rotated file of a log, which is not compressed.
-pub(super) fn newest_rotated(path: &Path) -> Option<PathBuf> {
-    rotated(path).into_iter().max()
+fn check_docker_limit(log: &Path, size: u64) -> Result<()> {
+    if fs::metadata(log).is_ok_and(|metadata| metadata.len() >= size) && !is_rotated_by_docker(log) {
+        return Err(Error::other(
+            "Docker has created the container without the log option max-size: check that /etc/docker/daemon.json \
+             has it, and restart Docker",
+        ));
+    }
+    Ok(())
 }
 
 fn with_suffix(path: &Path, end: &str) -> PathBuf {
@@ -238,17 +230,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dockers_log_is_truncated_unless_docker_rotates_it() {
-        for (options, kept, moved) in [(r#"{"max-size":"10m"}"#, "old", None), ("{}", "", Some("old"))] {
+    async fn dockers_log_is_left_to_docker() {
+        for (options, size, is_fine) in
+            [(r#"{"max-size":"10m"}"#, 3, true), ("{}", 4, true), ("{}", 3, false)]
+        {
             let directory = tempfile::tempdir().unwrap();
             let (link, log) = (directory.path().join("0.log"), directory.path().join("id-json.log"));
             fs::write(&log, "old").unwrap();
             symlink(&log, &link).unwrap();
-            let options = format!(r#"{{"LogConfig":{{"Type":"json-file","Config":{options}}}}}"#);
-            fs::write(directory.path().join("hostconfig.json"), options).unwrap();
-            rotate(&link, 3, 2, async { Err("Docker cannot reopen logs") }).await.unwrap();
-            let copy = newest_rotated(&link).map(|copy| fs::read_to_string(copy).unwrap());
-            assert_eq!((fs::read_to_string(&link).unwrap().as_str(), copy.as_deref()), (kept, moved));
+            let text = format!(r#"{{"LogConfig":{{"Type":"json-file","Config":{options}}}}}"#);
+            fs::write(directory.path().join("hostconfig.json"), text).unwrap();
+            let done = rotate(&link, size, 2, async { Err("Docker cannot reopen logs") }).await;
+            assert_eq!(done.is_ok(), is_fine, "{options}");
+            assert_eq!(fs::read_to_string(&link).unwrap(), "old");
+            assert!(rotated(&link).is_empty());
         }
     }
 

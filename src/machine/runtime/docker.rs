@@ -1,4 +1,4 @@
-//! Docker Engine with cri-dockerd. Docker is never reconfigured or restarted, because it may run other containers.
+//! Docker Engine with cri-dockerd. Docker may also run containers that are not those of pods.
 
 use std::{ffi::OsStr, path::Path};
 
@@ -153,7 +153,7 @@ pub(super) fn remove_containers() -> Result<()> {
 }
 
 /// Runs the client against this host's Docker, whatever context or `DOCKER_HOST` the user has.
-fn docker<S: AsRef<OsStr>>(words: &[S]) -> Result<String> {
+pub(super) fn docker<S: AsRef<OsStr>>(words: &[S]) -> Result<String> {
     let host = [OsStr::new("--host=unix:///var/run/docker.sock")];
     exec::run("docker", &host.into_iter().chain(words.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
 }
