@@ -4,8 +4,10 @@
 //! Invariants:
 //! - From before a write until the sync after it, a record on the disk lists the parts of images that are safe.
 //! - A record of an earlier boot causes the removal of all other parts, before the next write and before any pod starts.
+//! - An image whose name the record lacks is not removed. It was loaded or built by hand, and may have no other copy.
 
 mod containerd;
+mod names;
 mod parts;
 mod record;
 mod store;
@@ -43,7 +45,7 @@ impl Journal {
         record::exists(&record::folder(root))
     }
 
-    /// Removes all that an earlier boot has written and not synced. Returns the names of the removed images.
+    /// Removes what the pulls and imports of an earlier boot have written and not synced. Returns the names of the removed images.
     ///
     /// # Errors
     /// When the runtime or the disk fails; the next call then continues. Also, once, when the runtime refuses a removal.
@@ -61,7 +63,7 @@ impl Journal {
             return folder.clear().map(|()| Vec::new());
         }
         let mut refusals = Refusals::default();
-        let removed = self.store.remove_unsafe(&contents, &record.safe, &mut refusals).await?;
+        let removed = self.store.remove_unsafe(&contents, &record, &mut refusals).await?;
         folder.clear()?;
         if refusals.0.is_empty() {
             return Ok(removed);
@@ -72,15 +74,19 @@ impl Journal {
         )))
     }
 
-    /// Records that a pull or import begins.
+    /// Records that a pull or import of these images begins.
     ///
     /// # Errors
     /// When the runtime or the disk fails.
-    pub async fn begin(&self) -> Result<Entry> {
+    pub async fn begin(&self, images: &[String]) -> Result<Entry> {
         self.recover().await?;
         let folder = Folder::lock(&self.folder)?;
-        if !record::exists(&self.folder) {
-            folder.write(&self.store.contents().await?.keys())?;
+        let (safe, mut written) = match folder.read()? {
+            Some(record) => (record.safe, record.written),
+            None => (self.store.contents().await?.keys(), names::Written::default()),
+        };
+        if written.add(images) || !record::exists(&self.folder) {
+            folder.write(&safe, &written)?;
         }
         Ok(Entry(folder.add_writer()?))
     }
@@ -113,7 +119,7 @@ impl Journal {
         let has_writers = folder.has_writers()?;
         let present = self.store.contents().await?.keys();
         if has_writers || !present.is_subset(&safe) {
-            folder.write(&(&safe & &present))
+            folder.write(&(&safe & &present), &record.written)
         } else {
             folder.clear()
         }

@@ -30,11 +30,16 @@ pub(crate) fn open(
     import: impl FnOnce(&Path) -> Result<()>,
 ) -> Result<Vec<String>> {
     let done = decompress(archive, scratch).and_then(|tar| {
-        let file = File::open(tar).map_err(Error::file("read", tar))?;
-        let names = names(file).map_err(|why| Error::Refused(format!("{} {why}", archive.display())))?;
+        let names = names_in(tar, archive)?;
         import(tar).map(|()| names)
     });
     files::remove(scratch).and(done)
+}
+
+/// The names of the images in a plain tar file. An error about its content names `origin`.
+pub(crate) fn names_in(tar: &Path, origin: &Path) -> Result<Vec<String>> {
+    let file = File::open(tar).map_err(Error::file("read", tar))?;
+    names(file).map_err(|why| Error::Refused(format!("{} {why}", origin.display())))
 }
 
 fn decompress<'a>(archive: &'a Path, scratch: &'a Path) -> Result<&'a Path> {

@@ -5,6 +5,7 @@ mod containerd;
 pub(crate) mod containerd_config;
 pub mod devices;
 mod docker;
+pub mod docker_logs;
 mod findings;
 mod layers;
 mod socket;
@@ -14,7 +15,7 @@ use std::{fs, path::Path};
 use host_base::{Error, Result, Steps, os::exec};
 use host_config::{components::Host, runtime::Runtime};
 
-use crate::images;
+use crate::{image_archive, images};
 pub use containerd::import as import_into_containerd;
 pub use findings::Findings;
 
@@ -42,7 +43,11 @@ impl<'a> NodeRuntime<'a> {
     pub fn problems(self) -> Findings {
         match self.kind {
             Runtime::Containerd => containerd::check(self.socket),
-            Runtime::Docker => docker::check(self.socket),
+            Runtime::Docker => {
+                let mut found = docker::check(self.socket);
+                found.changes.extend(docker_logs::change());
+                found
+            }
             Runtime::Other => {
                 let advice = "start it, or correct --container-runtime-endpoint";
                 let problem =
@@ -147,11 +152,14 @@ impl<'a> NodeRuntime<'a> {
     pub fn import(self, archive: &Path) -> Result<()> {
         // An absolute path cannot be mistaken for an option.
         let archive = std::path::absolute(archive).map_err(Error::file("find", archive))?;
+        let names = image_archive::names_in(&archive, &archive)?;
         match self.identify()?.kind {
-            Runtime::Containerd => {
-                socket::write_images(self.socket, self.kubelet, || containerd::import(self.socket, &archive))
+            Runtime::Containerd => socket::write_images(self.socket, self.kubelet, &names, || {
+                containerd::import(self.socket, &archive)
+            }),
+            Runtime::Docker => {
+                socket::write_images(self.socket, self.kubelet, &names, || docker::import(&archive))
             }
-            Runtime::Docker => socket::write_images(self.socket, self.kubelet, || docker::import(&archive)),
             Runtime::Other => Err(unsupported(&archive)),
         }
     }

@@ -1,6 +1,6 @@
 //! The parts of images in containerd, through its own API. The CRI shows neither layers nor interrupted pulls.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use tonic::{Code, Request, Result, metadata::MetadataValue, transport::Channel};
 
@@ -86,6 +86,16 @@ impl Containerd {
             parts.extend(page.snapshots.into_iter().map(snapshot));
         }
         Ok(parts)
+    }
+
+    /// The names of images, by the digest of their top blob.
+    pub(super) async fn names(&self) -> Result<BTreeMap<String, Vec<String>>> {
+        let mut names = BTreeMap::<_, Vec<_>>::new();
+        let page = ImagesClient::new(self.channel.clone()).list(request(images::Empty {})).await?;
+        for image in page.into_inner().images {
+            names.entry(image.target.unwrap_or_default().digest).or_default().push(image.name);
+        }
+        Ok(names)
     }
 
     /// Removes the parts in their order. A dead container loses only its files, so its exit code stays known.

@@ -43,8 +43,14 @@ impl Part {
 }
 
 /// The parts that are not `safe`, and those that depend on them. Each precedes the parts that it needs.
-pub(super) fn doomed<'a>(parts: &'a [Part], safe: &BTreeSet<String>) -> Vec<&'a Part> {
+///
+/// The images or top blobs named in `spared` stay, with their blobs. They lose only unsafe layers, which the pull may
+/// share: containerd syncs blobs, and unpacks a missing layer again when a container needs it.
+pub(super) fn doomed<'a>(parts: &'a [Part], safe: &BTreeSet<String>, spared: &[String]) -> Vec<&'a Part> {
     let mut seen = vec![false; parts.len()];
+    for index in (0..parts.len()).filter(|index| spared.contains(&parts[*index].name)) {
+        spare(parts, index, &mut seen);
+    }
     let mut found = Vec::new();
     for (index, part) in parts.iter().enumerate() {
         if part.key().is_some_and(|key| !safe.contains(&key)) {
@@ -52,6 +58,15 @@ pub(super) fn doomed<'a>(parts: &'a [Part], safe: &BTreeSet<String>) -> Vec<&'a 
         }
     }
     found
+}
+
+fn spare(parts: &[Part], index: usize, seen: &mut [bool]) {
+    if !matches!(parts[index].kind, Kind::Image | Kind::Blob) || std::mem::replace(&mut seen[index], true) {
+        return;
+    }
+    for needed in (0..parts.len()).filter(|needed| parts[index].refers_to(&parts[*needed])) {
+        spare(parts, needed, seen);
+    }
 }
 
 fn add_with_users<'a>(parts: &'a [Part], index: usize, seen: &mut [bool], found: &mut Vec<&'a Part>) {
@@ -94,9 +109,25 @@ mod tests {
             ];
             let safe = parts.iter().filter_map(Part::key).collect();
             written.iter().for_each(|index: &usize| parts[*index].created = vec![2]);
-            let names: Vec<&str> = doomed(&parts, &safe).iter().map(|one| one.name.as_str()).collect();
+            let names: Vec<&str> = doomed(&parts, &safe, &[]).iter().map(|one| one.name.as_str()).collect();
             assert_eq!(names, expect, "{written:?}");
         }
+    }
+
+    #[test]
+    fn a_spared_image_loses_only_what_is_unpacked_again() {
+        let parts = [
+            part(Layer, "unpacked", &[]),
+            part(Blob, "shared", &[]),
+            part(Blob, "config", &[(Layer, "unpacked")]),
+            part(Blob, "built", &[(Blob, "config"), (Blob, "shared")]),
+            part(Blob, "pulled", &[(Blob, "shared")]),
+            part(Image, "built by Docker", &[]),
+            part(Image, "pulled by Docker", &[]),
+        ];
+        let doomed = doomed(&parts, &BTreeSet::new(), &["built".into(), "built by Docker".into()]);
+        let names: Vec<&str> = doomed.iter().map(|one| one.name.as_str()).collect();
+        assert_eq!(names, ["unpacked", "pulled", "pulled by Docker"]);
     }
 
     #[test]

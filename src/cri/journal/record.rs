@@ -1,4 +1,5 @@
-//! The journal's files. The record's lines are the boot ID, the keys of the safe parts, and `end`.
+//! The journal's files. The record's lines are the boot ID, the keys of the safe parts, `name NAME` for each image that
+//! is written, and `end`. Release 1.0.0 takes a name for a key that no part has.
 
 use std::{
     collections::BTreeSet,
@@ -10,9 +11,12 @@ use std::{
 use serve::file::Durability;
 use tonic::{Result, Status};
 
+use super::names::Written;
+
 const RECORD: &str = "safe";
 /// Each pull or import has a shared lock on this file.
 const WRITERS: &str = "writers";
+const NAME: &str = "name ";
 const END: &str = "\nend\n";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -27,6 +31,7 @@ pub(super) fn exists(folder: &Path) -> bool {
 pub(super) struct Record {
     pub(super) is_of_this_boot: bool,
     pub(super) safe: BTreeSet<String>,
+    pub(super) written: Written,
 }
 
 /// The journal's folder, which is locked until this is dropped.
@@ -61,13 +66,17 @@ impl<'a> Folder<'a> {
             };
             let mut lines = text.lines().map(str::to_owned);
             let is_of_this_boot = lines.next() == Some(boot_id()?);
-            Ok(Some(Record { is_of_this_boot, safe: lines.collect() }))
+            let (names, safe): (BTreeSet<_>, _) = lines.partition(|line| line.starts_with(NAME));
+            let written = Written(names.iter().map(|line| line[NAME.len()..].to_owned()).collect());
+            Ok(Some(Record { is_of_this_boot, safe, written }))
         })
     }
 
-    pub(super) fn write(&self, safe: &BTreeSet<String>) -> Result<()> {
+    pub(super) fn write(&self, safe: &BTreeSet<String>, written: &Written) -> Result<()> {
         attempt("write", self.path, || {
-            let text = safe.iter().fold(boot_id()?, |text, key| text + "\n" + key) + END;
+            let names = written.0.iter().map(|name| format!("{NAME}{name}"));
+            let text =
+                safe.iter().cloned().chain(names).fold(boot_id()?, |text, line| text + "\n" + &line) + END;
             serve::file::write(&self.path.join(RECORD), text.as_bytes(), 0o644, Durability::Synced)
         })
     }

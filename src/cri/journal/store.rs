@@ -12,6 +12,7 @@ use tonic::{Code, Result, Status, transport::Channel};
 use super::{
     containerd::{Containerd, Refusals, request},
     parts::{self, Kind, Part},
+    record::Record,
 };
 use crate::generated::{
     self as cri, image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient,
@@ -111,15 +112,22 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the parts that are not `safe`, with all that needs them. Returns the names of the removed images.
+    /// Removes the parts that are not safe, with the pulled and imported images that need them. Returns their names.
     pub(super) async fn remove_unsafe(
         &self,
         contents: &Contents,
-        safe: &BTreeSet<String>,
+        record: &Record,
         refusals: &mut Refusals,
     ) -> Result<Vec<String>> {
-        let doomed = parts::doomed(&contents.parts, safe);
         let mut images = self.list().await?;
+        let names_of =
+            |image: &cri::Image| (image.id.clone(), [&image.repo_tags[..], &image.repo_digests[..]].concat());
+        let mut others = match &contents.containerd {
+            Some(containerd) => containerd.names().await?,
+            None => images.iter().map(names_of).collect(),
+        };
+        others.retain(|_, names| record.written.excludes(names.iter()));
+        let doomed = parts::doomed(&contents.parts, &record.safe, &Vec::from_iter(others.into_keys()));
         // In containerd, an image's ID is the name of the blob with its configuration.
         images.retain(|image| doomed.iter().any(|part| part.name == image.id));
         for image in &images {

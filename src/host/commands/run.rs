@@ -90,6 +90,7 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     if unit != Unit::ControlPlane {
         warn(tunables::apply(Path::new("/")));
         warn(drop_ins::enforce_file_limit(&setup.host));
+        warn(machine::runtime::docker_logs::configure(&setup.host));
     }
     let components =
         COMPONENTS.iter().filter(|component| unit.runs(component) && component.runs_on(&setup.host));

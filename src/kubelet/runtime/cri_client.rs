@@ -282,9 +282,9 @@ impl Runtime for Cri {
         auth: Option<cri::AuthConfig>,
         sandbox: Option<cri::PodSandboxConfig>,
     ) -> Result<String> {
+        let _pull = self.journal.begin(image).await;
         let image = Some(cri::ImageSpec { image: image.to_owned(), ..Default::default() });
         let message = cri::PullImageRequest { image, auth, sandbox_config: sandbox };
-        let _pull = self.journal.begin().await;
         Ok(call!(self.images, pull_image, PULL_TIMEOUT, message)?.image_ref)
     }
 

@@ -66,9 +66,10 @@ impl Journal {
     }
 
     /// Records that a pull begins. A failure does not keep the pod from its image.
-    pub(super) async fn begin(&self) -> Pull {
-        let entry =
-            self.spawn("protect a pull from a power loss", async |journal| journal.begin().await).await;
+    pub(super) async fn begin(&self, image: &str) -> Pull {
+        let images = [image.to_owned()];
+        let begin = async move |journal: cri::Journal| journal.begin(&images).await;
+        let entry = self.spawn("protect a pull from a power loss", begin).await;
         Pull { journal: self.clone(), entry }
     }
 

@@ -30,10 +30,16 @@ pub(super) fn sandbox_image(socket: &Path) -> Result<Option<String>> {
     })
 }
 
-/// Runs `write` under a record in the kubelet's folder, and syncs the images that it has written, also after a failure.
-pub(super) fn write_images(socket: &Path, kubelet: &Path, write: impl FnOnce() -> Result<()>) -> Result<()> {
-    let entry =
-        call(socket, "begin an import into", async |channel| Journal::new(channel, kubelet).begin().await)?;
+/// Runs `write` under a record in the kubelet's folder, and syncs the `images` that it has written, also after a failure.
+pub(super) fn write_images(
+    socket: &Path,
+    kubelet: &Path,
+    images: &[String],
+    write: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let entry = call(socket, "begin an import into", async |channel| {
+        Journal::new(channel, kubelet).begin(images).await
+    })?;
     write().and(call(socket, "sync the images of", async |channel| {
         Journal::new(channel, kubelet).commit(entry).await
     }))

@@ -12,6 +12,7 @@ use crate::support::{
 
 const SYNCED: &str = "test.local/own-layer:synced";
 const UNSYNCED: &str = "test.local/own-layer:unsynced";
+const BY_HAND: &str = "test.local/own-layer:by-hand";
 
 /// Starts a pod with this image, and returns the ID of its sandbox.
 async fn run_pod(context: &Arc<Context>, api: &Api, image: &str) -> String {
@@ -35,11 +36,11 @@ async fn only_what_an_earlier_boot_has_not_synced_is_removed() {
     let root = &context.config.root;
     let endpoint = Endpoint::from_shared(format!("unix://{}", machine.socket().display())).unwrap();
     let journal = cri::Journal::new(endpoint.connect_lazy(), root);
-    journal.commit(journal.begin().await.unwrap()).await.unwrap();
+    journal.commit(journal.begin(&[SYNCED.into()]).await.unwrap()).await.unwrap();
     assert!(!cri::Journal::is_open(root));
 
-    let interrupted = journal.begin().await.unwrap();
-    let finished = journal.begin().await.unwrap();
+    let interrupted = journal.begin(&[UNSYNCED.into()]).await.unwrap();
+    let finished = journal.begin(&[SYNCED.into()]).await.unwrap();
     machine.import(SYNCED, &["/bin/sh"]);
     journal.commit(finished).await.unwrap();
     let layers = || machine.ctr("snapshots list").matches("Committed").count();
@@ -68,6 +69,27 @@ async fn only_what_an_earlier_boot_has_not_synced_is_removed() {
     assert!(context.runtime.image_status(SYNCED).await.unwrap().is_some());
     assert_eq!(context.runtime.list_containers(None).await.unwrap().len(), 1, "its exit code stays known");
     context.runtime.remove_sandbox(&sandbox).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_was_loaded_by_hand_during_an_interrupted_pull_still_runs() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    let context = context(&machine, &api);
+    until_runtime_is_ready(&context).await;
+    let endpoint = Endpoint::from_shared(format!("unix://{}", machine.socket().display())).unwrap();
+    let journal = cri::Journal::new(endpoint.connect_lazy(), &context.config.root);
+    let interrupted = journal.begin(&[UNSYNCED.into()]).await.unwrap();
+    machine.import(UNSYNCED, &["/bin/sh"]);
+    machine.import(BY_HAND, &["/bin/sh"]);
+    drop(interrupted);
+
+    let record = context.config.root.join("image-writes/safe");
+    fs::write(&record, format!("earlier-{}", fs::read_to_string(&record).unwrap())).unwrap();
+    journal.recover().await.unwrap();
+    let images = machine.ctr("images list --quiet");
+    assert!(images.contains(BY_HAND) && !images.contains(UNSYNCED), "{images}");
+    run_pod(&context, &api, BY_HAND).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
