@@ -15,9 +15,13 @@ use crate::{
 
 /// The systemd slice that holds all of Trireme's units. It is a sibling of the pods' cgroup, so its resource
 /// weights compete with all pods taken together.
+///
+/// The files of Secrets' volumes are charged to the kubelet, which writes them, and before Linux 6.4 a tmpfs cannot refuse
+/// swap. The limit is on the slice, because the charge passes to it when the kubelet's unit restarts.
 pub const SLICE: (&str, &str) = (
     "trireme.slice",
-    "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n",
+    "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n\
+     MemorySwapMax=0\n",
 );
 
 /// The transient unit in which a host restarts with the cluster's settings.
@@ -127,5 +131,15 @@ mod tests {
         assert!(text(Unit::Worker).contains("\nAlias=trireme.service\n"));
         assert!(text(Unit::MasterKubelet).contains("\nExecStart=/usr/bin/trireme run --kubelet\n"));
         assert!(!(text(Unit::ControlPlane) + &text(Unit::MasterKubelet)).contains("Alias"));
+    }
+
+    #[test]
+    fn the_kubelet_writes_secrets_in_a_slice_without_swap() {
+        assert!(SLICE.1.ends_with("\nMemorySwapMax=0\n"));
+        for unit in [Unit::MasterKubelet, Unit::Worker] {
+            assert!(
+                unit.text(Path::new("trireme"), Hardening::None).contains(&format!("\nSlice={}\n", SLICE.0))
+            );
+        }
     }
 }

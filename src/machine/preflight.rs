@@ -79,6 +79,7 @@ struct Machine {
     /// Whether the host is or was a master. A kubelet that Trireme did not set up is then left from a takeover.
     was_master: bool,
     runtime: Findings,
+    /// Whether swap is on with cgroup v1, which cannot keep Secrets' volumes out of it.
     has_swap: bool,
     /// Whether the clock is not synchronized by NTP.
     is_unsynchronized: bool,
@@ -325,7 +326,8 @@ fn inspect(host: &Host, wanted: &[Role]) -> Machine {
         was_master: Setup::exists() || Path::new(previous_cluster::FILE).exists(),
         runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),
-        has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
+        has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1)
+            && !Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
         is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
             == "no",
     }

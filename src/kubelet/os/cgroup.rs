@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A pod's cgroup has its limits before any process runs in it, and is removed with the pod.
 //! - The parent cgroup of all pods excludes the reserved resources.
+//! - With cgroup v2, a pod gets no swap. The files that an exited container has left in a tmpfs are charged to its pod.
 
 pub(crate) mod freezer;
 mod hugetlb;
@@ -138,7 +139,7 @@ impl Cgroups {
 
     async fn write(&self, path: &str, limits: Limits) -> io::Result<()> {
         match self.names.driver {
-            Driver::Systemd => slice::set(path, limits).await.map_err(io::Error::other),
+            Driver::Systemd => slice::set(path, limits, self.unified).await.map_err(io::Error::other),
             Driver::Cgroupfs if self.unified => self.create_v2(path, limits),
             Driver::Cgroupfs => self.create_v1(path, limits),
         }
@@ -225,6 +226,7 @@ impl Cgroups {
         fs::write(group.join("cpu.max"), format!("{quota} {CPU_PERIOD}"))?;
         let memory = if limits.memory > 0 { limits.memory.to_string() } else { "max".into() };
         fs::write(group.join("memory.max"), memory)?;
+        write_if_exists(&group.join("memory.swap.max"), 0)?;
         limit_pids(&group, limits.pids)
     }
 
@@ -383,6 +385,17 @@ mod tests {
                 |file| fs::read_to_string(mount.path().join("kubepods/burstable/podu").join(file)).unwrap();
             assert_eq!(["pids.max", "cpu.max"].map(read), expect);
         }
+    }
+
+    #[tokio::test]
+    async fn a_pod_gets_no_swap() {
+        let mount = tempfile::tempdir().unwrap();
+        let swap = mount.path().join("kubepods/besteffort/podu/memory.swap.max");
+        fs::create_dir_all(swap.parent().unwrap()).unwrap();
+        fs::write(&swap, "max").unwrap();
+        fs::write(mount.path().join("cgroup.controllers"), "").unwrap();
+        Cgroups::at(mount.path(), &Names::default()).create("u", &PodSpec::default()).await.unwrap();
+        assert_eq!(fs::read_to_string(swap).unwrap(), "0");
     }
 
     #[tokio::test]

@@ -24,8 +24,8 @@ fn is_systemd_error(error: &Error, name: &str) -> bool {
 }
 
 /// Creates the slice with these limits, or updates the limits of an existing one.
-pub(super) async fn set(path: &str, limits: Limits) -> Result<()> {
-    let (systemd, unit, limits) = (systemd().await?, unit(path), properties(limits));
+pub(super) async fn set(path: &str, limits: Limits, is_unified: bool) -> Result<()> {
+    let (systemd, unit, limits) = (systemd().await?, unit(path), properties(limits, is_unified));
     let fixed = [
         ("Description", "Pods of Kubernetes".into()),
         ("DefaultDependencies", false.into()),
@@ -60,14 +60,16 @@ fn weight(shares: i64) -> (&'static str, Variant<'static>) {
 }
 
 /// Limits as unit properties; systemd translates them for either cgroup version.
-fn properties(limits: Limits) -> Properties<'static> {
+fn properties(limits: Limits, is_unified: bool) -> Properties<'static> {
     let or_none = |limit: i64| u64::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(u64::MAX);
-    vec![
+    let mut all = vec![
         weight(limits.shares),
         ("CPUQuotaPerSecUSec", or_none(quota_per_second(limits.quota)).into()),
         ("MemoryMax", or_none(limits.memory).into()),
         ("TasksMax", or_none(limits.pids).into()),
-    ]
+    ];
+    all.extend(is_unified.then(|| ("MemorySwapMax", 0_u64.into())));
+    all
 }
 
 /// A CPU quota in microseconds per second, rounded up to systemd's granularity of 1 % of a CPU, because a container's
@@ -85,10 +87,13 @@ mod tests {
     #[test]
     fn limits_in_systemds_terms() {
         assert_eq!([0, 1, 100, 5_000, 150_000].map(quota_per_second), [0, 10_000, 10_000, 50_000, 1_500_000]);
-        let of = |limits: Limits| properties(limits).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
+        let of = |limits: Limits| {
+            properties(limits, false).into_iter().map(|(_, value)| value).collect::<Vec<_>>()
+        };
         let none = Limits { shares: 2, quota: 0, memory: 0, pids: 0 };
         assert_eq!(of(none), [Variant::from(1_u64), u64::MAX.into(), u64::MAX.into(), u64::MAX.into()]);
         let some = Limits { shares: 1024, quota: 50_000, memory: 1 << 20, pids: 7 };
         assert_eq!(of(some)[1..], [Variant::from(500_000_u64), (1_u64 << 20).into(), 7_u64.into()]);
+        assert_eq!(properties(none, true).pop(), Some(("MemorySwapMax", Variant::from(0_u64))));
     }
 }
