@@ -2,10 +2,12 @@
 //!
 //! Invariants:
 //! - A device is allocated to at most one claim, apart from admin access.
+//! - No allocation exceeds a counter that devices share, so overlapping partitions exclude each other.
 //! - An allocation that was sent keeps its devices until the cache shows the outcome of that write.
 //! - A new leader allocates nothing until its cache has the allocations of the leaders before it.
 
 mod allocator;
+mod counters;
 mod matching;
 mod pools;
 #[cfg(test)]

@@ -90,13 +90,8 @@ const CLAIM_STATUS: &[Gate] = &[
 ];
 
 const SLICE: &[Gate] = &[
-    (
-        "DRAPartitionableDevices",
-        &[
-            "sharedCounters|perDeviceNodeSelection|partitionTypeAttribute",
-            "devices.*.consumesCounters|nodeName|nodeSelector|allNodes",
-        ],
-    ),
+    ("DRAPartitionableDevicesType", &["partitionTypeAttribute"]),
+    ("DRADeviceCompatibilityGroups", &["devices.*.consumesCounters.*.compatibilityGroups"]),
     ("DRADeviceBindingConditions", &["devices.*.bindingConditions|bindingFailureConditions|bindsToNode"]),
     ("DRAConsumableCapacity", &["devices.*.allowMultipleAllocations", "devices.*.capacity.*.requestPolicy"]),
     ("DRAListTypeAttributes", &["devices.*.attributes.*.bools|ints|strings|versions"]),

@@ -16,7 +16,8 @@ use meta::rules::{device_claims::DeviceId, device_taints};
 use serde_json::{Value, json};
 
 use super::Devices;
-use super::matching::{self, Constraint, Demand, Exhausted};
+use super::counters::Counters;
+use super::matching::{self, Constraint, Demand, EXCLUSIVE, Exhausted};
 use super::pools::{self, Offer, Pools};
 use crate::selector::Labels;
 use crate::storage::{ClaimKey, key};
@@ -150,15 +151,9 @@ impl<'a> Allocator<'a> {
                 ));
             }
         }
-        let pools = Pools::new(devices.slices.values().map(Arc::as_ref));
-        Ok(Self {
-            claims: claims.into(),
-            requests,
-            devices,
-            pools,
-            taken: devices.taken(),
-            budget: Cell::new(BUDGET),
-        })
+        let taken = devices.taken();
+        let pools = Pools::new(devices.slices.values().map(Arc::as_ref), &taken);
+        Ok(Self { claims: claims.into(), requests, devices, pools, taken, budget: Cell::new(BUDGET) })
     }
 
     /// The allocation of each claim on a node.
@@ -172,6 +167,7 @@ impl<'a> Allocator<'a> {
             allocator: self,
             objects: vec![OnceCell::new(); offers.len()],
             constraints: self.constraints(&offers),
+            counters: self.pools.remaining.of(offers.iter().map(|offer| (offer.slice, offer.device))),
             offers,
             is_complete,
             steps: NODE_STEPS,
@@ -228,6 +224,7 @@ struct Search<'s, 'a> {
     /// The devices as selectors read them.
     objects: Vec<OnceCell<Value>>,
     constraints: Vec<Match<'a>>,
+    counters: Counters,
     steps: u64,
     /// The devices that match an alternative, by the indexes of its request and of itself.
     matching: BTreeMap<(usize, usize), Vec<usize>>,
@@ -273,14 +270,16 @@ impl Search<'_, '_> {
                 |at: &usize| self.owners[*at].claim == *claim && self.owners[*at].is_among(*requests);
             Constraint { demands: (0..self.owners.len()).filter(is_bound).collect(), values }
         });
-        matching::solve(&self.demands, &constraints.collect::<Vec<_>>(), &mut self.steps)
+        matching::solve(&self.demands, &constraints.collect::<Vec<_>>(), &self.counters, &mut self.steps)
     }
 
-    /// Whether a device is neither in use nor tainted, as far as an alternative is concerned.
-    fn is_free(&self, alternative: &Alternative<'_>, device: usize) -> bool {
-        let offer @ Offer { slice, device } = self.offers[device];
+    /// Whether a device is neither in use, nor overlaps one in use, nor is tainted, as far as an alternative is concerned.
+    fn is_free(&self, alternative: &Alternative<'_>, index: usize) -> bool {
+        let offer @ Offer { slice, device } = self.offers[index];
         let mut taints = self.allocator.devices.taints(slice, device);
-        (alternative.is_admin || !self.allocator.taken.contains(&offer.id()))
+        let is_unused =
+            || !self.allocator.taken.contains(&offer.id()) && self.counters.allow(&self.counters.left, index);
+        (alternative.is_admin || is_unused())
             && !taints.any(|taint| device_taints::blocks(taint, &alternative.tolerations))
     }
 
@@ -325,7 +324,7 @@ impl Search<'_, '_> {
         room: usize,
     ) -> Option<Vec<Demand>> {
         // Admin access excludes only the claim's own requests with admin access from a device.
-        let lane = if alternative.is_admin { 1 + alternative.claim } else { 0 };
+        let lane = if alternative.is_admin { 1 + alternative.claim } else { EXCLUSIVE };
         if let Some(count) = alternative.count {
             return (count <= room.min(matching.len()))
                 .then(|| vec![Demand { lane, candidates: matching.into() }; count]);

@@ -1,9 +1,14 @@
 //! Gives each demand a device of its own from its candidates, under constraints. Pure; devices are numbers here.
 //!
 //! Without constraints this is bipartite matching, so many equal devices cause no search through their combinations.
-//! Only the values of constraints are tried one by one.
+//! Only the values of constraints are tried one by one, and the devices of a matching that exceeds shared counters.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use super::counters::Counters;
+
+/// The lane of the demands that consume counters: all without admin access.
+pub(super) const EXCLUSIVE: usize = 0;
 
 /// The demand for one device.
 #[derive(Clone, Debug)]
@@ -29,13 +34,16 @@ pub(super) struct Exhausted;
 pub(super) fn solve(
     demands: &[Demand],
     constraints: &[Constraint<'_>],
+    counters: &Counters,
     steps: &mut u64,
 ) -> Result<Option<Vec<usize>>, Exhausted> {
-    let Some(devices) = assign(demands, steps)? else { return Ok(None) };
     let Some((Constraint { demands: bound, values }, others)) = constraints.split_first() else {
-        return Ok(Some(devices));
+        return pack(demands, 0, counters, steps);
     };
-    let Some(first) = bound.first() else { return solve(demands, others, steps) };
+    if assign(demands, steps)?.is_none() {
+        return Ok(None);
+    }
+    let Some(first) = bound.first() else { return solve(demands, others, counters, steps) };
     let mut tried = BTreeSet::new();
     for value in demands[*first]
         .candidates
@@ -47,7 +55,42 @@ pub(super) fn solve(
         for demand in bound {
             narrowed[*demand].candidates.retain(|device| values[*device] == Some(value));
         }
-        if let Some(devices) = solve(&narrowed, others, steps)? {
+        if let Some(devices) = solve(&narrowed, others, counters, steps)? {
+            return Ok(Some(devices));
+        }
+    }
+    Ok(None)
+}
+
+/// A matching within the counters. The exclusive demands before `from` have one candidate each.
+fn pack(
+    demands: &[Demand],
+    from: usize,
+    counters: &Counters,
+    steps: &mut u64,
+) -> Result<Option<Vec<usize>>, Exhausted> {
+    let Some(devices) = assign(demands, steps)? else { return Ok(None) };
+    let exclusive = || (0..demands.len()).filter(|demand| demands[*demand].lane == EXCLUSIVE);
+    if counters.after(exclusive().map(|demand| devices[demand])).is_some() {
+        return Ok(Some(devices));
+    }
+    let Some(next) = exclusive().find(|demand| *demand >= from) else { return Ok(None) };
+    let candidates = &demands[next].candidates;
+    for (position, &device) in candidates.iter().enumerate() {
+        let fixed = exclusive().take_while(|demand| *demand < next).map(|demand| devices[demand]);
+        let Some(left) = counters.after(fixed.chain([device])) else { continue };
+        let mut narrowed = demands.to_vec();
+        narrowed[next].candidates = vec![device];
+        for later in exclusive().filter(|demand| *demand > next) {
+            let own = &mut narrowed[later].candidates;
+            *steps = steps.checked_sub(own.len() as u64).ok_or(Exhausted)?;
+            // Equal demands are interchangeable, so a device that has failed for one fails for all.
+            if *own == *candidates {
+                own.drain(..position);
+            }
+            own.retain(|other| *other != device && counters.allow(&left, *other));
+        }
+        if let Some(devices) = pack(&narrowed, next + 1, counters, steps)? {
             return Ok(Some(devices));
         }
     }
@@ -100,7 +143,7 @@ mod tests {
 
     #[test]
     fn an_earlier_demand_makes_way_for_a_later_one() {
-        let solved = |all: &[&[usize]]| solve(&demands(all), &[], &mut 100).unwrap();
+        let solved = |all: &[&[usize]]| solve(&demands(all), &[], &Counters::default(), &mut 100).unwrap();
         assert_eq!(solved(&[&[0, 1, 2], &[0, 1, 2]]), Some(vec![0, 1]));
         assert_eq!(solved(&[&[0, 1], &[1, 2], &[0]]), Some(vec![1, 2, 0]));
         assert_eq!(solved(&[&[0, 1], &[0, 1], &[1]]), None);
@@ -111,7 +154,8 @@ mod tests {
         let values = &[Some(7), None, Some(8), Some(8)];
         let all = demands(&[&[0, 1, 2, 3], &[0, 1, 2, 3], &[0, 1, 2, 3]]);
         let solved = |bound: &[usize]| {
-            solve(&all, &[Constraint { demands: bound.to_vec(), values }], &mut 1000).unwrap()
+            solve(&all, &[Constraint { demands: bound.to_vec(), values }], &Counters::default(), &mut 1000)
+                .unwrap()
         };
         assert_eq!(
             [solved(&[0, 1]), solved(&[0, 1, 2]), solved(&[])],
@@ -122,7 +166,24 @@ mod tests {
     #[test]
     fn one_device_too_few_is_found_without_trying_all_combinations() {
         let all = vec![Demand { lane: 0, candidates: (0..31).collect() }; 32];
-        assert_eq!(solve(&all, &[], &mut 5000), Ok(None));
-        assert_eq!(solve(&all, &[], &mut 100), Err(Exhausted));
+        assert_eq!(solve(&all, &[], &Counters::default(), &mut 5000), Ok(None));
+        assert_eq!(solve(&all, &[], &Counters::default(), &mut 100), Err(Exhausted));
+    }
+
+    #[test]
+    fn a_solution_within_the_counters_is_found_if_there_is_one() {
+        // The whole, a part in its middle, and its two halves.
+        let uses = [&[0, 1, 2, 3][..], &[1, 2], &[0, 1], &[2, 3]];
+        let uses = uses.map(|all| all.iter().map(|counter| (*counter, 1)).collect());
+        let counters = Counters { left: vec![1; 4], uses: uses.into() };
+        let sets: Vec<Vec<usize>> =
+            (1..16).map(|bits| (0..4).filter(|at| bits >> at & 1 == 1).collect()).collect();
+        for (first, second) in sets.iter().flat_map(|first| sets.iter().map(move |second| (first, second))) {
+            let expect =
+                [[2, 3], [3, 2]].iter().any(|[one, other]| first.contains(one) && second.contains(other));
+            let found = solve(&demands(&[first, second]), &[], &counters, &mut 1000).unwrap();
+            assert_eq!(found.is_some(), expect, "{first:?} {second:?}");
+            assert!(found.is_none_or(|devices| devices == [2, 3] || devices == [3, 2]));
+        }
     }
 }

@@ -133,6 +133,47 @@ fn admin_access_neither_needs_nor_takes_a_free_device() {
     assert_eq!(world.schedule("second", &admin), "r=a");
 }
 
+/// Replaces the pool with one card, which the node w1 offers whole and as a half, and w2 as the other half.
+fn partitioned() -> World {
+    let mut world = World::new();
+    let memory = |amount: &str| json!({"memory": {"value": amount}});
+    let device = |name: &str, node: &str, amount: &str| {
+        json!({"name": name, "nodeName": node, "attributes": {"size": {"string": amount}},
+            "consumesCounters": [{"counterSet": "card", "counters": memory(amount)}]})
+    };
+    let devices = [device("whole", "w1", "8Gi"), device("left", "w1", "4Gi"), device("right", "w2", "4Gi")];
+    for (name, field, content) in [
+        ("one", "devices", json!(devices)),
+        ("two", "sharedCounters", json!([{"name": "card", "counters": memory("8Gi")}])),
+    ] {
+        let pool = json!({"name": "p", "generation": 2, "resourceSliceCount": 2});
+        let spec = json!({"driver": "gpu.io", "perDeviceNodeSelection": true, "pool": pool, field: content});
+        world.state.slice(&added(json!({"metadata": {"name": name}, "spec": spec})), world.now);
+    }
+    world
+}
+
+#[test]
+fn overlapping_partitions_exclude_each_other() {
+    let sized = |size: &str| exactly(&selecting(&format!("device.attributes['gpu.io'].size == '{size}'")));
+    let mut world = partitioned();
+    assert_eq!(world.schedule("p", &sized("8Gi")), "r=whole");
+    let selector = &world.state.snapshot.devices().promises[&key("p")].allocation.node_selector;
+    assert_eq!(json!(selector)["nodeSelectorTerms"][0]["matchFields"][0]["values"], json!(["w1"]));
+    assert_eq!(
+        world.schedule("admin", &exactly(&json!({"adminAccess": true, "count": 2}))),
+        "r=whole r=left"
+    );
+    assert_eq!(world.schedule("q", &sized("4Gi")), NO_DEVICES);
+
+    let mut world = partitioned();
+    let mut halves = ["p", "q"].map(|name| world.schedule(name, &sized("4Gi")));
+    halves.sort();
+    assert_eq!(halves, ["r=left", "r=right"]);
+    assert_eq!(world.schedule("r", &sized("8Gi")), NO_DEVICES);
+    assert_eq!(partitioned().schedule("p", &exactly(&json!({"count": 2}))), NO_DEVICES);
+}
+
 #[test]
 fn a_pool_that_is_being_rewritten_is_not_used() {
     let mut world = World::new();

@@ -101,22 +101,26 @@ fn nodes(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let why = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     let many = format!("{why}, but multiple fields are set");
     exactly_one_of(spec, &NODE_SELECTION_FIELDS, (why, &many), path, errors);
-    let single = map(spec, "nodeSelector").is_none_or(|nodes| items(nodes, "nodeSelectorTerms").len() == 1);
-    if !single {
-        let at = path.child("nodeSelector").child("nodeSelectorTerms");
-        let value = spec["nodeSelector"].get("nodeSelectorTerms").cloned().unwrap_or_default();
-        errors.push(FieldError::invalid(&at, value, "must have exactly one node selector term"));
-    }
+    single_term(spec, path, errors);
     let each = spec.get("perDeviceNodeSelection") == Some(&Value::Bool(true));
     for (i, device) in items(spec, "devices").into_iter().enumerate() {
         let at = path.child("devices").index(i);
         if each {
             let why = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
             exactly_one_of(device, &NODE_SELECTION_FIELDS[..3], (why, why), &at, errors);
+            single_term(device, &at, errors);
         } else if NODE_SELECTION_FIELDS[..3].iter().any(|way| has(device, way)) {
             let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
             errors.push(FieldError::invalid(&at, Value::Null, why));
         }
+    }
+}
+
+fn single_term(owner: &Json, path: &Path, errors: &mut Vec<FieldError>) {
+    if map(owner, "nodeSelector").is_some_and(|nodes| items(nodes, "nodeSelectorTerms").len() != 1) {
+        let at = path.child("nodeSelector").child("nodeSelectorTerms");
+        let value = owner["nodeSelector"].get("nodeSelectorTerms").cloned().unwrap_or_default();
+        errors.push(FieldError::invalid(&at, value, "must have exactly one node selector term"));
     }
 }
 
