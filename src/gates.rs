@@ -2,21 +2,10 @@
 
 use clap::{Arg, ArgAction, Command};
 
-const ON: &str = "AnyVolumeDataSource ClusterTrustBundle ClusterTrustBundleProjection ConstrainedImpersonation \
-    ContainerRestartRules DRADeviceTaints DynamicResourceAllocation EnvFiles GracefulNodeShutdown \
-    HPAScaleToZero HostnameOverride ImageVolume InPlacePodVerticalScaling MutablePodResourcesForSuspendedJobs \
-    MutatingAdmissionPolicy NodeLogQuery PodCertificateRequest PodLevelResources RelaxedServiceNameValidation \
-    ResourceHealthStatus RotateKubeletServerCertificate SidecarContainers StorageVersionMigrator \
-    UserNamespacesSupport ValidatingAdmissionPolicy VolumeAttributesClass WatchList";
-const OFF: &str = "AtomicWriteVolumeUserFields CBORServingAndStorage CRDObservedGenerationTracking CSIVolumeHealth \
-    ContainerStopSignals CoordinatedLeaderElection DRAConsumableCapacity DRADerivedAttributes \
-    DRADeviceBindingConditions DRAExtendedResource DRAListTypeAttributes DRANodeAllocatableResources \
-    DRAOptionalNodeOperations DRAPartitionableDevices DynamicKubeletConfig EmptyDirVolumeMode \
-    EvictionRequestAPI GRPCContainerProbeTLS GenericWorkload H2CContainerProbe \
-    InPlacePodLevelResourcesVerticalScaling InPlacePodVerticalScalingSchedulerPreemption KubeletPSI MemoryQoS \
-    StorageCapacityScoring VolumeBindMountOptions VolumeLimitScaling WorkloadWithJob";
 /// The gates that the scheduler can switch.
 const OF_SCHEDULER: [&str; 2] = ["GangScheduling", "GenericWorkload"];
+/// The gate that release 1.0.0 had off. A component that names it as off must still start.
+const FORMERLY_OFF: &str = "DRAPartitionableDevices";
 const ID: &str = "feature_gates";
 
 pub(crate) fn add_flag(mut command: Command) -> Command {
@@ -37,10 +26,10 @@ pub(crate) fn add_flag(mut command: Command) -> Command {
 fn parse(text: &str, switchable: &[&str]) -> Result<(String, bool), String> {
     let pair = text.trim().split_once('=').and_then(|(name, value)| Some((name, value.parse().ok()?)));
     let (name, is_on) = pair.ok_or("expected NAME=true or NAME=false")?;
-    let has = |value: bool| if value { ON } else { OFF }.split(' ').any(|known| known == name);
-    if has(is_on) || switchable.contains(&name) {
+    let fixed = serve::gates::value(name);
+    if fixed == Some(is_on) || switchable.contains(&name) || name == FORMERLY_OFF {
         Ok((name.to_owned(), is_on))
-    } else if has(!is_on) {
+    } else if fixed.is_some() {
         Err(format!("{name} is always {} in Trireme: remove it", !is_on))
     } else {
         Err(format!("unrecognized feature gate: {name}"))

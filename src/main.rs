@@ -55,6 +55,9 @@ enum Command {
         /// Only check the components' flags.
         #[arg(long, hide = true)]
         check: bool,
+        /// Also refuse settings without effect, and errors in the kubelet's files.
+        #[arg(long, hide = true, requires = "check")]
+        strict: bool,
         /// Components with their flags, separated by `--`.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         components: Vec<String>,
@@ -156,6 +159,15 @@ impl Component {
         }
     }
 
+    /// Rejects settings without effect.
+    fn check_effect(&self) -> Result<(), String> {
+        match self {
+            Self::Plane(component) => component.check_effect(),
+            Self::Kubelet(flags) => flags.check_effect(),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether this is an interactive command, whose errors are printed as plain text instead of log lines.
     fn is_interactive(&self) -> bool {
         matches!(self, Self::Admin(_) | Self::Completion { .. } | Self::Host(_) | Self::Manual { .. })
@@ -223,7 +235,7 @@ fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
     let Arguments { subcommand, v, .. } = parsed.unwrap_or_else(|error| error.exit());
     match subcommand {
         Command::One(component) => (vec![*component], v),
-        Command::All { components, check } => {
+        Command::All { components, check, strict } => {
             let one = |words: &[String]| parse([&["trireme".into()], words].concat());
             let (components, levels): (Vec<_>, Vec<_>) =
                 components.split(|word| word == "--").map(one).unzip();
@@ -231,7 +243,9 @@ fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
             if !check {
                 return (components, levels.into_iter().fold(v, Option::max));
             }
-            if let Err(mistake) = components.iter().try_for_each(Component::check) {
+            let check =
+                |one: &Component| one.check().and_then(|()| if strict { one.check_effect() } else { Ok(()) });
+            if let Err(mistake) = components.iter().try_for_each(check) {
                 clap::Error::raw(clap::error::ErrorKind::InvalidValue, mistake).exit();
             }
             (Vec::new(), v)

@@ -41,7 +41,7 @@ pub use kinds::Decode;
 pub use metrics::register;
 pub use platform::{files, planted, tasks};
 pub use queue::{Backoff, WorkQueue};
-pub use reviews::{Attributes, Reviews, User};
+pub use reviews::{Attributes, ReviewTtls, Reviews, User};
 pub use scrapers::Scrapers;
 pub use store::{Indexer, NamespacedName, Store, version};
 pub use watch::{WatchStream, watch_metadata};

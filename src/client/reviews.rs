@@ -20,11 +20,30 @@ use sha2::{Digest, Sha256};
 
 use crate::RequestError;
 
-/// Cache TTLs for positive and negative results. Upstream's are 5 min and 30 s.
-const ALLOWED_TTL: Duration = Duration::from_secs(120);
-const DENIED_TTL: Duration = Duration::from_secs(10);
 /// The maximum number of cached results.
 const CACHE_SIZE: usize = 1024;
+
+/// How long the results of reviews are cached.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ReviewTtls {
+    /// For a valid token. An invalid one is cached for no longer than `denied`.
+    pub token: Duration,
+    /// For a request that is allowed.
+    pub allowed: Duration,
+    /// For a request that is denied.
+    pub denied: Duration,
+}
+
+/// Upstream's are 2 min, 5 min and 30 s.
+impl Default for ReviewTtls {
+    fn default() -> Self {
+        Self {
+            token: Duration::from_secs(120),
+            allowed: Duration::from_secs(120),
+            denied: Duration::from_secs(10),
+        }
+    }
+}
 
 /// An authenticated user.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -73,6 +92,7 @@ type Cache<K, V> = Mutex<HashMap<K, (Instant, V)>>;
 /// A caching client for TokenReviews and SubjectAccessReviews.
 pub struct Reviews {
     kube: kube::Client,
+    ttls: ReviewTtls,
     tokens: Cache<[u8; 32], Option<User>>,
     answers: Cache<(User, Attributes), bool>,
 }
@@ -82,12 +102,12 @@ fn cached<K: std::hash::Hash + Eq, V: Clone>(memory: &Cache<K, V>, key: &K) -> O
     memory.get(key).filter(|(until, _)| *until > Instant::now()).map(|(_, value)| value.clone())
 }
 
-fn cache<K: std::hash::Hash + Eq, V>(memory: &Cache<K, V>, key: K, value: V, good: bool) {
+fn cache<K: std::hash::Hash + Eq, V>(memory: &Cache<K, V>, key: K, value: V, ttl: Duration) {
     let mut memory = memory.lock();
     if memory.len() >= CACHE_SIZE {
         memory.clear();
     }
-    memory.insert(key, (Instant::now() + if good { ALLOWED_TTL } else { DENIED_TTL }, value));
+    memory.insert(key, (Instant::now() + ttl, value));
 }
 
 fn spec(user: &User, attributes: &Attributes) -> SubjectAccessReviewSpec {
@@ -120,7 +140,13 @@ impl Reviews {
     /// Creates a client with empty caches.
     #[must_use]
     pub fn new(kube: kube::Client) -> Self {
-        Self { kube, tokens: Mutex::default(), answers: Mutex::default() }
+        Self::with_ttls(kube, ReviewTtls::default())
+    }
+
+    /// As [`Self::new`], with other times for the caches.
+    #[must_use]
+    pub fn with_ttls(kube: kube::Client, ttls: ReviewTtls) -> Self {
+        Self { kube, ttls, tokens: Mutex::default(), answers: Mutex::default() }
     }
 
     /// The user of a token; `None` if the token is invalid or the review request fails.
@@ -145,7 +171,8 @@ impl Reviews {
             groups: user.groups.unwrap_or_default(),
             certificate: None,
         });
-        cache(&self.tokens, key, user.clone(), user.is_some());
+        let ttl = if user.is_some() { self.ttls.token } else { self.ttls.token.min(self.ttls.denied) };
+        cache(&self.tokens, key, user.clone(), ttl);
         Ok(user)
     }
 
@@ -162,7 +189,12 @@ impl Reviews {
             Ok(answer) => {
                 let allowed =
                     answer.status.is_some_and(|status| status.allowed && status.denied != Some(true));
-                cache(&self.answers, question, allowed, allowed);
+                cache(
+                    &self.answers,
+                    question,
+                    allowed,
+                    if allowed { self.ttls.allowed } else { self.ttls.denied },
+                );
                 Some(allowed)
             }
             Err(error) => {

@@ -14,6 +14,9 @@ use crate::{
     workload::autoscaling::flags::AutoscalerFlags,
 };
 
+const KUBE_API_QPS: f64 = 20.0;
+const KUBE_API_BURST: u32 = 30;
+
 /// Command-line flags, named as in upstream's kube-controller-manager.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
@@ -160,11 +163,25 @@ pub struct Flags {
     #[arg(long, default_value = "kubernetes")]
     pub cluster_name: String,
     /// Accepted for compatibility; has no effect.
-    #[arg(long, default_value_t = 20.0)]
+    #[arg(long, default_value_t = KUBE_API_QPS)]
     pub kube_api_qps: f64,
     /// Accepted for compatibility; has no effect.
-    #[arg(long, default_value_t = 30)]
+    #[arg(long, default_value_t = KUBE_API_BURST)]
     pub kube_api_burst: u32,
+}
+
+impl Flags {
+    /// Fails if a flag asks for a rate limit, which the controllers lack.
+    pub fn check_effect(&self) -> Result<(), String> {
+        let flag = if self.kube_api_qps > 0.0 && self.kube_api_qps != KUBE_API_QPS {
+            "--kube-api-qps"
+        } else if self.kube_api_burst != KUBE_API_BURST {
+            "--kube-api-burst"
+        } else {
+            return Ok(());
+        };
+        Err(format!("{flag} has no effect, because requests have no rate limit: remove it"))
+    }
 }
 
 /// The validated configuration.
@@ -188,6 +205,9 @@ pub struct Config {
 impl Config {
     /// Validates the flags and reads the files that they name.
     pub fn new(flags: Flags) -> Result<Self, Error> {
+        if let Err(mistake) = flags.check_effect() {
+            tracing::warn!("{mistake}");
+        }
         let read = |path: &PathBuf| {
             std::fs::read_to_string(path).map_err(|source| Error::File { path: path.clone(), source })
         };
@@ -282,5 +302,14 @@ mod tests {
             Ok(0),
         );
         check(&["--root-ca-file=/does/not/exist"], Err("/does/not/exist"));
+    }
+
+    #[test]
+    fn a_rate_limit_fails_the_check() {
+        let passes = |flag| Line::parse_from(["x", "--kubeconfig=/x", flag]).flags.check_effect().is_ok();
+        assert_eq!(
+            ["--kube-api-qps=20", "--kube-api-qps=-1", "--kube-api-qps=5", "--kube-api-burst=5"].map(passes),
+            [true, true, false, false]
+        );
     }
 }

@@ -8,6 +8,7 @@ mod overrides;
 mod providers;
 mod pulls;
 mod resolver;
+mod security;
 mod server;
 pub(crate) mod shutdown_groups;
 pub(crate) mod thresholds;
@@ -143,7 +144,7 @@ pub struct Config {
     pub oom_score_adj: i32,
     /// The limit of open files of the kubelet's process.
     pub max_open_files: u64,
-    /// The settings that are set and have no effect.
+    /// The settings without effect that the node has kept from an earlier release.
     pub ignored: Vec<&'static str>,
     /// The implemented fields that the files and flags set, for `/configz`.
     pub fields: serde_json::Value,
@@ -315,6 +316,11 @@ fn cgroups(flags: &Flags, file: &File) -> Result<Names> {
     Ok(Names { driver: Driver::named(driver).ok_or_else(unknown)?, root, ..Names::default() })
 }
 
+fn tolerated(flags: &Flags, file: &File) -> Result<Vec<&'static str>> {
+    let has_run = flags.root_dir.join(POD_DIRECTORIES).exists();
+    ignored::tolerated(&flags.root_dir, has_run, &file.ignored)
+}
+
 impl Flags {
     /// Validates the values that the parser accepts, without starting. The configuration file need not exist yet.
     ///
@@ -328,6 +334,17 @@ impl Flags {
         });
         checked.map(drop).map_err(|error| error.chain())
     }
+
+    /// Checks that the kubelet accepts its files, if they exist, and that all settings have an effect.
+    ///
+    /// # Errors
+    /// Names the invalid file or setting.
+    pub fn check_effect(&self) -> std::result::Result<(), String> {
+        let [path, directory] =
+            [&self.config, &self.config_dir].map(|one| one.as_deref().filter(|path| path.exists()));
+        let read = file::read(path, directory, &self.overrides);
+        read.and_then(|file| tolerated(self, &file)).map(drop).map_err(|error| error.chain())
+    }
 }
 
 impl Config {
@@ -337,6 +354,7 @@ impl Config {
     /// Names the invalid flag or field and the expected value.
     pub fn new(flags: Flags) -> Result<Self> {
         let file = file::read(flags.config.as_deref(), flags.config_dir.as_deref(), &flags.overrides)?;
+        let ignored = tolerated(&flags, &file)?;
         let endpoint = flags.container_runtime_endpoint.clone().or(file.container_runtime_endpoint.clone());
         let lease_seconds = file.node_lease_duration_seconds.unwrap_or(40).max(1);
         Ok(Self {
@@ -402,7 +420,7 @@ impl Config {
             provider_id: file.provider_id,
             oom_score_adj: file.oom_score_adj.unwrap_or(-999),
             max_open_files: file.max_open_files.unwrap_or(1_000_000),
-            ignored: file.ignored,
+            ignored,
         })
     }
 

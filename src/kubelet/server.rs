@@ -116,7 +116,8 @@ async fn https(
     let mut tls = serve::ServerTls::new(cert, key);
     tls.client_ca_files = config.server.client_ca.iter().cloned().collect();
     tls.alpn = vec!["http/1.1"];
-    let tls = serve::Tls::server(tls).map_err(|error| serve_error(error, &address))?;
+    let tls = serve::Tls::restricted(tls, config.server.tls_restrictions.clone());
+    let tls = tls.map_err(|error| serve_error(error, &address))?;
     let listener = TcpListener::bind(&address).await.map_err(|error| serve_error(error, &address))?;
     let access = access::Access::new(client.kube(), config);
     let disks = disks::Disks::default();

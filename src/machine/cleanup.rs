@@ -33,6 +33,7 @@ const KUBELET_NAMES: &[&str] = &[
     "pod-resources",
     "pods",
     "static-pods.json",
+    "tolerated-settings",
 ];
 /// The directory of local volumes in the kubelet's root directory, and the prefix of the records about it.
 pub const LOCAL_VOLUMES: &str = "local-volumes";

@@ -61,6 +61,15 @@ impl Component {
         }
     }
 
+    /// Rejects settings without effect. The component starts with them, because earlier releases accepted them.
+    pub fn check_effect(&self) -> Result<(), String> {
+        match self {
+            Self::KubeControllerManager(flags) => flags.check_effect(),
+            Self::KubeScheduler(flags) => flags.check_effect(),
+            _ => Ok(()),
+        }
+    }
+
     /// The priority of its threads among those of other components. If the store waits for the CPU behind an API
     /// server that is retrying requests, it misses heartbeats, and that causes more retries.
     pub fn priority(&self) -> Priority {

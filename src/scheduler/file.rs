@@ -6,14 +6,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::Value;
+use serde_json::{Value, json};
 use serve::flags::{ConfigError, invalid};
 
 const VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 
-/// The whole file. Upstream fields that have no effect here are [`IgnoredAny`].
+/// The whole file. Upstream fields that have no effect here are private, and checked by [`File::check_effect`].
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct File {
@@ -26,10 +25,10 @@ pub(crate) struct File {
     pub(crate) pod_max_backoff_seconds: Option<u64>,
     pub(crate) profiles: Vec<ProfileFile>,
     pub(crate) extenders: Vec<ExtenderFile>,
-    parallelism: IgnoredAny,
-    enable_profiling: IgnoredAny,
-    enable_contention_profiling: IgnoredAny,
-    delay_cache_until_active: IgnoredAny,
+    parallelism: Value,
+    enable_profiling: Value,
+    enable_contention_profiling: Value,
+    delay_cache_until_active: Value,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -41,17 +40,17 @@ pub(crate) struct ElectionFile {
     pub(crate) retry_period: Option<String>,
     pub(crate) resource_name: Option<String>,
     pub(crate) resource_namespace: Option<String>,
-    resource_lock: IgnoredAny,
+    resource_lock: Value,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct ConnectionFile {
     pub(crate) kubeconfig: Option<PathBuf>,
-    accept_content_types: IgnoredAny,
-    content_type: IgnoredAny,
-    qps: IgnoredAny,
-    burst: IgnoredAny,
+    accept_content_types: Value,
+    content_type: Value,
+    qps: Value,
+    burst: Value,
 }
 
 /// One entry of `profiles`.
@@ -159,6 +158,31 @@ pub(crate) struct ManagedResource {
 }
 
 impl File {
+    /// Fails if a field without effect has neither upstream's default nor the value that describes this scheduler.
+    pub(crate) fn check_effect(&self) -> Result<(), String> {
+        let connection = &self.client_connection;
+        let media_types = json!(["", "application/json", "application/vnd.kubernetes.protobuf"]);
+        let fields = [
+            ("parallelism", &self.parallelism, json!([16])),
+            ("enableProfiling", &self.enable_profiling, json!([true, false])),
+            ("enableContentionProfiling", &self.enable_contention_profiling, json!([true, false])),
+            ("delayCacheUntilActive", &self.delay_cache_until_active, json!([false])),
+            ("leaderElection.resourceLock", &self.leader_election.resource_lock, json!(["", "leases"])),
+            ("clientConnection.acceptContentTypes", &connection.accept_content_types, media_types.clone()),
+            ("clientConnection.contentType", &connection.content_type, media_types),
+            ("clientConnection.qps", &connection.qps, json!([50, 50.0, 0, -1])),
+            ("clientConnection.burst", &connection.burst, json!([100, 0])),
+        ];
+        let asking = fields.iter().filter(|(_, value, accepted)| {
+            !value.is_null() && !accepted.as_array().is_some_and(|all| all.contains(value))
+        });
+        let names: Vec<&str> = asking.map(|(name, ..)| *name).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(format!("--config: these settings have no effect, so remove them: {}", names.join(", ")))
+    }
+
     /// Reads the file, if there is one.
     pub(crate) fn read(path: Option<&Path>) -> Result<Self, ConfigError> {
         let file: Self = serve::flags::file(path)?;

@@ -44,10 +44,20 @@ pub struct Config {
     pub(crate) settings: Settings,
 }
 
+impl Flags {
+    /// Fails if the configuration file has a setting without effect. A file that cannot be read has none.
+    pub fn check_effect(&self) -> Result<(), String> {
+        File::read(self.config.as_deref()).unwrap_or_default().check_effect()
+    }
+}
+
 impl Config {
     /// Reads the configuration file, if there is one, and validates it together with the flags.
     pub fn new(flags: Flags) -> Result<Self, ConfigError> {
         let file = File::read(flags.config.as_deref())?;
+        if let Err(mistake) = file.check_effect() {
+            tracing::warn!("{mistake}");
+        }
         let kubeconfig = flags.kubeconfig.clone().or_else(|| file.client_connection.kubeconfig.clone());
         let kubeconfig = kubeconfig.ok_or_else(|| {
             invalid("--kubeconfig is required", "the scheduler needs it to connect to the API server")
@@ -173,5 +183,20 @@ mod tests {
         assert_eq!(config.kubeconfig.to_str(), Some("/file"));
         assert_eq!(config.elected.election.unwrap().lease, Duration::from_secs(9));
         assert_eq!(config.settings.profiles.names().collect::<Vec<_>>(), ["mine"]);
+    }
+
+    #[test]
+    fn settings_without_effect_fail_the_check_but_not_the_start() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let words = ["kube-scheduler", "--kubeconfig=/k", "--config", file.path().to_str().unwrap()];
+        let check = |rest: &str| {
+            let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration";
+            std::fs::write(file.path(), format!("{head}\n{rest}")).unwrap();
+            config(&words[1..]).unwrap();
+            Line::parse_from(words).flags.check_effect()
+        };
+        assert_eq!(check("parallelism: 16\nclientConnection: {qps: 50, burst: 100}"), Ok(()));
+        let error = check("parallelism: 2\nclientConnection: {qps: 5}").unwrap_err();
+        assert!(error.ends_with("parallelism, clientConnection.qps"), "{error}");
     }
 }

@@ -13,6 +13,7 @@ pub mod crypto;
 pub mod error;
 pub mod file;
 pub mod flags;
+pub mod gates;
 pub mod health;
 mod listen;
 pub mod metrics;

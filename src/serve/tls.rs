@@ -1,7 +1,7 @@
 //! A server TLS configuration that reloads its files. New connections use a renewed certificate within
 //! [`RELOAD_CHECK_INTERVAL`]. If a new file is invalid, the error is logged and the old configuration stays in use.
 
-use crate::{Error, pem};
+use crate::{Error, crypto::Restrictions, pem};
 use rustls::{ServerConfig, server::WebPkiClientVerifier};
 use std::{
     path::{Path, PathBuf},
@@ -46,8 +46,9 @@ impl ServerTls {
         [&self.cert_file, &self.key_file].into_iter().chain(&self.client_ca_files).map(PathBuf::as_path)
     }
 
-    fn load(&self) -> Result<ServerConfig, Error> {
-        let builder = crate::crypto::server();
+    fn load(&self, restrictions: &Restrictions) -> Result<ServerConfig, Error> {
+        let unusable = |source| Error::Tls { path: self.cert_file.clone(), source };
+        let builder = restrictions.server().map_err(unusable)?;
         let builder = match self.client_ca_files.first() {
             None => builder.with_no_client_auth(),
             Some(first) => {
@@ -65,7 +66,7 @@ impl ServerTls {
         };
         let mut config = builder
             .with_single_cert(pem::certs(&self.cert_file)?, pem::key(&self.key_file)?)
-            .map_err(|source| Error::Tls { path: self.cert_file.clone(), source })?;
+            .map_err(unusable)?;
         config.alpn_protocols = self.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         Ok(config)
     }
@@ -79,6 +80,7 @@ impl ServerTls {
 #[derive(Debug)]
 pub struct Tls {
     source: ServerTls,
+    restrictions: Restrictions,
     state: Mutex<State>,
 }
 
@@ -92,9 +94,14 @@ struct State {
 impl Tls {
     /// Reads the files once; an error here is a configuration error.
     pub fn server(source: ServerTls) -> Result<Arc<Self>, Error> {
-        let state =
-            State { config: Arc::new(source.load()?), stamp: source.stamp(), checked: Instant::now() };
-        Ok(Arc::new(Self { source, state: Mutex::new(state) }))
+        Self::restricted(source, Restrictions::default())
+    }
+
+    /// As [`Self::server`], with fewer versions or algorithms.
+    pub fn restricted(source: ServerTls, restrictions: Restrictions) -> Result<Arc<Self>, Error> {
+        let config = Arc::new(source.load(&restrictions)?);
+        let state = State { config, stamp: source.stamp(), checked: Instant::now() };
+        Ok(Arc::new(Self { source, restrictions, state: Mutex::new(state) }))
     }
 
     /// The configuration for the next connection.
@@ -113,12 +120,68 @@ impl Tls {
         if stamp == state.stamp {
             return;
         }
-        match self.source.load() {
+        match self.source.load(&self.restrictions) {
             Ok(config) => (state.config, state.stamp) = (Arc::new(config), stamp),
             Err(error) => tracing::warn!(
                 error = &error as &dyn std::error::Error,
                 "cannot load the changed certificate, keeping the previous one"
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{
+        ClientConfig, SupportedProtocolVersion,
+        version::{TLS12, TLS13},
+    };
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+
+    /// The cipher suite and the group that a client of one version gets; `None` if it is refused.
+    async fn negotiate(
+        restrictions: &Restrictions,
+        version: &'static SupportedProtocolVersion,
+    ) -> Option<String> {
+        let made = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let server = restrictions.server().unwrap().with_no_client_auth();
+        let server = server.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
+        let client = ClientConfig::builder_with_provider(crate::crypto::provider());
+        let client = client.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let connect = TlsConnector::from(Arc::new(client.with_no_client_auth()))
+            .connect("server".try_into().unwrap(), near);
+        let (stream, _server) = tokio::join!(connect, TlsAcceptor::from(Arc::new(server)).accept(far));
+        let (_, connection) = stream.ok()?.into_inner();
+        let group = connection.negotiated_key_exchange_group()?.name();
+        Some(format!("{:?} {group:?}", connection.negotiated_cipher_suite()?.suite()))
+    }
+
+    #[tokio::test]
+    async fn a_client_gets_only_what_the_restrictions_leave() {
+        let any = Restrictions::default();
+        let newest = Restrictions { requires_tls13: true, ..any.clone() };
+        let suite = |name: &str| Restrictions { cipher_suites: vec![name.to_owned()], ..any.clone() };
+        let weak = suite("TLS_RSA_WITH_AES_128_CBC_SHA");
+        for (restrictions, version, expect) in [
+            (&any, &TLS12, Some("TLS_ECDHE")),
+            (&newest, &TLS12, None),
+            (&newest, &TLS13, Some("TLS13")),
+            (&suite("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"), &TLS12, Some("AES_128")),
+            (&suite("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"), &TLS12, Some("CHACHA20")),
+            (&weak, &TLS12, None),
+            (&weak, &TLS13, Some("TLS13")),
+            (&Restrictions { groups: vec![24], ..any.clone() }, &TLS13, Some("secp384r1")),
+        ] {
+            match (negotiate(restrictions, version).await, expect) {
+                (Some(found), Some(part)) => assert!(found.contains(part), "{restrictions:?}: {found}"),
+                (found, expect) => assert_eq!(found.as_deref(), expect, "{restrictions:?}"),
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ use host_config::{
 use machine::converge::Lock;
 use tokio::runtime::Handle;
 
-use crate::launch::obstacles;
+use crate::launch::{check::kubelet_files, obstacles};
 
 /// Restarts all units with the installed program, one after the other.
 pub(crate) fn all(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
@@ -48,7 +48,7 @@ pub(crate) fn units(
 
 /// Fails if a unit would not start again. Its running process may still have files that the disk has lost.
 pub(crate) fn check(setup: &Setup) -> Result<()> {
-    obstacles::check_all(setup).map_err(not_restarted)
+    obstacles::check_all(setup).and_then(|()| kubelet_files(setup)).map_err(not_restarted)
 }
 
 fn not_restarted(obstacle: Error) -> Error {

@@ -300,7 +300,7 @@ impl Takeover<'_> {
     ) -> Options {
         let admission_plugins = self.admission_plugins;
         let abilities =
-            FlagSupport { parser: &check::parse_with_component, admission_plugins, has_file: &Path::exists };
+            FlagSupport { parser: &check::parse_strictly, admission_plugins, has_file: &Path::exists };
         let mut options = self.flags.options.clone();
         for (program, arguments) in [
             (APISERVER, &mut options.kube_apiserver_arg),

@@ -58,7 +58,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct UpgradeFlags {
     /// Debian package to install. With --here it may be omitted: this host's components then restart with the
     /// version that is already installed.
-    #[arg(required_unless_present_any = ["here", "finish"])]
+    #[arg(required_unless_present_any = ["here", "finish", "check_files"])]
     pub package: Option<PathBuf>,
     /// Upgrade only this host.
     #[arg(long)]
@@ -66,6 +66,9 @@ pub struct UpgradeFlags {
     /// Only move cluster DNS to its new image. Run this on a master, after the last host was upgraded with --here.
     #[arg(long, conflicts_with_all = ["package", "here"])]
     pub finish: bool,
+    /// Only check the files of this host's kubelet.
+    #[arg(long, hide = true)]
+    pub check_files: bool,
     /// Whether to print the plan only.
     #[command(flatten)]
     pub plan: DryRun,
@@ -77,6 +80,9 @@ pub struct UpgradeFlags {
 /// Upgrades all hosts, or this one.
 pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
+    if flags.check_files {
+        return crate::launch::check::kubelet_files(&setup).map(|()| String::new());
+    }
     if flags.finish {
         let restart = || handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf")));
         return flags.plan.perform("restart cluster DNS", || restart().map(|()| String::new()));
@@ -211,13 +217,23 @@ async fn has_standbys(setup: &Setup) -> bool {
         .any(|record| record.standby.is_some())
 }
 
-/// Fails if a host lacks packages that `package` depends on. Returns the hosts that have its version already.
+/// Fails if a host's kubelet would not start again. A release without this check exits with 2, for the unknown flag.
+fn check_files(target: &Target, ssh: &Ssh) -> Result<()> {
+    let checked = rolling::execute(ssh, target, "trireme upgrade --check-files || [ $? != 1 ]", io::empty());
+    checked
+        .map(drop)
+        .map_err(|error| Error::Refused(format!("nothing was changed, because of {}: {error}", target.name)))
+}
+
+/// Fails if a host has invalid files, or lacks packages that `package` depends on. Returns the hosts that
+/// have its version already.
 fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Result<Vec<String>> {
     let (mut problems, mut with_version) = (String::new(), Vec::new());
     for target in targets {
         let installed = rolling::execute(ssh, target, LIST_INSTALLED, io::empty()).map_err(|error| {
             Error::Refused(format!("cannot list the packages of {}: {error}", target.name))
         })?;
+        check_files(target, ssh)?;
         with_version.extend(package.is_installed(&installed).then(|| target.name.clone()));
         let missing = package.missing_dependencies(&installed);
         if !missing.is_empty() {

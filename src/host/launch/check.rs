@@ -73,8 +73,29 @@ pub(crate) type Parser<'a> = &'a dyn Fn(&[String]) -> std::result::Result<(), St
 
 /// Validates a command line with the component's own parser, without running the component.
 pub(crate) fn parse_with_component(words: &[String]) -> std::result::Result<(), String> {
+    run_parser(&["all", "--check"], words)
+}
+
+/// As [`parse_with_component`], and also refuses settings without effect. It is for an operator's new settings: a host
+/// must start with those that an earlier release has accepted.
+pub(crate) fn parse_strictly(words: &[String]) -> std::result::Result<(), String> {
+    run_parser(&["all", "--check", "--strict"], words)
+}
+
+/// Fails if the kubelet would refuse its own files. Unlike the host's files, they have no last working version.
+pub(crate) fn kubelet_files(setup: &Setup) -> Result<()> {
+    let kubelet = COMPONENTS.iter().find(|one| one.program == "kubelet" && one.runs_on(&setup.host));
+    let Some(kubelet) = kubelet else { return Ok(()) };
+    let sources = valid_part(Sources::read().unwrap_or_default(), setup, &parse_with_component);
+    let options = sources.options().unwrap_or_default();
+    let file = host_config::kubelet::file(&setup.host);
+    parse_strictly(&command_line::build(kubelet, &setup.cluster, &setup.host, &sources, &options))
+        .map_err(|why| Error::Refused(format!("the kubelet would not start with {}: {why}", file.display())))
+}
+
+fn run_parser(command: &[&str], words: &[String]) -> std::result::Result<(), String> {
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
-    let words = [&["all".to_owned(), "--check".to_owned()], words].concat();
+    let words = Vec::from_iter(command.iter().copied().chain(words.iter().map(String::as_str)));
     let done = exec::output(&program.display().to_string(), &words).map_err(|error| error.with_cause())?;
     let said = done.errors.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
     let said: Vec<&str> = said.filter(|line| !line.is_empty() && !line.starts_with("For more")).collect();

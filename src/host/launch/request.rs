@@ -113,9 +113,12 @@ impl Request {
         self.refuse(wrong.into_iter().map(with_remedy))
     }
 
-    /// Like [`Self::check_settings`], and refuses networks that collide with this host's addresses or routes.
+    /// Like [`Self::check_settings`], and refuses flags without effect, and networks that collide with this host's
+    /// addresses or routes.
     pub(crate) fn check(&self, setup: &Setup) -> Result<()> {
         self.check_settings(setup)?;
+        let strictly = &check::parse_strictly;
+        check::ensure_valid(&check::validate_options(&self.options, &self.files(), setup, strictly))?;
         self.refuse(check::pool::conflicts(setup, &self.options, &[]).into_iter())?;
         self.check_networks(setup, setup.cluster.settings.pod_network.families())
     }

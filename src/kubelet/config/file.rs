@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-use super::{ignored, invalid, overrides::Overrides};
+use super::{ignored, invalid, overrides::Overrides, security::Security};
 use crate::{Error, config::shutdown_groups::Group, error::Result};
 
 /// The numbers for which zero means the default.
@@ -38,6 +38,9 @@ pub(super) struct File {
     pub(super) healthz_bind_address: Option<String>,
     pub(super) tls_cert_file: Option<PathBuf>,
     pub(super) tls_private_key_file: Option<PathBuf>,
+    pub(super) tls_min_version: Value,
+    pub(super) tls_cipher_suites: Value,
+    pub(super) tls_curve_preferences: Value,
     pub(super) rotate_certificates: Option<bool>,
     pub(super) authentication: Value,
     pub(super) authorization: Value,
@@ -103,9 +106,11 @@ pub(super) struct File {
     pub(super) container_log_monitor_interval: Option<String>,
     pub(super) oom_score_adj: Option<i32>,
     pub(super) max_open_files: Option<u64>,
-    /// The other settings that the file has.
     #[serde(skip)]
-    pub(super) ignored: Vec<&'static str>,
+    pub(super) security: Security,
+    /// The settings that ask for what this kubelet does not do, each with the reason.
+    #[serde(skip)]
+    pub(super) ignored: Vec<(&'static str, &'static str)>,
     #[serde(flatten)]
     pub(super) pulls: super::pulls::Fields,
 }
@@ -134,9 +139,10 @@ pub(super) fn read(path: Option<&Path>, directory: Option<&Path>, flags: &Overri
     }
     remove_zeros(&mut all);
     flags.apply(&mut all);
-    let ignored = ignored::find(&all);
+    let security = Security::new(&all);
+    let ignored = [ignored::find(&all), security.invalid.clone()].concat();
     let file: File = serde_json::from_value(all).map_err(|error| invalid(error.to_string()))?;
-    Ok(File { ignored, ..file })
+    Ok(File { security, ignored, ..file })
 }
 
 /// The `*.conf` files in a directory and its subdirectories, in alphabetical order.
@@ -253,7 +259,7 @@ mod tests {
         }
         let file = read(Some(&path), Some(&directory), &Overrides::default()).unwrap();
         assert_eq!((file.max_pods, file.kube_reserved.len()), (Some(3), 2));
-        assert_eq!((file.cluster_dns, file.ignored), (vec!["b".to_owned()], vec!["readOnlyPort"]));
+        assert_eq!((file.cluster_dns, file.ignored[0].0), (vec!["b".to_owned()], "readOnlyPort"));
         assert_eq!(file.static_pod_path, Some(folder.path().join("manifests")));
         assert_eq!(
             (file.port, file.image_minimum_gc_age, file.container_runtime_endpoint),

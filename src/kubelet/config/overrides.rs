@@ -278,4 +278,40 @@ mod tests {
             assert_eq!(is_known, !matches!(syntax, Fixed(_)), "{name}");
         }
     }
+
+    #[test]
+    fn a_new_node_takes_kubeadms_file_and_refuses_settings_without_effect() {
+        const KUBEADM: &str = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
+            authentication: {anonymous: {enabled: false}, webhook: {cacheTTL: 0s, enabled: true}}\n\
+            authorization: {mode: Webhook, webhook: {cacheAuthorizedTTL: 0s, cacheUnauthorizedTTL: 0s}}\n\
+            cgroupDriver: systemd\ncontainerRuntimeEndpoint: ''\ncpuManagerReconcilePeriod: 0s\ncrashLoopBackOff: {}\n\
+            evictionPressureTransitionPeriod: 0s\nfileCheckFrequency: 0s\nhealthzPort: 10248\nhttpCheckFrequency: 0s\n\
+            logging: {flushFrequency: 0, options: {json: {infoBufferSize: '0'}, text: {infoBufferSize: '0'}}, verbosity: 0}\n\
+            memorySwap: {}\nrotateCertificates: true\nruntimeRequestTimeout: 0s\nshutdownGracePeriod: 0s\n\
+            streamingConnectionIdleTimeout: 0s\nsyncFrequency: 0s\nvolumeStatsAggPeriod: 0s\nfailSwapOn: false\n";
+        let root = tempfile::tempdir().unwrap();
+        let start = |more: &str| {
+            std::fs::write(root.path().join("file"), format!("{KUBEADM}{more}")).unwrap();
+            let line = format!(
+                "kubelet --kubeconfig=k --hostname-override=n --root-dir={0} --config={0}/file",
+                root.path().display()
+            );
+            let flags = Cli::parse_from(line.split_whitespace()).flags;
+            let checked = flags.check_effect();
+            let config = Config::new(flags).map_err(|error| error.chain());
+            assert_eq!(checked.err().as_ref(), config.as_ref().err());
+            config
+        };
+        assert!(start("cpuManagerPolicy: none").unwrap().ignored.is_empty());
+        assert!(start("tlsMinVersion: VersionTLS13").unwrap().server.tls_restrictions.requires_tls13);
+        for (more, expect) in [
+            ("cpuManagerPolicy: static", "cpuManagerPolicy (No container gets CPUs"),
+            ("tlsMinVersion: TLS13", "tlsMinVersion (Expected"),
+            ("cpuManagerPolcy: none", "unknown field"),
+        ] {
+            assert!(start(more).unwrap_err().contains(expect), "{more}");
+        }
+        std::fs::create_dir(root.path().join("pods")).unwrap();
+        assert_eq!(start("cpuManagerPolicy: static").unwrap().ignored, ["cpuManagerPolicy"]);
+    }
 }

@@ -23,6 +23,10 @@ pub struct Server {
     pub healthz: (String, u16),
     /// Serving certificate and key, if configured.
     pub tls: Option<(PathBuf, PathBuf)>,
+    /// `tlsMinVersion`, `tlsCipherSuites` and `tlsCurvePreferences`.
+    pub tls_restrictions: serve::crypto::Restrictions,
+    /// How long the API server's reviews are cached.
+    pub review_ttls: client::ReviewTtls,
     /// The CA that verifies client certificates.
     pub client_ca: Option<PathBuf>,
     /// Whether anonymous requests are passed on to authorization.
@@ -45,6 +49,8 @@ impl Server {
             port: file.port.unwrap_or(10250),
             healthz: (health_at, file.healthz_port.unwrap_or(10248)),
             tls: file.tls_cert_file.clone().zip(file.tls_private_key_file.clone()),
+            tls_restrictions: file.security.tls.clone(),
+            review_ttls: file.security.ttls,
             client_ca: file.authentication["x509"]["clientCAFile"].as_str().map(PathBuf::from),
             anonymous: file.authentication["anonymous"]["enabled"] == true,
             token_webhook: file.authentication["webhook"]["enabled"] != false,

@@ -62,7 +62,11 @@ fn attributes(method: &Method, path: &str) -> (&'static str, &'static [&'static 
 
 impl Access {
     pub(super) fn new(kube: kube::Client, config: &Config) -> Self {
-        Self { reviews: Reviews::new(kube), node: config.node.clone(), config: config.server.clone() }
+        Self {
+            reviews: Reviews::with_ttls(kube, config.server.review_ttls),
+            node: config.node.clone(),
+            config: config.server.clone(),
+        }
     }
 
     /// The identity of a verified client certificate.

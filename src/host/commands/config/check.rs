@@ -30,6 +30,9 @@ pub(super) fn check_files(file: Option<&Path>) -> Result<String> {
         let listed = check::format_errors(&config_errors).replace(CONFIG, &name);
         return Err(Error::Refused(format!("the configuration is invalid:\n{listed}")));
     }
+    if Setup::exists() {
+        check::kubelet_files(&setup)?;
+    }
     let mut notes = [unapplied(&sources, &setup), warnings(&options, &setup)].concat();
     if !Path::new(&name).exists() {
         notes.push(format!("note: there is no {name}, so the defaults apply"));
@@ -64,7 +67,7 @@ pub(super) fn validate(
     setup: &Setup,
     nodes: &[(String, IpAddr)],
 ) -> Vec<check::ConfigError> {
-    let mut found = check::validate_for_command(sources, setup, &check::parse_with_component);
+    let mut found = check::validate_for_command(sources, setup, &check::parse_strictly);
     let options = sources.options().unwrap_or_default();
     // A host without kubeconfigs has no endpoint to contradict.
     let own = || options.endpoint.as_ref().and_then(|text| endpoint_url(text).ok());
