@@ -3,17 +3,18 @@
 //! The sandbox and real hosts use the same table, so tests cover the flags that real hosts run with. Flags
 //! have their upstream names, and are omitted where upstream's default fits.
 
+mod node;
+
 use std::{
     net::IpAddr,
     path::{Path, PathBuf},
 };
 
-use host_base::os::address;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    runtime::{self, Runtime},
-    settings::{Failover, NetworkPlugin, Settings, Transition, Tunnel},
+    runtime::Runtime,
+    settings::{Failover, Settings, Transition},
 };
 
 /// The port of the API on every master.
@@ -189,8 +190,8 @@ pub const COMPONENTS: [Component; 6] = [
     Component { program: "kube-apiserver", roles: &[Role::Master], flags: apiserver },
     Component { program: "kube-scheduler", roles: &[Role::Master], flags: scheduler },
     Component { program: "kube-controller-manager", roles: &[Role::Master], flags: controller_manager },
-    Component { program: "kubelet", roles: &[Role::Worker], flags: kubelet },
-    Component { program: "kube-proxy", roles: &[Role::Master, Role::Worker], flags: proxy },
+    Component { program: "kubelet", roles: &[Role::Worker], flags: node::kubelet },
+    Component { program: "kube-proxy", roles: &[Role::Master, Role::Worker], flags: node::proxy },
 ];
 
 /// The components of a host with their flags, as `trireme all` takes them.
@@ -432,73 +433,6 @@ pub fn kubelet_authority(host: &Host) -> String {
 /// Whether the host has the separate kubelet CA, which earlier releases did not generate.
 fn has_kubelet_ca(host: &Host) -> bool {
     Path::new(&host.pki(KUBELET_CA_BUNDLE)).exists()
-}
-
-fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
-    let paths = &host.paths;
-    let is_our_network = cluster.settings.network_plugin == NetworkPlugin::Trireme;
-    let mut words = flags(&[
-        ("kubeconfig", host.config("kubelet.conf")),
-        ("bootstrap-kubeconfig", host.config("bootstrap-kubelet.conf")),
-        ("config", text(&paths.kubelet.join("config.yaml"))),
-        ("container-runtime-endpoint", format!("unix://{}", paths.runtime.display())),
-        ("hostname-override", host.name.clone()),
-        ("node-ip", node_addresses(cluster, host)),
-        ("root-dir", text(&paths.kubelet)),
-        ("cert-dir", text(&paths.kubelet.join("pki"))),
-        ("cni-conf-dir", if is_our_network { text(&paths.cni) } else { String::new() }),
-        ("cni-data-dir", text(&paths.cni_data)),
-    ]);
-    words.extend(wildcard("address", host));
-    if let Some(SharedMachine { cgroup, boot_id, .. }) = &paths.shared_machine {
-        words.extend(flags(&[("cgroup-root", cgroup.clone()), ("boot-id-file", text(boot_id))]));
-    } else if runtime::has_nvidia(host.runtime) {
-        words.push(format!("--node-labels={}=true", runtime::NVIDIA_LABEL));
-    }
-    words
-        .extend(is_our_network.then(|| format!("--network-policy-gate-file={}", text(&paths.policy_gate()))));
-    words
-}
-
-/// The host's address and, in a dual-stack cluster, one of the other family if its interface has one.
-fn node_addresses(cluster: &Cluster, host: &Host) -> String {
-    let second = cluster.settings.pod_network.is_dual_stack().then(|| address::of_other_family(host.address));
-    second.flatten().map_or_else(|| host.address.to_string(), |second| format!("{},{second}", host.address))
-}
-
-fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
-    // A worker that joined with a token has only the kubelet's kubeconfig.
-    let own = host.paths.config.join("proxy.conf").exists();
-    let mut words = flags(&[
-        ("kubeconfig", host.config(if own { "proxy.conf" } else { "kubelet.conf" })),
-        ("hostname-override", host.name.clone()),
-        ("cluster-cidr", cluster.settings.pod_network.to_string()),
-        ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
-        ("network-policy-gate-file", text(&host.paths.policy_gate())),
-    ]);
-    if cluster.settings.network_plugin == NetworkPlugin::None {
-        words.extend(["--manage-routes=false", "--enforce-network-policy=false"].map(String::from));
-    } else if host.paths.shared_machine.is_none() {
-        // Pod addresses are not routable outside the cluster.
-        words.push("--masquerade-pods=true".into());
-    }
-    if !cluster.settings.pod_tunnel.is_auto() {
-        words.push(format!("--pod-tunnel={}", cluster.settings.pod_tunnel.name()));
-    }
-    words.extend(
-        cluster.settings.standby_tunnel().map(|tunnel| format!("--standby-pod-tunnel={}", tunnel.name())),
-    );
-    if cluster.settings.has_tunnel(Tunnel::Wireguard) {
-        let key = host.paths.kubelet.join("pki/wireguard.key");
-        words.extend(flags(&[
-            ("wireguard-key-file", text(&key)),
-            ("node-kubeconfig", host.config("kubelet.conf")),
-        ]));
-    }
-    if !cluster.settings.service_proxy {
-        words.push("--proxy-services=false".into());
-    }
-    words
 }
 
 #[cfg(test)]
