@@ -60,6 +60,6 @@ mod tests {
             let digests: String = manifest.objects.iter().map(|object| object.digest.as_str()).collect();
             format!("{} {}", modified.as_second(), hex::encode(&Sha256::digest(digests)[..4]))
         });
-        assert_eq!(versions, ["3 660f4033", "4 cb460d2a"], "raise MODIFIED, and put the new values here");
+        assert_eq!(versions, ["5 25e53694", "6 8d739e20"], "raise MODIFIED, and put the new values here");
     }
 }
