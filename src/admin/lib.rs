@@ -25,9 +25,10 @@ pub use error::Error;
 pub use files::{Mode, file_sha256, print, write};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use pki::{
-    CROSS_SIGNED_CA_FILE, ENCRYPTION_CONFIG_FILE, Files, Host, NewKeys, TOKEN_KEYS_FILE, alternative_names,
-    ca_certificates, ca_hash, ensure_host, keeps_encrypting_keys, matches_key, new_authorities, new_keys,
-    not_after, user, user_for, without_old_authorities, without_old_token_keys,
+    CROSS_SIGNED_CA_FILE, ENCRYPTION_CONFIG_FILE, Files, Host, NewKeys, TOKEN_KEYS_FILE,
+    TOKEN_PUBLIC_KEY_FILE, alternative_names, ca_certificates, ca_hash, ensure_host, keeps_encrypting_keys,
+    matches_key, new_authorities, new_keys, not_after, user, user_for, without_old_authorities,
+    without_old_token_keys,
 };
 pub use token::Token;
 

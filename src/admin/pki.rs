@@ -40,6 +40,8 @@ pub const ENCRYPTION_CONFIG_FILE: &str = "encryption-config.yaml";
 
 /// The private keys of service account tokens, once they have been rotated. The first signs, and all verify.
 pub const TOKEN_KEYS_FILE: &str = "sa.tokens.key";
+/// The public part of the first of those keys. A master that has it does not start without them.
+pub const TOKEN_PUBLIC_KEY_FILE: &str = "sa.tokens.pub";
 
 /// The host to generate certificates for. The fields are the flags of `trireme admin pki`.
 #[derive(Clone, Debug)]

@@ -24,6 +24,8 @@ pub fn check_present(pki: &Path, encrypts: bool) -> Result<()> {
     let of_kubelets = AS_KUBELET_CA.into_iter().filter(|_| has_kubelet_ca).map(|(_, file)| file);
     let all =
         REQUIRED.into_iter().chain(of_kubelets).chain(encrypts.then_some(admin::ENCRYPTION_CONFIG_FILE));
+    // Without its rotated keys, the master would accept the tokens of `sa.key` again.
+    let all = all.chain(pki.join(admin::TOKEN_PUBLIC_KEY_FILE).exists().then_some(admin::TOKEN_KEYS_FILE));
     let is_lost = |file: &&str| match fs::metadata(pki.join(file)) {
         Ok(found) => found.len() == 0,
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
@@ -123,6 +125,17 @@ mod tests {
             check_usable(pki.path(), true).unwrap_err().to_string().contains("etcd/ca.key is not the key")
         );
         check_present(pki.path(), true).unwrap();
+    }
+
+    #[test]
+    fn rotated_keys_of_tokens_are_missed() {
+        let pki = example();
+        let rotated = &admin::new_keys(pki.path()).unwrap().used[admin::TOKEN_KEYS_FILE];
+        write(pki.path(), admin::TOKEN_KEYS_FILE, rotated).unwrap();
+        admin::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap();
+        check_present(pki.path(), true).unwrap();
+        fs::remove_file(pki.path().join(admin::TOKEN_KEYS_FILE)).unwrap();
+        assert!(check_present(pki.path(), true).unwrap_err().to_string().contains("sa.tokens.key"));
     }
 
     #[test]

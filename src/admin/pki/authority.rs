@@ -6,7 +6,9 @@ use std::time::Duration;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
-use super::{CROSS_SIGNED_CA_FILE, ENCRYPTION_CONFIG_FILE, Signer, leaf};
+use super::{
+    CROSS_SIGNED_CA_FILE, ENCRYPTION_CONFIG_FILE, Signer, TOKEN_KEYS_FILE, TOKEN_PUBLIC_KEY_FILE, leaf,
+};
 use crate::files::{self, Mode};
 use crate::{Error, Role, Token};
 
@@ -191,7 +193,7 @@ pub(super) fn new_token_key(algorithm: &'static rcgen::SignatureAlgorithm) -> Re
     KeyPair::generate_for(algorithm).map_err(failed)
 }
 
-/// Ensures the key that signs service account tokens (ES256). The public key is regenerated if needed.
+/// Ensures the key that signs service account tokens (ES256). The public keys are regenerated if needed.
 fn service_account_key(folder: &Path) -> Result<(), Error> {
     let (key, public) = (folder.join("sa.key"), folder.join("sa.pub"));
     let pair = match files::read(&key)? {
@@ -205,8 +207,17 @@ fn service_account_key(folder: &Path) -> Result<(), Error> {
             pair
         }
     };
-    if files::read(&public)?.is_none_or(|there| there != pair.public_key_pem()) {
-        files::write(&public, &pair.public_key_pem(), Mode::Public)?;
+    publish(&pair, &public)?;
+    let rotated = folder.join(TOKEN_KEYS_FILE);
+    let Some(pem) = files::read(&rotated)? else { return Ok(()) };
+    let pair =
+        KeyPair::from_pem(&pem).map_err(|_| Error::Malformed { path: rotated, expected: "a private key" })?;
+    publish(&pair, &folder.join(TOKEN_PUBLIC_KEY_FILE))
+}
+
+fn publish(pair: &KeyPair, file: &Path) -> Result<(), Error> {
+    if files::read(file)?.is_none_or(|there| there != pair.public_key_pem()) {
+        files::write(file, &pair.public_key_pem(), Mode::Public)?;
     }
     Ok(())
 }

@@ -401,8 +401,9 @@ impl Planner<'_> {
         let mut paths =
             vec![PathBuf::from(setup::FILE), Entry::Recover.file().into(), Entry::KeyRotation.file().into()];
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
-        let optional = ca_transfer::OPTIONAL_FILES.map(|file| config.join("pki").join(file));
-        paths.extend(optional.into_iter().filter(|path| !paths.contains(path)).collect::<Vec<_>>());
+        let optional = ca_transfer::OPTIONAL_FILES.into_iter().chain([admin::TOKEN_PUBLIC_KEY_FILE]);
+        let optional = optional.map(|file| config.join("pki").join(file));
+        paths.extend(optional.filter(|path| !paths.contains(path)).collect::<Vec<_>>());
         let is_same = |one: &Path, other: &Path| fs::read(one).ok() == fs::read(other).ok();
         if is_same(Path::new(ROOT_KUBECONFIG), &config.join("admin.conf")) {
             paths.push(ROOT_KUBECONFIG.into());
