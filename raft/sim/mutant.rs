@@ -120,9 +120,8 @@ impl Mutant {
 /// Seeds to try first for the mutants that need rare timing. A seed loses its timing when the code draws random
 /// numbers differently; the search then starts at seed 0 and prints the new one.
 pub(super) const SEED_HINTS: &[(Mutant, u64)] = &[
-    (Mutant::IgnoresSyncErrors, 56),
-    (Mutant::OvertakesVote, 21),
-    (Mutant::TrustsFollower, 58),
+    (Mutant::IgnoresSyncErrors, 16),
+    (Mutant::OvertakesVote, 29),
     (Mutant::ShortLease, 3),
     (Mutant::FixedTimers, 3),
     (Mutant::LeadsWithoutQuorum, 5),
