@@ -23,11 +23,12 @@ ANNOTATIONS = {
     "system namespace": "io/rollback-to",
     "config map": "io/endpoint",
 }
-# Labels, classes, conditions, finalizers, images, types, keys of a user's `extra`, and API versions.
+# Labels, classes, conditions, finalizers, images, types, keys of a user's `extra`, API versions, and
+# annotations that are never read or only compared with "true".
 OTHER_NAMES = """
     io/AddressAssigned io/DirectoryCreated io/PortsReserved io/local io/node io/nvidia-runtime io/pool io/snapshot-data
     io/snapshot-source io/volume-is-moving local/addons local/dns local/pause io/certificate io/node-name io/v1
-    io/outdated-settings io/Protected
+    io/outdated-settings io/Protected io/allow-http io/only-named-secrets io/redirects
 """
 # Kubernetes' annotations with numbers.
 FOREIGN = {
