@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A batch of entries, its last index and the revision are written atomically, so a restart neither repeats
 //!   nor skips an entry. Batches are not synced: after a crash they are replayed from the log.
-//! - Readers see all of a batch or none of it, and watchers are notified after readers can see it.
+//! - Readers see all of a batch or none of it. Its revision is published under the same lock, so neither
+//!   readers nor watchers are ever ahead of the other.
 
 mod space;
 
@@ -381,12 +382,12 @@ impl StateMachine {
         }
         #[cfg(test)]
         crate::sim::observer::changed(&self.spool, &effects.commits);
-        drop(inner);
         if effects.skipped {
             self.hub.reset(revision);
         } else {
             self.hub.publish(effects.commits);
         }
+        drop(inner);
         self.scrub(effects.removed);
         self.applied.send_replace(index);
         for (responder, outcomes) in replies {
@@ -460,15 +461,14 @@ impl StateMachine {
         let compacted = inner.state.compacted;
         let garbage = inner.state.index.compact(compacted);
         self.meter.replace(&mut inner.state);
-        let revision = inner.state.revision;
         self.notify_removed(&inner.saved);
+        if !mutant!(InstallsSilently) {
+            self.hub.reset(inner.state.revision);
+        }
         drop(inner);
         self.scrub(garbage);
         #[cfg(test)]
         crate::sim::observer::installed(&self.spool);
-        if !mutant!(InstallsSilently) {
-            self.hub.reset(revision);
-        }
         self.applied.send_replace(index);
         Ok(())
     }

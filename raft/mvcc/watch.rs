@@ -43,7 +43,7 @@ impl Hub {
         for commit in commits {
             ring.push(Arc::new(commit));
         }
-        drop(ring);
+        // Under the ring's lock, so that no response has events after the revision in its header.
         self.revision.send_replace(revision);
     }
 

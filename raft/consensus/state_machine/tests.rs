@@ -120,6 +120,33 @@ fn machine_with(dir: &TestDir, entries: u64) -> (Arc<StateMachine>, Applier) {
     (machine, applier)
 }
 
+/// A response takes its data first, and the revision for its header afterwards.
+#[test]
+fn no_reader_sees_data_of_a_revision_that_is_not_published() {
+    const ENTRIES: u64 = 5000;
+    let readers: [fn(&StateMachine) -> Option<i64>; 3] = [
+        |machine| Some(machine.hub().since(machine.revision() + 1)?.last()?.revision),
+        |machine| Some(machine.history(machine.revision()).unwrap().last()?.revision),
+        |machine| Some(machine.range(&all()).unwrap().0),
+    ];
+    for (reader, read) in readers.into_iter().enumerate() {
+        let dir = TestDir::new();
+        let (machine, _applier) = machine_with(&dir, 1);
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for index in 1..ENTRIES {
+                    machine.apply(vec![(entry(index, "k", "v"), None)]).unwrap();
+                }
+            });
+            while !writer.is_finished() {
+                let seen = read(&machine);
+                let published = machine.revision();
+                assert!(seen <= Some(published), "reader {reader} saw {seen:?} at {published}");
+            }
+        });
+    }
+}
+
 /// Inline apply runs on the thread that sends heartbeats, so it must not block.
 #[test]
 fn entries_are_not_applied_at_once_while_the_disk_lags() {
