@@ -26,6 +26,8 @@ pub const SLICE: (&str, &str) = (
 
 /// The transient unit in which a host restarts with the cluster's settings.
 pub const FOLLOW_UNIT: &str = "trireme-follow";
+/// The transient unit in which a master gives an upgraded cluster the safe defaults.
+pub const DEFAULTS_UNIT: &str = "trireme-defaults";
 
 /// The file in which a master's kube-proxy says why it does not start, while the store and the API keep running.
 pub const PROXY_FAILURE_FILE: &str = "/run/trireme-proxy-failure";
@@ -85,7 +87,11 @@ impl Unit {
         );
         let runtimes = "containerd.service cri-docker.service";
         let (what, after, flag, alias) = match self {
-            Self::ControlPlane => ("the control plane of this master", String::new(), "", ""),
+            // The unit may not load the modules by which kube-proxy closes the pods during a reload of the firewall.
+            Self::ControlPlane => {
+                let modules = "modprobe@iptable_security.service modprobe@ip6table_security.service";
+                ("the control plane of this master", format!(" {modules}\nWants={modules}"), "", "")
+            }
             // At a shutdown, the kubelet reports its pods before the API server stops.
             Self::MasterKubelet => {
                 ("the kubelet of this master", format!(" {runtimes} trireme.service"), " --kubelet", "")

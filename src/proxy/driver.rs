@@ -41,6 +41,9 @@ use crate::{Config, Error, Options, conntrack, host_ports, sysctl};
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The loops that act after a flush: those of hostPorts and of the backstop.
+type Listeners<'a> = [&'a Notify; 2];
+
 /// Watches the cluster and keeps the kernel up to date.
 pub(crate) struct Driver {
     config: Config,
@@ -108,7 +111,12 @@ impl Driver {
             let on_slice = notifier();
             (Informer::fixed([]), Informer::start(api, named, tasks, move |_| on_slice()))
         };
-        let info = ClusterInfo::start(client, tasks, notifier());
+        let on_info = notifier();
+        let masters_changed = nodes_changed.clone();
+        let info = ClusterInfo::start(client, tasks, move || {
+            on_info();
+            masters_changed.notify_one();
+        });
         let on_node = notifier();
         let policies_changed = Arc::new(Notify::new());
         let others = [nodes_changed.clone(), policies_changed.clone()];
@@ -147,8 +155,8 @@ impl Driver {
         (self.nodes.clone(), self.policies_changed.clone())
     }
 
-    /// Runs until dropped.
-    pub(crate) async fn run(mut self) {
+    /// Runs until dropped. Notifies `restored` whenever it has created a whole table.
+    pub(crate) async fn run(mut self, restored: &Notify) {
         let config = &self.config;
         let pods =
             config.options.iter().map(|options| options.cluster_cidr.unwrap_or(options.family.everything()));
@@ -175,12 +183,12 @@ impl Driver {
         // This comes first, because a node behind NAT pings addresses of the pod network.
         routes.prepare().await;
         tokio::join!(
-            self.sync_loop(&replaced),
+            self.sync_loop([&replaced, restored]),
             info.resolve_loop(&changed, period),
             host_ports::report_loop(hosts, &recorder, period),
             probe_nodes(&config, &nodes, routes.tunnel_ends(), &findings),
             join_all(speakers),
-            routes.sync_loop(&nodes, &nodes_changed, findings.subscribe()),
+            routes.sync_loop(&nodes, &info, &nodes_changed, findings.subscribe()),
             host_ports::restore_loop(&replaced),
             watch_firewall(period),
         );
@@ -188,7 +196,7 @@ impl Driver {
 
     /// Keeps the Service rules in sync. Notifies `replaced` whenever it has had to recreate the whole table,
     /// because the program that removed the table may have removed other rules too.
-    async fn sync_loop(&mut self, replaced: &Notify) {
+    async fn sync_loop(&mut self, replaced: Listeners<'_>) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced(), self.info.synced());
         let mut findings = self.findings.subscribe();
         loop {
@@ -209,7 +217,7 @@ impl Driver {
     }
 
     /// Syncs the rules; returns false if the sync must be retried.
-    async fn sync(&mut self, replaced: &Notify) -> bool {
+    async fn sync(&mut self, replaced: Listeners<'_>) -> bool {
         let started = Instant::now();
         let changes = self.metrics.latency.pending_changes();
         let own = self.nodes.get("", &self.config.hostname);
@@ -243,7 +251,7 @@ impl Driver {
         }
     }
 
-    async fn sync_rules(&mut self, own: Option<&Node>, replaced: &Notify) -> bool {
+    async fn sync_rules(&mut self, own: Option<&Node>, replaced: Listeners<'_>) -> bool {
         let nodes = self.nodes.list();
         let services = self.services.list();
         let slices = self.slices.list();
@@ -253,8 +261,9 @@ impl Driver {
         let options = options(&self.config, own);
         let local = local_addresses();
         let places = node_port_addresses(&options, &local);
+        let hosts = self.info.with_masters(nodes.clone());
         let sources =
-            HostSources { nodes: &nodes, services: &services, slices: &slices, local, ..self.info.sources() };
+            HostSources { nodes: &hosts, services: &services, slices: &slices, local, ..self.info.sources() };
         let node = self.node_view(own, sources);
         let lost = self.names(&nodes, &self.findings.borrow().lost);
         let mut checks = service_health::plan(&services, &slices, &node.name);
@@ -319,12 +328,12 @@ impl Driver {
     async fn finish(
         &mut self,
         applied: Result<(Applied, Vec<(Family, Frontends)>), Error>,
-        replaced: &Notify,
+        replaced: Listeners<'_>,
     ) -> bool {
         match applied {
             Ok((Applied::Everything, frontends)) => {
                 tracing::info!(services = self.services.len(), "applied all rules");
-                replaced.notify_one();
+                replaced.into_iter().for_each(Notify::notify_one);
                 sysctl::apply(&self.config.sysctls);
                 // Connections that began while there were no rules are tracked without translation.
                 self.cleaned.clear();

@@ -17,7 +17,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use meta::network::{Family, VXLAN_PORT};
 use meta::rules::hosts::API;
 
-use crate::routes::{FROM_NODE_MARK, OVERLAY_DEVICE, Tunnel, VNI};
+use crate::routes::{FROM_NODE_MARK, OVERLAY_DEVICE, Tunnel, VNI, WIREGUARD_DEVICE};
 use crate::rules::MASQUERADE_MARK;
 use crate::{Config, Hosts, NodeView, Options, Ruleset, Table, plan, pod_table};
 
@@ -53,10 +53,14 @@ pub fn guard(table: &mut Table, config: &Config, hosts: &Hosts) {
         keep_own_ports(table, hosts);
     }
     let Some(pods) = options.cluster_cidr.filter(|_| config.manage_routes) else { return };
+    table.has_backstop = true;
     limit_overlay(table, pods, hosts);
     close_uplinks(table, pods, config, options, hosts);
-    if config.tunnels.active == Tunnel::Auto {
+    if config.tunnels.active == Tunnel::None {
         send_as_known(table, pods, config, hosts);
+    }
+    if config.tunnels.has_wireguard() {
+        send_as_master(table, pods, config);
     }
     if has_only_wireguard(config) {
         forbid_clear_text(table, pods, config, hosts);
@@ -136,7 +140,7 @@ fn close_uplinks(table: &mut Table, pods: IpNet, config: &Config, options: &Opti
     if !has_only_wireguard(config) {
         rules.extend([format!("iifname {OVERLAY_DEVICE:?} accept"), "ct state related accept".into()]);
     }
-    if config.tunnels.active == Tunnel::Auto || config.tunnels.standby == Some(Tunnel::Auto) {
+    if config.tunnels.active == Tunnel::None || config.tunnels.standby == Some(Tunnel::None) {
         rules.extend(accept_cluster(table, hosts));
     }
     if options.masquerade_pods {
@@ -183,6 +187,17 @@ fn send_as_known(table: &mut Table, pods: IpNet, config: &Config, hosts: &Hosts)
     let hook = "type nat hook postrouting priority srcnat - 1";
     table.base.push(format!("add chain {} known-source {{ {hook} ; }}", table.id()));
     rules.iter().for_each(|rule| add_rule(table, "known-source", rule));
+}
+
+/// A master that is not a Node has no address in the pod network, and the nodes accept only its own through WireGuard.
+fn send_as_master(table: &mut Table, pods: IpNet, config: &Config) {
+    let addresses = &config.tunnels.master_addresses;
+    let Some(own) = addresses.iter().find(|address| Family::of(**address) == table.family) else { return };
+    let ip = table.family.keyword();
+    let hook = "type nat hook postrouting priority srcnat - 2";
+    table.base.push(format!("add chain {} master-source {{ {hook} ; }}", table.id()));
+    let rule = format!("oifname {WIREGUARD_DEVICE:?} {ip} saddr != {pods} snat to {own} fully-random");
+    add_rule(table, "master-source", &rule);
 }
 
 /// The chain runs before masquerading, so it sees the addresses by which the packet was routed.

@@ -14,10 +14,12 @@
 //! - Machines outside the cluster reach pods only at published ports (`guard`, `boot`).
 //! - An object whose rules are rejected does not affect the rules of other objects.
 //! - Rules change atomically, are restored when another program removes them, and stay when the proxy exits.
+//! - While a flush has removed the tables, no packet of a pod passes (`backstop`).
 //! - Session affinity outlasts a restart of the proxy, and any other replacement of the table by the proxy.
 
 mod addresses;
 mod affinity;
+mod backstop;
 mod base_chains;
 mod boot;
 mod cluster_info;
@@ -34,6 +36,7 @@ mod hosts;
 mod interfaces;
 mod latency;
 mod liveness;
+mod masters;
 mod netlink;
 mod nft;
 mod notices;
@@ -50,6 +53,7 @@ mod table;
 mod tables;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -57,10 +61,12 @@ use client::tasks::{isolated, restarting, vital};
 use meta::network::Family;
 use serve::file::Durability;
 use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use crate::addresses::handover_table;
+pub use crate::backstop::Backstop;
 pub use crate::base_chains::pod_table;
 pub use crate::boot::guard_after_boot;
 pub use crate::conntrack::clean;
@@ -151,6 +157,9 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
 async fn cleanup() -> Result<(), Error> {
     let families = &policy::table_families(&[Family::V4]);
     let mut outcome = Ok(());
+    for family in families {
+        outcome = outcome.and(backstop::remove(*family).await);
+    }
     for table in [TABLE, base_chains::POD_TABLE, policy::TABLE, addresses::TABLE] {
         outcome = outcome.and(nft::remove(families.to_vec(), table).await);
     }
@@ -181,6 +190,9 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
         pages = serve::authorized(pages, client::Scrapers::with_kubeconfig(path.clone(), "kube-proxy"));
     }
     listen(config.metrics, "--metrics-bind-address", pages, &mut servers).await?;
+    let restored = Arc::new(Notify::new());
+    let (has_policies, known) = watch::channel((!config.enforce_network_policy).then_some(false));
+    servers.spawn(vital(Backstop::new(&config).run(restored.clone(), known)));
     let follow = || async {
         // Wait until the kubeconfig exists, and reconnect whenever its credentials change.
         client::wait_for_kubeconfig(&path).await;
@@ -203,9 +215,9 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
             let enforcer = config.enforce_network_policy.then(|| {
                 policy::Enforcer::new(&config, &client, &mut tasks, driver.nodes(), metrics, recorder)
             });
-            let enforced = futures::future::OptionFuture::from(enforcer.map(policy::Enforcer::run));
+            let enforced = futures::future::OptionFuture::from(enforcer.map(|one| one.run(&has_policies)));
             tokio::select! {
-                _ = futures::future::join(driver.run(), enforced) => return Ok(()),
+                _ = futures::future::join(driver.run(&restored), enforced) => return Ok(()),
                 () = client::wait_for_renewal(&path) => {}
             }
         }

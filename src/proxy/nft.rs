@@ -159,7 +159,7 @@ pub(crate) async fn remove(families: impl IntoIterator<Item = Family>, table: &s
     run(&["-f", "-"], &script).await.map(drop)
 }
 
-async fn run(arguments: &[&str], input: &str) -> Result<String, Error> {
+pub(crate) async fn run(arguments: &[&str], input: &str) -> Result<String, Error> {
     let mut command = Command::new("nft");
     command.args(arguments);
     exec::run(command, "nftables", input).await

@@ -25,7 +25,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
 use kube::runtime::watcher;
 use meta::network::{Family, Ranges, nth, pod_cidr};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 pub use blocks::NodeAddresses;
@@ -104,14 +104,16 @@ impl Enforcer {
         }
     }
 
-    /// Runs until dropped.
-    pub(crate) async fn run(self) {
+    /// Runs until dropped. Publishes whether this host needs the tables, and again whenever it has created them.
+    pub(crate) async fn run(self, has_policies: &watch::Sender<Option<bool>>) {
         let lists = async { tokio::join!(self.policies.synced(), self.nodes.synced()) };
         synced("networkpolicies", lists, || self.policies.is_forbidden()).await;
         loop {
             if self.is_needed() {
-                self.enforce().await;
+                has_policies.send_replace(Some(true));
+                self.enforce(has_policies).await;
             }
+            has_policies.send_if_modified(|known| known.replace(false) != Some(false));
             let is_written = if self.policies.is_empty() { self.gate.open() } else { self.gate.admit(&[]) };
             if let Err(error) = remove(table_families(&self.families), TABLE).await {
                 tracing::warn!(
@@ -132,7 +134,7 @@ impl Enforcer {
     }
 
     /// Keeps the table up to date until there are no policies.
-    async fn enforce(&self) {
+    async fn enforce(&self, has_policies: &watch::Sender<Option<bool>>) {
         self.gate.admit(&[]);
         let selected = self.start_informers();
         let lists = async { tokio::join!(selected.pods.synced(), selected.namespaces.synced()) };
@@ -141,7 +143,7 @@ impl Enforcer {
         let mut tables = Tables::new(&table_families(&self.families), &self.recorder);
         while self.is_needed() {
             let started = Instant::now();
-            let done = self.sync(&selected, &mut tables).await;
+            let done = self.sync(&selected, &mut tables, has_policies).await;
             self.metrics.policies.observe(started.elapsed().as_secs_f64());
             tokio::time::sleep(if done { started.elapsed() * PAUSE_FACTOR } else { RETRY_INTERVAL }).await;
             if done {
@@ -184,7 +186,12 @@ impl Enforcer {
     }
 
     /// Syncs the tables; false if that failed.
-    async fn sync(&self, selected: &PeerInformers, tables: &mut Tables) -> bool {
+    async fn sync(
+        &self,
+        selected: &PeerInformers,
+        tables: &mut Tables,
+        has_policies: &watch::Sender<Option<bool>>,
+    ) -> bool {
         let (policies, pods, namespaces) =
             (self.policies.list(), selected.pods.list(), selected.namespaces.list());
         let table = |family, admitted: &[_]| {
@@ -195,6 +202,7 @@ impl Enforcer {
         };
         match tables.apply(&policies, table).await {
             Ok((Applied::Everything, _)) => {
+                has_policies.send_replace(Some(true));
                 tracing::info!(policies = policies.len(), "enforcing NetworkPolicies")
             }
             Ok((done, _)) => tracing::debug!(?done, "applied NetworkPolicies"),

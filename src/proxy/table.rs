@@ -17,6 +17,9 @@ const ELEMENTS_PER_LINE: usize = 500;
 /// nft's limit for names is 128 bytes.
 pub(crate) const MAX_NAME_LENGTH: usize = 120;
 
+/// Name of the table that marks the packets that have passed our filters; see `backstop`.
+pub(crate) const BACKSTOP_TABLE: &str = "trireme-backstop";
+
 /// Name of a set or map.
 pub(crate) type Name = Cow<'static, str>;
 
@@ -46,6 +49,8 @@ pub struct Table {
     pub(crate) sets: BTreeMap<Name, Set>,
     /// The sets in which the kernel remembers clients, and for how long.
     pub(crate) client_timeouts: BTreeMap<Name, Duration>,
+    /// Whether [`BACKSTOP_TABLE`] must be older than this table. A flush detaches tables one by one, the oldest first.
+    pub(crate) has_backstop: bool,
 }
 
 impl Table {
@@ -123,6 +128,9 @@ impl Table {
     #[must_use]
     pub fn render(&self) -> String {
         let (mut text, table) = (delete_script(self.family, self.name), self.id());
+        if self.has_backstop {
+            line(&mut text, format_args!("add table {} {BACKSTOP_TABLE}", self.family.keyword()));
+        }
         line(&mut text, format_args!("add table {table}"));
         for (name, set) in &self.sets {
             line(&mut text, format_args!("add {} {table} {name} {}", set.form, set.declaration));

@@ -160,6 +160,7 @@ pub fn plan(
         name: TABLE,
         main: "ingress",
         base: base(here.family),
+        has_backstop: true,
         ..Table::default()
     };
     table.declare(BLOCKED_SET, "set", "{ type ADDRESS ; flags interval ; }");
@@ -229,6 +230,8 @@ fn base(family: Family) -> Vec<String> {
         let rules = [
             format!("{ip} saddr . {ip} daddr @{HAIRPIN_SET} accept"),
             format!("{own} vmap @{map}"),
+            // The kernel empties the maps of a deleted table before it detaches the chains, but not the sets.
+            format!("{own} . {own} @{HAIRPIN_SET} drop"),
             format!("{own} @{BLOCKED_SET} drop"),
         ];
         let rules = loopback.into_iter().chain(always.map(str::to_owned)).chain(rules);

@@ -9,6 +9,7 @@ mod guard;
 mod handover;
 mod ipv6;
 mod policies;
+mod reloads;
 mod repairs;
 mod services;
 mod uplinks;

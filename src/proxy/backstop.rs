@@ -1,0 +1,160 @@
+//! Drops the traffic of pods while a reload of the firewall has removed our tables.
+//!
+//! A small table marks the packets that have passed the others, and a rule of iptables-legacy, which `flush ruleset` does
+//! not reach, drops unmarked ones. Tables with the flag `owner` would survive too, but nft 1.0.6 corrupts its memory when
+//! it lists them as JSON, and no version reloads a saved ruleset that has one.
+//!
+//! Invariants:
+//! - The marking table is filled only in a transaction that finds the tables that it vouches for.
+//! - It marks after their verdicts, and a flush detaches it before them, so a packet in flight is dropped too.
+//! - The drop outlasts the proxy by [`rules::LEASE`]. It must end, because release 1.0.0 does not restore the marking table.
+
+mod rules;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meta::network::Family;
+use tokio::process::Command;
+use tokio::sync::{Notify, watch};
+
+use crate::policy::{self, LocalNode};
+use crate::table::{BACKSTOP_TABLE, Table};
+use crate::{Config, Error, NodeView, Options, exec, guard, nft};
+
+/// The interval of renewals, and of checks that the rules are still in the kernel.
+const CHECK_PERIOD: Duration = Duration::from_secs(10);
+
+/// The marking tables and the rules that drop, in the network namespace of the calling thread.
+#[derive(Debug)]
+pub struct Backstop {
+    /// The empty forms of the tables that close the pod network to other machines.
+    guards: Vec<Table>,
+    parts: Vec<Part>,
+}
+
+/// The backstop of one family.
+#[derive(Debug)]
+struct Part {
+    traffic: rules::Traffic,
+    /// The handle of the marking table when this process filled it. A saved ruleset brings another.
+    handle: Option<u64>,
+    /// Whether this process has written the rules that drop. Those of an earlier one may have another pod network.
+    is_written: bool,
+}
+
+impl Backstop {
+    /// Changes nothing in the kernel.
+    #[must_use]
+    pub fn new(config: &Config) -> Self {
+        let guarded =
+            config.options.iter().filter(|options| config.manage_routes && options.cluster_cidr.is_some());
+        let guard =
+            |options: &Options| guard::guarded_rules(config, &[], &[], &NodeView::default(), options).table;
+        let part = |family: Family| {
+            let options = config.options.iter().find(|options| options.family == family);
+            let traffic = rules::Traffic { family, pods: options.and_then(|options| options.cluster_cidr) };
+            Part { traffic, handle: None, is_written: false }
+        };
+        Self {
+            guards: guarded.map(guard).collect(),
+            parts: policy::table_families(&config.families()).into_iter().map(part).collect(),
+        }
+    }
+
+    /// Renews the lease, and opens each family whose tables are in the kernel. `has_policies` says whether the host needs
+    /// the tables of NetworkPolicies; while that is unknown, a closed host stays closed.
+    pub async fn sync(&mut self, has_policies: Option<bool>) -> Result<(), Error> {
+        let mut outcome = Ok(());
+        for part in &mut self.parts {
+            let family = part.traffic.family;
+            part.is_written &= renew(family);
+            let Some(has_policies) = has_policies else { continue };
+            let policies = has_policies
+                .then(|| policy::plan(&[], &[], &[], &LocalNode { family, ..LocalNode::default() }));
+            let guard = self.guards.iter().find(|table| table.family == family);
+            outcome = outcome.and(part.sync(&Vec::from_iter(guard.into_iter().chain(&policies))).await);
+        }
+        outcome
+    }
+
+    /// Runs until dropped. `restored` announces a new table of Services, and `policies` each new one of NetworkPolicies.
+    pub(crate) async fn run(mut self, restored: Arc<Notify>, mut policies: watch::Receiver<Option<bool>>) {
+        let mut last_reason = None;
+        loop {
+            let has_policies = *policies.borrow_and_update();
+            let reason = self.sync(has_policies).await.err().map(|error| serve::error::chain(&error));
+            if reason != last_reason
+                && let Some(reason) = &reason
+            {
+                tracing::warn!(reason, "cannot keep pods closed during a reload of the firewall");
+            }
+            last_reason = reason;
+            tokio::select! {
+                Ok(()) = policies.changed() => {}
+                _ = tokio::time::timeout(CHECK_PERIOD, restored.notified()) => {}
+            }
+        }
+    }
+}
+
+impl Part {
+    async fn sync(&mut self, needed: &[&Table]) -> Result<(), Error> {
+        let family = self.traffic.family;
+        let handle = || nft::handle(family, BACKSTOP_TABLE, rules::MAIN_CHAIN);
+        if needed.is_empty() {
+            remove_rules(family).await?;
+            if handle().is_some() {
+                nft::run(&["-f", "-"], &rules::emptying_script(family)).await?;
+            }
+            return Ok(());
+        }
+        let are_present = || needed.iter().all(|table| nft::handle(family, table.name, table.main).is_some());
+        if !are_present() {
+            return Ok(());
+        }
+        if self.handle.is_none() || self.handle != handle() {
+            if let Err(error) = nft::run(&["-f", "-"], &self.traffic.marking_script(needed)).await {
+                // A restart of nftables.service flushes twice.
+                return if are_present() { Err(error) } else { Ok(()) };
+            }
+            self.handle = handle();
+        }
+        if !self.is_written {
+            replace_rules(family, &self.traffic.dropping_rules()).await?;
+            self.is_written = renew(family);
+        }
+        Ok(())
+    }
+}
+
+/// Removes the backstop of a family, if there is one.
+pub(crate) async fn remove(family: Family) -> Result<(), Error> {
+    remove_rules(family).await?;
+    nft::remove([family], BACKSTOP_TABLE).await
+}
+
+async fn remove_rules(family: Family) -> Result<(), Error> {
+    // A mere listing would load iptables-legacy.
+    if !rules::lease_file(family).exists() {
+        return Ok(());
+    }
+    replace_rules(family, &rules::removal()).await
+}
+
+/// Returns false if the rules that drop are missing.
+fn renew(family: Family) -> bool {
+    std::fs::write(rules::lease_file(family), format!("+{}\n", family.unspecified())).is_ok()
+}
+
+async fn replace_rules(family: Family, new: &[String]) -> Result<(), Error> {
+    let list = legacy(family, "", &["--table", rules::LEGACY_TABLE, "--list-rules"]);
+    let script = rules::script(&exec::run(list, "iptables", "").await?, new);
+    exec::run(legacy(family, "-restore", &["--noflush"]), "iptables", &script).await.map(drop)
+}
+
+fn legacy(family: Family, suffix: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(format!("{}tables-legacy{suffix}", family.keyword()));
+    command.args(["--wait", "5"]).args(arguments);
+    command
+}
