@@ -29,26 +29,38 @@ fn consumed<'a>(slice: &'a ResourceSliceSpec, device: &'a Device) -> impl Iterat
         .flat_map(move |one| amounts(slice, &one.counter_set, &one.counters))
 }
 
-/// What the allocated devices leave of the counters of all pools.
+/// The amounts that the allocated devices leave of the counters of all pools.
 #[derive(Default)]
 pub(super) struct Remaining<'a>(HashMap<Id<'a>, i128>);
 
 impl<'a> Remaining<'a> {
-    /// Adds the slices of one pool. Its devices on all nodes count.
-    pub(super) fn add(&mut self, pool: &[&'a ResourceSliceSpec], taken: &HashSet<DeviceId>) {
+    /// Adds the slices of one pool, of which `allocated` devices are among the `taken`. Its devices on all nodes count.
+    pub(super) fn add(
+        &mut self,
+        pool: &[&'a ResourceSliceSpec],
+        taken: &HashSet<DeviceId>,
+        allocated: usize,
+    ) {
+        if pool.iter().all(|slice| slice.shared_counters.is_none()) {
+            return;
+        }
+        let devices =
+            pool.iter().flat_map(|&slice| slice.devices.iter().flatten().map(move |one| (slice, one)));
+        let in_use: Vec<_> = devices
+            .filter(|(slice, one)| {
+                taken.contains(&(slice.driver.clone(), slice.pool.name.clone(), one.name.clone()))
+            })
+            .collect();
+        // Only the slices record a device's share, so an allocated device that they no longer list may overlap any other.
+        if in_use.len() < allocated {
+            return;
+        }
         for &slice in pool {
             let sets = slice.shared_counters.iter().flatten();
             self.0.extend(sets.flat_map(|set| amounts(slice, &set.name, &set.counters)));
         }
-        for &slice in pool {
-            let is_taken = |device: &&Device| {
-                device.consumes_counters.is_some()
-                    && taken.contains(&(slice.driver.clone(), slice.pool.name.clone(), device.name.clone()))
-            };
-            let devices = slice.devices.iter().flatten().filter(is_taken);
-            for (id, amount) in devices.flat_map(|device| consumed(slice, device)) {
-                self.0.entry(id).and_modify(|left| *left = left.saturating_sub(amount).max(0));
-            }
+        for (id, amount) in in_use.into_iter().flat_map(|(slice, device)| consumed(slice, device)) {
+            self.0.entry(id).and_modify(|left| *left = left.saturating_sub(amount).max(0));
         }
     }
 
@@ -74,14 +86,14 @@ impl<'a> Remaining<'a> {
 /// The counters of one node's devices. Both are numbers here.
 #[derive(Default)]
 pub(super) struct Counters {
-    /// What is left of each counter.
+    /// The remaining amount of each counter.
     pub(super) left: Vec<i128>,
     /// The counters that each device consumes, with the amounts.
     pub(super) uses: Vec<Vec<(usize, i128)>>,
 }
 
 impl Counters {
-    /// What is left with these devices allocated; `None` if they exceed a counter.
+    /// The remaining amounts with these devices allocated; `None` if they exceed a counter.
     pub(super) fn after(&self, devices: impl Iterator<Item = usize>) -> Option<Vec<i128>> {
         let mut left = self.left.clone();
         for &(counter, amount) in devices.filter_map(|device| self.uses.get(device)).flatten() {

@@ -64,8 +64,13 @@ impl<'a> Pools<'a> {
             pools.entry((&one.spec.driver, &one.spec.pool.name)).or_default().push(&one.spec)
         });
         let mut all = Self::default();
-        for pool in pools.into_values().map(newest_generation) {
-            all.remaining.add(&pool, taken);
+        let mut allocated: HashMap<(&str, &str), usize> = HashMap::new();
+        for (driver, pool, _) in taken {
+            *allocated.entry((driver, pool)).or_default() += 1;
+        }
+        for (id, slices) in pools {
+            let pool = newest_generation(slices);
+            all.remaining.add(&pool, taken, allocated.get(&id).copied().unwrap_or(0));
             let mut names = HashSet::new();
             let mut sets = HashSet::new();
             let is_usable =
