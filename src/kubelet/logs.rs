@@ -1,6 +1,7 @@
 //! Reads container logs with all options of `kubectl logs`. A follower continues across a rotation without losing or
 //! repeating lines.
 
+mod collapse;
 mod files;
 mod lines;
 mod record;
@@ -165,8 +166,18 @@ async fn continuation(path: &Path, file: &mut File) -> Option<File> {
         return open(path).ok();
     }
     let position = file.stream_position().await.ok()?;
-    // With `max-file` 1, Docker truncates its log.
-    if here.len() < position { open(path).ok() } else { None }
+    if here.len() >= position {
+        return None;
+    }
+    // With `max-file` 1, Docker truncates its log. Otherwise the kubelet has moved its first lines into a copy.
+    let Some(copy) = files::newest_rotated(path) else { return open(path).ok() };
+    let copied = tokio::fs::metadata(&copy).await.ok()?.len();
+    let (mut next, offset) = if position < copied {
+        (open(&copy).ok()?, position)
+    } else {
+        (open(path).ok()?, position - collapse::removed_bytes(copied, here.blksize()))
+    };
+    next.seek(SeekFrom::Start(offset)).await.ok().map(|_| next)
 }
 
 /// The last lines of a log as text, for termination messages.
@@ -321,6 +332,40 @@ mod tests {
         let seen: Vec<Bytes> = std::iter::from_fn(|| receive.try_recv().ok()).collect();
         let expect = "a long first line\nafter\nbefore Docker rotates\nend\n";
         assert_eq!(String::from_utf8_lossy(&seen.concat()), expect);
+    }
+
+    #[tokio::test]
+    async fn a_follower_sees_every_line_once_if_the_kubelet_rotates_dockers_log() {
+        let long = "x".repeat(9000) + "\n";
+        let all = docker(&[&long, "second\n", "third\n"]);
+        let second = docker(&[&long]).len();
+        // The log's length when the follower pauses, and at the rotation. Either may be within a record.
+        for (seen, rotated) in
+            [(second, all.len()), (second, second), (second + 9, second + 9), (second - 9, second + 9)]
+        {
+            let folder = tempfile::tempdir().unwrap();
+            let (link, log) = (folder.path().join("0.log"), folder.path().join("id-json.log"));
+            std::os::unix::fs::symlink(&log, &link).unwrap();
+            let append = |text: &str| {
+                let mut file = fs::File::options().create(true).append(true).open(&log).unwrap();
+                std::io::Write::write_all(&mut file, text.as_bytes()).unwrap();
+            };
+            append(&all[..seen]);
+            let looks = std::cell::Cell::new(0);
+            let alive = async || {
+                if looks.get() == 0 {
+                    append(&all[seen..rotated]);
+                    rotate(&link, 1, 2, async { Err("Docker cannot reopen logs") }).await.unwrap();
+                    assert!(fs::metadata(&log).unwrap().len() < 4096);
+                    append(&all[rotated..]);
+                }
+                looks.replace(looks.get() + 1) == 0
+            };
+            let (send, mut receive) = tokio::sync::mpsc::channel(10);
+            read(link.clone(), Options { follow: true, ..Options::default() }, send, alive).await.unwrap();
+            let shown: Vec<Bytes> = std::iter::from_fn(|| receive.try_recv().ok()).collect();
+            assert!(shown.concat() == format!("{long}second\nthird\n").as_bytes(), "{seen} {rotated}");
+        }
     }
 
     #[test]

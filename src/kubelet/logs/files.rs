@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serve::file::Durability;
 
+use super::collapse;
 use crate::{
     config::Config,
     podspec::{name, namespace, uid},
@@ -37,11 +38,11 @@ pub(super) fn open(path: &Path) -> Result<File> {
 }
 
 /// Rotates a log that has reached `size`, keeping `files` files including the new one. A missing log is reopened.
-/// Docker cannot reopen a log, so it must rotate its logs itself.
+/// Docker cannot reopen a log, so unless it rotates the log itself, the file stays and its lines are moved.
 ///
 /// # Errors
 /// When a file cannot be renamed, or the runtime does not reopen the log. The rename is then undone. Also when
-/// a log of Docker has reached `size` and has no limit.
+/// the file system of a log of Docker cannot remove a file's beginning.
 pub async fn rotate<E: std::fmt::Display>(
     path: &Path,
     size: u64,
@@ -49,7 +50,8 @@ pub async fn rotate<E: std::fmt::Display>(
     reopen: impl Future<Output = std::result::Result<(), E>>,
 ) -> Result<()> {
     if let Some(log) = docker::log_path(path) {
-        return check_docker_limit(&log, size);
+        let path = path.to_owned();
+        return blocking(move || rotate_for_docker(&path, &log, size, files)).await;
     }
     let reopen = async { reopen.await.map_err(|error| Error::other(error.to_string())) };
     match fs::metadata(path) {
@@ -58,7 +60,7 @@ pub async fn rotate<E: std::fmt::Display>(
         Err(error) if error.kind() == ErrorKind::NotFound => return reopen.await,
         Err(error) => return Err(error),
     }
-    let rotated_path = with_suffix(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string());
+    let rotated_path = next_rotated(path);
     fs::rename(path, &rotated_path)?;
     if let Err(error) = reopen.await {
         if !path.exists() {
@@ -81,14 +83,22 @@ fn is_rotated_by_docker(log: &Path) -> bool {
     options["LogConfig"]["Config"]["max-size"].is_string()
 }
 
-fn check_docker_limit(log: &Path, size: u64) -> Result<()> {
-    if fs::metadata(log).is_ok_and(|metadata| metadata.len() >= size) && !is_rotated_by_docker(log) {
-        return Err(Error::other(
-            "Docker has created the container without the log option max-size: check that /etc/docker/daemon.json \
-             has it, and restart Docker",
-        ));
+/// `path` is the link to Docker's `log`.
+fn rotate_for_docker(path: &Path, log: &Path, size: u64, files: usize) -> Result<()> {
+    if !fs::metadata(log).is_ok_and(|metadata| metadata.len() >= size) || is_rotated_by_docker(log) {
+        return Ok(());
     }
-    Ok(())
+    collapse::move_lines(log, &next_rotated(path))?;
+    prune_rotated(path, files.saturating_sub(1))
+}
+
+fn next_rotated(path: &Path) -> PathBuf {
+    with_suffix(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string())
+}
+
+/// The newest rotated file of a log, which is not compressed.
+pub(super) fn newest_rotated(path: &Path) -> Option<PathBuf> {
+    rotated(path).into_iter().max()
 }
 
 fn with_suffix(path: &Path, end: &str) -> PathBuf {
@@ -230,20 +240,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dockers_log_is_left_to_docker() {
-        for (options, size, is_fine) in
-            [(r#"{"max-size":"10m"}"#, 3, true), ("{}", 4, true), ("{}", 3, false)]
+    async fn dockers_log_is_rotated_unless_docker_does_that() {
+        let old = "old\n".repeat(9000);
+        for (options, size, is_rotated) in
+            [(r#"{"max-size":"10m"}"#, 3, false), ("{}", 1 << 20, false), ("{}", 3, true)]
         {
             let directory = tempfile::tempdir().unwrap();
             let (link, log) = (directory.path().join("0.log"), directory.path().join("id-json.log"));
-            fs::write(&log, "old").unwrap();
+            fs::write(&log, &old).unwrap();
             symlink(&log, &link).unwrap();
             let text = format!(r#"{{"LogConfig":{{"Type":"json-file","Config":{options}}}}}"#);
             fs::write(directory.path().join("hostconfig.json"), text).unwrap();
-            let done = rotate(&link, size, 2, async { Err("Docker cannot reopen logs") }).await;
-            assert_eq!(done.is_ok(), is_fine, "{options}");
-            assert_eq!(fs::read_to_string(&link).unwrap(), "old");
-            assert!(rotated(&link).is_empty());
+            rotate(&link, size, 2, async { Err("Docker cannot reopen logs") }).await.unwrap();
+            let whole = newest_rotated(&link).unwrap_or_else(|| link.clone());
+            assert!(fs::read_to_string(whole).unwrap() == old, "{options}");
+            assert_eq!(fs::read_to_string(&link).unwrap().trim().is_empty(), is_rotated, "{options}");
         }
     }
 

@@ -18,7 +18,12 @@ pub(super) struct Record<'a> {
 impl<'a> Record<'a> {
     /// Parses a record that has no line feed at its end.
     pub(super) fn parse(record: &'a [u8]) -> Option<Self> {
-        if record.starts_with(b"{") { Self::docker(record) } else { Self::cri(record) }
+        match record.first()? {
+            b'{' => Self::docker(record),
+            // The kubelet's rotation of Docker's log leaves a line of spaces.
+            b' ' => None,
+            _ => Self::cri(record),
+        }
     }
 
     /// `TIME STREAM FLAG TEXT`; the flag `P` marks a partial line.
@@ -66,6 +71,7 @@ mod tests {
             (r#"{"log":"a\\n","stream":"stderr","time":"T"}"#, Some(("stderr", true, "a\\n"))),
             (r#"{"log":"cut off by a power fai"#, None),
             ("", None),
+            ("     ", None),
         ] {
             let expect = expect.map(|(stream, partial, text)| Record {
                 time: "T",
