@@ -36,6 +36,7 @@ mod roles;
 mod run;
 mod server;
 mod side_effects;
+mod sites;
 pub mod store;
 mod subresource;
 mod system;

@@ -18,7 +18,6 @@ use crate::{
 pub(crate) const ANNOTATION: &str = "trireme.io/only-named-secrets";
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
-const GRANTS: &str = "referencegrants";
 /// The beginning of a reference in the settings of a Traefik plug-in.
 const SECRET_URN: &str = "urn:k8s:secret:";
 
@@ -41,27 +40,60 @@ pub(crate) fn visible(server: &Server, user: &UserInfo, resource: &Resource) -> 
 
 /// The Secrets that are named now. The result is the same `Arc` until a naming object changes.
 pub(crate) fn named(server: &Server) -> Keys {
-    let catalog = server.catalog();
-    let sources: Vec<&Arc<Resource>> =
-        catalog.iter().filter(|one| one.is_stored() && is_source(one)).collect();
+    let sources = sources(server);
     let versions: Vec<u64> = sources.iter().map(|one| server.cached_version(one)).collect();
     let mut cached = server.extension::<Cached>().0.lock();
     if cached.0 != versions {
-        let objects = |are_grants: bool| -> Vec<Arc<Object>> {
-            let chosen = sources.iter().filter(|one| (one.plural == GRANTS) == are_grants);
-            chosen.flat_map(|one| server.cached_list(one, None)).collect()
-        };
-        *cached = (versions, Arc::new(keys(&objects(false), &objects(true))));
+        let (grants, objects) = grants_and_others(server, Vec::new());
+        *cached = (versions, Arc::new(keys(&objects, &grants)));
     }
     cached.1.clone()
 }
 
-fn is_source(resource: &Resource) -> bool {
+/// The Secrets that an object would name, or that others would name through it if it is a ReferenceGrant.
+pub(crate) fn named_through(server: &Server, object: &Arc<Object>) -> BTreeSet<String> {
+    let (grants, objects) = grants_and_others(server, Vec::new());
+    let alone = std::slice::from_ref(object);
+    if is_grant(object) { keys(&objects, alone) } else { keys(alone, &grants) }
+}
+
+/// Whether a Secret may have ceased to be named after a revision.
+pub(crate) fn has_shrunk(server: &Server, revision: u64) -> bool {
+    let now = named(server);
+    let mut former = Vec::new();
+    for shard in sources(server).iter().filter_map(|one| server.cache_of(one).shard(one)) {
+        let Ok(events) = shard.since(revision).and_then(|mut cursor| cursor.read(usize::MAX)) else {
+            return true;
+        };
+        former.extend(events.iter().filter_map(|event| Some(event.old.as_ref()?.object())));
+    }
+    if former.is_empty() {
+        return false;
+    }
+    let (grants, objects) = grants_and_others(server, former);
+    !keys(&objects, &grants).is_subset(&now)
+}
+
+fn sources(server: &Server) -> Vec<Arc<Resource>> {
+    server.catalog().iter().filter(|one| one.is_stored() && is_source(one)).cloned().collect()
+}
+
+/// The objects of all sources, together with `more`.
+fn grants_and_others(server: &Server, more: Vec<Arc<Object>>) -> (Vec<Arc<Object>>, Vec<Arc<Object>>) {
+    let present = sources(server).into_iter().flat_map(|one| server.cached_list(&one, None));
+    present.chain(more).partition(|one| is_grant(one))
+}
+
+fn is_grant(object: &Object) -> bool {
+    object.kind() == "ReferenceGrant"
+}
+
+/// Whether the objects of a resource can name Secrets, or allow that.
+pub(crate) fn is_source(resource: &Resource) -> bool {
     match resource.group.as_str() {
         "networking.k8s.io" => resource.plural == "ingresses",
-        GATEWAY_API => {
-            ["backendtlspolicies", "gateways", "listenersets", GRANTS].contains(&resource.plural.as_str())
-        }
+        GATEWAY_API => ["backendtlspolicies", "gateways", "listenersets", "referencegrants"]
+            .contains(&resource.plural.as_str()),
         group => group == "traefik.io",
     }
 }

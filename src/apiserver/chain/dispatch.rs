@@ -135,6 +135,7 @@ async fn own_path(
         ["openapi", rest @ ..] => openapi::answer(server, rest, headers).await,
         [".well-known" | "openid", ..] => authn::openid::answer(server, &info.path),
         ["trireme", "callback"] => tunnel::callback::answer(info).await,
+        ["trireme", "host-names"] => stored::host_names(server, user).await,
         ["trireme", "invalid"] => stored::answer(server, user).await,
         ["trireme", "reconnect"] => reconnect::answer(server, info),
         _ => Err(Status::not_found_path()),

@@ -1,11 +1,11 @@
-//! `/trireme/invalid`: the stored objects that today's rules would refuse as new ones, and the keys whose value
-//! cannot be read. `trireme doctor` shows them.
+//! The reports that `trireme doctor` shows. `/trireme/invalid` has the stored objects that today's rules would refuse as new
+//! ones, and the keys whose value cannot be read. `/trireme/host-names` has the names that several namespaces use.
 //!
-//! The report names fields and rules, but no values. Only a user who may list every resource gets it.
+//! The first names fields and rules, but no values. Only a user who may list every resource gets either.
 
 use crate::{
     admission::scope::Scope, attributes::Attributes, authz::Authorizer, blocking, protocol::respond,
-    server::Server, store::keys, user::UserInfo,
+    server::Server, sites::Sites, store::keys, user::UserInfo,
 };
 use api::{
     Object, Resource,
@@ -24,7 +24,7 @@ const BATCH_SIZE: usize = 200;
 const MAX_OBJECTS: usize = 1000;
 const MAX_ERRORS: usize = 5;
 
-pub(crate) async fn answer(server: &Server, user: &UserInfo) -> api::Result<Response> {
+async fn authorize(server: &Server, user: &UserInfo) -> api::Result<()> {
     let everything = Attributes::resource("list", "*", "*");
     let authorizer =
         Authorizer::of(server).ok_or_else(|| Status::service_unavailable("the API server is starting"))?;
@@ -32,6 +32,18 @@ pub(crate) async fn answer(server: &Server, user: &UserInfo) -> api::Result<Resp
         let why = format!("user {:?} may not list all resources, which this report needs", user.name);
         return Err(Status::new(Reason::Forbidden, why));
     }
+    Ok(())
+}
+
+pub(crate) async fn host_names(server: &Server, user: &UserInfo) -> api::Result<Response> {
+    authorize(server, user).await?;
+    server.cache().wait_until_fresh().await?;
+    let report = blocking::run(true, || json!({"overlaps": Sites::read(server).claims().overlaps()}));
+    Ok(respond::raw(StatusCode::OK, respond::JSON, report.to_string().into()))
+}
+
+pub(crate) async fn answer(server: &Server, user: &UserInfo) -> api::Result<Response> {
+    authorize(server, user).await?;
     let (mut invalid, mut unreadable) = (Vec::new(), Vec::new());
     for r in keys::stored(&server.catalog()) {
         let damaged = server.cache_of(&r).shard(&r).map(|shard| shard.damaged()).unwrap_or_default();

@@ -140,6 +140,8 @@ impl Watcher {
                 Err(format!(
                     "resource version {since} is not from this store's history, which ends at {reported}"
                 ))
+            } else if Visibility::is_outdated(&view, since) {
+                Err(format!("too old resource version: {since} (the user has ceased to see an object)"))
             } else {
                 shard
                     .since(since)

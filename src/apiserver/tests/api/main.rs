@@ -17,6 +17,7 @@ mod encryption;
 mod etcd;
 mod flow;
 mod heartbeats;
+mod host_names;
 mod http2;
 mod identity;
 mod impersonation;

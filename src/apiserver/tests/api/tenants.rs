@@ -1,11 +1,6 @@
-//! A namespace's editor takes over no node and no other site's requests, and an Ingress controller reads only its Secrets.
+//! A namespace's editor takes over no node, and an Ingress controller reads only its Secrets.
 
-use crate::common::{
-    Api, call,
-    custom::{define, definition, done},
-    grants::let_jane,
-    socket::Socket,
-};
+use crate::common::{Api, call, custom::done, grants::let_jane, socket::Socket};
 use apiserver::store::memory::Memory;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -15,7 +10,7 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const LABEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// A server on which jane may do anything in the namespace `default`.
-async fn start() -> Api {
+pub(crate) async fn start() -> Api {
     let flags = [
         "--enable-admission-plugins=RestrictHostNames,RestrictPodAuthors",
         "--disable-admission-plugins=ServiceAccount",
@@ -29,7 +24,7 @@ async fn start() -> Api {
 }
 
 /// Sends jane's request. Returns the text of a refusal.
-async fn refusal(api: &Api, method: &str, path: &str, body: &Value) -> Option<String> {
+pub(crate) async fn refusal(api: &Api, method: &str, path: &str, body: &Value) -> Option<String> {
     let kind = if method == "PATCH" { "application/strategic-merge-patch+json" } else { "application/json" };
     let (code, text) =
         call(&api.client("jane"), method, path, &[("content-type", kind)], &body.to_string()).await;
@@ -37,7 +32,7 @@ async fn refusal(api: &Api, method: &str, path: &str, body: &Value) -> Option<St
     (code == 403).then_some(text)
 }
 
-fn object(spec: &Value) -> Value {
+pub(crate) fn object(spec: &Value) -> Value {
     json!({"metadata": {"generateName": "x-"}, "spec": spec})
 }
 
@@ -145,81 +140,9 @@ async fn an_editor_changes_no_program_of_an_administrators_privileged_pod() {
     assert!(is_refused(&privileged_pod, image).await);
 }
 
-fn ingress(host: &str) -> Value {
+pub(crate) fn ingress(host: &str) -> Value {
     let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "a", "port": {"number": 80}}}});
     object(&json!({"rules": [{"host": host, "http": {"paths": [path]}}]}))
-}
-
-#[tokio::test]
-async fn an_ingress_gets_no_host_name_of_another_namespace() {
-    let api = start().await;
-    let [own, other] = ["default", "kube-public"]
-        .map(|name| format!("/apis/networking.k8s.io/v1/namespaces/{name}/ingresses"));
-    for host in ["shop.example.com", "*.apps.example.com", ""] {
-        done(&api, "POST", &other, &ingress(host)).await;
-    }
-    let check = async |object: Value, expect: &str| {
-        let text = refusal(&api, "POST", &own, &object).await.unwrap_or("created".into());
-        assert!(text.contains(expect) && !text.contains("kube-public"), "{object}: {text}");
-    };
-    check(ingress("blog.example.com"), "created").await;
-    check(ingress("shop.example.com"), "belongs to another namespace").await;
-    check(ingress("a.apps.example.com"), "belongs to another namespace").await;
-    check(ingress("*.example.com"), "is a wildcard").await;
-    check(ingress(""), "without a host name").await;
-    let backend = json!({"service": {"name": "a", "port": {"number": 80}}});
-    check(object(&json!({"defaultBackend": backend})), "without a host name").await;
-    let mut certified = ingress("blog.example.com");
-    certified["spec"]["tls"] = json!([{"hosts": ["shop.example.com"]}]);
-    check(certified, "belongs to another namespace").await;
-
-    let mut solver = ingress("shop.example.com");
-    solver["metadata"]["labels"] = json!({"acme.cert-manager.io/http01-solver": "true"});
-    done(&api, "POST", &own, &solver).await;
-    check(ingress("shop.example.com"), "belongs to another namespace").await;
-
-    // An administrator shares the name.
-    done(&api, "POST", &own, &ingress("shop.example.com")).await;
-    check(ingress("shop.example.com"), "created").await;
-}
-
-#[tokio::test]
-async fn routes_and_listeners_get_no_host_name_of_another_namespace() {
-    let api = start().await;
-    let group = "gateway.networking.k8s.io";
-    let any = json!({"type": "array", "items": {"x-kubernetes-preserve-unknown-fields": true}});
-    for (plural, kind) in [("gateways", "Gateway"), ("httproutes", "HTTPRoute")] {
-        let mut kinds = definition(group, json!({"hostnames": any, "listeners": any}));
-        kinds["metadata"] = json!({"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}});
-        kinds["spec"]["names"] = json!({"plural": plural, "kind": kind});
-        define(&api, &kinds).await;
-    }
-    let request = |namespace: &str, kind: &str, spec: Value| {
-        let mut object = object(&spec);
-        (object["apiVersion"], object["kind"]) = (json!(format!("{group}/v1")), json!(kind));
-        (format!("/apis/{group}/v1/namespaces/{namespace}/{}s", kind.to_lowercase()), object)
-    };
-    let shared = json!({"hostname": "*.apps.example.com", "allowedRoutes": {"namespaces": {"from": "All"}}});
-    for (path, object) in [
-        request("kube-public", "Gateway", json!({"listeners": [{"hostname": "shop.example.com"}, shared]})),
-        request("kube-public", "HTTPRoute", json!({"hostnames": ["taken.apps.example.com"]})),
-    ] {
-        done(&api, "POST", &path, &object).await;
-    }
-    let is_refused = async |kind: &str, spec: Value| {
-        let (path, object) = request("default", kind, spec);
-        refusal(&api, "POST", &path, &object).await.is_some()
-    };
-    for host in ["SHOP.example.com", "shop.example.com.", "taken.apps.example.com", "*.example.com"] {
-        assert!(is_refused("HTTPRoute", json!({"hostnames": [host]})).await, "{host}");
-        assert!(is_refused("Gateway", json!({"listeners": [{"hostname": host}]})).await, "{host}");
-    }
-    assert!(is_refused("HTTPRoute", json!({})).await);
-    assert!(is_refused("Gateway", json!({"listeners": [{"hostname": "free.apps.example.com"}]})).await);
-    assert!(!is_refused("HTTPRoute", json!({"hostnames": ["free.apps.example.com"]})).await);
-    assert!(!is_refused("Gateway", json!({"listeners": [{"port": 80}]})).await);
-    let path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
-    assert!(refusal(&api, "POST", path, &ingress("shop.example.com")).await.is_some());
 }
 
 #[tokio::test]
@@ -279,4 +202,19 @@ async fn an_ingress_controller_sees_a_secret_only_while_an_ingress_names_it() {
     assert_eq!(next().await, "DELETED blog");
     publish("password").await;
     assert_eq!(next().await, "ADDED password");
+
+    // A client that has missed the end of `blog` must list again, and can then resume.
+    let first_event = async |path: &str| {
+        let mut watch = Socket::open(&api, Some("admin"), path, &as_proxy).await.unwrap();
+        serde_json::from_slice::<Value>(&watch.next().await.unwrap().into_data()).unwrap()
+    };
+    assert_eq!(first_event(&path).await["object"]["code"], 410);
+    let list: Value = serde_json::from_str(&get("/api/v1/secrets").await.1).unwrap();
+    let version = list["metadata"]["resourceVersion"].as_str().unwrap();
+    done(&api, "PATCH", &format!("{INGRESSES}/shop"), &json!({"metadata": {"labels": {"a": "b"}}})).await;
+    api.cached().await;
+    assert_eq!(
+        first_event(&format!("/api/v1/secrets?watch=1&resourceVersion={version}")).await["type"],
+        "ADDED"
+    );
 }

@@ -1,0 +1,178 @@
+//! An index of the namespaces that use each name, and the rules for using it too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{
+    Sites,
+    certificates::Certificate,
+    objects::{ANY, DEFAULT_BACKEND, items},
+};
+
+/// A namespace's use of a name.
+#[derive(Clone, Copy)]
+pub(super) struct Claim<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) by: By<'a>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum By<'a> {
+    Ingress,
+    Route,
+    Listener(&'a Value),
+    Certificate(&'a Certificate),
+}
+
+impl<'a> Claim<'a> {
+    fn certificate(&self) -> Option<&'a Certificate> {
+        if let By::Certificate(certificate) = self.by { Some(certificate) } else { None }
+    }
+
+    /// Whether the namespace can get requests for the name.
+    fn is_site(&self) -> bool {
+        self.certificate().is_none()
+    }
+}
+
+/// A name that several namespaces use, or that another namespace has a certificate for.
+#[derive(Serialize)]
+pub(crate) struct Overlap<'a> {
+    name: &'a str,
+    namespaces: BTreeSet<&'a str>,
+    /// The Secrets of further namespaces that may be served in place of the site's, as `NAMESPACE/NAME`.
+    certificates: BTreeSet<String>,
+}
+
+pub(crate) struct Claims<'a> {
+    sites: &'a Sites,
+    by_name: BTreeMap<String, Vec<Claim<'a>>>,
+    /// The same claims, by the wildcard of a certificate that would match their name.
+    by_wildcard: BTreeMap<String, Vec<Claim<'a>>>,
+}
+
+impl<'a> Claims<'a> {
+    pub(super) fn new(sites: &'a Sites) -> Self {
+        Self { sites, by_name: BTreeMap::new(), by_wildcard: BTreeMap::new() }
+    }
+
+    pub(super) fn add(&mut self, name: String, claim: Claim<'a>) {
+        self.by_wildcard.entry(wildcard(&name)).or_default().push(claim);
+        self.by_name.entry(name).or_default().push(claim);
+    }
+
+    /// Whether a namespace has an Ingress, a listener or a route for exactly this name.
+    pub(crate) fn has_site(&self, namespace: &str, name: &str) -> bool {
+        self.of(name).iter().any(|one| one.namespace == namespace && one.is_site())
+    }
+
+    /// Whether a name without a wildcard is another namespace's. A listener leaves its names to the routes that it accepts.
+    pub(crate) fn is_taken(&self, namespace: &str, name: &str, is_route: bool) -> bool {
+        let keeps = |claimed: &str, claim: &Claim<'_>| {
+            claim.namespace != namespace && !(is_route && self.is_offered(claimed, claim, namespace))
+        };
+        self.matching(name).any(|(claimed, claim)| keeps(claimed, claim))
+    }
+
+    /// Whether a namespace's new certificate with this name could be served for another namespace's site.
+    pub(crate) fn would_displace(&self, namespace: &str, name: &str) -> bool {
+        if name != ANY && self.of(name).iter().any(|one| one.namespace == namespace) {
+            return false;
+        }
+        if !name.starts_with('*') {
+            return self.is_taken(namespace, name, true);
+        }
+        let below = self.by_wildcard.get(name).into_iter().flatten();
+        below.chain(self.matching(name).map(|(_, claim)| claim)).any(|one| one.namespace != namespace)
+    }
+
+    pub(crate) fn overlaps(&self) -> Vec<Overlap<'_>> {
+        let names = self.by_name.keys().filter(|name| *name != DEFAULT_BACKEND);
+        names.filter_map(|name| self.overlap(name)).collect()
+    }
+
+    fn overlap<'s>(&'s self, name: &'s str) -> Option<Overlap<'s>> {
+        let sites = || self.of(name).iter().filter(|one| one.is_site());
+        let mut namespaces: BTreeSet<&str> = sites().map(|one| one.namespace).collect();
+        if name == ANY {
+            let mut all = self.by_name.values().flatten();
+            let has_rival = namespaces.len() > 1 || all.any(|one| !namespaces.contains(one.namespace));
+            return has_rival.then(|| Overlap { name, namespaces, certificates: BTreeSet::new() });
+        }
+        let leaves = |claimed: &str, claim: &Claim<'_>, other: &Claim<'_>| {
+            matches!(other.by, By::Route) && self.is_offered(claimed, claim, other.namespace)
+        };
+        let rivals = self.matching(name).filter(|(claimed, rival)| {
+            let contests = |site: &Claim<'_>| {
+                site.namespace != rival.namespace
+                    && !leaves(claimed, rival, site)
+                    && !leaves(name, site, rival)
+            };
+            rival.is_site() && sites().any(contests)
+        });
+        let rivals: Vec<&str> = rivals.map(|(_, rival)| rival.namespace).collect();
+        let certificates =
+            if namespaces.is_empty() { BTreeSet::new() } else { self.rival_certificates(name) };
+        namespaces.extend(&rivals);
+        (!rivals.is_empty() || !certificates.is_empty()).then_some(Overlap { name, namespaces, certificates })
+    }
+
+    /// The certificates for a name in namespaces without a site for it, if Traefik has a choice.
+    fn rival_certificates(&self, name: &str) -> BTreeSet<String> {
+        let claims = self.of(name).iter().chain(self.of(&wildcard(name)));
+        let all: Vec<&Certificate> = claims.filter_map(Claim::certificate).collect();
+        if all.windows(2).all(|pair| std::ptr::eq(pair[0], pair[1]) || pair[0].is_copy_of(pair[1])) {
+            return BTreeSet::new();
+        }
+        let has_site = |namespace: &str| {
+            self.matching(name).any(|(_, claim)| claim.is_site() && claim.namespace == namespace)
+        };
+        let rivals = all.iter().filter(|one| !has_site(&one.namespace));
+        rivals.map(|one| format!("{}/{}", one.namespace, one.name)).collect()
+    }
+
+    fn of(&self, name: &str) -> &[Claim<'a>] {
+        self.by_name.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// The claims of a name and of the wildcards above it, each with the name that it claims. A wildcard in a certificate
+    /// claims nothing below it, because it is often a company's for all its namespaces.
+    fn matching(&self, name: &str) -> impl Iterator<Item = (&str, &Claim<'a>)> {
+        let above = name.match_indices('.').map(|(at, _)| format!("*{}", &name[at..]));
+        let above = above.filter_map(|wildcard| self.by_name.get_key_value(&wildcard));
+        let above = above.flat_map(|(key, claims)| claims.iter().map(move |claim| (key.as_str(), claim)));
+        let exact = self.by_name.get_key_value(name).into_iter();
+        let exact = exact.flat_map(|(key, claims)| claims.iter().map(move |claim| (key.as_str(), claim)));
+        exact.chain(above.filter(|(_, claim)| claim.is_site()))
+    }
+
+    /// Whether a claim of `name` is for the routes of another namespace.
+    fn is_offered(&self, name: &str, claim: &Claim<'_>, namespace: &str) -> bool {
+        match claim.by {
+            By::Ingress | By::Route => false,
+            // One listener for the name is enough: its twin for plain HTTP often only redirects.
+            By::Listener(_) => self.of(name).iter().any(|one| {
+                matches!(one.by, By::Listener(listener)
+                    if one.namespace == claim.namespace && self.sites.accepts(one.namespace, listener, namespace))
+            }),
+            By::Certificate(certificate) => self.sites.listeners().any(|(home, listener)| {
+                home != namespace
+                    && has_certificate(home, listener, certificate)
+                    && self.sites.accepts(home, listener, namespace)
+            }),
+        }
+    }
+}
+
+fn has_certificate(home: &str, listener: &Value, certificate: &Certificate) -> bool {
+    items(&listener["tls"]["certificateRefs"]).iter().any(|one| {
+        one["name"] == certificate.name && one["namespace"].as_str().unwrap_or(home) == certificate.namespace
+    })
+}
+
+/// The wildcard with which a certificate matches a name. It stands for one label.
+fn wildcard(name: &str) -> String {
+    format!("*{}", name.find('.').map_or("", |at| &name[at..]))
+}
