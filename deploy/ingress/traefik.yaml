@@ -74,10 +74,22 @@ data:
   TRAEFIK_PROVIDERS_KUBERNETESINGRESS_NATIVELBBYDEFAULT: "true"
   TRAEFIK_PROVIDERS_KUBERNETESGATEWAY_NATIVELBBYDEFAULT: "true"
 ---
-# The masters write the redirects to HTTPS into this.
+# The masters write the redirects to HTTPS into these. One holds only 1 MiB.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: traefik-redirects, namespace: kube-system}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: traefik-redirects-2, namespace: kube-system}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: traefik-redirects-3, namespace: kube-system}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: traefik-redirects-4, namespace: kube-system}
 ---
 # One pod on each trusted node, so that any of them can take the address, and applications see their clients' addresses.
 apiVersion: apps/v1
@@ -147,7 +159,12 @@ spec:
           capabilities: {drop: [ALL]}
       volumes:
       - name: redirects
-        configMap: {name: traefik-redirects}
+        projected:
+          sources:
+          - configMap: {name: traefik-redirects}
+          - configMap: {name: traefik-redirects-2}
+          - configMap: {name: traefik-redirects-3}
+          - configMap: {name: traefik-redirects-4}
 ---
 apiVersion: v1
 kind: Service

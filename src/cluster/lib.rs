@@ -24,6 +24,7 @@ pub mod rendezvous;
 pub mod requests;
 pub mod revocations;
 pub mod rewrite;
+pub mod sites;
 pub mod skew;
 pub mod store_members;
 pub mod turns;

@@ -29,12 +29,11 @@ use host_base::{Result, error::warn_once};
 use host_config::{
     components::{Host, Role},
     last_known_good::{LastKnownGood, TRIAL_PERIOD},
-    settings::Ingress,
     setup::Setup,
     units::Unit,
 };
 use machine::firewall;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use volume_manager::manager;
 
@@ -67,6 +66,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     let is_master = setup.host.role == Role::Master;
     let is_server = setup.host.is_server();
     let info_changed = Notify::new();
+    let has_traefik = watch::Sender::new(false);
     // In a task of its own, because the other loops block this one while they run programs.
     let _balancer =
         is_server.then(|| AbortOnDropHandle::new(tokio::spawn(restarting("balancer", balancer_loop))));
@@ -84,8 +84,8 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         job("backups", &stop, backup::schedule::run),
         job("bucket", &stop, backup::shared::follow),
         job("volumes", &stop, || volume_loop(is_server)),
-        job("manifests", &stop, || manifest_loop(is_server)),
-        job("redirects", &stop, || redirect_loop(is_server)),
+        job("manifests", &stop, || manifest_loop(is_server, &has_traefik)),
+        job("redirects", &stop, || redirect_loop(&has_traefik)),
         async { if is_master { None } else { images.await } },
         job("host", &stop, || sync_loop(setup.clone(), &info_changed)),
     );
@@ -185,7 +185,7 @@ async fn image_import_loop(host: &Host) {
     }
 }
 
-async fn manifest_loop(is_server: bool) {
+async fn manifest_loop(is_server: bool, has_traefik: &watch::Sender<bool>) {
     if !is_server {
         return;
     }
@@ -195,24 +195,16 @@ async fn manifest_loop(is_server: bool) {
         // Sleep first: the API server in this process has only just started.
         tokio::time::sleep(manifests::POLL_INTERVAL).await;
         warn_once(addons.tick().await, &mut last_error);
+        has_traefik.send_replace(addons.has_traefik());
     }
 }
 
-async fn redirect_loop(is_server: bool) {
-    if !is_server {
-        return;
-    }
+async fn redirect_loop(has_traefik: &watch::Sender<bool>) {
     let mut last_error = String::new();
     loop {
+        let follow = async { redirects::follow(&connect_as_agent(&Setup::read()?.host).await?).await };
+        warn_once(redirects::with_traefik(has_traefik, Box::pin(follow)).await, &mut last_error);
         tokio::time::sleep(manifests::POLL_INTERVAL).await;
-        let follow = async {
-            let Setup { cluster, host } = Setup::read()?;
-            if cluster.settings.ingress != Ingress::Traefik {
-                return Ok(());
-            }
-            redirects::follow(&connect_as_agent(&host).await?).await
-        };
-        warn_once(Box::pin(follow).await, &mut last_error);
     }
 }
 

@@ -11,7 +11,7 @@ use super::manifest::{Manifest, Object};
 pub const FILE: &str = "ingress: traefik";
 /// The add-on's modification time in seconds, with Traefik on all nodes. On trusted nodes it is one later, so that this
 /// placement wins while masters differ. Raise it by two with each change of the manifests, so that an upgraded master wins.
-const MODIFIED: i64 = 5;
+const MODIFIED: i64 = 7;
 /// The selector of the workers that may run Traefik.
 pub const TRUSTED_WORKERS: &str = "node-restriction.kubernetes.io/ingress=true";
 /// The annotation of the Gateway API's own CustomResourceDefinitions, which ours never replace.
@@ -60,6 +60,6 @@ mod tests {
             let digests: String = manifest.objects.iter().map(|object| object.digest.as_str()).collect();
             format!("{} {}", modified.as_second(), hex::encode(&Sha256::digest(digests)[..4]))
         });
-        assert_eq!(versions, ["5 25e53694", "6 8d739e20"], "raise MODIFIED, and put the new values here");
+        assert_eq!(versions, ["7 41a6f503", "8 16cc2f5f"], "raise MODIFIED, and put the new values here");
     }
 }

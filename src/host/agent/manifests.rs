@@ -58,6 +58,10 @@ pub(super) struct Addons {
 }
 
 impl Addons {
+    pub(super) fn has_traefik(&self) -> bool {
+        self.files.contains_key(ingress::FILE)
+    }
+
     /// Reads changed files, and makes a pass if one is due.
     pub(super) async fn tick(&mut self) -> Result<()> {
         let known = self.files.clone();

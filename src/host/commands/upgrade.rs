@@ -14,7 +14,7 @@ use backup::shared::{self, Take};
 use cluster::{
     addons::built_in,
     api::{apply, connect, connect_locally, create_missing},
-    privileged, skew,
+    privileged, sites, skew,
 };
 use host_base::{DryRun, Error, Result, Steps, error::warn};
 use host_config::{
@@ -161,7 +161,8 @@ fn upgrade_all(
     steps
         .step("cluster DNS", |_| handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf"))))?;
     Entry::Upgrade.remove()?;
-    Ok(format!("\nAll {count} hosts run {}.\n", package.version))
+    let notes = handle.block_on(sites::after_upgrade(setup));
+    Ok(format!("\nAll {count} hosts run {}.\n{notes}", package.version))
 }
 
 fn install(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
@@ -314,6 +315,7 @@ async fn label_namespaces(setup: &Setup) -> Result<Vec<String>> {
 /// Restarts this host's components with the installed binary, and installs its images and RBAC rules.
 fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     let labelled = handle.block_on(label_namespaces(setup));
+    warn(handle.block_on(sites::keep_http(setup)));
     restart::all(setup, steps, handle)?;
     token::erase(&setup.host)?;
     if setup.host.role == Role::Master {
@@ -343,7 +345,7 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
         NodeRuntime::of(&setup.host).update_images(steps)?;
         done += "After the last node, run trireme upgrade --finish on a master.\n";
     }
-    Ok(done)
+    Ok(done + &handle.block_on(sites::after_upgrade(setup)))
 }
 
 #[cfg(test)]

@@ -1,6 +1,10 @@
-//! `trireme doctor`'s check of add-ons: the masters' manifests, Traefik's nodes, and the grant for nodes of earlier releases.
+//! `trireme doctor`'s check of add-ons: the masters' manifests, Traefik's nodes and sites, and the grant for nodes of
+//! earlier releases.
 
-use cluster::addons::{Records, grants, ingress::TRUSTED_WORKERS};
+use cluster::{
+    addons::{Records, grants, ingress::TRUSTED_WORKERS},
+    sites,
+};
 use host_base::{Error, Result, printable};
 use host_config::settings::{Hardening, Ingress};
 use k8s_openapi::api::{core::v1::Node, rbac::v1::ClusterRoleBinding};
@@ -28,7 +32,9 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         );
         problems.push(problem("cluster", what, None, remedy));
     }
-    Ok(Outcome { problems, summary: context.block_on(grant_note(&cluster.client))?, ..Outcome::default() })
+    let mut summary = context.block_on(grant_note(&cluster.client))?;
+    summary += &context.block_on(sites::notes(&cluster.client, settings))?;
+    Ok(Outcome { problems, summary, ..Outcome::default() })
 }
 
 async fn has_ingress_node(client: &Client) -> Result<bool> {
