@@ -94,7 +94,7 @@ struct Driver {
     catalog: Option<Task<Catalog>>,
     /// The reports and the failed steps of the last pass, which are not announced again.
     announced: Vec<Step>,
-    /// The last failure to publish peers or conditions.
+    /// The last failure to publish peers, conditions or placements.
     last_error: String,
     /// When something last happened.
     active: Instant,
@@ -146,6 +146,11 @@ impl Driver {
     /// Performs the steps that are due. Returns the pause before the next pass.
     async fn pass(&mut self, set_back: Option<Timestamp>) -> Result<Duration> {
         let survey = Box::pin(self.survey(set_back)).await?;
+        let noted = survey.note_placements(self.context.kube()).await;
+        // The survey has the former notes, and a step would conflict with the new ones.
+        if matches!(noted, Ok(true)) {
+            return Ok(Duration::ZERO);
+        }
         let has_peers = standbys::publish_peers(&self.context, &survey).await;
         let known = std::mem::take(&mut self.announced);
         let mut requests = Vec::new();
@@ -181,7 +186,7 @@ impl Driver {
             return Ok(Duration::ZERO);
         }
         let has_conditions = standbys::publish_conditions(&self.context, &survey.world).await;
-        warn_once(has_peers.and(has_conditions), &mut self.last_error);
+        warn_once(has_peers.and(has_conditions).and(noted.map(drop)), &mut self.last_error);
         self.keep_snapshots(&survey.world).await?;
         Ok(pause(&survey.world, !requests.is_empty(), self.active.elapsed()))
     }
@@ -215,7 +220,8 @@ impl Driver {
         };
         let to_place: Vec<String> =
             world.volumes.values().filter(needs_node).map(|volume| volume.name.clone()).collect();
-        if world.needs_pods() {
+        // The plan may not need them, but their rules must be noted before they end.
+        if world.volumes.values().any(|volume| volume.claim.is_some()) {
             survey.add_pods(&client, &to_place).await?;
         }
         Ok(survey)

@@ -23,6 +23,7 @@ mod executor;
 pub mod kept;
 pub mod manager;
 pub mod notes;
+mod placement;
 mod pods;
 mod snapshot_api;
 mod snapshot_quota;

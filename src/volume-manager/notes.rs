@@ -36,6 +36,8 @@ pub const LAST_ERROR: &str = "trireme.io/last-error";
 pub const RESTORE_IF_LOST: &str = "trireme.io/restore-if-lost";
 /// Annotation of a volume: a backup is due now. The value tells one request from another.
 pub const BACKUP_REQUEST: &str = "trireme.io/backup-request";
+/// Annotation of a volume: the node selectors, node affinities and tolerations of its last scheduled pods, as pod specs.
+pub(super) const PLACEMENT: &str = "trireme.io/placement";
 /// Annotation of a volume: its `State`.
 pub const STATE: &str = "trireme.io/state";
 /// The values of [`FILL`] during a transition. A master of release 0.2 cannot parse them, and leaves the volume alone.
@@ -68,7 +70,7 @@ struct Fill {
     unplaced_since: Option<Timestamp>,
 }
 
-fn parsed<T: DeserializeOwned>(volume: &PersistentVolume, key: &str) -> Option<T> {
+pub(super) fn parsed<T: DeserializeOwned>(volume: &PersistentVolume, key: &str) -> Option<T> {
     serde_json::from_str(annotation(&volume.metadata, key)?).ok()
 }
 

@@ -8,19 +8,12 @@ use std::{
     sync::Arc,
 };
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::ResourceExt;
-use meta::rules::{
-    fencing::is_stateful,
-    placement::{is_tolerated, matches_node_affinity, matches_selector},
-    storage::claims_of_pod,
-};
+use meta::rules::{fencing::is_stateful, placement::matches_selector, storage::claims_of_pod};
 use scheduler::{PendingPod, PodInfo, Profile, Snapshot};
 
-use super::{notes, survey::Survey};
-
-/// The prefix of the taints that Kubernetes sets for a cordon or a node's conditions.
-const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+use super::{notes, placement, survey::Survey};
 
 /// The nodes on which a pod cannot run, each with the reason.
 type Obstacles = BTreeMap<String, String>;
@@ -59,22 +52,10 @@ pub(super) fn users(survey: &Survey) -> Vec<volume_model::Pod> {
         let mut user = describe(pod);
         // A pod's replacement gets new ephemeral volumes.
         user.volumes.retain(is_lasting);
-        let spec = pod.spec.as_ref().filter(|_| !user.volumes.is_empty())?;
-        user.excluded =
-            survey.nodes.iter().filter(|node| excludes(spec, node)).map(ResourceExt::name_any).collect();
-        Some(user)
+        (!user.volumes.is_empty())
+            .then(|| volume_model::Pod { excluded: placement::excluded_by(pod, &survey.nodes), ..user })
     };
     survey.pods.iter().filter_map(user).collect()
-}
-
-/// Whether a pod may never run on a node. The taints of cordons and outages pass.
-fn excludes(pod: &PodSpec, node: &Node) -> bool {
-    let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    let mut lasting =
-        taints.filter(|taint| taint.effect != "PreferNoSchedule" && !taint.key.starts_with(CONDITION_TAINTS));
-    let tolerations = pod.tolerations.as_deref().unwrap_or_default();
-    !matches_node_affinity(pod, &node.name_any(), node.labels())
-        || lasting.any(|taint| !is_tolerated(tolerations, taint))
 }
 
 /// The obstacles of the pods with these UIDs. All of them are replaced, and may have an affinity for each other.
@@ -93,15 +74,9 @@ pub(super) fn obstacles(survey: &Survey, uids: &[&String]) -> BTreeMap<String, O
     leaving.into_iter().map(of).collect()
 }
 
-/// Whether a pod's creator has named its node. A scheduler's binding owns no field.
-fn is_pinned(pod: &Pod) -> bool {
-    let mut owned = pod.managed_fields().iter().filter_map(|entry| entry.fields_v1.as_ref());
-    owned.any(|fields| fields.0.pointer("/f:spec/f:nodeName").is_some())
-}
-
 /// `snapshot` has the nodes and the `others`, before and after.
 fn obstacles_of(survey: &Survey, pod: &Pod, snapshot: &mut Snapshot, others: &[Arc<PodInfo>]) -> Obstacles {
-    if is_pinned(pod) && !pod.owner_references().is_empty() {
+    if placement::is_pinned(pod) {
         let own = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
         let others = survey.nodes.iter().map(ResourceExt::name_any).filter(|node| Some(node) != own);
         return others.map(|node| (node, "its template has a nodeName".into())).collect();
@@ -157,21 +132,6 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-
-    #[test]
-    fn selectors_and_taints_exclude_a_node_but_outages_do_not() {
-        let check = |pod: Value, taint: &str| {
-            let (key, effect) = taint.split_once(':').unwrap();
-            let node = json!({"metadata": {"labels": {"trusted": "no"}}, "spec": {"taints": [{"key": key, "effect": effect}]}});
-            excludes(&from_value(pod).unwrap(), &from_value(node).unwrap())
-        };
-        assert!(check(json!({}), "gpu:NoSchedule") && check(json!({}), "gpu:NoExecute"));
-        assert!(!check(json!({"tolerations": [{"key": "gpu", "operator": "Exists"}]}), "gpu:NoSchedule"));
-        assert!(!check(json!({}), "node.kubernetes.io/unschedulable:NoSchedule"));
-        assert!(!check(json!({}), "node.kubernetes.io/unreachable:NoExecute"));
-        assert!(!check(json!({"nodeSelector": {"trusted": "no"}}), "gpu:PreferNoSchedule"));
-        assert!(check(json!({"nodeSelector": {"trusted": "yes"}}), "gpu:PreferNoSchedule"));
-    }
 
     #[test]
     fn a_pod_is_placed_as_its_replacement_would_be() {

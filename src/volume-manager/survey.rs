@@ -25,10 +25,10 @@ use meta::rules::{
 use volume_model::{Claim, Site, Volume, World};
 
 use super::{
-    context::list,
+    context::{list, update},
     kept,
     notes::{self, FAILOVER_AFTER},
-    pods,
+    placement, pods,
 };
 
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,10 +84,8 @@ impl Survey {
         let mut volumes = BTreeMap::new();
         for object in &objects {
             let named = notes::claim_name(object).and_then(|name| claims.get(&name));
-            let Some(volume) = volume(object, named.and_then(|named| claim(named, object, &classes.items)))
-            else {
-                continue;
-            };
+            let claim = named.and_then(|named| claim(named, object, &classes.items, &nodes.items));
+            let Some(volume) = volume(object, claim) else { continue };
             let host = &volume.record.at.host;
             let since = if let Some(Site::Absent(since)) = known.get(host) { *since } else { now };
             sites.entry(host.clone()).or_insert(Site::Absent(since));
@@ -145,6 +143,23 @@ impl Survey {
             pod.obstacles = obstacles.remove(&pod.uid).unwrap_or_default();
         }
         Ok(())
+    }
+
+    /// Notes in the volumes where their pods may run, and returns whether one has changed. A failure does not keep the
+    /// others from their notes.
+    pub(super) async fn note_placements(&self, client: Client) -> Result<bool> {
+        let volumes = Api::all(client);
+        let by_uid: BTreeMap<_, _> = self.pods.iter().map(|pod| (pod.metadata.uid.as_ref(), pod)).collect();
+        let mut outcome = Ok(false);
+        for name in self.world.volumes.keys() {
+            let object = &self.objects[name];
+            let users: Vec<&Pod> =
+                self.world.pods_of(name).filter_map(|user| by_uid.get(&Some(&user.uid)).copied()).collect();
+            if let Some(patch) = placement::patch(object, &users) {
+                outcome = outcome.and(update(&volumes, object, patch).await.map(|()| true));
+            }
+        }
+        outcome
     }
 }
 
@@ -218,6 +233,7 @@ fn claim(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     classes: &[StorageClass],
+    nodes: &[Node],
 ) -> Option<Claim> {
     if !has_claim_ref_to(volume, claim) || volume_name(claim).is_some_and(|name| name != volume.name_any()) {
         return None;
@@ -242,5 +258,6 @@ fn claim(
         // A typing error deletes no standby, and leaves a failover to a person.
         max_lag: max_lag.clone().unwrap_or(has_standby.then_some(Duration::ZERO)),
         setting_error: max_lag.err(),
+        last_excluded: placement::last_excluded(volume, nodes),
     })
 }

@@ -10,6 +10,7 @@ pub mod backups;
 pub mod disk;
 mod mutant;
 mod outage;
+mod placement;
 mod plan;
 mod protection;
 mod record;

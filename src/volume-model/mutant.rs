@@ -33,6 +33,8 @@ pub(crate) enum Mutant {
     TrustsSilence,
     /// The lag ends at a node's last answer, and not when its pods stop.
     IgnoresLateWrites,
+    /// A claim that no pod uses excludes no node.
+    ForgetsLastPod,
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use meta::rules::local_volume::Kind;
 
 use crate::{
-    Outage, Pod, Site, Volume, World, outage,
+    Outage, Site, Volume, World, outage,
     replication::{Replication, Span, common_moment},
     request::{MAX_REASONS, available, listed},
 };
@@ -48,14 +48,6 @@ impl World {
         self.folder(&volume.record.at)?.replication.error.as_deref()
     }
 
-    /// Whether a host must give up its standby of a volume. A pod that waits for a node may have a mistyped selector,
-    /// and the standby of a volume that is out of reach may be its last copy.
-    pub(crate) fn must_erase(&self, volume: &Volume, host: &str) -> bool {
-        let at = &volume.record.at;
-        let excludes = |pod: &Pod| pod.host.as_ref() == Some(&at.host) && pod.excluded.contains(host);
-        self.is_present(at) && self.pods_of(&volume.name).any(excludes)
-    }
-
     /// The volumes whose standbys belong on one node with that of `volume`.
     pub(crate) fn standby_group<'a>(&'a self, volume: &'a Volume) -> Vec<&'a Volume> {
         let mut group = self.group(volume);
@@ -73,9 +65,11 @@ impl World {
 /// Checks that a host can get new standbys of these volumes.
 pub(crate) fn check_host(world: &World, volumes: &[&Volume], host: &str) -> Result<(), String> {
     let needed = volumes.iter().map(|volume| volume.image_bytes()).fold(0, u64::saturating_add);
-    if volumes.iter().any(|volume| world.pods_of(&volume.name).any(|pod| pod.excluded.contains(host))) {
-        Err("the pod's node selector, node affinity or tolerations exclude the node".into())
-    } else if !listed(world, host)?.has_images {
+    for volume in volumes {
+        world.check_known(volume)?;
+        world.check_allowed(volume, host)?;
+    }
+    if !listed(world, host)?.has_images {
         Err("the node cannot hold images".into())
     } else if needed > available(world, host) {
         Err(format!("the node lacks {} MiB of free space", needed >> 20))

@@ -129,6 +129,9 @@ pub struct Part {
     pub source: Source,
     /// The space that the new copy is expected to take.
     pub bytes: u64,
+    /// The volume's last backup before the transition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<BackupRef>,
 }
 
 /// The origin of a new copy's data.

@@ -125,7 +125,13 @@ pub fn request(
     };
     match node.or(former.map(|at| &*at.host)) {
         Some(host) => attempt(host).map_err(|why| format!("node {host} cannot take the volume: {why}")),
-        None => anywhere(world, volume, attempt),
+        None => anywhere(world, volume, |host| {
+            let has_data = host == home || volume.record.standby_host() == Some(host);
+            if !has_data && source != Source::Empty {
+                world.check_known(volume).map_err(|why| format!("{why}: start one, or give --node"))?;
+            }
+            attempt(host)
+        }),
     }
 }
 
@@ -302,6 +308,7 @@ fn place(
     let mut parts = Vec::new();
     for (volume, source) in members {
         check_member(world, volume, host)?;
+        world.check_allowed(volume, host)?;
         let kind = kind(volume, source, inventory)?;
         let new =
             Location { host: host.into(), folder: kind.folder(&format!("{}-{generation:x}", volume.name)) };
@@ -319,6 +326,7 @@ fn place(
             to: existing.cloned().unwrap_or(new),
             source: source.clone(),
             bytes: if existing.is_some() { 0 } else { needed(world, volume, source, kind) },
+            last_backup: volume.record.last_backup.clone(),
         });
     }
     let needed = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.bytes));

@@ -86,6 +86,8 @@ pub struct Claim {
     pub max_lag: Option<Duration>,
     /// The fault in its settings for a standby.
     pub setting_error: Option<String>,
+    /// The hosts that its last scheduled pods exclude; `None` if no pod was seen.
+    pub last_excluded: Option<BTreeSet<String>>,
 }
 
 /// The facts about a node that are also known while it is down.
@@ -346,7 +348,9 @@ impl World {
     /// Whether the plan depends on the pods.
     #[must_use]
     pub fn needs_pods(&self) -> bool {
-        self.volumes.values().any(|volume| self.is_busy(volume) || volume.wants_standby())
+        self.volumes.values().any(|volume| {
+            self.is_busy(volume) || volume.wants_standby() || matches!(volume.record.phase, Phase::Filling(_))
+        })
     }
 
     /// Whether a volume is getting another copy, or needs one.

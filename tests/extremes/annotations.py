@@ -13,7 +13,7 @@ from table import FIRST_TIME, INT32, INT64, LAST_TIME, REPOSITORY
 ANNOTATIONS = {
     "claim": "io/backup-interval io/failover-after io/standby io/standby-max-lag",
     "volume": "io/backup-request io/last-error io/last-backup io/state io/restore-if-lost io/provisioned-for io/fill "
-    "io/unchanged",
+    "io/unchanged io/placement",
     "snapshot content": "io/restore-size io/storage-class io/max-size",
     "node": "io/behind-nat io/faults io/kubelet-server io/local-volume-space io/local-volumes-unsized "
     "io/local-volume-backups io/wireguard-endpoints io/wireguard-public-key io/answer io/reboot",

@@ -72,6 +72,10 @@ pub fn newer_copy(world: &World, volume: &Volume) -> Option<(u64, Location)> {
 fn fill(world: &World, volume: &Volume, source: &Source) -> Progress {
     let record = &volume.record;
     until(!world.rests(volume) && world.sites.get(&record.at.host) != Some(&Site::Unconfirmed))?;
+    if let Err(why) = world.check_allowed(volume, &record.at.host) {
+        let text = format!("the clone is not made on node {}: {why}", record.at.host);
+        return first([Step::Report(volume.name.clone(), text)]);
+    }
     if world.presence(&record.at) == Some(Presence::Missing) {
         labelled(world, &record.at, volume.label(Role::Staged))?;
     }

@@ -107,6 +107,9 @@ impl Planner<'_> {
         {
             return Some(format!("the claim {} has got other data meanwhile", volume.claim_name()));
         }
+        if let Err(why) = world.check_allowed(volume, &part.to.host) {
+            return Some(format!("node {} must not get the data: {why}", part.to.host));
+        }
         let is_wanted_here = !world.is_closed(&part.from.host) && world.inventory(&part.from.host).is_some();
         if self.transition.is_for_drain && self.transition.stage == Stage::Copying && is_wanted_here {
             return Some(format!("node {} takes pods again", part.from.host));
@@ -271,9 +274,17 @@ impl Planner<'_> {
         all(pointed.map(|(part, volume)| {
             unkept(self.world, &part.from)?;
             let phase = Phase::Switching(None);
+            // A backup that was chosen for the new copy would count as newer than all later ones of the old copy.
+            let last_backup = part.last_backup.clone();
             first([write(
                 volume,
-                Record { at: part.from.clone(), generation: part.generation, phase, ..volume.record.clone() },
+                Record {
+                    at: part.from.clone(),
+                    generation: part.generation,
+                    phase,
+                    last_backup,
+                    ..volume.record.clone()
+                },
             )])
         }))
     }

@@ -26,6 +26,8 @@ use crate::{
 pub(super) const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
 /// The claims of each application's pod.
 pub(super) const APPS: [&[&str]; 2] = [&["a/data", "a/log"], &["b/data"]];
+/// The application that is scaled to zero. The other one's claims would be moved apart.
+pub(super) const SCALED_APP: usize = 1;
 const CAPACITY: i64 = 1 << 30;
 const FENCE_AFTER: Duration = Duration::from_secs(6);
 
@@ -98,6 +100,10 @@ pub(super) struct Cluster {
     pub(super) has_standbys: bool,
     /// The percentage of those for which a user sets a lag.
     pub(super) lag_percent: u32,
+    /// The host that all pods exclude.
+    pub(super) excluded: Option<&'static str>,
+    /// Whether the pod of [`SCALED_APP`] is not replaced.
+    pub(super) is_scaled_down: bool,
     /// The number of applications, from the first, that are StatefulSets.
     stateful_sets: usize,
     is_logged: bool,
@@ -134,6 +140,8 @@ impl Cluster {
             reached: BTreeSet::new(),
             has_standbys: seed % 2 == 1,
             lag_percent: if seed % 4 == 1 { 100 } else { 40 },
+            excluded: (seed % 7 < 2).then_some(HOSTS[2]),
+            is_scaled_down: false,
             stateful_sets: if seed.is_multiple_of(5) { 1 } else { APPS.len() },
             is_logged,
             counter: 1,
@@ -215,7 +223,7 @@ impl Cluster {
             world.catalog = Some(Ok(self.catalog()));
         }
         if is_full || world.needs_pods() {
-            world.pods = (0..APPS.len()).map(|app| self.pod(app)).collect();
+            world.pods = (0..APPS.len()).filter(|app| self.has_pod(*app)).map(|app| self.pod(app)).collect();
         }
         world
     }
@@ -261,6 +269,25 @@ impl Cluster {
         Site::Up { ready_since: Some(node.since), is_cordoned: node.is_cordoned, inventory }
     }
 
+    fn has_pod(&self, app: usize) -> bool {
+        app != SCALED_APP || !self.is_scaled_down || self.apps[app].host.is_some()
+    }
+
+    fn excluded_hosts(&self) -> BTreeSet<String> {
+        self.excluded.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Notes in the volumes of scheduled pods which hosts these exclude.
+    pub(super) fn note_placements(&mut self) {
+        let excluded = self.excluded_hosts();
+        for (_, claims) in self.apps.iter().zip(APPS).filter(|(app, _)| app.host.is_some()) {
+            let all = self.store.volumes.values_mut().filter_map(|volume| volume.claim.as_mut());
+            for claim in all.filter(|claim| claims.contains(&&*claim.name)) {
+                claim.last_excluded = Some(excluded.clone());
+            }
+        }
+    }
+
     fn pod(&self, index: usize) -> Pod {
         let app = &self.apps[index];
         let claims = APPS[index];
@@ -273,7 +300,7 @@ impl Cluster {
             is_terminating: app.is_terminating,
             is_stateful: index < self.stateful_sets,
             obstacles: cordoned.map(|(host, _)| (host.clone(), "cordoned".into())).collect(),
-            ..Pod::default()
+            excluded: self.excluded_hosts(),
         }
     }
 
@@ -286,6 +313,7 @@ impl Cluster {
     pub(super) fn advance(&mut self, index: usize) -> Checked {
         let app = &self.apps[index];
         match app.host.clone() {
+            None if !self.has_pod(index) => {}
             None => self.schedule(index),
             Some(_) if self.writes_unseen(index) => self.write(index),
             Some(host) if !self.is_on(&host) => {}
@@ -304,6 +332,7 @@ impl Cluster {
             let mut volumes = APPS[app].iter().filter_map(|claim| self.volume_of(claim));
             self.is_on(host)
                 && !self.nodes[*host].is_cordoned
+                && self.excluded != Some(*host)
                 && volumes
                     .all(|volume| volume.record.at.host == *host && volume.record.phase != Phase::Leaving)
         };

@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use super::{
     Checked,
-    cluster::{APPS, Cluster, HOSTS, Power},
+    cluster::{APPS, Cluster, HOSTS, Power, SCALED_APP},
 };
 use crate::{
     Phase, Source, Volume, Wanted,
@@ -48,6 +48,7 @@ const EVENTS: &[(&str, usize, Event)] = &[
         cluster.nodes.get_mut(host).map(|node| node.is_cordoned ^= true)
     }),
     ("drain", 2, Cluster::drain),
+    ("scale to zero or back", 2, Cluster::scale),
     ("fail over by hand", 1, Cluster::fail_over),
     ("gain or lose a standby", 1, Cluster::toggle_standby),
     ("cut or mend a link", 1, |cluster, _, host| {
@@ -87,7 +88,9 @@ impl Cluster {
     }
 
     fn ask(&mut self, volume: &Volume, source: Source, host: &str) -> Option<()> {
-        let node = self.chance(50).then_some(host);
+        // Until a pod has shown the hosts that it excludes, the choice of one is the person's own.
+        let is_mistake = self.excluded == Some(host) && volume.claim.as_ref()?.last_excluded.is_none();
+        let node = (self.chance(50) && !is_mistake).then_some(host);
         let transition = request(&self.world(true), volume, source, node).ok()?;
         self.log(format_args!("requested: {transition:?}"));
         self.store.volumes.get_mut(&volume.name)?.record = volume.record.beginning(transition);
@@ -98,6 +101,13 @@ impl Cluster {
         let home = &volume.record.at.host;
         self.nodes.iter_mut().for_each(|(host, node)| node.is_cordoned = host == home);
         self.apps.iter_mut().for_each(|app| app.is_terminating |= app.host.as_ref() == Some(home));
+        Some(())
+    }
+
+    fn scale(&mut self, _: &Volume, _: &str) -> Option<()> {
+        self.is_scaled_down ^= true;
+        let app = &mut self.apps[SCALED_APP];
+        app.is_terminating |= self.is_scaled_down && app.host.is_some();
         Some(())
     }
 

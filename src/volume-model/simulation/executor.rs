@@ -30,6 +30,7 @@ impl Cluster {
                 node.power = Power::Off;
             }
         }
+        self.note_placements();
         let mut world = self.world(false);
         self.outcomes.retain(|job, _| world.wants(job));
         world.outcomes.clone_from(&self.outcomes);
@@ -58,6 +59,7 @@ impl Cluster {
             self.archive.push(self.store.clone());
         }
         self.now += Duration::from_millis(1);
+        self.check_placement()?;
         self.check_copies().map(|()| !steps.is_empty())
     }
 

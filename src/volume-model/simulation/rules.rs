@@ -96,6 +96,12 @@ impl Cluster {
         require(lost.is_none(), || format!("the last copy of {lost:?} is gone"))
     }
 
+    /// A host that the pods exclude gets no folder.
+    pub(super) fn check_placement(&self) -> Checked {
+        let misplaced = self.disks.keys().find(|at| self.excluded == Some(&*at.host));
+        require(misplaced.is_none(), || format!("{misplaced:?} is on a host which the pods exclude"))
+    }
+
     pub(super) fn check_discard(&self, at: &Location) -> Checked {
         let data = self.disks[at].data;
         let is_spare =
@@ -254,6 +260,7 @@ impl Cluster {
     /// Ends all faults. Then all work ends, each folder has one object, and each application with its data runs.
     pub(super) fn come_to_rest(&mut self) -> Checked {
         self.log(format_args!("== all faults end"));
+        self.is_scaled_down = false;
         for host in HOSTS {
             self.switch(host, Power::On);
         }

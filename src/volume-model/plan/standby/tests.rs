@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::{
-    Claim, Node, Pod, Source, disk::Inventory, failover, outage, plan, protection, replication::Span,
+    Claim, Node, Phase, Pod, Source, disk::Inventory, failover, outage, plan, protection, replication::Span,
+    request,
 };
 
 fn at(second: i64) -> Timestamp {
@@ -98,6 +99,56 @@ fn no_standby_stays_on_a_node_that_the_pod_excludes() {
     world.pods[0].excluded.remove("n3");
     inventory(&mut world, "n2").folders.clear();
     assert_eq!(protect(&mut world).unwrap(), "n3");
+}
+
+/// Removes the pod, which has excluded these hosts.
+fn scale_down(world: &mut World, excluded: Option<&str>) {
+    world.pods.clear();
+    let claim = world.volumes.get_mut("v").unwrap().claim.as_mut().unwrap();
+    claim.last_excluded = excluded.map(|host| [host.into()].into());
+}
+
+#[test]
+fn a_claim_without_a_pod_goes_only_where_its_last_one_could_run() {
+    let moved = |world: &World, node| {
+        let transition = request(world, &world.volumes["v"], Source::Present, node)?;
+        Ok::<_, String>(transition.parts[0].to.host.clone())
+    };
+    let mut world = cluster();
+    scale_down(&mut world, None);
+    assert!(moved(&world, None).unwrap_err().contains("start one, or give --node"));
+    assert!(protect(&mut world.clone()).unwrap_err().contains("no pod has shown"));
+    assert_eq!(moved(&world, Some("n2")).unwrap(), "n2");
+
+    scale_down(&mut world, Some("n2"));
+    assert_eq!(moved(&world, None).unwrap(), "n3");
+    assert_eq!(protect(&mut world.clone()).unwrap(), "n3");
+    assert!(moved(&world, Some("n2")).unwrap_err().contains("the last pod of the claim shop/db"));
+
+    world.pods.push(Pod { volumes: vec!["v".into()], ..Pod::default() });
+    assert_eq!(moved(&world, Some("n2")).unwrap(), "n2", "a pod that waits overrules the last one");
+    assert_eq!(protect(&mut world).unwrap(), "n2");
+    let kept = standby(&world);
+    scale_down(&mut world, Some("n2"));
+    assert!(settle(&mut world).contains(&Step::Discard(kept)));
+}
+
+#[test]
+fn no_copy_goes_on_to_a_node_that_has_become_excluded() {
+    let mut world = cluster();
+    let volume = world.volumes["v"].clone();
+    let transition = request(&world, &volume, Source::Present, Some("n2")).unwrap();
+    world.volumes.get_mut("v").unwrap().record = volume.record.beginning(transition);
+    scale_down(&mut world, Some("n2"));
+    settle(&mut world);
+    assert!(world.volumes["v"].record.failure.as_ref().unwrap().why.contains("n2 must not get the data"));
+
+    let mut world = cluster();
+    inventory(&mut world, "n1").folders.clear();
+    world.volumes.get_mut("v").unwrap().record.phase = Phase::Filling(Source::Claim);
+    world.pods[0].host = None;
+    world.pods[0].excluded.insert("n1".into());
+    assert!(matches!(&plan(&world)[..], [Step::Report(_, text)] if text.contains("clone is not made")));
 }
 
 #[test]
