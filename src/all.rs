@@ -26,6 +26,7 @@ pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
     let mut shared = Shared::among(components.iter().filter_map(Component::of_plane))?;
     if components.iter().any(|one| matches!(one, Component::Agent { .. })) {
         shared.host_metrics = Some(host::register_metrics);
+        host::remember_history();
     }
     let runtime = Builder::new_current_thread().enable_all().build()?;
     // From here on, signals are handled and no longer kill the process. `trireme run` is the exception: it would

@@ -3,7 +3,8 @@
 //! 1. panic recovery (500);
 //! 2. an audit ID, returned in `Audit-Id`; metrics and a log line;
 //! 3. parsing of the verb and resource from method and URL;
-//! 4. the gate: requests other than health checks wait until the watch cache is filled (429);
+//! 4. the gate: requests other than health checks wait until the watch cache is filled (429), and must not name a
+//!    newer history (503);
 //! 5. authentication (401), after which the credentials are removed from the request;
 //! 6. auditing, which also records the requests that other steps reject;
 //! 7. impersonation, if the authenticated user is allowed to impersonate (403);
@@ -18,6 +19,7 @@
 mod connections;
 mod dispatch;
 mod gate;
+mod history;
 mod impersonate;
 mod reconnect;
 mod unread;
@@ -119,6 +121,7 @@ async fn catch_panics(chain: Chain, peer: Peer, mut request: Request) -> Respons
     server.metrics().requests.observe(verb, &info, info.is_resource && is_known, code.as_u16(), took);
     tracing::debug!(verb = info.verb, path = info.path, code = response.status().as_u16(), took = ?begun.elapsed());
     response.headers_mut().insert(AUDIT_ID, id);
+    history::announce(server, response.headers_mut());
     unread.discard(&mut response).await;
     let response = encoding.apply(response).await;
     if is_head { respond::head(response) } else { response }
@@ -159,6 +162,11 @@ async fn handle_when_ready(
     let is_early_probe = !is_filled && gate::is_probe(info);
     if !is_filled && !is_early_probe {
         Box::pin(gate::wait_for_cache(&chain.server)).await?;
+    }
+    if !gate::is_probe(info)
+        && let Some(refusal) = history::refusal(&chain.server, request.headers(), request.version()).await
+    {
+        return Ok(refusal);
     }
     let answer = handle(chain, peer, info, verb, request).await;
     let code = match &answer {

@@ -33,6 +33,7 @@ mod member;
 mod mirror;
 #[cfg(test)]
 mod model;
+pub mod newest;
 mod password;
 mod plan;
 pub mod recovery;

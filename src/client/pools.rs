@@ -7,9 +7,10 @@
 #[cfg(test)]
 mod tests;
 
-use crate::{metrics::Instrumented, retry::temporary};
+use crate::{history::Memory, metrics::Instrumented, retry::temporary};
+use futures::StreamExt;
 use http::{Request, Response, Uri};
-use http_body_util::{BodyExt, combinators::BoxBody};
+use http_body_util::{BodyExt, BodyStream, StreamBody, combinators::BoxBody};
 use hyper::body::Bytes;
 use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName};
 use hyper_timeout::TimeoutConnector;
@@ -49,6 +50,7 @@ pub(crate) struct Pools {
     /// Each has one connection, unless the server lacks HTTP/2. Its watches own it.
     watches: Mutex<Vec<Weak<Pool>>>,
     watch_connector: TlsConnector,
+    history: Option<Arc<Memory>>,
 }
 
 impl Pools {
@@ -72,15 +74,21 @@ impl Pools {
             requests: Arc::new(Builder::new(TokioExecutor::new()).build(connector(&[]))),
             watches: Mutex::default(),
             watch_connector: connector(&["h2", "http/1.1"]),
+            // A server that is not verified could name any history.
+            history: Memory::of_process().filter(|_| !config.accept_invalid_certs),
         })
     }
 
     pub(crate) async fn send(
         self: Arc<Self>,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<BoxBody<Bytes, hyper::Error>>, BoxError> {
-        let pool = if is_watch(request.uri()) { self.for_watch() } else { self.requests.clone() };
+        let is_watch = is_watch(request.uri());
+        let pool = if is_watch { self.for_watch() } else { self.requests.clone() };
         let limit = limit(request.uri());
+        // An API server of release 1.0.0 passes on the headers of a node or a pod.
+        let history = self.history.as_ref().filter(|_| limit.is_some());
+        let claim = history.map(|history| (history, history.claim(request.headers_mut())));
         let response = within(limit, Instrumented(Pool::clone(&pool)).oneshot(request)).await;
         // A new connection may lead to another server.
         if response.as_ref().ok().is_none_or(|response| temporary(response).is_some()) {
@@ -90,7 +98,14 @@ impl Pools {
             let _held = &pool;
             frame
         };
-        Ok(response?.map(|body| body.map_frame(hold_pool).boxed()))
+        let response = response?.map(|body| body.map_frame(hold_pool));
+        let outdated = claim.map(|(history, claimed)| history.learn(claimed, response.headers()));
+        Ok(response.map(|body| match outdated {
+            Some(outdated) if is_watch => {
+                BodyExt::boxed(StreamBody::new(BodyStream::new(body).take_until(outdated.cancelled_owned())))
+            }
+            _ => body.boxed(),
+        }))
     }
 
     fn for_watch(&self) -> Arc<Pool> {

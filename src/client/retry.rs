@@ -8,7 +8,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::backoff::jittered;
+use crate::{backoff::jittered, history};
 use http::{Request, Response, StatusCode, header::RETRY_AFTER};
 use kube::client::Body;
 use parking_lot::Mutex;
@@ -32,6 +32,10 @@ pub(crate) fn temporary<B>(response: &Response<B>) -> Option<&'static str> {
         StatusCode::TOO_MANY_REQUESTS if response.headers().contains_key(RETRY_AFTER) => {
             Some("it is starting, overloaded or without its store (429)")
         }
+        StatusCode::SERVICE_UNAVAILABLE if history::is_older(response.headers()) => Some(
+            "it has an older history than this host has seen: run trireme reset on the masters that a recovery or a \
+             restore has given up (503)",
+        ),
         StatusCode::SERVICE_UNAVAILABLE => Some("its store or an extension API is unavailable (503)"),
         StatusCode::GATEWAY_TIMEOUT => Some("requests time out (504)"),
         _ => None,

@@ -55,6 +55,12 @@ pub use commands::volume::{
 };
 pub use status::register_metrics;
 
+/// Makes the API clients of this process refuse an older history of the cluster than this host has seen. Call it before
+/// the components start.
+pub fn remember_history() {
+    client::remember_history(backup::newest::SEEN_FILE.as_ref());
+}
+
 /// The operator's commands.
 #[derive(Subcommand, Clone, Debug)]
 pub enum Command {

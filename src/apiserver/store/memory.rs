@@ -84,6 +84,12 @@ impl Memory {
         state.compacted = state.revision;
     }
 
+    /// Makes the revision jump, as a recovery does.
+    #[cfg(test)]
+    pub(crate) fn skip(&self, revisions: u64) {
+        self.lock().revision += revisions;
+    }
+
     /// The current revision.
     pub fn revision(&self) -> u64 {
         self.lock().revision

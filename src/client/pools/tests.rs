@@ -1,27 +1,40 @@
 //! Counts the connections at a server with TLS.
 
 use super::*;
+use crate::history::HEADER;
 use axum::{Extension, Router};
-use futures::{StreamExt, stream};
+use futures::{FutureExt, stream};
+use http::HeaderMap;
 use serve::{Peer, ServerTls, Tls};
 use std::{collections::BTreeSet, convert::Infallible, future::pending};
 use tokio_util::sync::CancellationToken;
 
-/// Names the connection in a header, and never ends the body.
-async fn answer(Extension(peer): Extension<Peer>, uri: Uri) -> axum::response::Response {
+/// Names the connection, the claimed history and the one in the path in headers, and never ends the body.
+async fn answer(Extension(peer): Extension<Peer>, uri: Uri, request: HeaderMap) -> axum::response::Response {
     if uri.path().ends_with("/silent") {
         pending::<()>().await;
     }
     let megabytes = if uri.path().ends_with("/large") { 4 } else { 0 };
     let chunk = Ok::<_, Infallible>(Bytes::from(vec![0; (megabytes << 20) + 1]));
     let body = axum::body::Body::from_stream(stream::iter([chunk]).chain(stream::pending()));
-    Response::builder().header("number", peer.connection.id()).body(body).unwrap()
+    let mut response = Response::builder().header("number", peer.connection.id()).body(body).unwrap();
+    let headers = response.headers_mut();
+    headers.extend(uri.path().split_once("/history-").map(|(_, start)| (HEADER, start.parse().unwrap())));
+    headers.insert("claimed", request.get(HEADER).cloned().unwrap_or(0.into()));
+    response
 }
 
 type Answer = Response<BoxBody<Bytes, hyper::Error>>;
 
-#[expect(clippy::disallowed_methods, reason = "the test needs the listener's port")]
 async fn connect(alpn: &[&'static str]) -> impl AsyncFn(&str) -> Result<Answer, BoxError> {
+    connect_with(alpn, None).await
+}
+
+#[expect(clippy::disallowed_methods, reason = "the test needs the listener's port")]
+async fn connect_with(
+    alpn: &[&'static str],
+    history: Option<Arc<Memory>>,
+) -> impl AsyncFn(&str) -> Result<Answer, BoxError> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("server.pem");
@@ -40,7 +53,7 @@ async fn connect(alpn: &[&'static str]) -> impl AsyncFn(&str) -> Result<Answer, 
     let mut config = Config::new(url.parse().unwrap());
     config.root_cert = Some(vec![made.cert.der().to_vec()]);
     config.tls_server_name = Some("api".into());
-    let pools = Arc::new(Pools::new(&config, Connector(None)).unwrap());
+    let pools = Arc::new(Pools { history, ..Pools::new(&config, Connector(None)).unwrap() });
     async move |path| {
         pools.clone().send(Request::get(format!("{url}{path}")).body(Body::empty()).unwrap()).await
     }
@@ -94,4 +107,27 @@ fn only_a_forwarded_request_waits_for_a_silent_server() {
     ] {
         assert_eq!(limit(&uri.parse().unwrap()).map(|limit| limit.as_secs()), expect, "{uri}");
     }
+}
+
+#[tokio::test]
+async fn a_newer_history_ends_older_watches_and_is_claimed_also_after_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("config/history");
+    let get = connect_with(&["h2", "http/1.1"], Some(Memory::new(&file))).await;
+    let mut older = get("/api/v1/pods?watch=true").await.unwrap();
+    older.frame().await.unwrap().unwrap();
+    get("/api/v1/nodes/w1/proxy/history-9").await.unwrap();
+    assert!(older.frame().now_or_never().is_none() && !file.exists());
+
+    let mut newer = get("/api/history-7?watch=true").await.unwrap();
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "7");
+    assert!(older.frame().await.is_none());
+    newer.frame().await.unwrap().unwrap();
+    for path in ["/api/history-5", "/api/of-release-1.0.0"] {
+        assert_eq!(get(path).await.unwrap().headers()["claimed"], "7");
+    }
+    assert!(newer.frame().now_or_never().is_none());
+
+    let restarted = connect_with(&["http/1.1"], Some(Memory::new(&file))).await;
+    assert_eq!(restarted("/api/v1/pods").await.unwrap().headers()["claimed"], "7");
 }

@@ -1,4 +1,5 @@
-# A master's leave and a recovery are killed at each step; the masters that the recovery has given up come back. A damaged log is no obstacle.
+# A master's leave and a recovery are killed at each step; the masters that the recovery has given up come back, and a worker refuses them.
+# A damaged log is no obstacle.
 
 . tests/hosts.d/cluster.sh
 
@@ -13,8 +14,21 @@ stopped() { # stopped HOST: it says why, and neither restarts nor holds the virt
         inactive "$1" trireme kubelet trireme-keepalived && prints_no "inet $endpoint/" on "$1" ip address
 }
 
-bound() { # bound NODE: creates a pod there that no taint evicts
-    k run bound --image=trireme.local/pause:1 --overrides "{\"spec\": {\"nodeName\": \"$1\", \"tolerations\": [{\"operator\": \"Exists\"}]}}"
+bound() { # bound NODE [FLAG…]: creates a pod there that no taint evicts
+    k run bound --image=trireme.local/pause:1 "${@:2}" --overrides "{\"spec\": {\"nodeName\": \"$1\", \"tolerations\": [{\"operator\": \"Exists\"}]}}"
+}
+
+replugged() { cable "$1" master "$2" && on "$1" ip neighbour flush all; } # replugged HOST BRIDGE
+
+meets_recovered() { # h4 and h1 get a network of their own
+    ip -n "$switch" link add br1 type bridge && ip -n "$switch" link set br1 up && cable h1 master br1 && replugged h4 br1 &&
+        until_true 60 renews h4 && on h4 test -s /var/lib/trireme/config/history-seen
+}
+
+refuses_former() { # h4 says why, and has not started the pod of the former masters
+    local observer=h2
+    until_true 60 prints "older history" on h4 journalctl -b -u kubelet && sleep 5 &&
+        prints_no startTime k --kubeconfig /etc/kubernetes/admin.conf get pod bound --output yaml
 }
 
 needed_master_stays() {
@@ -27,10 +41,11 @@ damaged_log() { # damaged_log HOST: the second half of each of its files is over
         for file in *; do dd if=/dev/urandom of=$file bs=1 seek=$(($(stat -c %s $file) / 2)) count=4096 conv=notrunc status=none; done'
 }
 
-hosts h1 h2 h3
+hosts h1 h2 h3 h4
 step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
 master=$(on h1 trireme token create --master)
 step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master'
+step "h4: trireme join" eval 'join_node h4 $(on h1 trireme token create)'
 
 step "a master that the majority needs cannot leave" needed_master_stays
 step "h3: trireme leave, killed at each step" eval 'until_true 30 well && killed_at_each_step h3 trireme leave --force'
@@ -44,8 +59,11 @@ step "h1: trireme recover, killed at each step" eval 'record=/var/lib/trireme/re
     tee "$work/output"'
 step "it has its data, and a copy of the former store" eval 'k get configmap before && grep "set aside in" "$work/output" &&
     on h1 sh -c "ls /var/lib/trireme-set-aside/*-recover/store/member/identity"'
+step "the worker reaches the recovered master" meets_recovered
+step "it refuses the former masters" eval 'observer=h2 bound h4 --kubeconfig /etc/kubernetes/admin.conf && replugged h4 br0 && refuses_former'
+step "also after its reboot" eval 'crash h4 && boot h4 && refuses_former'
 step "the former masters reach it, and stop" eval 'cable h1 master br0 && until_true 40 stopped h2 && until_true 40 stopped h3'
-step "the cluster is the recovered one" until_true 30 writes h1 --request-timeout=2s
+step "the cluster is the recovered one" eval 'until_true 30 writes h1 --request-timeout=2s && until_true 60 renews h4'
 step "they stay stopped while they cannot reach it" eval 'cable h1 nomaster && each crash h2 h3 && each boot h2 h3 &&
     until_true 20 stopped h2 && until_true 20 stopped h3 && cable h1 master br0 && until_true 10 on h2 busybox ping -c 1 -W 1 ${address[h1]}'
 step "doctor there says so, and recover is refused" eval 'refused "trireme reset" on h2 trireme doctor &&

@@ -19,6 +19,7 @@ step "the later change is not there, and the app answers" until_true 60 eval \
 step "h1: trireme restore --roll-back" eval 'on h1 trireme restore --roll-back --force | grep -F "systemctl enable --now $units" && others enable'
 step "the three masters have the later change" eval 'until_true 60 k get configmap later && until_true 30 writes h1 &&
     on h2 systemctl restart kubelet && on h3 systemctl restart kubelet'
+step "the workers obey them again" until_true 30 eval 'observer=h1 renews h2 && observer=h1 renews h3'
 
 for host in h1 h5; do step "$host: trireme reset" on $host trireme reset --force; done
 step "restoring a live cluster is refused" refused "a cluster serves at" eval \

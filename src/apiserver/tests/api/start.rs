@@ -1,4 +1,4 @@
-//! An API server that has not read the store yet, or whose watch of the store is behind.
+//! An API server that has not read the store yet, whose watch of the store is behind, or whose history is outdated.
 
 use crate::common::{
     Api, call,
@@ -7,7 +7,7 @@ use crate::common::{
     slow::Slow,
     wait::eventually,
 };
-use apiserver::store::memory::Memory;
+use apiserver::store::{Kv, Op, Txn, memory::Memory};
 use futures::future::join_all;
 use kube::Client;
 use serde_json::{Value, json};
@@ -184,4 +184,25 @@ async fn a_lagging_server_answers_a_dry_run_from_the_latest_state() {
         422
     );
     slow.hold(false);
+}
+
+#[tokio::test]
+async fn a_client_that_has_seen_a_newer_history_reads_and_writes_nothing() {
+    let store = Arc::new(Memory::new());
+    let then = vec![Op::Put { key: "/trireme/history-start".into(), value: "7".into(), lease: 0 }];
+    store.txn(Txn { then, ..Txn::default() }).await.unwrap();
+    let api = Api::start(store, &[]).await;
+    let ask = async |method: &str, seen: &str| {
+        let body = if method == "POST" { br#"{"metadata": {"name": "new"}}"#.to_vec() } else { Vec::new() };
+        let request = http::Request::builder().method(method).uri(MAPS).header("content-type", JSON);
+        let request = request.header("trireme-history", seen).body(body.into()).unwrap();
+        let answer = send(&api.admin, request).await;
+        assert_eq!(answer.headers()["trireme-history"], "7");
+        (answer.status().as_u16(), answer.headers().contains_key("connection"))
+    };
+    assert_eq!([ask("GET", "8").await, ask("POST", "8").await], [(503, true); 2]);
+    assert_eq!(ask("POST", "7").await, (201, false));
+    for seen in ["6", "-1", "soon"] {
+        assert_eq!(ask("GET", seen).await, (200, false));
+    }
 }

@@ -77,6 +77,8 @@ pub(super) fn relocate(
     }
     if let Some(route) = route {
         follow(&mut setup, &route)?;
+        // The operator may be bringing the worker back from a drill, whose history is newer.
+        backup::newest::forget()?;
     }
     own.map_or(Ok(()), configure)?;
     restart::all(&setup, steps, handle)?;

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use backup::source::TargetTime;
+use backup::{newest, source::TargetTime};
 use cluster::copies;
 use host_base::{
     Error, Result, Steps,
@@ -146,6 +146,9 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<SetAside
         if journal.phase == Phase::Installed {
             let stop = if journal.was_master { converge::stop } else { converge::clean };
             steps.step("stop", |_| stop(&journal.setup))?;
+            if journal.was_master {
+                newest::resume()?;
+            }
         }
         steps.step("set aside the restored files", |_| {
             journal.replaced.iter().chain(&journal.edited).try_for_each(|file| aside.take(file))?;
