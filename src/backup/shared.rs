@@ -355,7 +355,8 @@ impl<'a> Stored<'a> {
         Ok(Self { kv, key: Key::of_masters(&pki(host), KEY)? })
     }
 
-    /// Returns the record and the revision of its last write. A value that does not open counts as none.
+    /// Returns the record and the revision of its last write. A value that does not open counts as none, so after a rotation
+    /// of the keys each master writes its copy again.
     fn read(&self) -> Result<(Record, i64)> {
         let found = self.kv.read()?;
         let record = found.value.and_then(|sealed| serde_json::from_str(&self.key.open(KEY, &sealed)?).ok());

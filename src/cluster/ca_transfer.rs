@@ -86,10 +86,15 @@ impl Key {
         })
     }
 
-    /// A key for one `purpose` that every master of the cluster has. It follows from `sa.key`.
+    /// A key for one `purpose` that every master of the cluster has. It follows from the key that signs tokens, so
+    /// `trireme certs rotate-keys` replaces it too.
     pub fn of_masters(pki: &Path, purpose: &str) -> Result<Self> {
-        let file = pki.join("sa.key");
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &fs::read(&file).map_err(Error::file("read", file))?);
+        let rotated = pki.join(admin::TOKEN_KEYS_FILE);
+        let file = if rotated.exists() { rotated } else { pki.join("sa.key") };
+        let keys = fs::read_to_string(&file).map_err(Error::file("read", file))?;
+        // The first key signs. Those after it come and go during a rotation.
+        let end = keys.match_indices("PRIVATE KEY-----").nth(1).map_or(keys.len(), |(at, _)| at);
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &keys.as_bytes()[..end]);
         let key = hmac::sign(&secret, purpose.as_bytes()).as_ref().try_into();
         key.map(Self).map_err(Error::api("derive a key"))
     }
@@ -225,6 +230,24 @@ mod tests {
         fs::set_permissions(&pki, fs::Permissions::from_mode(0o755)).unwrap();
         restrict_permissions(&pki).unwrap();
         assert_eq!((mode(&pki), mode(&pki.join("etcd"))), (0o700, 0o700));
+    }
+
+    #[test]
+    fn the_masters_key_changes_once_in_a_rotation() {
+        let pki = tempfile::tempdir().unwrap();
+        let key = || Key::of_masters(pki.path(), "purpose").unwrap().text();
+        let install = |files: &admin::Files| {
+            files.iter().for_each(|(file, text)| write(pki.path(), file, text).unwrap());
+            key()
+        };
+        let pem = "-----BEGIN PRIVATE KEY-----\nstolen\n-----END PRIVATE KEY-----\n";
+        write(pki.path(), "sa.key", pem).unwrap();
+        let stolen = key();
+        let new = admin::new_keys(pki.path()).unwrap();
+        assert_eq!(install(&new.accepted), stolen);
+        let rotated = install(&new.used);
+        assert_ne!(rotated, stolen);
+        assert_eq!(install(&admin::without_old_token_keys(pki.path()).unwrap().unwrap()), rotated);
     }
 
     #[test]
