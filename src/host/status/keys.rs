@@ -1,9 +1,15 @@
 //! Compares the keys that all masters must share, by their fingerprints.
 
-use std::{collections::BTreeMap, fs};
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
 
 use admin::{ENCRYPTION_CONFIG_FILE, TOKEN_KEYS_FILE};
 use host_config::{components::Host, previous_cluster::sha256_hex};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::problem::{Problem, problem};
@@ -21,8 +27,20 @@ const FINGERPRINT_LENGTH: usize = 16;
 pub(super) type Fingerprints = BTreeMap<String, String>;
 
 pub(super) fn fingerprints(host: &Host) -> Fingerprints {
-    let read = |file: &str| fs::read_to_string(host.paths.config.join("pki").join(file)).ok();
-    FILES.iter().filter_map(|&(file, _)| Some((file.to_owned(), fingerprint(&read(file)?)))).collect()
+    let pki = host.paths.config.join("pki");
+    FILES.iter().filter_map(|&(file, _)| Some((file.to_owned(), of_file(&pki.join(file))?))).collect()
+}
+
+/// The agent asks every few seconds, so a file is read only when it has changed.
+fn of_file(path: &Path) -> Option<String> {
+    static KNOWN: Mutex<BTreeMap<PathBuf, (String, String)>> = Mutex::new(BTreeMap::new());
+    let found = fs::metadata(path).ok()?;
+    let version = format!("{} {} {}.{}", found.ino(), found.len(), found.ctime(), found.ctime_nsec());
+    let mut known = KNOWN.lock();
+    if known.get(path).is_none_or(|(last, _)| *last != version) {
+        known.insert(path.into(), (version, fingerprint(&fs::read_to_string(path).ok()?)));
+    }
+    Some(known[path].1.clone())
 }
 
 /// Comments, layout and line ends do not count.
@@ -52,6 +70,18 @@ pub(super) fn problems(own: &Fingerprints, name: &str, theirs: &Fingerprints) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_changed_file_is_read_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("sa.key");
+        for text in ["old", "edited"] {
+            fs::write(&file, text).unwrap();
+            assert_eq!(of_file(&file), Some(fingerprint(text)));
+        }
+        fs::remove_file(&file).unwrap();
+        assert_eq!(of_file(&file), None);
+    }
 
     #[test]
     fn only_other_keys_or_another_order_are_a_difference() {
