@@ -56,6 +56,15 @@ spec:
   containers: [{name: near, image: "demo.local/web:1"}]
 "#;
 
+/// Flushes the workers' rules, which closes their pods until kube-proxy opens them again.
+fn reload_firewalls(demo: &Demo) {
+    for host in ["w1", "w2"] {
+        let mut shell = demo.sandbox.command(host, "sh").expect("there is a worker");
+        shell.args(["-c", "grep -q src /proc/net/xt_recent/trireme-ip && nft flush ruleset"]);
+        assert!(shell.status().expect("sh runs").success(), "{host} has a backstop");
+    }
+}
+
 pub(crate) fn policies(demo: &Demo) {
     let (url, node_port) = (format!("http://{}/", demo.address()), "http://10.90.0.21:30080/");
     for name in ["client", "stranger"] {
@@ -81,7 +90,11 @@ pub(crate) fn policies(demo: &Demo) {
     assert!(demo.web().iter().all(|pod| pod.ready), "the kubelet still reaches its pods");
     demo.apply(OPEN_TO_CLIENTS);
     expect(true, false, false);
+    reload_firewalls(demo);
+    expect(true, false, false);
     demo.kubectl(&["delete", "networkpolicy", "web"]);
+    expect(true, true, true);
+    reload_firewalls(demo);
     expect(true, true, true);
     demo.apply(&SEALED.replace("ADDRESS", &demo.address()));
     demo.kubectl(&["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/sealed", "--timeout=60s"]);
