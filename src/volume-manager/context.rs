@@ -3,8 +3,9 @@
 use std::{fmt::Debug, path::PathBuf, sync::Arc};
 
 use client::{EventType, Informer, Recorder, reference};
+use cluster::volumes::{self, Directory};
 use host_base::{Error, Result};
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::{
     Api, Client, Resource, ResourceExt,
     api::{ListParams, ObjectList, Patch, PatchParams},
@@ -78,16 +79,23 @@ impl Context {
         Some(Bound { volume, claim, at })
     }
 
-    /// Records a warning of `object` if the copy that was just made of a folder lacks files.
-    pub(super) async fn warn_if_incomplete(&self, from: &Location, object: &ObjectReference, reason: &str) {
-        let message = match cluster::volumes::omitted(&self.kube(), from).await {
-            Ok(None) => return,
-            Ok(Some(files)) => {
-                format!("the copy lacks {files}: replace the subvolumes with plain directories")
-            }
-            Err(error) => format!("the copy may lack files in subvolumes: {}", error.with_cause()),
-        };
-        self.recorder.event(object, EventType::Warning, reason, message);
+    /// As [`volumes::copy`], but fails if the copy would lack files.
+    pub(super) async fn copy(
+        &self,
+        from: &Location,
+        to: &Location,
+        bytes: u64,
+        may_grow: bool,
+    ) -> Result<()> {
+        // The source of a complete copy may have been deleted since.
+        if volumes::directory(&self.kube(), to).await? != Directory::Present
+            && let Some(files) = volumes::omitted(&self.kube(), from).await?
+        {
+            return Err(Error::Refused(format!(
+                "a copy would lack {files}: replace the subvolumes with plain directories"
+            )));
+        }
+        volumes::copy(&self.client, from, to, bytes, may_grow).await
     }
 
     /// Records an event of a volume's claim.

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backup::restic::Repository;
-use client::{EventType, reference};
+use client::EventType;
 use cluster::volumes;
 use futures::{StreamExt, stream};
 use host_base::{Error, Result};
@@ -58,16 +58,9 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
         Source::Empty => {
             volumes::import(client, to, bytes, stream::iter([Ok(EMPTY_ARCHIVE[..].into())]).boxed()).await?
         }
-        Source::Volume(name) => volumes::copy(client, &folder_of(&context, name)?.0, to, bytes, true).await?,
+        Source::Volume(name) => context.copy(&folder_of(&context, name)?.0, to, bytes, true).await?,
         // A clone is a tenant's request, and stays within the size that the quota has counted.
-        Source::Claim => {
-            let original = data_source(&context, &volume).await?;
-            volumes::copy(client, &original, to, bytes, false).await?;
-            let claim = context.bound(&volume.name).map(|bound| reference(&*bound.claim));
-            if let Some(claim) = claim {
-                context.warn_if_incomplete(&original, &claim, "CloneIncomplete").await;
-            }
-        }
+        Source::Claim => context.copy(&data_source(&context, &volume).await?, to, bytes, false).await?,
         Source::Former => {}
     }
     context.event(&volume.name, EventType::Normal, "Copied", format!("node {} has {source}", to.host));

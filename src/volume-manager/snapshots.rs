@@ -351,10 +351,7 @@ async fn take(context: &Context, content: &Content) -> Result<Value> {
     let time = Timestamp::now();
     let limit = size(content, MAX_SIZE).unwrap_or_default().unsigned_abs();
     match content.spec.source.volume_handle.as_deref().and_then(Location::parse) {
-        Some(from) => {
-            volumes::copy(&context.client, &from, &at, limit, false).await?;
-            context.warn_if_incomplete(&from, &content.spec.volume_snapshot_ref, "SnapshotIncomplete").await;
-        }
+        Some(from) => context.copy(&from, &at, limit, false).await?,
         None if volumes::take_back(&context.kube(), &at).await? == Directory::Present => {}
         None => return Err(Error::Refused(format!("node {} has no snapshot {}", at.host, at.folder))),
     }

@@ -21,9 +21,14 @@ whole_backup() { # the options turn scheduled backups off, so only the annotatio
         doctor_says "apt-get install restic" && on h1 mv /root/restic /usr/bin && k annotate pvc db trireme.io/backup-interval-
 }
 
+unclonable() {
+    claim partial 100Mi 'dataSource: {kind: PersistentVolumeClaim, name: db}' && k annotate pvc partial volume.kubernetes.io/selected-node=h2 &&
+        until_true 30 prints "a copy would lack" k describe pvc partial && k delete pvc partial
+}
+
 subvolume() {
     on h2 btrfs subvolume create "$(folder_of db)/nested" && refused 'lacks the files in the Btrfs subvolumes ["nested"]' volume backup db &&
-        prints "LACKS SUBVOLUMES" volume backups db && on h2 btrfs subvolume delete "$(folder_of db)/nested" && volume backup db
+        prints "LACKS SUBVOLUMES" volume backups db && unclonable && on h2 btrfs subvolume delete "$(folder_of db)/nested" && volume backup db
 }
 
 placed() { prints . k get pod "$1-0" --output 'jsonpath={.spec.nodeName}'; } # placed WORKLOAD
@@ -166,7 +171,7 @@ join=$(on h1 trireme token create)
 step "h2: trireme join" join_node h2 $join
 step "trireme volume backup" first_backup
 step "trireme backup covers the claim, or names it" whole_backup
-step "a backup without a subvolume fails" subvolume
+step "a backup or a clone without a subvolume fails" subvolume
 step "trireme volume restore" repair
 step "going back copies nothing" goes_back
 step "a cluster that is set back keeps the present data" set_back
