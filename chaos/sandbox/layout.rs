@@ -32,13 +32,12 @@ impl PodNetwork {
     }
 
     fn apply_to(self, settings: &mut host_config::settings::Settings) {
+        use host_config::settings::Tunnel;
         if self.dual_stack {
             settings.pod_network = "10.244.0.0/16,fd00:244::/56".parse().expect("these are ranges");
             settings.service_network = "10.96.0.0/12,fd00:96::/112".parse().expect("these are ranges");
         }
-        if self.wireguard {
-            settings.pod_tunnel = host_config::settings::Tunnel::Wireguard;
-        }
+        settings.pod_tunnel = if self.wireguard { Tunnel::Wireguard } else { Tunnel::None };
     }
 }
 

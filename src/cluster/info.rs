@@ -51,6 +51,8 @@ const DISABLED: &str = "disabled";
 const CA_SIGNATURE: &str = "caSignature";
 const TURN: &str = "turn";
 const WIREGUARD_ENDED: &str = "wireguardEnded";
+/// Followed by a master's name, the key in which its kube-proxy publishes what a Node would have.
+const NETWORK_PREFIX: &str = "network.";
 
 /// The number of times that a write is tried while others write too.
 const MAX_ATTEMPTS: usize = 20;
@@ -173,6 +175,9 @@ impl ClusterInfo {
         if let Some(old) = &old {
             let is_changed = old.settings != self.settings || old.endpoint != self.endpoint;
             self.generation = old.generation.saturating_add(is_changed.into());
+            for removed in old.names.iter().filter(|name| !self.names.contains(name)) {
+                map.data.get_or_insert_default().remove(&format!("{NETWORK_PREFIX}{removed}"));
+            }
         }
         let old = old.map(|old| old.data()).unwrap_or_default();
         let changed = self.data().into_iter().filter(|(key, text)| old.get(key) != Some(text));
@@ -408,6 +413,18 @@ mod tests {
             assert_eq!((found.masters, found.has_wireguard), (masters, has_wireguard));
             assert_eq!(found.endpoint, Some(info.endpoint));
         }
+    }
+
+    #[test]
+    fn a_removed_master_loses_its_wireguard_key() {
+        let mut info = ClusterInfo::new("https://api.test", "authority", &Cluster::default());
+        info.names = vec!["m1".into(), "m2".into()];
+        let mut map = written(&info);
+        let keys = ["network.m1", "network.m2"];
+        map.data.get_or_insert_default().extend(keys.map(|key| (key.into(), "{}".into())));
+        info.names.pop();
+        info.write_to(&mut map);
+        assert_eq!(keys.map(|key| map.data.as_ref().unwrap().contains_key(key)), [true, false]);
     }
 
     #[test]

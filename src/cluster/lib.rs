@@ -7,6 +7,7 @@ pub mod api;
 pub mod ca_transfer;
 pub mod conflicts;
 pub mod copies;
+pub mod defaults;
 pub mod discovery;
 pub mod dns_ready;
 pub mod drain;

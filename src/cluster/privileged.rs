@@ -29,6 +29,14 @@ pub async fn label(client: &Client) -> Result<Vec<String>> {
     Ok(labelled)
 }
 
+/// The namespaces whose editors are root on the nodes, by the upgrade's label or by an operator's.
+pub async fn labelled(client: &Client) -> Result<Vec<String>> {
+    let selected =
+        ListParams::default().labels(&format!("{LABEL}=privileged")).fields("metadata.name!=kube-system");
+    let all = Api::<Namespace>::all(client.clone()).list_metadata(&selected).await;
+    Ok(all.map_err(Error::api("list the namespaces"))?.iter().map(ResourceExt::name_any).collect())
+}
+
 fn enforce(level: &str) -> Patch<Value> {
     Patch::Merge(json!({"metadata": {"labels": {LABEL: level}}}))
 }

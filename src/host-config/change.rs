@@ -148,6 +148,11 @@ impl Plan {
         true
     }
 
+    /// Whether it turns WireGuard on in a cluster without a tunnel, or takes that back.
+    pub fn encrypts(&self) -> bool {
+        (self.first().pod_tunnel, self.last().pod_tunnel) == (Tunnel::None, Tunnel::Wireguard)
+    }
+
     pub fn adds_family(&self) -> bool {
         self.first().pod_network != self.last().pod_network
     }
@@ -314,7 +319,7 @@ mod tests {
         let tunnels = |plan| -> Vec<_> {
             rest(plan).iter().map(|one| (one.settings.pod_tunnel, one.settings.standby_tunnel())).collect()
         };
-        let (old, new) = (Tunnel::Auto, Tunnel::Wireguard);
+        let (old, new) = (Tunnel::None, Tunnel::Wireguard);
         assert_eq!(tunnels(plan.clone()), [(old, Some(new)), (new, Some(old)), (new, None)]);
         assert!(plan.advance() && plan.advance());
         let back = plan.rolled_back().unwrap();

@@ -94,7 +94,7 @@ pub struct Options {
     /// Address ranges of Services, of the same families and in the same order [default: 10.96.0.0/12].
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "CIDR")]
     pub service_network: Option<Ranges>,
-    /// Tunnel for the traffic of pods between nodes [default: auto].
+    /// Tunnel for the traffic of pods between nodes [default: wireguard].
     #[arg(long, help_heading = CLUSTER_HEADING, value_enum)]
     pub pod_tunnel: Option<Tunnel>,
     /// DNS domain of Services and pods. It cannot change later [default: cluster.local].

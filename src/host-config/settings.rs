@@ -26,7 +26,9 @@ pub enum NetworkPlugin {
 #[serde(rename_all = "lowercase")]
 pub enum Tunnel {
     /// None within a subnet, and VXLAN between subnets.
-    Auto,
+    #[serde(alias = "auto")]
+    #[value(alias = "auto")]
+    None,
     /// VXLAN, also within a subnet, for networks that drop packets with the addresses of pods.
     Vxlan,
     /// WireGuard, which encrypts.
@@ -34,8 +36,8 @@ pub enum Tunnel {
 }
 
 impl Tunnel {
-    pub fn is_auto(&self) -> bool {
-        *self == Self::Auto
+    pub fn is_none(&self) -> bool {
+        *self == Self::None
     }
 
     /// The value of the option.
@@ -100,6 +102,16 @@ pub enum Hardening {
     Cis,
 }
 
+/// A default of new clusters that an earlier cluster gets with the upgrade.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SafeDefault {
+    Wireguard,
+    Hardening,
+    /// It cannot be declined, because a master's own interval of backups takes precedence.
+    ScheduledBackups,
+}
+
 /// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -109,7 +121,7 @@ pub struct Settings {
     /// The address ranges of Services.
     pub service_network: Ranges,
     /// The tunnel for the traffic of pods between nodes.
-    #[serde(skip_serializing_if = "Tunnel::is_auto")]
+    #[serde(skip_serializing_if = "Tunnel::is_none")]
     pub pod_tunnel: Tunnel,
     /// The DNS domain of Services and pods.
     pub cluster_domain: String,
@@ -138,6 +150,9 @@ pub struct Settings {
     /// The names of the masters that run only the store.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub witnesses: BTreeSet<String>,
+    /// The safe defaults that the operator has turned off.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub declined: BTreeSet<SafeDefault>,
     /// Set during a `trireme change`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transition: Option<Transition>,
@@ -148,7 +163,7 @@ impl Default for Settings {
         Self {
             pod_network: IpNet::new_assert([10, 244, 0, 0].into(), 16).into(),
             service_network: IpNet::new_assert([10, 96, 0, 0].into(), 12).into(),
-            pod_tunnel: Tunnel::Auto,
+            pod_tunnel: Tunnel::None,
             cluster_domain: "cluster.local".into(),
             tls_san: Vec::new(),
             pod_failover_seconds: None,
@@ -161,6 +176,7 @@ impl Default for Settings {
             scheduled_backups: false,
             inherited_flags: BTreeMap::new(),
             witnesses: BTreeSet::new(),
+            declined: BTreeSet::new(),
             transition: None,
         }
     }
@@ -180,11 +196,30 @@ impl Settings {
     #[must_use]
     pub fn of_new_cluster() -> Self {
         Self {
+            pod_tunnel: Tunnel::Wireguard,
             pod_failover_seconds: Some(40),
             scheduled_backups: true,
             hardening: Hardening::Default,
             ..Self::default()
         }
+    }
+
+    /// The safe defaults that the cluster lacks, although nobody has turned them off.
+    pub fn lacking_defaults(&self) -> BTreeSet<SafeDefault> {
+        let is_clear_text = self.network_plugin == NetworkPlugin::Trireme && self.has_tunnel(Tunnel::None);
+        let all = [
+            (SafeDefault::Wireguard, is_clear_text),
+            (SafeDefault::Hardening, self.hardening == Hardening::None),
+            (SafeDefault::ScheduledBackups, !self.scheduled_backups),
+        ];
+        let lacking = all.into_iter().filter_map(|(default, lacks)| lacks.then_some(default));
+        lacking.filter(|default| !self.declined.contains(default)).collect()
+    }
+
+    /// Sets the tunnel that an operator has named.
+    pub fn choose_tunnel(&mut self, tunnel: Tunnel) {
+        self.pod_tunnel = tunnel;
+        self.declined.extend((tunnel != Tunnel::Wireguard).then_some(SafeDefault::Wireguard));
     }
 
     /// The tunnel through which nodes only receive.
@@ -216,5 +251,56 @@ impl Settings {
     /// case the dead node ran the active one, and for starting the replacement pods.
     pub fn failover(&self) -> Option<Failover> {
         self.pod_failover_seconds.map(|seconds| Failover { grace: seconds / 2, toleration: seconds / 4 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{SafeDefault::*, *};
+    use crate::options::Options;
+
+    fn options(text: &str) -> Options {
+        serde_saphyr::from_str(text).unwrap()
+    }
+
+    #[test]
+    fn a_new_cluster_encrypts_unless_its_options_say_otherwise() {
+        for (text, expect) in [
+            ("{}", Tunnel::Wireguard),
+            ("pod-tunnel: none", Tunnel::None),
+            ("pod-tunnel: auto\nhardening: none", Tunnel::None),
+            ("pod-tunnel: vxlan", Tunnel::Vxlan),
+            ("network-plugin: none", Tunnel::None),
+        ] {
+            let settings = options(text).new_cluster_settings();
+            assert_eq!((settings.pod_tunnel, settings.lacking_defaults()), (expect, [].into()), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_settings_of_earlier_releases_lack_the_defaults_that_they_do_not_name() {
+        for (stored, expect) in [
+            ("{}", &[Wireguard, Hardening, ScheduledBackups][..]),
+            (r#"{"hardening": "default", "scheduledBackups": true}"#, &[Wireguard]),
+            (r#"{"podTunnel": "vxlan", "scheduledBackups": true}"#, &[Hardening]),
+            (r#"{"networkPlugin": "none", "hardening": "cis"}"#, &[ScheduledBackups]),
+            (
+                r#"{"podTunnel": "wireguard", "transition": {"tunnel": "auto"}, "hardening": "cis"}"#,
+                &[Wireguard, ScheduledBackups],
+            ),
+        ] {
+            let settings: Settings = serde_json::from_str(stored).unwrap();
+            assert_eq!(Vec::from_iter(settings.lacking_defaults()), expect, "{stored}");
+        }
+    }
+
+    #[test]
+    fn the_tunnel_leaves_and_returns_with_the_pod_network() {
+        let without = options("network-plugin: none").apply_to(&Settings::of_new_cluster());
+        assert_eq!((without.pod_tunnel, without.lacking_defaults()), (Tunnel::None, [].into()));
+        assert_eq!(
+            options("network-plugin: trireme").apply_to(&without).lacking_defaults(),
+            [Wireguard].into()
+        );
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::{
     components::{Host, Role},
     options::{Options, failover_seconds},
-    settings::Settings,
+    settings::{Hardening, NetworkPlugin, SafeDefault, Settings, Tunnel},
     sources::set_keys,
     values,
 };
@@ -115,7 +115,7 @@ pub static KEYS: &[Key] = &[
         |s, o| set(&mut s.service_network, o.service_network),
     )
     .checked(values::service_network),
-    cluster("pod-tunnel", IN_STAGES, |s| word(s.pod_tunnel), |s, o| set(&mut s.pod_tunnel, o.pod_tunnel)),
+    cluster("pod-tunnel", IN_STAGES, |s| word(s.pod_tunnel), set_tunnel),
     cluster(
         "cluster-domain",
         Never,
@@ -134,12 +134,7 @@ pub static KEYS: &[Key] = &[
         },
     )
     .checked(|text| failover_seconds(text).err()),
-    cluster(
-        "network-plugin",
-        Restart,
-        |s| word(s.network_plugin),
-        |s, o| set(&mut s.network_plugin, o.network_plugin),
-    ),
+    cluster("network-plugin", Restart, |s| word(s.network_plugin), set_network_plugin),
     cluster(
         "service-proxy",
         Restart,
@@ -161,8 +156,7 @@ pub static KEYS: &[Key] = &[
         |s, o| s.disable = o.disable.iter().copied().collect(),
     ),
     // `hardening: none` in the file tells `trireme doctor` that the operator has chosen it.
-    cluster("hardening", Restart, |s| word(s.hardening), |s, o| set(&mut s.hardening, o.hardening))
-        .saved(true),
+    cluster("hardening", Restart, |s| word(s.hardening), set_hardening).saved(true),
 ];
 
 const IN_STAGES: Change = ByCommand("trireme change");
@@ -184,6 +178,26 @@ fn set<T>(field: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *field = value;
     }
+}
+
+fn set_tunnel(settings: &mut Settings, options: &Options) {
+    if let Some(tunnel) = options.pod_tunnel {
+        settings.choose_tunnel(tunnel);
+    }
+}
+
+/// The default tunnel is a part of Trireme's pod network, and ends with it.
+fn set_network_plugin(settings: &mut Settings, options: &Options) {
+    set(&mut settings.network_plugin, options.network_plugin);
+    let has_default_tunnel = settings.pod_tunnel == Tunnel::Wireguard && options.pod_tunnel.is_none();
+    if settings.network_plugin == NetworkPlugin::None && has_default_tunnel {
+        settings.pod_tunnel = Tunnel::None;
+    }
+}
+
+fn set_hardening(settings: &mut Settings, options: &Options) {
+    set(&mut settings.hardening, options.hardening);
+    settings.declined.extend((options.hardening == Some(Hardening::None)).then_some(SafeDefault::Hardening));
 }
 
 fn word(value: impl Debug) -> String {

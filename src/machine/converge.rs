@@ -28,7 +28,7 @@ use host_base::{
 use host_config::{
     keys,
     setup::Setup,
-    units::{self, FOLLOW_UNIT, Unit},
+    units::{self, DEFAULTS_UNIT, FOLLOW_UNIT, Unit},
 };
 
 pub use plan::Goal;
@@ -145,7 +145,7 @@ pub fn clean(setup: &Setup) -> Result<()> {
 
 fn remove(setup: &Setup, goal: Goal<'_>) -> Result<()> {
     // The unit may have the lock, or the agent may have it and be about to start the unit.
-    let stop_following = || drop(exec::output("systemctl", &["stop", FOLLOW_UNIT]));
+    let stop_following = || drop(exec::output("systemctl", &["stop", FOLLOW_UNIT, DEFAULTS_UNIT]));
     stop_following();
     let _lock = Lock::wait_for(REMOVAL_TIMEOUT).map_err(|error| warn(Err(error)));
     stop_following();

@@ -226,8 +226,8 @@ fn clear_text_warning(Setup { cluster: Cluster { settings, .. }, host }: &Setup)
         settings.network_plugin == NetworkPlugin::Trireme && settings.pod_tunnel != Tunnel::Wireguard;
     (is_clear && !host.witness && address::is_public(host.address)).then(|| {
         format!(
-            "{} is a public address, and the traffic of pods between hosts will not be encrypted. To encrypt it, create \
-             the cluster with --pod-tunnel wireguard, or run trireme change with that flag",
+            "{} is a public address, and the traffic of pods between hosts will not be encrypted. To encrypt it, run \
+             trireme change --pod-tunnel wireguard",
             host.address
         )
     })
@@ -264,7 +264,8 @@ pub fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &Setup) 
             && UdpSocket::bind((Ipv4Addr::UNSPECIFIED, WIREGUARD_PORT)).is_err()
         {
             problems.push(format!(
-                "UDP port {WIREGUARD_PORT} is in use, and the pods' WireGuard needs it: give the VPN on this host another port"
+                "UDP port {WIREGUARD_PORT} is in use, and the pods' WireGuard needs it: give the VPN on this host another port, \
+                 or choose another pod-tunnel"
             ));
         }
     }
@@ -417,7 +418,7 @@ mod tests {
             clear_text_warning(&setup).is_some()
         };
         assert!(is_warned([192, 0, 2, 1], Tunnel::Vxlan));
-        assert!(!is_warned([192, 0, 2, 1], Tunnel::Wireguard) && !is_warned([10, 0, 0, 1], Tunnel::Auto));
+        assert!(!is_warned([192, 0, 2, 1], Tunnel::Wireguard) && !is_warned([10, 0, 0, 1], Tunnel::None));
     }
 
     #[test]

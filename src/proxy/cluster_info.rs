@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use client::{Client, Store, SyncState};
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{Api, runtime::watcher};
 use meta::rules::hosts::Published;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{sync::Notify, task::JoinSet};
 
-use crate::hosts::HostSources;
+use crate::{hosts::HostSources, masters};
 
 /// The watched ConfigMap; cheap to clone.
 #[derive(Clone)]
@@ -53,6 +53,11 @@ impl ClusterInfo {
     pub(crate) fn sources(&self) -> HostSources<'static> {
         let endpoints = self.endpoints.lock().clone();
         HostSources { masters: self.published().masters, endpoints, ..HostSources::default() }
+    }
+
+    /// Adds the masters that are not Nodes.
+    pub(crate) fn with_masters(&self, nodes: Vec<Arc<Node>>) -> Vec<Arc<Node>> {
+        masters::with_masters(nodes, &self.store.all().pop().unwrap_or_default())
     }
 
     pub(crate) fn has_own_balancers(&self) -> bool {

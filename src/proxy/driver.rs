@@ -11,12 +11,11 @@ use std::time::{Duration, Instant};
 
 use client::{Change, Client, Informer, NamespacedName, Recorder, tasks::contain};
 use futures::future::join_all;
-use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::runtime::watcher;
-use meta::network::{Family, Ranges, internal_ip, is_behind_nat, pod_cidr, tunnel_address};
+use meta::network::{Family, Ranges, internal_ip, is_behind_nat, tunnel_address};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
@@ -27,16 +26,17 @@ use crate::frontends::Frontends;
 use crate::guard::guarded_rules;
 use crate::health::{Health, Metrics};
 use crate::hosts::{HostSources, Hosts};
-use crate::interfaces::{is_link_local, local_addresses};
+use crate::interfaces::local_addresses;
 use crate::liveness::{self, Findings, Silent, Target};
 use crate::nft::{Applied, watch_firewall};
+use crate::node_ports::{node_port_addresses, options};
 use crate::partial::{Inputs, Patch};
 use crate::refusals::Reported;
 use crate::routes::{self, Routes};
 use crate::ruleset::Ruleset;
 use crate::service_health::{self, ServiceHealthServer};
 use crate::tables::Tables;
-use crate::{Config, Error, Options, conntrack, host_ports, sysctl};
+use crate::{Config, Error, conntrack, host_ports, sysctl};
 
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -180,6 +180,10 @@ impl Driver {
         let info = self.info.clone();
         let changed = self.changed.clone();
         let hosts = self.hosts.subscribe();
+        let nodes_and_masters = || async {
+            tokio::join!(nodes.synced(), info.synced());
+            info.with_masters(nodes.list())
+        };
         // This comes first, because a node behind NAT pings addresses of the pod network.
         routes.prepare().await;
         tokio::join!(
@@ -188,7 +192,7 @@ impl Driver {
             host_ports::report_loop(hosts, &recorder, period),
             probe_nodes(&config, &nodes, routes.tunnel_ends(), &findings),
             join_all(speakers),
-            routes.sync_loop(&nodes, &info, &nodes_changed, findings.subscribe()),
+            routes.sync_loop(nodes_and_masters, &nodes_changed, findings.subscribe()),
             host_ports::restore_loop(&replaced),
             watch_firewall(period),
         );
@@ -415,39 +419,6 @@ async fn probe_nodes(
     }
 }
 
-/// The effective options for this node. A host without a Node object (a master) opens node ports on all its
-/// addresses. Any other opens none in a family for which it has no address or range.
-fn options(config: &Config, own: Option<&Node>) -> BTreeMap<Family, Options> {
-    let complete = |mut options: Options| {
-        let family = options.family;
-        let networks = &mut options.node_port_networks;
-        if config.primary {
-            networks.extend(own.and_then(|own| internal_ip(own, family)).map(IpNet::from));
-        }
-        if networks.is_empty() && (own.is_some() || !config.primary) {
-            networks.push(family.unspecified().into());
-        }
-        let is_changing = config.tunnels.standby.is_some();
-        options.changing_range = if is_changing { own.and_then(|own| pod_cidr(own, family)) } else { None };
-        (family, options)
-    };
-    config.options.iter().cloned().map(complete).collect()
-}
-
-/// The local addresses on which node ports are open. An unspecified address means all; that of IPv6 includes IPv4.
-fn node_port_addresses(options: &BTreeMap<Family, Options>, local: &BTreeSet<IpAddr>) -> Vec<IpAddr> {
-    let networks = || options.values().flat_map(|options| &options.node_port_networks);
-    let open =
-        |address: &IpAddr| !is_link_local(address) && networks().any(|network| network.contains(address));
-    let found: Vec<IpAddr> = local.iter().copied().filter(open).collect();
-    // The address of a node behind NAT is not a local address.
-    if found.is_empty() {
-        Vec::from_iter(options.keys().max().map(|family| family.unspecified()))
-    } else {
-        found
-    }
-}
-
 /// Whether a Node update affects rules or routes. Heartbeats do not.
 fn affects_proxy(change: &Change<Node>) -> bool {
     change.differs(|node| {
@@ -460,41 +431,4 @@ fn affects_proxy(change: &Change<Node>) -> bool {
             routes::published(node),
         )
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use super::*;
-
-    #[derive(Parser)]
-    struct Cli {
-        #[command(flatten)]
-        flags: crate::Flags,
-    }
-
-    #[test]
-    fn node_ports_are_open_on_the_nodes_address() {
-        let node: Node = serde_json::from_value(serde_json::json!({"metadata": {"name": "w1"},
-            "status": {"addresses": [{"type": "InternalIP", "address": "10.90.0.21"}]}}))
-        .unwrap();
-        let local =
-            ["127.0.0.1", "10.90.0.21", "10.90.0.100", "192.168.1.1"].map(|ip| ip.parse().unwrap()).into();
-        let check = |flag: &str, node: Option<&Node>, expect: &[&str]| {
-            let line = Cli::parse_from(["kube-proxy", &format!("--nodeport-addresses={flag}")]);
-            let config = Config::new(line.flags).unwrap();
-            let found = node_port_addresses(&options(&config, node), &local);
-            assert_eq!(found.iter().map(ToString::to_string).collect::<Vec<_>>(), expect, "{flag}");
-        };
-        check("primary", Some(&node), &["10.90.0.21"]);
-        check("primary", None, &["0.0.0.0"]);
-        check("10.90.0.0/24", Some(&node), &["10.90.0.21", "10.90.0.100"]);
-        check("192.168.0.0/16,primary", Some(&node), &["10.90.0.21", "192.168.1.1"]);
-        check("0.0.0.0/0", None, &["10.90.0.21", "10.90.0.100", "127.0.0.1", "192.168.1.1"]);
-        let dual =
-            Config::new(Cli::parse_from(["kube-proxy", "--cluster-cidr=10.244.0.0/16,fd00::/56"]).flags)
-                .unwrap();
-        assert_eq!(options(&dual, Some(&node))[&Family::V6].node_port_networks, ["::/128".parse().unwrap()]);
-    }
 }

@@ -79,9 +79,13 @@ pub struct Flags {
     /// Trireme only: file with this node's private WireGuard key. A new key is made whenever it is missing.
     #[arg(long, default_value = "/var/lib/kubelet/pki/wireguard.key")]
     pub wireguard_key_file: PathBuf,
-    /// Trireme only: kubeconfig file with which the proxy publishes the public key in its Node (default: --kubeconfig).
+    /// Trireme only: kubeconfig file with which the proxy publishes the public key (default: --kubeconfig).
     #[arg(long)]
     pub node_kubeconfig: Option<PathBuf>,
+    /// Trireme only: this host's address in each IP family, if it is a master that is not a Node. The proxy publishes them
+    /// with its public key in the ConfigMap kube-public/cluster-info.
+    #[arg(long, value_delimiter = ',')]
+    pub master_addresses: Vec<IpAddr>,
     /// Trireme only: maintain the nftables rules for Services. Disable it if another program implements
     /// Services, such as Cilium or upstream's kube-proxy. When it is disabled, the health check and metrics
     /// servers start only if you set their addresses (--healthz-bind-address, --metrics-bind-address).
@@ -182,6 +186,7 @@ impl Config {
             standby: flags.standby_pod_tunnel,
             key_file: flags.wireguard_key_file,
             kubeconfig: flags.node_kubeconfig.or(kubeconfig.clone()),
+            master_addresses: flags.master_addresses,
             is_behind_nat: flags.behind_nat,
         };
         check_tunnels(&tunnels, pods)?;

@@ -17,7 +17,7 @@ use crate::routes::{own_addresses, pod_ranges};
 /// The places in which hosts' addresses are found.
 #[derive(Default)]
 pub struct HostSources<'a> {
-    /// All Nodes.
+    /// All Nodes, and those that stand for masters without one.
     pub nodes: &'a [Arc<Node>],
     /// All Services.
     pub services: &'a [Arc<Service>],

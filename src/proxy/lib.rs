@@ -39,6 +39,7 @@ mod liveness;
 mod masters;
 mod netlink;
 mod nft;
+mod node_ports;
 mod notices;
 mod partial;
 mod policy;

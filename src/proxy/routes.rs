@@ -6,6 +6,7 @@
 mod ip;
 mod overlay;
 mod peers;
+mod publish;
 mod reverse_path;
 mod tunnels;
 mod wireguard;
@@ -15,7 +16,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Informer;
 use futures::future::OptionFuture;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
@@ -23,6 +23,7 @@ use meta::network::{Family, internal_ip, node_addresses, pod_cidr};
 use tokio::sync::{Notify, watch};
 
 use crate::liveness::Findings;
+use crate::masters::{self, Entry};
 use crate::netlink::ROUTE_PROTOCOL;
 use crate::notices::Notices;
 use crate::{Error, sysctl};
@@ -33,7 +34,7 @@ use peers::{Peer, peers};
 pub(crate) use reverse_path::FROM_NODE_MARK;
 pub use tunnels::{Tunnel, Tunnels};
 use wireguard::WireGuard;
-pub(crate) use wireguard::{own_addresses, published};
+pub(crate) use wireguard::{DEVICE as WIREGUARD_DEVICE, own_addresses, published};
 
 /// Longest time between two syncs.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
@@ -131,24 +132,24 @@ impl Routes {
         }
     }
 
-    /// Syncs whenever `changed` is notified, the silent nodes change or the kernel reports a loss, until dropped.
-    pub(crate) async fn sync_loop(
+    /// Syncs whenever `changed` is notified, the silent nodes change or the kernel reports a loss, until dropped. `hosts`
+    /// waits until it knows all Nodes, and the masters that have none.
+    pub(crate) async fn sync_loop<F: Future<Output = Vec<Arc<Node>>>>(
         mut self,
-        nodes: &Informer<Node>,
+        hosts: impl Fn() -> F,
         changed: &Notify,
         mut findings: watch::Receiver<Findings>,
     ) {
         if self.tunnels.standby.is_none() {
             ip::remove_rules(STANDBY, STANDBY).await;
         }
-        nodes.synced().await;
         let notices = Notices::of_routing();
         let mut last_failure = None;
         loop {
             if let Some(wireguard) = &mut self.wireguard {
                 wireguard.record_silent(&findings.borrow_and_update().silent);
             }
-            let synced = self.sync(&nodes.list()).await;
+            let synced = self.sync(&hosts().await).await;
             let failure = synced.as_ref().err().map(ToString::to_string);
             match synced {
                 Ok(count @ 1..) => tracing::info!(count, "changed routes"),
@@ -205,17 +206,43 @@ impl Routes {
                 outcome = outcome.and(ip::address_tunnel(device, *range).await);
             }
         }
-        for range in ranges.iter().filter(|_| self.tunnels.standby.is_some()) {
-            outcome = outcome.and(ping_through_standby(range.network()).await);
+        let senders = ranges.iter().map(IpNet::network).chain(self.tunnels.master_addresses.clone());
+        for address in senders.filter(|_| self.tunnels.standby.is_some()) {
+            outcome = outcome.and(ping_through_standby(address).await);
         }
+        let mut annotations = Ok(None);
         if let Some(wireguard) = &mut self.wireguard {
             outcome = outcome.and(reverse_path::sync(&self.pods, &present).await);
             let local = wireguard::Local { node: own, pods: &self.pods, routes: &present };
-            outcome = outcome.and(wireguard.sync(&local, &peers, &mut warnings).await);
+            annotations = wireguard.sync(&local, &peers, &mut warnings).await.map(Some);
         }
+        outcome = outcome.and(async { self.publish(own, annotations?).await }.await);
         warnings.difference(&self.warnings).for_each(|warning| tracing::warn!("{warning}"));
         self.warnings = warnings;
         outcome.map(|()| changes.len())
+    }
+
+    /// Publishes what other hosts need to reach this one, unless they have it.
+    async fn publish(
+        &self,
+        own: Option<&Node>,
+        annotations: Option<wireguard::Annotations>,
+    ) -> Result<(), Error> {
+        let Tunnels { kubeconfig: Some(kubeconfig), master_addresses, .. } = &self.tunnels else {
+            return Ok(());
+        };
+        if !master_addresses.is_empty() && own.is_none_or(masters::is_entry) {
+            let wireguard_key = annotations.and_then(|[key, ..]| key);
+            let entry = Entry { addresses: master_addresses.clone(), wireguard_key };
+            if own != Some(&entry.to_node(&self.own)) {
+                publish::in_cluster_info(kubeconfig, &entry.to_patch(&self.own)).await?;
+            }
+        } else if let Some((own, wanted)) = own.zip(annotations)
+            && published(own) != wanted.each_ref().map(Option::as_ref)
+        {
+            publish::in_node(kubeconfig, &self.own, wanted).await?;
+        }
+        Ok(())
     }
 
     /// The kernel's routes of IPv4, and of IPv6 if the cluster has it.
@@ -309,7 +336,7 @@ impl Routes {
         }
         let route = |node: &Node, range: IpNet| {
             let near = internal_ip(node, Family::of(range))
-                .filter(|ip| tunnel == Tunnel::Auto && is_on_link(*ip, present));
+                .filter(|ip| tunnel == Tunnel::None && is_on_link(*ip, present));
             let far = || internal_ip(node, Family::of(*self.pods.first()?)).map(NextHop::Overlay);
             Some(((MAIN, range), near.map(NextHop::Via).or_else(far)?))
         };
@@ -320,7 +347,7 @@ impl Routes {
     }
 }
 
-/// Sends the pings and replies from this node's tunnel address through the standby tunnel.
+/// Sends the pings and replies from this host's address in the tunnel through the standby tunnel.
 async fn ping_through_standby(address: IpAddr) -> Result<(), Error> {
     if address.is_ipv6() {
         // The address is also the anycast address of the pods' bridge. The kernel can treat it as that when a ping

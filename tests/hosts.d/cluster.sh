@@ -263,7 +263,21 @@ upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
     for host in $(booted); do
         [ "$(on "$host" dpkg-query -W -f '${Version}' trireme)" = "$version" ] && runs_no_replaced_program "$host" || return 1
     done
-    on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=$((60 * slowness))s
+    on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=$((60 * slowness))s &&
+        until_true 400 has_defaults
+}
+
+has_defaults() { # the masters have given the cluster this release's defaults, and its hosts have followed
+    prints_no "is not encrypted|lacks the default|no backups by default|change is unfinished|the cluster's .* yet|not finished its restart" diagnosis h1
+}
+
+encrypted() { # encrypted COMMAND…: meanwhile no packet with a pod's address passes the switch
+    local nft=(ip netns exec "$switch" nft) rule='add rule bridge pods seen'
+    "${nft[@]}" "add table bridge pods; delete table bridge pods; add table bridge pods; add counter bridge pods clear
+        add chain bridge pods seen { type filter hook prerouting priority 0; }
+        $rule ip saddr 10.244.0.0/16 counter name clear; $rule ip daddr 10.244.0.0/16 counter name clear
+        $rule ip6 saddr fd00:244::/56 counter name clear; $rule ip6 daddr fd00:244::/56 counter name clear" &&
+        "$@" && prints 'packets 0 ' "${nft[@]}" list counter bridge pods clear
 }
 
 # What an upgrade must not change: the Nodes, their taints and networks, the app's containers, and new pods' tolerations.

@@ -146,7 +146,7 @@ prepare() { # installs the tools for running hosts, and fetches Debian's files
 }
 
 debian_files() { # builds the root file system of a minimal Debian server
-    local packages=("${HOST_PACKAGES[@]}" "${BACKUP_PACKAGES[@]}" openssh-client openssh-server) scratch="$debian.new" mirror
+    local packages=("${HOST_PACKAGES[@]}" "${BACKUP_PACKAGES[@]}" openssh-client openssh-server wireguard-go) scratch="$debian.new" mirror
     [ "$(cat "$debian/packages" 2>/dev/null)" = "${packages[*]}" ] && return 0
     rm -rf "$debian" "$debian"+* "$scratch"
     mirror=$(debian_mirror) || return 1

@@ -50,23 +50,29 @@ pub(super) fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
         ("network-policy-gate-file", text(&host.paths.policy_gate())),
     ]);
-    if cluster.settings.network_plugin == NetworkPlugin::None {
+    let is_our_network = cluster.settings.network_plugin == NetworkPlugin::Trireme;
+    if !is_our_network {
         words.extend(["--manage-routes=false", "--enforce-network-policy=false"].map(String::from));
     } else if host.paths.shared_machine.is_none() {
         // Pod addresses are not routable outside the cluster.
         words.push("--masquerade-pods=true".into());
     }
-    if !cluster.settings.pod_tunnel.is_auto() {
+    if !cluster.settings.pod_tunnel.is_none() {
         words.push(format!("--pod-tunnel={}", cluster.settings.pod_tunnel.name()));
     }
     words.extend(
         cluster.settings.standby_tunnel().map(|tunnel| format!("--standby-pod-tunnel={}", tunnel.name())),
     );
     if cluster.settings.has_tunnel(Tunnel::Wireguard) {
-        let key = host.paths.kubelet.join("pki/wireguard.key");
+        let folder = if host.is_node() { &host.paths.kubelet } else { &host.paths.config };
+        words.extend(flags(&[("wireguard-key-file", text(&folder.join("pki/wireguard.key")))]));
+        words.extend(host.is_node().then(|| format!("--node-kubeconfig={}", host.config("kubelet.conf"))));
+    }
+    // A sandbox has no cluster-info.
+    if !host.is_node() && is_our_network && host.paths.shared_machine.is_none() {
         words.extend(flags(&[
-            ("wireguard-key-file", text(&key)),
-            ("node-kubeconfig", host.config("kubelet.conf")),
+            ("master-addresses", node_addresses(cluster, host)),
+            ("node-kubeconfig", host.config("admin.conf")),
         ]));
     }
     if !cluster.settings.service_proxy {

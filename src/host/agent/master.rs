@@ -12,14 +12,14 @@ use cluster::{
     turns,
 };
 use host_base::Result;
-use host_config::{components::is_master_address, setup::Setup, store_folder};
+use host_config::{components::is_master_address, setup::Setup, store_folder, units::DEFAULTS_UNIT};
 use kube::Client;
 use machine::converge::Goal;
 use tokio::task::block_in_place;
 
 use super::dns;
 use crate::{
-    commands::certs,
+    commands::{certs, defaults},
     launch::local_state::{self, save_settings},
     status,
 };
@@ -98,6 +98,15 @@ async fn roll_out(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<
     Ok(())
 }
 
+/// Begins to give an upgraded cluster the safe defaults, once its hosts are ready for that.
+async fn offer_defaults(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<()> {
+    if !defaults::are_due(client, setup, info).await? {
+        return Ok(());
+    }
+    tracing::info!("giving the cluster this release's defaults: see journalctl -u {DEFAULTS_UNIT}");
+    local_state::start_unit(DEFAULTS_UNIT, &["upgrade", "--adopt-defaults"])
+}
+
 /// Publishes the list of masters, follows the cluster's settings, labels this master's Node, merges the
 /// revocations, switches built-in parts, spreads the DNS pods, creates the RuntimeClass of NVIDIA's runtime, and
 /// withdraws the grants of earlier releases.
@@ -118,7 +127,9 @@ async fn reconcile_cluster(setup: &mut Setup, knows_masters: bool) -> Result<()>
             .and(built_in::follow(&client, &info).await)
             .and(dns::spread(&client).await)
             .and(nodes::offer_nvidia_runtime(&client).await);
-        done.and(grants::withdraw(&client, setup).await).and(roll_out(&client, setup, &info).await)
+        let done =
+            done.and(grants::withdraw(&client, setup).await).and(roll_out(&client, setup, &info).await);
+        done.and(offer_defaults(&client, setup, &info).await)
     };
     within_timeout(Box::pin(work)).await
 }

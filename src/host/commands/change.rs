@@ -13,12 +13,12 @@ use cluster::{
     info::{self, CHANGE, ClusterInfo},
     records,
 };
-use host_base::{Consent, DryRun, Error, Result, Steps, os::address, printable};
+use host_base::{Consent, DryRun, Error, Result, Steps, error::warn, os::address, printable};
 use host_config::{
     balancer,
     change::{ChangeRequest, Plan, State},
     components::{Cluster, Role, is_master_address},
-    settings::Tunnel,
+    settings::{SafeDefault, Tunnel},
     setup::Setup,
 };
 use jiff::Timestamp;
@@ -33,7 +33,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use crate::commands::{
-    init,
+    hold, init,
     rolling::{Rollout, Ssh, Target},
 };
 pub(crate) use host::HostRequest;
@@ -44,7 +44,7 @@ const KEY: &str = "plan";
 const UNFINISHED: &str = "a change is unfinished: run trireme change with --resume or --roll-back";
 
 /// The flags of `trireme change`.
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 #[command(group(clap::ArgGroup::new("what").required(true)))]
 pub struct ChangeFlags {
     /// New tunnel for the traffic of pods between nodes.
@@ -92,6 +92,11 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
         return link::answer(handle);
     }
     let setup = &Setup::read()?;
+    let work = || change_cluster(setup, flags, steps, handle);
+    if flags.plan.dry_run { work() } else { hold::exclusively(setup, steps, handle, work) }
+}
+
+fn change_cluster(setup: &Setup, flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     // The requests of this run would replace those of one that is still at work.
     if !flags.resume
         && !flags.roll_back
@@ -99,19 +104,12 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
     {
         return Err(Error::Refused(UNFINISHED.into()));
     }
-    let link = Link { own: &setup.host, ssh: flags.ssh.clone().map(|command| Ssh { command }), handle };
-    let mut absent = Vec::new();
-    let ping = |target: &Target| match link.ping(target) {
-        Err(_) if target.role == Role::Worker && !target.is_ready => {
-            absent.push(target.name.clone());
-            Ok(())
-        }
-        done => done,
-    };
-    let mut hosts = steps.step("the hosts", |_| Rollout::begin_with(setup, "", handle, ping))?;
-    hosts.leave_out(&absent);
-    let run = Run { setup, hosts, absent, link, steps, handle };
-    let Some(plan) = run.plan(flags)? else { return Ok("\nThe cluster has that already.\n".into()) };
+    let run = Run::new(setup, flags.ssh.clone().map(|command| Ssh { command }), steps, handle)?;
+    let plan = run.plan(flags)?;
+    if flags.pod_tunnel.is_some_and(|tunnel| tunnel != Tunnel::Wireguard) && !flags.plan.dry_run {
+        run.decline_wireguard()?;
+    }
+    let Some(plan) = plan else { return Ok("\nThe cluster has that already.\n".into()) };
     if flags.plan.dry_run {
         return Ok(DryRun::report(run.preview(plan)));
     }
@@ -127,8 +125,31 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
     Ok(format!("\n{}\n", plan.lock().conclusion()))
 }
 
+/// Turns WireGuard on in a cluster without a tunnel, or goes on with that. After a failure, the change is taken back.
+pub(crate) fn encrypt(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
+    let run = Run::new(setup, None, steps, handle)?;
+    let perform = |plan: Plan| {
+        let plan = Mutex::new(plan);
+        let Err(error) = run.perform(&plan) else { return Ok(()) };
+        warn(
+            plan.into_inner()
+                .rolled_back()
+                .map_err(Error::Refused)
+                .and_then(|back| run.perform(&back.into())),
+        );
+        Err(error)
+    };
+    match handle.block_on(load(setup))? {
+        Some(plan) if plan.encrypts() => perform(plan)?,
+        Some(_) => return Err(Error::Refused(UNFINISHED.into())),
+        None => {}
+    }
+    let flags = ChangeFlags { pod_tunnel: Some(Tunnel::Wireguard), yes: true, ..ChangeFlags::default() };
+    run.begin(&flags)?.map_or(Ok(()), perform)
+}
+
 /// The plan of the change that is unfinished.
-async fn load(setup: &Setup) -> Result<Option<Plan>> {
+pub(crate) async fn load(setup: &Setup) -> Result<Option<Plan>> {
     let text = records::read(&connect_locally(&setup.host).await?, CHANGE).await?.remove(KEY);
     let plan = text.map(|text| serde_json::from_str(&text)).transpose();
     plan.map_err(Error::api(format!("parse the ConfigMap kube-system/{CHANGE}")))
@@ -145,7 +166,33 @@ struct Run<'a> {
     handle: &'a Handle,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    /// Reaches all hosts, but for workers that are off.
+    fn new(setup: &'a Setup, ssh: Option<Ssh>, steps: &'a Steps, handle: &'a Handle) -> Result<Self> {
+        let link = Link { own: &setup.host, ssh, handle };
+        let mut absent = Vec::new();
+        let ping = |target: &Target| match link.ping(target) {
+            Err(_) if target.role == Role::Worker && !target.is_ready => {
+                absent.push(target.name.clone());
+                Ok(())
+            }
+            done => done,
+        };
+        let mut hosts = steps.step("the hosts", |_| Rollout::begin_with(setup, "", handle, ping))?;
+        hosts.leave_out(&absent);
+        Ok(Self { setup, hosts, absent, link, steps, handle })
+    }
+
+    /// Records the operator's choice, so that the masters do not turn WireGuard on again.
+    fn decline_wireguard(&self) -> Result<()> {
+        let change = |info: &mut ClusterInfo| {
+            let mut settings = self.cluster(info).settings;
+            settings.declined.insert(SafeDefault::Wireguard);
+            info.settings = Some(settings);
+        };
+        self.handle.block_on(async { info::update(&self.client().await?, change).await.map(drop) })
+    }
+
     /// The plan to perform; `None` if there is nothing to change.
     fn plan(&self, flags: &ChangeFlags) -> Result<Option<Plan>> {
         let plan = match self.handle.block_on(load(self.setup))? {
@@ -299,11 +346,16 @@ impl Run<'_> {
             let address = |node: &Node| Some((node.name_any(), tunnel_address(node)?));
             let mut nodes: Vec<_> = self.nodes()?.iter().filter_map(address).collect();
             nodes.retain(|(name, _)| !self.absent.contains(name));
+            // A master that is not a Node has its own address in WireGuard.
+            let masters =
+                self.setup.cluster.servers().into_iter().map(|master| (master.name, master.address));
+            let masters = masters.filter(|_| to.pod_tunnel == Tunnel::Wireguard);
+            let senders: Vec<_> = nodes.iter().cloned().chain(masters).collect();
             let request = |target: &Target| {
-                let own = nodes.iter().find(|(name, _)| *name == target.name)?.1;
+                let own = senders.iter().find(|(name, _)| *name == target.name)?.1;
                 Some(HostRequest::TestTunnel { tunnel: to.pod_tunnel, own, nodes: nodes.clone() })
             };
-            self.steps.step("the new tunnel works between all nodes", |_| self.send_all(request))?;
+            self.steps.step("the new tunnel works between all hosts", |_| self.send_all(request))?;
         }
         Ok(())
     }

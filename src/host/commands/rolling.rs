@@ -123,13 +123,14 @@ impl Rollout {
     /// As [`Self::begin`], for work on the masters alone that needs this release on all of them.
     pub(crate) fn of_masters(setup: &Setup, ssh: &Ssh, handle: &Handle) -> Result<Self> {
         let is_master = |target: &Target| target.role == Role::Master;
+        let release_of = |target: &Target| execute(ssh, target, "trireme --version", io::empty());
+        let release = release_of(&Target::local(setup))?;
         let check = |target: &Target| {
             if !is_master(target) {
                 return Ok(());
             }
-            let release = execute(ssh, &Target::local(setup), "trireme --version", io::empty())?;
             ping(ssh, target, "")?;
-            if execute(ssh, target, "trireme --version", io::empty())? == release {
+            if release_of(target)? == release {
                 return Ok(());
             }
             let name = &target.name;
@@ -166,6 +167,12 @@ impl Rollout {
 
     pub(crate) fn has_master_node(&self) -> bool {
         self.targets.iter().any(|target| target.role == Role::Master && target.is_node)
+    }
+
+    /// Whether a master serves the API, and is not a Node.
+    pub(crate) fn has_plain_master(&self) -> bool {
+        let servers = self.setup.cluster.servers();
+        self.targets.iter().any(|target| !target.is_node && servers.iter().any(|one| one.name == target.name))
     }
 
     /// The lines of [`Self::for_each_host`] in a dry run.

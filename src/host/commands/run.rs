@@ -66,6 +66,7 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         ),
         error => error,
     })?;
+    crate::remember_history();
     let unit = if flags.kubelet { Unit::MasterKubelet } else { Unit::of(&setup.host)[0] };
     obstacles::required_folders(&setup.host, unit).iter().for_each(|folder| disks::request_mount(folder));
     wait_for(|| obstacles::check(&setup, unit))?;
@@ -242,7 +243,7 @@ mod tests {
 
     #[test]
     fn only_a_worker_without_wireguard_asks_for_the_tunnel() {
-        assert!(may_have_missed_wireguard(Unit::Worker, Tunnel::Auto));
+        assert!(may_have_missed_wireguard(Unit::Worker, Tunnel::None));
         assert!(!may_have_missed_wireguard(Unit::Worker, Tunnel::Wireguard));
         assert!(!may_have_missed_wireguard(Unit::MasterKubelet, Tunnel::Vxlan));
     }

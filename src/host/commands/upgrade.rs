@@ -22,7 +22,7 @@ use host_config::{
     journal::Entry,
     options::Options,
     runtime::Runtime,
-    settings::{Hardening, Settings},
+    settings::{Hardening, Settings, Tunnel},
     setup::Setup,
     units::Unit,
 };
@@ -43,7 +43,7 @@ use tokio::runtime::Handle;
 use volume_manager::{context::list, notes};
 
 use crate::commands::{
-    restart,
+    defaults, hold, restart,
     rolling::{self, Rollout, Ssh, Target},
     token,
 };
@@ -58,17 +58,21 @@ const API_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct UpgradeFlags {
     /// Debian package to install. With --here it may be omitted: this host's components then restart with the
     /// version that is already installed.
-    #[arg(required_unless_present_any = ["here", "finish", "check_files"])]
+    #[arg(required_unless_present_any = ["here", "finish", "check_files", "adopt_defaults"])]
     pub package: Option<PathBuf>,
     /// Upgrade only this host.
     #[arg(long)]
     pub here: bool,
-    /// Only move cluster DNS to its new image. Run this on a master, after the last host was upgraded with --here.
+    /// Only move cluster DNS to its new image, and give the cluster this release's defaults. Run this on a master, after
+    /// the last host was upgraded with --here.
     #[arg(long, conflicts_with_all = ["package", "here"])]
     pub finish: bool,
     /// Only check the files of this host's kubelet.
     #[arg(long, hide = true)]
     pub check_files: bool,
+    /// Only give the cluster this release's defaults, unless that has failed before. The agent runs this.
+    #[arg(long, hide = true)]
+    pub adopt_defaults: bool,
     /// Whether to print the plan only.
     #[command(flatten)]
     pub plan: DryRun,
@@ -83,12 +87,28 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     if flags.check_files {
         return crate::launch::check::kubelet_files(&setup).map(|()| String::new());
     }
+    if flags.adopt_defaults {
+        return defaults::adopt(true, steps, handle);
+    }
     if flags.finish {
         let restart = || handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf")));
-        return flags.plan.perform("restart cluster DNS", || restart().map(|()| String::new()));
+        let finish = || restart().and_then(|()| defaults::adopt(false, steps, handle));
+        return flags
+            .plan
+            .perform("restart cluster DNS, and give the cluster the defaults that it lacks", finish);
     }
-    restart::check(&setup)?;
-    let masters = handle.block_on(cluster_version(&setup));
+    if flags.package.is_some() && !flags.here && !flags.plan.dry_run {
+        // The cluster's settings may change during the wait.
+        return hold::exclusively(&setup, steps, handle, || {
+            install_or_restart(&Setup::read()?, flags, steps, handle)
+        });
+    }
+    install_or_restart(&setup, flags, steps, handle)
+}
+
+fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    restart::check(setup)?;
+    let masters = handle.block_on(cluster_version(setup));
     let fits = |version: &str| skew::check(setup.host.role, version, &masters);
     let Some(file) = &flags.package else {
         fits(KUBERNETES)?;
@@ -96,23 +116,27 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
             shared::check(&setup.host, &Options::own().backup, Take::Edited, handle)?;
         }
         if flags.plan.dry_run {
-            return converge::preview(&setup, Goal::Running(Unit::of(&setup.host))).map(DryRun::report);
+            return converge::preview(setup, Goal::Running(Unit::of(&setup.host))).map(DryRun::report);
         }
-        return upgrade_local(&setup, steps, handle);
+        return upgrade_local(setup, steps, handle);
     };
     let package = Package::open(file)?;
     fits(&package.kubernetes)?;
-    check_features(&package, &setup, setup.host.node)?;
-    if package.format < STANDBY_FORMAT && handle.block_on(has_standbys(&setup)) {
+    check_features(
+        &package,
+        setup,
+        Masters { has_node: setup.host.node, has_plain: setup.host.is_server() && !setup.host.node },
+    )?;
+    if package.format < STANDBY_FORMAT && handle.block_on(has_standbys(setup)) {
         return Err(unsupported(
             &package,
             "standbys of volumes. Give their claims the annotation trireme.io/standby=false",
         ));
     }
     if !flags.here {
-        return upgrade_all(&package, &setup, flags, steps, handle);
+        return upgrade_all(&package, setup, flags, steps, handle);
     }
-    let target = Target::local(&setup);
+    let target = Target::local(setup);
     steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
     if flags.plan.dry_run {
         return Ok(DryRun::report([format!(
@@ -120,7 +144,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
             package.version
         )]));
     }
-    announce_rollback(&package, &setup, steps, handle);
+    announce_rollback(&package, setup, steps, handle);
     steps.step("install and restart", |_| install(&package, &target, &flags.ssh))?;
     Ok(format!("\n{} runs {}.\n", setup.host.name, package.version))
 }
@@ -135,7 +159,11 @@ fn upgrade_all(
     let otherwise = ", or run trireme upgrade --here on each host, masters first";
     let (mut hosts, mut done) = steps.step("checks", |_| {
         let hosts = Rollout::begin(setup, ssh, otherwise, handle)?;
-        check_features(package, setup, hosts.has_master_node())?;
+        check_features(
+            package,
+            setup,
+            Masters { has_node: hosts.has_master_node(), has_plain: hosts.has_plain_master() },
+        )?;
         check_dependencies(package, hosts.targets(), ssh).map(|with_version| (hosts, with_version))
     })?;
     // The version alone is not enough: the package may be installed, and the restart still to come.
@@ -191,9 +219,17 @@ async fn set_rollback(client: kube::Client, version: Option<&str>) -> Result<()>
     patched.map(drop).map_err(Error::api("annotate the namespace kube-system"))
 }
 
+/// The kinds of masters that serve the API.
+#[derive(Clone, Copy)]
+struct Masters {
+    has_node: bool,
+    /// Whether one is not a Node.
+    has_plain: bool,
+}
+
 /// Fails if the package is too old for a feature that the cluster uses.
-fn check_features(package: &Package, setup: &Setup, has_master_node: bool) -> Result<()> {
-    match unknown_to_format(package.format, setup, has_master_node) {
+fn check_features(package: &Package, setup: &Setup, masters: Masters) -> Result<()> {
+    match unknown_to_format(package.format, setup, masters) {
         Some(what) => Err(unsupported(package, what)),
         None => Ok(()),
     }
@@ -269,11 +305,11 @@ async fn version(client: &kube::Client) -> Result<String> {
 
 /// Names a feature that this cluster uses and that a downgrade would silently drop, if the package has this
 /// `Host-Format`.
-fn unknown_to_format(format: u8, setup: &Setup, has_master_node: bool) -> Option<&'static str> {
+fn unknown_to_format(format: u8, setup: &Setup, masters: Masters) -> Option<&'static str> {
     let (settings, usual) = (&setup.cluster.settings, Settings::default());
     let networks = |of: &Settings| (of.pod_network, of.service_network, of.cluster_domain.clone());
     let used = [
-        (has_master_node, "masters that are Nodes"),
+        (masters.has_node, "masters that are Nodes"),
         (networks(settings) != networks(&usual), "other networks or another cluster domain"),
         (
             settings.network_plugin != usual.network_plugin || !settings.service_proxy,
@@ -284,12 +320,19 @@ fn unknown_to_format(format: u8, setup: &Setup, has_master_node: bool) -> Option
     ];
     let since_3 = [
         (settings.pod_network.of(Family::V6).is_some(), "IPv6"),
-        (!settings.pod_tunnel.is_auto(), "pod-tunnel"),
+        (!settings.pod_tunnel.is_none(), "tunnels for pods. First run trireme change --pod-tunnel none"),
         (setup.cluster.servers() != setup.cluster.masters, "witnesses"),
-        (settings.transition.is_some(), "trireme change, which is unfinished"),
+    ];
+    let since_5 = [
+        (settings.transition.is_some(), "this release's trireme change, which is unfinished"),
+        (
+            masters.has_plain && settings.pod_tunnel == Tunnel::Wireguard,
+            "WireGuard with masters that are not Nodes. First run trireme change --pod-tunnel none",
+        ),
     ];
     let used = used.into_iter().filter(|_| format < 2).chain(since_3.into_iter().filter(|_| format < 3));
     let used = used.chain([(!settings.disable.is_empty() && format < 4, "disable")]);
+    let used = used.chain(since_5.into_iter().filter(|_| format < 5));
     used.filter(|(is_used, _)| *is_used).map(|(_, what)| what).next()
 }
 
@@ -356,11 +399,16 @@ mod tests {
     fn downgrade_is_possible_unless_new_features_are_used() {
         let mut setup = Setup::example(Role::Master);
         setup.cluster.settings = Settings::of_new_cluster();
-        assert_eq!(unknown_to_format(1, &setup, false), None);
-        assert_eq!(unknown_to_format(1, &setup, true), Some("masters that are Nodes"));
+        let nodes = Masters { has_node: true, has_plain: false };
+        let plain = Masters { has_node: false, has_plain: true };
+        assert_eq!([unknown_to_format(4, &setup, nodes), unknown_to_format(5, &setup, plain)], [None; 2]);
+        assert!(unknown_to_format(4, &setup, plain).is_some_and(|what| what.contains("--pod-tunnel none")));
+        setup.cluster.settings.pod_tunnel = Tunnel::None;
+        assert_eq!(unknown_to_format(1, &setup, plain), None);
+        assert_eq!(unknown_to_format(1, &setup, nodes), Some("masters that are Nodes"));
         setup.cluster.settings.cluster_domain = "example.test".into();
-        assert!(unknown_to_format(1, &setup, false).is_some_and(|what| what.contains("domain")));
+        assert!(unknown_to_format(1, &setup, plain).is_some_and(|what| what.contains("domain")));
         setup.cluster.settings.pod_network = "10.244.0.0/16,fd00::/56".parse().unwrap();
-        assert_eq!([2, 3].map(|format| unknown_to_format(format, &setup, true)), [Some("IPv6"), None]);
+        assert_eq!([2, 3].map(|format| unknown_to_format(format, &setup, nodes)), [Some("IPv6"), None]);
     }
 }

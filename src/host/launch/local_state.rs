@@ -6,7 +6,12 @@ use std::{fs, path::Path};
 use cluster::info::ClusterInfo;
 use host_base::{Error, Result, os::exec};
 use host_config::{
-    applied::Applied, components::Master, journal::Entry, settings::Tunnel, setup::Setup, units::FOLLOW_UNIT,
+    applied::Applied,
+    components::Master,
+    journal::Entry,
+    settings::{NetworkPlugin, Tunnel},
+    setup::Setup,
+    units::FOLLOW_UNIT,
 };
 use machine::converge::{Goal, Lock, STATE_DIR};
 use tokio::task::block_in_place;
@@ -29,6 +34,7 @@ pub(crate) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()>
     let own = &setup.cluster.settings;
     let keeps_wireguard = own.pod_tunnel == Tunnel::Wireguard
         && settings.pod_tunnel != Tunnel::Wireguard
+        && settings.network_plugin == NetworkPlugin::Trireme
         && info.wireguard_ended <= Applied::read(setup).wireguard_ended;
     Applied::update(setup, |applied| {
         applied.keeps_wireguard = keeps_wireguard && settings.transition.is_none();
@@ -79,7 +85,12 @@ pub(crate) fn restart(lock: &Lock, setup: &Setup) -> Result<()> {
 
 /// Starts a command in a unit that outlives the agent. It fails while the last one runs.
 pub(crate) fn start_command(_: &Lock, arguments: &[&str]) -> Result<()> {
+    start_unit(FOLLOW_UNIT, arguments)
+}
+
+/// Runs this program in a transient unit.
+pub(crate) fn start_unit(unit: &str, arguments: &[&str]) -> Result<()> {
     let program = exec::installed_program()?.display().to_string();
-    let words = ["--quiet", "--collect", "--no-block", "--unit", FOLLOW_UNIT, &program];
+    let words = ["--quiet", "--collect", "--no-block", "--unit", unit, &program];
     block_in_place(|| exec::run("systemd-run", &[&words, arguments].concat())).map(drop)
 }

@@ -14,7 +14,7 @@ use host_config::{
     components::Role,
     last_known_good::LastKnownGood,
     options::Options,
-    settings::{Hardening, Ingress},
+    settings::{Hardening, Ingress, SafeDefault},
     setup::Setup,
     sources::Sources,
     units::Unit,
@@ -27,7 +27,7 @@ use super::{
     addons,
     context::{Cluster, Context},
     deadline::{LIMIT, Task, reason},
-    doctor, faults,
+    defaults, doctor, faults,
     invalid_objects::InvalidObjects,
     kubelets,
     metrics::Metric,
@@ -55,7 +55,7 @@ const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid
 const MAX_SAMPLES: usize = 50;
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 23] = [
+const CHECKS: [(&str, Check); 25] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
@@ -75,6 +75,7 @@ const CHECKS: [(&str, Check); 23] = [
     ("the other hosts' own reports", Check::Master(publish::examine)),
     ("unfinished changes", Check::Api(unfinished_change)),
     ("the cluster's settings", Check::Api(rollout)),
+    ("this release's defaults", Check::Api(defaults::examine)),
     ("copies of hosts", Check::Api(copies)),
     ("the kubelets", Check::Api(kubelets::examine)),
     ("the network between the nodes", Check::Api(network::links::examine)),
@@ -86,6 +87,7 @@ const CHECKS: [(&str, Check); 23] = [
     ("this master's backups", Check::Master(backups)),
     ("add-ons", Check::Api(addons::examine)),
     (STORED_OBJECTS, Check::Api(stored_objects)),
+    ("privileged namespaces", Check::Api(defaults::privileged_note)),
     ("hardening", Check::Master(hardening_note)),
     ("kubectl", Check::Master(kubectl_note)),
 ];
@@ -290,10 +292,12 @@ fn stored_objects(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     Ok(context.block_on(InvalidObjects::read(&cluster.client))?.problems().into_iter().collect())
 }
 
-/// Lists what a cluster of an earlier release leaves open. This is only a note, and `hardening: none` silences it.
+/// Lists what a cluster without hardening leaves open, as after a takeover. This is only a note, and `hardening: none` silences it.
 fn hardening_note(context: &Context) -> Result<Outcome> {
     let settings = &context.setup.cluster.settings;
-    if settings.hardening != Hardening::None || Options::current().hardening == Some(Hardening::None) {
+    let is_declined =
+        settings.hardening == Hardening::None && settings.declined.contains(&SafeDefault::Hardening);
+    if !is_declined || Options::current().hardening == Some(Hardening::None) {
         return Ok(Outcome::default());
     }
     let traefik = "- Traefik runs on every node, and its token there reads the sites' keys.\n";

@@ -78,7 +78,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         let node = cluster.nodes.iter().find(|node| node.name_any() == name);
         let other = node.and_then(|node| node_address(node).parse().ok());
         setup.cluster.settings.network_plugin == NetworkPlugin::Trireme
-            && (!setup.cluster.settings.pod_tunnel.is_auto()
+            && (!setup.cluster.settings.pod_tunnel.is_none()
                 || other.is_some_and(|other| address::shares_subnet(setup.host.address, other)))
     };
     let can_run_pods = cluster.nodes.iter().any(is_schedulable);

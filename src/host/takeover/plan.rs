@@ -136,7 +136,10 @@ impl<'a> OldCluster<'a> {
         let names = self.folder.names.iter().filter(|name| !is_standard(name));
         settings.tls_san = names.chain(&options.tls_san).cloned().collect();
         self.check_addresses(&settings, report);
-        self.with_network(&settings, options, has_proxy, report)
+        let mut settings = self.with_network(&settings, options, has_proxy, report);
+        // The old nodes must go on working, and so must the way back.
+        settings.declined.extend(settings.lacking_defaults());
+        settings
     }
 
     /// The flags that all masters must have: the old ones, unless `options` has a flag of the same name.

@@ -29,7 +29,7 @@ pub(super) const NETWORKS: [(&str, &str); 3] = [
     ("10.244.0.0/16,fd00:244::/56", "10.96.0.0/12,fd00:96::/112"),
     ("fd00:244::/56", "fd00:96::/112"),
 ];
-pub(super) const TUNNELS: [Tunnel; 3] = [Tunnel::Auto, Tunnel::Vxlan, Tunnel::Wireguard];
+pub(super) const TUNNELS: [Tunnel; 3] = [Tunnel::None, Tunnel::Vxlan, Tunnel::Wireguard];
 pub(super) const ENDPOINTS: [Endpoint; 3] = [Endpoint::None, Endpoint::Virtual, Endpoint::External];
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -77,7 +77,7 @@ pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay:
         (Flow::Tcp(STORE_PEERS.number), has_peers),
         (Flow::Tcp(KUBELET.number), is_node && (has_peers || !is_master)),
         (Flow::Udp(VXLAN_PORT), has_overlay || is_node && cluster.settings.has_tunnel(Tunnel::Vxlan)),
-        (Flow::Udp(WIREGUARD_PORT), is_node && cluster.settings.has_tunnel(Tunnel::Wireguard)),
+        (Flow::Udp(WIREGUARD_PORT), !host.witness && cluster.settings.has_tunnel(Tunnel::Wireguard)),
         (Flow::Vrrp, has_peers && has_virtual_ip && !host.witness),
         (Flow::PodsToApi, is_master && is_node),
         (Flow::FromPods, is_node),

@@ -118,8 +118,8 @@ fn each_family_takes_the_way_that_it_has() {
     let (both, links) =
         (peer(&["10.90.0.22", "fd00:90::22"]), json!([link(), {"dst": "fd00:90::/64", "dev": "eth0"}]));
     let tunneled = "fd00:244:0:2::/64 Overlay(10.90.0.22)";
-    check(&dual(Tunnel::Auto), &both, links.clone(), &[TO_NEAR, "fd00:244:0:2::/64 Via(fd00:90::22)"]);
-    check(&dual(Tunnel::Auto), &peer(&["10.90.0.22"]), links.clone(), &[TO_NEAR, tunneled]);
+    check(&dual(Tunnel::None), &both, links.clone(), &[TO_NEAR, "fd00:244:0:2::/64 Via(fd00:90::22)"]);
+    check(&dual(Tunnel::None), &peer(&["10.90.0.22"]), links.clone(), &[TO_NEAR, tunneled]);
     check(&dual(Tunnel::Vxlan), &both, links.clone(), &["10.244.2.0/24 Overlay(10.90.0.22)", tunneled]);
     let encrypted = [
         "10.90.0.22/32 Dev(\"trireme-wg\") in 213",
@@ -138,9 +138,9 @@ fn a_change_of_the_tunnel_leaves_no_moment_without_a_route() {
         ([own(), near()], json!({"dst": "10.244.0.0/16", "dev": "trireme-wg", "protocol": "213"}));
     let direct = route("10.244.2.0/24", "10.90.0.22", "eth0", "213");
     let standby = "10.244.0.0/16 Dev(\"trireme-wg\") in 214";
-    check(&through(Tunnel::Auto, Tunnel::Wireguard), &nodes, json!([link(), services(), direct]), &[standby]);
+    check(&through(Tunnel::None, Tunnel::Wireguard), &nodes, json!([link(), services(), direct]), &[standby]);
     let back = [standby, TO_NEAR, "remove 10.244.0.0/16"];
-    check(&through(Tunnel::Auto, Tunnel::Wireguard), &nodes, json!([link(), services(), wireguard]), &back);
+    check(&through(Tunnel::None, Tunnel::Wireguard), &nodes, json!([link(), services(), wireguard]), &back);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn pings_take_a_tunnel_where_pods_do() {
         [own(), near(), node("w3", "10.244.3.0/24", "10.91.0.23"), node("w4", "192.0.2.0/24", "10.91.0.24")];
     let present = [serde_json::from_value(link()).unwrap()];
     for (active, standby, expect) in [
-        (Tunnel::Auto, None, json!({"w3": "10.244.3.0"})),
+        (Tunnel::None, None, json!({"w3": "10.244.3.0"})),
         (Tunnel::Vxlan, None, json!({"w2": "10.244.2.0", "w3": "10.244.3.0"})),
         (Tunnel::Wireguard, None, json!({"w2": "10.244.2.0", "w3": "10.244.3.0"})),
         (Tunnel::Vxlan, Some(Tunnel::Wireguard), json!({})),

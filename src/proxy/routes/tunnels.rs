@@ -1,13 +1,14 @@
 //! The choice of tunnels for the traffic of pods between nodes.
 
-use std::path::PathBuf;
+use std::{net::IpAddr, path::PathBuf};
 
 /// A tunnel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Tunnel {
     /// None within a subnet, and VXLAN between subnets.
     #[default]
-    Auto,
+    #[value(alias = "auto")]
+    None,
     /// VXLAN, also within a subnet.
     Vxlan,
     /// WireGuard, which encrypts.
@@ -23,8 +24,10 @@ pub struct Tunnels {
     pub standby: Option<Tunnel>,
     /// The file with WireGuard's private key.
     pub key_file: PathBuf,
-    /// The credentials with which this node may annotate its Node.
+    /// The credentials with which this host may annotate its Node, or else change cluster-info.
     pub kubeconfig: Option<PathBuf>,
+    /// This host's addresses, if it is a master that is not a Node.
+    pub master_addresses: Vec<IpAddr>,
     /// Whether other hosts cannot connect to this node.
     pub is_behind_nat: bool,
 }

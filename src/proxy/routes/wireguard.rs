@@ -9,16 +9,14 @@ mod daemon;
 mod nat;
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kube::ResourceExt;
-use kube::api::{Api, Patch, PatchParams};
 use meta::network::{is_behind_nat, node_addresses};
-use serde_json::{Value, json};
+use serde_json::Value;
 use serve::file::{Durability, folder, write};
 use tokio::process::Command;
 
@@ -28,12 +26,12 @@ use super::reverse_path;
 use super::tunnels::Tunnels;
 use crate::{Error, exec, liveness::Silent};
 use nat::{Observed, Silence};
-pub(super) use plan::Local;
-use plan::{ANNOTATIONS, End, Link};
+pub(super) use plan::{ANNOTATIONS, Annotations, Local};
+use plan::{End, Link};
 pub(crate) use plan::{own_addresses, published};
 
 /// Name of the interface.
-pub(super) const DEVICE: &str = "trireme-wg";
+pub(crate) const DEVICE: &str = "trireme-wg";
 /// The routing table for packets from pods to the addresses of other nodes, and the priority of its rule.
 pub(super) const TABLE: &str = "213";
 /// The bytes that WireGuard adds to a packet over IPv6, which is more than over IPv4.
@@ -63,13 +61,13 @@ impl WireGuard {
         Self { config, ..Self::default() }
     }
 
-    /// Brings the interface up to date, and publishes what other nodes need.
+    /// Brings the interface up to date, and returns what other nodes need.
     pub(super) async fn sync(
         &mut self,
         local: &Local<'_>,
         peers: &[Peer<'_>],
         warnings: &mut BTreeSet<String>,
-    ) -> Result<(), Error> {
+    ) -> Result<Annotations, Error> {
         let ((private, public), dump) = (self.keys().await?, served_dump().await?);
         let (current, sessions) = nat::parse_dump(&dump);
         (self.observed.now, self.observed.sessions) = (jiff::Timestamp::now().as_second(), sessions);
@@ -82,14 +80,10 @@ impl WireGuard {
             tracing::info!(peers = links.len(), "configured WireGuard");
             self.applied = Some(links);
         }
-        let Some(own) = local.node else { return Ok(()) };
-        ip(&["link", "set", DEVICE, "mtu", &(link_mtu(own).await? - OVERHEAD).to_string()]).await?;
-        let wanted = plan::to_publish(own, &this, peers);
-        if published(own) == wanted.each_ref().map(Option::as_ref) {
-            Ok(())
-        } else {
-            self.publish(own, wanted).await
+        if let Some(own) = local.node {
+            ip(&["link", "set", DEVICE, "mtu", &(link_mtu(own).await? - OVERHEAD).to_string()]).await?;
         }
+        Ok(plan::to_publish(local.node, &this, peers))
     }
 
     /// Records the nodes that do not answer pings now.
@@ -141,18 +135,6 @@ impl WireGuard {
             Err(Error::Refused { message }) => Err(failed(message)),
             public => Ok((private, public?)),
         }
-    }
-
-    async fn publish(&self, own: &Node, values: [Option<String>; 3]) -> Result<(), Error> {
-        let Some(path) = &self.config.kubeconfig else { return Ok(()) };
-        let annotations: BTreeMap<_, _> = ANNOTATIONS.into_iter().zip(values).collect();
-        let client = client::connect(path, "kube-proxy").await.map_err(|source| Error::Client { source })?;
-        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
-        let patched =
-            Api::<Node>::all(client.kube()).patch(&own.name_any(), &PatchParams::default(), &patch).await;
-        let why =
-            |error| format!("cannot publish the WireGuard key in the Node; see --node-kubeconfig: {error}");
-        patched.map(drop).map_err(|error| Error::Refused { message: why(error) })
     }
 }
 

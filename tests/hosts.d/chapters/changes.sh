@@ -1,4 +1,4 @@
-# A cluster of the last release (TRIREME_PREVIOUS) is upgraded, and gains WireGuard and IPv6 while its app is polled.
+# A cluster of the last release (TRIREME_PREVIOUS) is upgraded without a tunnel, and gains WireGuard and IPv6 while its app is polled.
 
 . tests/hosts.d/network.sh
 
@@ -37,9 +37,8 @@ both_families() { # new pods and a Service get IPv6
 routed_again() { has_tunnel h4 eth0 && prints_no trireme-wg on h4 ip link && undisturbed; }
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
-with_packages wireguard-go wireguard-tools
 cluster_of previous join_node
-step "trireme upgrade" eval 'upgraded trireme && containers >"$work/containers" && on h4 tee /etc/trireme/config.yaml <<<"pod-tunnel: auto"'
+step "trireme upgrade" eval 'set_key h2 pod-tunnel auto && upgraded trireme && containers >"$work/containers" && on h4 tee /etc/trireme/config.yaml <<<"pod-tunnel: auto"'
 step "doctor finds a network that drops the addresses of pods" eval 'drops h2 "ip saddr 10.244.0.0/16" &&
     diagnoses "^h2: the network to .* drops packets whose source address" && passes && until_true 30 well'
 step "link-local addresses do not bypass a NetworkPolicy" link_local
@@ -54,5 +53,5 @@ step "pods use it, and have kept running" eval 'has_tunnel h4 trireme-wg && on h
 step "IPv6; no request fails" polled app_polled h4 change "${dual_stack[@]}"
 step "pods have kept running" undisturbed
 step "new pods and a Service have both families" both_families
-step "WireGuard is turned off; no request fails" polled app_polled h4 change --pod-tunnel auto
+step "WireGuard is turned off; no request fails" polled app_polled h4 change --pod-tunnel none
 step "pods are routed again, and have kept running" routed_again

@@ -78,7 +78,7 @@ step "the mock cloud" env -C "$repository/tests/devices" CGO_ENABLED=0 go build 
 hosts h1 h2 h3
 step "a router advertises IPv6" router
 step "ranges of different families are refused" refused "must have the families of pod-network" on h1 trireme init "${dual_stack[@]:0:2}"
-step "h1: trireme init" join_node h1 trireme init "${dual_stack[@]}"
+step "h1: trireme init" join_node h1 trireme init --pod-tunnel none "${dual_stack[@]}"
 join=$(on h1 trireme token create)
 step "a host with IPv6 turned off is refused" without_ipv6
 step "h2: trireme join, with an external address" eval 'join_node h2 $join --external-address 192.0.2.2 && [ "$(addresses h2 ExternalIP)" = 192.0.2.2 ]'

@@ -90,10 +90,10 @@ is_reset() { # is_reset HOST
     leaves_nothing "$1" && runs_no "$1" 'trireme|containerd-shim' && prints_no 'kubelet|/dev/loop' on "$1" sh -ec 'cat /proc/mounts; losetup'
 }
 
-with_packages unattended-upgrades wireguard-tools
+with_packages unattended-upgrades
 hosts h1
 step "cgroup v2 and AppArmor" is_as_users_have_it
-step "h1: trireme init --pod-tunnel wireguard" join_node h1 trireme init --pod-tunnel wireguard
+step "h1: trireme init" join_node h1 trireme init
 step "an app" web_everywhere
 step "a client with a volume" client
 step "DNS, Service, node port and host port" serves

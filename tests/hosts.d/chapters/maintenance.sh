@@ -162,14 +162,14 @@ trim() {
         on h2 dd "if=$folder/file" iflag=nocache count=0 && k exec files -- sh -ec 'cd /data; md5sum -c sum; cp file copy; sync copy'
 }
 
-with_packages network-manager wireguard-go wireguard-tools
+with_packages network-manager
 idle_manager
 hosts h1 h2
 step "a DHCP server" serve_leases
 step "h1 has systemd-networkd" use_networkd
 step "h2 has NetworkManager" use_network_manager
 step "both load Debian's nftables.conf" each start_firewall h1 h2
-step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint --pod-tunnel wireguard
+step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint
 step "h2: trireme join" join_node h2 $(on h1 trireme token create)
 step "an app on every node" web_everywhere
 step "a pod with a local volume" volume

@@ -37,10 +37,9 @@ on_the_host() { # the API server reaches a Service and a webhook whose pod has h
         until_true 10 refused "corrupt message" eval "apply <<<'{apiVersion: v1, kind: LimitRange, metadata: {name: a}}' && k delete limitrange a"
 }
 
-with_packages wireguard-go wireguard-tools
 hosts h1 h2 h3 h4 h5
 step "routers between the hosts" eval 'rent && home h4 && home h5'
-step "h1: trireme init --pod-tunnel wireguard" join_node h1 trireme init --pod-tunnel wireguard "${dual_stack[@]}"
+step "h1: trireme init" join_node h1 trireme init "${dual_stack[@]}"
 join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
 step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master'
 step "a plain join says what is missing" eval 'refused "give --behind-nat" on h4 $join && refused "an option of workers" on h4 $master --behind-nat'

@@ -30,12 +30,11 @@ unreadable() { # and the capture would have shown the text
 
 lower_mtu() { ip -n $switch route add ${address[h3]} dev br0 mtu 1400 && until_true 30 well; }
 
-with_packages wireguard-go wireguard-tools
 hosts h1 h2 h3
 step "a router between the hosts, and a capture" eval 'rent && on h3 ip link set eth0 mtu 1400 && capture'
 step "a host without wg is refused" eval 'on h1 mv /usr/bin/wg /root &&
-    refused "apt-get install wireguard-tools" on h1 trireme init --pod-tunnel wireguard && on h1 mv /root/wg /usr/bin'
-step "h1: trireme init --pod-tunnel wireguard" join_node h1 trireme init --pod-tunnel wireguard "${dual_stack[@]}"
+    refused "apt-get install wireguard-tools" on h1 trireme init && on h1 mv /root/wg /usr/bin'
+step "h1: trireme init" join_node h1 trireme init "${dual_stack[@]}"
 join=$(on h1 trireme token create)
 step "h2, h3: trireme join" eval 'join_node h2 $join && join_node h3 $join'
 step "an app on every node" web_everywhere

@@ -40,7 +40,7 @@ root_tests() { # root_tests PROGRAM
         note "$(grep '^test result: ' "$work/tests" | tee -a "$work/results")"
 }
 
-with_packages g++ make binutils protobuf-compiler libprotobuf-dev libclang1-14 libclang-common-14-dev etcd-client age curl wireguard-tools
+with_packages g++ make binutils protobuf-compiler libprotobuf-dev libclang1-14 libclang-common-14-dev etcd-client age curl
 hosts h1
 step "the repository, and programs that were built outside" copy_files
 step "deploy/up" in_clone deploy/up

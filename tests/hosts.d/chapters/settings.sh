@@ -85,13 +85,12 @@ gains_wireguard() {
 keeps_tunnel() { on h1 trireme restore --yes /root/saved && has h1 pod-tunnel wireguard && until_true 90 reaches h1 h4 1; }
 
 keeps_encrypting() {
-    on h1 trireme restore --yes --pod-tunnel auto /root/saved && until_true 120 has_problem 'h4: keeps WireGuard' && on h4 ip link show trireme-wg &&
+    on h1 trireme restore --yes --pod-tunnel none /root/saved && until_true 120 has_problem 'h4: keeps WireGuard' && on h4 ip link show trireme-wg &&
         on h4 trireme config apply && until_true 60 reaches h1 h4 1
 }
 
-with_packages wireguard-go wireguard-tools
 hosts h1 h2 h3 h4
-init=(trireme init --endpoint "$endpoint" --tls-san a.test --load-balancer-addresses 10.92.0.200-10.92.0.209)
+init=(trireme init --pod-tunnel none --endpoint "$endpoint" --tls-san a.test --load-balancer-addresses 10.92.0.200-10.92.0.209)
 step "h1: trireme init --dry-run" plans h1 'write /etc/trireme/keepalived.conf' "${init[@]}"
 step "h1: trireme init" on h1 "${init[@]}"
 read -ra master < <(on h1 trireme token create --master)

@@ -100,9 +100,8 @@ restored() {
 }
 
 masters=(h1 h2 h3)
-with_packages wireguard-go wireguard-tools
 hosts h1 h2 h3 h4
-step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint --pod-tunnel wireguard
+step "h1: trireme init" join_node h1 trireme init --endpoint $endpoint
 join=$(on h1 trireme token create) as_master=$(on h1 trireme token create --master)
 keep_join_token "$join"
 for host in h2 h3; do step "$host: trireme join --master" join_node $host $as_master; done

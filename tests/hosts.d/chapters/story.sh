@@ -224,7 +224,6 @@ if [[ ${lines[1]} = upgrade* || ${TRIREME_RELEASE:-} = previous ]]; then
     release=previous
     step "the previous package" cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
 fi
-with_packages wireguard-go wireguard-tools
 installer=install_release hosts h1 h2 h3 h4
 step "SSH, a load balancer, and NAT: ${cluster[nat]}" surroundings
 step "init: ${cluster[family]}, endpoint ${cluster[endpoint]}, tunnel ${cluster[tunnel]}" init

@@ -22,7 +22,7 @@ service() { # service NAME SPEC: the editor creates it
 
 cluster() {
     local join
-    join_node h1 trireme init --pod-tunnel wireguard --endpoint $endpoint --load-balancer-addresses $pool-10.92.0.209 &&
+    join_node h1 trireme init --endpoint $endpoint --load-balancer-addresses $pool-10.92.0.209 &&
         read -ra join <<<"$(on h1 trireme token create)" && join_node h2 "${join[@]}" &&
         k create rolebinding editor --clusterrole edit --user editor
 }
@@ -120,7 +120,6 @@ has_followed() { # no restart for the settings is left that could start h2's kub
 has_peers() { on h1 wg show trireme-wg peers | gives "$1" wc -l; }
 deleted() { has_peers 1 && on h2 systemctl stop kubelet && k delete node h2 && until_true 5 has_peers 0; }
 
-with_packages wireguard-go wireguard-tools
 hosts h1 h2
 step "a master and a worker" cluster
 step "an app on every node" web_everywhere

@@ -39,6 +39,15 @@ keeps_to_its_names() {
         refused 'belongs to another namespace' k "${ingress[@]}" 'shop.example.com/orders*=site:80'
 }
 
+is_private() { # A pod asks the pods of cluster DNS on both hosts. A neighbor has a route to them.
+    local pod pods
+    pods=$(k --namespace kube-system get pods --selector k8s-app=kube-dns --output 'jsonpath={..podIP}' | grep ' ') || return 1
+    for pod in $pods; do encrypted k --namespace tenant exec near -- nslookup kubernetes.default.svc.cluster.local "$pod" || return 1; done
+    for pod in $pods; do
+        ip -n "$switch" route replace "$pod" via "${address[h2]}" && exits_with 124 ip netns exec "$switch" timeout 1 bash -c "</dev/tcp/$pod/53" || return 1
+    done
+}
+
 listeners() { # listeners HOST: ports that are picked at random get a name, and UDP clients are left out
     local health
     health=$(k --namespace kube-system get service traefik --output 'jsonpath={.spec.healthCheckNodePort}') || return 1
@@ -67,9 +76,8 @@ is_as_in_table() {
     return 1
 }
 
-with_packages wireguard-go wireguard-tools
 hosts h1 h2
-step "h1: trireme init with all add-ons" join_node h1 trireme init --endpoint $endpoint --pod-tunnel wireguard --ingress traefik \
+step "h1: trireme init with all add-ons" join_node h1 trireme init --endpoint $endpoint --ingress traefik \
     --load-balancer-addresses 10.92.0.200
 join=$(on h1 trireme token create)
 step "h2: trireme join" join_node h2 $join
@@ -77,6 +85,7 @@ step "two tenants, with a pod and a Secret each" tenants
 step "snapshots, Traefik, cluster DNS and WireGuard" add_ons
 step "credentials for each role" credentials
 step "the roles reach what the table says, and no more" is_as_in_table
+step "pods' traffic is encrypted, and a neighbor reaches no pod" until_true 30 is_private
 step "an editor makes no pod that reaches its node" stays_off_the_node
 step "a tenant takes no other site's host name" keeps_to_its_names
 step "a local user reads no key, log or pod data, and writes nothing" each local_user h1 h2

@@ -135,7 +135,7 @@ reset_read_only() {
 }
 
 hosts h1 h2
-step "h1: trireme init, and a power cut" then_cut h1 trireme init --endpoint $endpoint
+step "h1: trireme init, and a power cut" then_cut h1 trireme init --endpoint $endpoint --pod-tunnel none
 step "doctor finds nothing, and notes the single master" until_true 120 prints "has one master" well
 read -ra join < <(on h1 trireme token create)
 

@@ -48,6 +48,8 @@ pub(crate) enum HostRequest {
     TestTunnel { tunnel: Tunnel, own: IpAddr, nodes: Vec<(String, IpAddr)> },
     /// Restart in the next state. `servers` are the masters that serve the API.
     Apply { from: State, to: State, servers: Vec<IpAddr> },
+    /// Print the safe defaults that `config.yaml` turns off.
+    ListDeclined,
     /// Print the present [`Boot`]. Fail if the host would not start again.
     DescribeBoot,
     /// End the boot with this ID.
@@ -63,6 +65,9 @@ pub(super) fn perform(request: HostRequest, handle: &Handle) -> Result<String> {
         HostRequest::TestEndpoint(url) => handle.block_on(test_endpoint(&setup, &url))?,
         HostRequest::TestTunnel { tunnel, own, nodes } => handle.block_on(test_tunnel(tunnel, own, nodes))?,
         HostRequest::Apply { from, to, servers } => apply(&from, &to, &servers, handle)?,
+        HostRequest::ListDeclined => {
+            return Ok(serde_json::json!(Options::current().new_cluster_settings().declined).to_string());
+        }
         HostRequest::DescribeBoot => {
             return restart::check(&setup).map(|()| serde_json::json!(Boot::current()).to_string());
         }
@@ -141,7 +146,7 @@ fn check(mut setup: Setup, from: &State, to: &State) -> Result<String> {
         )));
     }
     let is_strict = |name: &String| {
-        from.pod_tunnel != to.pod_tunnel && host.is_node() && kernel::filters_strictly(root, name)
+        from.pod_tunnel != to.pod_tunnel && !host.witness && kernel::filters_strictly(root, name)
     };
     if let Some(name) = address::interface(host.address).ok().filter(is_strict) {
         return Err(Error::Refused(format!(
@@ -174,7 +179,7 @@ async fn test_tunnel(tunnel: Tunnel, own: IpAddr, mut silent: Vec<(String, IpAdd
     let remedy = match tunnel {
         Tunnel::Wireguard => "open UDP port 51820 between these hosts",
         Tunnel::Vxlan => "open UDP port 4789 between these hosts",
-        Tunnel::Auto => {
+        Tunnel::None => {
             "the network must pass the addresses of pods within a subnet, and UDP port 4789 between subnets"
         }
     };

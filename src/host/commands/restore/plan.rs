@@ -160,7 +160,11 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
 fn restored_settings(saved: &Settings, present: Option<&Settings>, given: Option<Tunnel>) -> Settings {
     let kept =
         present.filter(|_| saved.network_plugin == NetworkPlugin::Trireme).map(|present| present.pod_tunnel);
-    let mut settings = Settings { pod_tunnel: given.or(kept).unwrap_or(saved.pod_tunnel), ..saved.clone() };
+    let mut settings = Settings { pod_tunnel: kept.unwrap_or(saved.pod_tunnel), ..saved.clone() };
+    settings.declined.extend(present.iter().flat_map(|present| &present.declined));
+    if let Some(tunnel) = given {
+        settings.choose_tunnel(tunnel);
+    }
     if settings.standby_tunnel() == Some(settings.pod_tunnel) {
         settings.transition = Some(Transition::Tunnel(saved.pod_tunnel));
     }
@@ -345,8 +349,8 @@ impl Planner<'_> {
         };
         let masters = vec![Master { name: host.name.clone(), address: host.address }];
         let token = admin::Token::random().id().to_owned();
-        // A tunnel reaches only Nodes.
-        host.node |= !settings.pod_tunnel.is_auto() && self.old.as_ref().is_some_and(|old| old.host.witness);
+        // A restored witness becomes a Node in a cluster with a tunnel, which VXLAN needs.
+        host.node |= !settings.pod_tunnel.is_none() && self.old.as_ref().is_some_and(|old| old.host.witness);
         let setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
         obstacles::check_disks(&setup.host)?;
         preflight::check_restore(&setup, state, progress)?;
@@ -400,6 +404,7 @@ impl Planner<'_> {
         let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
         let mut paths =
             vec![PathBuf::from(setup::FILE), Entry::Recover.file().into(), Entry::KeyRotation.file().into()];
+        paths.push(backup::newest::SEEN_FILE.into());
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.into_iter().chain([admin::TOKEN_PUBLIC_KEY_FILE]);
         let optional = optional.map(|file| config.join("pki").join(file));
@@ -460,6 +465,6 @@ mod tests {
         assert_eq!(tunnel(Some(&present), None), Tunnel::Wireguard);
         assert_eq!(tunnel(Some(&present), Some(Tunnel::Vxlan)), Tunnel::Vxlan);
         assert_eq!(tunnel(None, Some(Tunnel::Wireguard)), Tunnel::Wireguard);
-        assert_eq!(tunnel(None, None), Tunnel::Auto);
+        assert_eq!(tunnel(None, None), Tunnel::None);
     }
 }

@@ -64,13 +64,15 @@ fn other_families(pods: Ranges, services: Ranges) -> Option<String> {
 
 /// Why this host cannot use the cluster's tunnel.
 fn unusable_tunnel(options: &Options, Setup { cluster, host }: &Setup) -> Option<String> {
-    match (cluster.settings.pod_tunnel, options.apply_to(&cluster.settings).network_plugin) {
-        (Tunnel::Auto, _) => None,
+    let settings = options.apply_to(&cluster.settings);
+    match (settings.pod_tunnel, settings.network_plugin) {
+        (Tunnel::None, _) => None,
         (_, NetworkPlugin::None) => {
             Some("is a part of Trireme's pod network, which network-plugin turns off".into())
         }
-        _ => (!host.is_node() && !host.witness)
-            .then(|| "reaches only Nodes: use dedicated instead of no-kubelet".into()),
+        (Tunnel::Wireguard, _) => None,
+        (Tunnel::Vxlan, _) => (!host.is_node() && !host.witness)
+            .then(|| "reaches only Nodes: use wireguard, or dedicated instead of no-kubelet".into()),
     }
 }
 
@@ -140,14 +142,15 @@ pub(crate) fn validate_against_settings(options: &Options, settings: &Settings) 
 /// The options among the chosen keys whose values differ from the cluster's.
 fn contradictions(options: &Options, settings: &Settings, is_chosen: fn(&Key) -> bool) -> Vec<InvalidOption> {
     let wanted = table::overlay(settings, options, table::given(options).filter(|key| is_chosen(key)));
-    let invalid = table::differences(settings, &wanted).into_iter().map(|one| {
-        let remedy = match one.key.change {
-            Change::Never => ", which cannot change: correct or remove this option".into(),
-            Change::ByCommand(command) => format!(": correct or remove this option, or see {command}"),
-            _ => String::new(),
-        };
-        invalid_option(one.key.name, one.new, format!("the cluster has {}{remedy}", one.old))
-    });
+    let invalid =
+        table::differences(settings, &wanted).into_iter().filter(|one| is_chosen(one.key)).map(|one| {
+            let remedy = match one.key.change {
+                Change::Never => ", which cannot change: correct or remove this option".into(),
+                Change::ByCommand(command) => format!(": correct or remove this option, or see {command}"),
+                _ => String::new(),
+            };
+            invalid_option(one.key.name, one.new, format!("the cluster has {}{remedy}", one.old))
+        });
     invalid.collect()
 }
 

@@ -106,7 +106,7 @@ impl End {
         let mut addresses = addresses.filter_map(|one| family.address(&one.ip));
         let pod = range.and_then(|range| addresses.find(|address| range.contains(address)));
         // The bridge has the second address once there is a pod, and a tunnel the first.
-        let offset = pod.map(|_| 1).or((!settings.pod_tunnel.is_auto()).then_some(0));
+        let offset = pod.map(|_| 1).or((!settings.pod_tunnel.is_none()).then_some(0));
         Self {
             name: node.name_any(),
             host: internal_ip(node, Family::of(settings.pod_network.primary()))

@@ -20,7 +20,9 @@ use crate::routes::ip::{KernelRoute, is_on_link};
 use crate::routes::peers::Peer;
 
 /// All annotations that a node publishes.
-pub(super) const ANNOTATIONS: [&str; 3] = [WIREGUARD_KEY_ANNOTATION, BEHIND_NAT, ENDPOINTS_ANNOTATION];
+pub(crate) const ANNOTATIONS: [&str; 3] = [WIREGUARD_KEY_ANNOTATION, BEHIND_NAT, ENDPOINTS_ANNOTATION];
+/// The values of [`ANNOTATIONS`].
+pub(crate) type Annotations = [Option<String>; 3];
 /// The interval of packets that keep a mapping of NAT or of a firewall open, in seconds.
 const KEEPALIVE: u8 = 25;
 
@@ -41,10 +43,11 @@ pub(crate) fn published(node: &Node) -> [Option<&String>; 3] {
 }
 
 /// The values of [`ANNOTATIONS`] that this node must have.
-pub(super) fn to_publish(own: &Node, this: &End<'_>, peers: &[Peer<'_>]) -> [Option<String>; 3] {
+pub(super) fn to_publish(own: Option<&Node>, this: &End<'_>, peers: &[Peer<'_>]) -> Annotations {
     let endpoint =
         |node: &Node| Some((node.name_any(), this.observed.sessions.get(published_key(node)?)?.endpoint?));
-    let hidden = peers.iter().map(|peer| peer.node).filter(|node| can_relay(own) && is_behind_nat(node));
+    let hidden =
+        peers.iter().map(|peer| peer.node).filter(|node| own.is_some_and(can_relay) && is_behind_nat(node));
     let endpoints: BTreeMap<String, SocketAddr> = hidden.filter_map(endpoint).collect();
     let endpoints = serde_json::to_string(&endpoints).ok().filter(|_| !endpoints.is_empty());
     [Some(this.key.to_owned()), this.is_behind_nat.then(|| "true".into()), endpoints]

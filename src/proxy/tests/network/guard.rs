@@ -263,6 +263,6 @@ fn with_wireguard_and_a_strict_reverse_path_filter_a_node_reaches_node_ports() {
     }
     assert_eq!(world.output("node", "cat /proc/sys/net/ipv4/conf/eth0/rp_filter"), "1");
     assert_eq!(world.output("node", "ip rule show priority 212").lines().count(), 1);
-    sync(Tunnel::Auto).unwrap();
+    sync(Tunnel::None).unwrap();
     assert_eq!(world.output("node", "ip rule show priority 212"), "");
 }

@@ -178,7 +178,7 @@ fn the_overlay_carries_both_families_over_either() {
 
 #[test]
 fn pings_pass_the_standby_tunnel_of_nodes_that_had_pods_first() {
-    for (active, standby) in [(Tunnel::Vxlan, Tunnel::Auto), (Tunnel::Auto, Tunnel::Vxlan)] {
+    for (active, standby) in [(Tunnel::Vxlan, Tunnel::None), (Tunnel::None, Tunnel::Vxlan)] {
         let world = World::of(&["one", "two", "a", "b"]);
         world.link("one", "eth0", "fd00:90::1/64", "two", "eth0", Some("fd00:90::2/64"));
         let nodes = [("one", "a", 1), ("two", "b", 2)].map(|(host, pod, n)| {

@@ -51,7 +51,7 @@ fn rules_get_the_protocol_that_networkd_spares() {
     let world = two_nodes();
     world.ip(&format!("-n {} rule add from 10.244.1.0 ipproto 1 priority 214 table 214", world.name("w1")));
     for host in ["w1", "w2"] {
-        sync(&world, "10.90.0.1", Some(Tunnel::Auto));
+        sync(&world, "10.90.0.1", Some(Tunnel::None));
         let rules = world.output(host, "ip -details rule show table 214");
         assert!(rules.lines().count() == 1 && rules.contains("proto kernel"), "{rules}");
     }

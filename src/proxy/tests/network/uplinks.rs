@@ -135,7 +135,7 @@ fn check(world: &World, from: &str, to: &[&str], is_open: bool) {
 fn hosts_and_pods_reach_a_pod_and_a_neighbor_does_not() {
     let world = world();
     for (tunnel, clients) in
-        [(Tunnel::Auto, &["p1", "w1", "w2", "m"][..]), (Tunnel::Vxlan, &["p1", "w1", "w2"])]
+        [(Tunnel::None, &["p1", "w1", "w2", "m"][..]), (Tunnel::Vxlan, &["p1", "w1", "w2"])]
     {
         HOSTS.into_iter().for_each(|host| apply(&world, host, tunnel));
         for client in clients {
@@ -151,14 +151,14 @@ fn hosts_and_pods_reach_a_pod_and_a_neighbor_does_not() {
 #[test]
 fn a_node_is_admitted_from_its_registration_to_its_deletion() {
     let world = world();
-    apply(&world, HOSTS[0], Tunnel::Auto);
+    apply(&world, HOSTS[0], Tunnel::None);
     let mut kernel = KernelTable::default();
     for (workers, expect) in [
         (&[2, 4][..], Applied::Everything),
         (&[1, 2, 5], Applied::Difference),
         (&[2, 4, 5], Applied::Difference),
     ] {
-        let [table, _] = sync(&world, HOSTS[1], Tunnel::Auto, workers);
+        let [table, _] = sync(&world, HOSTS[1], Tunnel::None, workers);
         assert_eq!(world.inside("w2", || wait(kernel.apply(table))).unwrap(), expect);
         check(&world, "w1", &P2[..1], workers.contains(&1));
     }
@@ -173,7 +173,7 @@ fn after_a_boot_pods_are_closed_and_after_a_restart_the_rules_stay() {
     start("--masquerade-pods");
     check(&world, "lan", &P2, false);
     check(&world, "w2", &P2, true);
-    HOSTS.into_iter().for_each(|host| apply(&world, host, Tunnel::Auto));
+    HOSTS.into_iter().for_each(|host| apply(&world, host, Tunnel::None));
     start("--masquerade-pods");
     check(&world, "p1", &P2, true);
 }

@@ -134,7 +134,7 @@ mod tests {
             let faulty = |ends| Link { ends, is_ipv6: false, is_tunneled, host, gateway, pod };
             let found = problems(
                 &[faulty(["a", "b"]), faulty(["b", "a"]), faulty(["c", "b"]), healthy],
-                Tunnel::Auto,
+                Tunnel::None,
             );
             assert_eq!(found.len(), usize::from(!expect.is_empty()), "{found:?}");
             assert!(found.iter().all(|one| one.to_string().starts_with(expect)), "{found:?}");

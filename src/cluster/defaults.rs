@@ -1,0 +1,84 @@
+//! The ConfigMap `kube-system/trireme-defaults`, in which the masters agree on who gives an upgraded cluster the safe
+//! defaults, and keep the reason of a failure.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use host_base::Result;
+use jiff::Timestamp;
+use kube::Client;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::{api::within_timeout, records};
+
+const NAME: &str = "trireme-defaults";
+const KEY: &str = "record";
+/// The time for which a hold lasts without a renewal. The API of a single master pauses while that restarts.
+pub const HOLD_DURATION: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub struct Record {
+    /// The master whose command restarts the hosts, and the end of its hold.
+    hold: Option<(String, Timestamp)>,
+    /// Why the last attempt has failed. The masters do not repeat it by themselves, because it restarts all hosts.
+    pub failure: Option<String>,
+}
+
+impl Record {
+    fn parse(data: &BTreeMap<String, String>) -> Self {
+        data.get(KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    pub async fn read(client: &Client) -> Result<Self> {
+        Ok(Self::parse(&within_timeout(records::read(client, NAME)).await?))
+    }
+
+    /// Changes the record, and returns the result.
+    pub async fn update(client: &Client, mut change: impl FnMut(&mut Self)) -> Result<Self> {
+        let mut record = Self::default();
+        let write = |data: &mut BTreeMap<String, String>| {
+            record = Self::parse(data);
+            change(&mut record);
+            data.insert(KEY.into(), json!(record).to_string());
+        };
+        within_timeout(records::update(client, NAME, write)).await?;
+        Ok(record)
+    }
+
+    pub fn holder(&self, now: Timestamp) -> Option<&str> {
+        self.hold.as_ref().filter(|(_, end)| *end > now).map(|(name, _)| name.as_str())
+    }
+
+    /// Takes or renews the hold, unless another master has it.
+    pub fn take(&mut self, name: &str, now: Timestamp) {
+        if self.holder(now).is_none_or(|holder| holder == name) {
+            self.hold = Some((name.into(), now + HOLD_DURATION));
+        }
+    }
+
+    pub fn release(&mut self, name: &str) {
+        self.hold.take_if(|(holder, _)| holder == name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_master_has_the_hold_until_it_releases_it_or_falls_silent() {
+        let at = |seconds| Timestamp::UNIX_EPOCH + Duration::from_secs(seconds);
+        let mut record = Record::default();
+        for (name, seconds, expect) in
+            [("m1", 0, "m1"), ("m2", 1, "m1"), ("m1", 50, "m1"), ("m2", 100, "m1"), ("m2", 111, "m2")]
+        {
+            record.take(name, at(seconds));
+            assert_eq!(record.holder(at(seconds)), Some(expect), "{name} at {seconds}");
+        }
+        record.release("m1");
+        assert_eq!(record.holder(at(112)), Some("m2"));
+        record.release("m2");
+        assert_eq!(record.holder(at(112)), None);
+    }
+}
