@@ -44,10 +44,15 @@ pub async fn list<K: Object>(api: Api<K>) -> Result<ObjectList<K>> {
 }
 
 /// Applies a merge patch, unless the object has changed since it was read.
-pub async fn update<K: Object>(api: &Api<K>, object: &K, mut patch: Value) -> Result<()> {
+pub async fn update<K: Object>(api: &Api<K>, object: &K, patch: Value) -> Result<()> {
+    updated(api, object, patch).await.map(drop)
+}
+
+/// As [`update`], but returns the new version.
+pub(super) async fn updated<K: Object>(api: &Api<K>, object: &K, mut patch: Value) -> Result<K> {
     patch["metadata"]["resourceVersion"] = json!(object.resource_version());
     let patched = api.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await;
-    patched.map(drop).map_err(Error::api(format!("update {}", object.name_any())))
+    patched.map_err(Error::api(format!("update {}", object.name_any())))
 }
 
 /// Whether a write has failed because its object has changed.

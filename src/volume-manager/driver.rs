@@ -145,12 +145,9 @@ pub(super) async fn run(
 impl Driver {
     /// Performs the steps that are due. Returns the pause before the next pass.
     async fn pass(&mut self, set_back: Option<Timestamp>) -> Result<Duration> {
-        let survey = Box::pin(self.survey(set_back)).await?;
+        let mut survey = Box::pin(self.survey(set_back)).await?;
+        // A step may stop a pod, so its rules are noted first.
         let noted = survey.note_placements(self.context.kube()).await;
-        // The survey has the former notes, and a step would conflict with the new ones.
-        if matches!(noted, Ok(true)) {
-            return Ok(Duration::ZERO);
-        }
         let has_peers = standbys::publish_peers(&self.context, &survey).await;
         let known = std::mem::take(&mut self.announced);
         let mut requests = Vec::new();
@@ -186,7 +183,7 @@ impl Driver {
             return Ok(Duration::ZERO);
         }
         let has_conditions = standbys::publish_conditions(&self.context, &survey.world).await;
-        warn_once(has_peers.and(has_conditions).and(noted.map(drop)), &mut self.last_error);
+        warn_once(has_peers.and(has_conditions).and(noted), &mut self.last_error);
         self.keep_snapshots(&survey.world).await?;
         Ok(pause(&survey.world, !requests.is_empty(), self.active.elapsed()))
     }

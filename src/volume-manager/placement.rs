@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodSpec, Toleration};
 use kube::ResourceExt;
 use meta::rules::{
     placement::{is_tolerated, matches_node_affinity},
@@ -26,10 +26,12 @@ pub(super) fn is_pinned(pod: &Pod) -> bool {
 /// The fields of a pod's spec that keep it and its replacements off nodes.
 fn rules(pod: &Pod) -> Value {
     let Some(spec) = &pod.spec else { return json!({}) };
+    if is_pinned(pod) && spec.node_name.is_some() {
+        return json!({"nodeName": spec.node_name});
+    }
     let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|all| all.required_during_scheduling_ignored_during_execution.as_ref());
-    let mut tolerations = spec.tolerations.clone().unwrap_or_default();
-    tolerations.retain(|one| one.key.as_ref().is_none_or(|key| !key.starts_with(CONDITION_TAINTS)));
+    let tolerations = deciding(spec.tolerations.as_deref().unwrap_or_default());
     let fields = [
         (
             "affinity",
@@ -37,11 +39,23 @@ fn rules(pod: &Pod) -> Value {
                 |terms| json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}),
             ),
         ),
-        ("nodeName", is_pinned(pod).then(|| json!(spec.node_name))),
         ("nodeSelector", spec.node_selector.as_ref().map(|labels| json!(labels))),
         ("tolerations", (!tolerations.is_empty()).then(|| json!(tolerations))),
     ];
     fields.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+}
+
+/// What [`excludes`] reads of tolerations, in a fixed order. The rest can change in a running pod, and must cause no write.
+fn deciding(tolerations: &[Toleration]) -> Vec<Toleration> {
+    let decides = |one: &&Toleration| {
+        one.effect.as_deref() != Some("PreferNoSchedule")
+            && one.key.as_ref().is_none_or(|key| !key.starts_with(CONDITION_TAINTS))
+    };
+    let untimed = |one: &Toleration| Toleration { toleration_seconds: None, ..one.clone() };
+    let mut all: Vec<Toleration> = tolerations.iter().filter(decides).map(untimed).collect();
+    all.sort_by_cached_key(|one| json!(one).to_string());
+    all.dedup();
+    all
 }
 
 /// Whether a pod with these rules may never run on a node. The taints of cordons and outages pass.
@@ -127,6 +141,21 @@ mod tests {
         let pinned = Pod { metadata, ..pod(&json!({"nodeName": "w1"})) };
         let nodes = [node("w1", "gpu:NoSchedule"), node("w2", "gpu:PreferNoSchedule")];
         assert_eq!(Vec::from_iter(excluded_by(&pinned, &nodes)), ["w2"]);
+    }
+
+    #[test]
+    fn only_a_toleration_that_decides_changes_a_note() {
+        let noted = |tolerations: Value| {
+            patch(&volume(json!({})), &[&pod(&json!({"nodeName": "w1", "tolerations": tolerations}))])
+                .unwrap()
+        };
+        let gpu = |seconds: u32| json!({"key": "gpu", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+        let ssd = json!({"key": "ssd", "operator": "Exists"});
+        let preferred = json!({"key": "spot", "operator": "Exists", "effect": "PreferNoSchedule"});
+        let first = noted(json!([gpu(1), ssd]));
+        assert_eq!(noted(json!([gpu(2), ssd])), first);
+        assert_eq!(noted(json!([ssd, gpu(1), gpu(3), preferred])), first);
+        assert_ne!(noted(json!([ssd])), first);
     }
 
     #[test]

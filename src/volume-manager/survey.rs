@@ -22,10 +22,11 @@ use meta::rules::{
         LOCAL_PROVISIONER, capacity, class_of_volume, has_claim_ref_to, has_foreign_kubelet, volume_name,
     },
 };
+use serde_json::Value;
 use volume_model::{Claim, Site, Volume, World};
 
 use super::{
-    context::{list, update},
+    context::{list, updated},
     kept,
     notes::{self, FAILOVER_AFTER},
     placement, pods,
@@ -145,21 +146,39 @@ impl Survey {
         Ok(())
     }
 
-    /// Notes in the volumes where their pods may run, and returns whether one has changed. A failure does not keep the
-    /// others from their notes.
-    pub(super) async fn note_placements(&self, client: Client) -> Result<bool> {
+    /// Notes in the volumes where their pods may run. A failure does not keep the others from their notes.
+    pub(super) async fn note_placements(&mut self, client: Client) -> Result<()> {
         let volumes = Api::all(client);
+        let notes = self.due_notes();
+        let writes: Vec<_> =
+            notes.into_iter().map(|(object, patch)| updated(&volumes, object, patch)).collect();
+        let written: Vec<_> = stream::iter(writes).buffered(CONCURRENCY).collect().await;
+        let mut outcome = Ok(());
+        for noted in written {
+            outcome = outcome.and(noted.map(|object| self.take_noted(object)));
+        }
+        outcome
+    }
+
+    /// The volumes whose notes differ from the rules of their pods, with the merge patches.
+    fn due_notes(&self) -> Vec<(&PersistentVolume, Value)> {
         let by_uid: BTreeMap<_, _> = self.pods.iter().map(|pod| (pod.metadata.uid.as_ref(), pod)).collect();
-        let mut outcome = Ok(false);
-        for name in self.world.volumes.keys() {
+        let due = |name: &String| {
             let object = &self.objects[name];
             let users: Vec<&Pod> =
                 self.world.pods_of(name).filter_map(|user| by_uid.get(&Some(&user.uid)).copied()).collect();
-            if let Some(patch) = placement::patch(object, &users) {
-                outcome = outcome.and(update(&volumes, object, patch).await.map(|()| true));
-            }
+            Some((object, placement::patch(object, &users)?))
+        };
+        self.world.volumes.keys().filter_map(due).collect()
+    }
+
+    /// Takes the version of a volume that has its new note, so that the plan obeys it and no step conflicts with it.
+    fn take_noted(&mut self, object: PersistentVolume) {
+        let name = object.name_any();
+        if let Some(claim) = self.world.volumes.get_mut(&name).and_then(|volume| volume.claim.as_mut()) {
+            claim.last_excluded = placement::last_excluded(&object, &self.nodes);
         }
-        outcome
+        self.objects.insert(name, object);
     }
 }
 
@@ -260,4 +279,38 @@ fn claim(
         setting_error: max_lag.err(),
         last_excluded: placement::last_excluded(volume, nodes),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::example;
+
+    #[test]
+    fn a_survey_can_be_planned_with_after_its_notes_are_written() {
+        let object = example::volume(json!({}));
+        let nodes = vec![from_value(json!({"metadata": {"name": "w2"}})).unwrap()];
+        let named = from_value(json!({"metadata": {"namespace": "shop", "name": "db", "uid": "u"}})).unwrap();
+        let claimed = volume(&object, claim(&named, &object, &[], &nodes)).unwrap();
+        let spec = json!({"nodeName": "w1", "nodeSelector": {"trusted": "yes"},
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "db"}}]});
+        let pod = json!({"metadata": {"namespace": "shop", "name": "db-0", "uid": "p"}, "spec": spec});
+        let mut survey = Survey {
+            world: World { volumes: [("v".into(), claimed)].into(), ..World::default() },
+            objects: [("v".into(), object)].into(),
+            pods: vec![from_value(pod).unwrap()],
+            nodes,
+        };
+        survey.world.pods = pods::users(&survey);
+        let (_, mut patch) = survey.due_notes().pop().unwrap();
+        let mut noted = example::volume(patch["metadata"]["annotations"].take());
+        noted.metadata.resource_version = Some("2".into());
+        survey.take_noted(noted.clone());
+        assert_eq!(survey.objects["v"], noted);
+        let excluded = &survey.world.volumes["v"].claim.as_ref().unwrap().last_excluded;
+        assert_eq!(*excluded, Some(["w2".into()].into()));
+        assert!(survey.due_notes().is_empty());
+    }
 }
