@@ -62,6 +62,9 @@ impl Executor<'_> {
             }
             Action::Create(site, keys) => self.configure(site, keys, "trireme init --yes"),
             Action::Join(sites) => self.join(sites, lead),
+            Action::Decline(site, keys) => {
+                self.configure(site, &site.facts.file.clone().into_iter().chain(keys.clone()).collect(), ":")
+            }
             Action::Upgrade(site, _) => {
                 self.wait_until_spared(site, lead)?;
                 self.run(lead, &format!("touch {DNS_MARK}"), "")?;

@@ -30,6 +30,8 @@ pub(crate) enum Action<'a> {
     /// Create the cluster, with these keys in `config.yaml`.
     Create(&'a Site, Keys),
     Join(Vec<&'a Site>),
+    /// Add these keys to a master's `config.yaml`, so that the upgrade leaves the safe defaults off that they name.
+    Decline(&'a Site, Keys),
     Upgrade(&'a Site, &'a str),
     FinishUpgrade,
     /// Give a host these keys. With `publishes`, those of the cluster replace its settings.
@@ -56,6 +58,14 @@ impl fmt::Display for Action<'_> {
             Self::Install(sites, version) => write!(f, "install {version} on {}", names(sites)),
             Self::Create(site, _) => write!(f, "create a cluster on {}", site.name()),
             Self::Join(sites) => write!(f, "join {} as {}", names(sites), sites[0].entry.role.name()),
+            Self::Decline(site, keys) => {
+                write!(
+                    f,
+                    "note on {} that the cluster keeps its {}",
+                    site.name(),
+                    Vec::from_iter(keys.keys().cloned()).join(" and ")
+                )
+            }
             Self::Upgrade(site, version) => write!(f, "restart {} with {version}", site.name()),
             Self::FinishUpgrade => f.write_str("restart cluster DNS"),
             Self::Configure { site, changes, .. } => {
@@ -94,7 +104,7 @@ pub(crate) fn plan<'a>(file: &ClusterFile, survey: &'a Survey) -> Result<Vec<Act
         members.iter().chain(&new).filter(|site| site.entry.is_master() && !survey.files.are_on(site));
     actions
         .extend(Some(Vec::from_iter(lacking.copied())).filter(|sites| !sites.is_empty()).map(Action::Send));
-    actions.extend(packages(survey, &members, &new));
+    actions.extend(packages(file, survey, &members, &new));
     match survey.lead() {
         Some(lead) => {
             actions.extend(
@@ -137,10 +147,21 @@ fn can_leave(site: &Site) -> bool {
     site.facts.setup.is_some() || site.facts.unfinished.is_some()
 }
 
-fn packages<'a>(survey: &'a Survey, members: &[&'a Site], new: &[&'a Site]) -> Vec<Action<'a>> {
+fn packages<'a>(
+    file: &ClusterFile,
+    survey: &'a Survey,
+    members: &[&'a Site],
+    new: &[&'a Site],
+) -> Vec<Action<'a>> {
     let Some(version) = survey.package.as_ref().map(|package| &package.version) else { return Vec::new() };
     let outdated = members.iter().filter(|site| site.facts.version != *version || site.facts.needs_restart);
     let mut actions: Vec<Action> = outdated.map(|site| Action::Upgrade(site, version)).collect();
+    // Release 1.0.0 has no record of this choice.
+    if let Some(decline) =
+        survey.lead().and_then(|lead| decline(file, lead)).filter(|_| !version.starts_with("1.0."))
+    {
+        actions.insert(0, decline);
+    }
     let is_unfinished = survey.lead().is_some_and(|lead| lead.facts.needs_dns_restart);
     actions.extend((is_unfinished || !actions.is_empty()).then_some(Action::FinishUpgrade));
     let bare: Vec<&Site> = new.iter().copied().filter(|site| site.facts.version != *version).collect();
@@ -148,6 +169,15 @@ fn packages<'a>(survey: &'a Survey, members: &[&'a Site], new: &[&'a Site]) -> V
         actions.insert(0, Action::Install(bare, version));
     }
     actions
+}
+
+/// The file's choices against safe defaults, unless the cluster has recorded them.
+fn decline<'a>(file: &ClusterFile, lead: &'a Site) -> Option<Action<'a>> {
+    let declined = options(&file.settings).new_cluster_settings().declined;
+    let lacking = lead.setup()?.cluster.settings.lacking_defaults();
+    let lines = lacking.intersection(&declined).filter_map(|default| default.declined_by());
+    let keys: Keys = lines.map(|(key, value)| (key.to_owned(), json!(value))).collect();
+    (!keys.is_empty()).then_some(Action::Decline(lead, keys))
 }
 
 /// Whether a key's value is that of a host's `config.yaml`, so that the cluster file owns it.

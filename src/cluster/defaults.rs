@@ -1,20 +1,40 @@
 //! The ConfigMap `kube-system/trireme-defaults`, in which the masters agree on who gives an upgraded cluster the safe
 //! defaults, and keep the reason of a failure.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use host_base::Result;
+use host_config::{
+    change::Plan,
+    settings::{SafeDefault, Settings},
+};
 use jiff::Timestamp;
 use kube::Client;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::{api::within_timeout, records};
+use crate::{api::within_timeout, change_plan, info::ClusterInfo, records};
 
 const NAME: &str = "trireme-defaults";
 const KEY: &str = "record";
 /// The time for which a hold lasts without a renewal. The API of a single master pauses while that restarts.
 pub const HOLD_DURATION: Duration = Duration::from_secs(60);
+
+/// The safe defaults that the cluster has yet to get.
+pub async fn lacking(client: &Client) -> Result<BTreeSet<SafeDefault>> {
+    let settings = within_timeout(ClusterInfo::get(client)).await?.settings.unwrap_or_default();
+    Ok(lacking_with(&settings, within_timeout(change_plan::read(client)).await?.as_ref()))
+}
+
+/// In the last stage of a change, the settings have WireGuard alone before the hosts do.
+pub fn lacking_with(settings: &Settings, plan: Option<&Plan>) -> BTreeSet<SafeDefault> {
+    let is_unfinished =
+        plan.is_some_and(Plan::encrypts) && !settings.declined.contains(&SafeDefault::Wireguard);
+    settings.lacking_defaults().into_iter().chain(is_unfinished.then_some(SafeDefault::Wireguard)).collect()
+}
 
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]

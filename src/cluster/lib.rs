@@ -5,6 +5,7 @@
 pub mod addons;
 pub mod api;
 pub mod ca_transfer;
+pub mod change_plan;
 pub mod conflicts;
 pub mod copies;
 pub mod defaults;

@@ -106,6 +106,10 @@ fn needing_restart(own: &Settings, wanted: &Settings) -> Vec<Difference> {
     }
     let mut all = table::differences(&own, wanted);
     all.retain(|one| matches!(one.key.change, Change::Restart | Change::ByCommand(_)));
+    // The store gets the flags of its archive at its start.
+    let backup =
+        KEYS.iter().find(|key| key.name == "backup" && wanted.scheduled_backups && !own.scheduled_backups);
+    all.extend(backup.map(|key| Difference { key, old: table::NONE.into(), new: "the default".into() }));
     all
 }
 
@@ -153,6 +157,7 @@ mod tests {
 
     #[test]
     fn only_some_settings_need_a_restart() {
+        assert!(Applied::default().is_outdated(&Settings { scheduled_backups: true, ..Settings::default() }));
         let is_outdated = |config: &str| {
             Applied::default().is_outdated(&file(config).options().unwrap().apply_to(&Settings::default()))
         };

@@ -26,7 +26,7 @@ pub enum NetworkPlugin {
 #[serde(rename_all = "lowercase")]
 pub enum Tunnel {
     /// None within a subnet, and VXLAN between subnets.
-    #[serde(alias = "auto")]
+    #[serde(rename = "auto", alias = "none")]
     #[value(alias = "auto")]
     None,
     /// VXLAN, also within a subnet, for networks that drop packets with the addresses of pods.
@@ -107,9 +107,20 @@ pub enum Hardening {
 #[serde(rename_all = "camelCase")]
 pub enum SafeDefault {
     Wireguard,
-    Hardening,
     /// It cannot be declined, because a master's own interval of backups takes precedence.
     ScheduledBackups,
+    Hardening,
+}
+
+impl SafeDefault {
+    /// The key of `config.yaml` and the value that decline it, also before the upgrade.
+    pub fn declined_by(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::Wireguard => Some(("pod-tunnel", "auto")),
+            Self::ScheduledBackups => None,
+            Self::Hardening => Some(("hardening", "none")),
+        }
+    }
 }
 
 /// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
@@ -280,7 +291,7 @@ mod tests {
     #[test]
     fn the_settings_of_earlier_releases_lack_the_defaults_that_they_do_not_name() {
         for (stored, expect) in [
-            ("{}", &[Wireguard, Hardening, ScheduledBackups][..]),
+            ("{}", &[Wireguard, ScheduledBackups, Hardening][..]),
             (r#"{"hardening": "default", "scheduledBackups": true}"#, &[Wireguard]),
             (r#"{"podTunnel": "vxlan", "scheduledBackups": true}"#, &[Hardening]),
             (r#"{"networkPlugin": "none", "hardening": "cis"}"#, &[ScheduledBackups]),

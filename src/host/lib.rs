@@ -29,6 +29,7 @@ pub use commands::backup::BackupFlags;
 pub use commands::change::ChangeFlags;
 pub use commands::config::{ApplyFlags, ConfigCommand};
 pub use commands::history::{Format, HistoryFlags};
+use commands::hold::exclusively;
 pub use commands::image::ImageCommand;
 pub use commands::init::InitFlags;
 pub use commands::join::JoinFlags;
@@ -264,7 +265,9 @@ fn perform(
         Command::Join(flags) => join::join(&flags, &steps, handle),
         Command::Setup(flags) => commands::setup::setup(&flags, &steps, handle),
         Command::Apply(flags) => apply::apply(&flags, &steps),
-        Command::Reboot(flags) => commands::reboot::reboot(&flags, &steps, handle),
+        Command::Reboot(flags) => {
+            exclusively(flags.plan, &steps, handle, || commands::reboot::reboot(&flags, &steps, handle))
+        }
         Command::Takeover(flags) => commands::takeover::takeover(&flags, admission_plugins, &steps, handle),
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
@@ -284,13 +287,13 @@ fn perform(
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
         Command::Certs { what: Some(CertsCommand::Renew(plan)), .. } => certs::renew_all(plan),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {
-            rotate_ca::rotate(&flags, &steps, handle)
+            exclusively(flags.plan, &steps, handle, || rotate_ca::rotate(&flags, &steps, handle))
         }
         Command::Certs { what: Some(CertsCommand::Take), .. } => {
             rotate_ca::install_from_stdin(&steps, handle)
         }
         Command::Certs { what: Some(CertsCommand::RotateKeys(flags)), .. } => {
-            rotate_keys::rotate(&flags, &steps, handle)
+            exclusively(flags.plan, &steps, handle, || rotate_keys::rotate(&flags, &steps, handle))
         }
         Command::Certs { what: Some(CertsCommand::TakeKeys), .. } => {
             rotate_keys::install_from_stdin(&steps, handle)

@@ -315,8 +315,12 @@ impl Routes {
     fn pod_routes(&self, peers: &[Peer<'_>], present: &[KernelRoute]) -> BTreeMap<Target, NextHop> {
         let standby =
             self.tunnels.standby.into_iter().flat_map(|tunnel| self.routes_of(tunnel, peers, present));
-        let standby =
-            standby.filter(|((table, _), _)| *table == MAIN).map(|((_, to), hop)| ((STANDBY, to), hop));
+        // A master that is not a Node pings from its own address, and a router may drop a reply beside the tunnel.
+        let masters = peers.iter().filter(|peer| peer.ranges.is_empty());
+        let masters: BTreeSet<IpNet> =
+            masters.flat_map(|peer| own_addresses(peer.node, &self.pods)).collect();
+        let standby = standby.filter(|((table, to), _)| *table == MAIN || masters.contains(to));
+        let standby = standby.map(|((_, to), hop)| ((STANDBY, to), hop));
         self.routes_of(self.tunnels.active, peers, present).into_iter().chain(standby).collect()
     }
 

@@ -267,8 +267,8 @@ upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
         until_true 400 has_defaults
 }
 
-has_defaults() { # the masters have given the cluster this release's defaults, and its hosts have followed
-    prints_no "is not encrypted|lacks the default|no backups by default|change is unfinished|the cluster's .* yet|not finished its restart" diagnosis h1
+has_defaults() { # has_defaults [MASTER]: the masters have given the cluster this release's defaults, and its hosts have followed
+    prints_no "is not encrypted|lacks the default|no backups by default|change is unfinished|the cluster's .* yet|not finished its restart" diagnosis "${1:-h1}"
 }
 
 encrypted() { # encrypted COMMAND…: meanwhile no packet with a pod's address passes the switch
@@ -308,6 +308,7 @@ cluster_of() { # cluster_of NAME [join_node]: with join_node, that release's mas
 back_and_forth() { # back_and_forth NAME CHECK…
     step "trireme upgrade, no request fails" polled app_polled h4 upgraded trireme
     step "the cluster is as it was" "${@:2}"
+    [[ $(dpkg-deb --field "$shared/$1.deb" Host-Format) > 2 ]] || step "that release has no tunnel" on h1 trireme change --pod-tunnel none
     step "back to the $1 release, no request fails" polled app_polled h4 upgraded "$1"
     step "the cluster is as it was" "${@:2}"
     step "trireme upgrade again, no request fails" polled app_polled h4 upgraded trireme

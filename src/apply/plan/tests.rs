@@ -85,7 +85,10 @@ fn each_option_changes_by_its_own_command() {
         ("disable: dns", "restart h1 to change the cluster's disable from none to dns"),
         ("dedicated: true, backup: {keep: 3}", "restart h1 to set dedicated, set backup"),
         ("node-label: a=b", "restart h1 to set node-label; restart h2 to set node-label"),
-        ("pod-tunnel: vxlan", "restart all hosts for trireme change --pod-tunnel=vxlan"),
+        (
+            "pod-tunnel: vxlan",
+            "note on h1 that the cluster keeps its pod-tunnel; restart cluster DNS; restart all hosts for trireme change --pod-tunnel=vxlan",
+        ),
         ("endpoint: 10.0.0.9", "restart all hosts for trireme change --endpoint=10.0.0.9"),
         (
             "cluster-domain: a",
@@ -98,6 +101,20 @@ fn each_option_changes_by_its_own_command() {
         survey.hosts[0].facts.running.push(Keys::from_iter([("no-proxy".into(), json!(["a"]))]))
     };
     assert_eq!(outcome(THREE, THREE, "", written), "restart h1 to remove no-proxy");
+}
+
+#[test]
+fn an_upgrade_keeps_the_files_choices_against_safe_defaults() {
+    let options = "pod-tunnel: auto, hardening: none";
+    assert_eq!(
+        outcome("master", "master", options, |survey| survey.hosts[0].facts.version = "1".into()),
+        "note on h1 that the cluster keeps its hardening and pod-tunnel; restart h1 with 2; restart cluster DNS"
+    );
+    let recorded = |survey: &mut Survey| {
+        let settings = &mut survey.hosts[0].facts.setup.as_mut().unwrap().cluster.settings;
+        settings.declined = settings.lacking_defaults();
+    };
+    assert_eq!(outcome("master", "master", options, recorded), "");
 }
 
 #[test]

@@ -10,8 +10,8 @@ mod link;
 
 use cluster::{
     api::{connect_locally, shared_endpoint, within_timeout},
+    change_plan,
     info::{self, CHANGE, ClusterInfo},
-    records,
 };
 use host_base::{Consent, DryRun, Error, Result, Steps, error::warn, os::address, printable};
 use host_config::{
@@ -29,7 +29,6 @@ use kube::{
 };
 use meta::network::{Ranges, is_behind_nat, tunnel_address};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::runtime::Handle;
 
 use crate::commands::{
@@ -39,8 +38,6 @@ use crate::commands::{
 pub(crate) use host::HostRequest;
 pub(crate) use link::{Link, request_file};
 
-/// The key of the plan in its ConfigMap.
-const KEY: &str = "plan";
 const UNFINISHED: &str = "a change is unfinished: run trireme change with --resume or --roll-back";
 
 /// The flags of `trireme change`.
@@ -91,9 +88,7 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
     if flags.answer {
         return link::answer(handle);
     }
-    let setup = &Setup::read()?;
-    let work = || change_cluster(setup, flags, steps, handle);
-    if flags.plan.dry_run { work() } else { hold::exclusively(setup, steps, handle, work) }
+    hold::exclusively(flags.plan, steps, handle, || change_cluster(&Setup::read()?, flags, steps, handle))
 }
 
 fn change_cluster(setup: &Setup, flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
@@ -149,10 +144,8 @@ pub(crate) fn encrypt(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<(
 }
 
 /// The plan of the change that is unfinished.
-pub(crate) async fn load(setup: &Setup) -> Result<Option<Plan>> {
-    let text = records::read(&connect_locally(&setup.host).await?, CHANGE).await?.remove(KEY);
-    let plan = text.map(|text| serde_json::from_str(&text)).transpose();
-    plan.map_err(Error::api(format!("parse the ConfigMap kube-system/{CHANGE}")))
+async fn load(setup: &Setup) -> Result<Option<Plan>> {
+    change_plan::read(&connect_locally(&setup.host).await?).await
 }
 
 /// One run of the command on a master.
@@ -405,8 +398,7 @@ impl<'a> Run<'a> {
     }
 
     fn save(&self, plan: &Plan) -> Result<()> {
-        let change = |data: &mut _| *data = [(KEY.into(), json!(plan).to_string())].into();
-        self.handle.block_on(async { records::update(&self.client().await?, CHANGE, change).await })
+        self.handle.block_on(async { change_plan::write(&self.client().await?, plan).await })
     }
 
     async fn maps(&self) -> Result<Api<ConfigMap>> {

@@ -4,7 +4,7 @@
 //! `trireme upgrade --finish` does the same in the foreground.
 //!
 //! Invariants:
-//! - It never overlaps with itself, with `trireme change` or with `trireme upgrade`, on any master.
+//! - It never overlaps with itself, or with another command that restarts all hosts, on any master.
 //! - A tunnel that does not come up is taken back, and `trireme doctor` has the reason.
 
 use std::collections::BTreeSet;
@@ -12,12 +12,14 @@ use std::collections::BTreeSet;
 use cluster::{
     addons::ingress::TRUSTED_WORKERS,
     api::{connect_locally, within_timeout},
-    defaults::Record,
+    change_plan,
+    defaults::{Record, lacking, lacking_with},
     info::{self, ClusterInfo},
     nodes, privileged,
 };
-use host_base::{Error, Result, Steps};
+use host_base::{DryRun, Error, Result, Steps};
 use host_config::{
+    change::Plan,
     components::Role,
     settings::{Hardening, Ingress, SafeDefault, Settings},
     setup::Setup,
@@ -38,11 +40,12 @@ use crate::{
     status::{self, waiting_for},
 };
 
-/// Whether a master's agent should begin.
+/// Whether a master's agent should begin, or go on after an interruption.
 pub(crate) async fn are_due(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<bool> {
-    if !setup.host.is_server()
-        || setup.cluster.settings.lacking_defaults().is_empty()
-        || !info.turns.is_empty()
+    let plan = change_plan::read(client).await?;
+    // An interrupted change keeps its turn.
+    let is_free = plan.as_ref().map_or(info.turns.is_empty(), Plan::encrypts);
+    if !setup.host.is_server() || !is_free || lacking_with(&setup.cluster.settings, plan.as_ref()).is_empty()
     {
         return Ok(false);
     }
@@ -51,28 +54,33 @@ pub(crate) async fn are_due(client: &Client, setup: &Setup, info: &ClusterInfo) 
         return Ok(false);
     }
     let report = status::full_report(setup).await;
-    let has_other_change = change::load(setup).await?.is_some_and(|plan| !plan.encrypts());
-    Ok(report.api_failure.is_none() && waiting_for(&report.hosts).is_empty() && !has_other_change)
+    Ok(report.api_failure.is_none() && waiting_for(&report.hosts).is_empty())
 }
 
 /// Gives the cluster what it lacks. Only an operator repeats an attempt that has failed.
 pub(crate) fn adopt(is_by_agent: bool, steps: &Steps, handle: &Handle) -> Result<String> {
-    let setup = &Setup::read()?;
-    exclusively(setup, steps, handle, || {
+    exclusively(DryRun::default(), steps, handle, || {
+        let setup = &Setup::read()?;
         let client = || handle.block_on(connect_locally(&setup.host));
-        let lacking = handle.block_on(settings(&client()?))?.lacking_defaults();
-        if lacking.is_empty() || is_by_agent && handle.block_on(Record::read(&client()?))?.failure.is_some() {
+        let has_failed = || handle.block_on(Record::read(&client()?)).map(|record| record.failure.is_some());
+        if handle.block_on(lacking(&client()?))?.is_empty() || is_by_agent && has_failed()? {
             return Ok(String::new());
         }
         let declined = steps.step("the masters' files", |_| ask_masters(setup, handle))?;
         handle.block_on(update(&client()?, |settings| settings.declined.extend(&declined)))?;
+        let wanted = handle.block_on(lacking(&client()?))?;
+        let report = handle.block_on(status::full_report(setup));
+        if let Some(name) = waiting_for(&report.hosts).first().filter(|_| !wanted.is_empty()) {
+            let effect = "so the cluster does not get this release's defaults yet";
+            return Err(Error::Refused(format!("{name} is not ready or runs another release, {effect}")));
+        }
         let mut text = String::new();
         let mut outcome = Ok(());
-        for default in lacking.difference(&declined) {
+        for default in wanted {
             let done = match default {
                 SafeDefault::Wireguard => change::encrypt(setup, steps, handle).map(|()| ENCRYPTED.into()),
-                SafeDefault::Hardening => handle.block_on(harden(&client()?)),
                 SafeDefault::ScheduledBackups => handle.block_on(schedule_backups(&client()?)),
+                SafeDefault::Hardening => handle.block_on(harden(&client()?)),
             };
             outcome = outcome.and(done.map(|line| text += &line));
         }
@@ -98,11 +106,6 @@ fn ask_masters(setup: &Setup, handle: &Handle) -> Result<BTreeSet<SafeDefault>> 
     let link = Link { own: &setup.host, ssh: None, handle };
     let mut declined = BTreeSet::new();
     let hosts = Rollout::begin_with(setup, "", handle, |_| Ok(()))?;
-    let report = handle.block_on(status::full_report(setup));
-    if let Some(name) = waiting_for(&report.hosts).first() {
-        let why = "so the cluster does not get this release's defaults yet";
-        return Err(Error::Refused(format!("{name} is not ready or runs another release, {why}")));
-    }
     for master in hosts.targets().iter().filter(|host| host.role == Role::Master) {
         let answer = link.send(master, &HostRequest::ListDeclined)?;
         let listed: Vec<SafeDefault> = serde_json::from_str(&answer)

@@ -1,13 +1,12 @@
 //! Keeps commands that restart all hosts apart from the one that a master starts by itself after an upgrade.
 
-use std::{fs::File, time::Duration};
+use std::time::Duration;
 
 use cluster::{
-    api::{connect_locally, poll, within_timeout},
-    defaults::{HOLD_DURATION, Record},
-    info::ClusterInfo,
+    api::{connect_locally, poll, retry},
+    defaults::{self, HOLD_DURATION, Record},
 };
-use host_base::{Error, Result, Steps, error::warn};
+use host_base::{DryRun, Result, Steps, error::warn};
 use host_config::{
     components::{Host, Role},
     setup::Setup,
@@ -21,21 +20,27 @@ use tokio_util::task::AbortOnDropHandle;
 const HOLD_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs a command that restarts hosts, after the cluster has got its defaults or before it begins to. Without the API, the
+/// Runs a command that restarts hosts, after the cluster has got its defaults or before it begins to. If the API fails, the
 /// command runs at once, because it may be what repairs that.
 pub(crate) fn exclusively<T>(
-    setup: &Setup,
+    plan: DryRun,
     steps: &Steps,
     handle: &Handle,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let host = &setup.host;
-    if host.role == Role::Worker || !handle.block_on(may_overlap(host)).unwrap_or(false) {
+    let host = &Setup::read()?.host;
+    if plan.dry_run || host.role == Role::Worker || !handle.block_on(may_overlap(host)).unwrap_or(false) {
         return work();
     }
     let what = "the command that gives the cluster this release's defaults";
-    let take = async || take_hold(host).await.map_err(|error| error.with_cause());
-    let _lock = handle.block_on(poll(what, HOLD_TIMEOUT, POLL_INTERVAL, &mut steps.progress(), take))?;
+    let take = async || match state_lock("defaults.lock") {
+        Ok(None) => Err(host.name.clone()),
+        Ok(Some(file)) => other_holder(host).await.map_or(Ok(Some(file)), Err),
+        Err(_) => Ok(None),
+    };
+    let wait = async || take().await.map_err(|name| format!("a command on {name} is restarting the hosts"));
+    // The file excludes the commands of this master, and the record those of the others.
+    let _file = handle.block_on(poll(what, HOLD_TIMEOUT, POLL_INTERVAL, &mut steps.progress(), wait))?;
     let renewal = AbortOnDropHandle::new(handle.spawn(renew(host.clone())));
     let done = work();
     drop(renewal);
@@ -45,20 +50,16 @@ pub(crate) fn exclusively<T>(
 
 async fn may_overlap(host: &Host) -> Result<bool> {
     let client = connect_locally(host).await?;
-    let settings = within_timeout(ClusterInfo::get(&client)).await?.settings.unwrap_or_default();
-    let is_lacking = !settings.lacking_defaults().is_empty();
+    let is_lacking = !defaults::lacking(&client).await?.is_empty();
     Ok(is_lacking || Record::read(&client).await?.holder(Timestamp::now()).is_some())
 }
 
-/// The file excludes the commands of this master, and the record those of the others.
-async fn take_hold(host: &Host) -> Result<File> {
-    let busy = |name: &str| Error::Refused(format!("a command on {name} is restarting the hosts"));
-    let lock = state_lock("defaults.lock")?.ok_or_else(|| busy(&host.name))?;
-    let record = change_record(host, |record| record.take(&host.name, Timestamp::now())).await?;
-    match record.holder(Timestamp::now()) {
-        Some(other) if other != host.name => Err(busy(other)),
-        _ => Ok(lock),
-    }
+/// Takes the hold, or names the master that has it. The API pauses while that master restarts this one, so a failure is
+/// believed only after a hold would have ended.
+async fn other_holder(host: &Host) -> Option<String> {
+    let take = async || change_record(host, |record| record.take(&host.name, Timestamp::now())).await;
+    let record = retry(HOLD_DURATION, take).await.ok()?;
+    record.holder(Timestamp::now()).filter(|holder| *holder != host.name).map(str::to_owned)
 }
 
 async fn renew(host: Host) {

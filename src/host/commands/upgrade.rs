@@ -92,14 +92,16 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     }
     if flags.finish {
         let restart = || handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf")));
-        let finish = || restart().and_then(|()| defaults::adopt(false, steps, handle));
+        // The upgrade itself is complete, and `trireme apply` must go on. `trireme doctor` fails.
+        let warning = |error: Error| format!("warning: {}. See trireme doctor\n", error.with_cause());
+        let finish = || restart().map(|()| defaults::adopt(false, steps, handle).unwrap_or_else(warning));
         return flags
             .plan
             .perform("restart cluster DNS, and give the cluster the defaults that it lacks", finish);
     }
-    if flags.package.is_some() && !flags.here && !flags.plan.dry_run {
+    if flags.package.is_some() && !flags.here {
         // The cluster's settings may change during the wait.
-        return hold::exclusively(&setup, steps, handle, || {
+        return hold::exclusively(flags.plan, steps, handle, || {
             install_or_restart(&Setup::read()?, flags, steps, handle)
         });
     }
@@ -324,6 +326,7 @@ fn unknown_to_format(format: u8, setup: &Setup, masters: Masters) -> Option<&'st
         (setup.cluster.servers() != setup.cluster.masters, "witnesses"),
     ];
     let since_5 = [
+        // The earlier release would not finish the change that a master has begun by itself.
         (settings.transition.is_some(), "this release's trireme change, which is unfinished"),
         (
             masters.has_plain && settings.pod_tunnel == Tunnel::Wireguard,

@@ -22,7 +22,7 @@ use host_config::{
 use machine::preflight;
 use meta::network::Family;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::launch::check::{self, InvalidOption};
 
@@ -64,7 +64,10 @@ impl Request {
         let keys = table::given(&request.options).filter(|key| !key.is_published());
         let written = table::overlay(settings, &request.options, keys);
         for one in table::differences(&written, settings) {
-            request.flags.insert(one.key.name.into(), one.new.into());
+            // Every release reads the stored name of a tunnel.
+            let value =
+                if one.key.name == "pod-tunnel" { json!(settings.pod_tunnel) } else { one.new.into() };
+            request.flags.insert(one.key.name.into(), value);
         }
         Ok(request)
     }
@@ -229,8 +232,6 @@ fn merge(all: &mut Map<String, Value>, given: &Map<String, Value>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

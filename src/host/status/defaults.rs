@@ -12,6 +12,8 @@ use super::{
     report::HostReport,
 };
 
+const FINISH: &str = "trireme upgrade --finish";
+
 pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     let lacking = context.setup.cluster.settings.lacking_defaults();
     if lacking.is_empty() {
@@ -43,32 +45,31 @@ pub(crate) fn waiting_for(hosts: &[HostReport]) -> Vec<&str> {
 }
 
 fn explain(default: SafeDefault, record: &Record, waiting: &[&str]) -> Problem {
-    let (what, otherwise) = match default {
-        SafeDefault::Wireguard => (
-            "the traffic of pods between hosts is not encrypted",
-            ". To do without, run trireme change --pod-tunnel none",
-        ),
-        SafeDefault::Hardening => (
-            "it lacks the default hardening, so anyone who may create a pod is root on every node",
-            ". To do without, add \"hardening: none\" to a master's config.yaml, and run trireme config apply",
-        ),
-        SafeDefault::ScheduledBackups => ("its masters make no backups by default", ""),
+    let what = match default {
+        SafeDefault::Wireguard => "the traffic of pods between hosts is not encrypted",
+        SafeDefault::ScheduledBackups => "its masters make no backups by default",
+        SafeDefault::Hardening => {
+            "it lacks the default hardening, so anyone who may create a pod is root on every node"
+        }
     };
-    let remedy = match (record.holder(Timestamp::now()), &record.failure) {
+    let mut remedy = match (record.holder(Timestamp::now()), &record.failure) {
         (Some(holder), _) => {
-            format!("wait for the command on {holder}: see journalctl -u {DEFAULTS_UNIT} there")
+            format!("wait for the command on {}: see journalctl -u {DEFAULTS_UNIT} there", printable(holder))
         }
         (None, Some(why)) => {
             format!(
-                "the upgrade could not change that: {why}\nremove the cause, and run trireme upgrade --finish{otherwise}"
+                "the upgrade could not change that: {}\nremove the cause, and run {FINISH}",
+                printable(why)
             )
         }
-        (None, None) if waiting.is_empty() => {
-            "a master is about to change that; or run trireme upgrade --finish".into()
-        }
+        (None, None) if waiting.is_empty() => format!("a master is about to change that; or run {FINISH}"),
         (None, None) => {
             format!("that changes once these hosts are ready and run this release: {}", some_of(waiting))
         }
     };
-    problem("cluster", what, None, remedy.lines().map(printable).collect::<Vec<_>>().join("\n"))
+    if let Some((key, value)) = default.declined_by() {
+        remedy +=
+            &format!("\nto do without, add \"{key}: {value}\" to a master's config.yaml, and run {FINISH}");
+    }
+    problem("cluster", what, None, remedy)
 }

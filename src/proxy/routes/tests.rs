@@ -144,6 +144,20 @@ fn a_change_of_the_tunnel_leaves_no_moment_without_a_route() {
 }
 
 #[test]
+fn a_master_that_is_not_a_node_is_answered_through_the_tunnel() {
+    let master = Entry { addresses: vec![[10, 91, 0, 1].into()], wireguard_key: None }.to_node("m1");
+    let nodes = [own(), master.into()];
+    for (active, standby, pods, table) in
+        [(Tunnel::Wireguard, None, "", "213"), (Tunnel::None, Some(Tunnel::Wireguard), " in 214", "214")]
+    {
+        let routes = routes().through(Tunnels { active, standby, ..Tunnels::default() });
+        let to_master = format!("10.91.0.1/32 Dev(\"trireme-wg\") in {table}");
+        let to_pods = format!("10.244.0.0/16 Dev(\"trireme-wg\"){pods}");
+        check(&routes, &nodes, json!([link(), services()]), &[&to_master, &to_pods]);
+    }
+}
+
+#[test]
 fn pings_take_a_tunnel_where_pods_do() {
     let nodes =
         [own(), near(), node("w3", "10.244.3.0/24", "10.91.0.23"), node("w4", "192.0.2.0/24", "10.91.0.24")];

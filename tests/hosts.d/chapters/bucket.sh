@@ -161,7 +161,7 @@ step "h5, a master without the bucket, is upgraded first" eval 'join_node h5 $(o
 step "h3 then asks before it restarts" eval 'running=$(on h3 systemctl show --property MainPID trireme) &&
     refused "needs a password" on h3 trireme upgrade --here /shared/trireme.deb &&
     gives "$running" on h3 systemctl show --property MainPID trireme && on h5 trireme leave --yes'
-step "h3: trireme upgrade" eval 'password h3 && on h3 trireme upgrade /shared/trireme.deb'
+step "h3: trireme upgrade" eval 'password h3 && on h3 trireme upgrade /shared/trireme.deb && until_true 120 has_defaults h3'
 step "encrypted objects replace the plain ones" until_true 60 prints_only '\.age$|/masters/' objects site-2/
 step "h2 joins it as a master" eval 'join_node h2 $(on h3 trireme token create --master) --backup-keep 2'
 step "the earlier backups expire, and each master keeps its own" earlier_expire

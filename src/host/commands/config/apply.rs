@@ -11,13 +11,17 @@ use host_config::{
     applied::{Applied, published_keys},
     components::Role,
     last_known_good::LastKnownGood,
-    settings::Settings,
+    options::Options,
+    settings::{NetworkPlugin, Settings},
     setup::{Setup, spares_master},
     sources::{self, CONFIG, Sources},
     table::{self, Change, Difference, Key},
     units::Unit,
 };
+use k8s_openapi::api::core::v1::Node;
+use kube::{Api, ResourceExt, api::ListParams};
 use machine::converge::{self, Goal, Lock};
+use meta::network::is_behind_nat;
 use tokio::runtime::Handle;
 
 use super::check::{missing_taints, node_addresses, unapplied, validate, warnings};
@@ -109,6 +113,12 @@ async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgre
         let why = "an unfinished change would revert tls-san: first run trireme change with --resume or --roll-back";
         return Err(Error::Refused(why.into()));
     }
+    let ends_tunnel = Options::current().network_plugin == Some(NetworkPlugin::None)
+        && edited.iter().any(|key| key.name == "network-plugin");
+    if ends_tunnel && let Ok(Some(name)) = api::within_timeout(node_behind_nat(setup)).await {
+        let why = "which needs the WireGuard of Trireme's pod network: remove that worker before you set network-plugin";
+        return Err(Error::Refused(format!("{name} is behind NAT, {why}")));
+    }
     let masters = setup.cluster.masters.len();
     if masters > 2 && !spares_master(status::ready_masters_except(setup, &setup.host.name).await, masters) {
         progress.note(
@@ -116,6 +126,12 @@ async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgre
         );
     }
     Ok(())
+}
+
+async fn node_behind_nat(setup: &Setup) -> Result<Option<String>> {
+    let nodes = Api::<Node>::all(api::connect_locally(&setup.host).await?);
+    let nodes = nodes.list(&ListParams::default()).await.map_err(Error::api("list nodes"))?;
+    Ok(nodes.iter().find(|node| is_behind_nat(node)).map(ResourceExt::name_any))
 }
 
 fn preview(edits: &Edits, mut setup: Setup, handle: &Handle) -> Result<String> {
