@@ -4,7 +4,9 @@
 
 pub(crate) mod certificates;
 pub(crate) mod claims;
+pub(crate) mod limits;
 pub(crate) mod objects;
+pub(crate) mod served;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,10 +16,10 @@ use std::{
 use api::{Object, meta::selector::LabelSelector};
 use serde_json::Value;
 
-use crate::{named_secrets, server::Server};
-use certificates::Certificate;
+use crate::server::Server;
 use claims::{By, Claim, Claims};
 use objects::{ANY, Kind};
+use served::Served;
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 pub(crate) const CERT_MANAGER: &str = "cert-manager.io";
@@ -36,12 +38,11 @@ pub(crate) type Names = BTreeSet<String>;
 
 /// A copy of all objects from which the names follow.
 #[derive(Clone)]
-pub(crate) struct Sites {
+pub(crate) struct Sites<'a> {
     /// The objects of [`RESOURCES`].
     objects: Vec<Arc<Object>>,
     namespaces: BTreeMap<String, Arc<Object>>,
-    /// The certificates that an Ingress controller loads.
-    pub(crate) certificates: Vec<Certificate>,
+    pub(crate) served: &'a Served,
 }
 
 /// A name that a route without names of its own has from a listener.
@@ -52,14 +53,15 @@ pub(crate) struct Inherited<'a> {
     has_backends: bool,
 }
 
-impl Sites {
-    pub(crate) fn read(server: &Server) -> Self {
+impl Sites<'_> {
+    /// Calls `reader` with the present sites. It must not call this again, because the certificates are locked.
+    pub(crate) fn read<T>(server: &Server, reader: impl FnOnce(&Sites<'_>) -> T) -> T {
         let objects =
             RESOURCES.iter().flat_map(|(group, plural)| list(server, group, plural, None)).collect();
         let namespaces =
             list(server, "", "namespaces", None).into_iter().map(|one| (one.name().to_owned(), one));
-        let certificates = certificates_in(server, &named_secrets::named(server));
-        Self { objects, namespaces: namespaces.collect(), certificates }
+        let served = Served::current(server);
+        reader(&Sites { objects, namespaces: namespaces.collect(), served: &served })
     }
 
     /// The sites after a write of `object`.
@@ -72,6 +74,11 @@ impl Sites {
 
     pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Object> {
         self.objects.iter().map(|one| &**one).filter(move |one| Kind::of(one) == kind)
+    }
+
+    /// The sum of [`limits::entries`] in a namespace.
+    pub(crate) fn entries(&self, namespace: &str) -> usize {
+        self.objects.iter().filter(|one| one.namespace() == namespace).map(|one| limits::entries(one)).sum()
     }
 
     pub(crate) fn claims(&self) -> Claims<'_> {
@@ -92,12 +99,6 @@ impl Sites {
         // A route that only redirects to HTTPS is usual on a shared listener, and must not keep the tenants from it.
         for Inherited { name, namespace, .. } in self.inherited().into_iter().filter(|one| one.has_backends) {
             claims.add(name, Claim { namespace, by: By::Route });
-        }
-        for certificate in &self.certificates {
-            let claim = Claim { namespace: &certificate.namespace, by: By::Certificate(certificate) };
-            // Names such as "localhost" are in the certificates of many namespaces.
-            let names = certificate.names.iter().filter(|name| name.contains('.'));
-            names.for_each(|name| claims.add(name.clone(), claim));
         }
         claims
     }
@@ -140,23 +141,6 @@ impl Sites {
             _ => home == namespace,
         }
     }
-}
-
-/// The certificates in the Secrets with these keys, and those that cert-manager is to write into them.
-pub(crate) fn certificates_in(server: &Server, keys: &Names) -> Vec<Certificate> {
-    let secrets = server.resource("", "secrets");
-    let mut requested = BTreeMap::<String, Names>::new();
-    for one in list(server, CERT_MANAGER, "certificates", None) {
-        let key = format!("{}/{}", one.namespace(), one.str_at("spec.secretName"));
-        requested.entry(key).or_default().extend(certificates::requested(&one));
-    }
-    let read = |key: &String| {
-        let (namespace, name) = key.split_once('/')?;
-        let mut certificate = Certificate::new(namespace, name, server.cached_get(&secrets, namespace, name));
-        certificate.names.extend(requested.remove(key).unwrap_or_default());
-        Some(certificate)
-    };
-    keys.iter().filter_map(read).collect()
 }
 
 /// The objects of a resource, which may have no definition.

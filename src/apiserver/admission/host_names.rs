@@ -18,7 +18,9 @@ use crate::{
         self, CERT_MANAGER, Names, RESOURCES, Sites,
         certificates::{self, Certificate, UNREADABLE},
         claims::Claims,
+        limits,
         objects::{self, ANY, DEFAULT_BACKEND, Kind},
+        served,
     },
 };
 
@@ -86,18 +88,12 @@ impl Plugin for Restrict {
             return Ok(());
         }
         server.cache().wait_until_fresh().await?;
-        let check = || {
-            let sites = Sites::read(server);
-            let write = Write {
-                server,
-                sites: &sites,
-                claims: sites.claims(),
-                new: Arc::new(new.clone()),
-                old: review.old,
-            };
+        let check = |sites: &Sites<'_>| {
+            let write =
+                Write { server, sites, claims: sites.claims(), new: Arc::new(new.clone()), old: review.old };
             if is_trusted { write.against_issued(&unrequested) } else { write.objection(role) }
         };
-        blocking::run(true, check).map_or(Ok(()), |why| Err(review.forbidden(why)))
+        blocking::run(true, || Sites::read(server, check)).map_or(Ok(()), |why| Err(review.forbidden(why)))
     }
 }
 
@@ -128,7 +124,7 @@ fn adds_rule_as_matcher(new: &Object, old: Option<&Object>) -> bool {
 /// A tenant's write, and the names in use before it. No objection names the other namespace, which the tenant may not see.
 struct Write<'a> {
     server: &'a Server,
-    sites: &'a Sites,
+    sites: &'a Sites<'a>,
     claims: Claims<'a>,
     new: Arc<Object>,
     old: Option<&'a Object>,
@@ -138,7 +134,8 @@ impl Write<'_> {
     fn objection(&self, role: Role) -> Option<String> {
         match role {
             Role::Site => self
-                .against_hosts()
+                .against_size()
+                .or_else(|| self.against_hosts())
                 .or_else(|| self.against_inherited_hosts())
                 .or_else(|| self.against_traefik_names())
                 .or_else(|| self.against_request())
@@ -151,6 +148,21 @@ impl Write<'_> {
 
     fn before(&self, names: fn(&Object) -> Names) -> Names {
         self.old.map(names).unwrap_or_default()
+    }
+
+    fn against_size(&self) -> Option<String> {
+        if !limits::long_paths(&self.new).is_subset(&self.before(limits::long_paths)) {
+            return Some(format!("a path has more than {} bytes", limits::PATH_BYTES));
+        }
+        let added = limits::entries(&self.new).saturating_sub(self.old.map_or(0, limits::entries));
+        if added > 0 && self.sites.entries(self.new.namespace()) + added > limits::ENTRIES {
+            return Some(format!(
+                "this namespace would have more than {} host names, rules, paths, listeners and references in its \
+                 Ingresses, Gateways and routes. Remove some, or ask an administrator",
+                limits::ENTRIES
+            ));
+        }
+        limits::excess("it", &objects::written_names(&self.new), &self.before(objects::written_names))
     }
 
     fn against_hosts(&self) -> Option<String> {
@@ -209,31 +221,47 @@ impl Write<'_> {
     fn against_request(&self) -> Option<String> {
         let has_same_secret = |old: &&Object| old.get("spec.secretName") == self.new.get("spec.secretName");
         let kept = self.old.filter(has_same_secret).map(certificates::requested).unwrap_or_default();
-        let added = &certificates::requested(&self.new) - &kept;
-        added
-            .iter()
-            .find_map(|name| self.against_certified(name, self.new.namespace(), "the requested certificate"))
+        let names = certificates::requested(&self.new);
+        if names.is_subset(&kept) {
+            return None;
+        }
+        let subject = "the requested certificate";
+        // Several requests may be for one Secret.
+        let held = self.sites.served.get(&served::secret_of(&self.new)).map(|one| &one.names);
+        let together = held.and_then(|held| limits::excess(subject, &(held | &names), held));
+        together.or_else(|| limits::excess(subject, &names, &kept)).or_else(|| {
+            names
+                .difference(&kept)
+                .find_map(|name| self.against_certified(name, self.new.namespace(), subject))
+        })
     }
 
     fn against_issued(&self, names: &Names) -> Option<String> {
-        names
-            .iter()
-            .find_map(|name| self.against_certified(name, self.new.namespace(), "the issuer's answer"))
+        let subject = "the issuer's answer";
+        limits::excess(subject, names, &Names::new()).or_else(|| {
+            names.iter().find_map(|name| self.against_certified(name, self.new.namespace(), subject))
+        })
     }
 
     /// A Secret may be older than the site whose name it has.
     fn against_references(&self) -> Option<String> {
         let added =
             &named_secrets::named_through(self.server, &self.new) - &*named_secrets::named(self.server);
-        let certificates = sites::certificates_in(self.server, &added);
-        certificates.iter().find_map(|one| self.against_certificate(one, &Names::new()))
+        if added.len() > limits::NAMES {
+            return Some(format!("it names more than {} further Secrets. Split it", limits::NAMES));
+        }
+        served::certificates_in(self.server, &added)
+            .find_map(|one| self.against_certificate(&one, &Names::new()))
     }
 
     fn against_certificate(&self, certificate: &Certificate, kept: &Names) -> Option<String> {
-        if self.sites.certificates.iter().any(|served| certificate.is_copy_of(served)) {
+        let subject = format!("the certificate for the Secret {:?}", certificate.name);
+        if let Some(why) = limits::excess(&subject, &certificate.names, kept) {
+            return Some(why);
+        }
+        if self.sites.served.all().any(|served| certificate.is_copy_of(served)) {
             return None;
         }
-        let subject = format!("the certificate for the Secret {:?}", certificate.name);
         let mut added = certificate.names.difference(kept);
         added.find_map(|name| self.against_certified(name, &certificate.namespace, &subject))
     }

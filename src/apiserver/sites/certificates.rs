@@ -23,7 +23,6 @@ pub(crate) const UNREADABLE: &str = "\0";
 /// The annotations of an Ingress or a Gateway from which cert-manager takes further names.
 const NAME_ANNOTATIONS: [&str; 2] = ["cert-manager.io/alt-names", "cert-manager.io/common-name"];
 
-#[derive(Clone)]
 pub(crate) struct Certificate {
     pub(crate) namespace: String,
     /// The Secret's name.
@@ -41,9 +40,9 @@ impl Certificate {
     /// Whether this has the same certificate and key as another. The certificate alone is public, and proves nothing.
     pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
         let Some((one, two)) = self.secret.as_ref().zip(other.secret.as_ref()) else { return false };
-        self.names.is_subset(&other.names)
-            && chain(one) == chain(two)
+        chain(one) == chain(two)
             && data(one, "tls.key") == data(two, "tls.key")
+            && self.names.is_subset(&other.names)
     }
 }
 

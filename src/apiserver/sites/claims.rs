@@ -8,7 +8,9 @@ use serde_json::Value;
 use super::{
     Sites,
     certificates::Certificate,
+    limits,
     objects::{ANY, DEFAULT_BACKEND, items},
+    served::held_names,
 };
 
 /// A namespace's use of a name.
@@ -27,13 +29,13 @@ pub(super) enum By<'a> {
 }
 
 impl<'a> Claim<'a> {
-    fn certificate(&self) -> Option<&'a Certificate> {
-        if let By::Certificate(certificate) = self.by { Some(certificate) } else { None }
+    fn of(certificate: &'a Certificate) -> Self {
+        Self { namespace: &certificate.namespace, by: By::Certificate(certificate) }
     }
 
     /// Whether the namespace can get requests for the name.
     fn is_site(&self) -> bool {
-        self.certificate().is_none()
+        !matches!(self.by, By::Certificate(_))
     }
 }
 
@@ -47,25 +49,29 @@ pub(crate) struct Overlap<'a> {
 }
 
 pub(crate) struct Claims<'a> {
-    sites: &'a Sites,
+    sites: &'a Sites<'a>,
+    /// The claims of sites. Certificates have an index of their own.
     by_name: BTreeMap<String, Vec<Claim<'a>>>,
     /// The same claims, by the wildcard of a certificate that would match their name.
     by_wildcard: BTreeMap<String, Vec<Claim<'a>>>,
 }
 
 impl<'a> Claims<'a> {
-    pub(super) fn new(sites: &'a Sites) -> Self {
+    pub(super) fn new(sites: &'a Sites<'a>) -> Self {
         Self { sites, by_name: BTreeMap::new(), by_wildcard: BTreeMap::new() }
     }
 
     pub(super) fn add(&mut self, name: String, claim: Claim<'a>) {
+        if name.len() > limits::NAME_BYTES {
+            return;
+        }
         self.by_wildcard.entry(wildcard(&name)).or_default().push(claim);
         self.by_name.entry(name).or_default().push(claim);
     }
 
     /// Whether a namespace has an Ingress, a listener or a route for exactly this name.
     pub(crate) fn has_site(&self, namespace: &str, name: &str) -> bool {
-        self.of(name).iter().any(|one| one.namespace == namespace && one.is_site())
+        self.sites_of(name).iter().any(|one| one.namespace == namespace)
     }
 
     /// Whether a name without a wildcard is another namespace's. A listener leaves its names to the routes that it accepts.
@@ -73,18 +79,19 @@ impl<'a> Claims<'a> {
         let keeps = |claimed: &str, claim: &Claim<'_>| {
             claim.namespace != namespace && !(is_route && self.is_offered(claimed, claim, namespace))
         };
-        self.matching(name).any(|(claimed, claim)| keeps(claimed, claim))
+        self.matching(name).any(|(claimed, claim)| keeps(claimed, &claim))
     }
 
     /// Whether a namespace's new certificate with this name could be served for another namespace's site.
     pub(crate) fn would_displace(&self, namespace: &str, name: &str) -> bool {
-        if name != ANY && self.of(name).iter().any(|one| one.namespace == namespace) {
+        if name != ANY && self.of(name).any(|one| one.namespace == namespace) {
             return false;
         }
         if !name.starts_with('*') {
             return self.is_taken(namespace, name, true);
         }
-        let below = self.by_wildcard.get(name).into_iter().flatten();
+        let below = self.by_wildcard.get(name).into_iter().flatten().copied();
+        let below = below.chain(self.sites.served.below(name).map(Claim::of));
         below.chain(self.matching(name).map(|(_, claim)| claim)).any(|one| one.namespace != namespace)
     }
 
@@ -94,10 +101,11 @@ impl<'a> Claims<'a> {
     }
 
     fn overlap<'s>(&'s self, name: &'s str) -> Option<Overlap<'s>> {
-        let sites = || self.of(name).iter().filter(|one| one.is_site());
+        let sites = || self.sites_of(name).iter();
         let mut namespaces: BTreeSet<&str> = sites().map(|one| one.namespace).collect();
         if name == ANY {
-            let mut all = self.by_name.values().flatten();
+            let certificates = self.sites.served.all().filter(|one| held_names(one).next().is_some());
+            let mut all = self.by_name.values().flatten().copied().chain(certificates.map(Claim::of));
             let has_rival = namespaces.len() > 1 || all.any(|one| !namespaces.contains(one.namespace));
             return has_rival.then(|| Overlap { name, namespaces, certificates: BTreeSet::new() });
         }
@@ -121,8 +129,8 @@ impl<'a> Claims<'a> {
 
     /// The certificates for a name in namespaces without a site for it, if Traefik has a choice.
     fn rival_certificates(&self, name: &str) -> BTreeSet<String> {
-        let claims = self.of(name).iter().chain(self.of(&wildcard(name)));
-        let all: Vec<&Certificate> = claims.filter_map(Claim::certificate).collect();
+        let served = self.sites.served;
+        let all: Vec<&Certificate> = served.of(name).chain(served.of(&wildcard(name))).collect();
         if all.windows(2).all(|pair| std::ptr::eq(pair[0], pair[1]) || pair[0].is_copy_of(pair[1])) {
             return BTreeSet::new();
         }
@@ -133,19 +141,22 @@ impl<'a> Claims<'a> {
         rivals.map(|one| format!("{}/{}", one.namespace, one.name)).collect()
     }
 
-    fn of(&self, name: &str) -> &[Claim<'a>] {
+    fn sites_of(&self, name: &str) -> &[Claim<'a>] {
         self.by_name.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    fn of(&self, name: &str) -> impl Iterator<Item = Claim<'a>> {
+        self.sites_of(name).iter().copied().chain(self.sites.served.of(name).map(Claim::of))
     }
 
     /// The claims of a name and of the wildcards above it, each with the name that it claims. A wildcard in a certificate
     /// claims nothing below it, because it is often a company's for all its namespaces.
-    fn matching(&self, name: &str) -> impl Iterator<Item = (&str, &Claim<'a>)> {
-        let above = name.match_indices('.').map(|(at, _)| format!("*{}", &name[at..]));
-        let above = above.filter_map(|wildcard| self.by_name.get_key_value(&wildcard));
-        let above = above.flat_map(|(key, claims)| claims.iter().map(move |claim| (key.as_str(), claim)));
-        let exact = self.by_name.get_key_value(name).into_iter();
-        let exact = exact.flat_map(|(key, claims)| claims.iter().map(move |claim| (key.as_str(), claim)));
-        exact.chain(above.filter(|(_, claim)| claim.is_site()))
+    fn matching<'s>(&'s self, name: &'s str) -> impl Iterator<Item = (&'s str, Claim<'a>)> {
+        // No longer wildcard is in the index.
+        let dots = name.rmatch_indices('.').take_while(|(at, _)| name.len() - at < limits::NAME_BYTES);
+        let above = dots.filter_map(|(at, _)| self.by_name.get_key_value(&format!("*{}", &name[at..])));
+        let above = above.flat_map(|(key, claims)| claims.iter().map(move |claim| (key.as_str(), *claim)));
+        self.of(name).map(move |claim| (name, claim)).chain(above)
     }
 
     /// Whether a claim of `name` is for the routes of another namespace.
@@ -153,7 +164,7 @@ impl<'a> Claims<'a> {
         match claim.by {
             By::Ingress | By::Route => false,
             // One listener for the name is enough: its twin for plain HTTP often only redirects.
-            By::Listener(_) => self.of(name).iter().any(|one| {
+            By::Listener(_) => self.sites_of(name).iter().any(|one| {
                 matches!(one.by, By::Listener(listener)
                     if one.namespace == claim.namespace && self.sites.accepts(one.namespace, listener, namespace))
             }),
@@ -173,6 +184,6 @@ fn has_certificate(home: &str, listener: &Value, certificate: &Certificate) -> b
 }
 
 /// The wildcard with which a certificate matches a name. It stands for one label.
-fn wildcard(name: &str) -> String {
+pub(super) fn wildcard(name: &str) -> String {
     format!("*{}", name.find('.').map_or("", |at| &name[at..]))
 }

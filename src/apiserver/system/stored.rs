@@ -38,7 +38,8 @@ async fn authorize(server: &Server, user: &UserInfo) -> api::Result<()> {
 pub(crate) async fn host_names(server: &Server, user: &UserInfo) -> api::Result<Response> {
     authorize(server, user).await?;
     server.cache().wait_until_fresh().await?;
-    let report = blocking::run(true, || json!({"overlaps": Sites::read(server).claims().overlaps()}));
+    let report =
+        blocking::run(true, || Sites::read(server, |sites| json!({"overlaps": sites.claims().overlaps()})));
     Ok(respond::raw(StatusCode::OK, respond::JSON, report.to_string().into()))
 }
 

@@ -390,6 +390,89 @@ async fn a_shared_certificate_keeps_no_tenant_from_its_names() {
     cluster.check(secret(&["blog.example.com"]), ALLOWED).await;
 }
 
+fn numbered(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("n{number}.test")).collect()
+}
+
+fn large_secret(names: &[String]) -> Value {
+    secret_of(names[0].as_str().into(), &Vec::from_iter(names.iter().map(String::as_str)))
+}
+
+#[tokio::test]
+async fn a_tenants_names_are_limited_in_length_and_number() {
+    let cluster = Cluster::start().await;
+    cluster.create(OWN, custom("Certificate", json!({"secretName": "issued"}))).await;
+    let dotted = |dots: usize| vec!["a.".repeat(dots) + "a"];
+    for (number, (names, expect)) in [
+        (dotted(50_000), "DNS allows 253"),
+        (dotted(127), "DNS allows 253"),
+        (numbered(1001), "limit is 1000"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let listeners = Vec::from_iter(names.iter().map(|name| json!({"hostname": name})));
+        let stored = format!("stored-{number}");
+        cluster.create(OWN, named(&stored, large_secret(&names))).await;
+        for object in [
+            large_secret(&names),
+            secured("blog.test", &stored),
+            custom("Certificate", json!({"dnsNames": names})),
+            annotated("cert-manager.io/alt-names", &names.join(","), ingress("blog.test")),
+            custom("HTTPRoute", json!({"hostnames": names})),
+            gateway(&listeners),
+        ] {
+            cluster.check(object, expect).await;
+        }
+        let issued = named("issued", large_secret(&names));
+        let (_, text) =
+            cluster.0.call("POST", &path(OWN, &issued), "application/json", &issued.to_string()).await;
+        assert!(text.contains(expect), "{text}");
+        // A renewal adds no name.
+        cluster.check_change(&stored, large_secret(&names), ALLOWED).await;
+    }
+    cluster.check(large_secret(&dotted(126)), ALLOWED).await;
+    cluster.check(named("full", large_secret(&numbered(1000))), ALLOWED).await;
+    cluster.check(secured("blog.test", "full"), ALLOWED).await;
+    let one_more = custom("Certificate", json!({"secretName": "full", "dnsNames": ["more.test"]}));
+    cluster.check(one_more, "limit is 1000").await;
+}
+
+#[tokio::test]
+async fn a_namespaces_rules_and_references_are_limited() {
+    let cluster = Cluster::start().await;
+    let mut site = ingress("blog.test");
+    site["spec"]["tls"] = numbered(1001).iter().map(|name| json!({"secretName": name})).collect();
+    cluster.check(site, "further Secrets").await;
+    let mut site = ingress("blog.test");
+    site["spec"]["rules"][0]["http"]["paths"][0]["path"] = json!("/a".repeat(2049));
+    cluster.check(site, "a path has more").await;
+    let rules =
+        |count| custom("HTTPRoute", json!({"hostnames": ["blog.test"], "rules": vec![json!({}); count]}));
+    cluster.check(named("large", rules(9998)), ALLOWED).await;
+    cluster.check(ingress("blog.test"), "more than 10000").await;
+    cluster.check(route("blog.test"), ALLOWED).await;
+    cluster.create(OWN, rules(9)).await;
+    cluster.check_change("large", rules(9997), ALLOWED).await;
+}
+
+#[tokio::test]
+async fn names_follow_the_changes_of_a_served_secret() {
+    let cluster = Cluster::start().await;
+    cluster.create(OTHER, secured(SHOP, "shop")).await;
+    cluster.check(secret(&["a.test"]), ALLOWED).await;
+    let shops = named("shop", secret(&["a.test"]));
+    cluster.create(OTHER, shops.clone()).await;
+    cluster.check(secret(&["a.test"]), TAKEN).await;
+    done(&cluster.0, "PUT", &format!("{}/shop", path(OTHER, &shops)), &named("shop", secret(&["b.test"])))
+        .await;
+    cluster.check(secret(&["a.test"]), ALLOWED).await;
+    cluster.check(secret(&["b.test"]), TAKEN).await;
+    cluster.check(secret(&["*.test"]), TAKEN).await;
+    cluster.create(OTHER, custom("Certificate", json!({"secretName": "shop", "dnsNames": ["a.test"]}))).await;
+    cluster.check(secret(&["a.test"]), TAKEN).await;
+}
+
 #[tokio::test]
 async fn overlaps_stay_and_are_listed() {
     let cluster = Cluster::start().await;
