@@ -18,12 +18,15 @@ const LEGACY_PRIORITY: i32 = 50;
 pub(super) const LEASE: Duration = Duration::from_mins(5);
 /// A bit that Kubernetes reserves and no longer uses. A packet has it only while it passes [`LEGACY_TABLE`].
 const MARK: u32 = 0x8000;
-const HOOKS: [&str; 2] = ["INPUT", "FORWARD"];
+const HOOKS: [&str; 3] = ["INPUT", "FORWARD", "OUTPUT"];
 const CHAIN_PREFIX: &str = "TRIREME-";
 /// Our tables filter nothing that these deliver to the host itself, and the proxy may need them to reach the API.
 const OPEN_INPUTS: [&str; 2] = ["lo", "trireme-wg"];
+/// The host's answer to a segment for which it has no socket. Without NAT, it would end the connections of pods that use
+/// the host's address. The resets that refuse or abort the host's own connections have the flag ACK.
+const STRAY_RESETS: (&str, &str) = ("tcp flags & (rst | ack) == rst", "-p tcp --tcp-flags RST,ACK RST");
 
-/// The packets that our tables filter, in one family.
+/// The packets that our tables filter or translate, in one family.
 #[derive(Debug)]
 pub(super) struct Traffic {
     pub(super) family: Family,
@@ -33,7 +36,10 @@ pub(super) struct Traffic {
 
 impl Traffic {
     /// The matches of which one must hold, each for nftables and for iptables.
-    fn matches(&self) -> Vec<(String, String)> {
+    fn matches(&self, hook: &str) -> Vec<(String, String)> {
+        if hook.eq_ignore_ascii_case("OUTPUT") {
+            return vec![(STRAY_RESETS.0.into(), STRAY_RESETS.1.into())];
+        }
         let ip = self.family.keyword();
         let from = |device: &str| (format!("iifname {device:?}"), format!("-i {device}"));
         let mut all = vec![from("cni0"), from(OVERLAY_DEVICE)];
@@ -57,7 +63,7 @@ impl Traffic {
             ] {
                 let chain = format!("{table} {verb}-{hook}");
                 lines.push(format!("add chain {chain} {{ type filter hook {hook} priority {priority} ; }}"));
-                for (packets, _) in self.matches() {
+                for (packets, _) in self.matches(&hook) {
                     lines.push(format!("add rule {chain} {packets} meta mark set meta mark {change} accept"));
                 }
             }
@@ -81,7 +87,7 @@ impl Traffic {
             let rule = |(_, packets): (String, String)| {
                 format!("-A {CHAIN_PREFIX}{hook} {packets} {leased} -j DROP")
             };
-            rules.extend(self.matches().into_iter().map(rule));
+            rules.extend(self.matches(hook).into_iter().map(rule));
         }
         rules
     }

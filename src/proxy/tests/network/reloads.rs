@@ -1,6 +1,7 @@
 //! Reloads of the firewall and restarts of the proxy, while forbidden packets arrive without pause.
 
-use std::net::UdpSocket;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -184,6 +185,81 @@ fn a_closed_host_is_reached_and_opens_once_it_knows_that_it_has_no_policies() {
     assert!(is_closed(&world));
     sync(&world, &mut backstop, Some(false));
     assert!(is_open(&world));
+}
+
+/// Applies the rules of a host that masquerades pods, and leads the node port 30080 to `b`.
+fn apply_translations(world: &World) {
+    let services = [read(json!({"metadata": {"name": "web"}, "spec": {"type": "NodePort",
+        "clusterIP": "10.96.0.5", "ports": [{"port": 80, "nodePort": 30080}]}}))];
+    let slices = [read(json!({"metadata": {"labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.1.3"]}], "ports": [{"port": 8080}]}))];
+    let cluster_cidr = Family::V4.network("10.244.0.0/16");
+    let options = Options { cluster_cidr, masquerade_pods: true, ..Options::default() };
+    let mut table = plan(&services, &slices, &NodeView::default(), &options).table;
+    guard(&mut table, &config(&[]), &Hosts::default());
+    world.apply(&mut KernelTable::default(), table);
+}
+
+/// The two ends of a connection to `address`, which must lead to port 8080 of `to`.
+fn connection(world: &World, from: &str, to: &str, address: &str) -> [TcpStream; 2] {
+    let listener = world.inside(to, || TcpListener::bind("0.0.0.0:8080").unwrap());
+    let client = world.inside(from, || TcpStream::connect_timeout(&address.parse().unwrap(), WAIT).unwrap());
+    [client, listener.accept().unwrap().0]
+}
+
+#[test]
+fn connections_through_nat_go_on_after_a_reload_while_the_lease_lasts() {
+    for has_lease in [true, false] {
+        let world = dual_stack();
+        let mut backstop = start(&world);
+        apply_translations(&world);
+        let connections = [
+            connection(&world, "out", "b", "10.90.0.21:30080"),
+            connection(&world, "node", "b", "10.90.0.21:30080"),
+            connection(&world, "b", "out", "10.90.0.99:8080"),
+        ];
+        shell(&world, "node", "nft flush ruleset");
+        if !has_lease {
+            shell(&world, "node", "echo / >/proc/net/xt_recent/trireme-ip");
+        }
+        for mut end in connections.iter().flatten() {
+            end.write_all(b"x").unwrap();
+        }
+        world.refused("out", "10.90.0.21:7000");
+        world.refused("node", "127.0.0.1:7000");
+        apply_translations(&world);
+        sync(&world, &mut backstop, Some(false));
+        let outcome = |mut end: &TcpStream| {
+            end.set_read_timeout(Some(WAIT * 5)).unwrap();
+            end.read_exact(&mut [0]).map_err(|error| error.kind())
+        };
+        for (number, ends) in connections.iter().enumerate() {
+            if has_lease {
+                assert_eq!(ends.each_ref().map(outcome), [Ok(()); 2], "{number}");
+            } else {
+                // The end outside the pod has sent to the host's address.
+                let outside = &ends[usize::from(number == 2)];
+                assert_eq!(outcome(outside), Err(ErrorKind::ConnectionReset), "{number}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_open_host_resets_a_connection_that_it_does_not_know() {
+    let world = dual_stack();
+    start(&world);
+    let [mut client, server] = connection(&world, "out", "node", "10.90.0.21:8080");
+    // The server's socket ends unnoticed, because closing it with unread data sends one reset.
+    client.write_all(b"x").unwrap();
+    server.peek(&mut [0]).unwrap();
+    let chain = "{ type filter hook input priority 0; }";
+    let rule = "tcp flags & (rst | ack) == rst | ack drop";
+    shell(&world, "out", &format!("nft 'add table ip t; add chain ip t c {chain}; add rule ip t c {rule}'"));
+    drop(server);
+    client.write_all(b"x").unwrap();
+    client.set_read_timeout(Some(WAIT)).unwrap();
+    assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
 #[test]
