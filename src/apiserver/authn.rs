@@ -211,7 +211,8 @@ impl Authenticator {
         self.issuers.anonymous().as_ref().unwrap_or(&self.anonymous).allows(path)
     }
 
-    fn by_certificate(&self, peer: &Peer) -> Option<UserInfo> {
+    /// The user of a valid client certificate.
+    pub(crate) fn by_certificate(&self, peer: &Peer) -> Option<UserInfo> {
         let identity = peer.identity().filter(|identity| !identity.common_name.is_empty())?;
         if !self.clients.as_ref()?.trusts(peer) {
             return None;

@@ -164,7 +164,8 @@ async fn handle_when_ready(
         Box::pin(gate::wait_for_cache(&chain.server)).await?;
     }
     if !gate::is_probe(info)
-        && let Some(refusal) = history::refusal(&chain.server, request.headers(), request.version()).await
+        && let Some(refusal) =
+            history::refusal(&chain.server, peer, request.headers(), request.version()).await
     {
         return Ok(refusal);
     }

@@ -48,6 +48,8 @@ pub struct Recovery {
     pub authorities: PkiFiles,
     /// The time of the saved state.
     pub time: Timestamp,
+    /// The latest time that the source knows of: that of its newest backup, or of the saved state.
+    pub latest: Timestamp,
     /// The arguments of `trireme store` that create a data directory from the saved state.
     pub tool: Vec<String>,
     /// The saved state's place in the archive; `None` for a backup file.
@@ -119,7 +121,8 @@ impl Recovery {
         check::snapshot(&store, scratch.path()).map_err(|fault| named(fault.into(), &store))?;
         scratch.forget_downloads()?;
         let tool = vec!["snapshot".into(), "restore".into(), store.display().to_string()];
-        Ok(Self { time: contents.created_at, contents, authorities, tool, moment: None, scratch })
+        let time = contents.created_at;
+        Ok(Self { time, latest: time, contents, authorities, tool, moment: None, scratch })
     }
 
     /// Loads a point in time from a cluster's archive. Without an answer from the bucket, only a time that this host's
@@ -157,11 +160,14 @@ impl Recovery {
             None => error,
         })?;
         let (contents, authorities) = copies.keys(stored, moment.time)?;
+        // `contents` may be of an older backup, if this host's clock is behind.
+        let all = copies.backups_of(&[]);
+        let latest = backups(&all).iter().map(|backup| backup.created_at).fold(moment.time, Ord::max);
         scratch.forget_downloads()?;
         let (archive, to) =
             (format!("--archive={}", moment.folder.display()), format!("--to-time={}", moment.time));
         let tool = ["restore".into(), archive].into_iter().chain(wanted.time.map(|_| to)).collect();
-        Ok(Self { contents, authorities, time: moment.time, tool, moment: Some(moment), scratch })
+        Ok(Self { contents, authorities, time: moment.time, latest, tool, moment: Some(moment), scratch })
     }
 
     /// A private directory.

@@ -33,8 +33,8 @@ pub(crate) fn temporary<B>(response: &Response<B>) -> Option<&'static str> {
             Some("it is starting, overloaded or without its store (429)")
         }
         StatusCode::SERVICE_UNAVAILABLE if history::is_older(response.headers()) => Some(
-            "it has an older history than this host has seen: run trireme reset on the masters that a recovery or a \
-             restore has given up (503)",
+            "it has an older history than this host has seen: run trireme doctor on its master. If the last restore or \
+             recovery was given up, trireme recover --keep-history there makes hosts obey it again (503)",
         ),
         StatusCode::SERVICE_UNAVAILABLE => Some("its store or an extension API is unavailable (503)"),
         StatusCode::GATEWAY_TIMEOUT => Some("requests time out (504)"),

@@ -83,7 +83,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         job("history", &stop, || history_loop(is_master)),
         job("backups", &stop, backup::schedule::run),
         job("bucket", &stop, backup::shared::follow),
-        job("roll-back", &stop, backup::newest::publish),
+        job("history's start", &stop, backup::newest::publish),
         job("volumes", &stop, || volume_loop(is_server)),
         job("manifests", &stop, || manifest_loop(is_server, &has_traefik)),
         job("redirects", &stop, || redirect_loop(&has_traefik)),

@@ -3,9 +3,12 @@
 //! A recovery or a restore makes the store's revision jump. The first server to notice records the time in the store, and
 //! all name it in their responses. Hosts send the latest such time back (`client/history.rs`).
 //!
-//! Invariant: a store without such a jump gets no request from here, unless a client names a history.
+//! Invariants:
+//! - A store without such a jump gets no request from here, unless a client names a history.
+//! - No client changes the start. A node's refused history is only noted, for an operator (`backup/newest.rs`).
 
 use crate::{
+    authn::Authenticator,
     protocol::respond,
     server::Server,
     store::{self, Compare, Kv, KvResult, Op, Txn, reserve},
@@ -13,6 +16,8 @@ use crate::{
 use api::meta::status::Status;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Version, header::CONNECTION};
+use serde_json::{Value, json};
+use serve::Peer;
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
@@ -22,6 +27,13 @@ use tokio::time::{Instant, timeout};
 const HEADER: HeaderName = HeaderName::from_static("trireme-history");
 /// The store's key of the history's start, in milliseconds. No user of the API can change it.
 const KEY: &str = "/trireme/history-start";
+/// The store's key of the newest history that a node has named in a refused request.
+const REFUSED_KEY: &str = "/trireme/history-refused";
+/// The lifetime of that note, and the interval at which it is renewed.
+const NOTE_SECONDS: i64 = 60;
+const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+/// The most milliseconds by which a noted history is newer, about 10,000 years. So no node can use up the numbers.
+const MAX_LEAD: u64 = 1 << 48;
 /// The least that a recovery or a restore adds to the revision.
 const JUMP: u64 = 1_000_000_000;
 /// The shortest time between two reads, because anyone can name a history.
@@ -35,6 +47,8 @@ struct Known {
     /// The revision of its last write.
     written: AtomicU64,
     last_read: tokio::sync::Mutex<Option<Instant>>,
+    /// The history of the last attempt to write a note, and its time.
+    last_note: parking_lot::Mutex<Option<(u64, Instant)>>,
 }
 
 impl Known {
@@ -51,6 +65,26 @@ impl Known {
             }
         }
         claimed <= self.start.load(Relaxed)
+    }
+
+    /// Notes that a node which has seen the history `claimed` was refused.
+    async fn note(&self, kv: &dyn Kv, node: &str, claimed: u64) {
+        if self.takes_turn(claimed)
+            && let Ok(Err(error)) = timeout(STORE_TIMEOUT, Box::pin(write_note(kv, node, claimed))).await
+        {
+            tracing::warn!(node, %error, "cannot note that a node has seen a newer history");
+        }
+    }
+
+    fn takes_turn(&self, claimed: u64) -> bool {
+        let mut last = self.last_note.lock();
+        let interval = |noted| if claimed > noted { READ_INTERVAL } else { NOTE_INTERVAL };
+        let is_due = claimed.saturating_sub(self.start.load(Relaxed)) <= MAX_LEAD
+            && last.is_none_or(|(noted, time)| time.elapsed() >= interval(noted));
+        if is_due {
+            *last = Some((claimed, Instant::now()));
+        }
+        is_due
     }
 
     fn has_jumped(&self, revision: u64) -> bool {
@@ -77,15 +111,39 @@ impl Known {
     }
 }
 
+/// Writes or renews the note, unless it names a newer history.
+async fn write_note(kv: &dyn Kv, node: &str, claimed: u64) -> KvResult<()> {
+    let found = store::get(kv, REFUSED_KEY).await?.0.unwrap_or_default();
+    let noted = serde_json::from_slice::<Value>(&found.value).ok().and_then(|note| note["start"].as_u64());
+    if noted > Some(claimed) {
+        return Ok(());
+    }
+    let lease = kv.lease_grant(NOTE_SECONDS).await?;
+    let value = json!({"start": claimed, "host": node}).to_string().into();
+    let compare = vec![Compare::ModRevision { key: REFUSED_KEY.into(), revision: found.mod_revision }];
+    let then = vec![Op::Put { key: REFUSED_KEY.into(), value, lease }];
+    reserve::txn(kv, Txn { compare, then, otherwise: Vec::new() }).await.map(drop)
+}
+
 /// The answer to a client that has seen a newer history; `None` for any other.
-pub(super) async fn refusal(server: &Server, request: &HeaderMap, version: Version) -> Option<Response> {
+pub(super) async fn refusal(
+    server: &Server,
+    peer: &Peer,
+    request: &HeaderMap,
+    version: Version,
+) -> Option<Response> {
     let known = server.extension::<Known>();
-    let claimed = request.get(HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    if known.admits(server.kv(), server.cache().applied(), claimed.unwrap_or(0)).await {
+    let claimed = request.get(HEADER).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
+    if known.admits(server.kv(), server.cache().applied(), claimed).await {
         return None;
     }
+    let user = Authenticator::of(server).and_then(|authenticator| authenticator.by_certificate(peer));
+    if let Some(node) = user.as_ref().and_then(|user| user.node()) {
+        Box::pin(known.note(server.kv(), node, claimed)).await;
+    }
     let mut response = respond::error(&Status::service_unavailable(
-        "this master has an older history than the client has seen: the cluster was recovered or restored without it",
+        "this master has an older history than the client has seen: the cluster was recovered or restored without \
+         it. Run trireme doctor on this master",
     ));
     response.headers_mut().insert(HEADER, known.start.load(Relaxed).into());
     if version < Version::HTTP_2 {
@@ -127,6 +185,27 @@ mod tests {
         assert!(second > first);
         assert!(Known::default().admits(&kv, kv.revision(), first).await);
         assert!(!Known::default().admits(&Memory::new(), 1, second).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_refused_history_is_noted_while_a_node_names_it() {
+        let kv = Memory::new();
+        let known = Known::default();
+        let note = async || Some(store::get(&kv, "/trireme/history-refused").await.unwrap().0?.value);
+        let check = async |seconds: u64, node: &str, claimed: u64, expect: Value| {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            known.note(&kv, node, claimed).await;
+            assert_eq!(note().await, Some(expect.to_string().into()));
+        };
+        check(0, "w1", 7, json!({"start": 7, "host": "w1"})).await;
+        check(0, "w2", 9, json!({"start": 7, "host": "w1"})).await;
+        check(1, "w2", 9, json!({"start": 9, "host": "w2"})).await;
+        check(10, "w1", 7, json!({"start": 9, "host": "w2"})).await;
+        check(10, "w3", u64::MAX, json!({"start": 9, "host": "w2"})).await;
+        check(60, "w1", 7, json!({"start": 7, "host": "w1"})).await;
+        assert!(!known.admits(&kv, kv.revision(), 7).await, "a note changes no history");
+        tokio::time::advance(Duration::from_secs(61)).await;
+        assert_eq!(note().await, None);
     }
 
     #[tokio::test(start_paused = true)]

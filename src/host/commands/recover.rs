@@ -4,12 +4,15 @@
 //! - The store is rewritten only after a copy of it was set aside.
 //! - A second run finishes an interrupted one, although the store then has a majority of one.
 
+mod keep_history;
+
 use std::{
     net::IpAddr,
     path::Path,
     process::{Child, Command, Stdio},
 };
 
+use backup::newest;
 use cluster::{
     api::{endpoint, wait},
     membership,
@@ -50,6 +53,10 @@ pub struct RecoverFlags {
     /// Do not ask for confirmation.
     #[arg(short, long, alias = "force", short_alias = 'f')]
     pub yes: bool,
+    /// Make hosts obey this cluster again after they have seen a restore or a recovery that was given up. The
+    /// store needs its majority, and keeps its members and its data.
+    #[arg(long)]
+    pub keep_history: bool,
     /// Whether to print the plan only.
     #[command(flatten)]
     pub plan: DryRun,
@@ -63,6 +70,9 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
         ));
     }
     let mut setup = Setup::read()?;
+    if flags.keep_history {
+        return keep_history::keep_history(&setup, flags, steps, handle);
+    }
     steps.step("checks", |_| check_host(&setup, handle))?;
     let is_forced =
         steps.step("check that quorum is lost", |_| handle.block_on(check_quorum_lost(&setup)))?;
@@ -95,6 +105,7 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     setup.cluster.masters = vec![Master { name: setup.host.name.clone(), address: setup.host.address }];
     setup.cluster.virtual_address = virtual_ip;
     membership::forget_removal()?;
+    newest::resume(0)?;
     steps.step("start", |_| converge::start(&setup))?;
     let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
     durable::sync()?;
@@ -164,7 +175,9 @@ async fn check_quorum_lost(setup: &Setup) -> Result<bool> {
                  start: run trireme reset here, and join again"
                     .to_owned()
             }
-            Some(_) => "there is nothing to recover from".to_owned(),
+            Some(_) => "there is nothing to recover from. If hosts refuse it because of a restore or a recovery that \
+                        was given up, add --keep-history"
+                .to_owned(),
             None => format!("it runs without this master, so {}", membership::REMOVED_REMEDY),
         };
         return Err(Error::Refused(format!("the store has its majority: {why}")));

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use backup::{
     lineage::Replaced,
+    newest,
     shared::{self, Take},
 };
 use cluster::{
@@ -140,6 +141,7 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = &Setup::read().unwrap_or_else(|_| journal.setup.clone());
     let (admin, here) = (setup.host.paths.config.join("admin.conf"), url(setup.host.address, API_PORT));
     let replaced = if journal.was_master { Replaced::of(&setup.host)? } else { Replaced::default() };
+    newest::resume(journal.history_floor)?;
     steps.step("start", |_| converge::start(setup))?;
     let client = steps.step("the restored API", |progress| {
         handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;

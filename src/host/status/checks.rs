@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use backup::health;
+use backup::{health, newest};
 use cluster::{addons::built_in, copies, info, membership::is_known_removed, reboot};
 use host_base::{Result, interrupt, printable};
 use host_config::{
@@ -33,7 +33,9 @@ use super::{
     metrics::Metric,
     network,
     problem::{Outcome, Problem, problem},
-    publish, standbys, volumes,
+    publish,
+    report::HostReport,
+    standbys, volumes,
 };
 use crate::{
     launch::{check, obstacles},
@@ -55,7 +57,7 @@ const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid
 const MAX_SAMPLES: usize = 50;
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 25] = [
+const CHECKS: [(&str, Check); 26] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
@@ -65,6 +67,7 @@ const CHECKS: [(&str, Check); 25] = [
         Check::AnyHost(|context| own_faults(context, |setup| Ok(faults::of_machine(setup)))),
     ),
     ("this host's files", Check::AnyHost(|context| own_faults(context, |setup| Ok(faults::of_files(setup))))),
+    ("hosts with a newer history", Check::Master(refused_hosts)),
     ("the masters and the Nodes", Check::Master(hosts)),
     ("this host's units", Check::AnyHost(own_units)),
     ("this host's firewall", Check::AnyHost(|context| own_faults(context, faults::of_firewall))),
@@ -175,6 +178,21 @@ fn own_faults(context: &Context, find: faults::Finder) -> Result<Outcome> {
     let setup = &context.setup;
     let pods = setup.cluster.settings.pod_network;
     Ok(find(setup)?.iter().map(|fault| fault.problem(&setup.host.name, pods)).collect())
+}
+
+fn refused_hosts(context: &Context) -> Result<Outcome> {
+    // Another check reports a store that does not answer.
+    let report = context.report();
+    let is_own = |one: &&HostReport| one.name == context.setup.host.name;
+    if report.store_failure.is_some()
+        || report.hosts.iter().find(is_own).is_none_or(|own| own.store.is_none())
+    {
+        return Ok(Outcome::default());
+    }
+    Ok(match newest::refused(&context.setup.host, context.handle()) {
+        Ok(newer) => newer.iter().map(doctor::history_problem).collect(),
+        Err(error) => Outcome::incomplete(format!("hosts with a newer history: {}", reason(&error))),
+    })
 }
 
 fn hosts(context: &Context) -> Result<Outcome> {

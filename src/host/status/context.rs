@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Client;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
-    runtime::{Builder, Runtime},
+    runtime::{Builder, Handle, Runtime},
     sync::OnceCell,
 };
 
@@ -60,6 +60,10 @@ impl Context {
 
     pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.block_on(Box::pin(work))
+    }
+
+    pub(super) fn handle(&self) -> &Handle {
+        self.runtime.handle()
     }
 
     /// The time that is left for queries.

@@ -1,7 +1,7 @@
 //! The rules of `trireme doctor`, which turn a report into problems. Each problem has a place, a start time
 //! and a remedy.
 
-use backup::health::Health;
+use backup::{health::Health, newest::Newer};
 use cluster::{
     addons::{FOLDER, Overridden, Records, ingress},
     membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
@@ -69,6 +69,15 @@ pub(super) fn config_problem(host: &str, rejected: Option<String>, config_errors
 /// The problems with this master's backups.
 pub(super) fn backup_problems(host: &str, backups: &Health) -> Vec<Problem> {
     backups.problems.iter().map(|(what, since, remedy)| problem(host, what, *since, *remedy)).collect()
+}
+
+/// Reports that hosts refuse these masters. Only the operator knows which history is to stay.
+pub(super) fn history_problem(newer: &Newer) -> Problem {
+    let what =
+        format!("{newer} and refuses these masters: the cluster was restored or recovered without them");
+    let remedy = "if that restore or recovery was given up, stop its masters, and run trireme recover --keep-history here. \
+                  If it is to stay, stop these masters, and keep their data until you have checked it";
+    problem("cluster", what, None, remedy)
 }
 
 /// Reports that this machine is not the host that its files describe, which explains most other problems.

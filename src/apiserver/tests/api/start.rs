@@ -7,7 +7,7 @@ use crate::common::{
     slow::Slow,
     wait::eventually,
 };
-use apiserver::store::{Kv, Op, Txn, memory::Memory};
+use apiserver::store::{Kv, Op, Range, Txn, memory::Memory};
 use futures::future::join_all;
 use kube::Client;
 use serde_json::{Value, json};
@@ -191,7 +191,7 @@ async fn a_client_that_has_seen_a_newer_history_reads_and_writes_nothing() {
     let store = Arc::new(Memory::new());
     let then = vec![Op::Put { key: "/trireme/history-start".into(), value: "7".into(), lease: 0 }];
     store.txn(Txn { then, ..Txn::default() }).await.unwrap();
-    let api = Api::start(store, &[]).await;
+    let api = Api::start(store.clone(), &[]).await;
     let ask = async |method: &str, seen: &str| {
         let body = if method == "POST" { br#"{"metadata": {"name": "new"}}"#.to_vec() } else { Vec::new() };
         let request = http::Request::builder().method(method).uri(MAPS).header("content-type", JSON);
@@ -201,6 +201,8 @@ async fn a_client_that_has_seen_a_newer_history_reads_and_writes_nothing() {
         (answer.status().as_u16(), answer.headers().contains_key("connection"))
     };
     assert_eq!([ask("GET", "8").await, ask("POST", "8").await], [(503, true); 2]);
+    let note = store.range(Range { key: "/trireme/history-refused".into(), ..Range::default() }).await;
+    assert_eq!(note.unwrap().count, 0, "only a node's history is noted");
     assert_eq!(ask("POST", "7").await, (201, false));
     for seen in ["6", "-1", "soon"] {
         assert_eq!(ask("GET", seen).await, (200, false));

@@ -51,6 +51,9 @@ pub(super) struct Journal {
     pub(super) is_rolling_back: bool,
     /// The time of the restored state.
     pub(super) time: Timestamp,
+    /// The start that the restored history must exceed, whatever this host's clock says.
+    #[serde(default)]
+    pub(super) history_floor: u64,
     /// The restored master.
     pub(super) setup: Setup,
     pub(super) endpoint: Endpoint,

@@ -137,6 +137,7 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         phase: Phase::Staged,
         is_rolling_back: false,
         time: saved.time,
+        history_floor: backup::newest::known().max(backup::newest::start_at(saved.latest)),
         was_master: planner.old.is_some(),
         former_store: planner
             .old

@@ -24,6 +24,7 @@ use super::{
     plan,
     rivals::Rivals,
     stage::{Load, Stage},
+    text,
 };
 use crate::commands::node;
 
@@ -114,9 +115,10 @@ pub(super) fn check_roll_back(journal: &Journal, handle: &Handle) -> Result<()> 
         return Ok(());
     }
     if journal.phase == Phase::Installed && !journal.was_master && Setup::has_cluster_files() {
-        return Err(Error::Refused(
-            "this host belonged to no cluster before the restore: trireme reset takes it out again".into(),
-        ));
+        return Err(Error::Refused(format!(
+            "this host belonged to no cluster before the restore. {}",
+            text::WAY_BACK
+        )));
     }
     if let Some(sentence) =
         journal.set_aside.as_ref().filter(|_| journal.aside().is_ok_and(|aside| aside.sentence().is_none()))
@@ -147,7 +149,8 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<SetAside
             let stop = if journal.was_master { converge::stop } else { converge::clean };
             steps.step("stop", |_| stop(&journal.setup))?;
             if journal.was_master {
-                newest::resume()?;
+                // The restored history has the start after the floor, or a later one that this host knows.
+                newest::resume(journal.history_floor.saturating_add(1))?;
             }
         }
         steps.step("set aside the restored files", |_| {

@@ -15,6 +15,11 @@ use super::{
 pub(super) const UNFINISHED: &str =
     "run the same command again to finish it, or take it back with trireme restore --roll-back";
 
+/// The advice for giving up a restore on a host that was no master.
+pub(super) const WAY_BACK: &str = "To return to the former masters, run trireme reset here and on masters that have \
+    joined since. Then start the former ones, and run trireme recover --keep-history on one of them: until then, \
+    workers refuse them";
+
 /// Says what will be restored, and what will happen to this host.
 pub(super) fn plan(Plan { journal, keeps_authorities, changes, .. }: &Plan) -> String {
     let (host, settings) = (&journal.setup.host, &journal.setup.cluster.settings);
@@ -82,7 +87,10 @@ pub(super) fn restored(journal: &Journal, deleted: &[String]) -> String {
     if !deleted.is_empty() {
         text += &format!("The Nodes of the former masters {} are deleted.\n", deleted.join(", "));
     }
-    text + "Other former masters must not start with their old data: run trireme reset --force on each, and join it \
+    if !journal.was_master {
+        text += &format!("{WAY_BACK}.\n");
+    }
+    text + "If the restored cluster is to stay, other former masters must not start with their old data: run trireme reset --force on each, and join it \
             again. Their local volumes stay.\n"
 }
 
