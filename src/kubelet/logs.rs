@@ -2,24 +2,24 @@
 //! repeating lines.
 
 mod collapse;
+mod cursor;
 mod files;
 mod lines;
 mod record;
 
 use std::{
+    fs::File,
     io::SeekFrom,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use tokio::{
-    fs::File,
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader},
-    sync::mpsc::Sender,
-};
+use tokio::sync::mpsc::Sender;
 
+use cursor::Cursor;
 pub use files::rotate;
 pub(crate) use files::{link, log_dir, remove, remove_dangling_links, remove_directory, remove_pod};
 use lines::Lines;
@@ -27,7 +27,7 @@ use record::Record;
 
 /// Polling interval of a follower.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Block size for reading a file backwards.
+/// Block size for reading a file.
 const BLOCK_BYTES: u64 = 64 << 10;
 /// Maximum size of a record. Docker's hold up to 16 KiB of text, and JSON escapes a byte as up to six.
 const MAX_RECORD_BYTES: usize = 128 << 10;
@@ -54,7 +54,7 @@ fn first_record(bytes: &[u8]) -> &[u8] {
 }
 
 /// The offset of the last `lines` lines of a file. A line may consist of several partial records.
-async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Result<u64> {
+fn tail_start(file: &File, length: u64, lines: usize) -> std::io::Result<u64> {
     let (mut end, mut found) = (length, 0_usize);
     // `head`: the first, possibly incomplete record of the previously read block. `later`: the offset of the next
     // record.
@@ -62,8 +62,7 @@ async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Resu
     while end > 0 {
         let start = end.saturating_sub(BLOCK_BYTES);
         let mut block = vec![0; usize::try_from(end - start).unwrap_or(0)];
-        file.seek(SeekFrom::Start(start)).await?;
-        file.read_exact(&mut block).await?;
+        file.read_exact_at(&mut block, start)?;
         let inside = block.len();
         block.append(&mut head);
         let begins = |at: &usize| (*at == 0 && start == 0) || (*at > 0 && block[*at - 1] == b'\n');
@@ -92,7 +91,7 @@ async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Resu
 /// Streams a log into `send`: up to its current end or, when following, for as long as `alive` returns true.
 ///
 /// # Errors
-/// When the file cannot be opened or read.
+/// When the file cannot be opened or read. The kind is `UnexpectedEof` if lines were deleted before they were read.
 pub async fn read<F, Fut>(
     path: PathBuf,
     options: Options,
@@ -103,48 +102,38 @@ where
     F: Fn() -> Fut,
     Fut: Future<Output = bool>,
 {
-    let mut file = open(&path)?;
-    let length = file.seek(SeekFrom::End(0)).await?;
-    let start = match options.tail {
-        Some(0) => length,
-        Some(lines) => tail_start(&mut file, length, lines).await?,
-        None => 0,
-    };
-    file.seek(SeekFrom::Start(start)).await?;
-    let follow = options.follow;
-    let mut reader = BufReader::new(file.take(if follow { u64::MAX } else { length - start }));
+    let Options { tail, follow, .. } = options;
+    let mut cursor = files::blocking(move || Cursor::open(path, tail, follow)).await?;
     let mut left = options.limit.unwrap_or(usize::MAX);
     let mut lines = Lines::new(options);
     let mut record = Vec::new();
-    let (mut last_look, mut next) = (false, None::<File>);
+    let mut last_look = false;
     loop {
-        let count = reader.read_until(b'\n', &mut record).await?;
-        let ended = record.last() == Some(&b'\n');
-        let mut out = if ended { lines.take(&record) } else { lines.unfinished() };
-        if ended {
-            record.clear();
+        let block;
+        (block, cursor) = files::blocking(move || Ok((cursor.next_block()?, cursor))).await?;
+        let mut ready = Vec::new();
+        for piece in block.split_inclusive(|byte| *byte == b'\n') {
+            record.extend_from_slice(piece);
+            if piece.ends_with(b"\n") {
+                ready.push(lines.take(&record));
+                record.clear();
+            }
         }
-        if !out.is_empty() {
+        if block.is_empty() {
+            ready.push(lines.unfinished());
+        }
+        for mut out in ready.into_iter().filter(|out| !out.is_empty()) {
             out.truncate(left);
             left -= out.len();
             if send.send(out.into()).await.is_err() || left == 0 {
                 return Ok(());
             }
         }
-        if ended || count > 0 {
+        if !block.is_empty() {
             continue;
         }
         if !follow || last_look || send.is_closed() {
             return Ok(());
-        }
-        if let Some(file) = next.take() {
-            reader = BufReader::new(file.take(u64::MAX));
-            continue;
-        }
-        // The old file is read once more: it may have grown just before the rotation.
-        next = continuation(&path, reader.get_mut().get_mut()).await;
-        if next.is_some() {
-            continue;
         }
         // After the container has exited, the file is read once more for its last output.
         last_look = !alive().await;
@@ -152,32 +141,6 @@ where
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-fn open(path: &Path) -> std::io::Result<File> {
-    files::open(path).map(File::from_std)
-}
-
-/// The file to continue with if the log was rotated; `file` has been read to its end.
-async fn continuation(path: &Path, file: &mut File) -> Option<File> {
-    use std::os::unix::fs::MetadataExt;
-    let (here, there) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
-    if here.ino() != there.ino() {
-        return open(path).ok();
-    }
-    let position = file.stream_position().await.ok()?;
-    if here.len() >= position {
-        return None;
-    }
-    // With `max-file` 1, Docker truncates its log. Otherwise the kubelet has moved its first lines into a copy.
-    let Some(copy) = files::newest_rotated(path) else { return open(path).ok() };
-    let copied = tokio::fs::metadata(&copy).await.ok()?.len();
-    let (mut next, offset) = if position < copied {
-        (open(&copy).ok()?, position)
-    } else {
-        (open(path).ok()?, position - collapse::removed_bytes(copied, here.blksize()))
-    };
-    next.seek(SeekFrom::Start(offset)).await.ok().map(|_| next)
 }
 
 /// The last lines of a log as text, for termination messages.
@@ -365,6 +328,53 @@ mod tests {
             read(link.clone(), Options { follow: true, ..Options::default() }, send, alive).await.unwrap();
             let shown: Vec<Bytes> = std::iter::from_fn(|| receive.try_recv().ok()).collect();
             assert!(shown.concat() == format!("{long}second\nthird\n").as_bytes(), "{seen} {rotated}");
+        }
+    }
+
+    /// Pauses a reader after its first line. Meanwhile the log is rotated and refilled twice, and `kept` copies stay.
+    /// Returns the outcome and the number of lines, which must be in sequence.
+    async fn read_slowly(options: Options, kept: usize) -> (std::io::Result<()>, usize) {
+        const LINES: usize = 4000;
+        let folder = tempfile::tempdir().unwrap();
+        let link = folder.path().join("0.log");
+        let log = folder.path().join("id-json.log");
+        std::os::unix::fs::symlink(&log, &link).unwrap();
+        let mut file = fs::File::options().create(true).append(true).open(&log).unwrap();
+        let mut append = |round: usize| {
+            let text: String = (0..LINES).map(|n| docker(&[&format!("{}\n", round * LINES + n)])).collect();
+            std::io::Write::write_all(&mut file, text.as_bytes()).unwrap();
+        };
+        append(0);
+        let first = LINES - options.tail.unwrap_or(LINES);
+        let (send, mut receive) = tokio::sync::mpsc::channel(1);
+        let reading = tokio::spawn(read(link.clone(), options, send, async || false));
+        assert_eq!(receive.recv().await.unwrap(), format!("{first}\n"));
+        for round in 1..=2 {
+            collapse::move_lines(&log, &link.with_added_extension(round.to_string())).unwrap();
+            files::prune_rotated(&link, kept).unwrap();
+            append(round);
+        }
+        let mut count = 1;
+        while let Some(line) = receive.recv().await {
+            assert_eq!(line, format!("{}\n", first + count));
+            count += 1;
+        }
+        (reading.await.unwrap(), count)
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_sees_every_line_once_although_the_log_has_grown_again() {
+        for (follow, tail, expect) in [(true, None, 12_000), (false, None, 4000), (false, Some(3000), 3000)] {
+            let (outcome, count) = read_slowly(Options { tail, follow, ..Options::default() }, 2).await;
+            assert_eq!((outcome.ok(), count), (Some(()), expect), "{follow} {tail:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_reader_fails_if_its_lines_have_been_deleted() {
+        for follow in [true, false] {
+            let (outcome, _) = read_slowly(Options { follow, ..Options::default() }, 1).await;
+            assert_eq!(outcome.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
         }
     }
 

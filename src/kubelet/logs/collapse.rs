@@ -4,14 +4,18 @@
 //! Invariants:
 //! - A line leaves the log only after its copy is on the disk.
 //! - The rest of the last removed block becomes a line of spaces, which `docker logs` and the kubelet skip.
+//! - The kubelet's readers find each move in [`Moves`], and never see half of one.
 
 use std::{
-    fs::{self, File},
+    collections::BTreeMap,
+    fs::{self, File, Metadata},
     io::{self, Error, Read, Result},
     os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
-    path::Path,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::{Mutex, RwLock};
 use rustix::{
     fs::{FallocateFlags, fallocate},
     io::Errno,
@@ -19,6 +23,27 @@ use rustix::{
 
 /// The end of a log that is searched for a line feed. A record of Docker is shorter.
 const TAIL_BYTES: u64 = 128 << 10;
+
+/// The first `copied` bytes of a log are now in `copy`, and the others have moved forward by `removed` bytes.
+pub(super) struct Move {
+    pub(super) copy: PathBuf,
+    pub(super) copied: u64,
+    pub(super) removed: u64,
+}
+
+/// The moves out of one file since its readers have opened it. Its length cannot show them, because it grows again.
+pub(super) type Moves = RwLock<Vec<Move>>;
+
+/// The caller must keep the file open, so that its inode is not reused.
+pub(super) fn moves_of(file: &Metadata) -> Arc<Moves> {
+    static OPEN_LOGS: Mutex<BTreeMap<(u64, u64), Weak<Moves>>> = Mutex::new(BTreeMap::new());
+    let mut logs = OPEN_LOGS.lock();
+    logs.retain(|_, moves| moves.strong_count() > 0);
+    let known = logs.entry((file.dev(), file.ino())).or_default();
+    let moves = known.upgrade().unwrap_or_default();
+    *known = Arc::downgrade(&moves);
+    moves
+}
 
 /// Moves the complete lines of `log` into the new file `copy`. Does nothing if they fill no block.
 pub(super) fn move_lines(log: &Path, copy: &Path) -> Result<()> {
@@ -37,15 +62,17 @@ pub(super) fn move_lines(log: &Path, copy: &Path) -> Result<()> {
         return Ok(());
     }
     let mut to = File::options().write(true).create_new(true).mode(metadata.mode() & 0o777).open(copy)?;
-    io::copy(&mut (&file).take(copied), &mut to)
-        .and_then(|_| to.sync_all())
-        .and_then(|()| Ok(fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, removed)?))
-        .inspect_err(|_| drop(fs::remove_file(copy)))?;
+    let discard = |_: &Error| drop(fs::remove_file(copy));
+    io::copy(&mut (&file).take(copied), &mut to).and_then(|_| to.sync_all()).inspect_err(discard)?;
+    let moves = moves_of(&metadata);
+    let mut moves = moves.write();
+    fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, removed).map_err(Error::from).inspect_err(discard)?;
+    moves.push(Move { copy: copy.to_owned(), copied, removed });
     file.write_all_at(&vec![b' '; (copied - removed - 1) as usize], 0)
 }
 
 /// The distance by which a log's lines have moved if its copy has `copied` bytes. The kernel never removes a file's last byte.
-pub(super) fn removed_bytes(copied: u64, block: u64) -> u64 {
+fn removed_bytes(copied: u64, block: u64) -> u64 {
     copied.saturating_sub(1) / block.max(1) * block
 }
 

@@ -72,7 +72,9 @@ pub async fn rotate<E: std::fmt::Display>(
     blocking(move || prune_rotated(&path, files.saturating_sub(1))).await
 }
 
-async fn blocking(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(Error::other)?
 }
 
@@ -96,11 +98,6 @@ fn next_rotated(path: &Path) -> PathBuf {
     with_suffix(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string())
 }
 
-/// The newest rotated file of a log, which is not compressed.
-pub(super) fn newest_rotated(path: &Path) -> Option<PathBuf> {
-    rotated(path).into_iter().max()
-}
-
 fn with_suffix(path: &Path, end: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(end);
@@ -108,7 +105,7 @@ fn with_suffix(path: &Path, end: &str) -> PathBuf {
 }
 
 /// Keeps the newest `keep` rotated files and compresses all but the newest, which followers may still be reading.
-fn prune_rotated(path: &Path, keep: usize) -> Result<()> {
+pub(super) fn prune_rotated(path: &Path, keep: usize) -> Result<()> {
     // An interrupted compression leaves a temporary file, or the original next to its compressed form.
     let is_left = |file: &PathBuf| {
         file.extension().is_some_and(|end| end == "tmp") || with_suffix(file, ".gz").exists()
@@ -252,7 +249,7 @@ mod tests {
             let text = format!(r#"{{"LogConfig":{{"Type":"json-file","Config":{options}}}}}"#);
             fs::write(directory.path().join("hostconfig.json"), text).unwrap();
             rotate(&link, size, 2, async { Err("Docker cannot reopen logs") }).await.unwrap();
-            let whole = newest_rotated(&link).unwrap_or_else(|| link.clone());
+            let whole = rotated(&link).pop().unwrap_or_else(|| link.clone());
             assert!(fs::read_to_string(whole).unwrap() == old, "{options}");
             assert_eq!(fs::read_to_string(&link).unwrap().trim().is_empty(), is_rotated, "{options}");
         }

@@ -1,6 +1,6 @@
 //! `/containerLogs`: streams a container's log with the options of `kubectl logs`.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use axum::{
     body::{Body, Bytes},
@@ -11,6 +11,7 @@ use axum::{
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerState, Pod};
+use tokio::{sync::mpsc::Receiver, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::app::{App, Named, Pairs, Shared, flag, text, value};
@@ -141,19 +142,25 @@ pub(super) async fn serve(State(app): Shared, Path(named): Named, Query(pairs): 
     let (send, receive) = tokio::sync::mpsc::channel::<Bytes>(64);
     let id = instance.id.clone();
     // The reader exits when the client disconnects or the container exits.
-    tokio::spawn(async move {
+    let reading = tokio::spawn(async move {
         let app: Arc<App> = app;
         let alive = || {
             let view = app.manager.find(&namespace, &pod).map(|found| found.view);
             let alive = view.is_some_and(|view| view.alive().any(|one| one.id == id));
             std::future::ready(alive)
         };
-        if let Err(error) = logs::read(path, options, send, alive).await {
-            tracing::debug!(%error, pod, container, "cannot read the log");
-        }
+        let outcome = logs::read(path, options, send, alive).await;
+        outcome.inspect_err(|error| tracing::debug!(%error, pod, container, "cannot read the log"))
     });
-    let body = Body::from_stream(ReceiverStream::new(receive).map(Ok::<_, std::io::Error>));
-    ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response()
+    ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body(receive, reading)).into_response()
+}
+
+/// A response that lacks lines is aborted, so that the client does not take it for the whole log.
+fn body(lines: Receiver<Bytes>, reading: JoinHandle<io::Result<()>>) -> Body {
+    let loss = futures::stream::once(reading).filter_map(async |outcome| {
+        outcome.ok()?.err().filter(|error| error.kind() == io::ErrorKind::UnexpectedEof).map(Err)
+    });
+    Body::from_stream(ReceiverStream::new(lines).map(Ok).chain(loss))
 }
 
 #[cfg(test)]
@@ -217,6 +224,15 @@ mod tests {
             ),
         ] {
             assert_eq!(answers(phase, state, last), expect, "{state} {last}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_response_that_lacks_lines_is_aborted() {
+        for (kind, is_whole) in [(io::ErrorKind::UnexpectedEof, false), (io::ErrorKind::NotFound, true)] {
+            let (_, lines) = tokio::sync::mpsc::channel(1);
+            let body = body(lines, tokio::spawn(async move { Err(kind.into()) }));
+            assert_eq!(axum::body::to_bytes(body, 9).await.is_ok(), is_whole, "{kind}");
         }
     }
 
