@@ -17,6 +17,7 @@ use host_config::{
     applied::Applied,
     balancer,
     journal::{self, Entry},
+    settings::NetworkPlugin,
     setup::Setup,
     units::{self, FOLLOW_UNIT, Unit},
 };
@@ -25,7 +26,7 @@ use machine::{
     cni, converge, firewall, image_folder,
     requirements::{self, Unmet},
 };
-use meta::network::Ranges;
+use meta::network::{Family, Ranges};
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, problem, some_of};
@@ -43,6 +44,8 @@ pub(super) enum Fault {
     Stopped(Service),
     /// kube-proxy has not been able to write its rules for a minute.
     StaleRules,
+    /// kube-proxy cannot use iptables-legacy, which keeps pods closed during a reload of nftables.
+    NoBackstop,
     Firewall(firewall::Blocked),
     /// The reason why kube-proxy does not start.
     ProxyFailure(String),
@@ -113,6 +116,12 @@ impl Fault {
                 "kube-proxy cannot write its rules, so Services are out of date there".into(),
                 "see journalctl -u trireme there".into(),
             ),
+            Self::NoBackstop => (
+                "cannot use iptables-legacy, so a reload of nftables briefly lifts the filters for its pods".into(),
+                "install the package iptables there, and a kernel with the modules iptable_security, ip6table_security \
+                 and xt_recent"
+                    .into(),
+            ),
             Self::Firewall(blocked) => (blocked.description(), blocked.remedy(pods)),
             Self::Interrupted(entry) => entry.explain(),
             Self::Unmet(unmet) => unmet.explain(),
@@ -175,6 +184,27 @@ pub(super) fn of_proxy(setup: &Setup) -> Option<Fault> {
     units::proxy_failure().map(Fault::ProxyFailure).or(has_stale_rules.then_some(Fault::StaleRules))
 }
 
+fn of_backstop(setup: &Setup) -> Option<Fault> {
+    let settings = &setup.cluster.settings;
+    let is_needed = setup.host.is_node() && settings.network_plugin == NetworkPlugin::Trireme;
+    let mut used = Family::ALL.into_iter().filter(|family| settings.pod_network.of(*family).is_some());
+    let is_missing = |family: Family| {
+        let ip = family.keyword();
+        // The kernel has this file as long as kube-proxy's rules.
+        !Path::new(&format!("/proc/net/xt_recent/trireme-{ip}")).exists()
+            && refuses_backstop(&format!("{ip}tables-legacy"))
+    };
+    (is_needed && used.any(is_missing)).then_some(Fault::NoBackstop)
+}
+
+/// Tries a rule with the backstop's matches in a new network namespace. A lack of permission proves nothing.
+fn refuses_backstop(program: &str) -> bool {
+    let rule = "--wait 1 --table security -A OUTPUT -p tcp --syn -m mark --mark 1 -m recent --rcheck -j DROP";
+    let words = Vec::from_iter(["--net", program].into_iter().chain(rule.split(' ')));
+    let is_inconclusive = |why: &str| ["not permitted", "denied", "lock"].iter().any(|one| why.contains(one));
+    exec::output("unshare", &words).is_ok_and(|done| !done.success && !is_inconclusive(&done.errors))
+}
+
 /// The units among `names` that neither run nor start or stop now. `shown` has their states, in the same order.
 fn stopped<'a>(names: &'a [&str], shown: &'a str) -> impl Iterator<Item = Fault> + 'a {
     let is_down = |state: &str| ["dead", "failed", "auto-restart"].iter().any(|down| state.starts_with(down));
@@ -196,7 +226,7 @@ pub(super) fn of_firewall(setup: &Setup) -> Result<Vec<Fault>> {
     match firewall::blocked(setup) {
         // A kernel without nftables cannot list its rules, and this error must not hide that cause.
         Err(_) if !of_machine(setup).is_empty() => Ok(Vec::new()),
-        blocked => Ok(blocked?.into_iter().map(Fault::Firewall).collect()),
+        blocked => Ok(blocked?.into_iter().map(Fault::Firewall).chain(of_backstop(setup)).collect()),
     }
 }
 
@@ -267,6 +297,12 @@ mod tests {
         fs::write(folder.path().join(IGNORED_SETTINGS_FILE), "cpuManagerPolicy\nmemorySwap\n").unwrap();
         let problem = ignored_settings(folder.path()).unwrap().problem("w1", ipnet::IpNet::default().into());
         assert_eq!(problem.what, "the kubelet ignores these settings: cpuManagerPolicy, memorySwap");
+    }
+
+    #[test]
+    fn a_host_without_iptables_legacy_has_no_backstop() {
+        assert!(refuses_backstop("/nonexistent/iptables-legacy"), "this test needs root");
+        assert!(!refuses_backstop("iptables-legacy") && !refuses_backstop("ip6tables-legacy"));
     }
 
     #[test]
