@@ -45,7 +45,7 @@ fn rules(pod: &Pod) -> Value {
     fields.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
 }
 
-/// What [`excludes`] reads of tolerations, in a fixed order. The rest can change in a running pod, and must cause no write.
+/// The fields of tolerations that [`excludes`] reads, in a fixed order. The rest can change in a running pod, and must cause no write.
 fn deciding(tolerations: &[Toleration]) -> Vec<Toleration> {
     let decides = |one: &&Toleration| {
         one.effect.as_deref() != Some("PreferNoSchedule")
