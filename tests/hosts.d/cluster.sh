@@ -268,7 +268,8 @@ upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
 }
 
 has_defaults() { # has_defaults [MASTER]: the masters have given the cluster this release's defaults, and its hosts have followed
-    prints_no "is not encrypted|lacks the default|no backups by default|change is unfinished|the cluster's .* yet|not finished its restart" diagnosis "${1:-h1}"
+    prints_no "is not encrypted|lacks the default|no backups by default|change is unfinished|the cluster's .* yet|not finished its restart|needs the API|cannot check" \
+        diagnosis "${1:-h1}"
 }
 
 encrypted() { # encrypted COMMAND…: meanwhile no packet with a pod's address passes the switch

@@ -119,6 +119,7 @@ step "h2: a restore of an earlier time keeps the new one" eval 'history=$(own h4
     on h2 trireme restore --to-time "$before_change" --history "$history" "${bucket[@]}" &&
     on h2 grep -x "battery staple" /var/lib/trireme/bucket/password-file && on h2 trireme reset --force &&
     on h4 systemctl start trireme{-keepalived,-haproxy,} && until_true 60 on h4 kubectl get --raw /readyz'
+step "h4's kubelet has seen that restore, which is given up" on h4 trireme recover --keep-history --yes
 step "a typo in h4's file reverts nothing" eval 'set_key h4 backup "{volumes-retention: 8w}" && uploads h4 site-1 &&
     on h4 sh -c "echo { >>/etc/trireme/config.yaml" && uploads h4 site-1 && on h4 grep -F 8w /var/lib/trireme/bucket/options.json &&
     on h4 sed -i "\$d" /etc/trireme/config.yaml'
