@@ -309,7 +309,7 @@ cluster_of() { # cluster_of NAME [join_node]: with join_node, that release's mas
 back_and_forth() { # back_and_forth NAME CHECK…
     step "trireme upgrade, no request fails" polled app_polled h4 upgraded trireme
     step "the cluster is as it was" "${@:2}"
-    [[ $(dpkg-deb --field "$shared/$1.deb" Host-Format) > 2 ]] || step "that release has no tunnel" on h1 trireme change --pod-tunnel none
+    [[ $(dpkg-deb --field "$shared/$1.deb" Host-Format) -gt 2 ]] || step "that release has no tunnel" on h1 trireme change --pod-tunnel none
     step "back to the $1 release, no request fails" polled app_polled h4 upgraded "$1"
     step "the cluster is as it was" "${@:2}"
     step "trireme upgrade again, no request fails" polled app_polled h4 upgraded trireme
