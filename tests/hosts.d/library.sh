@@ -32,8 +32,8 @@ set -uo pipefail
 repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
 # shellcheck source=deploy/packages
 . "$repository/deploy/packages"
-# shellcheck source=tests/hosts.d/programs.sh
-. "$repository/tests/hosts.d/programs.sh"
+# shellcheck source=deploy/programs
+. "$repository/deploy/programs"
 
 bin=$(realpath -m "${TRIREME_BIN:-${CARGO_TARGET_DIR:-$repository/target}/release/trireme}")
 output="$repository/target/hosts"
