@@ -134,16 +134,19 @@ impl Cluster {
     where
         F: Future<Output = std::result::Result<T, kube::Error>>,
     {
-        self.runtime.block_on(async {
-            match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
-                Ok(answer) => answer.map_err(Error::api(action)),
-                Err(_) => Err(Error::Timeout {
-                    what: format!("an answer of the API ({action})"),
-                    seconds: REQUEST_TIMEOUT.as_secs(),
-                    hint: "see deploy/sandbox status".into(),
-                }),
-            }
-        })
+        self.runtime.block_on(in_time(action, response))
+    }
+}
+
+/// Awaits the response to a request, for at most the timeout of one.
+pub(crate) async fn in_time<T>(action: &str, response: impl Future<Output = kube::Result<T>>) -> Result<T> {
+    match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
+        Ok(answer) => answer.map_err(Error::api(action)),
+        Err(_) => Err(Error::Timeout {
+            what: format!("an answer of the API ({action})"),
+            seconds: REQUEST_TIMEOUT.as_secs(),
+            hint: "see deploy/sandbox status".into(),
+        }),
     }
 }
 

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::layout::Layout;
-use super::upstream;
+use super::{gateway, upstream};
 use crate::{Error, Host, Result, Role};
 
 /// The network namespace that a component runs in.
@@ -12,7 +12,7 @@ use crate::{Error, Host, Result, Role};
 pub(crate) enum NetworkNamespace {
     /// The namespace of the sandbox host.
     Host,
-    /// The machine's namespace. The component (HAProxy) opens its sockets in the host's namespace by itself.
+    /// The machine's namespace. The component opens its sockets in the host's namespace by itself.
     Machine,
 }
 
@@ -49,6 +49,16 @@ const NETWORK: Component = Component {
     arguments: |layout, host| {
         [flags("kube-proxy", layout, host), vec!["--proxy-services=false".into()]].concat()
     },
+};
+
+/// The gateway of an open sandbox. Its program is the sandbox's own.
+pub(crate) const GATEWAY: Component = Component {
+    name: gateway::NAME,
+    program: "sandbox",
+    is_trireme: false,
+    namespace: NetworkNamespace::Machine,
+    roles: &[Role::Balancer],
+    arguments: |_, host| vec![host.path(gateway::CONFIG)],
 };
 
 const COMPONENTS: [Component; 8] = [
@@ -126,7 +136,7 @@ impl Component {
     pub(crate) fn path(&self, layout: &Layout, host: &Host) -> PathBuf {
         if host.replaces(self.name) {
             layout.upstream_programs().join(self.program)
-        } else if self.is_trireme {
+        } else if self.is_trireme || self.name == GATEWAY.name {
             layout.programs().join(self.program)
         } else {
             self.program.into()
@@ -135,9 +145,8 @@ impl Component {
 
     /// The first argument, if the program also runs with others: the kubelet's watchdog is a `trireme` process too.
     pub(crate) fn subcommand(&self) -> Option<&'static str> {
-        (self.name == SHARED_PROCESS.name)
-            .then_some("all")
-            .or((self.name == NETWORK.name).then_some("kube-proxy"))
+        let all = [(SHARED_PROCESS.name, "all"), (NETWORK.name, "kube-proxy"), (GATEWAY.name, gateway::NAME)];
+        all.into_iter().find_map(|(name, subcommand)| (self.name == name).then_some(subcommand))
     }
 
     /// The program's name and its arguments on `host`.
@@ -170,7 +179,11 @@ impl Component {
 /// The processes of a host, in the order in which they start.
 pub fn of(host: &Host) -> impl Iterator<Item = &'static Component> {
     let separate = COMPONENTS.iter().filter(|component| !component.is_shared_on(host));
-    let optional = [host.one_process.then_some(&SHARED_PROCESS), host.replaces("proxy").then_some(&NETWORK)];
+    let optional = [
+        host.one_process.then_some(&SHARED_PROCESS),
+        host.replaces("proxy").then_some(&NETWORK),
+        host.is_open.then_some(&GATEWAY),
+    ];
     separate.chain(optional.into_iter().flatten()).filter(|component| component.runs_on(host))
 }
 

@@ -4,12 +4,13 @@ use std::path::Path;
 
 use machine::runtime::import_into_containerd;
 
-use crate::{Host, Result, exec, images};
+use crate::layout::Layout;
+use crate::{Host, Result, exec, gateway, images};
 
 /// containerd's configuration. `restrict_oom_score_adj` is set because some machines do not let root lower an OOM
 /// score, which makes runc fail. Pods' network namespaces are mounted in the state folder, so that they are removed
 /// with the host.
-pub(crate) fn config(host: &Host) -> String {
+pub(crate) fn config(layout: &Layout, host: &Host) -> String {
     format!(
         r#"version = 2
 root = "{root}"
@@ -23,6 +24,8 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
   netns_mounts_under_state_dir = true
   stream_server_address = "127.0.0.1"
   stream_server_port = "0"
+  [plugins."io.containerd.grpc.v1.cri".registry]
+    config_path = "{registries}"
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
     conf_dir = "{cni}"
@@ -41,6 +44,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         socket = host.path("containerd.sock"),
         cni = host.path("cni/net.d"),
         runc = host.path("containerd/state/runc"),
+        registries = layout.balancer().path(gateway::REGISTRIES),
         pause = images::PAUSE,
     )
 }

@@ -1,6 +1,7 @@
 //! The errors of the sandbox, and of the fault tests in the crate `chaos` that build on it. The message says what
 //! failed and what to do; the source is the underlying error.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// An error of a sandbox operation, a chaos run or a store test.
@@ -143,6 +144,30 @@ pub enum Error {
         port: u16,
         /// The underlying error.
         source: std::io::Error,
+    },
+    /// The gateway cannot listen for the nodes.
+    #[error("cannot listen on {address}")]
+    Listen {
+        /// The address of its proxy.
+        address: SocketAddr,
+        /// The underlying error.
+        source: std::io::Error,
+    },
+    /// The gateway cannot reach a published port.
+    #[error("cannot connect to {target}")]
+    Connect {
+        /// The last address that it tried.
+        target: SocketAddr,
+        /// The underlying error.
+        source: std::io::Error,
+    },
+    /// The gateway cannot use the machine's proxy. The URL is left out, because it may hold a password.
+    #[error(
+        "{variable} is not of the form http://[USER:PASSWORD@]HOST:PORT, so nodes cannot pull through it: change or unset it, or use deploy/up --closed"
+    )]
+    BadProxy {
+        /// The environment variable.
+        variable: String,
     },
     /// A fault could not be injected, or had no effect.
     #[error("the fault had no effect: {0}")]

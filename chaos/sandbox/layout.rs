@@ -70,13 +70,16 @@ pub struct Spec {
     /// Additional flags: the component's name and the flag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub flags: Vec<(String, String)>,
+    /// The program that runs the [gateway](crate::gateway) of an open sandbox. A closed one has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<PathBuf>,
     /// The extra settings of a sandbox that is used for a chaos run.
     #[serde(default, rename = "rig", skip_serializing_if = "Option::is_none")]
     pub chaos: Option<ChaosConfig>,
 }
 
 impl Spec {
-    /// A sandbox with one process per component, whose masters are not Nodes.
+    /// A closed sandbox with one process per component, whose masters are not Nodes.
     pub fn new(masters: u8, workers: u8, port: u16, binary: PathBuf) -> Self {
         Self {
             masters,
@@ -89,6 +92,7 @@ impl Spec {
             network: PodNetwork::default(),
             upstream: None,
             flags: Vec::new(),
+            gateway: None,
             chaos: None,
         }
     }
@@ -141,6 +145,8 @@ pub struct Host {
     pub one_process: bool,
     /// Whether its store member has a disk of its own.
     pub has_disk: bool,
+    /// Whether the sandbox has a gateway.
+    pub(crate) is_open: bool,
     /// The components that Kubernetes' own programs replace.
     pub(crate) replaced: Vec<&'static str>,
 }
@@ -272,6 +278,7 @@ impl Layout {
             cgroup: format!("{}/{name}", self.cgroup()),
             one_process: self.spec.one_process,
             has_disk: role == Role::Master && self.spec.chaos.is_some(),
+            is_open: self.spec.gateway.is_some(),
             replaced: self.spec.upstream.as_ref().map(|one| one.on_host(node)).unwrap_or_default(),
         }
     }

@@ -1,7 +1,7 @@
 //! The sandbox: a whole cluster on one machine, in which every host is a network namespace.
 //!
-//! Invariants: no packet of the cluster reaches the machine's interfaces. Only processes of the sandbox are signalled.
-//! `up` and `down` can be run again after any crash.
+//! Invariants: no packet of the cluster reaches the machine's interfaces; only an open sandbox has a [`gateway`]. Only
+//! processes of the sandbox are signalled. `up` and `down` can be run again after any crash.
 
 pub mod api;
 mod cgroups;
@@ -12,6 +12,7 @@ mod containerd;
 pub mod disk;
 mod error;
 mod etcdctl;
+pub mod gateway;
 mod haproxy;
 pub mod interrupt;
 pub mod layout;
@@ -22,6 +23,7 @@ pub mod network;
 pub mod panics;
 pub mod power;
 pub mod process;
+mod sudo;
 mod up;
 mod upstream;
 
@@ -40,7 +42,8 @@ pub use error::{Error, error_chain};
 pub use etcdctl::Member;
 use layout::Layout;
 pub use layout::{Host, PodNetwork, Role, Spec};
-pub use up::Options;
+pub use sudo::SudoUser;
+pub use up::{DEMO_SERVICE, Options};
 pub use upstream::{CONTROL_PLANE, Upstream};
 
 /// `Result` with this crate's error.
@@ -264,16 +267,14 @@ impl Sandbox {
     /// Removes the sandbox `name`, complete or not: processes, mounts, control groups, namespaces, files.
     pub fn down(root: &Path, name: &str) -> Result<()> {
         // A crash may have left no `sandbox.json`. Assume the largest sandbox then, so that all leftovers are found.
-        let spec = read_spec(root, name)?.unwrap_or(Spec::new(9, 99, 0, PathBuf::new()));
+        let largest = Spec { gateway: Some(PathBuf::new()), ..Spec::new(9, 99, 0, PathBuf::new()) };
+        let spec = read_spec(root, name)?.unwrap_or(largest);
         let layout = Layout::new(root, name, spec)?;
         for host in layout.hosts() {
             for component in
                 component::of(&host).filter(|r| r.namespace == component::NetworkNamespace::Machine)
             {
-                if process::state(&host, component) != State::Dead {
-                    process::signal(&host, component, Signal::SIGKILL)?;
-                    process::wait_for_exit(&host, component, 5)?;
-                }
+                process::kill_if_running(&host, component)?;
             }
         }
         // A process that waits for a frozen disk cannot be killed. Thawing fails if the disk is not frozen.

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use sandbox::gateway::{self, PROXY_VARIABLES, Proxies};
 use sandbox::{
-    Error, Options, PodNetwork, Result, Sandbox, Spec, State, Steps, Upstream, component, error_chain,
+    DEMO_SERVICE, Error, Options, PodNetwork, Result, Sandbox, Spec, State, Steps, SudoUser, Upstream,
+    component, error_chain,
 };
 
 /// Run a cluster on this machine, with a network namespace for each host.
@@ -38,6 +40,12 @@ enum Action {
         /// Do not deploy the demo app.
         #[arg(long)]
         no_demo: bool,
+        /// Let nodes pull images through this machine, and publish the ports of Services on 127.0.0.1.
+        #[arg(long)]
+        open: bool,
+        /// Say at the end that the binary is not the fast build.
+        #[arg(long, hide = true)]
+        unoptimised: bool,
         /// Run the Trireme components of a host in one process, as real hosts do. A master's kubelet has its own.
         #[arg(long)]
         one_process: bool,
@@ -58,7 +66,7 @@ enum Action {
     },
     /// Remove the sandbox with its processes, mounts, namespaces and files.
     Down,
-    /// Show the state of every component on every host.
+    /// Show the state of every component on every host, and the published ports.
     Status,
     /// Kill a component (SIGKILL).
     Kill { host: String, component: String },
@@ -93,6 +101,9 @@ enum Action {
     Import { file: PathBuf },
     /// Show which hosts run the store's leader, the active scheduler and the active controller manager.
     Leader,
+    /// Run the gateway of an open sandbox.
+    #[command(hide = true)]
+    Gateway { config: PathBuf },
 }
 
 fn main() -> ExitCode {
@@ -114,6 +125,8 @@ fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
             workers,
             port,
             no_demo,
+            open,
+            unoptimised,
             one_process,
             network,
             upstream,
@@ -130,13 +143,18 @@ fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
                 upstream,
                 flags,
                 master_nodes: workers == 0,
+                gateway: open.then(host_base::os::exec::installed_program).transpose()?,
                 ..Spec::new(masters, workers, port, binary)
             };
             let options = Options { spec, demo: !no_demo };
             let sandbox = Sandbox::up(root, name, &options, &Steps::printed())?;
-            return print(&next_steps(&sandbox, !no_demo));
+            let user = SudoUser::from_environment();
+            user.map(|user| user.give(root, &sandbox.kubeconfig())).transpose()?;
+            let sudo = if user.is_some() { "sudo " } else { "" };
+            return print(&[next_steps(&sandbox, !no_demo, sudo), notes(open, unoptimised, sudo)?].concat());
         }
         Action::Down => return Sandbox::down(root, name),
+        Action::Gateway { config } => return gateway::run(&config),
         _ => {}
     }
     let sandbox = Sandbox::open(root, name)?;
@@ -154,7 +172,9 @@ fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
         Action::Exec { host, command } => Err(sandbox.exec(&host, &command)),
         Action::Import { file } => sandbox.import(&file),
         Action::Leader => leader(&sandbox),
-        Action::Status | Action::Up { .. } | Action::Down => print(&status(&sandbox)),
+        Action::Status | Action::Up { .. } | Action::Down | Action::Gateway { .. } => {
+            print(&status(&sandbox))
+        }
     }
 }
 
@@ -173,6 +193,7 @@ fn status(sandbox: &Sandbox) -> Vec<String> {
         };
         lines.push(format!("{:<5} {:<20} {state}", line.host, line.component));
     }
+    lines.extend(sandbox.published().iter().flatten().map(ToString::to_string));
     if sandbox.is_partitioned() {
         lines.push("the network is partitioned; deploy/sandbox heal restores it".into());
     }
@@ -188,20 +209,60 @@ fn leader(sandbox: &Sandbox) -> Result<()> {
     show("controller-manager", sandbox.controller_manager()?)
 }
 
-fn next_steps(sandbox: &Sandbox, demo: bool) -> Vec<String> {
+fn next_steps(sandbox: &Sandbox, demo: bool, sudo: &str) -> Vec<String> {
     let upstream =
         sandbox.spec().upstream.as_ref().map(|one| format!(", with Kubernetes' {}", one.describe()));
+    let name = &sandbox.layout.name;
+    let option = if name == "default" { String::new() } else { format!(" --name {name}") };
+    let tool = format!("{sudo}deploy/sandbox{option}");
     let mut lines = vec![
         format!("\nThe cluster is ready{}. Next steps:\n", upstream.unwrap_or_default()),
         format!("  export KUBECONFIG={}", sandbox.kubeconfig().display()),
         "  kubectl get nodes,pods -A -o wide".into(),
     ];
+    let published = sandbox.published().unwrap_or_default();
     if demo && let Some(node) = sandbox.hosts().iter().find(|host| host.node) {
-        let url = format!("http://{}:30080", node.address);
-        lines.push(format!("  deploy/sandbox exec m1 -- busybox wget -qO- {url}   # the demo app"));
+        let request = match published.iter().find(|port| port.service == DEMO_SERVICE && port.error.is_none())
+        {
+            Some(open) => format!("curl http://127.0.0.1:{}", open.port),
+            None => format!("{tool} exec m1 -- busybox wget -qO- http://{}:30080", node.address),
+        };
+        lines.push(format!("  {request}   # the demo app"));
         lines.push("  kubectl scale deployment web --replicas=6".into());
     }
-    lines.push("  deploy/sandbox leader; deploy/sandbox poweroff m1; deploy/sandbox poweron m1".into());
-    lines.push("  deploy/down   # removes the cluster".into());
+    if sandbox.spec().gateway.is_some() {
+        lines.push("  kubectl create deployment nginx --image nginx".into());
+        let expose = "kubectl expose deployment nginx --type LoadBalancer --port 8080 --target-port 80";
+        lines.push(format!("  {expose}   # http://127.0.0.1:8080"));
+    }
+    lines.push(format!("  {tool} leader; {tool} poweroff m1; {tool} poweron m1"));
+    lines.push(format!("  {sudo}deploy/down{option}   # removes the cluster\n"));
+    lines.extend(published.iter().filter(|port| port.error.is_some()).map(ToString::to_string));
     lines
+}
+
+/// What the user should know about this sandbox.
+fn notes(open: bool, unoptimised: bool, sudo: &str) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    if open {
+        lines.push("Node ports and the ports of LoadBalancer Services are open on 127.0.0.1.".into());
+        let proxies = Proxies::from_environment()?;
+        let way =
+            proxies.for_tls().map_or("without a proxy".into(), |proxy| format!("with the proxy {proxy}"));
+        lines.push(format!("Nodes pull images through this machine, {way}."));
+        if proxies.for_tls().is_none() && !sudo.is_empty() {
+            lines.push("If you need a proxy, sudo has dropped its variables. Repeat your command as:".into());
+            lines.push(format!("  sudo --preserve-env={} deploy/up", PROXY_VARIABLES.join(",")));
+        }
+    } else {
+        lines.push(
+            "The sandbox is closed: nodes cannot pull images, and only the API is open on 127.0.0.1.".into(),
+        );
+    }
+    if unoptimised {
+        lines.push(format!(
+            "This is not the fast build. For that, run {sudo}deploy/down, then {sudo}deploy/up --optimised."
+        ));
+    }
+    Ok(lines)
 }

@@ -175,6 +175,7 @@ mod tests {
             cgroup: "/c".into(),
             one_process: false,
             has_disk: false,
+            is_open: false,
             replaced: Vec::new(),
         };
         let text = partition_rules(&[host("m1"), host("lb")]);

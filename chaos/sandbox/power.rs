@@ -4,13 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
-
 use super::component::{self, NetworkNamespace};
 use super::disk::Cutter;
 use super::layout::Layout;
 use super::{api, containerd, mounts, network, on_each, process};
-use crate::{Error, Host, Result, State};
+use crate::{Error, Host, Result};
 
 /// Cuts the power of hosts. Their links go down first, so that no peer gets a FIN or RST. Then their disks, if they
 /// have any, lose what was not synced. The namespaces stay, because HAProxy keeps the one that it has opened.
@@ -26,10 +24,7 @@ pub fn poweroff(layout: &Layout, hosts: &[Host]) -> Result<()> {
     }
     on_each(hosts, |host| {
         for component in component::of(host).filter(|r| r.namespace == NetworkNamespace::Machine) {
-            if process::state(host, component) != State::Dead {
-                process::signal(host, component, Signal::SIGKILL)?;
-                process::wait_for_exit(host, component, 5)?;
-            }
+            process::kill_if_running(host, component)?;
         }
         process::kill_all(host)?;
         mounts::unmount_below(&host.folder)

@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 
 use super::component::{Component, NetworkNamespace};
 use super::layout::Layout;
-use super::{clock, namespace, upstream};
+use super::{clock, gateway, namespace, upstream};
 use crate::{Error, Host, Result, Role, State};
 
 /// The nice value of the load balancer's session, which gives it about nine times the CPU weight of others.
@@ -161,6 +161,8 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
     let arguments = component.command_line(layout, host);
     // Upstream's programs are written in Go, which reads the clock without the C library.
     let has_clock = component.is_trireme && layout.spec.chaos.is_some() && !host.replaces(component.name);
+    let pulls = component.name == "containerd" && host.is_open;
+    let proxy = pulls.then(|| gateway::runtime_environment(layout)).transpose()?;
     let launch = || {
         let mut command = Command::new("setsid");
         command.args(upstream::launcher(component.name, host));
@@ -178,6 +180,11 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
         }
         command.arg(&program).args(&arguments).current_dir(&host.folder);
         command.stdin(Stdio::null()).stdout(log).stderr(errors).env("RUST_BACKTRACE", "1");
+        // The machine's proxies cannot be reached from a host.
+        for name in gateway::PROXY_VARIABLES {
+            command.env_remove(name);
+        }
+        command.envs(proxy.into_iter().flatten());
         if has_clock {
             command.envs(clock::environment(layout, host));
         }
@@ -244,6 +251,15 @@ fn running(host: &Host, component: &Component) -> Result<ProcessInfo> {
 pub(crate) fn signal(host: &Host, component: &Component, signal: Signal) -> Result<()> {
     let found = running(host, component)?;
     kill(Pid::from_raw(found.pid), signal).map_err(Error::system(format!("signal {}", component.name)))
+}
+
+/// Kills the component (SIGKILL), if it runs, and waits until it exits.
+pub(crate) fn kill_if_running(host: &Host, component: &Component) -> Result<()> {
+    if state(host, component) == State::Dead {
+        return Ok(());
+    }
+    signal(host, component, Signal::SIGKILL)?;
+    wait_for_exit(host, component, 5)
 }
 
 /// One field of a component's `smaps_rollup`, such as `Pss:`, in bytes.

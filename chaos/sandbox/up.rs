@@ -12,8 +12,8 @@ use nix::sys::statvfs::statvfs;
 
 use super::layout::Layout;
 use super::{
-    Sandbox, api, chaos_config, component, containerd, haproxy, mounts, network, on_each, power, process,
-    read_spec, upstream,
+    Sandbox, api, chaos_config, component, containerd, gateway, haproxy, mounts, network, on_each, power,
+    process, read_spec, upstream,
 };
 use crate::{Error, Host, Result, Role, Spec, State, Steps, Upstream, exec, images};
 
@@ -23,6 +23,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(90);
 /// The free disk space that a cluster needs, in MB: for images, for the store's databases, and to keep kubelets from
 /// reporting `DiskPressure`.
 const MIN_FREE_MB: u64 = 3072;
+
+/// The Service in `deploy/demo.yaml`.
+pub const DEMO_SERVICE: &str = "default/web";
 
 /// The options of `up`.
 #[derive(Clone, Debug)]
@@ -37,6 +40,9 @@ impl Sandbox {
     /// Creates or completes the sandbox `name` and starts all components, without waiting for readiness.
     pub fn create(root: &Path, name: &str, spec: &Spec, steps: &Steps) -> Result<Self> {
         let layout = steps.step("checks", |_| preflight(root, name, spec))?;
+        if let Some(existing) = read_spec(root, name)? {
+            gateway::stop_outdated(&Layout::new(root, name, existing)?, spec.gateway.is_some())?;
+        }
         let sandbox = Self { root: root.into(), layout };
         steps.step("certificates, keys and configuration", |_| sandbox.write_files())?;
         steps.step("hosts (network namespaces)", |_| sandbox.create_hosts())?;
@@ -61,6 +67,9 @@ impl Sandbox {
         if options.demo {
             sandbox.deploy_demo(steps)?;
         }
+        if options.spec.gateway.is_some() {
+            steps.step("ports on 127.0.0.1", |_| sandbox.wait_gateway(options.demo))?;
+        }
         Ok(sandbox)
     }
 
@@ -75,6 +84,10 @@ impl Sandbox {
         for host in self.hosts() {
             fs::create_dir_all(&host.folder).map_err(Error::file("make", &host.folder))?;
             self.write_host(&host)?;
+        }
+        if let Some(program) = &self.spec().gateway {
+            link(program, &self.layout.programs(), component::GATEWAY.program)?;
+            gateway::configure(&self.layout)?;
         }
         if self.spec().chaos.is_some() {
             chaos_config::prepare(&self.layout)?;
@@ -134,7 +147,7 @@ impl Sandbox {
             fs::create_dir_all(&path).map_err(Error::file("make", path))?;
         }
         mounts::make_shared()?;
-        write(host, "containerd.toml", &containerd::config(host))?;
+        write(host, "containerd.toml", &containerd::config(&self.layout, host))?;
         let resolvers = host.folder.join("resolv.conf");
         let config =
             host_config::kubelet::kubelet_config(&self.layout.cluster(), &host.to_config(), &resolvers);
@@ -293,6 +306,16 @@ impl Sandbox {
         self.wait_deployment(steps, "default", "web", "demo app")
     }
 
+    /// Waits until the gateway has read the Services, with the demo's if there is one.
+    fn wait_gateway(&self, demo: bool) -> Result<()> {
+        api::wait("the gateway's start", READY_TIMEOUT, || {
+            let has_demo =
+                |ports: Vec<gateway::Published>| ports.iter().any(|port| port.service == DEMO_SERVICE);
+            let done = self.published().is_some_and(|ports| !demo || has_demo(ports));
+            Ok(done.then_some(()).ok_or_else(|| self.log_hint(gateway::NAME)))
+        })
+    }
+
     fn wait_deployment(&self, steps: &Steps, namespace: &str, name: &str, title: &str) -> Result<()> {
         let cluster = self.cluster()?;
         steps.step(&format!("{title} available"), |progress| {
@@ -335,6 +358,9 @@ fn preflight(root: &Path, name: &str, spec: &Spec) -> Result<Layout> {
     if spec.network.wireguard && spec.workers > 0 {
         return Err(Error::WireGuardWithWorkers);
     }
+    if spec.gateway.is_some() {
+        gateway::Proxies::from_environment()?;
+    }
     if let Some(existing) = read_spec(root, name)?
         && existing.describe() != spec.describe()
     {
@@ -345,8 +371,7 @@ fn preflight(root: &Path, name: &str, spec: &Spec) -> Result<Layout> {
         });
     }
     let balancer = layout.balancer();
-    let running =
-        component::of(&balancer).any(|component| process::state(&balancer, component) != State::Dead);
+    let running = process::state(&balancer, component::find(&balancer, "haproxy")?) != State::Dead;
     if !running && TcpListener::bind(("127.0.0.1", spec.port)).is_err() {
         return Err(Error::PortTaken { port: spec.port });
     }

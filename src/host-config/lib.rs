@@ -15,6 +15,7 @@ pub mod kubelet;
 pub mod last_known_good;
 pub mod leaving;
 pub mod list;
+pub mod no_proxy;
 pub mod options;
 pub mod parse_error;
 pub mod previous_cluster;

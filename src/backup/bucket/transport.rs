@@ -4,14 +4,12 @@
 
 use std::{
     io::{Read, Write},
-    net::IpAddr,
     path::Path,
     sync::Arc,
 };
 
 use host_base::{Error, Result};
-use host_config::options::Options;
-use ipnet::IpNet;
+use host_config::{no_proxy::bypasses_proxy, options::Options};
 use rustls::{
     ClientConfig, ClientConnection, StreamOwned,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
@@ -137,35 +135,5 @@ impl Transport for Tls {
 impl std::fmt::Debug for Stream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.conn.fmt(f)
-    }
-}
-
-/// Whether a host bypasses the proxy, by Go's rules for `NO_PROXY`.
-fn bypasses_proxy(host: &str, no_proxy: &[String]) -> bool {
-    let host = host.trim_matches(['[', ']']);
-    let address = host.parse::<IpAddr>().ok();
-    let covers = |entry: &String| {
-        let domain = entry.trim().trim_start_matches(['*', '.']).to_ascii_lowercase();
-        match entry.parse::<IpNet>() {
-            Ok(network) => address.is_some_and(|address| network.contains(&address)),
-            Err(_) => entry == "*" || host == domain || host.ends_with(&format!(".{domain}")),
-        }
-    };
-    host == "localhost" || address.is_some_and(|address| address.is_loopback()) || no_proxy.iter().any(covers)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_proxy_names_hosts_domains_and_networks() {
-        let list = ["example.com", ".lan", "10.0.0.0/8"].map(str::to_owned);
-        for host in ["example.com", "s3.example.com", "nas.lan", "10.1.2.3", "localhost", "[::1]"] {
-            assert!(bypasses_proxy(host, &list), "{host}");
-        }
-        for host in ["badexample.com", "11.0.0.1"] {
-            assert!(!bypasses_proxy(host, &list) && bypasses_proxy(host, &["*".into()]), "{host}");
-        }
     }
 }
