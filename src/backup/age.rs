@@ -8,7 +8,10 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use host_base::{Error, Result, os::exec::shorten};
+use host_base::{
+    Error, Result,
+    os::{exec::shorten, packages},
+};
 use host_config::backup::{BackupOptions, invalid_recipient};
 use sha2::{Digest, Sha256};
 
@@ -58,7 +61,8 @@ pub(super) fn is_encrypted(file: &Path) -> bool {
 
 fn not_started(error: &io::Error) -> Error {
     Error::Refused(format!(
-        "cannot run age, which encrypted backups need: {error}. Install it with apt-get install age"
+        "cannot run age, which encrypted backups need: {error}. To get it: {}",
+        packages::install(&["age"])
     ))
 }
 

@@ -33,7 +33,8 @@ pub(super) fn read(file: &Path) -> Result<String> {
 pub(super) fn missing(file: &Path) -> Error {
     Error::Refused(format!(
         "the bucket needs a password, which encrypts everything in it. If its backups have one, put that into {0}. \
-         Otherwise make one, and keep a copy elsewhere: head -c 24 /dev/urandom | base64 | install -D -m 600 /dev/stdin {0}",
+         Otherwise make one, and keep a copy elsewhere: \
+         install -D -m 600 /dev/null {0} && head -c 24 /dev/urandom | base64 >{0}",
         file.display()
     ))
 }
@@ -72,6 +73,15 @@ mod tests {
     use host_base::os::exec;
 
     use super::*;
+
+    #[test]
+    fn the_advised_command_makes_a_usable_password() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("new/backup.password");
+        let message = missing(&file).to_string();
+        exec::run("sh", &["-c", message.rsplit(": ").next().unwrap()]).unwrap();
+        assert_eq!(read(&file).unwrap().len(), 32);
+    }
 
     #[test]
     fn the_key_is_frozen_and_age_agrees() {

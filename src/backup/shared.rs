@@ -24,7 +24,7 @@ use cluster::ca_transfer::Key;
 use host_base::{
     Error, Result,
     error::warn_once,
-    os::{exec, files, locks},
+    os::{exec, files, locks, packages},
 };
 use host_config::{
     backup::BackupOptions,
@@ -327,7 +327,8 @@ impl State {
         }
         match ["age", "restic"].into_iter().find(|program| !exec::is_installed(program)) {
             Some(program) => Err(Error::Refused(format!(
-                "a bucket needs {program} on each master: apt-get install {program}"
+                "a bucket needs {program} on each master: {}",
+                packages::install(&[program])
             ))),
             None => Ok(()),
         }

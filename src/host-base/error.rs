@@ -20,7 +20,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A program could not be started at all.
-    #[error("cannot run {program}: is its Debian package installed?")]
+    #[error("cannot run {program}: is its package installed, and its folder in PATH?")]
     Program {
         /// The program.
         program: String,

@@ -7,3 +7,4 @@ pub mod exec;
 pub mod files;
 pub mod locks;
 pub mod mounts;
+pub mod packages;

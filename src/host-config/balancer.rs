@@ -277,8 +277,8 @@ pub fn unit_names(setup: &Setup) -> &'static [&'static str] {
     }
 }
 
-/// The names and contents of this host's load balancer units. Debian's own HAProxy and keepalived units are
-/// not touched.
+/// The names and contents of this host's load balancer units. The distribution's own HAProxy and keepalived
+/// units are not touched.
 pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
     let unit = |what: &str, service: &str, kind: Service| {
         let limits = unit_limits(setup.cluster.settings.hardening, kind);
@@ -289,10 +289,12 @@ pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
             SLICE.0
         )
     };
+    let [haproxy, keepalived] = ["haproxy", "keepalived"]
+        .map(|name| exec::find(name).map_or(format!("/usr/sbin/{name}"), |path| path.display().to_string()));
     let haproxy = format!(
         "Type=notify\nRuntimeDirectory=trireme-haproxy\nRuntimeDirectoryMode=0700\n\
-         ExecStart=/usr/sbin/haproxy -Ws -f {HAPROXY_CONFIG} -S {HAPROXY_SOCKET}\n\
-         ExecReload=/usr/sbin/haproxy -c -q -f {HAPROXY_CONFIG}\nExecReload=/bin/kill -USR2 $MAINPID\n\
+         ExecStart={haproxy} -Ws -f {HAPROXY_CONFIG} -S {HAPROXY_SOCKET}\n\
+         ExecReload={haproxy} -c -q -f {HAPROXY_CONFIG}\nExecReload=/bin/kill -USR2 $MAINPID\n\
          KillMode=mixed\nSuccessExitStatus=143\n"
     );
     let run = "/run/trireme-keepalived";
@@ -301,7 +303,7 @@ pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
         format!("-/bin/sh -c 'systemctl is-active --quiet {HAPROXY_UNIT} && echo 0 >{HAPROXY_STATE}'");
     let keepalived = format!(
         "ExecStartPre={record}\n\
-         ExecStart=/usr/sbin/keepalived --vrrp --dont-fork --log-console --use-file {KEEPALIVED_CONFIG} --pid {run}.pid \
+         ExecStart={keepalived} --vrrp --dont-fork --log-console --use-file {KEEPALIVED_CONFIG} --pid {run}.pid \
          --vrrp_pid {run}-vrrp.pid\nExecReload={record}\nExecReload=/bin/kill -HUP $MAINPID\n"
     );
     let all = [

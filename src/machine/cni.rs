@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::runtime::{
     NodeRuntime,
-    cni_plugins::{DEBIAN, DEFAULT},
+    cni_plugins::{DEFAULT, PACKAGED},
 };
 
 /// Makes sure that containerd finds the programs of network plugins. Removes Trireme's CNI configuration if one replaces it.
@@ -39,8 +39,9 @@ pub fn configure(setup: &Setup) -> Result<()> {
 pub fn missing_programs(host: &Host) -> Vec<String> {
     let mut names = programs(&host.paths.cni);
     let has = |directory: &str, name: &String| Path::new(directory).join(name).exists();
+    let is_everywhere = |name| has(DEFAULT, name) && PACKAGED.iter().any(|directory| has(directory, name));
     // The query of containerd runs a program.
-    if !host.is_node() || names.iter().all(|name| has(DEFAULT, name) && has(DEBIAN, name)) {
+    if !host.is_node() || names.iter().all(is_everywhere) {
         return Vec::new();
     }
     let searched = NodeRuntime::of(host).cni_directories();

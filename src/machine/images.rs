@@ -10,7 +10,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use host_base::{Error, Result, os::exec};
+use host_base::{
+    Error, Result,
+    os::{exec, packages},
+};
 
 mod archive;
 mod tar;
@@ -26,8 +29,6 @@ pub const WEB_1: &str = "demo.local/web:1";
 pub const WEB_2: &str = "demo.local/web:2";
 /// Cluster DNS.
 pub const DNS: &str = "trireme.local/dns:1";
-
-const BUSYBOX: &str = "/bin/busybox";
 
 /// Exits immediately on SIGTERM or SIGINT, and reaps the pod's orphaned processes.
 const PAUSE_SCRIPT: &str = "trap 'exit 0' TERM INT; sleep 2147483647 & wait";
@@ -48,7 +49,9 @@ pub fn ensure<E: From<Error>>(
     mut done: impl FnMut(&Path) -> std::result::Result<(), E>,
 ) -> std::result::Result<(), E> {
     fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
-    let busybox = Path::new(BUSYBOX);
+    let busybox = &exec::find("busybox").ok_or_else(|| {
+        Error::Refused(format!("the pause image needs BusyBox: {}", packages::install(&["busybox-static"])))
+    })?;
     done(&cached_archive(&folder.join("pause.tar"), busybox, || shell(busybox, PAUSE, PAUSE_SCRIPT, &[]))?)?;
     if demo {
         done(&cached_archive(&folder.join("web-1.tar"), busybox, || {

@@ -1,5 +1,9 @@
 //! Preflight checks: whether a machine can become a host of a cluster. They change nothing.
 
+mod selinux;
+#[cfg(test)]
+mod tests;
+
 use std::{
     fs,
     net::{Ipv4Addr, TcpListener, UdpSocket},
@@ -8,7 +12,7 @@ use std::{
 
 use host_base::{
     Consent, Error, Result, StepProgress, manual,
-    os::{address, exec},
+    os::{address, exec, packages},
 };
 use host_config::{
     components::{API_PORT, Cluster, Host, Role},
@@ -26,7 +30,7 @@ use crate::{
     tunables,
 };
 
-/// The required programs: roles, program, Debian package.
+/// The required programs: roles, program, and its package as Debian names it.
 const REQUIRED_PROGRAMS: &[(&[Role], &str, &str)] = &[
     (&[Role::Master, Role::Worker], "nft", "nftables"),
     (&[Role::Master, Role::Worker], "ip", "iproute2"),
@@ -58,7 +62,7 @@ const OTHER_INSTALLATIONS: [(&str, &str); 6] = [
     (APISERVER_MANIFEST, "kubeadm reset"),
     (KUBELET_CONFIG, "kubeadm reset"),
     // This drop-in would make our `kubelet.service` run kubeadm's kubelet.
-    ("/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf", "apt-get purge kubeadm kubelet"),
+    ("/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf", "purge the packages kubeadm and kubelet"),
     (K3S_CONFIG, ""),
     (K3S_NODE, ""),
     ("/etc/k0s", "k0s reset"),
@@ -85,6 +89,7 @@ struct Machine {
     is_unsynchronized: bool,
     /// Whether the host has no name server that pods can reach.
     lacks_resolver: bool,
+    enforces_selinux: bool,
 }
 
 /// Fails if this machine is a host already.
@@ -287,12 +292,12 @@ pub fn check_balancer(role: Role) -> Result<()> {
         programs.iter().copied().filter(|program| !exec::is_installed(program)).collect();
     let taken: Vec<u16> = ports.iter().copied().filter(is_port_in_use).collect();
     let missing = (!lacking.is_empty()).then(|| missing_packages_message(&lacking));
-    let problems: Vec<String> = missing.into_iter().chain(ports_in_use_message(&taken)).collect();
-    ready_unless(problems)
+    let confined = selinux::is_enforcing().then(selinux::balancer_problem);
+    ready_unless(missing.into_iter().chain(ports_in_use_message(&taken)).chain(confined).collect())
 }
 
-fn missing_packages_message(packages: &[&str]) -> String {
-    format!("packages are missing: apt-get install {}", packages.join(" "))
+fn missing_packages_message(names: &[&str]) -> String {
+    format!("packages are missing: {}", packages::install(names))
 }
 
 pub fn is_port_in_use(port: &u16) -> bool {
@@ -327,6 +332,7 @@ fn inspect(host: &Host, wanted: &[Role]) -> Machine {
         was_master: Setup::exists() || Path::new(previous_cluster::FILE).exists(),
         runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),
+        enforces_selinux: selinux::is_enforcing(),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1)
             && !Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
         is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
@@ -402,90 +408,7 @@ fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
             machine.lacks_resolver,
             "/etc/resolv.conf has no name server except on loopback, so pods cannot resolve external names: add one",
         ),
+        (machine.enforces_selinux, selinux::WARNING),
     ];
     all.into_iter().filter_map(|(holds, text)| holds.then_some(text))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clear_text_over_a_public_address_gets_a_warning() {
-        let is_warned = |address: [u8; 4], tunnel| {
-            let mut setup = Setup::example(Role::Master);
-            (setup.host.address, setup.cluster.settings.pod_tunnel) = (address.into(), tunnel);
-            clear_text_warning(&setup).is_some()
-        };
-        assert!(is_warned([192, 0, 2, 1], Tunnel::Vxlan));
-        assert!(!is_warned([192, 0, 2, 1], Tunnel::Wireguard) && !is_warned([10, 0, 0, 1], Tunnel::None));
-    }
-
-    #[test]
-    fn another_kubernetes_is_found_by_its_files() {
-        let check = |folder: &str, expect: Option<&str>| {
-            let root = tempfile::tempdir().unwrap();
-            folder.split(' ').for_each(|one| fs::create_dir_all(root.path().join(one)).unwrap());
-            let other = other_installation(root.path());
-            let machine =
-                Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, other, ..Machine::default() };
-            let found = problems(&machine).concat();
-            assert!(expect.map_or(found.is_empty(), |part| found.contains(part)), "{folder}: {found}");
-        };
-        // A reset leaves this folder behind.
-        check("etc/kubernetes/manifests", None);
-        check(
-            "etc/kubernetes/manifests/kube-apiserver.yaml",
-            Some("remove that installation first (kubeadm reset)"),
-        );
-        check(
-            "var/lib/kubelet/config.yaml",
-            Some("/var/lib/kubelet/config.yaml is another Kubernetes installation's file"),
-        );
-        check("etc/rancher/k3s", Some("Do not uninstall k3s"));
-        check("etc/rancher/node var/lib/rancher/k3s/agent", Some("Do not uninstall k3s"));
-        check("etc/rancher/node", None);
-        check("var/lib/rancher/k3s/agent", None);
-        check("etc/k0s", Some("k0s reset"));
-    }
-
-    #[test]
-    fn a_master_that_was_taken_over_is_judged_by_the_backup() {
-        let found = |other: usize, before, has_service_proxy| {
-            let (other, taken) = (Some(OTHER_INSTALLATIONS[other]), vec![10256]);
-            let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
-            let machine = Machine { other, taken, was_master: true, ..good };
-            problems(&for_restore(machine, before, has_service_proxy)).concat()
-        };
-        assert_eq!(found(1, Before::KubeadmNode, false) + &found(1, Before::Master, true), "");
-        assert!(found(1, Before::KubeadmNode, true).contains("10256"));
-        for text in [found(0, Before::KubeadmNode, false), found(1, Before::Nothing, false)] {
-            assert!(!text.is_empty() && !text.contains("kubeadm reset"), "{text}");
-        }
-    }
-
-    #[test]
-    fn every_problem_says_what_to_do() {
-        let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
-        let check = |machine: Machine, expect: &[&str]| {
-            let found = problems(&machine);
-            assert_eq!(found.len(), expect.len(), "{found:?}");
-            assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
-        };
-        check(good.clone(), &[]);
-        check(Machine { root: false, ..good.clone() }, &["sudo"]);
-        check(
-            Machine { packages: vec!["runc", "conntrack"], ..good.clone() },
-            &["apt-get install runc conntrack"],
-        );
-        let risky = Machine { has_swap: true, is_unsynchronized: true, lacks_resolver: true, ..good.clone() };
-        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
-        check(risky, &[]);
-        check(Machine { free_mb: 100, ..good.clone() }, &["only 100 MB"]);
-        check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);
-        check(Machine { other: Some(("/etc/k0s", "k0s reset")), ..good.clone() }, &["(k0s reset)"]);
-        let runtime =
-            Findings { packages: vec!["docker.io"], problems: vec!["no CNI".into()], ..Findings::default() };
-        check(Machine { runtime, ..good }, &["apt-get install docker.io", "no CNI"]);
-    }
 }

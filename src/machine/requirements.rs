@@ -10,7 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, os::exec};
+use host_base::{
+    Error, Result,
+    os::{exec, packages},
+};
 use host_config::{
     components::{Host, Role},
     runtime::Runtime,
@@ -116,7 +119,7 @@ impl Feature {
             ),
             Self::AppArmorParser => (
                 "AppArmor is enabled and apparmor_parser is missing, so no profile for containers can be loaded".into(),
-                "apt-get install apparmor, and restart the container runtime".into(),
+                format!("{}, and restart the container runtime", packages::install(&["apparmor"])),
             ),
         }
     }

@@ -75,8 +75,13 @@ fn finish(command: &mut Command, program: &str, input: &str) -> Result<Output> {
 
 /// Whether a program is in one of the system's directories.
 pub fn is_installed(program: &str) -> bool {
-    let folders = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-    folders.iter().any(|folder| Path::new(folder).join(program).is_file())
+    find(program).is_some()
+}
+
+/// The path of a program in the system's directories. The distribution's own is preferred.
+pub fn find(program: &str) -> Option<PathBuf> {
+    let folders = ["/usr/sbin", "/usr/bin", "/sbin", "/bin", "/usr/local/sbin", "/usr/local/bin"];
+    folders.iter().map(|folder| Path::new(folder).join(program)).find(|path| path.is_file())
 }
 
 /// The path at which this program is installed.

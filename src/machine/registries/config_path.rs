@@ -12,7 +12,7 @@ pub(super) const DEFAULT: &str = "/etc/containerd/certs.d";
 /// The default of containerd 2. Some of its releases misread this list as a single folder name.
 const DEFAULT_LIST: &str = "/etc/containerd/certs.d:/etc/docker/certs.d";
 const MANAGED_MARKER: &str = " # Set by Trireme for the option registries.";
-/// The plugin that pulls images, in versions 1, 2 and 3 of the configuration.
+/// The plugin that pulls images, in versions 1 and 2 of the configuration, and from version 3 on.
 const PLUGINS: [&str; 3] = ["cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"];
 
 /// The folder that containerd is configured with.
@@ -108,7 +108,13 @@ mod tests {
         let debian = "# Ours.\nversion = 2\n\n[plugins]\n  [plugins.\"io.containerd.grpc.v1.cri\"]\n    \
             [plugins.\"io.containerd.grpc.v1.cri\".cni]\n      bin_dir = \"/usr/lib/cni\" # Debian\n";
         let third = "version = 3\n\n[plugins.'io.containerd.cri.v1.images']\n  snapshotter = 'zfs'\n";
-        for (file, plugin) in [(debian, PLUGINS[1]), (third, PLUGINS[2]), ("[plugins.cri]\na = 1\n", "cri")] {
+        let fourth = &third.replace('3', "4");
+        for (file, plugin) in [
+            (debian, PLUGINS[1]),
+            (third, PLUGINS[2]),
+            (fourth, PLUGINS[2]),
+            ("[plugins.cri]\na = 1\n", "cri"),
+        ] {
             let edited = with_path(file).unwrap();
             let parsed: DocumentMut = edited.parse().unwrap();
             assert_eq!(parsed["plugins"][plugin]["registry"]["config_path"].as_str(), Some(DEFAULT));

@@ -1,5 +1,5 @@
-//! Links Debian's CNI plugins into the directory that runtimes search by default, as containerd on Ubuntu and
-//! cri-dockerd do.
+//! Links the distribution's CNI plugins into the directory that runtimes search by default, as containerd on Ubuntu
+//! and cri-dockerd do.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -7,8 +7,10 @@ use host_base::{Error, Result};
 
 /// Where runtimes look for CNI plugins by default.
 pub(crate) const DEFAULT: &str = "/opt/cni/bin";
-/// Where Debian and Ubuntu install them.
-pub(crate) const DEBIAN: &str = "/usr/lib/cni";
+/// Where distributions install them: Debian and Ubuntu; Fedora and RHEL.
+pub(crate) const PACKAGED: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
+/// The package that has them.
+pub(super) const PACKAGE: &str = "containernetworking-plugins";
 /// The plugins that the pod network needs.
 const NEEDED: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 
@@ -20,9 +22,14 @@ pub(super) fn missing(directories: &[impl AsRef<Path>]) -> Vec<&'static str> {
         .collect()
 }
 
+/// The directory in which a package has installed all needed plugins.
+pub(super) fn packaged() -> Option<&'static str> {
+    PACKAGED.into_iter().find(|directory| missing(&[directory]).is_empty())
+}
+
 /// The announcement of [`link`].
-pub(super) fn change(names: &[&str]) -> String {
-    format!("{DEFAULT} will get links to {} in {DEBIAN}", names.join(", "))
+pub(super) fn change(names: &[&str], from: &str) -> String {
+    format!("{DEFAULT} will get links to {} in {from}", names.join(", "))
 }
 
 /// Links these plugins from the directory `from` into `to`.

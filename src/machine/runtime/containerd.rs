@@ -3,6 +3,7 @@
 use std::{ffi::OsStr, path::Path};
 
 use host_base::{Error, Result, StepProgress, os::exec};
+use toml_edit::DocumentMut;
 
 use super::{
     cni_plugins,
@@ -21,32 +22,39 @@ struct Installation {
     missing: Vec<&'static str>,
     /// The output of `containerd config dump`.
     dump: String,
+    /// Why an installed containerd has printed no dump.
+    dump_error: Option<String>,
     /// The configuration file, unless it is unreadable.
     file: Option<String>,
     has_cni: bool,
-    /// Whether containerd searches the directory into which plugins can be linked.
-    searches_default: bool,
-    /// Plugins that containerd does not find, and that can be linked from Debian's directory.
+    /// Plugins that containerd does not find, and that can be linked from the distribution's directory.
     unlinked_plugins: Vec<&'static str>,
+    /// That directory.
+    packaged_plugins: Option<&'static str>,
     has_bus: bool,
     has_pods: bool,
 }
 
 impl Installation {
     fn read(socket: &Path) -> Self {
-        let dump = config::dump().unwrap_or_default();
+        let dump = config::dump();
+        let dump_error =
+            dump.as_ref().err().filter(|_| exec::is_installed("containerd")).map(Error::to_string);
+        let dump = dump.unwrap_or_default();
         let searched = cni_directories(&dump);
         let has_cni = searched.iter().any(|folder| Path::new(folder).join("bridge").exists());
         let searches_default =
             searched.iter().any(|folder| Path::new(folder) == Path::new(cni_plugins::DEFAULT));
-        let can_link = searches_default && cni_plugins::missing(&[cni_plugins::DEBIAN]).is_empty();
+        let packaged_plugins = cni_plugins::packaged();
+        let can_link = searches_default && packaged_plugins.is_some();
         Self {
             missing: ["containerd", "runc"].into_iter().filter(|name| !exec::is_installed(name)).collect(),
             dump,
+            dump_error,
             file: config::read().ok(),
             has_cni,
-            searches_default,
             unlinked_plugins: if can_link { cni_plugins::missing(&searched) } else { Vec::new() },
+            packaged_plugins,
             has_bus: Path::new(SYSTEM_BUS).exists(),
             has_pods: socket.exists() && !list(socket, "containers").is_empty(),
         }
@@ -60,21 +68,27 @@ impl Installation {
 
     fn findings(&self) -> Findings {
         let mut found = Findings { packages: self.missing.clone(), ..Findings::default() };
+        if let Some(error) = &self.dump_error {
+            found.problems.push(format!("containerd's configuration cannot be read: {error}"));
+            return found;
+        }
         let config = format!("{CONFIG}, then: systemctl restart containerd");
         if setting(&self.dump, &["disabled_plugins"]).any(|name| name.split('.').any(|part| part == "cri")) {
             found.problems.push(format!(
                 "containerd's CRI plugin is disabled: remove it from disabled_plugins in {config}"
             ));
         }
-        if !self.unlinked_plugins.is_empty() {
-            found.changes.push(cni_plugins::change(&self.unlinked_plugins));
-        } else if !self.has_cni && self.searches_default {
-            found.packages.push("containernetworking-plugins");
-        } else if !self.has_cni {
-            found.problems.push(format!(
-                "containerd finds no CNI plugins: apt-get install containernetworking-plugins, and set bin_dir to their \
-                 directory in {config}"
-            ));
+        match self.packaged_plugins {
+            Some(packaged) if !self.unlinked_plugins.is_empty() => {
+                found.changes.push(cni_plugins::change(&self.unlinked_plugins, packaged));
+            }
+            _ if self.has_cni => {}
+            None => found.packages.push(cni_plugins::PACKAGE),
+            // Without containerd, its settings are unknown.
+            Some(_) if self.dump.is_empty() => {}
+            Some(packaged) => found.problems.push(format!(
+                "containerd finds no CNI plugins: set bin_dir, or bin_dirs if it has that, to {packaged} in {config}"
+            )),
         }
         if has_systemd_driver(&self.dump) {
             found.packages.extend((!self.has_bus).then_some("dbus"));
@@ -109,11 +123,9 @@ pub(super) fn cni_directories(dump: &str) -> Vec<String> {
 pub(super) fn start(socket: &Path, progress: &mut StepProgress) -> Result<()> {
     exec::run("systemctl", &["enable", "--quiet", "--now", "containerd"])?;
     let found = Installation::read(socket);
-    cni_plugins::link(
-        &found.unlinked_plugins,
-        Path::new(cni_plugins::DEBIAN),
-        Path::new(cni_plugins::DEFAULT),
-    )?;
+    if let Some(packaged) = found.packaged_plugins {
+        cni_plugins::link(&found.unlinked_plugins, Path::new(packaged), Path::new(cni_plugins::DEFAULT))?;
+    }
     let Some(text) = found.config_with_systemd_driver() else { return Ok(()) };
     if config::replace(&text, has_systemd_driver)? {
         return config::restart();
@@ -132,12 +144,11 @@ fn with_systemd_driver(file: &str) -> Option<String> {
     if lines().any(|line| line.contains("runtimes") || line.to_lowercase().contains("systemd")) {
         return None;
     }
-    let (head, plugin) = match setting(file, &["version"]).next() {
-        Some("2") => ("", "io.containerd.grpc.v1.cri"),
-        Some("3") => ("", "io.containerd.cri.v1.runtime"),
+    let (head, plugin) = match file.parse::<DocumentMut>().ok()?.get("version") {
+        Some(version) => ("", config::runtime_plugin(version)?),
         // A file without a version is version 1, whose sections have other names.
-        None if !lines().any(|line| line.starts_with('[')) => ("version = 2\n", "io.containerd.grpc.v1.cri"),
-        _ => return None,
+        None if lines().any(|line| line.starts_with('[')) => return None,
+        None => ("version = 2\n", config::RUNTIME_PLUGINS[0]),
     };
     let runc = format!("plugins.\"{plugin}\".containerd.runtimes.runc");
     Some(format!(
@@ -247,12 +258,15 @@ mod tests {
             disabled.findings().expect(&["problem: containerd's CRI plugin is disabled"]);
         }
         Installation { dump: dump("disabled_plugins = ['scrip']"), ..good.clone() }.findings().expect(&[]);
-        Installation { has_cni: false, ..good.clone() }.findings().expect(&["containernetworking-plugins"]);
         Installation { has_bus: false, ..good.clone() }.findings().expect(&["package: dbus"]);
-        let ubuntu = Installation { has_cni: false, searches_default: true, ..good.clone() };
-        ubuntu.findings().expect(&["package: containernetworking-plugins"]);
-        let unlinked = Installation { unlinked_plugins: vec!["bridge"], ..ubuntu };
-        unlinked.findings().expect(&["change: /opt/cni/bin will get links to bridge"]);
+        let bare = Installation { has_cni: false, ..good.clone() };
+        bare.findings().expect(&["package: containernetworking-plugins"]);
+        let fedora = Installation { packaged_plugins: Some("/usr/libexec/cni"), ..bare.clone() };
+        fedora.findings().expect(&["to /usr/libexec/cni in /etc/containerd/config.toml"]);
+        let unlinked = Installation { unlinked_plugins: vec!["bridge"], ..fedora };
+        unlinked.findings().expect(&["change: /opt/cni/bin will get links to bridge in /usr/libexec/cni"]);
+        let newer_file = Installation { dump: String::new(), dump_error: Some("got `4`".into()), ..bare };
+        newer_file.findings().expect(&["problem: containerd's configuration cannot be read: got `4`"]);
 
         let fresh = Installation { dump: "SystemdCgroup = false".into(), file: Some(DEBIAN.into()), ..good };
         fresh.findings().expect(&["change: SystemdCgroup = true"]);
@@ -274,7 +288,11 @@ mod tests {
             ("", Some(("version = 2\n", second))),
             ("# [plugins.runtimes]\ndisabled_plugins = []\n", Some(("version = 2\n", second))),
             ("[plugins.cri]\n", None),
-            ("version = 4\n", None),
+            (
+                "version = 4 # Since containerd 2.3.\n[plugins.'io.containerd.server.v1.grpc']\nuid = 0\n",
+                Some(("", third)),
+            ),
+            ("version = 1\n", None),
             ("version = 2\n[plugins.x.containerd.runtimes.crun]\n", None),
         ] {
             let found = with_systemd_driver(file);

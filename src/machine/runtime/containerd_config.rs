@@ -6,6 +6,18 @@ use host_base::{Error, Result, os::exec};
 use toml_edit::{Item, Table};
 
 pub(crate) const FILE: &str = "/etc/containerd/config.toml";
+/// The plugin that runs containers: in version 2 of the file, and from version 3 on.
+pub(crate) const RUNTIME_PLUGINS: [&str; 2] = ["io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"];
+
+/// The plugin that runs containers in this version of the file. A later version that renames it does no harm, because
+/// [`replace`] checks the effect of a change.
+pub(crate) fn runtime_plugin(version: &Item) -> Option<&'static str> {
+    match version.as_integer()? {
+        2 => Some(RUNTIME_PLUGINS[0]),
+        3.. => Some(RUNTIME_PLUGINS[1]),
+        _ => None,
+    }
+}
 
 /// The file's text; empty if there is no file.
 pub(crate) fn read() -> Result<String> {

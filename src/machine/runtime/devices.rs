@@ -4,13 +4,11 @@ use host_base::{Error, Result};
 use host_config::runtime::{NVIDIA_PROGRAM, Runtime, has_nvidia};
 use toml_edit::{DocumentMut, Item, Table, value};
 
-use super::containerd_config as config;
+use super::containerd_config::{self as config, RUNTIME_PLUGINS as PLUGINS};
 
 /// The name of NVIDIA's runtime in containerd, and of its RuntimeClass.
 pub const NVIDIA: &str = "nvidia";
 const SHIM: &str = "io.containerd.runc.v2";
-/// The plugin that runs containers, in versions 2 and 3 of the configuration.
-const PLUGINS: [&str; 2] = ["io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"];
 
 /// Adds the settings that containerd lacks, and then restarts it.
 pub fn configure(runtime: Runtime) -> Result<()> {
@@ -72,7 +70,7 @@ impl Missing {
         if !file.contains_key("version") && !file.contains_key("plugins") {
             file["version"] = value(2);
         }
-        let plugin = PLUGINS.get(usize::try_from(file.get("version")?.as_integer()? - 2).ok()?)?;
+        let plugin = config::runtime_plugin(file.get("version")?)?;
         let plugin = config::table(file.as_table_mut(), &["plugins", plugin])?;
         if self.cdi {
             plugin["enable_cdi"] = value(true);
@@ -126,7 +124,7 @@ mod tests {
     #[test]
     fn the_default_runtime_is_kept_in_each_version_of_the_file() {
         let missing = Missing { nvidia: true, ..Missing::default() };
-        for (file, plugin) in [("", PLUGINS[0]), ("version = 3", PLUGINS[1])] {
+        for (file, plugin) in [("", PLUGINS[0]), ("version = 3", PLUGINS[1]), ("version = 4", PLUGINS[1])] {
             assert!(
                 missing.add_to(file).unwrap().contains(&format!("\"{plugin}\".containerd.runtimes.runc]"))
             );

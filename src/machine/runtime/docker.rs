@@ -2,10 +2,13 @@
 
 use std::{ffi::OsStr, path::Path};
 
-use host_base::{Result, os::exec};
+use host_base::{
+    Result,
+    os::{exec, packages},
+};
 
 use super::{
-    cni_plugins::{self, DEBIAN as CNI_DEBIAN, DEFAULT as CNI_DEFAULT},
+    cni_plugins::{self, DEFAULT as CNI_DEFAULT},
     findings::{Findings, SYSTEM_BUS},
 };
 use crate::images;
@@ -27,7 +30,8 @@ struct Installation {
     drivers: (String, String),
     /// Plugins that cri-dockerd does not find.
     missing_plugins: Vec<&'static str>,
-    has_debians_plugins: bool,
+    /// The directory of the distribution's plugins.
+    packaged_plugins: Option<&'static str>,
 }
 
 impl Installation {
@@ -44,21 +48,21 @@ impl Installation {
             has_bus: Path::new(SYSTEM_BUS).exists(),
             drivers: (log.to_owned(), cgroup.to_owned()),
             missing_plugins: missing_plugins(&command),
-            has_debians_plugins: cni_plugins::missing(&[CNI_DEBIAN]).is_empty(),
+            packaged_plugins: cni_plugins::packaged(),
             command,
         }
     }
 
     fn findings(&self) -> Findings {
         let (log, cgroup) = &self.drivers;
-        let packages = [
+        let needs = [
             (!self.has_engine, "docker.io"),
             (self.has_engine && !self.has_client, "docker-cli"),
             (!self.has_bus && cgroup != "cgroupfs", "dbus"),
-            (!self.missing_plugins.is_empty() && !self.has_debians_plugins, "containernetworking-plugins"),
+            (!self.missing_plugins.is_empty() && self.packaged_plugins.is_none(), cni_plugins::PACKAGE),
         ];
         let mut found = Findings::default();
-        found.packages.extend(packages.into_iter().filter_map(|(missing, name)| missing.then_some(name)));
+        found.packages.extend(needs.into_iter().filter_map(|(missing, name)| missing.then_some(name)));
         if !self.has_adapter {
             found.problems.push(format!(
                 "cri-dockerd, which connects the kubelet to Docker, is not installed: install its package, with the unit \
@@ -71,19 +75,20 @@ impl Installation {
                 .problems
                 .push(format!("cri-dockerd does not use CNI: set --network-plugin=cni with {edit}"));
         }
-        if !self.missing_plugins.is_empty() {
+        if let Some(packaged) = self.packaged_plugins
+            && !self.missing_plugins.is_empty()
+        {
             let names = self.missing_plugins.join(", ");
             match flag(&self.command, "--cni-bin-dir") {
-                None => found.changes.push(cni_plugins::change(&self.missing_plugins)),
+                None => found.changes.push(cni_plugins::change(&self.missing_plugins, packaged)),
                 Some(folders) => found.problems.push(format!(
-                    "cri-dockerd does not find the CNI plugins {names}: set --cni-bin-dir={folders},{CNI_DEBIAN} with {edit}"
+                    "cri-dockerd does not find the CNI plugins {names}: set --cni-bin-dir={folders},{packaged} with {edit}"
                 )),
             }
         }
         if !self.has_socat {
-            found
-                .warnings
-                .push("kubectl port-forward will fail with cri-dockerd: apt-get install socat".into());
+            let remedy = packages::install(&["socat"]);
+            found.warnings.push(format!("kubectl port-forward will fail with cri-dockerd: {remedy}"));
         }
         if !log.is_empty() && log != "json-file" {
             found.warnings.push(format!(
@@ -123,7 +128,9 @@ pub(super) fn check(socket: &Path) -> Findings {
 /// Links the CNI plugins that cri-dockerd does not find, and starts both services.
 pub(super) fn start() -> Result<()> {
     let command = command_line();
-    cni_plugins::link(&missing_plugins(&command), Path::new(CNI_DEBIAN), Path::new(CNI_DEFAULT))?;
+    if let Some(packaged) = cni_plugins::packaged() {
+        cni_plugins::link(&missing_plugins(&command), Path::new(packaged), Path::new(CNI_DEFAULT))?;
+    }
     // Without the unit, the operator starts cri-dockerd in another way.
     let units = ["docker.service"].into_iter().chain((!command.is_empty()).then_some(UNIT));
     exec::run("systemctl", &["enable", "--quiet", "--now"].into_iter().chain(units).collect::<Vec<_>>())
@@ -194,7 +201,7 @@ mod tests {
             command: command(""),
             drivers: drivers("json-file", "systemd"),
             missing_plugins: Vec::new(),
-            has_debians_plugins: true,
+            packaged_plugins: Some("/usr/libexec/cni"),
         };
         let unlinked = Installation { missing_plugins: vec!["bridge"], ..good.clone() };
         for (installation, expect) in [
@@ -212,8 +219,12 @@ mod tests {
                 &["warning: kubectl logs"],
             ),
             (Installation { command: command("--network-plugin="), ..good }, &["--network-plugin=cni"]),
-            (unlinked.clone(), &["change: /opt/cni/bin will get links to bridge"]),
-            (Installation { command: command("--cni-bin-dir=/a"), ..unlinked }, &["=/a,/usr/lib/cni"]),
+            (unlinked.clone(), &["change: /opt/cni/bin will get links to bridge in /usr/libexec/cni"]),
+            (
+                Installation { packaged_plugins: None, ..unlinked.clone() },
+                &["package: containernetworking-plugins"],
+            ),
+            (Installation { command: command("--cni-bin-dir=/a"), ..unlinked }, &["=/a,/usr/libexec/cni"]),
         ] {
             installation.findings().expect(expect);
         }

@@ -6,7 +6,7 @@ pub(crate) const SYSTEM_BUS: &str = "/run/dbus/system_bus_socket";
 /// What the checks found. Each text says what to do.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// Missing Debian packages.
+    /// Missing packages, as Debian names them.
     pub packages: Vec<&'static str>,
     /// Reasons why pods cannot run.
     pub problems: Vec<String>,
