@@ -5,6 +5,7 @@
 
 mod backend;
 pub(crate) mod body;
+mod budget;
 pub(crate) mod context;
 mod counts;
 mod event;
@@ -18,6 +19,7 @@ use crate::{
     user::UserInfo,
 };
 use backend::{Backend, Writer};
+use budget::Budgets;
 use context::AuditContext;
 use policy::{Decision, Policy};
 use serve::config_file::FileError;
@@ -58,6 +60,7 @@ pub enum Error {
 pub(crate) struct Auditor {
     policy: Policy,
     backends: Vec<Backend>,
+    budgets: Option<Arc<Budgets>>,
     counts: Counts,
 }
 
@@ -90,7 +93,9 @@ impl Auditor {
             tasks.spawn(platform::tasks::vital(writer.run(stop.clone())));
             backends.push(backend);
         }
-        Ok(Some(Arc::new(Self { policy, backends, counts })))
+        let capacity = file_size(flags).saturating_mul(flags.audit_log_maxbackup as u64);
+        let budgets = Budgets::new(capacity, flags.audit_log_min_retention);
+        Ok(Some(Arc::new(Self { policy, backends, budgets, counts })))
     }
 
     /// Starts the audit record of a new request.
@@ -105,11 +110,16 @@ impl Auditor {
     }
 }
 
+/// The size at which the log file is rotated, in bytes.
+fn file_size(flags: &AuditFlags) -> u64 {
+    let size = if flags.audit_log_maxsize == 0 { DEFAULT_LOG_SIZE } else { flags.audit_log_maxsize };
+    size.saturating_mul(1 << 20)
+}
+
 fn log(flags: &AuditFlags, counts: &Counts) -> Result<Option<(Backend, Writer)>, Error> {
     let Some(path) = &flags.audit_log_path else { return Ok(None) };
-    let size = if flags.audit_log_maxsize == 0 { DEFAULT_LOG_SIZE } else { flags.audit_log_maxsize };
     let limits = log::Limits {
-        size: size.saturating_mul(1 << 20),
+        size: file_size(flags),
         days: flags.audit_log_maxage,
         backups: flags.audit_log_maxbackup,
         compress: flags.audit_log_compress,

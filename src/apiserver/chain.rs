@@ -6,7 +6,7 @@
 //! 4. the gate: requests other than health checks wait until the watch cache is filled (429), and must not name a
 //!    newer history (503);
 //! 5. authentication (401), after which the credentials are removed from the request;
-//! 6. auditing, which also records the requests that other steps reject;
+//! 6. auditing, which also records the requests that other steps reject, and limits each user's share of the log (429);
 //! 7. impersonation, if the authenticated user is allowed to impersonate (403);
 //! 8. priority and fairness (429), except for watches and streams;
 //! 9. authorization (403);
@@ -25,6 +25,7 @@ mod reconnect;
 mod unread;
 
 use crate::{
+    attributes::Attributes,
     authn::{Authenticator, revocation},
     authz,
     flow::{self, FlowControl, Ids, Seats},
@@ -198,7 +199,7 @@ async fn handle(
         revocation::track(server, &user, &peer.connection);
     }
     authenticator.strip_credentials(&mut parts.headers);
-    info.audit.received(&user, &info.attributes(), peer, &parts).await?;
+    info.audit.received(&user, &info.attributes(), peer, &parts, is_privileged(server, &user)).await?;
     let user = if impersonate::is_requested(&parts.headers) {
         Box::pin(impersonate::user(server, user, info, &parts.headers)).await?
     } else {
@@ -231,6 +232,13 @@ async fn handle(
         response.headers_mut().insert(name, id);
     }
     Ok(response)
+}
+
+/// Whether the user may create pods in kube-system, as administrators, controllers and nodes may.
+async fn is_privileged(server: &Server, user: &UserInfo) -> bool {
+    let Some(authorizer) = authz::Authorizer::of(server) else { return false };
+    let attributes = Attributes { namespace: "kube-system", ..Attributes::resource("create", "", "pods") };
+    Box::pin(authorizer.allows(user, &attributes)).await
 }
 
 /// Whether a request is a watch or a stream, which has no timeout.

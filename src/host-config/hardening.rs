@@ -40,8 +40,8 @@ const MEASURES: [Measure; 11] = [
     Measure {
         levels: &[Default],
         program: API,
-        flags: "--audit-policy-file=FOLDER/audit.yaml --audit-log-path=AUDIT_LOG --audit-log-maxsize=10 \
-                --audit-log-maxbackup=4",
+        flags: "--audit-policy-file=FOLDER/audit.yaml --audit-log-path=AUDIT_LOG --audit-log-maxsize=20 \
+                --audit-log-maxbackup=10 --audit-log-min-retention=12h",
         unless: OWN_AUDIT,
     },
     Measure {
@@ -60,7 +60,7 @@ const MEASURES: [Measure; 11] = [
         levels: &[Cis],
         program: API,
         flags: "--audit-policy-file=FOLDER/audit-cis.yaml --audit-log-path=AUDIT_LOG --audit-log-maxsize=100 \
-                --audit-log-maxbackup=10 --audit-log-maxage=30",
+                --audit-log-maxbackup=10 --audit-log-maxage=30 --audit-log-min-retention=12h",
         unless: OWN_AUDIT,
     },
     Measure {

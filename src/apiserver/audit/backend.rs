@@ -320,13 +320,15 @@ mod tests {
         let (webhook, writer, _) = start(Mode::Batch, 4, BatchSettings::UNBATCHED, false);
         let backends = [log, webhook].map(|backend| Backend { longest: usize::MAX, ..backend }).into();
         let policy = Policy::load(file.path()).unwrap();
-        let audit = Arc::new(Auditor { policy, backends, counts: Counts::default() }).context("id");
+        let audit =
+            Arc::new(Auditor { policy, backends, budgets: None, counts: Counts::default() }).context("id");
         let (parts, ()) = http::Request::new(()).into_parts();
         let info = crate::protocol::request_info::parse(&parts.method, &parts.uri);
         let peer = serve::Peer::new(([127, 0, 0, 1], 0).into(), Vec::new());
-        assert!(
-            audit.received(&Default::default(), &info.attributes(), &peer, &parts).now_or_never().is_none()
-        );
+        let is_exempt = std::future::ready(false);
+        let done =
+            audit.received(&Default::default(), &info.attributes(), &peer, &parts, is_exempt).now_or_never();
+        assert!(done.is_none());
         assert_eq!(writer.queue.len(), 1);
     }
 

@@ -7,10 +7,14 @@
 use super::{
     Auditor,
     body::{Recorded, Session},
+    budget::Reservation,
     event::{Event, ObjectRef, Stage, User, without_managed_fields},
     policy::{Decision, Level},
 };
-use crate::{attributes::Attributes, user::UserInfo};
+use crate::{
+    attributes::Attributes,
+    user::{ANONYMOUS, UserInfo},
+};
 use api::{Object, Status, meta::time};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -35,6 +39,10 @@ pub(super) const MAX_OBJECT_BYTES: usize = 4 << 20;
 const MAX_STATUS_BYTES: u64 = 64 << 10;
 /// Length limit of a user agent.
 const MAX_USER_AGENT: usize = 1024;
+/// The most events of one request.
+const MAX_EVENTS: usize = 3;
+/// The allowance for what the handling of a request adds to its event, in bytes.
+const RESPONSE_BYTES: usize = 2048;
 
 /// The audit record of a request. It records nothing if there is no audit policy or the request's level is
 /// None.
@@ -57,6 +65,8 @@ struct RequestRecord {
     event: Mutex<Event>,
     /// Whether the final event was generated.
     is_over: AtomicBool,
+    /// Set if the events count against the user's share of the log.
+    reservation: Option<Reservation>,
 }
 
 /// Emits the final event if the client disconnected early. That cancels the request, but it may already have
@@ -96,19 +106,33 @@ impl AuditContext {
         Some((record, record.case.get()?))
     }
 
-    /// Records the authenticated user and emits the RequestReceived event.
+    /// Records the authenticated user and emits the RequestReceived event. `is_exempt` is awaited only if the user's share
+    /// of the log is used up.
     ///
     /// # Errors
-    /// When the event cannot be written and the mode is `blocking-strict`.
+    /// 429 when that share is used up. 500 when the event cannot be written and the mode is `blocking-strict`.
     pub(crate) async fn received(
         &self,
         user: &UserInfo,
         info: &Attributes<'_>,
         peer: &Peer,
         parts: &Parts,
+        is_exempt: impl Future<Output = bool>,
     ) -> api::Result<()> {
-        self.begin(Some(user), info, peer, parts, Stage::ResponseComplete);
-        let Some((record, case)) = self.request_record() else { return Ok(()) };
+        let Some(record) = &self.0 else { return Ok(()) };
+        let Some(mut case) = record.describe(Some(user), info, peer, parts).map(Box::new) else {
+            return Ok(());
+        };
+        if !record.reserve(&mut case, Some(user)) && !is_exempt.await {
+            // A stranger's flood must not fail the health checks of load balancers.
+            if user.name == ANONYMOUS && info.verb == "get" {
+                return Ok(());
+            }
+            record.auditor.counts.count_rejected();
+            let why = "this user's requests have used up its share of the audit log. Send fewer, or try again later";
+            return Err(Status::too_many_requests(why, 1));
+        }
+        let case = record.case.get_or_init(|| *case);
         if record.write(case, Stage::RequestReceived, None, None).await {
             Ok(())
         } else {
@@ -118,38 +142,12 @@ impl AuditContext {
 
     /// Records that authentication failed.
     pub(crate) fn unauthenticated(&self, info: &Attributes<'_>, peer: &Peer, parts: &Parts) {
-        self.begin(None, info, peer, parts, Stage::ResponseStarted);
-    }
-
-    fn begin(&self, user: Option<&UserInfo>, info: &Attributes<'_>, peer: &Peer, parts: &Parts, last: Stage) {
-        let Some(record) = &self.0 else { return };
-        let decision = record.auditor.decide(user, info);
-        if decision.level == Level::None {
-            return;
+        if let Some(record) = &self.0
+            && let Some(mut case) = record.describe(None, info, peer, parts)
+            && record.reserve(&mut case, None)
+        {
+            let _ = record.case.set(case);
         }
-        let event = Event {
-            kind: "Event",
-            api_version: "audit.k8s.io/v1",
-            level: decision.level.to_string(),
-            audit_id: record.id.clone(),
-            request_uri: parts.uri.path_and_query().map_or("/", |uri| uri.as_str()).to_owned(),
-            verb: info.verb.to_owned(),
-            user: user.map(User::from).unwrap_or_default(),
-            source_ips: source_ips(peer, parts),
-            user_agent: user_agent(&parts.headers),
-            object_ref: info.is_resource.then(|| ObjectRef::from(info)),
-            response_status: user
-                .is_none()
-                .then(|| json!({"metadata": {}, "message": authentication_failure(peer, parts)})),
-            request_received_timestamp: record.received.clone(),
-            ..Event::default()
-        };
-        let _ = record.case.set(RequestRecord {
-            decision,
-            last,
-            event: Mutex::new(event),
-            is_over: AtomicBool::new(false),
-        });
     }
 
     /// Whether the request is being audited.
@@ -286,6 +284,52 @@ impl AuditContext {
 }
 
 impl Record {
+    /// `None` if the policy leaves the request out. There is no `user` if authentication failed.
+    fn describe(
+        &self,
+        user: Option<&UserInfo>,
+        info: &Attributes<'_>,
+        peer: &Peer,
+        parts: &Parts,
+    ) -> Option<RequestRecord> {
+        let decision = self.auditor.decide(user, info);
+        if decision.level == Level::None {
+            return None;
+        }
+        let event = Event {
+            kind: "Event",
+            api_version: "audit.k8s.io/v1",
+            level: decision.level.to_string(),
+            audit_id: self.id.clone(),
+            request_uri: parts.uri.path_and_query().map_or("/", |uri| uri.as_str()).to_owned(),
+            verb: info.verb.to_owned(),
+            user: user.map(User::from).unwrap_or_default(),
+            source_ips: source_ips(peer, parts),
+            user_agent: user_agent(&parts.headers),
+            object_ref: info.is_resource.then(|| ObjectRef::from(info)),
+            response_status: user
+                .is_none()
+                .then(|| json!({"metadata": {}, "message": authentication_failure(peer, parts)})),
+            request_received_timestamp: self.received.clone(),
+            ..Event::default()
+        };
+        Some(RequestRecord {
+            decision,
+            last: if user.is_some() { Stage::ResponseComplete } else { Stage::ResponseStarted },
+            event: Mutex::new(event),
+            is_over: AtomicBool::new(false),
+            reservation: None,
+        })
+    }
+
+    /// Returns `false` if the user's share of the log has no space for the request's events.
+    fn reserve(&self, case: &mut RequestRecord, user: Option<&UserInfo>) -> bool {
+        let Some(budgets) = &self.auditor.budgets else { return true };
+        let bytes = MAX_EVENTS * (case.event.get_mut().json().len() + RESPONSE_BYTES);
+        case.reservation = budgets.reserve(user, bytes);
+        case.reservation.is_some()
+    }
+
     /// Encodes a stage's event for each backend. Empty if the policy omits the stage.
     fn encode_events(
         &self,
@@ -311,6 +355,10 @@ impl Record {
             event.response_status = Some(Value::Object(fields));
         }
         event.response_object = object;
+        if let Some(reservation) = &case.reservation {
+            event.shorten();
+            reservation.charge(event.json().len() + 1);
+        }
         self.auditor.counts.count_event();
         let texts = self.auditor.backends.iter().map(|backend| backend.render(&event)).enumerate();
         texts.filter_map(|(backend, text)| Some((backend, text?))).collect()

@@ -6,6 +6,9 @@ use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
 
+/// The length in bytes to which [`Event::shorten`] cuts a text.
+const MAX_TEXT: usize = 1024;
+
 /// A stage of request handling at which an event is generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -137,6 +140,21 @@ impl Event {
         (event.request_object, event.response_object) = (None, None);
         event.annotations.insert("audit.k8s.io/truncated".into(), "true".into());
         event
+    }
+
+    /// Cuts the texts that can come from a request's body.
+    pub(super) fn shorten(&mut self) {
+        let cut = |text: &mut String| text.truncate(text.floor_char_boundary(MAX_TEXT));
+        self.annotations.values_mut().for_each(cut);
+        if let Some(ObjectRef { namespace, name, uid, resource_version, .. }) = &mut self.object_ref {
+            [namespace, name, uid, resource_version].into_iter().for_each(cut);
+        }
+        if let Some(Value::Object(status)) = &mut self.response_status {
+            status.retain(|field, value| field != "details" || value.to_string().len() <= MAX_TEXT);
+            if let Some(Value::String(message)) = status.get_mut("message") {
+                cut(message);
+            }
+        }
     }
 
     /// The event in the format `legacy`, without a line break.

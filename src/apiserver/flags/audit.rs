@@ -22,6 +22,10 @@ pub struct AuditFlags {
     /// The maximum size in megabytes of the audit log file before it gets rotated; 0 means 100.
     #[arg(long, default_value_t = 0)]
     pub audit_log_maxsize: u64,
+    /// Trireme only: the least time that a user needs to fill the files of --audit-log-maxbackup, and so to push an event
+    /// out. Faster requests get 429, unless the user may create pods in kube-system. 0 means no limit.
+    #[arg(long, default_value = "0s", value_parser = serve::flags::duration)]
+    pub audit_log_min_retention: Duration,
     /// Format of the audit log: "json" writes each event as a JSON object, and "legacy" as one line of text.
     #[arg(long, value_enum, default_value_t = Format::Json)]
     pub audit_log_format: Format,

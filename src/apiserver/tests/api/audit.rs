@@ -330,3 +330,51 @@ async fn an_invalid_policy_fails_startup() {
     let found = Api::refusal(Arc::new(Memory::new()), &["--audit-policy-file=/absent.yaml"]).await;
     assert!(found.contains("--audit-policy-file: cannot read /absent.yaml\nNo such file"), "{found}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_pushes_no_change_out_of_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let limits = ["--audit-log-maxsize=1", "--audit-log-maxbackup=1", "--audit-log-min-retention=12h"];
+    let api = audited(folder, "omitStages: [RequestReceived]\nrules: [{level: Metadata}]", &limits).await;
+    let maps = "/api/v1/namespaces/default/configmaps";
+    crate::common::grants::let_jane(
+        &api,
+        "maps",
+        json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]}]),
+    )
+    .await;
+    let (jane, stranger) = (api.client("jane"), nobody(&api));
+    let create = async |client, path: &str, name: &str| {
+        call(
+            client,
+            "POST",
+            path,
+            &[("content-type", JSON)],
+            &json!({"metadata": {"name": name}}).to_string(),
+        )
+        .await
+    };
+    assert_eq!(create(&jane, maps, "evidence").await.0, 201);
+    assert_eq!(create(&jane, maps, &"X".repeat(1 << 20)).await.0, 422);
+
+    // Each flood is larger than the log.
+    let padding = "x".repeat(15_000);
+    let long = format!("{maps}?padding={padding}");
+    let mut created = Vec::new();
+    for number in 0..150 {
+        let name = format!("flood-{number}");
+        let (code, text) = create(&jane, &long, &name).await;
+        assert!(code == 201 || code == 429 && text.contains("share of the audit log"), "{code} {text}");
+        created.extend((code == 201).then_some(name));
+        assert_eq!(call(&stranger, "GET", &format!("/version?{padding}"), &[], "").await.0, 200);
+    }
+    assert!((10..20).contains(&created.len()), "{created:?}");
+    let names: Vec<Value> = events(folder).iter().map(|event| event["objectRef"]["name"].clone()).collect();
+    assert!(names.contains(&json!("evidence")) && created.iter().all(|name| names.contains(&json!(name))));
+
+    for number in 0..20 {
+        assert_eq!(create(&api.admin, &long, &format!("admin-{number}")).await.0, 201);
+    }
+    api.stop().await;
+}
