@@ -164,6 +164,7 @@ impl Component {
         match self {
             Self::Plane(component) => component.check_effect(),
             Self::Kubelet(flags) => flags.check_effect(),
+            Self::KubeProxy(flags) => flags.check_effect(),
             _ => Ok(()),
         }
     }

@@ -161,6 +161,7 @@ fn controller_manager_flags(host: &Host) -> Vec<String> {
         // Without this flag, the program exits if it starts before its RBAC roles exist.
         "--authentication-tolerate-lookup-failure",
         "--controllers=*,bootstrapsigner,tokencleaner",
+        "--use-service-account-credentials",
         &format!("--flex-volume-plugin-dir={}", host.path("volume-plugins")),
     ])
 }

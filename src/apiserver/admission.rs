@@ -107,6 +107,7 @@ const PLUGINS: &[Registration] = &[
     enabled_by_default("NodeRestriction", ALL, &node_restriction::NodeRestriction),
     enabled_by_default("TaintNodesByCondition", &["nodes"], &taint_nodes_by_condition::TaintNodesByCondition),
     disabled_by_default("AlwaysPullImages", PODS, &always_pull_images::AlwaysPullImages),
+    enabled_by_default("AllowPrivileged", ALL, &pod_security::AllowPrivileged),
     enabled_by_default("PodSecurity", ALL, &pod_security::PodSecurity),
     disabled_by_default("RestrictPodAuthors", ALL, &pod_security::RestrictAuthors),
     enabled_by_default("Priority", &["pods", "priorityclasses"], &priority::Priority),
@@ -148,7 +149,8 @@ const PLUGINS: &[Registration] = &[
 ];
 
 /// Plugins that cannot be disabled, because they prevent privilege escalation.
-const MANDATORY: &[&str] = &["DeviceAdminAccess", "PodCertificateSigning", "RBACEscalation"];
+const MANDATORY: &[&str] =
+    &["AllowPrivileged", "DeviceAdminAccess", "PodCertificateSigning", "RBACEscalation"];
 
 /// The names of this server's admission plug-ins, as in `--enable-admission-plugins`.
 #[must_use]

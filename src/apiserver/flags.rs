@@ -208,7 +208,7 @@ pub struct Flags {
     /// sending traffic.
     #[arg(long, default_value = "0s", value_parser = serve::flags::duration)]
     pub shutdown_delay_duration: Duration,
-    /// Allow privileged containers.
+    /// Allow privileged containers. If false, no pod or pod template gets one; existing pods keep running.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub allow_privileged: bool,
     /// How the endpoints of the default/kubernetes Service are maintained: "lease" keeps them equal to the

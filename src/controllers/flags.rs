@@ -33,7 +33,7 @@ pub struct Flags {
     /// CIDR range for pods in the cluster (comma separated, one per IP family).
     #[arg(long, value_delimiter = ',')]
     pub cluster_cidr: Vec<IpNet>,
-    /// CIDR range for Services. Accepted for compatibility; has no effect.
+    /// CIDR ranges for Services (comma separated). They must not overlap --cluster-cidr, so no node gets a part of them.
     #[arg(long)]
     pub service_cluster_ip_range: Option<String>,
     /// Allocate a pod CIDR from --cluster-cidr to each node.
@@ -66,7 +66,8 @@ pub struct Flags {
     /// Private key used to sign the tokens in Secrets of type kubernetes.io/service-account-token.
     #[arg(long)]
     pub service_account_private_key_file: Option<PathBuf>,
-    /// Accepted for compatibility; has no effect. All controllers use the credentials from --kubeconfig.
+    /// Only false is supported: all controllers use the credentials from --kubeconfig. With true, trireme config check
+    /// fails, and the log has a warning.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub use_service_account_credentials: bool,
     /// Accepted for compatibility; has no effect. Nodes are checked on changes and at deadlines, not
@@ -156,31 +157,48 @@ pub struct Flags {
     /// Health and metrics endpoints.
     #[command(flatten)]
     pub serving: ServingFlags,
-    /// Accepted for compatibility; has no effect.
+    /// Not supported: --secure-port trusts no front proxy. With it, trireme config check fails, and the log has a warning.
     #[arg(long)]
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// Accepted for compatibility; has no effect.
+    /// Accepted for compatibility; has no effect. No controller uses the cluster's name.
     #[arg(long, default_value = "kubernetes")]
     pub cluster_name: String,
-    /// Accepted for compatibility; has no effect.
+    /// Requests have no rate limit. With another value, trireme config check fails, and the log has a warning.
     #[arg(long, default_value_t = KUBE_API_QPS)]
     pub kube_api_qps: f64,
-    /// Accepted for compatibility; has no effect.
+    /// Requests have no rate limit. With another value, trireme config check fails, and the log has a warning.
     #[arg(long, default_value_t = KUBE_API_BURST)]
     pub kube_api_burst: u32,
 }
 
 impl Flags {
-    /// Fails if a flag asks for a rate limit, which the controllers lack.
+    /// Fails if a flag asks for a behavior that the controllers lack.
     pub fn check_effect(&self) -> Result<(), String> {
-        let flag = if self.kube_api_qps > 0.0 && self.kube_api_qps != KUBE_API_QPS {
-            "--kube-api-qps"
+        let no_limit = "requests have no rate limit";
+        let (flag, why) = if self.kube_api_qps > 0.0 && self.kube_api_qps != KUBE_API_QPS {
+            ("--kube-api-qps", no_limit)
         } else if self.kube_api_burst != KUBE_API_BURST {
-            "--kube-api-burst"
+            ("--kube-api-burst", no_limit)
+        } else if self.use_service_account_credentials {
+            ("--use-service-account-credentials", "all controllers use the credentials of --kubeconfig")
+        } else if self.requestheader_client_ca_file.is_some() {
+            ("--requestheader-client-ca-file", "the controller manager trusts no front proxy")
+        } else if let Some(range) = self.services_among_pods() {
+            return Err(format!(
+                "--service-cluster-ip-range {range} overlaps --cluster-cidr, so nodes would get its addresses: choose \
+                 separate ranges"
+            ));
         } else {
             return Ok(());
         };
-        Err(format!("{flag} has no effect, because requests have no rate limit: remove it"))
+        Err(format!("{flag} has no effect, because {why}: remove it"))
+    }
+
+    /// A range of Services from which nodes could get their pod CIDRs.
+    fn services_among_pods(&self) -> Option<IpNet> {
+        let listed = self.service_cluster_ip_range.as_deref().filter(|_| self.allocate_node_cidrs)?;
+        let mut ranges = listed.split(',').filter_map(|text| text.trim().parse::<IpNet>().ok());
+        ranges.find(|range| self.cluster_cidr.iter().any(|pods| pods.contains(range) || range.contains(pods)))
     }
 }
 
@@ -311,5 +329,22 @@ mod tests {
             ["--kube-api-qps=20", "--kube-api-qps=-1", "--kube-api-qps=5", "--kube-api-burst=5"].map(passes),
             [true, true, false, false]
         );
+    }
+
+    #[test]
+    fn a_behavior_that_the_controllers_lack_fails_the_check() {
+        let mistake = |flag| {
+            let words = ["x", "--kubeconfig=/x", "--allocate-node-cidrs", "--cluster-cidr=10.0.0.0/12", flag];
+            Line::parse_from(words).flags.check_effect().err()
+        };
+        for flag in [
+            "--use-service-account-credentials=true",
+            "--requestheader-client-ca-file=/ca",
+            "--service-cluster-ip-range=fd00::/112,10.1.0.0/16",
+        ] {
+            assert!(mistake(flag).unwrap().starts_with(flag.split_once('=').unwrap().0));
+        }
+        assert_eq!(mistake("--use-service-account-credentials=false"), None);
+        assert_eq!(mistake("--service-cluster-ip-range=10.96.0.0/12"), None);
     }
 }

@@ -392,7 +392,6 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("root-ca-file", host.pki("ca.crt")),
         ("client-ca-file", host.pki("ca.crt")),
         ("service-account-private-key-file", host.token_keys("sa.key")),
-        ("use-service-account-credentials", "true".into()),
         ("allocate-node-cidrs", "true".into()),
         ("cluster-cidr", cluster.settings.assignable(cluster.settings.pod_network).to_string()),
         (

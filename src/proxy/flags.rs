@@ -156,11 +156,15 @@ pub struct Config {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct File {
+    bind_address: String,
     client_connection: ConnectionFile,
     #[serde(rename = "clusterCIDR")]
     cluster_cidr: Option<String>,
     conntrack: Conntrack,
+    detect_local_mode: String,
     hostname_override: Option<String>,
+    iptables: ModeFile,
+    nftables: ModeFile,
     mode: Option<String>,
     healthz_bind_address: Option<String>,
     metrics_bind_address: Option<String>,
@@ -173,10 +177,40 @@ struct ConnectionFile {
     kubeconfig: Option<PathBuf>,
 }
 
+/// The section of a proxy mode.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ModeFile {
+    masquerade_all: bool,
+}
+
+impl File {
+    fn check_effect(&self) -> Result<(), String> {
+        let (field, why) = if !["", "ClusterCIDR"].contains(&self.detect_local_mode.as_str()) {
+            ("detectLocalMode", "the cluster's CIDR decides which traffic is that of pods")
+        } else if !["", "0.0.0.0", "::"].contains(&self.bind_address.as_str()) {
+            ("bindAddress", "the Node has the primary address, and nodePortAddresses chooses others")
+        } else {
+            return Ok(());
+        };
+        Err(format!("--config: {field} has no effect, because {why}: remove it"))
+    }
+}
+
+impl Flags {
+    /// Fails if the configuration file asks for a behavior that the proxy lacks. A file that cannot be read asks for none.
+    pub fn check_effect(&self) -> Result<(), String> {
+        serve::flags::file::<File>(self.config.as_deref()).unwrap_or_default().check_effect()
+    }
+}
+
 impl Config {
     /// Reads the configuration file, if there is one, and validates all settings.
     pub fn new(flags: Flags) -> Result<Self, ConfigError> {
         let file: File = serve::flags::file(flags.config.as_deref())?;
+        if let Err(mistake) = file.check_effect() {
+            tracing::warn!("{mistake}");
+        }
         check_mode(flags.proxy_mode.or(file.mode))?;
         let cluster = non_empty(flags.cluster_cidr.or(file.cluster_cidr)).map(|text| text.parse::<Ranges>());
         let pods = cluster.transpose().map_err(|why| invalid("invalid --cluster-cidr", &why))?;
@@ -204,7 +238,9 @@ impl Config {
                 .copied()
                 .filter(|network| Family::of(*network) == family)
                 .collect(),
-            masquerade_all: flags.masquerade_all,
+            masquerade_all: flags.masquerade_all
+                || file.iptables.masquerade_all
+                || file.nftables.masquerade_all,
             masquerade_pods: flags.masquerade_pods,
             changing_range: None,
             prefer_same_node: flags.prefer_same_node,
@@ -334,6 +370,24 @@ pub(crate) mod tests {
         let line =
             Cli::try_parse_from(std::iter::once(&"kube-proxy").chain(args)).map_err(|e| e.to_string())?;
         Config::new(line.flags).map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn a_files_setting_takes_effect_or_fails_the_check() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let flag = format!("--config={}", file.path().display());
+        let check = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            let mistake = Cli::parse_from(["x", &flag]).flags.check_effect().err();
+            (config(&[&flag]).unwrap().options[0].masquerade_all, mistake)
+        };
+        assert_eq!(
+            check("{bindAddress: 0.0.0.0, detectLocalMode: '', nftables: {syncPeriod: 0s}}"),
+            (false, None)
+        );
+        assert_eq!(check("nftables: {masqueradeAll: true}"), (true, None));
+        assert!(check("detectLocalMode: NodeCIDR").1.unwrap().contains("detectLocalMode"));
+        assert!(check("bindAddress: 192.0.2.1").1.unwrap().contains("bindAddress"));
     }
 
     #[test]

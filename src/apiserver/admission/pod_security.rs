@@ -7,6 +7,7 @@ mod authors;
 mod checks;
 mod pod;
 mod policy;
+mod privileged;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ pub(super) use authors::RestrictAuthors;
 use checks::{Violation, violations};
 use pod::{Pod, quoted};
 use policy::{Level, LevelVersion, PREFIX, Policy};
+pub(super) use privileged::AllowPrivileged;
 use serde_json::Value;
 pub(super) use settings::Settings;
 use std::{collections::BTreeMap, sync::Arc};

@@ -26,7 +26,7 @@ pub struct VolumeFlags {
     /// Accepted for compatibility; has no effect. Attachments are synced on changes, not periodically.
     #[arg(long, default_value = "1m", value_parser = serve::flags::duration)]
     pub attach_detach_reconcile_sync_period: Duration,
-    /// Accepted for compatibility; has no effect.
+    /// Accepted for compatibility; has no effect. Attachments are never verified periodically, as with true.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub disable_attach_detach_reconcile_sync: bool,
 }

@@ -45,6 +45,7 @@ const REPLACED_FLAGS: &[&str] = &[
     "--service-cluster-ip-range",
     "--tls-cert-file",
     "--tls-private-key-file",
+    "--use-service-account-credentials",
 ];
 
 /// The flags that ask for what Trireme does by default.

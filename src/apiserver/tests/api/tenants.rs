@@ -8,14 +8,18 @@ use std::sync::Arc;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const LABEL: &str = "pod-security.kubernetes.io/enforce";
+pub(crate) const FLAGS: [&str; 2] = [
+    "--enable-admission-plugins=RestrictHostNames,RestrictPodAuthors",
+    "--disable-admission-plugins=ServiceAccount",
+];
 
 /// A server on which jane may do anything in the namespace `default`.
 pub(crate) async fn start() -> Api {
-    let flags = [
-        "--enable-admission-plugins=RestrictHostNames,RestrictPodAuthors",
-        "--disable-admission-plugins=ServiceAccount",
-    ];
-    let api = Api::start(Arc::new(Memory::new()), &flags).await;
+    start_on(Arc::new(Memory::new())).await
+}
+
+pub(crate) async fn start_on(store: Arc<Memory>) -> Api {
+    let api = Api::start(store, &FLAGS).await;
     let binding = json!({"metadata": {"name": "jane"}, "subjects": [{"kind": "User", "name": "jane"}],
         "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});
     done(&api, "POST", "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", &binding).await;
@@ -217,4 +221,32 @@ async fn an_ingress_controller_sees_a_secret_only_while_an_ingress_names_it() {
         first_event(&format!("/api/v1/secrets?watch=1&resourceVersion={version}")).await["type"],
         "ADDED"
     );
+}
+
+#[tokio::test]
+async fn nobody_gets_a_privileged_container_if_the_flag_forbids_it() {
+    let store = Arc::new(Memory::new());
+    let usual = Api::start(store.clone(), &FLAGS).await;
+    let api = Api::start(store, &[FLAGS[1], "--allow-privileged=false"]).await;
+    let send = async |method: &str, path: &str, body: &Value| {
+        let kind =
+            if method == "PATCH" { "application/strategic-merge-patch+json" } else { "application/json" };
+        api.call(method, path, kind, &body.to_string()).await
+    };
+    let privileged = |plain: &Value| -> Value {
+        let context = r#""image":"b","securityContext":{"privileged":true}"#;
+        serde_json::from_str(&plain.to_string().replace(r#""image":"b""#, context)).unwrap()
+    };
+    for (path, object) in workloads(false) {
+        assert_eq!(send("POST", &path, &object).await.0, 201, "{path}");
+        let (code, text) = send("POST", &path, &privileged(&object)).await;
+        let why = "containers[0].securityContext.privileged: Forbidden: disallowed by cluster policy";
+        assert!(code == 422 && text.contains(why), "{text}");
+    }
+    let pod = privileged(&object(&template(false, "Always")["spec"]));
+    let earlier =
+        format!("{PODS}/{}", done(&usual, "POST", PODS, &pod).await["metadata"]["name"].as_str().unwrap());
+    assert_eq!(send("PATCH", &earlier, &json!({"metadata": {"labels": {"a": "b"}}})).await.0, 200);
+    let debugger = privileged(&json!({"spec": {"ephemeralContainers": [{"name": "debug", "image": "b"}]}}));
+    assert_eq!(send("PATCH", &format!("{earlier}/ephemeralcontainers"), &debugger).await.0, 422);
 }
