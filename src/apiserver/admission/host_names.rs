@@ -4,6 +4,10 @@
 //!
 //! Only the names that a write adds are checked, so existing overlaps stay. A user who may create the resource in all
 //! namespaces may add any name.
+//!
+//! Invariant: of two checked writes, the later one has seen the earlier one, also on another API server.
+
+mod issuance;
 
 use std::sync::Arc;
 
@@ -15,14 +19,16 @@ use crate::{
     blocking, named_secrets,
     server::Server,
     sites::{
-        self, CERT_MANAGER, Names, RESOURCES, Sites,
+        CERT_MANAGER, Names, RESOURCES, Sites,
         certificates::{self, Certificate, UNREADABLE},
         claims::Claims,
         limits,
         objects::{self, ANY, DEFAULT_BACKEND, Kind},
         served,
     },
+    store::{self, Compare, Extra, Op},
 };
+use issuance::Unrequested;
 
 /// The resources with which a tenant asks cert-manager for a certificate: group and plural.
 const REQUESTS: [(&str, &str); 4] = [
@@ -69,6 +75,16 @@ impl Role {
 }
 
 impl Plugin for Restrict {
+    async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
+        if review.is(CERT_MANAGER, "certificates") {
+            let is_trusted = is_trusted(review).await;
+            if let Some(new) = review.object.as_deref_mut() {
+                issuance::mark(new, review.old, is_trusted);
+            }
+        }
+        Ok(())
+    }
+
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let resource = review.scope.resource;
         let (Some(role), Some(new)) = (Role::of(resource), review.object.as_deref()) else { return Ok(()) };
@@ -80,39 +96,74 @@ impl Plugin for Restrict {
             let why = format!("the annotation {PATH_MATCHER} must name one matcher, such as PathPrefix");
             return Err(review.forbidden(why));
         }
+        if issuance::adds_invalid_token(new, review.old) {
+            return Err(review.forbidden(
+                "spec.token is not as ACME prescribes, so its solver could get other requests. Check the issuer's server",
+            ));
+        }
         let server = review.scope.server;
-        let is_trusted =
-            review.allows(&Attributes::resource("create", &resource.group, &resource.plural)).await;
-        let unrequested = if is_trusted { unrequested(server, role, new, review.old) } else { Names::new() };
+        let is_trusted = is_trusted(review).await;
+        let unrequested = Unrequested::of(server, new, review.old, is_trusted);
         if is_trusted && unrequested.is_empty() {
+            warn_of_overlaps(review, role, new).await;
             return Ok(());
         }
+        let conditions = take_turn(server).await?;
         server.cache().wait_until_fresh().await?;
         let check = |sites: &Sites<'_>| {
             let write =
                 Write { server, sites, claims: sites.claims(), new: Arc::new(new.clone()), old: review.old };
-            if is_trusted { write.against_issued(&unrequested) } else { write.objection(role) }
+            write
+                .against_issued(&unrequested)
+                .or_else(|| if is_trusted { None } else { write.objection(role) })
         };
-        blocking::run(true, || Sites::read(server, check)).map_or(Ok(()), |why| Err(review.forbidden(why)))
+        if let Some(why) = blocking::run(true, || Sites::read(server, check)) {
+            return Err(review.forbidden(why));
+        }
+        if let Some(record) = review.scope.record {
+            *record.conditions.lock() = conditions;
+        }
+        Ok(())
     }
 }
 
-/// The names that cert-manager adds to a Secret or a Challenge, although no Certificate asks for them. It has them from
-/// the issuer's server, which may be a tenant's.
-fn unrequested(server: &Server, role: Role, new: &Object, old: Option<&Object>) -> Names {
-    let is_secret = role == Role::Secret;
-    if !is_secret && new.kind() != "Challenge" {
-        return Names::new();
+/// Whether the user may create the resource in all namespaces.
+async fn is_trusted(review: &Review<'_>) -> bool {
+    let resource = review.scope.resource;
+    review.allows(&Attributes::resource("create", &resource.group, &resource.plural)).await
+}
+
+/// The operations with which a write fails if another checked one commits from now on.
+async fn take_turn(server: &Server) -> api::Result<Extra> {
+    let key = format!("{}/trireme/host-names", server.config().prefix);
+    let revision = store::get(server.kv(), &key).await?.0.map_or(0, |last| last.mod_revision);
+    Ok(Extra {
+        compare: vec![Compare::ModRevision { key: key.clone(), revision }],
+        then: vec![Op::Put { key, value: "checked".into(), lease: 0 }],
+    })
+}
+
+/// An administrator may share a name, but may not know that a tenant was first.
+async fn warn_of_overlaps(review: &Review<'_>, role: Role, new: &Object) {
+    if role != Role::Site {
+        return;
     }
-    let mut orders = sites::list(server, CERT_MANAGER, "certificates", Some(new.namespace()));
-    orders.retain(|one| !is_secret || one.str_at("spec.secretName") == new.name());
-    if is_secret && orders.is_empty() {
-        return Names::new();
+    let server = review.scope.server;
+    let added = &objects::names(new) - &review.old.map(objects::names).unwrap_or_default();
+    if added.is_empty() || server.cache().wait_until_fresh().await.is_err() {
+        return;
     }
-    let names = if is_secret { certificates::in_secret } else { certificates::requested };
-    let mut known: Names = orders.iter().flat_map(|one| certificates::requested(one)).collect();
-    known.extend(old.map(names).unwrap_or_default());
-    &names(new) - &known
+    let taken = |sites: &Sites<'_>| {
+        let claims = sites.claims();
+        let is_route = Kind::of(new) == Kind::Route;
+        added.iter().find(|name| name.contains('.') && claims.is_taken(new.namespace(), name, is_route))
+    };
+    if let Some(name) = blocking::run(true, || Sites::read(server, taken)) {
+        review.warn(format!(
+            "another namespace has the host name {name:?} in a site or a certificate, which can be served in place of \
+             this one. To find it, run: kubectl get --raw /trireme/host-names"
+        ));
+    }
 }
 
 fn adds_rule_as_matcher(new: &Object, old: Option<&Object>) -> bool {
@@ -214,7 +265,7 @@ impl Write<'_> {
         let certificate = Certificate::new(self.new.namespace(), self.new.name(), Some(self.new.clone()));
         let mut kept = self.before(certificates::in_secret);
         kept.remove(UNREADABLE);
-        self.against_certificate(&certificate, &kept)
+        self.against_certificate(&certificate, &kept, self.is_served_secret())
     }
 
     /// A request for another Secret is a new one, because that Secret may be served.
@@ -230,17 +281,33 @@ impl Write<'_> {
         let held = self.sites.served.get(&served::secret_of(&self.new)).map(|one| &one.names);
         let together = held.and_then(|held| limits::excess(subject, &(held | &names), held));
         together.or_else(|| limits::excess(subject, &names, &kept)).or_else(|| {
+            let is_served = held.is_some()
+                || RESOURCES.iter().any(|(group, _)| self.new.api_version().starts_with(group));
             names
                 .difference(&kept)
-                .find_map(|name| self.against_certified(name, self.new.namespace(), subject))
+                .find_map(|name| self.against_certified(name, self.new.namespace(), subject, is_served))
         })
     }
 
-    fn against_issued(&self, names: &Names) -> Option<String> {
+    fn against_issued(&self, Unrequested { names, is_for_any_host }: &Unrequested) -> Option<String> {
+        let namespace = self.new.namespace();
+        if *is_for_any_host && !self.claims.has_site(namespace, ANY) {
+            return Some(
+                "its solver would have no host name, and so answer for other namespaces' sites. Request the certificate \
+                 for a DNS name, or ask an administrator"
+                    .into(),
+            );
+        }
         let subject = "the issuer's answer";
+        let is_served = self.is_served_secret();
         limits::excess(subject, names, &Names::new()).or_else(|| {
-            names.iter().find_map(|name| self.against_certified(name, self.new.namespace(), subject))
+            names.iter().find_map(|name| self.against_certified(name, namespace, subject, is_served))
         })
+    }
+
+    fn is_served_secret(&self) -> bool {
+        let key = format!("{}/{}", self.new.namespace(), self.new.name());
+        self.new.kind() == "Secret" && self.sites.served.get(&key).is_some()
     }
 
     /// A Secret may be older than the site whose name it has.
@@ -251,10 +318,15 @@ impl Write<'_> {
             return Some(format!("it names more than {} further Secrets. Split it", limits::NAMES));
         }
         served::certificates_in(self.server, &added)
-            .find_map(|one| self.against_certificate(&one, &Names::new()))
+            .find_map(|one| self.against_certificate(&one, &Names::new(), true))
     }
 
-    fn against_certificate(&self, certificate: &Certificate, kept: &Names) -> Option<String> {
+    fn against_certificate(
+        &self,
+        certificate: &Certificate,
+        kept: &Names,
+        is_served: bool,
+    ) -> Option<String> {
         let subject = format!("the certificate for the Secret {:?}", certificate.name);
         if let Some(why) = limits::excess(&subject, &certificate.names, kept) {
             return Some(why);
@@ -263,22 +335,32 @@ impl Write<'_> {
             return None;
         }
         let mut added = certificate.names.difference(kept);
-        added.find_map(|name| self.against_certified(name, &certificate.namespace, &subject))
+        added.find_map(|name| self.against_certified(name, &certificate.namespace, &subject, is_served))
     }
 
     /// `home` is the namespace of the Secret, which a ReferenceGrant may lend to the writer's.
-    fn against_certified(&self, name: &str, home: &str, subject: &str) -> Option<String> {
+    fn against_certified(&self, name: &str, home: &str, subject: &str, is_served: bool) -> Option<String> {
         if name == UNREADABLE {
             return Some(format!(
                 "{subject} is not well-formed PEM and X.509, so its names cannot be checked"
             ));
         }
-        let is_foreign = [home, self.new.namespace()].iter().all(|one| self.claims.would_displace(one, name));
-        is_foreign.then(|| {
-            format!(
-                "{subject} is for {name:?}, which matches a host name that belongs to another namespace. Leave that name \
-                 out, or ask an administrator"
-            )
-        })
+        let namespaces = [home, self.new.namespace()];
+        let why = if namespaces.iter().all(|one| self.claims.would_displace(one, name)) {
+            "matches a host name that belongs to another namespace"
+        } else if is_served
+            && is_public_wildcard(name, home)
+            && !namespaces.iter().any(|one| self.claims.has_claim(one, name))
+        {
+            "is a wildcard, and so could be served for other namespaces' later sites"
+        } else {
+            return None;
+        };
+        Some(format!("{subject} is for {name:?}, which {why}. Leave that name out, or ask an administrator"))
     }
+}
+
+/// Whether a certificate's name is a wildcard for more than the names of a namespace's own Services.
+fn is_public_wildcard(name: &str, namespace: &str) -> bool {
+    name.starts_with("*.") && !format!("{name}.").contains(&format!(".{namespace}.svc."))
 }

@@ -74,6 +74,11 @@ impl<'a> Claims<'a> {
         self.sites_of(name).iter().any(|one| one.namespace == namespace)
     }
 
+    /// Whether a namespace has a site or a served certificate with exactly this name.
+    pub(crate) fn has_claim(&self, namespace: &str, name: &str) -> bool {
+        name != ANY && self.of(name).any(|one| one.namespace == namespace)
+    }
+
     /// Whether a name without a wildcard is another namespace's. A listener leaves its names to the routes that it accepts.
     pub(crate) fn is_taken(&self, namespace: &str, name: &str, is_route: bool) -> bool {
         let keeps = |claimed: &str, claim: &Claim<'_>| {
@@ -84,7 +89,7 @@ impl<'a> Claims<'a> {
 
     /// Whether a namespace's new certificate with this name could be served for another namespace's site.
     pub(crate) fn would_displace(&self, namespace: &str, name: &str) -> bool {
-        if name != ANY && self.of(name).any(|one| one.namespace == namespace) {
+        if self.has_claim(namespace, name) {
             return false;
         }
         if !name.starts_with('*') {

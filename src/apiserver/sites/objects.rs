@@ -10,7 +10,6 @@ pub(crate) const ANY: &str = "*";
 /// The name of a `defaultBackend`, which gets only the requests that no rule matches.
 pub(crate) const DEFAULT_BACKEND: &str = "";
 
-const ACME_SOLVER: &str = "acme.cert-manager.io/http01-solver";
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
 /// The length of the shortest token that ACME allows.
 const MIN_TOKEN: usize = 22;
@@ -33,25 +32,36 @@ impl Kind {
     }
 }
 
-/// The host names that an object holds for its namespace. cert-manager's solvers hold none, because they are temporary.
+/// The host names that an object holds for its namespace. Rules that only answer ACME's challenges hold none:
+/// cert-manager writes them for a tenant, also into the tenant's own Ingress.
 pub(crate) fn names(object: &Object) -> Names {
-    if is_solver(object) { Names::new() } else { written_names(object) }
+    let rules = object.list_at("spec.rules");
+    match Kind::of(object) {
+        Kind::Ingress => ingress_names(object, rules.iter().filter(|rule| !is_solver(rule))),
+        Kind::Route if !rules.is_empty() && rules.iter().all(is_solver) => Names::new(),
+        _ => written_names(object),
+    }
 }
 
 /// The host names in an object. A listener without a name has none, because only its routes get requests.
 pub(crate) fn written_names(object: &Object) -> Names {
     let list = |path: &str| object.list_at(path).iter();
-    let name = |value: &Value| host(value).unwrap_or_else(|| ANY.into());
     match Kind::of(object) {
-        Kind::Ingress => {
-            let certified = list("spec.tls").flat_map(|tls| items(&tls["hosts"]));
-            let default = object.map_at("spec.defaultBackend").map(|_| DEFAULT_BACKEND.to_owned());
-            list("spec.rules").map(|rule| &rule["host"]).chain(certified).map(name).chain(default).collect()
-        }
+        Kind::Ingress => ingress_names(object, list("spec.rules")),
         Kind::Gateway => list("spec.listeners").filter_map(listener_name).collect(),
         Kind::Route if object.list_at("spec.hostnames").is_empty() => Names::from([ANY.into()]),
-        Kind::Route => list("spec.hostnames").map(name).collect(),
+        Kind::Route => list("spec.hostnames").map(host_or_any).collect(),
     }
+}
+
+fn ingress_names<'a>(ingress: &'a Object, rules: impl Iterator<Item = &'a Value>) -> Names {
+    let certified = ingress.list_at("spec.tls").iter().flat_map(|tls| items(&tls["hosts"]));
+    let default = ingress.map_at("spec.defaultBackend").map(|_| DEFAULT_BACKEND.to_owned());
+    rules.map(|rule| &rule["host"]).chain(certified).map(host_or_any).chain(default).collect()
+}
+
+fn host_or_any(value: &Value) -> String {
+    host(value).unwrap_or_else(|| ANY.into())
 }
 
 pub(super) fn listener_name(listener: &Value) -> Option<String> {
@@ -76,23 +86,19 @@ pub(super) fn has_backends(route: &Object) -> bool {
     route.list_at("spec.rules").iter().any(|rule| !items(&rule["backendRefs"]).is_empty())
 }
 
-/// Whether an object only answers single challenges of ACME. The label is not enough, because a tenant can set it.
-fn is_solver(object: &Object) -> bool {
-    let is_challenge = |path: &Value| {
-        let token = path.as_str().and_then(|path| path.strip_prefix(ACME_PATH)).unwrap_or_default();
-        token.len() >= MIN_TOKEN && token.chars().all(|one| one.is_ascii_alphanumeric() || "-_".contains(one))
-    };
-    let has_only_challenges = |rule: &Value| {
-        let paths = items(&rule["http"]["paths"]).iter().map(|one| &one["path"]);
-        let matches = items(&rule["matches"]).iter().map(|one| &one["path"]["value"]);
-        let mut all = paths.chain(matches).peekable();
-        all.peek().is_some() && all.all(is_challenge)
-    };
-    let rules = object.list_at("spec.rules");
-    object.label(ACME_SOLVER).is_some()
-        && object.map_at("spec.defaultBackend").is_none()
-        && !rules.is_empty()
-        && rules.iter().all(has_only_challenges)
+/// Whether a rule of an Ingress or a route only answers single challenges of ACME.
+fn is_solver(rule: &Value) -> bool {
+    let is_challenge =
+        |path: &Value| path.as_str().and_then(|path| path.strip_prefix(ACME_PATH)).is_some_and(is_token);
+    let paths = items(&rule["http"]["paths"]).iter().map(|one| &one["path"]);
+    let matches = items(&rule["matches"]).iter().map(|one| &one["path"]["value"]);
+    let mut all = paths.chain(matches).peekable();
+    all.peek().is_some() && all.all(is_challenge)
+}
+
+/// Whether a text is a token of ACME. A path with one matches no other request, also as a prefix or a pattern.
+pub(crate) fn is_token(text: &str) -> bool {
+    text.len() >= MIN_TOKEN && text.chars().all(|one| one.is_ascii_alphanumeric() || "-_".contains(one))
 }
 
 /// Traefik's names for the routers and services of an Ingress. It joins their parts with hyphens, so the Service `a-web` in

@@ -122,10 +122,10 @@ async fn try_insert(scope: &Scope<'_>, sent_name: &str, mut object: Object) -> a
         None => None,
     };
     for race in 0..MAX_CONFLICT_RETRIES {
-        if race > 0
-            && let Some(unallocated) = &unallocated
-        {
-            object.clone_from(unallocated);
+        if race > 0 && (unallocated.is_some() || !allocations.compare.is_empty()) {
+            if let Some(unallocated) = &unallocated {
+                object.clone_from(unallocated);
+            }
             allocations = allocate_and_admit(scope, sent_name, &mut object).await?;
         }
         let parents = parents::compares(scope, &name, race == 0).await?;
@@ -144,11 +144,12 @@ async fn try_insert(scope: &Scope<'_>, sent_name: &str, mut object: Object) -> a
 
 /// Fills in allocated values, so that validating admission sees the object as it will be stored.
 async fn allocate_and_admit(scope: &Scope<'_>, sent_name: &str, object: &mut Object) -> api::Result<Extra> {
-    let allocations = side_effects::of_write(scope, object, None).await?;
+    let mut allocations = side_effects::of_write(scope, object, None).await?;
     if let Some(warnings) = scope.warnings {
         strategy::warnings(scope.resource, object, None).into_iter().for_each(|text| warnings.add(text));
     }
     scope.admit_validating(Operation::Create, sent_name, Some(object), None).await?;
+    scope.add_conditions(&mut allocations);
     Ok(allocations)
 }
 

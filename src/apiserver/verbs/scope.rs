@@ -4,6 +4,7 @@ use super::target::Target;
 use crate::{
     admission::{self, Operation, Review, scope::Scope},
     blocking,
+    store::Extra,
 };
 use api::{Object, meta::status::Status};
 
@@ -40,6 +41,15 @@ impl Scope<'_> {
     ) -> api::Result<()> {
         let Some(user) = self.user else { return Ok(()) };
         admission::validate(&mut Review { scope: self, user, operation, name, object, old }).await
+    }
+
+    /// Moves the conditions of validating admission into a transaction. If that fails, admission must run again.
+    pub(super) fn add_conditions(&self, extra: &mut Extra) {
+        if let Some(record) = self.record {
+            let Extra { compare, then } = std::mem::take(&mut *record.conditions.lock());
+            extra.compare.extend(compare);
+            extra.then.extend(then);
+        }
     }
 
     /// Validates an object with its schema and its strategy.

@@ -179,12 +179,13 @@ fn validate(scope: &Scope<'_>, new: &Object, current: &Object) -> api::Result<()
 /// unchanged. Validating admission sees the object as it will be stored.
 pub(crate) async fn plan_write(scope: &Scope<'_>, mut new: Object, current: &Object) -> api::Result<Plan> {
     let is_finalized = is_finalized(scope.resource, &new);
-    let extra = if is_finalized {
+    let mut extra = if is_finalized {
         side_effects::of_delete(scope, current).await?
     } else {
         side_effects::of_write(scope, &mut new, Some(current)).await?
     };
     scope.admit_validating(Operation::Update, current.name(), Some(&mut new), Some(current)).await?;
+    scope.add_conditions(&mut extra);
     if is_finalized {
         return Ok(Plan::Delete(Box::new(new), extra));
     }

@@ -2,7 +2,7 @@
 //! served from this cache, and a webhook that failed is not called again.
 
 use super::answer::Answer;
-use crate::audit::context::AuditContext;
+use crate::{audit::context::AuditContext, store::Extra};
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ pub(crate) struct Record {
     audit: AuditContext,
     /// The end of the current phase, if the request is a heartbeat.
     pub(crate) deadline: Mutex<Option<Instant>>,
+    /// What the validating phase adds to the write's transaction.
+    pub(crate) conditions: Mutex<Extra>,
 }
 
 impl Record {

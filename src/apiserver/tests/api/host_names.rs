@@ -1,5 +1,7 @@
 //! A namespace's editor gets no other site's requests, and serves no certificate for another site.
 
+mod later;
+
 use crate::{
     common::{
         Api, call,
@@ -288,9 +290,7 @@ async fn a_secret_gets_no_certificate_for_another_site() {
     }
     cluster.check(secret_of(DnValue::BmpString(SHOP.try_into().unwrap()), &[]), TAKEN).await;
     cluster.check(ingress("www.example.com"), TAKEN).await;
-    cluster
-        .check(named("blog", secret(&["blog.example.com", "*.default.svc", "*.com", "localhost"])), ALLOWED)
-        .await;
+    cluster.check(named("blog", secret(&["blog.example.com", "*.default.svc", "localhost"])), ALLOWED).await;
     cluster.check(secured("blog.example.com", "blog"), ALLOWED).await;
     cluster.check_change("blog", secret(&["blog.example.com", SHOP]), TAKEN).await;
     cluster.check_change("blog", secret(&["blog.example.com"]), ALLOWED).await;
@@ -312,23 +312,6 @@ async fn a_secret_gets_no_certificate_for_another_site() {
     // With the key, it is the certificate that Traefik serves anyway.
     cluster.check(named("copy", shops), ALLOWED).await;
     cluster.check(secured("news.example.com", "copy"), ALLOWED).await;
-}
-
-#[tokio::test]
-async fn a_certificate_from_before_a_site_is_not_served_for_it() {
-    let cluster = Cluster::start().await;
-    cluster.check(named("early", secret(&[SHOP])), ALLOWED).await;
-    cluster.check(custom("Certificate", json!({"secretName": "later", "dnsNames": [SHOP]})), ALLOWED).await;
-    cluster.create(OTHER, ingress(SHOP)).await;
-    let listener = |namespace: &str| {
-        gateway(&[json!({"tls": {"certificateRefs": [{"namespace": namespace, "name": "early"}]}})])
-    };
-    cluster.check(secured("blog.example.com", "early"), TAKEN).await;
-    cluster.check(secured("blog.example.com", "later"), TAKEN).await;
-    cluster.check(listener(OWN), TAKEN).await;
-    cluster.create("kube-system", listener(OWN)).await;
-    let grant = json!({"from": [{"namespace": "kube-system"}], "to": [{"kind": "Secret"}]});
-    cluster.check(custom("ReferenceGrant", grant), TAKEN).await;
 }
 
 #[tokio::test]
