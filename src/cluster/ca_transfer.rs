@@ -103,6 +103,10 @@ impl Key {
         hex::encode(self.0)
     }
 
+    pub(crate) fn bytes(&self) -> ByteString {
+        ByteString(self.0.into())
+    }
+
     fn cipher(&self) -> Result<RandomizedNonceKey> {
         RandomizedNonceKey::new(&AES_256_GCM, &self.0).map_err(Error::api("use a key"))
     }

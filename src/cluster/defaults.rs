@@ -7,33 +7,50 @@ use std::{
 };
 
 use host_base::Result;
-use host_config::{
-    change::Plan,
-    settings::{SafeDefault, Settings},
-};
+use host_config::{change::Plan, components::Cluster, settings::SafeDefault, setup::Setup};
 use jiff::Timestamp;
-use kube::Client;
+use k8s_openapi::api::core::v1::Node;
+use kube::{Client, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::{api::within_timeout, change_plan, info::ClusterInfo, records};
+use crate::{api::within_timeout, change_plan, info::ClusterInfo, nodes, records};
 
 const NAME: &str = "trireme-defaults";
 const KEY: &str = "record";
 /// The time for which a hold lasts without a renewal. The API of a single master pauses while that restarts.
 pub const HOLD_DURATION: Duration = Duration::from_secs(60);
 
-/// The safe defaults that the cluster has yet to get.
-pub async fn lacking(client: &Client) -> Result<BTreeSet<SafeDefault>> {
+/// The safe defaults that the cluster has yet to get, as the master with this setup sees it.
+pub async fn lacking(client: &Client, setup: &Setup) -> Result<BTreeSet<SafeDefault>> {
     let settings = within_timeout(ClusterInfo::get(client)).await?.settings.unwrap_or_default();
-    Ok(lacking_with(&settings, within_timeout(change_plan::read(client)).await?.as_ref()))
+    let plan = within_timeout(change_plan::read(client)).await?;
+    Ok(lacking_with(&Cluster { settings, ..setup.cluster.clone() }, plan.as_ref()))
 }
 
 /// In the last stage of a change, the settings have WireGuard alone before the hosts do.
-pub fn lacking_with(settings: &Settings, plan: Option<&Plan>) -> BTreeSet<SafeDefault> {
-    let is_unfinished =
-        plan.is_some_and(Plan::encrypts) && !settings.declined.contains(&SafeDefault::Wireguard);
-    settings.lacking_defaults().into_iter().chain(is_unfinished.then_some(SafeDefault::Wireguard)).collect()
+pub fn lacking_with(cluster: &Cluster, plan: Option<&Plan>) -> BTreeSet<SafeDefault> {
+    let mut lacking = cluster.settings.lacking_defaults();
+    lacking.extend(plan.is_some_and(Plan::encrypts).then_some(SafeDefault::Wireguard));
+    lacking.extend((!cluster.encrypts_secrets).then_some(SafeDefault::Encryption));
+    &lacking - &cluster.settings.declined
+}
+
+/// The Nodes that keep the cluster from getting a default. Those of kubeadm cannot have the tunnel, and the other defaults do
+/// not need them.
+pub fn blocking_nodes(default: SafeDefault, all: &[Node]) -> Vec<String> {
+    let is_blocking = |node: &&Node| {
+        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        default == SafeDefault::Wireguard && info.is_some_and(|info| nodes::is_foreign(&info.kubelet_version))
+    };
+    all.iter().filter(is_blocking).map(ResourceExt::name_any).collect()
+}
+
+/// Those of the `lacking` defaults that no Node blocks.
+pub async fn unblocked(client: &Client, mut lacking: BTreeSet<SafeDefault>) -> Result<BTreeSet<SafeDefault>> {
+    let all = within_timeout(nodes::list(client)).await?;
+    lacking.retain(|default| blocking_nodes(*default, &all).is_empty());
+    Ok(lacking)
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -85,6 +102,27 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn encryption_lacks_from_a_missing_file_to_the_last_rewritten_secret() {
+        for (has_file, settings, expect) in [
+            (true, "{}", false),
+            (false, "{}", true),
+            (false, r#"{"declined": ["encryption"]}"#, false),
+            (true, r#"{"encryption": "accept"}"#, true),
+            (true, r#"{"encryption": "use"}"#, true),
+            (true, r#"{"encryption": "done"}"#, false),
+            (false, r#"{"encryption": "done"}"#, true),
+        ] {
+            let cluster = Cluster {
+                encrypts_secrets: has_file,
+                settings: serde_json::from_str(settings).unwrap(),
+                ..Cluster::default()
+            };
+            let lacks = lacking_with(&cluster, None).contains(&SafeDefault::Encryption);
+            assert_eq!(lacks, expect, "{has_file} {settings}");
+        }
+    }
 
     #[test]
     fn one_master_has_the_hold_until_it_releases_it_or_falls_silent() {

@@ -27,6 +27,7 @@ use kube::{
     api::{ObjectMeta, PostParams},
     runtime::watcher::watch_object,
 };
+use meta::rules::hosts::NETWORK_KEY_PREFIX;
 use serde_json::json;
 
 use crate::api::{anonymous, authority, config, connect, endpoint, with_server};
@@ -51,8 +52,6 @@ const DISABLED: &str = "disabled";
 const CA_SIGNATURE: &str = "caSignature";
 const TURN: &str = "turn";
 const WIREGUARD_ENDED: &str = "wireguardEnded";
-/// Followed by a master's name, the key in which its kube-proxy publishes what a Node would have.
-const NETWORK_PREFIX: &str = "network.";
 
 /// The number of times that a write is tried while others write too.
 const MAX_ATTEMPTS: usize = 20;
@@ -176,7 +175,7 @@ impl ClusterInfo {
             let is_changed = old.settings != self.settings || old.endpoint != self.endpoint;
             self.generation = old.generation.saturating_add(is_changed.into());
             for removed in old.names.iter().filter(|name| !self.names.contains(name)) {
-                map.data.get_or_insert_default().remove(&format!("{NETWORK_PREFIX}{removed}"));
+                map.data.get_or_insert_default().remove(&format!("{NETWORK_KEY_PREFIX}{removed}"));
             }
         }
         let old = old.map(|old| old.data()).unwrap_or_default();

@@ -4,6 +4,7 @@
 
 pub mod addons;
 pub mod api;
+pub mod at_rest;
 pub mod ca_transfer;
 pub mod change_plan;
 pub mod conflicts;

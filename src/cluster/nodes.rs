@@ -24,6 +24,16 @@ use crate::{
 /// The reason in the condition Ready of a worker that has left the cluster.
 pub(crate) const HAS_LEFT: &str = "KubeletStopped";
 
+pub async fn list(client: &Client) -> Result<Vec<Node>> {
+    let listed = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
+    Ok(listed.map_err(Error::api("list nodes"))?.items)
+}
+
+/// Whether a kubelet with this version is not Trireme's, as after a takeover.
+pub fn is_foreign(version: &str) -> bool {
+    !version.is_empty() && !version.contains("+trireme")
+}
+
 /// Returns this host's Node once it is Ready, or else the reason to wait. If the operator installs the
 /// network plug-in, a registered Node is enough.
 pub async fn ready_node(setup: &Setup) -> std::result::Result<Node, String> {

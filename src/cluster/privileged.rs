@@ -29,12 +29,20 @@ pub async fn label(client: &Client) -> Result<Vec<String>> {
     Ok(labelled)
 }
 
-/// The namespaces whose editors are root on the nodes, by the upgrade's label or by an operator's.
-pub async fn labelled(client: &Client) -> Result<Vec<String>> {
+/// A paragraph with the namespaces whose editors are root on the nodes, by the upgrade's label or by an operator's.
+pub async fn note(client: &Client) -> Result<String> {
     let selected =
         ListParams::default().labels(&format!("{LABEL}=privileged")).fields("metadata.name!=kube-system");
     let all = Api::<Namespace>::all(client.clone()).list_metadata(&selected).await;
-    Ok(all.map_err(Error::api("list the namespaces"))?.iter().map(ResourceExt::name_any).collect())
+    let names =
+        Vec::from_iter(all.map_err(Error::api("list the namespaces"))?.iter().map(ResourceExt::name_any));
+    if names.is_empty() {
+        return Ok(String::new());
+    }
+    let names = names.join(", ");
+    Ok(format!(
+        "\nThese namespaces have {LABEL}=privileged, so their editors are root on the nodes: {names}.\n"
+    ))
 }
 
 fn enforce(level: &str) -> Patch<Value> {

@@ -107,6 +107,8 @@ pub enum Hardening {
 #[serde(rename_all = "camelCase")]
 pub enum SafeDefault {
     Wireguard,
+    /// The encryption of Secrets at rest. An EncryptionConfiguration of the operator declines it.
+    Encryption,
     /// It cannot be declined, because a master's own interval of backups takes precedence.
     ScheduledBackups,
     Hardening,
@@ -117,10 +119,21 @@ impl SafeDefault {
     pub fn declined_by(self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Wireguard => Some(("pod-tunnel", "auto")),
-            Self::ScheduledBackups => None,
+            Self::Encryption | Self::ScheduledBackups => None,
             Self::Hardening => Some(("hardening", "none")),
         }
     }
+}
+
+/// The progress of a cluster that gets encryption at rest after its creation.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum EncryptionStage {
+    /// The masters get the key, and only decrypt with it.
+    Accept,
+    /// They encrypt with it, and the Secrets are written again.
+    Use,
+    Done,
 }
 
 /// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
@@ -164,6 +177,12 @@ pub struct Settings {
     /// The safe defaults that the operator has turned off.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub declined: BTreeSet<SafeDefault>,
+    /// Set in a cluster that was created without encryption at rest, once it begins to get that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionStage>,
+    /// The master that has taken over the cluster, for as long as it keeps the way back. The safe defaults wait for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub way_back: Option<String>,
     /// Set during a `trireme change`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transition: Option<Transition>,
@@ -188,6 +207,8 @@ impl Default for Settings {
             inherited_flags: BTreeMap::new(),
             witnesses: BTreeSet::new(),
             declined: BTreeSet::new(),
+            encryption: None,
+            way_back: None,
             transition: None,
         }
     }
@@ -215,11 +236,13 @@ impl Settings {
         }
     }
 
-    /// The safe defaults that the cluster lacks, although nobody has turned them off.
+    /// The safe defaults that the cluster lacks, although nobody has turned them off. Only a master's files show that
+    /// encryption at rest has not begun.
     pub fn lacking_defaults(&self) -> BTreeSet<SafeDefault> {
         let is_clear_text = self.network_plugin == NetworkPlugin::Trireme && self.has_tunnel(Tunnel::None);
         let all = [
             (SafeDefault::Wireguard, is_clear_text),
+            (SafeDefault::Encryption, self.encryption.is_some_and(|stage| stage != EncryptionStage::Done)),
             (SafeDefault::Hardening, self.hardening == Hardening::None),
             (SafeDefault::ScheduledBackups, !self.scheduled_backups),
         ];

@@ -18,7 +18,7 @@ mod requests;
 mod serving_certs;
 mod worker;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use client::tasks::restarting;
 use cluster::{
@@ -245,7 +245,7 @@ async fn history_loop(is_master: bool) {
 
 /// Keeps this host in line with the cluster: its masters and its settings.
 async fn sync_loop(mut setup: Setup, info_changed: &Notify) {
-    let mut certs_checked_at: Option<Instant> = None;
+    let mut memory = master::Memory::default();
     let mut last_error = String::new();
     let mut pause = POLL_INTERVAL;
     loop {
@@ -255,7 +255,7 @@ async fn sync_loop(mut setup: Setup, info_changed: &Notify) {
             // A command may have changed the setup.
             setup = Setup::read()?;
             match setup.host.role {
-                Role::Master => master::sync(&mut setup, &mut certs_checked_at).await,
+                Role::Master => master::sync(&mut setup, &mut memory).await,
                 Role::Worker => worker::sync(&mut setup).await,
             }
         };

@@ -39,7 +39,7 @@ mod tests;
 mod volumes;
 
 pub(crate) use bundle::{bundle, redact::Redactor};
-pub(crate) use collect::{check_spared, full_report, lagging_masters, ready_masters_except};
+pub(crate) use collect::{check_spared, full_report, lagging_masters, list_nodes, ready_masters_except};
 use context::Context;
 use deadline::{LIMIT, Task};
 pub(crate) use defaults::waiting_for;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Node, NodeAddress, NodeStatus};
 use kube::api::ObjectMeta;
-use meta::rules::hosts::WIREGUARD_KEY_ANNOTATION;
+use meta::rules::hosts::{NETWORK_KEY_PREFIX, WIREGUARD_KEY_ANNOTATION};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ pub(crate) struct Entry {
 }
 
 fn key_of(name: &str) -> String {
-    format!("network.{name}")
+    format!("{NETWORK_KEY_PREFIX}{name}")
 }
 
 impl Entry {

@@ -29,12 +29,19 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval for checking whether certificates need renewal.
 const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// The state that one sync leaves for the next.
+#[derive(Default)]
+pub(super) struct Memory {
+    certs_checked_at: Option<Instant>,
+    defaults: defaults::Watch,
+}
+
 /// Runs every step, even after one has failed, and returns the first error.
-pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instant>) -> Result<()> {
+pub(super) async fn sync(setup: &mut Setup, memory: &mut Memory) -> Result<()> {
     let confirmed = store_folder::confirm(&store_folder::of(&setup.host));
     let names = setup.cluster.settings.tls_san.clone();
     let members = sync_members(setup).await;
-    let reconciled = reconcile_cluster(setup, matches!(members, Ok(true))).await;
+    let reconciled = reconcile_cluster(setup, matches!(members, Ok(true)), &mut memory.defaults).await;
     let mut done = confirmed.and(members.map(drop));
     if reconciled.is_err() && is_admin_revoked(setup).await {
         tracing::info!("renewing this master's certificates, because the API refuses that of admin.conf");
@@ -42,10 +49,10 @@ pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instan
     }
     done = done.and(reconciled);
     if names != setup.cluster.settings.tls_san
-        || certs_checked_at.is_none_or(|at| at.elapsed() > CERT_CHECK_INTERVAL)
+        || memory.certs_checked_at.is_none_or(|at| at.elapsed() > CERT_CHECK_INTERVAL)
     {
         done = done.and(block_in_place(|| certs::renew(setup, false)));
-        *certs_checked_at = Some(Instant::now());
+        memory.certs_checked_at = Some(Instant::now());
     }
     done
 }
@@ -99,8 +106,13 @@ async fn roll_out(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<
 }
 
 /// Begins to give an upgraded cluster the safe defaults, once its hosts are ready for that.
-async fn offer_defaults(client: &Client, setup: &Setup, info: &ClusterInfo) -> Result<()> {
-    if !defaults::are_due(client, setup, info).await? {
+async fn offer_defaults(
+    client: &Client,
+    setup: &Setup,
+    info: &ClusterInfo,
+    watch: &mut defaults::Watch,
+) -> Result<()> {
+    if !watch.are_due(client, setup, info).await? {
         return Ok(());
     }
     tracing::info!("giving the cluster this release's defaults: see journalctl -u {DEFAULTS_UNIT}");
@@ -110,7 +122,11 @@ async fn offer_defaults(client: &Client, setup: &Setup, info: &ClusterInfo) -> R
 /// Publishes the list of masters, follows the cluster's settings, labels this master's Node, merges the
 /// revocations, switches built-in parts, spreads the DNS pods, creates the RuntimeClass of NVIDIA's runtime, and
 /// withdraws the grants of earlier releases.
-async fn reconcile_cluster(setup: &mut Setup, knows_masters: bool) -> Result<()> {
+async fn reconcile_cluster(
+    setup: &mut Setup,
+    knows_masters: bool,
+    watch: &mut defaults::Watch,
+) -> Result<()> {
     let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
     let work = async {
         let info = if knows_masters {
@@ -129,7 +145,7 @@ async fn reconcile_cluster(setup: &mut Setup, knows_masters: bool) -> Result<()>
             .and(nodes::offer_nvidia_runtime(&client).await);
         let done =
             done.and(grants::withdraw(&client, setup).await).and(roll_out(&client, setup, &info).await);
-        done.and(offer_defaults(&client, setup, &info).await)
+        done.and(offer_defaults(&client, setup, &info, watch).await)
     };
     within_timeout(Box::pin(work)).await
 }

@@ -12,6 +12,7 @@ use cluster::{
     api::{connect_locally, shared_endpoint, within_timeout},
     change_plan,
     info::{self, CHANGE, ClusterInfo},
+    nodes,
 };
 use host_base::{Consent, DryRun, Error, Result, Steps, error::warn, os::address, printable};
 use host_config::{
@@ -23,10 +24,7 @@ use host_config::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use kube::{
-    Api, Client, ResourceExt,
-    api::{DeleteParams, ListParams},
-};
+use kube::{Api, Client, ResourceExt, api::DeleteParams};
 use meta::network::{Ranges, is_behind_nat, tunnel_address};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -354,10 +352,7 @@ impl<'a> Run<'a> {
     }
 
     fn nodes(&self) -> Result<Vec<Node>> {
-        self.handle.block_on(async {
-            let nodes = Api::<Node>::all(self.client().await?).list(&ListParams::default()).await;
-            Ok(nodes.map_err(Error::api("list nodes"))?.items)
-        })
+        self.handle.block_on(async { nodes::list(&self.client().await?).await })
     }
 
     /// Gives each host its request, and returns the lines that they print. The first error names its host.

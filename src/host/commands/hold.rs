@@ -28,8 +28,9 @@ pub(crate) fn exclusively<T>(
     handle: &Handle,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let host = &Setup::read()?.host;
-    if plan.dry_run || host.role == Role::Worker || !handle.block_on(may_overlap(host)).unwrap_or(false) {
+    let setup = Setup::read()?;
+    let host = &setup.host;
+    if plan.dry_run || host.role == Role::Worker || !handle.block_on(may_overlap(&setup)).unwrap_or(false) {
         return work();
     }
     let what = "the command that gives the cluster this release's defaults";
@@ -48,9 +49,9 @@ pub(crate) fn exclusively<T>(
     done
 }
 
-async fn may_overlap(host: &Host) -> Result<bool> {
-    let client = connect_locally(host).await?;
-    let is_lacking = !defaults::lacking(&client).await?.is_empty();
+async fn may_overlap(setup: &Setup) -> Result<bool> {
+    let client = connect_locally(&setup.host).await?;
+    let is_lacking = !defaults::lacking(&client, setup).await?.is_empty();
     Ok(is_lacking || Record::read(&client).await?.holder(Timestamp::now()).is_some())
 }
 

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use backup::round::Round;
 use cluster::{
     api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
+    at_rest::DerivedKey,
     ca_transfer,
     discovery::Discovered,
     info::{self, ClusterInfo},
@@ -62,6 +63,13 @@ pub(crate) fn prepare(
     steps.step("certificates and kubeconfigs", |_| {
         for (file, text) in authorities {
             keys::write(&pki, file, text)?;
+        }
+        // The upload may be older than the cluster's encryption at rest.
+        if let Some(stage) = setup.cluster.settings.encryption {
+            DerivedKey::read(&pki)?
+                .files(stage)
+                .iter()
+                .try_for_each(|(file, text)| keys::write(&pki, file, text))?;
         }
         Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, &request.options))?)
     })?;

@@ -86,6 +86,8 @@ pub(crate) struct Rollout {
     setup: Setup,
     targets: Vec<Target>,
     ready: BTreeSet<String>,
+    /// The state of all hosts at the beginning.
+    pub(crate) reports: Vec<HostReport>,
     /// Whether the work on each host ends with a restart of its kubelet by the program that it runs now.
     pub(crate) restarts_kubelets: bool,
 }
@@ -104,29 +106,37 @@ impl Rollout {
         handle: &Handle,
         ping: impl FnMut(&Target) -> Result<()>,
     ) -> Result<Self> {
+        Self::list(setup, otherwise, handle)?.targets.iter().try_for_each(ping)?;
+        Self::of(setup, handle.block_on(wait_for_hosts(setup))?)
+    }
+
+    /// Only lists the hosts.
+    pub(crate) fn list(setup: &Setup, otherwise: &str, handle: &Handle) -> Result<Self> {
         if setup.host.role == Role::Worker {
             return Err(Error::Refused(format!(
                 "a worker does not know the other hosts: run this on a master{otherwise}"
             )));
         }
         own_address::refuse_copy(setup, handle)?;
-        targets(setup, &handle.block_on(wait_for_hosts(setup))?)?.iter().try_for_each(ping)?;
-        let hosts = handle.block_on(wait_for_hosts(setup))?;
+        Self::of(setup, handle.block_on(wait_for_hosts(setup))?)
+    }
+
+    fn of(setup: &Setup, reports: Vec<HostReport>) -> Result<Self> {
         Ok(Self {
             setup: setup.clone(),
-            targets: targets(setup, &hosts)?,
-            ready: ready(&hosts),
+            targets: targets(setup, &reports)?,
+            ready: ready(&reports),
+            reports,
             restarts_kubelets: false,
         })
     }
 
     /// As [`Self::begin`], for work on the masters alone that needs this release on all of them.
     pub(crate) fn of_masters(setup: &Setup, ssh: &Ssh, handle: &Handle) -> Result<Self> {
-        let is_master = |target: &Target| target.role == Role::Master;
         let release_of = |target: &Target| execute(ssh, target, "trireme --version", io::empty());
         let release = release_of(&Target::local(setup))?;
         let check = |target: &Target| {
-            if !is_master(target) {
+            if target.role != Role::Master {
                 return Ok(());
             }
             ping(ssh, target, "")?;
@@ -138,11 +148,18 @@ impl Rollout {
                 "{name} has another release, and nothing was changed: finish the upgrade first"
             )))
         };
-        let mut masters = Self::begin_with(setup, "", handle, check)?;
-        masters.retain(is_master);
-        // Only the control plane restarts, so no kubelet's heartbeat is awaited.
-        masters.targets.iter_mut().for_each(|target| target.is_node = false);
-        Ok(masters)
+        Self::begin_with(setup, "", handle, check).map(Self::control_planes)
+    }
+
+    /// Keeps only the masters, for work that restarts no kubelet, so that no heartbeat is awaited.
+    pub(crate) fn control_planes(mut self) -> Self {
+        self.retain(|target| target.role == Role::Master);
+        self.targets.iter_mut().for_each(|target| target.is_node = false);
+        self
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.targets.iter().map(|target| target.name.clone()).collect()
     }
 
     pub(crate) fn targets(&self) -> &[Target] {
@@ -299,7 +316,7 @@ fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
             is_ready: host.ready,
             lags: host.lags(),
             is_node: host.node.is_some(),
-            is_current: host.version.as_deref() == Some(serve::version::git_version()),
+            is_current: host.is_current(),
             address,
         })
     };

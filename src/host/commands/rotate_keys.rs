@@ -74,7 +74,7 @@ pub(crate) fn rotate(flags: &RotateKeysFlags, steps: &Steps, handle: &Handle) ->
     let mut rotation = match unfinished(flags)? {
         Some(rotation) => rotation,
         None => {
-            Rotation { masters: names(&masters), stages: plan(&setup.host.paths.config.join("pki"), flags)? }
+            Rotation { masters: masters.names(), stages: plan(&setup.host.paths.config.join("pki"), flags)? }
         }
     };
     if flags.plan.dry_run {
@@ -85,7 +85,7 @@ pub(crate) fn rotate(flags: &RotateKeysFlags, steps: &Steps, handle: &Handle) ->
     }
     let mut renewed = Vec::new();
     while let Some(stage) = rotation.stages.first() {
-        if let Some(new) = names(&masters).iter().find(|name| !rotation.masters.contains(name)) {
+        if let Some(new) = masters.names().iter().find(|name| !rotation.masters.contains(name)) {
             return abandon(&format!("{new} has joined during the rotation"));
         }
         Entry::KeyRotation.write(&rotation)?;
@@ -99,10 +99,6 @@ pub(crate) fn rotate(flags: &RotateKeysFlags, steps: &Steps, handle: &Handle) ->
     }
     Entry::KeyRotation.remove()?;
     Ok(report(flags.finish, &renewed))
-}
-
-fn names(masters: &Rollout) -> Vec<String> {
-    masters.targets().iter().map(|master| master.name.clone()).collect()
 }
 
 /// Ends a rotation that cannot go on. The next one keeps the keys that this one has added.
@@ -192,16 +188,19 @@ impl Stage {
                     rolling::execute(ssh, target, "trireme certs take-keys", &text[..]).map(drop)
                 })?;
             }
-            Self::Rewrite(resource) => {
-                steps
-                    .step(&self.title(), |progress| handle.block_on(migrate(&client, resource, progress)))?;
-            }
+            Self::Rewrite(resource) => rewrite(&client, resource, steps, handle)?,
             Self::RenewTokens => {
                 return steps.step(&self.title(), |_| handle.block_on(rewrite::secret_tokens(&client)));
             }
         }
         Ok(Vec::new())
     }
+}
+
+/// Writes the objects of a resource with the present encryption key.
+pub(super) fn rewrite(client: &kube::Client, resource: &str, steps: &Steps, handle: &Handle) -> Result<()> {
+    let title = Stage::Rewrite(resource.into()).title();
+    steps.step(&title, |progress| handle.block_on(migrate(client, resource, progress)))
 }
 
 async fn migrate(client: &kube::Client, resource: &str, progress: &mut StepProgress) -> Result<()> {
@@ -226,6 +225,14 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
     if setup.host.role != Role::Master || !files.keys().all(is_key) {
         return Err(misuse());
     }
+    install(&files, steps, handle)?;
+    Ok(format!("\n{} has the new keys.\n", setup.host.name))
+}
+
+/// Restarts this master's control plane with these files below `pki/`.
+pub(super) fn install(files: &Files, steps: &Steps, handle: &Handle) -> Result<()> {
+    let lock = Lock::wait()?;
+    let setup = Setup::read()?;
     restart::check(&setup)?;
     let pki = setup.host.paths.config.join("pki");
     let present = fs::read_to_string(pki.join(ENCRYPTION_CONFIG_FILE)).ok();
@@ -239,6 +246,5 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
     }
     files.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;
     let restart = |unit| restart::one(unit, &setup, steps, handle);
-    Lock::wait()?.converge_and_restart(&setup, &[Unit::ControlPlane], &restart)?;
-    Ok(format!("\n{} has the new keys.\n", setup.host.name))
+    lock.converge_and_restart(&setup, &[Unit::ControlPlane], &restart)
 }

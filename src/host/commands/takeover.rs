@@ -173,7 +173,8 @@ fn start(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     }
     if Path::new(BACKUP_DIR).exists() {
         text += &format!(
-            "\nThe way back: etcd's data are as they were, and {BACKUP_DIR} has the former /etc/kubernetes.\n"
+            "\nThe way back: etcd's data are as they were, and {BACKUP_DIR} has the former /etc/kubernetes. Delete \
+             that folder when you no longer need it: the cluster then gets the safe defaults of a new one.\n"
         );
     }
     Ok(text)
@@ -259,7 +260,8 @@ impl Takeover<'_> {
             report.note("This host's kubelet and its pods go on as they are; Trireme starts no kubelet here");
         }
         let host = options.host(Role::Master, address::name(options.name.clone())?, address);
-        let settings = old.settings(&options, preflight::is_port_in_use(&10256), report);
+        let mut settings = old.settings(&options, preflight::is_port_in_use(&10256), report);
+        settings.way_back = Some(host.name.clone());
         old.findings(&settings, report);
         let (token, masters) =
             (admin::Token::random().id().to_owned(), vec![Master { name: host.name.clone(), address }]);

@@ -5,7 +5,7 @@
 
 use std::{
     fs::File,
-    io,
+    io::{self, IsTerminal, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -92,9 +92,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     }
     if flags.finish {
         let restart = || handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf")));
-        // The upgrade itself is complete, and `trireme apply` must go on. `trireme doctor` fails.
-        let warning = |error: Error| format!("warning: {}. See trireme doctor\n", error.with_cause());
-        let finish = || restart().map(|()| defaults::adopt(false, steps, handle).unwrap_or_else(warning));
+        let finish = || restart().map(|()| defaults::finish(setup.clone(), steps, handle));
         return flags
             .plan
             .perform("restart cluster DNS, and give the cluster the defaults that it lacks", finish);
@@ -191,7 +189,7 @@ fn upgrade_all(
     steps
         .step("cluster DNS", |_| handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf"))))?;
     Entry::Upgrade.remove()?;
-    let notes = handle.block_on(sites::after_upgrade(setup));
+    let notes = handle.block_on(defaults::exceptions(setup));
     Ok(format!("\nAll {count} hosts run {}.\n{notes}", package.version))
 }
 
@@ -348,19 +346,34 @@ async fn restart_dns(kubeconfig: &Path) -> Result<()> {
     }
 }
 
-/// Keeps privileged pods possible where they are in use, if this master still runs a release that allows them for all.
-async fn label_namespaces(setup: &Setup) -> Result<Vec<String>> {
-    if !setup.host.is_server() || setup.cluster.settings.hardening == Hardening::None {
-        return Ok(Vec::new());
+/// Whether this master still runs 1.0.
+async fn runs_earlier(setup: &Setup) -> Result<bool> {
+    Ok(setup.host.is_server()
+        && version(&connect_locally(&setup.host).await?).await?.contains("+trireme.1.0."))
+}
+
+/// Keeps privileged pods possible where they are in use, before this master begins to ask their authors for a permission.
+async fn label_namespaces(setup: &Setup) -> Result<()> {
+    if setup.cluster.settings.hardening == Hardening::None {
+        return Ok(());
     }
-    let client = connect_locally(&setup.host).await?;
-    let is_earlier = version(&client).await?.contains("+trireme.1.0.");
-    if is_earlier { privileged::label(&client).await } else { Ok(Vec::new()) }
+    privileged::label(&connect_locally(&setup.host).await?).await.map(drop)
+}
+
+/// `trireme upgrade` of 1.0.0 drops this program's output, but shares its terminal with the upgrade of its own host.
+fn show_on_terminal(text: &str) {
+    if !io::stdout().is_terminal()
+        && let Ok(mut terminal) = File::options().write(true).open("/dev/tty")
+    {
+        let _ = terminal.write_all(text.as_bytes());
+    }
 }
 
 /// Restarts this host's components with the installed binary, and installs its images and RBAC rules.
 fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
-    let labelled = handle.block_on(label_namespaces(setup));
+    let is_earlier = handle.block_on(runs_earlier(setup));
+    let was_earlier = matches!(is_earlier, Ok(true));
+    let labelled = if was_earlier { handle.block_on(label_namespaces(setup)) } else { is_earlier.map(drop) };
     warn(handle.block_on(sites::keep_http(setup)));
     restart::all(setup, steps, handle)?;
     token::erase(&setup.host)?;
@@ -375,23 +388,20 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
         handle.block_on(set_rollback(client, None))?;
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
-    match labelled {
-        Ok(names) if names.is_empty() => {}
-        Ok(names) => eprintln!(
-            "warning: these namespaces have pods that reach their node, so they got the label {}=privileged, and their \
-             editors remain root on the nodes: {}",
-            privileged::LABEL,
-            names.join(", ")
-        ),
-        Err(error) => eprintln!(
+    if let Err(error) = labelled {
+        eprintln!(
             "warning: {error}, so namespaces may lack a label. See \"Pods that reach their node\" in docs/admission.md"
-        ),
+        );
     }
     if setup.host.is_node() {
         NodeRuntime::of(&setup.host).update_images(steps)?;
         done += "After the last node, run trireme upgrade --finish on a master.\n";
     }
-    Ok(done + &handle.block_on(sites::after_upgrade(setup)))
+    let exceptions = handle.block_on(defaults::exceptions(setup));
+    if was_earlier {
+        show_on_terminal(&exceptions);
+    }
+    Ok(done + &exceptions)
 }
 
 #[cfg(test)]

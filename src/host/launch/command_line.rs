@@ -49,23 +49,23 @@ pub(crate) fn build(
     options: &Options,
 ) -> Vec<String> {
     let program = component.program;
-    let lines = sources.lines().filter_map(|line| line.words).filter(|words| words[0] == program);
     let inherited = cluster.settings.inherited_flags.get(program).into_iter().flatten();
     let inherited: Vec<String> = inherited.filter(|flag| is_inherited(program, flag)).cloned().collect();
     // An inherited flag replaces ours even if it is additive: the first issuer is that of new tokens.
     let mut ours = (component.flags)(cluster, host);
     ours.retain(|our| inherited.iter().all(|flag| name(flag) != name(our)));
-    let mut layers = vec![
-        ours,
-        inherited,
-        implied_flags(options, program, &cluster.settings),
-        lines.flat_map(|words| words.into_iter().skip(1)).collect(),
-        options.arguments(program),
-    ];
+    let mut layers = vec![ours, inherited, implied_flags(options, program, &cluster.settings)];
+    layers.extend(own_flags(program, sources, options));
     let in_file = kubelet::read(host).into_iter().map(|(key, _)| key);
     let others: Vec<String> = layers.concat().into_iter().chain(in_file).collect();
     layers.insert(1, hardening::flags(cluster.settings.hardening, program, &others));
     std::iter::once(program.to_owned()).chain(layers.into_iter().fold(Vec::new(), merge_flags)).collect()
+}
+
+/// The operator's flags of a component: those of `/etc/trireme/flags`, and those of `config.yaml`.
+pub(crate) fn own_flags(program: &str, sources: &Sources, options: &Options) -> [Vec<String>; 2] {
+    let lines = sources.lines().filter_map(|line| line.words).filter(|words| words[0] == program);
+    [lines.flat_map(|words| words.into_iter().skip(1)).collect(), options.arguments(program)]
 }
 
 /// The flags that the options imply for a component.

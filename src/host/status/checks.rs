@@ -310,7 +310,7 @@ fn stored_objects(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     Ok(context.block_on(InvalidObjects::read(&cluster.client))?.problems().into_iter().collect())
 }
 
-/// Lists what a cluster without hardening leaves open, as after a takeover. This is only a note, and `hardening: none` silences it.
+/// Lists what a cluster without hardening leaves open. This is only a note, and `hardening: none` silences it.
 fn hardening_note(context: &Context) -> Result<Outcome> {
     let settings = &context.setup.cluster.settings;
     let is_declined =

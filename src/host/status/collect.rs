@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use cluster::{
     api::{connect, connect_to, is_serving},
-    nodes::is_schedulable,
+    nodes::{self, is_schedulable},
     store_members::{self, StoreClient},
 };
 use futures::future::{join_all, select_ok, try_join_all};
@@ -19,7 +19,7 @@ use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{Node, NodeCondition},
 };
-use kube::{Api, Client, api::ListParams};
+use kube::{Api, Client};
 use meta::network::{is_behind_nat, tunnel_address};
 use rustls::pki_types::ServerName;
 use tokio::{
@@ -94,12 +94,8 @@ pub(super) async fn report(setup: &Setup, nodes: impl Future<Output = Answer<Vec
     report
 }
 
-pub(super) async fn list_nodes(setup: &Setup) -> Answer<Vec<Node>> {
-    let list = async {
-        let nodes = Api::<Node>::all(connect(&admin_kubeconfig(setup)).await?);
-        Ok(nodes.list(&ListParams::default()).await.map_err(Error::api("list nodes"))?.items)
-    };
-    ask(QUERY_TIMEOUT, list).await
+pub(crate) async fn list_nodes(setup: &Setup) -> Answer<Vec<Node>> {
+    ask(QUERY_TIMEOUT, async { nodes::list(&connect(&admin_kubeconfig(setup)).await?).await }).await
 }
 
 /// Collects the part of the report that is cheap enough to poll, regardless of the number of nodes.

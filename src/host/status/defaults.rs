@@ -1,9 +1,13 @@
 //! `trireme doctor`'s check of the safe defaults that an upgraded cluster has yet to get, and of the exceptions that its
 //! upgrade has made.
 
-use cluster::{defaults::Record, privileged};
+use cluster::{
+    defaults::{Record, blocking_nodes, lacking_with},
+    nodes::is_foreign,
+    privileged,
+};
 use host_base::{Result, printable};
-use host_config::{settings::SafeDefault, units::DEFAULTS_UNIT};
+use host_config::{components::Role, settings::SafeDefault, units::DEFAULTS_UNIT};
 use jiff::Timestamp;
 
 use super::{
@@ -11,48 +15,61 @@ use super::{
     problem::{Outcome, Problem, problem, some_of},
     report::HostReport,
 };
+use crate::takeover::static_pods::BACKUP_DIR;
 
 const FINISH: &str = "trireme upgrade --finish";
 
 pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
-    let lacking = context.setup.cluster.settings.lacking_defaults();
+    let lacking = lacking_with(&context.setup.cluster, None);
     if lacking.is_empty() {
         return Ok(Outcome::default());
     }
+    if let Some(master) = &context.setup.cluster.settings.way_back {
+        let faults = String::from_iter(lacking.into_iter().map(|default| format!("- {}\n", fault(default))));
+        let summary = format!(
+            "\nThe cluster works as before its takeover, until you give up the way back by deleting {BACKUP_DIR} on {}. Until \
+             then:\n{faults}",
+            printable(master)
+        );
+        return Ok(Outcome { summary, ..Outcome::default() });
+    }
     let record = context.block_on(Record::read(&cluster.client))?;
     let waiting = waiting_for(&context.report().hosts);
-    Ok(lacking.into_iter().map(|default| explain(default, &record, &waiting)).collect())
+    let explain = |default| explain(default, &record, &waiting, &blocking_nodes(default, cluster.nodes));
+    Ok(lacking.into_iter().map(explain).collect())
 }
 
-/// The program of the earlier release runs an upgrade, and shows no host's output. So only this note names them all.
 pub(super) fn privileged_note(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
-    let names = context.block_on(privileged::labelled(&cluster.client))?;
-    let summary = (!names.is_empty()).then(|| {
-        let label = privileged::LABEL;
-        format!(
-            "\nThese namespaces have {label}=privileged, so their editors are root on the nodes: {}.\n",
-            names.join(", ")
-        )
-    });
-    Ok(Outcome { summary: summary.unwrap_or_default(), ..Outcome::default() })
+    Ok(Outcome { summary: context.block_on(privileged::note(&cluster.client))?, ..Outcome::default() })
 }
 
-/// The hosts that are not ready, or run another release. A witness reports none.
+/// Trireme's hosts that are not ready, or run another release.
 pub(crate) fn waiting_for(hosts: &[HostReport]) -> Vec<&str> {
-    let is_current =
-        |host: &HostReport| host.witness || host.version.as_deref() == Some(serve::version::git_version());
-    hosts.iter().filter(|host| !host.ready || !is_current(host)).map(|host| host.name.as_str()).collect()
+    let own = hosts
+        .iter()
+        .filter(|host| host.role == Role::Master || !host.version.as_deref().is_some_and(is_foreign));
+    own.filter(|host| !host.ready || !host.is_current()).map(|host| host.name.as_str()).collect()
 }
 
-fn explain(default: SafeDefault, record: &Record, waiting: &[&str]) -> Problem {
-    let what = match default {
+fn fault(default: SafeDefault) -> &'static str {
+    match default {
         SafeDefault::Wireguard => "the traffic of pods between hosts is not encrypted",
+        SafeDefault::Encryption => "it lacks the default encryption of Secrets at rest",
         SafeDefault::ScheduledBackups => "its masters make no backups by default",
         SafeDefault::Hardening => {
             "it lacks the default hardening, so anyone who may create a pod is root on every node"
         }
-    };
+    }
+}
+
+fn explain(default: SafeDefault, record: &Record, waiting: &[&str], blocking: &[String]) -> Problem {
     let mut remedy = match (record.holder(Timestamp::now()), &record.failure) {
+        _ if !blocking.is_empty() => {
+            format!(
+                "that changes once these nodes of kubeadm are converted or deleted: {}",
+                some_of(blocking)
+            )
+        }
         (Some(holder), _) => {
             format!("wait for the command on {}: see journalctl -u {DEFAULTS_UNIT} there", printable(holder))
         }
@@ -71,5 +88,5 @@ fn explain(default: SafeDefault, record: &Record, waiting: &[&str]) -> Problem {
         remedy +=
             &format!("\nto do without, add \"{key}: {value}\" to a master's config.yaml, and run {FINISH}");
     }
-    problem("cluster", what, None, remedy)
+    problem("cluster", fault(default), None, remedy)
 }

@@ -94,6 +94,11 @@ pub(crate) struct HostReport {
 }
 
 impl HostReport {
+    /// Whether it runs the same release as this program. A witness reports none.
+    pub(crate) fn is_current(&self) -> bool {
+        self.witness || self.version.as_deref() == Some(serve::version::git_version())
+    }
+
     /// Whether its store member is so far behind that writes would stop if the quorum needed it.
     pub(crate) fn lags(&self) -> bool {
         self.lag.is_some_and(|lag| lag.seconds >= MAX_LAG_SECONDS)

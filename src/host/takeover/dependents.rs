@@ -238,8 +238,7 @@ impl Facts {
 
 /// Whether a Node has a kubelet other than Trireme's.
 fn is_foreign(node: &Object) -> bool {
-    let version = node.str_at("status.nodeInfo.kubeletVersion");
-    !version.is_empty() && !version.contains("+trireme")
+    cluster::nodes::is_foreign(node.str_at("status.nodeInfo.kubeletVersion"))
 }
 
 fn address_of(node: &Object) -> Option<IpAddr> {

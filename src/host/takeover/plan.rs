@@ -8,7 +8,7 @@ use host_base::{Error, Result, manual};
 use host_config::{
     components::Role,
     options::Options,
-    settings::{NetworkPlugin, Settings},
+    settings::{NetworkPlugin, Settings, Tunnel},
 };
 use meta::rules::hosts::MASTER_LABEL;
 use meta::{
@@ -137,8 +137,10 @@ impl<'a> OldCluster<'a> {
         settings.tls_san = names.chain(&options.tls_san).cloned().collect();
         self.check_addresses(&settings, report);
         let mut settings = self.with_network(&settings, options, has_proxy, report);
-        // The old nodes must go on working, and so must the way back.
-        settings.declined.extend(settings.lacking_defaults());
+        settings.declined = options.new_cluster_settings().declined;
+        if options.pod_tunnel == Some(Tunnel::Vxlan) {
+            report.note("The old nodes can have no tunnel. Once all are converted, run trireme change --pod-tunnel vxlan");
+        }
         settings
     }
 

@@ -8,7 +8,7 @@ use host_config::{
     components::{COMPONENTS, Role},
     keys,
     options::Options,
-    settings::{NetworkPlugin, Settings},
+    settings::{NetworkPlugin, SafeDefault, Settings},
     setup::Setup,
 };
 use serde_json::{Value, json};
@@ -163,6 +163,20 @@ fn the_network_stays_with_the_clusters_own_programs() {
         &planned(&kubeadm(), &both, &ours).1.blockers,
         &["beside the DaemonSet flannel", "beside the cluster's"],
     );
+}
+
+#[test]
+fn the_cluster_is_to_get_the_safe_defaults_that_no_option_turns_off() {
+    use SafeDefault::{Hardening, Wireguard};
+    for (options, expect) in [
+        ("{}", &[Wireguard, Hardening][..]),
+        ("network-plugin: none", &[Hardening]),
+        ("pod-tunnel: none", &[Hardening]),
+        ("hardening: none", &[Wireguard]),
+    ] {
+        let (settings, _) = planned(&kubeadm(), &[], &serde_saphyr::from_str(options).unwrap());
+        assert_eq!(Vec::from_iter(settings.lacking_defaults()), expect, "{options}");
+    }
 }
 
 #[test]

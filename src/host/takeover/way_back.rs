@@ -70,6 +70,11 @@ pub(crate) fn take_back() -> Result<Option<String>> {
     unfinished::finish().map(|()| sentence)
 }
 
+/// Whether this host's takeover has finished, and has no copy to go back to.
+pub(crate) fn is_given_up() -> bool {
+    !Entry::Takeover.exists() && Path::new(BACKUP_DIR).try_exists().is_ok_and(|exists| !exists)
+}
+
 /// The name of a copy that is not complete.
 fn partial(saved: &Path) -> PathBuf {
     saved.with_added_extension("part")

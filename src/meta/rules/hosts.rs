@@ -13,6 +13,8 @@ pub const MASTER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 pub const RESTRICTED_LABEL_DOMAIN: &str = "node-restriction.kubernetes.io";
 /// The annotation in which a node publishes its public key for WireGuard.
 pub const WIREGUARD_KEY_ANNOTATION: &str = "trireme.io/wireguard-public-key";
+/// Followed by a master's name, the key of cluster-info in which its kube-proxy publishes what a Node would have.
+pub const NETWORK_KEY_PREFIX: &str = "network.";
 /// A header of `/readyz` for the load balancer: the address of each master that the store's leader does not hear, or
 /// `none`. Only the leader's process sends it.
 pub const SILENT_MASTER_HEADER: &str = "trireme-silent-master";

@@ -1,9 +1,10 @@
 //! The part of `trireme change` and `trireme reboot` that runs on each host.
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, path::Path, time::Duration};
 
 use cluster::{
     api::{connect_locally, retry, within_timeout},
+    at_rest::DerivedKey,
     info::{self, ClusterInfo},
     probe::{Server, server_at},
     reboot::{self, Boot},
@@ -14,11 +15,12 @@ use host_config::{
     change::{State, advance},
     components::{Cluster, Host, Role},
     options::{Options, endpoint_url},
-    settings::Tunnel,
+    settings::{EncryptionStage, SafeDefault, Tunnel},
     setup::Setup,
+    sources::Sources,
 };
 use machine::{converge::Lock, firewall, kernel, preflight};
-use probe::{Probe, Sender};
+use probe::{Answers, FULL, Probe, Sender};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -26,9 +28,9 @@ use crate::{
     commands::{
         certs,
         relocate::{set_kubeconfig_server, worker},
-        restart,
+        restart, rotate_keys,
     },
-    launch::{check::pool, request::Request},
+    launch::{check::pool, command_line, request::Request},
 };
 
 /// The time that a new tunnel or endpoint gets to work. WireGuard repeats a handshake after five seconds.
@@ -44,12 +46,14 @@ pub(crate) enum HostRequest {
     Check { from: State, to: State },
     /// Fail unless the cluster answers at this URL.
     TestEndpoint(String),
-    /// Fail unless all nodes answer through the standby tunnel, at their addresses in it.
+    /// Fail unless all nodes answer packets of full size through the standby tunnel, at their addresses in it.
     TestTunnel { tunnel: Tunnel, own: IpAddr, nodes: Vec<(String, IpAddr)> },
     /// Restart in the next state. `servers` are the masters that serve the API.
     Apply { from: State, to: State, servers: Vec<IpAddr> },
-    /// Print the safe defaults that `config.yaml` turns off.
+    /// Print the safe defaults that this master's files turn off.
     ListDeclined,
+    /// Restart the control plane in a stage of encryption at rest. Fail unless the [`DerivedKey`] has this name.
+    Encrypt { stage: EncryptionStage, key: String },
     /// Print the present [`Boot`]. Fail if the host would not start again.
     DescribeBoot,
     /// End the boot with this ID.
@@ -65,9 +69,8 @@ pub(super) fn perform(request: HostRequest, handle: &Handle) -> Result<String> {
         HostRequest::TestEndpoint(url) => handle.block_on(test_endpoint(&setup, &url))?,
         HostRequest::TestTunnel { tunnel, own, nodes } => handle.block_on(test_tunnel(tunnel, own, nodes))?,
         HostRequest::Apply { from, to, servers } => apply(&from, &to, &servers, handle)?,
-        HostRequest::ListDeclined => {
-            return Ok(serde_json::json!(Options::current().new_cluster_settings().declined).to_string());
-        }
+        HostRequest::ListDeclined => return Ok(serde_json::json!(declined(&setup)?).to_string()),
+        HostRequest::Encrypt { stage, key } => encrypt(&setup, stage, &key, handle)?,
         HostRequest::DescribeBoot => {
             return restart::check(&setup).map(|()| serde_json::json!(Boot::current()).to_string());
         }
@@ -81,6 +84,9 @@ pub(super) fn perform(request: HostRequest, handle: &Handle) -> Result<String> {
 pub(super) async fn check_published(request: &HostRequest, own: &Host) -> Result<()> {
     let agrees: &dyn Fn(&ClusterInfo) -> bool = match request {
         HostRequest::Apply { to, servers, .. } => &move |info| is_published(to, servers, info),
+        HostRequest::Encrypt { stage, .. } => &move |info| {
+            own.role == Role::Master && info.settings.as_ref().is_some_and(|it| it.encryption == Some(*stage))
+        },
         HostRequest::Reboot(_) => &|info| !info.turns.is_empty(),
         _ => return Ok(()),
     };
@@ -104,6 +110,26 @@ fn is_published(state: &State, servers: &[IpAddr], info: &ClusterInfo) -> bool {
         None => !servers.is_empty() && servers.iter().all(|server| info.masters.contains(server)),
     };
     has_endpoint && cluster.virtual_address == info.virtual_address && Some(cluster.settings) == info.settings
+}
+
+fn declined(setup: &Setup) -> Result<BTreeSet<SafeDefault>> {
+    let options = Options::current();
+    let flags = command_line::own_flags("kube-apiserver", &Sources::read()?, &options).concat();
+    let has_own_encryption = DerivedKey::read(&setup.host.paths.config.join("pki"))?.has_other_file()
+        || flags.iter().any(|flag| command_line::name(flag) == Some("--encryption-provider-config"));
+    let mut declined = options.new_cluster_settings().declined;
+    declined.extend(has_own_encryption.then_some(SafeDefault::Encryption));
+    Ok(declined)
+}
+
+fn encrypt(setup: &Setup, stage: EncryptionStage, name: &str, handle: &Handle) -> Result<()> {
+    let key = DerivedKey::read(&setup.host.paths.config.join("pki"))?;
+    if key.name != name || key.has_other_file() {
+        return Err(Error::Refused(
+            "its keys differ from those of another master: give all the same files in pki/".into(),
+        ));
+    }
+    rotate_keys::install(&key.files(stage), &Steps::quiet(), handle)
 }
 
 /// The options that describe a state.
@@ -174,8 +200,25 @@ async fn test_endpoint(setup: &Setup, url: &str) -> Result<()> {
     eventually(async || (server_at(url, &authority).await != Server::Ours).then(why)).await
 }
 
-async fn test_tunnel(tunnel: Tunnel, own: IpAddr, mut silent: Vec<(String, IpAddr)>) -> Result<()> {
-    silent.retain(|(_, address)| *address != own);
+async fn test_tunnel(tunnel: Tunnel, own: IpAddr, mut unproven: Vec<(String, IpAddr)>) -> Result<()> {
+    unproven.retain(|(_, address)| *address != own);
+    let test = async || {
+        let probe =
+            Probe { from: Sender::Host(own), to: unproven.iter().map(|(_, address)| *address).collect() };
+        let answers = probe.send().await.unwrap_or_default();
+        unproven.retain(|(_, address)| answers.get(address).is_none_or(|answer| answer.largest < FULL));
+        tunnel_fault(tunnel, &unproven, &answers)
+    };
+    eventually(test).await
+}
+
+/// The most basic reason why the tunnel to these nodes cannot be used.
+fn tunnel_fault(tunnel: Tunnel, nodes: &[(String, IpAddr)], answers: &Answers) -> Option<String> {
+    let largest = |address: &IpAddr| answers.get(address).map_or(0, |answer| answer.largest);
+    let below = |size| {
+        let faulty = nodes.iter().filter(|(_, address)| largest(address) < size);
+        faulty.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
+    };
     let remedy = match tunnel {
         Tunnel::Wireguard => "open UDP port 51820 between these hosts",
         Tunnel::Vxlan => "open UDP port 4789 between these hosts",
@@ -183,16 +226,15 @@ async fn test_tunnel(tunnel: Tunnel, own: IpAddr, mut silent: Vec<(String, IpAdd
             "the network must pass the addresses of pods within a subnet, and UDP port 4789 between subnets"
         }
     };
-    let test = async || {
-        let probe =
-            Probe { from: Sender::Host(own), to: silent.iter().map(|(_, address)| *address).collect() };
-        let answers = probe.send().await.unwrap_or_default();
-        silent.retain(|(_, address)| answers.get(address).is_none_or(|answer| answer.largest == 0));
-        let names = silent.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-        (!silent.is_empty())
-            .then(|| format!("pings through the new tunnel get no answer from {names}: {remedy}"))
-    };
-    eventually(test).await
+    match nodes.iter().map(|(_, address)| largest(address)).min()? {
+        FULL.. => None,
+        0 => Some(format!("pings through the new tunnel get no answer from {}: {remedy}", below(1))),
+        size => Some(format!(
+            "the new tunnel carries packets of {size} bytes to {}, but loses larger ones: set the MTU of these hosts' \
+             interfaces to that of the network between them",
+            below(FULL)
+        )),
+    }
 }
 
 fn apply(from: &State, to: &State, servers: &[IpAddr], handle: &Handle) -> Result<()> {
@@ -223,6 +265,19 @@ fn use_endpoint(setup: &Setup, endpoint: Option<&str>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tunnel_must_carry_packets_of_full_size() {
+        let fault = |sizes: [usize; 2]| {
+            let nodes = [("a".to_owned(), [10, 244, 1, 0].into()), ("b".to_owned(), [10, 244, 2, 0].into())];
+            let answer = |largest| probe::Answer { largest, source: None };
+            let answers = nodes.iter().map(|(_, address)| *address).zip(sizes.map(answer)).collect();
+            tunnel_fault(Tunnel::Wireguard, &nodes, &answers).unwrap_or_default()
+        };
+        assert_eq!(fault([FULL, FULL]), "");
+        assert!(fault([1280, 0]).contains("no answer from b: open UDP port 51820"));
+        assert!(fault([1400, 1280]).contains("1280 bytes to a, b, but loses larger ones"));
+    }
 
     #[test]
     fn only_the_state_of_cluster_info_counts_as_published() {

@@ -41,7 +41,7 @@ impl Link<'_> {
         }
         let timeout = match request {
             HostRequest::Ping if !target.is_ready => OFF_TIMEOUT,
-            HostRequest::Apply { .. } => RESTART_TIMEOUT,
+            HostRequest::Apply { .. } | HostRequest::Encrypt { .. } => RESTART_TIMEOUT,
             _ => ANSWER_TIMEOUT,
         };
         self.handle.block_on(requests::send(self.own, &target.name, target.role, body, timeout))

@@ -18,8 +18,7 @@ use host_config::{
     table::{self, Change, Difference, Key},
     units::Unit,
 };
-use k8s_openapi::api::core::v1::Node;
-use kube::{Api, ResourceExt, api::ListParams};
+use kube::ResourceExt;
 use machine::converge::{self, Goal, Lock};
 use meta::network::is_behind_nat;
 use tokio::runtime::Handle;
@@ -115,7 +114,10 @@ async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgre
     }
     let ends_tunnel = Options::current().network_plugin == Some(NetworkPlugin::None)
         && edited.iter().any(|key| key.name == "network-plugin");
-    if ends_tunnel && let Ok(Some(name)) = api::within_timeout(node_behind_nat(setup)).await {
+    if ends_tunnel
+        && let Ok(nodes) = status::list_nodes(setup).await
+        && let Some(name) = nodes.iter().find(|node| is_behind_nat(node)).map(ResourceExt::name_any)
+    {
         let why = "which needs the WireGuard of Trireme's pod network: remove that worker before you set network-plugin";
         return Err(Error::Refused(format!("{name} is behind NAT, {why}")));
     }
@@ -126,12 +128,6 @@ async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgre
         );
     }
     Ok(())
-}
-
-async fn node_behind_nat(setup: &Setup) -> Result<Option<String>> {
-    let nodes = Api::<Node>::all(api::connect_locally(&setup.host).await?);
-    let nodes = nodes.list(&ListParams::default()).await.map_err(Error::api("list nodes"))?;
-    Ok(nodes.iter().find(|node| is_behind_nat(node)).map(ResourceExt::name_any))
 }
 
 fn preview(edits: &Edits, mut setup: Setup, handle: &Handle) -> Result<String> {

@@ -16,9 +16,12 @@ use host_config::{
     table,
 };
 use k8s_openapi::api::core::v1::Node;
-use kube::{Api, ResourceExt, api::ListParams};
+use kube::ResourceExt;
 
-use crate::launch::{check, command_line};
+use crate::{
+    launch::{check, command_line},
+    status,
+};
 
 pub(super) fn check_files(file: Option<&Path>) -> Result<String> {
     let sources = file.map_or_else(Sources::for_command, Sources::with_config)?;
@@ -106,10 +109,7 @@ pub(super) async fn missing_taints(options: &Options, setup: &Setup) -> Vec<Stri
 
 /// The names and addresses of the Nodes; none if the API does not answer, or if this host is no master.
 pub(super) async fn node_addresses(setup: &Setup) -> Option<Vec<(String, IpAddr)>> {
-    let client = api::connect(&setup.host.paths.config.join("admin.conf")).await.ok()?;
-    let nodes = Api::<Node>::all(client);
-    let list = async { nodes.list(&ListParams::default()).await.map_err(Error::api("list nodes")) };
-    let nodes = api::within_timeout(list).await.ok()?;
+    let nodes = status::list_nodes(setup).await.ok()?;
     let of = |node: &Node| {
         let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         addresses.filter_map(|one| Some((node.name_any(), one.address.parse().ok()?))).collect::<Vec<_>>()
