@@ -8,7 +8,7 @@ pub(crate) mod remote;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http::{HeaderValue, Request, StatusCode, Uri, header};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::{
@@ -110,12 +110,14 @@ impl Endpoint {
             .header(header::USER_AGENT, "kube-apiserver-admission")
             .body(Full::new(body));
         let request = request.map_err(|error| Failure::Transport(error.to_string()))?;
-        let (status, body) = send(connecting, &self.tls, &self.host, request, limit).await?;
+        let response = send(connecting, &self.tls, &self.host, request, limit).await?;
+        let status = response.status();
+        let body = response.into_body();
         if status.is_success() { Ok(body) } else { Err(Failure::Refused(status_message(status, &body))) }
     }
 }
 
-/// Sends a request over a connection with TLS to `host`; returns the status and body of the response.
+/// Sends a request over a connection with TLS to `host`; returns the whole response.
 ///
 /// # Errors
 /// A message in the words of Go's HTTP client, without the URL.
@@ -125,7 +127,7 @@ pub(crate) async fn send(
     host: &str,
     mut request: Request<Full<Bytes>>,
     limit: usize,
-) -> Result<(StatusCode, Bytes), String> {
+) -> Result<Response<Bytes>, String> {
     let stream = connecting.await?;
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
     let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(handshake_error)?;
@@ -138,10 +140,9 @@ pub(crate) async fn send(
     let path = request.uri().path_and_query().cloned();
     *request.uri_mut() = path.map_or_else(Uri::default, Uri::from);
     let exchange = async {
-        let answer = sender.send_request(request).await.map_err(closed)?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), limit).collect().await;
-        Ok((status, body.map_err(|error| error.to_string())?.to_bytes()))
+        let (head, body) = sender.send_request(request).await.map_err(closed)?.into_parts();
+        let body = Limited::new(body, limit).collect().await;
+        Ok(Response::from_parts(head, body.map_err(|error| error.to_string())?.to_bytes()))
     };
     tokio::pin!(exchange);
     tokio::select! {

@@ -9,6 +9,7 @@ mod claims;
 mod config;
 mod issuer;
 mod keys;
+mod signature;
 
 use serve::config_file::FileError;
 use std::{
@@ -30,6 +31,8 @@ use crate::{
 
 /// Maximum token length, in bytes. Longer tokens are not parsed.
 const MAX_TOKEN_BYTES: usize = 64 * 1024;
+/// The only issuer whose tokens may name it without the scheme.
+const GOOGLE: &str = "https://accounts.google.com";
 
 /// Why the issuers cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +88,8 @@ impl Issuers {
         }
         // The unverified claims only select the issuer, which then verifies the signature.
         let Claims { iss } = dangerous::insecure_decode_claims(token).ok()?;
-        let issuer = loaded.issuers.iter().find(|issuer| issuer.keys.issuer == iss)?;
+        let url = if GOOGLE.strip_prefix("https://") == Some(&iss) { GOOGLE } else { &iss };
+        let issuer = loaded.issuers.iter().find(|issuer| issuer.keys.issuer == url)?;
         let user = issuer.user(token).await;
         if let Err(why) = &user {
             tracing::info!(issuer = iss, why, "unable to authenticate the request");

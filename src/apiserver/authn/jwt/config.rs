@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, path::Path};
 
 use api::cel::Program;
 use http::Uri;
-use jsonwebtoken::Algorithm;
 use serde::Deserialize;
 
 use super::{
     claims::{Mapping, Rule, Source},
     issuer::{Anonymous, Issuer, Loaded},
     keys::KeySet,
+    signature::ALGORITHMS,
 };
 use crate::flags::{Flags, oidc::OidcFlags};
 
@@ -20,18 +20,6 @@ const FILE: FileKind = FileKind {
     versions: &["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"],
     name: "AuthenticationConfiguration",
 };
-
-/// The signing algorithms allowed for issuers in a configuration file: all asymmetric.
-const ALGORITHMS: [Algorithm; 8] = [
-    Algorithm::RS256,
-    Algorithm::RS384,
-    Algorithm::RS512,
-    Algorithm::ES256,
-    Algorithm::ES384,
-    Algorithm::PS256,
-    Algorithm::PS384,
-    Algorithm::PS512,
-];
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -164,15 +152,16 @@ pub(super) fn from_flags(flags: &Flags) -> Result<Option<Issuer>, String> {
         user_validation_rules: Vec::new(),
     };
     let algorithm = |name: &String| {
-        let known = name.parse().ok().filter(|algorithm| ALGORITHMS.contains(algorithm));
-        known
-            .ok_or_else(|| format!("--oidc-signing-algs: {name:?} is not supported, expected {ALGORITHMS:?}"))
+        let known = ALGORITHMS.into_iter().find(|known| known == name);
+        known.ok_or_else(|| {
+            format!("--oidc-signing-algs: {name:?} is not supported, expected [{}]", ALGORITHMS.join(", "))
+        })
     };
     let algorithms: Result<Vec<_>, _> = flags.oidc_signing_algs.iter().map(algorithm).collect();
     issuer(jwt, &algorithms?).map(Some).map_err(|why| format!("--oidc flags: {why}"))
 }
 
-fn issuer(jwt: Jwt, algorithms: &[Algorithm]) -> Result<Issuer, String> {
+fn issuer(jwt: Jwt, algorithms: &[&'static str]) -> Result<Issuer, String> {
     let Jwt { issuer: from, claim_mappings: mappings, .. } = jwt;
     check_url(&from.url).map_err(|why| format!("issuer.url: {why}"))?;
     if let Some(url) = &from.discovery_url {

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use jsonwebtoken::Algorithm;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{claims::Mapping, keys::KeySet};
+use super::{claims::Mapping, keys::KeySet, signature::Header};
 use crate::user::UserInfo;
 
 /// How far an issuer's clock may be ahead, in seconds.
@@ -24,7 +23,7 @@ pub(super) struct Loaded {
 pub(super) struct Issuer {
     pub(super) keys: Arc<KeySet>,
     pub(super) audiences: Vec<String>,
-    pub(super) algorithms: Vec<Algorithm>,
+    pub(super) algorithms: Vec<&'static str>,
     pub(super) mapping: Mapping,
 }
 
@@ -68,8 +67,8 @@ impl Loaded {
 impl Issuer {
     /// Authenticates a token whose `iss` claim names this issuer.
     pub(super) async fn user(&self, token: &str) -> Result<UserInfo, String> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| "malformed jwt")?;
-        if !self.algorithms.contains(&header.alg) {
+        let header = Header::of(token).ok_or("malformed jwt")?;
+        if !self.algorithms.contains(&header.alg.as_str()) {
             return Err(format!(
                 "id token signed with unsupported algorithm, expected {:?} got {:?}",
                 self.algorithms, header.alg

@@ -5,18 +5,22 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http::{Request, Uri, header, uri::Scheme};
+use http::{Request, Response, header};
 use http_body_util::Full;
-use jsonwebtoken::{DecodingKey, Header, jwk::JwkSet};
+use jsonwebtoken::jwk::JwkSet;
 use parking_lot::RwLock;
 use rustls::ClientConfig;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::{sync::Mutex, time::Instant};
+use url::Url;
 
-use crate::{authn::bearer, webhook};
+use super::signature::{self, Header};
+use crate::webhook;
 
-/// Time limit of a request.
+/// The most requests for one document: the first, and those that redirects lead to.
+const MAX_REQUESTS: usize = 10;
+/// Time limit of a document, with all its redirects.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a document, bytes.
 const MAX_DOCUMENT_BYTES: usize = 1 << 20;
@@ -89,9 +93,9 @@ impl KeySet {
 
     fn verify_cached(&self, token: &str, header: &Header) -> Option<Value> {
         let keys = self.keys.read().clone();
-        let named = keys.keys.iter().filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
-        let mut keys = named.filter_map(|key| DecodingKey::from_jwk(key).ok());
-        keys.find_map(|key| bearer::verified_claims(token, header.alg, &key))
+        let mut named =
+            keys.keys.iter().filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
+        named.find_map(|key| signature::verified_claims(token, header, key))
     }
 
     async fn fetch(&self) -> Result<JwkSet, String> {
@@ -110,24 +114,43 @@ impl KeySet {
     }
 
     async fn get<T: serde::de::DeserializeOwned>(&self, url: &str) -> Result<T, String> {
-        let got = tokio::time::timeout(TIMEOUT, self.exchange(url)).await;
+        let got = tokio::time::timeout(TIMEOUT, self.follow(url)).await;
         let got = got.unwrap_or_else(|_| Err("the request timed out".into()));
         got.and_then(|body| serde_json::from_slice(&body).map_err(|error| format!("invalid JSON: {error}")))
             .map_err(|why| format!("get {url}: {why}"))
     }
 
-    async fn exchange(&self, url: &str) -> Result<Bytes, String> {
-        let uri: Uri = url.parse().map_err(|error| format!("{error}"))?;
-        let host = uri.host().filter(|_| uri.scheme() == Some(&Scheme::HTTPS));
-        let host = host.ok_or("expected a URL with https")?.trim_matches(['[', ']']).to_owned();
-        let port = uri.port_u16().unwrap_or(443);
-        let request = Request::get(uri).header(header::ACCEPT, "application/json").body(Full::default());
+    /// Fetches a document, and follows redirects.
+    async fn follow(&self, url: &str) -> Result<Bytes, String> {
+        let mut url = Url::parse(url).map_err(|error| error.to_string())?;
+        for _ in 0..MAX_REQUESTS {
+            let response = self.exchange(&url).await?;
+            let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+            url = match (response.status().as_u16(), location) {
+                (200..=299, _) => return Ok(response.into_body()),
+                (301..=303 | 307 | 308, Some(next)) => {
+                    url.join(next).map_err(|error| format!("redirect to {next:?}: {error}"))?
+                }
+                _ => return Err(response.status().to_string()),
+            };
+        }
+        Err(format!("stopped after {MAX_REQUESTS} redirects"))
+    }
+
+    async fn exchange(&self, url: &Url) -> Result<Response<Bytes>, String> {
+        // Whoever can change a document in transit can sign in as any user.
+        let host = url.host_str().filter(|_| url.scheme() == "https");
+        let host =
+            host.ok_or_else(|| format!("expected a URL with https, got {url}"))?.trim_matches(['[', ']']);
+        let port = url.port().unwrap_or(443);
+        // Some providers' firewalls refuse a request that has no user agent.
+        let request = Request::get(url.as_str())
+            .header(header::ACCEPT, "application/json")
+            .header(header::USER_AGENT, format!("kube-apiserver/{}", serve::version::KUBERNETES))
+            .body(Full::default());
         let request = request.map_err(|error| error.to_string())?;
         let connecting =
-            async { platform::net::connect(&host, port, None).await.map_err(|error| error.to_string()) };
-        match webhook::send(connecting, &self.tls, &host, request, MAX_DOCUMENT_BYTES).await? {
-            (status, body) if status.is_success() => Ok(body),
-            (status, _) => Err(status.to_string()),
-        }
+            async { platform::net::connect(host, port, None).await.map_err(|error| error.to_string()) };
+        webhook::send(connecting, &self.tls, host, request, MAX_DOCUMENT_BYTES).await
     }
 }

@@ -26,6 +26,7 @@ mod memory;
 mod network;
 mod nodes;
 mod policies;
+mod providers;
 mod proxies;
 mod refusals;
 mod resource_metrics;
