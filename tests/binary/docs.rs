@@ -32,6 +32,16 @@ fn the_summary_lists_every_page() {
     assert!(pages.is_empty(), "add {pages:?} to {SUMMARY}");
 }
 
+/// uutils' `install` cannot replace a file with what comes through a pipe.
+#[test]
+fn nothing_is_piped_into_install() {
+    for path in manual() {
+        let text = fs::read_to_string(root().join(&path)).unwrap();
+        let piped = text.lines().find(|line| line.contains("install ") && line.contains("/dev/stdin"));
+        assert_eq!(piped, None, "{path}: install /dev/null as the file, and then write into it");
+    }
+}
+
 #[test]
 fn yaml_parses() {
     check_pages(|page| page.yaml.clone(), |_, text| parse_yaml(text));
