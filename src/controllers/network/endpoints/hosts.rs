@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
+use serde_json::Value;
 
 use super::{Port, addresses, port, selected, selector_spec};
 use crate::framework::{
@@ -57,11 +58,21 @@ fn api_servers() -> Key {
     Key::new("default", "kubernetes")
 }
 
+/// The masters in cluster-info, without the witnesses. Those run only the store, and are outside the tunnel, so a
+/// scraper's token would reach them in clear text.
+fn listed_masters(data: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
+    let text = |key: &str| data.get(key).map_or("", String::as_str);
+    let settings: Value = serde_json::from_str(text("settings")).unwrap_or_default();
+    let is_witness =
+        move |name: &str| settings["witnesses"].as_array().is_some_and(|all| all.contains(&name.into()));
+    let pairs = text(MASTERS).split(',').filter_map(|pair| pair.split_once('='));
+    pairs.filter(move |(name, _)| !is_witness(name)).map(|(_, address)| address)
+}
+
 /// The masters that `kube-public/cluster-info` lists, also those that are down, and the running API servers.
 fn masters(stores: &Stores) -> Vec<IpAddr> {
     let (info, servers) = (stores.cluster_info.all(), stores.endpoints.get(&api_servers()));
-    let listed = info.iter().filter_map(|info| info.data.as_ref()?.get(MASTERS));
-    let listed = listed.flat_map(|text| text.split(',')).filter_map(|pair| Some(pair.split_once('=')?.1));
+    let listed = info.iter().filter_map(|info| info.data.as_ref()).flat_map(listed_masters);
     let subsets = servers.iter().flat_map(|servers| servers.subsets.iter().flatten());
     let running = subsets.flat_map(|subset| subset.addresses.iter().flatten()).map(|one| one.ip.as_str());
     listed.chain(running).filter_map(|text| text.parse().ok()).collect()
@@ -106,7 +117,7 @@ pub(super) fn services(stores: &Stores, change: &Change) -> Vec<Key> {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::Endpoints;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::{common::slim_pod::Pod, framework::testing::load};
@@ -120,7 +131,7 @@ mod tests {
             load::<Node>(&stores, json!({"metadata": {"name": name}, "status": status}));
         }
         let info = json!({"metadata": {"namespace": "kube-public", "name": "cluster-info"},
-            "data": {MASTERS: "m1=10.0.0.1,m2=10.0.0.2"}});
+            "data": {MASTERS: "m1=10.0.0.1,m2=10.0.0.2,far=10.9.0.1", "settings": r#"{"witnesses": ["far"]}"#}});
         stores.cluster_info.put(std::sync::Arc::new(serde_json::from_value(info).unwrap()));
         let servers = json!({"metadata": {"namespace": "default", "name": "kubernetes"},
             "subsets": [{"addresses": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.3"}]}]});
