@@ -1,7 +1,7 @@
 //! A namespace's editor takes over no node, and an Ingress controller reads only its Secrets.
 
 use crate::common::{Api, call, custom::done, grants::let_jane, socket::Socket};
-use apiserver::store::memory::Memory;
+use apiserver::store::{Kv, memory::Memory};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(crate) async fn start() -> Api {
     start_on(Arc::new(Memory::new())).await
 }
 
-pub(crate) async fn start_on(store: Arc<Memory>) -> Api {
+pub(crate) async fn start_on(store: Arc<dyn Kv>) -> Api {
     let api = Api::start(store, &FLAGS).await;
     let binding = json!({"metadata": {"name": "jane"}, "subjects": [{"kind": "User", "name": "jane"}],
         "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});

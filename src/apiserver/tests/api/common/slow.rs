@@ -1,18 +1,28 @@
-//! A store whose full lists and watch events can be paused. Single reads and writes still work.
+//! A store whose full lists and watch events can be paused. Single reads and writes still work, and two writes can be
+//! made to meet.
 
-use apiserver::store::{Done, Kv, KvResult, Page, Range, Txn, WatchStream, memory::Memory};
+use apiserver::store::{Done, Kv, KvResult, Op, Page, Range, Txn, WatchStream, memory::Memory};
 use futures::StreamExt;
+use parking_lot::Mutex;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{Barrier, watch};
 
 pub struct Slow {
     store: Arc<Memory>,
     held: watch::Sender<bool>,
+    /// For each write that is to wait: the beginning of its key, and the barrier.
+    meeting: Mutex<Vec<(&'static str, Arc<Barrier>)>>,
 }
 
 impl Slow {
     pub fn new(store: Arc<Memory>) -> Arc<Self> {
-        Arc::new(Self { store, held: watch::Sender::new(false) })
+        Arc::new(Self { store, held: watch::Sender::new(false), meeting: Mutex::default() })
+    }
+
+    /// Makes the next two writes below `prefix` wait for each other.
+    pub fn pair_writes(&self, prefix: &'static str) {
+        let barrier = Arc::new(Barrier::new(2));
+        *self.meeting.lock() = vec![(prefix, barrier); 2];
     }
 
     pub fn hold(&self, held: bool) {
@@ -34,6 +44,13 @@ impl Kv for Slow {
     }
 
     async fn txn(&self, txn: Txn) -> KvResult<Done> {
+        let writes = |prefix: &str| {
+            txn.then.iter().any(|op| matches!(op, Op::Put { key, .. } if key.starts_with(prefix)))
+        };
+        let place = self.meeting.lock().pop_if(|(prefix, _)| writes(prefix));
+        if let Some((_, barrier)) = place {
+            barrier.wait().await;
+        }
         self.store.txn(txn).await
     }
 

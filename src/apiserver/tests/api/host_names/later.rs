@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    common::send,
+    common::{send, slow::Slow},
     tenants::{FLAGS, start_on},
 };
 use apiserver::store::memory::Memory;
@@ -30,13 +30,13 @@ fn challenge(name: &str, token: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_writes_give_a_name_to_one_namespace() {
-    let store = Arc::new(Memory::new());
+    let store = Slow::new(Arc::new(Memory::new()));
     let one = start_on(store.clone()).await;
     let binding = json!({"metadata": {"name": "jane"}, "subjects": [{"kind": "User", "name": "jane"}],
         "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});
     let bindings = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{OTHER}/rolebindings");
     done(&one, "POST", &bindings, &binding).await;
-    let two = Api::start(store, &FLAGS).await;
+    let two = Api::start(store.clone(), &FLAGS).await;
     one.cached().await;
     let existing = named("site", ingress("site.test"));
     done(&one, "POST", &path(OTHER, &existing), &existing).await;
@@ -47,14 +47,17 @@ async fn simultaneous_writes_give_a_name_to_one_namespace() {
         let patch = json!({"spec": site["spec"]});
         refusal(&two, "PATCH", &format!("{}/site", path(OTHER, site)), &patch).await.is_none()
     };
-    for round in 0..20 {
-        let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| ingress(&format!("{name}{round}.test")));
-        let (first, second) = tokio::join!(create(&one, OWN, &a), create(&two, OTHER, &a));
-        assert_ne!(first, second, "two creates, round {round}");
-        let (first, second) = tokio::join!(create(&one, OWN, &b), change(&b));
-        assert_ne!(first, second, "a create and a patch, round {round}");
-        assert_eq!(tokio::join!(create(&one, OWN, &c), create(&two, OTHER, &d)), (true, true));
-    }
+    let [a, b, c, d] = ["a.test", "b.test", "c.test", "d.test"].map(ingress);
+    // Both writes have passed admission before either reaches the store.
+    let pair = || store.pair_writes("/registry/ingress");
+    pair();
+    let (first, second) = tokio::join!(create(&one, OWN, &a), create(&two, OTHER, &a));
+    assert_ne!(first, second, "two creates");
+    pair();
+    let (first, second) = tokio::join!(create(&one, OWN, &b), change(&b));
+    assert_ne!(first, second, "a create and a patch");
+    pair();
+    assert_eq!(tokio::join!(create(&one, OWN, &c), create(&two, OTHER, &d)), (true, true));
 }
 
 #[tokio::test]
