@@ -95,11 +95,16 @@ impl ServingFlags {
     #[must_use]
     pub fn status(self, port: u16) -> serve::Status {
         let on = |address: IpAddr| (port != 0).then_some(SocketAddr::new(address, port));
-        let advertised =
-            (!self.bind_address.is_loopback()).then(|| self.advertise_address.unwrap_or(self.bind_address));
+        // A loopback address counts only if it is named, as by masters that share a machine.
+        let advertised = if self.bind_address.is_loopback() {
+            self.advertise_address.filter(|ip| *ip == self.bind_address)
+        } else {
+            let ip = self.advertise_address.unwrap_or(self.bind_address);
+            (!ip.is_unspecified() && !ip.is_loopback()).then_some(ip)
+        };
         serve::Status {
             listen: on(self.bind_address),
-            advertised: advertised.filter(|ip| !ip.is_unspecified() && !ip.is_loopback()).and_then(on),
+            advertised: advertised.and_then(on),
             certificate: self.tls_cert_file.zip(self.tls_private_key_file),
             client_ca: self.client_ca_file,
             host: platform::current().hostname(),
@@ -123,13 +128,16 @@ mod tests {
     #[test]
     fn only_an_address_that_others_can_reach_is_advertised() {
         let check = |flag: &str, port: u16, expect: &str| {
-            let status = Line::parse_from(["x", flag]).serving.status(port);
+            let status = Line::parse_from(["x"].into_iter().chain(flag.split(' '))).serving.status(port);
             assert_eq!(status.advertised, expect.parse().ok(), "{flag} {port}");
         };
         check("--advertise-address=10.0.0.1", 7, "10.0.0.1:7");
         check("--advertise-address=10.0.0.1", 0, "none");
         check("--bind-address=fd00::1", 7, "[fd00::1]:7");
         check("--bind-address=127.0.0.1", 7, "none");
+        check("--bind-address=127.0.0.1 --advertise-address=10.0.0.1", 7, "none");
+        check("--bind-address=127.0.0.11 --advertise-address=127.0.0.11", 7, "127.0.0.11:7");
+        check("--advertise-address=127.0.0.1", 7, "none");
         check("--leader-elect", 7, "none");
     }
 
