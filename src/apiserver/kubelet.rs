@@ -41,6 +41,11 @@ const MAX_ERROR_BYTES: usize = 1024;
 /// The kubelet of a node.
 pub(crate) async fn target(server: &Server, node: &str) -> api::Result<Target> {
     let object = server.get(&server.resource("", "nodes"), "", node).await?;
+    if object.label(api::meta::network::SIMULATED_LABEL) == Some("true") {
+        return Err(Status::bad_request(format!(
+            "node {node} is simulated and runs no containers, so there are no logs, processes or ports to reach"
+        )));
+    }
     let preferred = &server.config().flags.kubelet_preferred_address_types;
     let Some((host, port)) = address::of_kubelet(&object, preferred) else {
         let known = serde_json::Value::from(object.list_at("status.addresses").to_vec());

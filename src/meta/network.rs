@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 /// The annotation of a Node that other hosts cannot connect to. They reach it through WireGuard.
 pub const BEHIND_NAT: &str = "trireme.io/behind-nat";
 
+/// The label of a simulated Node, which has no kubelet to connect to.
+pub const SIMULATED_LABEL: &str = "trireme.io/simulated";
+
 /// The UDP port of the VXLAN tunnel between nodes.
 pub const VXLAN_PORT: u16 = 4789;
 /// The UDP port of the WireGuard tunnel between nodes.
