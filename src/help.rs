@@ -2,7 +2,8 @@
 
 use clap::Command;
 
-pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
+    ("Development", &["dev"]),
     ("Hosts", &["init", "join", "setup", "apply", "takeover", "node", "move", "leave", "remove", "reset"]),
     ("Operation", &["status", "doctor", "config", "change", "upgrade", "reboot", "image"]),
     ("Data", &["backup", "restore", "recover", "history", "undo", "volume"]),

@@ -10,6 +10,7 @@ mod help;
 #[cfg(test)]
 mod reference;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -47,6 +48,11 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     One(Box<Component>),
+    /// Run a cluster with simulated nodes on this machine, without root.
+    ///
+    /// The masters are real, and can be killed, paused and restarted. The cluster is removed at Ctrl-C, or when the
+    /// command after `--` ends. Actions apply to the cluster that KUBECONFIG names, or else to your only one.
+    Dev(dev::Flags),
     /// Run several components in one process: `trireme all store FLAGS… -- kube-apiserver FLAGS… -- …`.
     ///
     /// List each component after the ones it depends on. If --etcd-servers includes a client URL of the store
@@ -58,9 +64,12 @@ enum Command {
         /// Also refuse settings without effect, and errors in the kubelet's files.
         #[arg(long, hide = true, requires = "check")]
         strict: bool,
+        /// Die with this process, which is the parent.
+        #[arg(long, hide = true)]
+        parent: Option<i32>,
         /// Components with their flags, separated by `--`.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-        components: Vec<String>,
+        components: Vec<OsString>,
     },
 }
 
@@ -200,12 +209,24 @@ impl Component {
 fn main() -> ExitCode {
     platform::tasks::report_panics();
     serve::version::set_build(env!("TRIREME_BUILD"));
-    let (components, verbosity) = parse(std::env::args().collect());
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let mut command = help::grouped(gates::add_flag(Arguments::command()));
+    let arguments = parse(&mut command, std::env::args_os().collect());
+    match arguments.subcommand {
+        Command::Dev(flags) => {
+            arguments.v.into_iter().for_each(init_logging);
+            return dev::run(flags, arguments.v).unwrap_or_else(|error| report(&error));
+        }
+        Command::All { parent: Some(parent), .. } if let Err(error) = dev::follow_parent(parent) => {
+            return report(&error);
+        }
+        _ => {}
+    }
+    let (components, verbosity) = components(&mut command, arguments);
     if components.is_empty() {
         return ExitCode::SUCCESS;
     }
     init_logging(verbosity.unwrap_or(DEFAULT_VERBOSITY));
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match all::run(components) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -216,12 +237,15 @@ fn main() -> ExitCode {
     }
 }
 
-/// Parses a command line into components and the log verbosity. `kubelet --x` means the same as `trireme
-/// kubelet --x`.
-fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
+fn report(error: &dev::Error) -> ExitCode {
+    eprintln!("error: {}", serve::error::chain(error));
+    ExitCode::FAILURE
+}
+
+/// Parses a command line. `kubelet --x` means the same as `trireme kubelet --x`.
+fn parse(command: &mut clap::Command, mut arguments: Vec<OsString>) -> Arguments {
     let called =
         arguments.first().and_then(|a| Path::new(a).file_name()).map(|n| n.to_string_lossy().into_owned());
-    let command = help::grouped(gates::add_flag(Arguments::command()));
     if let Some(name) = called.filter(|name| command.find_subcommand(name).is_some()) {
         // `kubelet FLAGS -- kube-proxy FLAGS` is several components.
         let is_several = name == "kubelet" && arguments.iter().any(|word| word == "--");
@@ -230,14 +254,25 @@ fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
             words.push("all".to_owned());
         }
         words.push(name);
-        arguments.splice(..1, words);
+        arguments.splice(..1, words.into_iter().map(Into::into));
     }
-    let parsed = Arguments::from_arg_matches(&command.get_matches_from(arguments));
-    let Arguments { subcommand, v, .. } = parsed.unwrap_or_else(|error| error.exit());
+    let matches = command.try_get_matches_from_mut(arguments);
+    matches.and_then(|matches| Arguments::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
+}
+
+/// The components that a command line names, and the log verbosity.
+fn components(command: &mut clap::Command, arguments: Arguments) -> (Vec<Component>, Option<u8>) {
+    let Arguments { subcommand, v, .. } = arguments;
     match subcommand {
         Command::One(component) => (vec![*component], v),
-        Command::All { components, check, strict } => {
-            let one = |words: &[String]| parse([&["trireme".into()], words].concat());
+        Command::Dev(_) => {
+            clap::Error::raw(clap::error::ErrorKind::InvalidSubcommand, "dev is not a component\n").exit()
+        }
+        Command::All { components, check, strict, .. } => {
+            let one = |words: &[OsString]| {
+                let arguments = parse(command, [&["trireme".into()], words].concat());
+                self::components(command, arguments)
+            };
             let (components, levels): (Vec<_>, Vec<_>) =
                 components.split(|word| word == "--").map(one).unzip();
             let components: Vec<Component> = components.into_iter().flatten().collect();

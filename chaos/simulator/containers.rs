@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use dev::node::{Sandbox, Sandboxes};
+use kube::ResourceExt;
 use platform::net::Listener;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -22,19 +24,9 @@ pub(super) struct Containers {
 
 #[derive(Default)]
 pub(super) struct Node {
-    /// The running containers, by the UID of their pods.
-    pub(super) running: BTreeMap<String, Container>,
+    pub(super) sandboxes: Sandboxes,
     /// The pod addresses to which the node's port leads.
     pub(super) endpoints: BTreeSet<String>,
-    /// The last byte of the newest pod address.
-    pub(super) last_address: u8,
-}
-
-#[derive(Clone)]
-pub(super) struct Container {
-    pub(super) pod: String,
-    pub(super) app: Option<String>,
-    pub(super) address: String,
 }
 
 impl Containers {
@@ -55,10 +47,12 @@ impl Containers {
 
     fn stateful(&self) -> Vec<history::Container> {
         let nodes = self.nodes.borrow();
-        let all = nodes.iter().flat_map(|(host, node)| node.running.iter().map(move |entry| (host, entry)));
-        all.filter(|(_, (_, container))| container.app.as_deref() == Some(STATEFUL_APP))
+        let all = nodes
+            .iter()
+            .flat_map(|(host, node)| node.sandboxes.running.iter().map(move |entry| (host, entry)));
+        all.filter(|(_, (_, it))| it.pod.labels().get("app").is_some_and(|app| app == STATEFUL_APP))
             .map(|(host, (id, it))| history::Container {
-                pod: it.pod.clone(),
+                pod: it.pod.name_any(),
                 host: host.clone(),
                 id: id.clone(),
             })
@@ -66,15 +60,20 @@ impl Containers {
     }
 
     pub(super) fn lose_power(&self, node: &str) {
-        self.with(node, |node| *node = Node { last_address: node.last_address, ..Node::default() });
+        self.with(node, |node| {
+            node.sandboxes.running.clear();
+            node.endpoints.clear();
+        });
     }
 
     /// Answers at the node's port while one of its endpoints is a running container.
     pub(super) async fn serve(self: Rc<Self>, node: String) {
         let Ok(listener) = Listener::bind("0.0.0.0", NODE_PORT).await else { return };
         while let Ok((mut client, _)) = listener.accept().await {
-            let leads_to_pod =
-                |node: &mut Node| node.running.values().any(|it| node.endpoints.contains(&it.address));
+            let leads_to_pod = |node: &mut Node| {
+                let is_endpoint = |it: &Sandbox| node.endpoints.contains(&it.address.to_string());
+                node.sandboxes.running.values().any(is_endpoint)
+            };
             if self.with(&node, leads_to_pod) {
                 tokio::spawn(async move {
                     client.read_u8().await?;

@@ -5,6 +5,7 @@
 
 mod all;
 mod clients;
+mod dev;
 mod disk;
 mod docs;
 mod restore;

@@ -97,6 +97,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     // The start of components.
     ("src/plane", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),
+    ("src/dev", &["admin", "client", "host-config", "meta", "platform", "serve"]),
     // Harnesses.
     ("chaos/sandbox", &["host-base", "host-config", "machine"]),
     ("chaos/guarantees", &[]),
@@ -106,6 +107,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "admin",
             "client",
+            "dev",
             "etcd",
             "guarantees",
             "host-base",

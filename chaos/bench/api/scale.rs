@@ -2,10 +2,12 @@
 //! is killed. The scheduler and all controllers run with their own identities, as on a master.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{AsyncBufReadExt, TryStreamExt};
 use kube::Client;
+use parking_lot::Mutex;
 
 use crate::hollow::{self, Tally};
 use crate::objects;
@@ -25,11 +27,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Runs the benchmark and prints a table.
 pub(crate) async fn run(mut plane: ControlPlane, nodes: usize) -> Result<()> {
     plane.start_component(SCHEDULER, "scheduler", "")?;
-    plane.start_component(CONTROLLERS, "controller-manager", "--use-service-account-credentials=true")?;
-    let (tally, dead, client) = (Tally::default(), Cell::new(0), plane.client.clone());
+    let flags =
+        "--use-service-account-credentials=true --allocate-node-cidrs=true --cluster-cidr=10.128.0.0/9";
+    plane.start_component(CONTROLLERS, "controller-manager", flags)?;
+    let (tally, dead, client) = (Arc::default(), Cell::new(0), plane.client.clone());
     let clients = clients(&plane.kubeconfig(), nodes).await?;
     tokio::select! {
-        failed = hollow::run(&clients, &tally) => failed?,
+        () = hollow::run(&clients, &tally) => {}
         failed = count_dead(&client, &dead) => failed?,
         done = Box::pin(steps(&mut plane, nodes, &tally)) => done?,
     }
@@ -37,7 +41,7 @@ pub(crate) async fn run(mut plane: ControlPlane, nodes: usize) -> Result<()> {
     Ok(())
 }
 
-async fn steps(plane: &mut ControlPlane, nodes: usize, tally: &Tally) -> Result<()> {
+async fn steps(plane: &mut ControlPlane, nodes: usize, tally: &Mutex<Tally>) -> Result<()> {
     println!(
         "| Step | s | CPU, s | Writes p99, ms | Slowest, ms | Repeated | Stores, MB | API server | Scheduler | Controllers |"
     );
@@ -55,13 +59,15 @@ async fn steps(plane: &mut ControlPlane, nodes: usize, tally: &Tally) -> Result<
         let goal = nodes * PODS_PER_NODE * step / STEPS;
         while pods < goal {
             plane
-                .wait("pods", POLL_INTERVAL, async || Ok(pods <= tally.running.get() + MAX_PENDING_PODS))
+                .wait("pods", POLL_INTERVAL, async || {
+                    Ok(pods <= tally.lock().running.len() + MAX_PENDING_PODS)
+                })
                 .await?;
             let replicas = REPLICAS.min(goal - pods);
             post(client, &path, &objects::deployment(&format!("app-{pods}"), replicas)).await?;
             pods += replicas;
         }
-        plane.wait("pods", POLL_INTERVAL, async || Ok(tally.running.get() >= pods)).await?;
+        plane.wait("pods", POLL_INTERVAL, async || Ok(tally.lock().running.len() >= pods)).await?;
         report(plane, &format!("{pods} pods"), &mut begun, tally)?;
     }
     let leader = plane.store.leader().await.ok_or("the store has no leader")?;
@@ -73,13 +79,15 @@ async fn steps(plane: &mut ControlPlane, nodes: usize, tally: &Tally) -> Result<
 }
 
 /// Prints the row of a step that began at the time and with the CPU time in `begun`, and begins the next step.
-fn report(plane: &ControlPlane, step: &str, begun: &mut (Instant, f64), tally: &Tally) -> Result<()> {
-    let (mut writes, cpu, megabytes) = (tally.writes.take(), plane.cpu_seconds()?, plane.megabytes()?);
+fn report(plane: &ControlPlane, step: &str, begun: &mut (Instant, f64), tally: &Mutex<Tally>) -> Result<()> {
+    let mut writes = std::mem::take(&mut tally.lock().writes);
+    let repeated = std::mem::take(&mut tally.lock().repeated);
+    let (cpu, megabytes) = (plane.cpu_seconds()?, plane.megabytes()?);
     let times =
         [begun.0.elapsed().as_secs_f64(), cpu - begun.1, writes.percentile(99), writes.percentile(100)];
     let memory =
         ["store", API_SERVER, SCHEDULER, CONTROLLERS].map(|name| megabytes.get(name).copied().unwrap_or(0.0));
-    let figures = times.into_iter().chain([tally.repeated.take() as f64]).chain(memory);
+    let figures = times.into_iter().chain([repeated as f64]).chain(memory);
     println!("| {step} |{}", figures.map(|figure| format!(" {figure:.0} |")).collect::<String>());
     *begun = (Instant::now(), cpu);
     Ok(())
