@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::layout::Layout;
-use super::{gateway, upstream};
+use super::{gateway::config as gateway, upstream};
 use crate::{Error, Host, Result, Role};
 
 /// The network namespace that a component runs in.

@@ -5,7 +5,7 @@ use std::path::Path;
 use machine::runtime::import_into_containerd;
 
 use crate::layout::Layout;
-use crate::{Host, Result, exec, gateway, images};
+use crate::{Host, Result, exec, gateway::config::REGISTRIES, images};
 
 /// containerd's configuration. `restrict_oom_score_adj` is set because some machines do not let root lower an OOM
 /// score, which makes runc fail. Pods' network namespaces are mounted in the state folder, so that they are removed
@@ -44,7 +44,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         socket = host.path("containerd.sock"),
         cni = host.path("cni/net.d"),
         runc = host.path("containerd/state/runc"),
-        registries = layout.balancer().path(gateway::REGISTRIES),
+        registries = layout.balancer().path(REGISTRIES),
         pause = images::PAUSE,
     )
 }

@@ -251,7 +251,7 @@ fn notes(open: bool, unoptimised: bool, sudo: &str) -> Result<Vec<String>> {
             proxies.for_tls().map_or("without a proxy".into(), |proxy| format!("with the proxy {proxy}"));
         lines.push(format!("Nodes pull images through this machine, {way}."));
         if proxies.for_tls().is_none() && !sudo.is_empty() {
-            lines.push("If you need a proxy, sudo has dropped its variables. Repeat your command as:".into());
+            lines.push("If you need one, let sudo keep its variables, and repeat your options:".into());
             lines.push(format!("  sudo --preserve-env={} deploy/up", PROXY_VARIABLES.join(",")));
         }
     } else {

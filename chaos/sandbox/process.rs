@@ -13,8 +13,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::component::{Component, NetworkNamespace};
+use super::gateway::{config::runtime_environment, proxies::PROXY_VARIABLES};
 use super::layout::Layout;
-use super::{clock, gateway, namespace, upstream};
+use super::{clock, namespace, upstream};
 use crate::{Error, Host, Result, Role, State};
 
 /// The nice value of the load balancer's session, which gives it about nine times the CPU weight of others.
@@ -162,7 +163,7 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
     // Upstream's programs are written in Go, which reads the clock without the C library.
     let has_clock = component.is_trireme && layout.spec.chaos.is_some() && !host.replaces(component.name);
     let pulls = component.name == "containerd" && host.is_open;
-    let proxy = pulls.then(|| gateway::runtime_environment(layout)).transpose()?;
+    let proxy = pulls.then(|| runtime_environment(layout)).transpose()?;
     let launch = || {
         let mut command = Command::new("setsid");
         command.args(upstream::launcher(component.name, host));
@@ -181,7 +182,7 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
         command.arg(&program).args(&arguments).current_dir(&host.folder);
         command.stdin(Stdio::null()).stdout(log).stderr(errors).env("RUST_BACKTRACE", "1");
         // The machine's proxies cannot be reached from a host.
-        for name in gateway::PROXY_VARIABLES {
+        for name in PROXY_VARIABLES {
             command.env_remove(name);
         }
         command.envs(proxy.into_iter().flatten());

@@ -87,7 +87,7 @@ impl Sandbox {
         }
         if let Some(program) = &self.spec().gateway {
             link(program, &self.layout.programs(), component::GATEWAY.program)?;
-            gateway::configure(&self.layout)?;
+            gateway::config::configure(&self.layout)?;
         }
         if self.spec().chaos.is_some() {
             chaos_config::prepare(&self.layout)?;
@@ -312,7 +312,7 @@ impl Sandbox {
             let has_demo =
                 |ports: Vec<gateway::Published>| ports.iter().any(|port| port.service == DEMO_SERVICE);
             let done = self.published().is_some_and(|ports| !demo || has_demo(ports));
-            Ok(done.then_some(()).ok_or_else(|| self.log_hint(gateway::NAME)))
+            Ok(done.then_some(()).ok_or_else(|| self.log_hint(component::GATEWAY.name)))
         })
     }
 

@@ -6,13 +6,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use host_base::os::files;
+use host_base::os::files::{self, Mode};
 use procfs::net::{TcpState, tcp, tcp6};
 
 use crate::{Error, Result, power};
 
-/// containerd's `config_path`, in the balancer's folder.
-pub(crate) const FOLDER: &str = "registries";
 /// The name of the machine's loopback address for containerd.
 pub(super) const ALIAS: &str = "loopback.invalid";
 
@@ -34,7 +32,7 @@ fn describe(folder: &Path, ports: &BTreeSet<u16>) -> Result<()> {
         for host in ["localhost", "127.0.0.1"] {
             let registry = folder.join(format!("{host}:{port}"));
             let text = format!("server = \"http://{ALIAS}:{port}\"\n[host]\n");
-            files::update(&registry.join("hosts.toml"), &text, admin::Mode::Public)?;
+            files::update(&registry.join("hosts.toml"), &text, Mode::Public)?;
             wanted.insert(registry);
         }
     }

@@ -12,11 +12,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::{accept, socket_in};
+use super::sockets::{accept, socket_in};
 use crate::{Error, Result, api};
 
-/// The file that lists the [`Published`] ports, in the balancer's folder.
-pub(super) const FILE: &str = "published.json";
 /// How long a node has to answer before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// How long each node has to answer at all.

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::proxies::{Proxies, Proxy, basic};
-use super::{USER, accept, loopback};
+use super::{config::USER, loopback, sockets::accept};
 use crate::error_chain;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,6 +12,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use admin::Mode;
+
 use crate::{Error, Result, os::mounts::Mounts};
 
 /// The kubeconfig that root's kubectl uses.
