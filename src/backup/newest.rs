@@ -25,9 +25,9 @@ pub const SEEN_FILE: &str = "/var/lib/trireme/config/history-seen";
 /// The least start of this master's history, until the store has it. That may lack its majority for long.
 const RESUMED_FILE: &str = "/var/lib/trireme/config/history-resumed";
 /// The key from which API servers read the start of their history.
-const KEY: Bytes = Bytes::from_static(b"/trireme/history-start");
+const KEY: Bytes = Bytes::from_static(meta::history::START_KEY.as_bytes());
 /// The key in which API servers note a [`Newer`], for as long as they refuse its host.
-const REFUSED_KEY: Bytes = Bytes::from_static(b"/trireme/history-refused");
+const REFUSED_KEY: Bytes = Bytes::from_static(meta::history::REFUSED_KEY.as_bytes());
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A history that a host has seen, and that is newer than the store's.

@@ -7,6 +7,7 @@ pub mod condition;
 pub mod epoch;
 pub mod field;
 pub mod group;
+pub mod history;
 pub mod kinds;
 pub mod name;
 pub mod network;

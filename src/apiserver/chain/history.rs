@@ -13,7 +13,10 @@ use crate::{
     server::Server,
     store::{self, Compare, Kv, KvResult, Op, Txn, reserve},
 };
-use api::meta::status::Status;
+use api::meta::{
+    history::{REFUSED_KEY, START_KEY},
+    status::Status,
+};
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Version, header::CONNECTION};
 use serde_json::{Value, json};
@@ -25,11 +28,7 @@ use std::{
 use tokio::time::{Instant, timeout};
 
 const HEADER: HeaderName = HeaderName::from_static("trireme-history");
-/// The store's key of the history's start, in milliseconds. No user of the API can change it.
-const KEY: &str = "/trireme/history-start";
-/// The store's key of the newest history that a node has named in a refused request.
-const REFUSED_KEY: &str = "/trireme/history-refused";
-/// The lifetime of that note, and the interval at which it is renewed.
+/// The lifetime of the note in [`REFUSED_KEY`], and the interval at which it is renewed.
 const NOTE_SECONDS: i64 = 60;
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 /// The most milliseconds by which a noted history is newer, about 10,000 years. So no node can use up the numbers.
@@ -94,7 +93,7 @@ impl Known {
     /// Reads the record, after renewing it if another history has begun.
     async fn settle(&self, kv: &dyn Kv) -> KvResult<()> {
         loop {
-            let (found, revision) = store::get(kv, KEY).await?;
+            let (found, revision) = store::get(kv, START_KEY).await?;
             let found = found.unwrap_or_default();
             let start: u64 =
                 str::from_utf8(&found.value).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -104,8 +103,8 @@ impl Known {
                 return Ok(());
             }
             let next = jiff::Timestamp::now().as_millisecond().unsigned_abs().max(start.saturating_add(1));
-            let compare = vec![Compare::ModRevision { key: KEY.into(), revision: found.mod_revision }];
-            let then = vec![Op::Put { key: KEY.into(), value: next.to_string().into(), lease: 0 }];
+            let compare = vec![Compare::ModRevision { key: START_KEY.into(), revision: found.mod_revision }];
+            let then = vec![Op::Put { key: START_KEY.into(), value: next.to_string().into(), lease: 0 }];
             reserve::txn(kv, Txn { compare, then, otherwise: Vec::new() }).await?;
         }
     }
@@ -213,7 +212,7 @@ mod tests {
         let kv = Memory::new();
         let known = Known::default();
         assert!(!known.admits(&kv, 1, 7).await);
-        let then = vec![Op::Put { key: "/trireme/history-start".into(), value: "8".into(), lease: 0 }];
+        let then = vec![Op::Put { key: START_KEY.into(), value: "8".into(), lease: 0 }];
         kv.txn(Txn { then, ..Txn::default() }).await.unwrap();
         assert!(!known.admits(&kv, 1, 7).await, "the store is not read for each request");
         tokio::time::advance(READ_INTERVAL).await;
