@@ -22,6 +22,7 @@ use nix::{
     fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2, renameat},
     unistd::{UnlinkatFlags, unlinkat},
 };
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 /// New files in a directory with this bit inherit its group.
 const SETGID: u32 = 0o2000;
@@ -43,8 +44,39 @@ fn root(path: &Path) -> nix::Result<OwnedFd> {
 }
 
 /// A path to an open file that stays valid if the file is renamed or replaced.
-pub(super) fn fd_path(file: &OwnedFd) -> PathBuf {
+pub(super) fn fd_path(file: &impl AsRawFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+/// Opens a regular file or a directory for its flags of chattr(1). Other files have none, and may be devices.
+pub(super) fn open_for_flags(found: OwnedFd) -> io::Result<Option<fs::File>> {
+    let found = fs::File::from(found);
+    let kind = found.metadata()?.file_type();
+    (kind.is_file() || kind.is_dir()).then(|| fs::File::open(fd_path(&found))).transpose()
+}
+
+/// Clears the flags that forbid a file's removal. If that fails, so does the removal.
+pub(super) fn unlock(parent: impl AsFd, name: &OsStr) {
+    let locks = IFlags::IMMUTABLE | IFlags::APPEND;
+    if let Ok(found) = open(parent, name, OFlag::O_PATH)
+        && let Ok(Some(file)) = open_for_flags(found)
+        && let Ok(flags) = ioctl_getflags(&file)
+        && flags.intersects(locks)
+    {
+        let _ = ioctl_setflags(&file, flags - locks);
+    }
+}
+
+/// Removes a file or symlink, also an immutable one. A directory is only unlocked, and gives `EISDIR`.
+fn unlink_file(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
+    let attempt = || ignore_not_found(unlinkat(parent, name, UnlinkatFlags::NoRemoveDir));
+    match attempt() {
+        Err(Errno::EPERM) => {
+            unlock(parent, name);
+            attempt()
+        }
+        other => other,
+    }
 }
 
 /// Treats ENOENT as success.
@@ -73,40 +105,57 @@ fn remove_all(path: &Path) -> io::Result<()> {
         Err(Errno::ENOENT) => return Ok(()),
         other => other?,
     };
-    match ignore_not_found(unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)) {
+    match unlink_file(&parent, name) {
         Err(Errno::EISDIR) => {}
         other => return Ok(other?),
     }
-    let top = open(&parent, name, OFlag::O_DIRECTORY)?;
-    while empty(&top)? {}
+    let mut tops = vec![open(&parent, name, OFlag::O_DIRECTORY)?];
+    while let Some(top) = tops.last() {
+        match empty(top)? {
+            Pass::Empty => drop(tops.pop()),
+            Pass::Removed => {}
+            Pass::Subvolume(inner) => tops.push(inner),
+        }
+    }
     Ok(ignore_not_found(unlinkat(&parent, name, UnlinkatFlags::RemoveDir))?)
 }
 
+/// The result of [`empty`].
+enum Pass {
+    Empty,
+    Removed,
+    /// This Btrfs subvolume must be emptied first, because no directory can be moved out of it.
+    Subvolume(OwnedFd),
+}
+
 /// Removes the entries of `top` and the files in its subdirectories. Directories two levels down are moved up
-/// into `top`, for the next call to remove. Returns true if `top` had any entries.
-fn empty(top: &OwnedFd) -> io::Result<bool> {
-    let mut found = false;
+/// into `top`, for the next call to remove.
+fn empty(top: &OwnedFd) -> io::Result<Pass> {
+    let mut pass = Pass::Empty;
     for entry in fs::read_dir(fd_path(top))? {
         let name = entry?.file_name();
-        found = true;
+        pass = Pass::Removed;
         if let Some(folder) = unlink(top, &name)? {
             for entry in fs::read_dir(fd_path(&folder))? {
                 let inner = entry?.file_name();
                 if unlink(&folder, &inner)?.is_some() {
                     let free = uuid::Uuid::new_v4().simple().to_string();
-                    ignore_not_found(renameat(&folder, inner.as_os_str(), top, free.as_str()))?;
+                    match renameat(&folder, inner.as_os_str(), top, free.as_str()) {
+                        Err(Errno::EXDEV) => return Ok(Pass::Subvolume(folder)),
+                        renamed => ignore_not_found(renamed)?,
+                    }
                 }
             }
             ignore_not_found(unlinkat(top, name.as_os_str(), UnlinkatFlags::RemoveDir))?;
         }
     }
-    Ok(found)
+    Ok(pass)
 }
 
 /// Removes a file or symlink. A directory is opened instead, which fails for a mount point.
 fn unlink(parent: &OwnedFd, name: &OsStr) -> nix::Result<Option<OwnedFd>> {
-    match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
-        Ok(()) | Err(Errno::ENOENT) => Ok(None),
+    match unlink_file(parent, name) {
+        Ok(()) => Ok(None),
         Err(Errno::EISDIR) => open(parent, name, OFlag::O_DIRECTORY).map(Some),
         Err(error) => Err(error),
     }

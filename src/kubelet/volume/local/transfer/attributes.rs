@@ -17,7 +17,7 @@ use super::wire::{Attributes, Pair};
 /// The kernel's limit for a list of extended attributes, and for each value.
 const MAX_EXTENDED_BYTES: usize = 64 << 10;
 const USUAL_EXTENDED_BYTES: usize = 256;
-/// This label belongs to the node, and its runtime sets it for each pod.
+/// A node with SELinux gives this label to every new file. It can be replaced, but not removed.
 const SELINUX: &[u8] = b"security.selinux";
 
 impl Attributes {
@@ -52,7 +52,9 @@ impl Attributes {
         lchown(path, Some(self.uid), Some(self.gid))?;
         // Even a new file can have some, from its directory's default ACL.
         for name in names(|buffer| rustix::fs::llistxattr(path, buffer))? {
-            rustix::fs::lremovexattr(path, name.as_slice())?;
+            if name != SELINUX {
+                rustix::fs::lremovexattr(path, name.as_slice())?;
+            }
         }
         for Pair { name, value } in &self.extended {
             rustix::fs::lsetxattr(path, name.as_slice(), value, XattrFlags::empty())?;
@@ -68,13 +70,13 @@ impl Attributes {
     }
 }
 
-/// The sorted names of the extended attributes that move with a file.
+/// The sorted names of a file's extended attributes.
 fn names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> io::Result<Vec<Vec<u8>>> {
     let list = match query(list) {
         Err(Errno::NOTSUP) => Vec::new(),
         list => list?,
     };
-    let names = list.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SELINUX);
+    let names = list.split(|byte| *byte == 0).filter(|name| !name.is_empty());
     let mut names: Vec<Vec<u8>> = names.map(<[u8]>::to_vec).collect();
     names.sort();
     Ok(names)

@@ -16,7 +16,10 @@ use meta::rules::local_volume::is_name;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use sha2::{Digest, Sha256};
 
-use super::wire::{self, CHUNK_BYTES, Data, Frame, Reader, Writer};
+use super::{
+    flags,
+    wire::{self, CHUNK_BYTES, Data, Frame, Reader, Writer},
+};
 use crate::{
     Error,
     error::Result,
@@ -87,7 +90,9 @@ fn frame(mut input: PipeReader, writer: &mut Writer<'_>) -> Result<()> {
     loop {
         match input.read(&mut buffer).map_err(Error::file("read the output of", Path::new("btrfs")))? {
             0 => return Ok(()),
-            count => writer.write(Frame::Data(Data { offset: 0, bytes: buffer[..count].to_vec() }))?,
+            count => {
+                writer.write(Frame::Data(Data { bytes: buffer[..count].to_vec(), ..Data::default() }))?
+            }
         }
     }
 }
@@ -105,7 +110,8 @@ pub(super) fn receive(target: &mut Target<'_>, name: &str, reader: &mut Reader<'
     command.args(CONFINEMENT).args(["btrfs", "--quiet", "receive", "--chroot"]).arg(&top).stdin(input);
     let check = reader.check;
     let receive = || program::run_ignoring(command, |line| line.starts_with("Chroot to "), check);
-    let (exit, expected) = program::together(receive, || unframe(reader, output, target));
+    let mut flags = flags::List::default();
+    let (exit, expected) = program::together(receive, || unframe(reader, output, target, &mut flags));
     check().inspect_err(|_| reader.is_cut = true)?;
     let expected = expected?;
     exit.and_then(|exit| exit.named("btrfs receive").into_result()).map_err(|error| target.explain(error))?;
@@ -117,7 +123,7 @@ pub(super) fn receive(target: &mut Target<'_>, name: &str, reader: &mut Reader<'
             "the copy differs from the volume, so the next round starts afresh".into(),
         ));
     }
-    Ok(())
+    flags.save(&target.partial, name)
 }
 
 /// Returns the source's fingerprint; `None` if the program has stopped reading.
@@ -125,10 +131,11 @@ fn unframe(
     reader: &mut Reader<'_>,
     mut output: PipeWriter,
     target: &mut Target<'_>,
+    flags: &mut flags::List,
 ) -> Result<Option<Vec<u8>>> {
     loop {
         let bytes = match reader.read()? {
-            Frame::Data(data) => data.bytes,
+            Frame::Data(data) => flags.add(data.flags).map(|()| data.bytes)?,
             Frame::End(fingerprint) => return Ok(Some(fingerprint)),
             _ => return Err(wire::out_of_order()),
         };
@@ -179,9 +186,15 @@ pub(super) fn replace_data(folder: &Path, snapshot: Option<&str>) -> Result<()> 
         Some(path) => return Err(Error::Volume(format!("the snapshot {} is missing", path.display()))),
         None => program::output("btrfs", &["subvolume", "create"], &[&next])?,
     };
-    let flags = if is_subvolume(&data(folder)) { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
-    let exchanged = renameat_with(CWD, &next, CWD, data(folder), flags);
-    exchanged.map_err(io::Error::from).map_err(Error::file("replace the data in", folder))
+    let mode = if is_subvolume(&data(folder)) { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
+    // An earlier call may have made the root immutable.
+    tree::unlock(
+        fs::File::open(top(folder)).map_err(Error::file("open", folder))?,
+        data(folder).file_name().unwrap_or_default(),
+    );
+    let exchanged = renameat_with(CWD, &next, CWD, data(folder), mode);
+    exchanged.map_err(io::Error::from).map_err(Error::file("replace the data in", folder))?;
+    snapshot.map_or(Ok(()), |name| flags::List::load(folder, name)?.apply(&data(folder)))
 }
 
 /// Makes the last snapshot of a move the data of its image.
@@ -205,5 +218,5 @@ pub(super) fn prune(folder: &Path, keep: &[String]) -> Result<()> {
             tree::remove(&path).map_err(Error::file("remove", &path))?;
         }
     }
-    Ok(())
+    flags::prune(folder, keep)
 }

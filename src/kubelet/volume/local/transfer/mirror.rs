@@ -19,7 +19,10 @@ use std::{
 
 use rustix::fs::{CWD, FileType, Mode};
 
-use super::wire::{self, Attributes, Entry, Frame, Pair, Reader};
+use super::{
+    flags,
+    wire::{self, Attributes, Entry, Frame, Pair, Reader},
+};
 use crate::{
     Error,
     error::Result,
@@ -52,14 +55,17 @@ impl Mirror {
     }
 
     pub(super) fn apply(&mut self, target: &mut Target<'_>, reader: &mut Reader<'_>) -> Result<()> {
+        let mut flags = flags::List::default();
         loop {
             match reader.read()? {
                 Frame::Entry(entry) => self.add(entry, target, reader)?,
+                Frame::Data(data) if data.bytes.is_empty() => flags.add(data.flags)?,
                 Frame::End(_) if self.previous.is_some() => break,
                 _ => return Err(wire::out_of_order()),
             }
         }
-        self.directories.iter().try_for_each(|(path, attributes)| self.set_attributes(path, attributes))
+        self.directories.iter().try_for_each(|(path, attributes)| self.set_attributes(path, attributes))?;
+        flags.apply(&self.root)
     }
 
     fn add(&mut self, mut entry: Entry, target: &mut Target<'_>, reader: &mut Reader<'_>) -> Result<()> {

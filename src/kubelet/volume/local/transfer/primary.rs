@@ -3,10 +3,10 @@
 use std::io::Write;
 
 use jiff::Timestamp;
-use volume_model::replication::Span;
+use volume_model::{disk::Role, replication::Span};
 
 use super::{
-    btrfs,
+    btrfs, flags,
     source::check_closed,
     standby::record::Record,
     wire::{Frame, Writer},
@@ -17,6 +17,7 @@ use crate::{
     volume::local::{
         Hold,
         image::{Image, Snapshot},
+        labels,
         space::Space,
     },
 };
@@ -33,6 +34,7 @@ pub(crate) enum Difference {
 pub(crate) struct Changes {
     snapshot: Snapshot,
     base: Option<Snapshot>,
+    is_closed: bool,
     hold: Hold,
 }
 
@@ -40,8 +42,10 @@ pub(crate) struct Changes {
 pub(crate) fn compare(space: &Space, name: &str, base: Option<Timestamp>) -> Result<Difference> {
     let hold = Hold::open(&space.root, name)?;
     let image = Image(&hold.0);
+    let is_closed = labels::has_role(&space.root, name, &Role::Closed)?;
+    let has_flags = |time| !flags::are_due(&hold.0, image.moment(time).path(), is_closed);
     match base.filter(|time| image.moment(*time).check().is_ok()) {
-        Some(time) if image.is_unchanged_since(time)? => Ok(Difference::None(time)),
+        Some(time) if has_flags(time) && image.is_unchanged_since(time)? => Ok(Difference::None(time)),
         base => Ok(Difference::Since(base)),
     }
 }
@@ -63,7 +67,13 @@ impl Changes {
     pub(crate) fn take(space: &Space, name: &str, base: Option<Timestamp>, time: Timestamp) -> Result<Self> {
         let hold = Hold::open(&space.root, name)?;
         let image = Image(&hold.0);
-        Ok(Self { snapshot: image.snapshot(Some(time))?, base: base.map(|base| image.moment(base)), hold })
+        let is_closed = labels::has_role(&space.root, name, &Role::Closed)?;
+        Ok(Self {
+            snapshot: image.snapshot(Some(time))?,
+            base: base.map(|base| image.moment(base)),
+            is_closed,
+            hold,
+        })
     }
 
     /// Repeats the checks of [`prepare`], because pods have run since.
@@ -76,12 +86,19 @@ impl Changes {
     /// the standby's answer.
     pub(crate) fn send(self, mut output: impl Write + Send) -> bool {
         let mut writer = Writer::new(&mut output, &|| Ok(()));
-        let last = match btrfs::send(&self.snapshot, self.base.as_ref(), &mut writer) {
+        let last = match self.write(&mut writer) {
             Ok(fingerprint) => Frame::End(fingerprint),
             Err(_) if writer.is_cut => return false,
             Err(error) => Frame::Failure(error.chain()),
         };
         writer.write(last).is_ok()
+    }
+
+    /// Returns the snapshot's fingerprint.
+    fn write(&self, writer: &mut Writer<'_>) -> Result<Vec<u8>> {
+        let fingerprint = btrfs::send(&self.snapshot, self.base.as_ref(), writer)?;
+        flags::send_in_cycle(&self.hold.0, self.snapshot.path(), self.is_closed, writer)?;
+        self.snapshot.check().map(|()| fingerprint)
     }
 }
 

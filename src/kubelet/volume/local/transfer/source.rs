@@ -15,7 +15,7 @@ use prost::Message;
 use volume_model::disk::Role;
 
 use super::{
-    btrfs, walk,
+    btrfs, flags, walk,
     wire::{self, Frame, Head, Request, Writer},
 };
 use crate::{
@@ -145,6 +145,10 @@ impl<'a> Round<'a> {
         } else {
             writer.write(Frame::Head(head))?;
             walk::send(&self.folder, &self.request.stamps, self.settled, self.is_last, writer)?;
+        }
+        if self.is_last {
+            flags::send(self.snapshots.last().map_or(&self.folder, |snapshot| snapshot.path()), writer)?;
+            self.snapshots.last().map_or(Ok(()), Snapshot::check)?;
         }
         self.check_closed()?;
         writer.write(Frame::End(fingerprint))

@@ -1,5 +1,6 @@
 //! Moves between two root directories, with the test in the master's place. `TRIREME_MOVE_SEEDS` tries more changes.
 
+mod flags;
 mod standbys;
 mod trees;
 

@@ -239,7 +239,7 @@ impl Content {
         let count = self.file.read_at(&mut bytes, offset)?;
         bytes.truncate(count);
         self.offset += count as u64;
-        Ok(Data { offset, bytes })
+        Ok(Data { offset, bytes, ..Data::default() })
     }
 
     fn skip_hole(&mut self) -> rustix::io::Result<()> {

@@ -101,6 +101,18 @@ pub(super) struct Data {
     pub(super) offset: u64,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) bytes: Vec<u8>,
+    /// The flags of some files. They follow all content, in parts without bytes.
+    #[prost(message, repeated, tag = "3")]
+    pub(super) flags: Vec<Flagged>,
+}
+
+/// A file with flags of chattr(1).
+#[derive(Message)]
+pub(super) struct Flagged {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) path: Vec<u8>,
+    #[prost(uint32, tag = "2")]
+    pub(super) flags: u32,
 }
 
 #[derive(Oneof)]
@@ -141,16 +153,25 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn write(&mut self, frame: Frame) -> Result<()> {
+        let is_urgent = !matches!(frame, Frame::Entry(_) | Frame::Data(_));
+        self.send(frame, is_urgent)
+    }
+
+    /// As [`Self::write`], without waiting for further frames.
+    pub(super) fn write_now(&mut self, frame: Frame) -> Result<()> {
+        self.send(frame, true)
+    }
+
+    fn send(&mut self, frame: Frame, is_urgent: bool) -> Result<()> {
         if !matches!(frame, Frame::Failure(_)) {
             (self.check)()?;
         }
-        let written = self.encode(frame);
+        let written = self.encode(frame, is_urgent);
         self.is_cut |= written.is_err();
         written.map_err(|error| Error::Volume(format!("the changes could not be sent: {error}")))
     }
 
-    fn encode(&mut self, frame: Frame) -> io::Result<()> {
-        let is_urgent = !matches!(frame, Frame::Entry(_) | Frame::Data(_));
+    fn encode(&mut self, frame: Frame, is_urgent: bool) -> io::Result<()> {
         let bytes = Envelope { frame: Some(frame) }.encode_to_vec();
         self.output.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_be_bytes())?;
         self.output.write_all(&bytes)?;

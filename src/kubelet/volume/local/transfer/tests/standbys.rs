@@ -268,3 +268,28 @@ fn neither_a_device_nor_a_link_leads_out_of_a_standby() {
         File::open(local::data(&standby).join("null")).unwrap();
     });
 }
+
+#[test]
+#[ignore = "needs root, Btrfs and chattr"]
+fn a_standby_takes_over_with_the_flags_also_of_a_large_volume() {
+    for is_large in [false, true] {
+        with_pair(|pair| {
+            pair.cycle();
+            if is_large {
+                local::transfer::flags::prolong_pause(&pair.folders()[0]);
+            }
+            flags::create_flagged(&pair.files);
+            pair.cycle();
+            if is_large {
+                assert_eq!(pair.cycle(), 0);
+                set_role(&pair.from.root, &pair.of.folder, Role::Closed);
+                assert!(pair.cycle() > 0);
+            }
+            assert_eq!(pair.cycle(), 0);
+            // A switch that is given up leaves immutable files behind.
+            pair.standby().promote(pair.span().to).unwrap();
+            assert_eq!(pair.take_over(pair.span().to), trees::describe(&pair.files));
+            flags::assert_flagged(&local::data(&pair.folders()[1]));
+        });
+    }
+}
