@@ -102,11 +102,13 @@ pub async fn digest(client: &Client, at: &Location) -> Result<Option<String>> {
     Ok(digest.filter(|text| is_name(text)))
 }
 
-/// Describes the files that an archive of a folder lacks.
+/// Describes the files that an archive of a folder lacks, and the remedy.
 pub async fn omitted(client: &Client, at: &Location) -> Result<Option<String>> {
-    if Kind::of(&at.folder) != Kind::Image {
-        return Ok(None);
-    }
+    let (places, remedy) = match Kind::of(&at.folder) {
+        Kind::Image => ("Btrfs subvolumes", "replace the subvolumes with plain directories"),
+        Kind::Directory => ("mounts", "unmount them on the node"),
+        Kind::Snapshot => return Ok(None),
+    };
     let request = build(Method::GET, url(at, "/subvolumes"), Vec::new())?;
     let answer =
         tokio::time::timeout(SUBVOLUMES_TIMEOUT, Box::pin(client.request::<Vec<String>>(request))).await;
@@ -114,7 +116,8 @@ pub async fn omitted(client: &Client, at: &Location) -> Result<Option<String>> {
         Err(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND => Vec::new(),
         answer => answer.map_err(|error| failure(&at.host, error))?,
     };
-    Ok((!paths.is_empty()).then(|| shorten(&format!("the files in the Btrfs subvolumes {paths:?}"))))
+    Ok((!paths.is_empty())
+        .then(|| format!("the files in the {places} {}: {remedy}", shorten(&format!("{paths:?}")))))
 }
 
 /// Tells a kubelet how to reach the other ends of its standbys.

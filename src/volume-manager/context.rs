@@ -96,9 +96,7 @@ impl Context {
         if volumes::directory(&self.kube(), to).await? != Directory::Present
             && let Some(files) = volumes::omitted(&self.kube(), from).await?
         {
-            return Err(Error::Refused(format!(
-                "a copy would lack {files}: replace the subvolumes with plain directories"
-            )));
+            return Err(Error::Refused(format!("a copy would lack {files}")));
         }
         volumes::copy(&self.client, from, to, bytes, may_grow).await
     }

@@ -8,7 +8,7 @@
 //! PATCH ?bytes=N                   enlarges it
 //! GET /usage                       measures it
 //! GET /digest                      answers with a value that changes with its files, or null
-//! GET /subvolumes                  lists the Btrfs subvolumes that pods have made, whose files an archive lacks
+//! GET /subvolumes                  lists the Btrfs subvolumes and the mounts whose files an archive lacks
 //! PUT /label                       changes its label; 409 if it has another one than expected
 //! POST /export[?live=true]         answers with a tar archive; `live` is for backups, also of a directory in use
 //! POST /export/failure             answers with the reason why the last archive broke off

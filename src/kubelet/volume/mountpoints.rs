@@ -49,6 +49,13 @@ pub(super) fn is_mounted(path: &Path) -> bool {
     all().is_ok_and(|all| all.contains(&resolve_parent(path)))
 }
 
+/// The mount points below a directory, relative to it.
+pub(super) fn inside(directory: &Path) -> Result<Vec<PathBuf>> {
+    let directory = resolve(directory);
+    let relative = |point: &PathBuf| Some(point.strip_prefix(&directory).ok()?.to_owned());
+    Ok(all()?.iter().filter(|point| **point != directory).filter_map(relative).collect())
+}
+
 /// Whether exactly one file system is mounted on the path, and it is a tmpfs.
 pub(super) fn is_tmpfs(path: &Path) -> bool {
     let (text, path) = (table().unwrap_or_default(), resolve_parent(path));

@@ -24,7 +24,7 @@ use crate::{
     Error,
     error::Result,
     volume::{
-        links,
+        links, mountpoints,
         program::{self, Exit},
     },
 };
@@ -46,14 +46,12 @@ const REPLACED_FILE_MESSAGES: [&str; 5] = [
 const TAR_OPTIONS: [&str; 5] =
     ["--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--warning=none"];
 /// The archive of unchanged files is the same each time, so that a backup can share its parts with the one before.
-const CREATE_OPTIONS: [&str; 7] = [
+const CREATE_OPTIONS: [&str; 5] = [
     "--create",
     "--format=pax",
     "--pax-option=exthdr.name=%d/PaxHeaders/%f,delete=atime,delete=ctime",
     "--sort=name",
     "--sparse",
-    "--one-file-system",
-    ".",
 ];
 
 /// A folder that is being read. The snapshot is dropped before the hold.
@@ -116,14 +114,16 @@ impl<'a> Source<'a> {
             Some(snapshot) => snapshot.path().to_owned(),
             None => super::data(folder),
         };
-        self.archive(&files, output)?;
+        // A Btrfs subvolume has a device number of its own, so tar(1) cannot tell it from a mount.
+        let has_mounts = !mountpoints::inside(&files)?.is_empty();
+        self.archive(&files, has_mounts, output)?;
         // After the archive, the walk finds its metadata in the cache.
-        check_paths(&files)
+        check_paths(&files, has_mounts)
     }
 
-    fn archive(&self, files: &Path, output: PipeWriter) -> Result<()> {
+    fn archive(&self, files: &Path, has_mounts: bool, output: PipeWriter) -> Result<()> {
         let mut command = tar(files, &CREATE_OPTIONS);
-        command.stdout(output);
+        command.args(has_mounts.then_some("--one-file-system")).arg(".").stdout(output);
         if !self.is_in_use {
             return program::run(command, || self.check())?.into_result();
         }
@@ -137,10 +137,11 @@ impl<'a> Source<'a> {
 }
 
 /// Fails if a path is too long for the kernel. tar(1) archives such a file, but cannot extract it.
-fn check_paths(files: &Path) -> Result<()> {
+fn check_paths(files: &Path, has_mounts: bool) -> Result<()> {
     const PATH_MAX: usize = 4096;
     let mut find = program::command("find");
-    find.args([".", "-xdev", "-path", &("?".repeat(PATH_MAX) + "*"), "-print", "-quit"]).current_dir(files);
+    find.arg(".").args(has_mounts.then_some("-xdev"));
+    find.args(["-path", &("?".repeat(PATH_MAX) + "*"), "-print", "-quit"]).current_dir(files);
     // find(1) fails if a file vanishes from a directory in use.
     let (_, found) = program::capture(find)?;
     if found.is_empty() {

@@ -91,11 +91,11 @@ pub(crate) fn digest(space: &Space, name: &str) -> Result<Option<String>> {
     walk::digest(&data(&hold.0))
 }
 
-/// The subvolumes that pods have made in an image.
+/// The paths whose files an archive lacks: the subvolumes that pods have made in an image, or the mounts in a directory.
 pub(crate) fn subvolumes(space: &Space, name: &str) -> Result<Vec<String>> {
     let hold = Hold::open(&space.root, name)?;
     if Kind::of(name) != Kind::Image {
-        return Ok(Vec::new());
+        return Ok(mountpoints::inside(&hold.0)?.iter().map(|path| path.display().to_string()).collect());
     }
     Image(&hold.0).nested_subvolumes()
 }
