@@ -24,6 +24,12 @@ pub fn remember_history(file: &Path) {
     OF_PROCESS.get_or_init(|| Memory::new(file));
 }
 
+/// The start of the newest history that this process has seen, in milliseconds; 0 if it knows none.
+#[must_use]
+pub fn history_start() -> u64 {
+    OF_PROCESS.get().map_or(0, |memory| memory.newest.lock().0)
+}
+
 pub(crate) struct Memory {
     file: PathBuf,
     /// The start of the newest history, and the signal for its replacement.

@@ -37,7 +37,7 @@ pub use elected::{Elected, ElectedError, run_elected};
 pub use error::{RequestError, is_outage};
 pub use events::{EventType, Recorder, reference};
 pub use flags::{ElectionFlags, ServingFlags};
-pub use history::remember_history;
+pub use history::{history_start, remember_history};
 pub use informer::{Change, Informer, SyncState, inform};
 pub use kinds::Decode;
 pub use metrics::register;

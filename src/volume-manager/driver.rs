@@ -302,6 +302,7 @@ fn pause(world: &World, has_failed: bool, quiet: Duration) -> Duration {
     };
     let is_waiting = |volume: &Volume| {
         world.is_busy(volume)
+            || volume.is_unchecked()
             || volume.record.phase != Phase::Open
             || matches!(protection(world, volume), Some(Err(_)))
     };

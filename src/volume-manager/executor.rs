@@ -10,7 +10,8 @@ use kube::{
     Api, ResourceExt,
     api::{DeleteParams, PostParams, Preconditions},
 };
-use meta::rules::local_volume::Location;
+use meta::rules::local_volume::{CHECKED, Location};
+use serde_json::json;
 use volume_model::{Part, Phase, Record, Step};
 
 use super::{
@@ -42,6 +43,7 @@ impl Executor<'_> {
                 Step::Discard(at) => volumes::delete(&client, at, self.keep).await,
                 Step::Keep { at, of } => self.keep(at, of.as_deref()).await,
                 Step::Forget(name) => self.forget(name).await,
+                Step::Confirm(name) => self.confirm(name).await,
                 // The driver remembers these from one pass to the next.
                 Step::Copy(_) | Step::Report(..) => Ok(()),
             }
@@ -93,6 +95,11 @@ impl Executor<'_> {
             );
         }
         Ok(())
+    }
+
+    async fn confirm(&self, name: &str) -> Result<()> {
+        let patch = notes::annotations(&json!({CHECKED: self.survey.world.history_start.to_string()}));
+        update(&self.volumes(), &self.survey.objects[name], patch).await
     }
 
     async fn stop(&self, uid: &str, is_forced: bool) -> Result<()> {

@@ -93,7 +93,7 @@ async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
     let mut tasks = JoinSet::new();
     let context = Arc::new(watch_volumes(setup, client, &queues, &mut tasks));
     let backups = Arc::new(Backups::new(context.clone(), options.clone(), queues.backups.clone()));
-    tasks.spawn(driver::run(context.clone(), queues.changes, queues.backups.clone(), keep));
+    tasks.spawn(driver::run(context.clone(), queues.changes.clone(), queues.backups.clone(), keep));
     tasks.spawn(work(context.clone(), queues.backups, move |job| backups.clone().perform(job)));
     let own = context.clone();
     tasks.spawn(work(context.clone(), queues.nodes, move |node| {
@@ -105,8 +105,13 @@ async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
         tasks.spawn(work(context.clone(), queues.snapshots.clone(), perform));
     }
     tasks.spawn(watch_snapshots(context.kube(), queues.snapshots));
+    let mut history = 0;
     // An election that this member wins again does not interrupt the copies.
     while leads(&mut store).await? != Some(false) && json!(Options::current().backup) == json!(options) {
+        // A new history closes the volumes to pods, and changes no object.
+        if std::mem::replace(&mut history, client::history_start()) != history {
+            queues.changes.notify_one();
+        }
         if let Some(ended) = tasks.try_join_next() {
             ended.map_err(Error::api("manage the local volumes"))?;
         }

@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 use kube::{Api, Client, ResourceExt};
 use meta::rules::{
     fencing,
-    local_volume::{Disk, Kind},
+    local_volume::{Disk, Kind, is_unchecked},
     storage::{
         LOCAL_PROVISIONER, capacity, class_of_volume, has_claim_ref_to, has_foreign_kubelet, volume_name,
     },
@@ -61,6 +61,8 @@ impl Survey {
         known: &BTreeMap<String, Site>,
         skipped: &[String],
     ) -> Result<Self> {
+        // All that is read from here on is of this history, or of a later one.
+        let history_start = client::history_start();
         let leases = Api::<Lease>::namespaced(client.clone(), "kube-node-lease");
         let (nodes, leases) = tokio::try_join!(list(Api::<Node>::all(client.clone())), list(leases))?;
         let revision = number(leases.metadata.resource_version.clone());
@@ -86,6 +88,8 @@ impl Survey {
         for object in &objects {
             let named = notes::claim_name(object).and_then(|name| claims.get(&name));
             let claim = named.and_then(|named| claim(named, object, &classes.items, &nodes.items));
+            let claim =
+                claim.map(|claim| Claim { is_unchecked: is_unchecked(object, history_start), ..claim });
             let Some(volume) = volume(object, claim) else { continue };
             let host = &volume.record.at.host;
             let since = if let Some(Site::Absent(since)) = known.get(host) { *since } else { now };
@@ -97,6 +101,7 @@ impl Survey {
                 now,
                 revision,
                 stale_revision,
+                history_start,
                 volumes,
                 sites,
                 nodes: facts(&nodes.items, &leases.items),
@@ -187,6 +192,7 @@ fn facts(nodes: &[Node], leases: &[Lease]) -> BTreeMap<String, volume_model::Nod
     for node in nodes {
         let facts = all.entry(node.name_any()).or_default();
         facts.zone = node.labels().get(ZONE).cloned();
+        facts.is_foreign = has_foreign_kubelet(node);
         let taints = || node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         facts.evicts = taints().any(|taint| taint.effect == "NoExecute" || taint.key == DISK_PRESSURE);
         facts.is_out_of_service = taints().any(|taint| taint.key == OUT_OF_SERVICE);
@@ -271,6 +277,7 @@ fn claim(
         is_ephemeral: notes::is_ephemeral(claim),
         is_terminating: claim.metadata.deletion_timestamp.is_some(),
         is_unused: notes::is_unused(volume, claim),
+        is_unchecked: false,
         wants_directory: kind == Kind::Directory,
         // `trireme doctor` reports a wrong value.
         failover_after: notes::duration(claim, FAILOVER_AFTER).unwrap_or_default(),

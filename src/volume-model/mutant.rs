@@ -35,6 +35,9 @@ pub(crate) enum Mutant {
     IgnoresLateWrites,
     /// A claim that no pod uses excludes no node.
     ForgetsLastPod,
+    /// Pods start after the store was set back, before a master has read the labels.
+    #[cfg(test)]
+    StartsUnchecked,
 }
 
 #[cfg(test)]

@@ -3,10 +3,12 @@
 //! ```text
 //! transition   makes new copies, and points the volumes at them
 //! settle       brings a volume's labels and pods in line with its record, or the record in line with newer labels
+//! confirm      lets pods use a volume again after the store was set back
 //! standby      keeps a standby on the best node
 //! leftovers    gives each other folder a label and an object
 //! ```
 
+mod confirm;
 mod leftovers;
 mod settle;
 mod standby;
@@ -29,6 +31,7 @@ pub fn plan(world: &World) -> Vec<Step> {
     let mut steps = leftovers::plan(world);
     steps
         .extend(world.transitions().flat_map(|(lead, transition)| transition::plan(world, lead, transition)));
+    steps.extend(world.volumes.values().filter_map(|volume| confirm::plan(world, volume)));
     // Each transition or standby takes space and volumes that the next one must know of, so a plan begins only one.
     let mut may_begin = true;
     for volume in world.volumes.values() {

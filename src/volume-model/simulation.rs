@@ -76,6 +76,7 @@ fn planted_bugs_are_found() {
         (Mutant::AssumesLag, "without anyone's consent"),
         (Mutant::TrustsSilence, "while its pod writes"),
         (Mutant::IgnoresLateWrites, "loses the writes"),
+        (Mutant::StartsUnchecked, "older data"),
         (Mutant::ForgetsLastPod, "which the pods exclude"),
     ];
     for (mutant, rule) in bugs {

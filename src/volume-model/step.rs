@@ -35,6 +35,8 @@ pub enum Step {
     },
     /// Deletes such a Released volume, without its folder.
     Forget(String),
+    /// Lets pods use the volume with this name in the present history, unless it has changed.
+    Confirm(String),
     /// Tells the owner of a volume why it waits.
     Report(String, String),
 }

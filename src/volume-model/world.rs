@@ -33,6 +33,8 @@ pub struct World {
     pub stale_revision: u64,
     /// When the store was last set back, if ever.
     pub set_back: Option<Timestamp>,
+    /// The start of the store's history in milliseconds, as API servers name it.
+    pub history_start: u64,
     /// The local PersistentVolumes by name.
     pub volumes: BTreeMap<String, Volume>,
     /// The nodes, and all other hosts that a volume names.
@@ -77,6 +79,8 @@ pub struct Claim {
     pub is_terminating: bool,
     /// Whether no pod has used it yet, so that it has no folder.
     pub is_unused: bool,
+    /// Whether kubelets keep new pods from its volume, until [`Step::Confirm`](crate::Step::Confirm).
+    pub is_unchecked: bool,
     /// Whether its StorageClass asks for plain directories.
     pub wants_directory: bool,
     /// The time for which its node may be down before a backup takes the place of its data.
@@ -103,6 +107,8 @@ pub struct Node {
     pub fences_after: Option<Duration>,
     /// Whether it has the taint by which an operator states that its machine is off.
     pub is_out_of_service: bool,
+    /// Whether it runs another kubelet than Trireme's, and so has no volumes.
+    pub is_foreign: bool,
 }
 
 /// The state of a host.
@@ -181,6 +187,12 @@ impl Volume {
     #[must_use]
     pub fn image_bytes(&self) -> u64 {
         image_bytes(Quantity::from_bytes(self.capacity.cast_signed()))
+    }
+
+    /// Whether it waits for the search for a newer copy.
+    #[must_use]
+    pub fn is_unchecked(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.is_unchecked)
     }
 
     pub(crate) fn is_terminating(&self) -> bool {

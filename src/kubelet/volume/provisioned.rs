@@ -10,7 +10,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use meta::rules::{
-    local_volume::{CREATED, FILL, PROVISIONED_FOR, image_bytes, is_created},
+    local_volume::{CREATED, FILL, PROVISIONED_FOR, image_bytes, is_created, is_unchecked},
     storage::{annotation, capacity},
 };
 use serde_json::{Value, json};
@@ -43,6 +43,7 @@ pub(super) async fn set_up(
         bytes: image_bytes(capacity(volume)),
         is_new,
         is_filling,
+        is_unchecked: is_unchecked(volume, client::history_start()),
     };
     let take = move |_: &Path, abandoned: &AtomicBool| {
         let directory = request.acquire(&space, abandoned)?;

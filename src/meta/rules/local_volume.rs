@@ -33,6 +33,8 @@ pub const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 pub const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
 /// Annotation of a volume: no pod may mount it, because a master has yet to fill its folder or to finish a switch.
 pub const FILL: &str = "trireme.io/fill";
+/// Annotation of a volume: the start of the newest history in which a master has found no newer copy, in milliseconds.
+pub const CHECKED: &str = "trireme.io/checked-in-history";
 /// The value of [`FILL`] for a volume whose claim has a `dataSourceRef`.
 pub const FILL_FROM_DATA_SOURCE: &str = r#"{"from":"dataSource"}"#;
 /// The condition of a claim whose folder has existed.
@@ -186,6 +188,15 @@ pub fn hostname(node: &Node) -> Option<&str> {
     node.metadata.labels.as_ref()?.get(HOSTNAME).map(String::as_str)
 }
 
+/// Whether a volume is older than the history with this start, and may have got a copy that the store has forgotten.
+#[must_use]
+pub fn is_unchecked(volume: &PersistentVolume, history_start: u64) -> bool {
+    let created =
+        volume.metadata.creation_timestamp.as_ref().map(|time| time.0.as_millisecond().unsigned_abs());
+    let checked = annotation(&volume.metadata, CHECKED).and_then(|text| text.parse().ok());
+    created.max(checked).unwrap_or_default() < history_start
+}
+
 /// Whether a kubelet has created a claim's folder.
 #[must_use]
 pub fn is_created(claim: &PersistentVolumeClaim) -> bool {
@@ -304,6 +315,17 @@ mod tests {
         let spec =
             json!({"local": {"path": path}, "nodeAffinity": affinity(hosts), "capacity": {"storage": "1Gi"}});
         from_value(json!({"metadata": {"annotations": {PROVISIONED_BY: by}}, "spec": spec})).unwrap()
+    }
+
+    #[test]
+    fn a_volume_from_before_a_history_needs_a_check_in_it() {
+        let check = |annotations| {
+            let metadata = json!({"creationTimestamp": "1970-01-01T00:00:05Z", "annotations": annotations});
+            let volume = from_value(json!({"metadata": metadata})).unwrap();
+            [0, 4000, 6000, 7000].map(|start| is_unchecked(&volume, start))
+        };
+        assert_eq!(check(json!({})), [false, false, true, true]);
+        assert_eq!(check(json!({CHECKED: "6000"})), [false, false, false, true]);
     }
 
     #[test]

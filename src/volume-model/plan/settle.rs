@@ -17,7 +17,7 @@ use crate::{
 
 /// For how long after the store was set back any node's label counts. Later, only that of the volume's own copy does:
 /// a copy that appears then is behind the one in use, and a node must not be able to draw other nodes' volumes to itself.
-const SEARCH_PERIOD: Duration = Duration::from_secs(3600);
+pub(super) const SEARCH_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) fn plan(world: &World, volume: &Volume) -> Vec<Step> {
     settle(world, volume).err().unwrap_or_default()
@@ -57,8 +57,9 @@ pub fn newer_copy(world: &World, volume: &Volume) -> Option<(u64, Location)> {
     let own = own.filter(|(generation, at)| {
         *generation > record.generation || *generation == record.generation && *at != record.at
     });
-    let is_searching =
-        record.is_in_doubt || world.set_back.is_some_and(|time| !world.has_lasted(time, SEARCH_PERIOD));
+    let is_searching = record.is_in_doubt
+        || volume.is_unchecked()
+        || world.set_back.is_some_and(|time| !world.has_lasted(time, SEARCH_PERIOD));
     let former = if let Phase::Switching(Some(former)) = &record.phase { Some(&former.at) } else { None };
     if !is_searching && former.is_none() {
         return own;

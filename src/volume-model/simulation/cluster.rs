@@ -21,6 +21,7 @@ use crate::{
     Claim, Job, Phase, Pod, Record, Site, Source, Volume, World,
     backups::Catalog,
     disk::{Folder, Inventory, Label, Presence, Role, may_displace},
+    mutant::Mutant,
 };
 
 pub(super) const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
@@ -213,6 +214,7 @@ impl Cluster {
             revision: self.store.revision,
             stale_revision: self.stale_revision,
             set_back: self.set_back,
+            history_start: self.set_back.map_or(0, |time| time.as_millisecond().unsigned_abs()),
             volumes: self.store.volumes.clone(),
             sites: self.nodes.iter().map(|(host, node)| (host.clone(), self.site(host, node))).collect(),
             nodes: self.nodes.iter().map(|(host, node)| (host.clone(), self.facts(node))).collect(),
@@ -384,6 +386,7 @@ impl Cluster {
             || at.host != host
             || volume.record.phase != Phase::Open
             || !is_admitted
+            || volume.is_unchecked() && !Mutant::StartsUnchecked.is_on()
         {
             return Ok(());
         }

@@ -250,6 +250,7 @@ impl Cluster {
         self.store.lineage.ancestors.insert(parent, self.now);
         for volume in self.store.volumes.values_mut() {
             volume.record.is_in_doubt |= is_fresh && volume.claim.is_some();
+            volume.claim.iter_mut().for_each(|claim| claim.is_unchecked = true);
         }
         self.outcomes.clear();
         self.deleted.clear();

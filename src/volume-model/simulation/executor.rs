@@ -100,7 +100,12 @@ impl Cluster {
             }
             Step::Keep { at, of } => self.keep(at, of.as_ref().map(|name| &world.volumes[name])),
             Step::Forget(name) => drop(self.store.volumes.remove(name)),
-            Step::Write(..) | Step::Report(..) => {}
+            Step::Confirm(name) if self.store.volumes[name].record == world.volumes[name].record => {
+                self.note_confirmation(&world.volumes[name]);
+                let claim = self.store.volumes.get_mut(name).unwrap().claim.as_mut();
+                claim.into_iter().for_each(|claim| claim.is_unchecked = false);
+            }
+            Step::Write(..) | Step::Confirm(_) | Step::Report(..) => {}
         }
         Ok(())
     }

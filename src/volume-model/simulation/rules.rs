@@ -41,6 +41,8 @@ pub(super) struct Judge {
     /// The folders that could not be told that their volume went on elsewhere, because their node was off or its disk is new,
     /// and those that a later volume of the claim has taken.
     pub(super) uninformed: BTreeSet<Location>,
+    /// The volumes that were given to pods after the store was set back, while their newest data were out of reach.
+    unreached: BTreeSet<String>,
     /// The volumes that ran on such a folder after the store was set back. Neither line of their writes is the newest.
     forked: BTreeSet<String>,
     /// The data of each folder with a standby, at the times of its cycles.
@@ -131,13 +133,28 @@ impl Cluster {
         let judge = &mut self.judge;
         let seen = judge.seen.insert(volume.into(), data).unwrap_or(data);
         let is_elsewhere = judge.folders.insert(volume.into(), at.clone()).is_some_and(|last| last != *at);
-        if is_uninformed && self.set_back.is_some() && (data != seen || is_elsewhere) {
+        if is_uninformed && judge.unreached.contains(volume) && (data != seen || is_elsewhere) {
             judge.forked.insert(volume.into());
         }
         let is_allowed = judge.allowed.remove(&(at.clone(), data)) || judge.forked.contains(volume);
         require(is_allowed || judge.follows(data, seen), || {
             format!("{volume} has older data: {data:?} in {at}, after {seen:?}")
         })
+    }
+
+    /// Older data are excused if no running node has the newest, or if the volume was switched in this history.
+    pub(super) fn note_confirmation(&mut self, volume: &Volume) {
+        let last = self.judge.folders.get(&volume.name);
+        let has_testimony = last.is_some_and(|at| {
+            let label = self.disks.get(at).and_then(|stored| stored.label.as_ref());
+            self.read(at).is_some()
+                && label.is_some_and(|label| label.volume == volume.name && !label.is_standby())
+        });
+        let is_switched =
+            self.set_back.is_some_and(|time| volume.record.generation.cast_signed() >= time.as_millisecond());
+        if !has_testimony || is_switched || self.world(false).transition_of(&volume.name).is_some() {
+            self.judge.unreached.insert(volume.name.clone());
+        }
     }
 
     /// Checks the planner's change of a record.

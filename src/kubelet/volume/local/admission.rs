@@ -37,6 +37,8 @@ pub(in crate::volume) struct Request {
     pub(in crate::volume) is_new: bool,
     /// Whether the PersistentVolume has the annotation `FILL`.
     pub(in crate::volume) is_filling: bool,
+    /// Whether no master has looked for a newer copy since the store was set back.
+    pub(in crate::volume) is_unchecked: bool,
 }
 
 impl Request {
@@ -94,6 +96,13 @@ impl Request {
         if self.is_filling {
             return Err(Error::VolumeBusy(
                 "the volume is being restored, copied or moved: the events of its claim have the progress"
+                    .into(),
+            ));
+        }
+        if self.is_unchecked {
+            return Err(Error::VolumeBusy(
+                "the cluster was restored or recovered, and a master has yet to confirm that no node has a newer copy of \
+                 the volume: the events of its claim name the nodes that it waits for"
                     .into(),
             ));
         }

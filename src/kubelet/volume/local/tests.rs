@@ -23,7 +23,7 @@ use super::{
     target::{Size, Target},
     *,
 };
-use crate::volume::{memory::tmpfs, program, tree};
+use crate::volume::{memory::tmpfs, mountpoints, program, tree};
 
 pub(super) const MIB: u64 = 1 << 20;
 
@@ -68,6 +68,7 @@ fn request(name: &str, link: &Path) -> Request {
         bytes: 0,
         is_new: false,
         is_filling: false,
+        is_unchecked: false,
     }
 }
 
@@ -167,4 +168,29 @@ fn a_folder_lives_as_long_as_a_pod_uses_it() {
     fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
     remove(root, &pods, "pvc-1", Duration::ZERO).unwrap();
     assert!(fs::read_dir(&removed).unwrap().count() == 0);
+}
+
+#[test]
+#[ignore = "needs root and Btrfs"]
+fn the_copy_of_a_directory_has_its_subvolumes_and_names_its_mounts() {
+    on_own_disk(600 * MIB, |place| {
+        let (disk, root) = (place.join("btrfs"), &place.join("disk"));
+        fs::File::create(&disk).unwrap().set_len(512 * MIB).unwrap();
+        fs::create_dir(root).unwrap();
+        program::output("mkfs.btrfs", &["--quiet", "--mixed"], &[&disk]).unwrap();
+        program::output("mount", &["-oloop"], &[&disk, root]).unwrap();
+        create(root, "a").unwrap();
+        let (space, nested) = (space(root), folder(root, "a").join("nested"));
+        program::output("btrfs", &["subvolume", "create"], &[&nested]).unwrap();
+        fs::create_dir_all(nested.join("deep/er")).unwrap();
+        fs::write(nested.join("deep/er/file"), "kept").unwrap();
+        locally(&space, "a", "s.snapshot", 0).unwrap();
+        locally(&space, "s.snapshot", "b", 0).unwrap();
+        assert_eq!(fs::read_to_string(folder(root, "b").join("nested/deep/er/file")).unwrap(), "kept");
+        assert!(inventory::subvolumes(&space, "a").unwrap().is_empty());
+        tmpfs(&nested.join("deep"), None).unwrap();
+        assert_eq!(inventory::subvolumes(&space, "a").unwrap(), ["nested/deep"]);
+        mountpoints::unmount(&nested.join("deep")).unwrap();
+        remove(root, &space.pods, "a", Duration::ZERO).unwrap();
+    });
 }
