@@ -83,6 +83,15 @@ fn masters(setup: &Setup) -> Vec<IpAddr> {
     setup.cluster.masters.iter().map(|master| master.address).collect()
 }
 
+/// The keys in a folder's newest backup that opens, if that was made after `time`.
+pub fn keys_after(folder: &super::folder::Folder, time: Timestamp) -> Option<PkiFiles> {
+    let entries = folder.entries().ok()?;
+    let mut later = super::folder::newest_first(&entries, Timestamp::now())
+        .into_iter()
+        .filter(|backup| backup.created_at > time);
+    later.find_map(|backup| Some(unpack(&folder.path.join(&backup.entry.key), None).ok()?.1))
+}
+
 /// Returns the text of the EncryptionConfiguration, if it is among the backup's `pki/` files.
 pub fn encryption(authorities: &PkiFiles) -> Option<&str> {
     authorities.iter().find(|(name, _)| name == admin::ENCRYPTION_CONFIG_FILE).map(|(_, text)| text.as_str())

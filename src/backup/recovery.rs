@@ -175,10 +175,10 @@ impl Recovery {
         self.scratch.path()
     }
 
-    /// The saved keys with a prefix, with their values, and the lineage of the saved state.
-    pub fn read(&self, prefix: &str) -> Result<(archive::Stored, Lineage)> {
+    /// The saved keys with one of these prefixes, with their values, and the lineage of the saved state.
+    pub fn read(&self, prefixes: &[&str]) -> Result<(archive::Stored, Lineage)> {
         let scratch = self.scratch();
-        let wanted = |key: &str| key.starts_with(prefix) || key == member::KEY;
+        let wanted = |key: &str| prefixes.iter().any(|prefix| key.starts_with(prefix)) || key == member::KEY;
         let found = match &self.moment {
             Some(moment) => moment.keys(scratch, wanted),
             None => raft::backup::history::snapshot_keys(&scratch.join("store.db"), scratch, wanted),

@@ -1,4 +1,4 @@
-//! The restic repository with the backups of local volumes, in the bucket's folder `volumes/CLUSTER`.
+//! A restic repository with backups of local volumes, in the bucket's folder `volumes`.
 //!
 //! A backup is one file, `/NAMESPACE_CLAIM.tar`. Its host name is the ID of the history that made it, so a copy of the
 //! cluster never expires the original's. Its tags have the volume's identity.
@@ -6,6 +6,7 @@
 mod keys;
 mod object;
 mod sample;
+mod series;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -21,7 +22,7 @@ use std::{
 use cluster::volumes::Archive;
 use futures::{StreamExt, stream};
 use host_base::{Error, Result, os::exec};
-use host_config::{backup::PASSWORD_FILE, components::HostPaths, options::Options};
+use host_config::{backup::PASSWORD_FILE, options::Options};
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::{
@@ -32,8 +33,11 @@ use tokio_util::io::ReaderStream;
 use volume_model::backups::{Backup, Health};
 
 use self::object::Paths;
-pub use self::verify::{Findings, Progress};
-use super::{bucket::Bucket, detached::detached, folder::Folder, password};
+pub use self::{
+    series::{Progress, Repositories},
+    verify::Findings,
+};
+use super::{bucket::Bucket, detached::detached, password};
 
 /// The oldest restic that opens today's repositories, and that sends the `Content-MD5` which Object Lock requires.
 const MIN_VERSION: [u32; 2] = [0, 14];
@@ -46,6 +50,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone)]
 pub struct Repository {
+    /// The name of its folder.
+    name: String,
     arguments: Vec<String>,
     environment: Vec<(&'static str, String)>,
     password_file: PathBuf,
@@ -108,24 +114,18 @@ fn file_name(claim: &str) -> String {
     format!("{}.tar", claim.replace('/', "_"))
 }
 
-impl Repository {
-    /// Checks this master's options, and that the bucket answers.
-    pub async fn open() -> Result<Self> {
-        let open = || {
-            let options = Options::current();
-            let folder = Folder::of(options.backup.dir(), &HostPaths::standard().config.join("pki"))?;
-            Self::of_cluster(&folder.id, &options)
-        };
-        detached(open).await
-    }
+fn bucket(options: &Options) -> Result<Bucket> {
+    Bucket::from_options(options)?.ok_or_else(|| {
+        Error::Refused(
+            "the cluster has no bucket for the backups of volumes: set backup.s3-bucket in /etc/trireme/config.yaml".into(),
+        )
+    })
+}
 
-    /// As [`Self::open`], for the cluster with this ID. Blocks.
-    pub fn of_cluster(id: &str, options: &Options) -> Result<Self> {
-        let Some(bucket) = Bucket::from_options(options)? else {
-            return Err(Error::Refused(
-                "the cluster has no bucket for the backups of volumes: set backup.s3-bucket in /etc/trireme/config.yaml".into(),
-            ));
-        };
+impl Repository {
+    /// Checks the options, and that the bucket answers. Blocks.
+    fn in_folder(name: &str, options: &Options) -> Result<Self> {
+        let bucket = bucket(options)?;
         let file = options.backup.password_file();
         if !file.exists() {
             return Err(password::missing(file));
@@ -136,7 +136,7 @@ impl Repository {
                 "the backups of volumes need restic on each master: install that package".into(),
             ));
         }
-        let bucket = Arc::new(bucket.folder("volumes").folder(id));
+        let bucket = Arc::new(bucket.folder("volumes").folder(name));
         let (arguments, environment) = bucket.for_restic(options);
         let exists = bucket.has("config")?;
         // A new repository in the same folder would have another key.
@@ -151,11 +151,19 @@ impl Repository {
             cache: "/var/cache/trireme/restic".into(),
             damaged: "/var/backups/trireme-damaged".into(),
         };
-        Ok(Self { arguments, environment, password_file: file.into(), exists, bucket, paths })
+        Ok(Self {
+            name: name.into(),
+            arguments,
+            environment,
+            password_file: file.into(),
+            exists,
+            bucket,
+            paths,
+        })
     }
 
     /// The backups, oldest first.
-    pub async fn list(&self) -> Result<Vec<Backup>> {
+    async fn list(&self) -> Result<Vec<Backup>> {
         Ok(self.snapshots().await?.iter().filter_map(Listed::backup).collect())
     }
 
@@ -178,7 +186,7 @@ impl Repository {
     }
 
     /// Removes all locks, also those of processes that may still run.
-    pub async fn unlock(&self) -> Result<()> {
+    async fn unlock(&self) -> Result<()> {
         self.run(&["unlock", "--remove-all"], TIMEOUT).await.map(drop)
     }
 
@@ -217,7 +225,7 @@ impl Repository {
     }
 
     /// The archive of a backup of the claim `NAMESPACE/NAME`.
-    pub fn load(&self, id: &str, claim: &str) -> Result<Archive> {
+    fn load(&self, id: &str, claim: &str) -> Result<Archive> {
         let file = &format!("/{}", file_name(claim));
         let mut restic = self.spawn(&["dump", "--no-lock", "--", id, file], Stdio::null())?;
         let chunks = restic.stdout.take().map(|output| ReaderStream::with_capacity(output, BUFFER_BYTES));
@@ -231,7 +239,7 @@ impl Repository {
     }
 
     /// Deletes backups, and the data that only they have.
-    pub async fn delete(&self, ids: &[&str]) -> Result<()> {
+    async fn delete(&self, ids: &[&str]) -> Result<()> {
         self.prepare().await?;
         self.run(&[&["forget", "--prune", "--quiet", "--"], ids].concat(), Duration::MAX).await.map(drop)
     }

@@ -48,7 +48,7 @@ use super::{
     folder,
     kv::{ATTEMPTS, Kv, with_runtime},
     password,
-    restic::Repository,
+    restic::Repositories,
 };
 
 /// The store's key of the [`Record`]. Its value is encrypted, because a snapshot of the store alone must not open the bucket.
@@ -165,10 +165,15 @@ pub fn change_password(host: &Host, handle: &Handle) -> Result<()> {
     sync(host, Take::Edited, handle)?;
     let options = Options::own().backup;
     let new = password::read(options.password_file())?;
-    handle.block_on(async { Repository::open().await?.add_password(&new).await })?;
+    handle.block_on(async { Repositories::open().await?.add_password(&new).await })?;
     set_password(host, &new, handle)?;
     let former = State::read().record.former;
-    handle.block_on(async { Repository::open().await?.remove_passwords(&former).await })
+    handle.block_on(async { Repositories::open().await?.remove_passwords(&former).await }).map_err(|error| {
+        Error::Refused(format!(
+            "the new password is in effect, but a former one still opens the volumes' backups: run this command again. {}",
+            error.with_cause()
+        ))
+    })
 }
 
 /// Makes this master's password the cluster's, unless the volumes' backups refuse it. A restored store may have one that
@@ -180,7 +185,7 @@ pub fn adopt_password(host: &Host, handle: &Handle) -> Result<()> {
     }
     let own = password::read(options.password_file())?;
     let is_later = record.password() != Some(&own)
-        && handle.block_on(async { Repository::open().await?.accepts(&own).await })?;
+        && handle.block_on(async { Repositories::open().await?.accepts(&own).await })?;
     if is_later { set_password(host, &own, handle) } else { Ok(()) }
 }
 

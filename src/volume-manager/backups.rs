@@ -7,7 +7,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::{lineage, restic::Repository, shared};
+use backup::{
+    lineage,
+    restic::{Repositories, Repository},
+    shared,
+};
 use client::{EventType, WorkQueue};
 use cluster::volumes;
 use host_base::{Error, Result};
@@ -190,7 +194,8 @@ impl Backups {
         }
         // Another master may just have changed the bucket. This one's agent reports a failure.
         let _ = shared::refresh().await;
-        let repository = Repository::open().await?;
+        let repositories = Repositories::open().await?;
+        let repository = repositories.newest();
         repository.prepare().await?;
         let until = Timestamp::now();
         // A kubelet of release 0.2 has no digests.
@@ -200,12 +205,10 @@ impl Backups {
         let omitted = volumes::omitted(&client, at).await?;
         let backup = match record.last_backup.clone() {
             Some(last) if is_same && self.is_stored(&last, omitted.is_some()).await? => last,
-            _ => self.save(&repository, volume, claim, record, omitted.is_some()).await?,
+            _ => self.save(repository, volume, claim, record, omitted.is_some()).await?,
         };
         Ok(Saved {
-            lack: omitted.map(|files| {
-                format!("the backup lacks {files}: replace the subvolumes with plain directories")
-            }),
+            lack: omitted.map(|files| format!("the backup lacks {files}")),
             unchanged: digest.map(|digest| Unchanged { backup: backup.id.clone(), digest, until }),
             backup,
         })
@@ -286,7 +289,7 @@ impl Backups {
             volumes.iter().filter_map(notes::record).flat_map(|record| record.backups()).collect();
         let expired = catalog.expired(&named, before(Timestamp::now(), self.options.volume_retention()));
         let ids: Vec<&str> = expired.iter().map(|backup| &*backup.id).collect();
-        if ids.is_empty() { Ok(()) } else { Repository::open().await?.delete(&ids).await }
+        if ids.is_empty() { Ok(()) } else { Repositories::open().await?.delete(&ids).await }
     }
 
     fn expiry_interval(&self) -> Duration {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use backup::{
     lineage,
-    restic::{Progress, Repository},
+    restic::{Progress, Repositories},
 };
 use cluster::api::apply;
 use host_base::Result;
@@ -67,7 +67,7 @@ impl Verdict {
 
 /// The backups, with their health and the cluster's lineage.
 pub async fn catalog(client: &Client) -> Result<Catalog> {
-    let mut backups = Repository::open().await?.list().await?;
+    let mut backups = Repositories::open().await?.list().await?;
     let verdict = Verdict::read(client).await?;
     for backup in &mut backups {
         backup.health = verdict.health(&backup.id, backup.time);
@@ -89,7 +89,7 @@ pub(super) async fn run(client: &Client, named: &[(String, String)]) -> Result<V
 
 async fn check(verdict: &mut Verdict, named: &[(String, String)]) -> Result<()> {
     let now = *verdict.attempted.insert(Timestamp::now());
-    let repository = Repository::open().await?;
+    let repository = Repositories::open().await?;
     let findings = repository.check(&mut verdict.progress, now).await?;
     verdict.error = findings.unexplained;
     if verdict.error.is_some() {

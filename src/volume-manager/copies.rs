@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::restic::Repository;
+use backup::restic::Repositories;
 use client::EventType;
 use cluster::volumes;
 use futures::{StreamExt, stream};
@@ -52,7 +52,7 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
             return catch_up(|| retry(|| volumes::send_changes(client, from, to, bytes))).await;
         }
         Source::Backup(backup) => {
-            let archive = Repository::open().await?.load(&backup.id, volume.claim_name())?;
+            let archive = Repositories::open().await?.load(&backup.id, volume.claim_name()).await?;
             volumes::import(client, to, bytes, archive).await?;
         }
         Source::Empty => {

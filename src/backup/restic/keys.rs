@@ -24,12 +24,12 @@ struct Key {
 
 impl Repository {
     /// Whether a password opens the repository. Any does before that exists.
-    pub(crate) async fn accepts(&self, password: &str) -> Result<bool> {
+    pub(super) async fn accepts(&self, password: &str) -> Result<bool> {
         Ok(!self.exists || self.key_of(password).await?.is_some())
     }
 
     /// Lets a further password open the repository.
-    pub(crate) async fn add_password(&self, password: &str) -> Result<()> {
+    pub(super) async fn add_password(&self, password: &str) -> Result<()> {
         if self.accepts(password).await? {
             return Ok(());
         }
@@ -38,16 +38,10 @@ impl Repository {
     }
 
     /// Ends the access with these passwords.
-    pub(crate) async fn remove_passwords(&self, passwords: &[String]) -> Result<()> {
+    pub(super) async fn remove_passwords(&self, passwords: &[String]) -> Result<()> {
         for password in passwords.iter().filter(|_| self.exists) {
             while let Some(id) = self.key_of(password).await? {
-                self.edit_keys(&["key", "remove", &id]).await.map_err(|error| {
-                    Error::Refused(format!(
-                        "the new password is in effect, but a former one still opens the volumes' backups: run this \
-                         command again. {}",
-                        error.with_cause()
-                    ))
-                })?;
+                self.edit_keys(&["key", "remove", &id]).await?;
             }
         }
         Ok(())

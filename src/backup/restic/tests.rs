@@ -32,16 +32,16 @@ impl Site {
         fs::set_permissions(&password, fs::Permissions::from_mode(0o600)).unwrap();
         mock.options.backup.password_file = Some(password);
         let mut site = Self { mock, saved: Vec::new(), progress: Progress::default(), now: Timestamp::now() };
-        site.mock.runtime.block_on(site.open("master").unwrap().prepare()).unwrap();
+        site.mock.runtime.block_on(site.open("master").unwrap().newest().prepare()).unwrap();
         [1, 2].into_iter().for_each(|seed| site.save(seed));
         site
     }
 
     /// The repository as a host has it.
-    fn open(&self, host: &str) -> Result<Repository> {
+    fn open(&self, host: &str) -> Result<Repositories> {
         let folder = self.mock.dir.path().join(host);
         let paths = Paths { cache: folder.join("cache"), damaged: folder.join("damaged") };
-        Ok(Repository { paths, ..Repository::of_cluster("c", &self.mock.options)? })
+        Ok(Repositories::of_cluster("c", &self.mock.options)?.with_paths(&paths))
     }
 
     fn save(&mut self, seed: u64) {
@@ -51,7 +51,8 @@ impl Site {
         let backup = Backup { claim: CLAIM.into(), history: "h".into(), time: self.now, ..Backup::default() };
         self.now += Duration::from_secs(1);
         let archive = stream::iter([Ok(data.clone())]).boxed();
-        let id = self.mock.runtime.block_on(self.open("master").unwrap().save(&backup, archive)).unwrap();
+        let id =
+            self.mock.runtime.block_on(self.open("master").unwrap().newest().save(&backup, archive)).unwrap();
         self.saved.push((id, data));
     }
 
@@ -66,7 +67,8 @@ impl Site {
 
     /// Whether a new machine gets a backup's content.
     fn restores(&self, (id, data): &(String, Bytes)) -> bool {
-        let load = async { self.open("new").unwrap().load(id, CLAIM).unwrap().try_collect::<Vec<_>>().await };
+        let load =
+            async { self.open("new").unwrap().load(id, CLAIM).await.unwrap().try_collect::<Vec<_>>().await };
         self.mock.runtime.block_on(load).is_ok_and(|chunks| chunks.concat() == *data)
     }
 
@@ -211,27 +213,41 @@ fn tags_have_the_identity_that_release_0_2_did_not_record() {
 }
 
 #[test]
-fn a_change_of_the_password_can_be_repeated_and_keeps_the_backups() {
+#[ignore = "needs restic"]
+fn a_change_of_the_password_keeps_the_backups_and_gives_later_ones_another_key() {
     let mut site = Site::new();
-    let former = site.open("master").unwrap();
-    let file = site.mock.options.backup.password_file();
-    let passwords = [password::read(file).unwrap(), "another one".into()];
-    let accepted =
-        || passwords.each_ref().map(|one| site.mock.runtime.block_on(former.accepts(one)).unwrap());
-    assert_eq!(accepted(), [true, false]);
+    let file = site.mock.options.backup.password_file().to_owned();
+    let [former, new] = [password::read(&file).unwrap(), "another one".into()];
+    let runtime = site.mock.runtime.handle().clone();
+    let keys = |site: &Site| -> Vec<(String, Vec<u8>)> {
+        let service = site.mock.service.lock();
+        let keys = service.objects.iter().filter_map(|(key, held)| Some((key.split_once("/keys/")?.1, held)));
+        keys.map(|(name, held)| (name.to_owned(), held.bytes.clone())).collect()
+    };
+    let stolen = keys(&site).remove(0);
     for _ in 0..2 {
-        site.mock.runtime.block_on(former.add_password(&passwords[1])).unwrap();
-        assert_eq!(accepted(), [true, true]);
+        runtime.block_on(site.open("master").unwrap().add_password(&new)).unwrap();
+        assert_eq!(keys(&site).len(), 2);
     }
-    fs::write(file, &passwords[1]).unwrap();
+    fs::write(&file, &new).unwrap();
     for _ in 0..2 {
-        site.mock.runtime.block_on(former.remove_passwords(&passwords[..1])).unwrap();
-        assert_eq!(accepted(), [false, true]);
+        runtime
+            .block_on(site.open("master").unwrap().remove_passwords(std::slice::from_ref(&former)))
+            .unwrap();
+        assert!(keys(&site).len() == 2 && !keys(&site).contains(&stolen), "one for each of two repositories");
     }
-    fs::write(file, &passwords[0]).unwrap();
-    let error = site.mock.runtime.block_on(former.list()).unwrap_err().with_cause();
-    assert!(error.contains("is not that of the volumes"), "{error}");
-    fs::write(file, &passwords[1]).unwrap();
+    site.save(3);
     assert_eq!(site.check(), Ok(0));
-    assert_eq!(site.mock.runtime.block_on(site.open("master").unwrap().list()).unwrap().len(), 2);
+    assert!(site.saved.iter().all(|saved| site.restores(saved)));
+    let all = site.open("master").unwrap();
+    runtime.block_on(all.delete(&[&runtime.block_on(all.list()).unwrap()[0].id])).unwrap();
+    assert_eq!(runtime.block_on(all.list()).unwrap().len(), 2);
+
+    fs::write(&file, &former).unwrap();
+    let error = runtime.block_on(all.list()).unwrap_err().with_cause();
+    assert!(error.contains("is not that of the volumes"), "{error}");
+    for folder in ["c", "c.2"] {
+        site.mock.service.lock().insert(&format!("volumes/{folder}/keys/{}", stolen.0), stolen.1.clone());
+    }
+    assert_eq!([0, 1].map(|index| site.restores(&site.saved[index + 1])), [true, false]);
 }

@@ -37,7 +37,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// What the checks have done so far. It is kept also if one fails.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Progress {
+pub(super) struct Progress {
     #[serde(flatten)]
     position: Position,
     /// The objects that are faulty and still in the bucket, by key.
@@ -49,12 +49,21 @@ pub struct Progress {
 }
 
 /// The result of `restic check`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Findings {
     /// The backups, each with its health.
     pub backups: Vec<Backup>,
     /// A fault that restic has not traced to particular backups.
     pub unexplained: Option<String>,
+}
+
+impl Findings {
+    /// Adds those of another repository.
+    pub(super) fn add(&mut self, other: Self) {
+        self.backups.extend(other.backups);
+        self.backups.sort_by_key(|backup| backup.time);
+        self.unexplained = self.unexplained.take().or(other.unexplained);
+    }
 }
 
 /// A digest of the damage that a check has found; `None` if there is none.
@@ -68,7 +77,7 @@ fn damage(findings: &Result<Findings>) -> Option<String> {
 
 impl Repository {
     /// Reads the objects that are due, and examines and repairs the repository. Fails while an object cannot be read.
-    pub async fn check(&self, progress: &mut Progress, now: Timestamp) -> Result<Findings> {
+    pub(super) async fn check(&self, progress: &mut Progress, now: Timestamp) -> Result<Findings> {
         self.read_back(progress, now).await?;
         let mut findings = self.examine().await;
         let is_known = |(time, left): &(Timestamp, String)| {
@@ -129,7 +138,7 @@ impl Repository {
     }
 
     /// Reads objects of at least `bytes`, from a random place. Fails for one that is corrupt, and changes nothing.
-    pub async fn read_sample(&self, bytes: u64) -> Result<()> {
+    pub(super) async fn read_sample(&self, bytes: u64) -> Result<()> {
         let (mut objects, _) = self.objects().await?;
         let start = Timestamp::now().subsec_nanosecond().unsigned_abs() as usize % objects.len().max(1);
         objects.rotate_left(start);
@@ -160,7 +169,7 @@ impl Repository {
     }
 
     /// Runs `restic check`, and changes nothing.
-    pub async fn examine(&self) -> Result<Findings> {
+    pub(super) async fn examine(&self) -> Result<Findings> {
         let listed = self.snapshots().await?;
         let faults = if listed.is_empty() { String::new() } else { self.faults().await? };
         let trees: BTreeSet<&str> = faults.lines().filter_map(damaged_tree).collect();

@@ -9,6 +9,7 @@ mod endpoint;
 mod flags;
 mod journal;
 mod keys;
+mod later;
 mod objects;
 mod plan;
 mod rivals;
@@ -30,6 +31,7 @@ use cluster::{
     api::{JOURNAL_HINT, apply, connect_to, wait_until_ready},
     info::ClusterInfo,
     probe::{Server, server_at},
+    rewrite::Migration,
 };
 use host_base::{Consent, Error, Result, StepProgress, Steps, conclude, consent, steps};
 use host_config::{
@@ -190,6 +192,14 @@ async fn update_objects(client: &Client, journal: &Journal, progress: &mut StepP
     }
     if let Err(error) = Box::pin(cluster::reboot::uncordon_all(client)).await {
         warn(error, "Run kubectl uncordon for a node that trireme reboot had cordoned");
+    }
+    for resource in &journal.rewritten {
+        if let Err(error) = Migration::begin(client, resource).await {
+            warn(
+                error,
+                &format!("Some {resource} keep an earlier key until you run trireme certs rotate-keys"),
+            );
+        }
     }
     objects::delete_dead_masters(client, &journal.setup.host).await.unwrap_or_else(|error| {
         warn(error, "Run trireme remove for each former master that does not join again");

@@ -6,7 +6,7 @@ mod claim;
 mod list;
 mod switch;
 
-use ::backup::{archive, restic::Repository};
+use ::backup::{archive, restic::Repositories};
 use cluster::api::{JOURNAL_HINT, apply, create_missing, wait};
 use host_base::{DryRun, Error, OutputFlags, Result, StepProgress, Steps};
 use kube::Client;
@@ -110,7 +110,7 @@ pub(crate) fn volume(command: &VolumeCommand, steps: &Steps, handle: &Handle) ->
             handle.block_on(switch::cancel(client, claim, *plan))
         }
         VolumeCommand::Unlock(plan) => {
-            let repository = handle.block_on(Repository::open())?;
+            let repository = handle.block_on(Repositories::open())?;
             plan.perform("remove all locks of the repository", || {
                 handle.block_on(repository.unlock())?;
                 Ok("The repository of the volumes' backups has no locks.\n".into())

@@ -73,6 +73,9 @@ pub(super) struct Journal {
     pub(super) replaced: Vec<PathBuf>,
     /// The files that get the command's flags.
     pub(super) edited: Vec<PathBuf>,
+    /// The resources whose restored objects are encrypted again, with the present key.
+    #[serde(default)]
+    pub(super) rewritten: Vec<String>,
     /// The sentence that says where the old files are.
     pub(super) set_aside: Option<String>,
 }

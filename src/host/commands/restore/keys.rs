@@ -3,8 +3,38 @@
 use std::{cmp::Reverse, fs, path::Path};
 
 use admin::Kubeconfig;
-use backup::file::PkiFiles;
+use backup::{
+    archive, encryption,
+    file::{self, PkiFiles},
+    recovery::Recovery,
+};
 use cluster::ca_transfer;
+use tokio::runtime::Handle;
+
+/// The keys of the restored cluster.
+pub(super) struct Keys {
+    pub(super) files: PkiFiles,
+    /// Whether the CAs are newer than the backup's.
+    pub(super) keeps_authorities: bool,
+    /// The resources whose restored objects may have an earlier key.
+    pub(super) rewritten: Vec<String>,
+}
+
+/// Takes from the cluster's `present` keys on this host those that are newer than the backup's.
+pub(super) fn choose(
+    saved: &Recovery,
+    present: Option<PkiFiles>,
+    has_usable_cas: bool,
+    handle: &Handle,
+) -> Keys {
+    let present = present.unwrap_or_default();
+    let rotated = after_rotation(&saved.authorities, &present).filter(|_| has_usable_cas);
+    let loads = |config: &str| archive::decrypt(config, Vec::new(), saved.scratch(), handle).is_ok();
+    let files = with_present_keys(rotated.as_ref().unwrap_or(&saved.authorities), &present, loads);
+    let config = file::encryption(&files).unwrap_or_default();
+    let rewritten = encryption::resources_to_rewrite(config, file::encryption(&saved.authorities));
+    Keys { files, keeps_authorities: rotated.is_some(), rewritten }
+}
 
 /// The shared files that this host has below `pki`.
 pub(super) fn of_host(pki: &Path) -> PkiFiles {
@@ -32,7 +62,7 @@ pub(super) fn is_trusted_by(kubeconfig: &Path, saved: &PkiFiles) -> bool {
 
 /// The keys for a backup that predates the end of a CA rotation: this host's CAs, which the workers trust, with the backup's keys
 /// for Secrets and tokens. `None` for any other backup, or if this host lacks a CA.
-pub(super) fn after_rotation(saved: &PkiFiles, own: &PkiFiles) -> Option<PkiFiles> {
+fn after_rotation(saved: &PkiFiles, own: &PkiFiles) -> Option<PkiFiles> {
     // A rotation first puts a newer CA in front, and then removes the old one.
     let progress = |files| {
         let bundle = text(files, "ca.crt");
@@ -45,15 +75,20 @@ pub(super) fn after_rotation(saved: &PkiFiles, own: &PkiFiles) -> Option<PkiFile
     (is_whole && progress(own)? > progress(saved)?).then(|| all.cloned().collect())
 }
 
-/// The keys to restore, with those for tokens from a master of the same cluster. The backup's may have been ended after a theft.
-pub(super) fn with_token_keys(restored: &PkiFiles, own: Option<&PkiFiles>) -> PkiFiles {
-    let rotated = own.into_iter().flatten().find(|(file, _)| file == admin::TOKEN_KEYS_FILE);
-    restored
-        .iter()
-        .filter(|(file, _)| rotated.is_none_or(|(own, _)| own != file))
-        .chain(rotated)
-        .cloned()
-        .collect()
+/// The keys to restore, with the `present` ones for tokens and for encryption. The backup's may have been ended after a
+/// theft; that for encryption stays for reading. `loads` says whether an API server can start with an EncryptionConfiguration.
+fn with_present_keys(restored: &PkiFiles, present: &PkiFiles, loads: impl Fn(&str) -> bool) -> PkiFiles {
+    let (saved, own) = (file::encryption(restored), file::encryption(present));
+    // This host's disk is from before a rotation.
+    if saved.zip(own).is_some_and(|(saved, own)| encryption::is_newer(saved, own)) {
+        return restored.clone();
+    }
+    let merged = own.and_then(|own| encryption::with_present_keys(own, saved)).filter(|merged| loads(merged));
+    let mut kept: PkiFiles =
+        present.iter().filter(|(file, _)| file == admin::TOKEN_KEYS_FILE).cloned().collect();
+    kept.extend(merged.map(|text| (admin::ENCRYPTION_CONFIG_FILE.into(), text)));
+    let others = restored.iter().filter(|(file, _)| text(&kept, file).is_empty());
+    others.chain(&kept).cloned().collect()
 }
 
 #[cfg(test)]
@@ -93,6 +128,31 @@ mod tests {
         assert_eq!(after_rotation(&own, &saved), None, "this host has missed the rotation");
         assert_eq!(after_rotation(&own, &own), None);
         assert_eq!(after_rotation(&saved, &without(&own, &["ca.key"])), None);
+    }
+
+    #[test]
+    fn the_keys_of_a_later_rotation_hold() {
+        let pki = tempfile::tempdir().unwrap();
+        admin::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap();
+        let before = of_host(pki.path());
+        let rotation = admin::new_keys(pki.path()).unwrap();
+        for (file, text) in rotation.used.iter().chain(&rotation.rewritten) {
+            fs::write(pki.path().join(file), text).unwrap();
+        }
+        let after = of_host(pki.path());
+        let config = |files: &PkiFiles| text(files, admin::ENCRYPTION_CONFIG_FILE).to_owned();
+        let restored = with_present_keys(&before, &after, |_| true);
+        assert_eq!(text(&restored, admin::TOKEN_KEYS_FILE), rotation.used[admin::TOKEN_KEYS_FILE]);
+        assert!(
+            admin::keeps_encrypting_keys(&config(&restored), &config(&after)),
+            "it writes with the new key"
+        );
+        assert!(
+            admin::keeps_encrypting_keys(&config(&before), &config(&restored)),
+            "it reads with the old one"
+        );
+        assert_eq!(config(&with_present_keys(&before, &after, |_| false)), config(&before));
+        assert_eq!(with_present_keys(&after, &before, |_| true), after);
     }
 
     #[test]

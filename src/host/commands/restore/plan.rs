@@ -28,7 +28,7 @@ use host_config::{
     components::{Cluster, Host, Master, Role},
     journal::Entry,
     keys::check_usable,
-    options::Options,
+    options::{Options, REVOCATIONS_FILE},
     previous_cluster,
     settings::{NetworkPlugin, Settings, Transition, Tunnel},
     setup::{self, Setup},
@@ -42,7 +42,7 @@ use super::{
     endpoint::{self, Endpoint},
     flags::RestoreFlags,
     journal::{Journal, Phase},
-    keys,
+    keys, later,
     rivals::Rivals,
     stage::{Load, MEMBER_DIR, Stage},
     volume_backups,
@@ -119,17 +119,17 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         planner.endpoint(&former, given.as_deref(), setup.host.address, is_ours, &rivals)
     })?;
     setup.cluster.virtual_address = endpoint.virtual_address();
-    let rotated = keys::after_rotation(&saved.authorities, &planner.own_keys)
-        .filter(|_| is_same && check_usable(&setup.host.paths.config.join("pki"), false).is_ok());
-    steps.step("load the store and the keys", |_| {
-        let authorities = rotated.as_ref().unwrap_or(&saved.authorities);
-        let authorities = keys::with_token_keys(authorities, is_same.then_some(&planner.own_keys));
-        stage.issue(&authorities, certs::pki_host(&setup, &endpoint.url(), options))?;
+    let keys = planner.keys(&saved, &setup.host, is_same);
+    let bucket_options = &for_restore(options, &flags.options);
+    steps.step("load the store and the keys", |progress| {
+        if !is_same && !flags.check {
+            later::stage_revocations(&flags.source, &saved, bucket_options, &stage, progress, handle)?;
+        }
+        stage.issue(&keys.files, certs::pki_host(&setup, &endpoint.url(), options))?;
         stage.load(Load::First, &setup, &saved.tool)?;
         stage.check_space(0)
     })?;
-    let check_volumes =
-        |_: &mut StepProgress| volume_backups::check(&saved, &for_restore(options, &flags.options), handle);
+    let check_volumes = |_: &mut StepProgress| volume_backups::check(&saved, bucket_options, handle);
     let volumes =
         if flags.check { steps.step("the volumes' backups", check_volumes)? } else { String::new() };
     let journal = Journal {
@@ -139,14 +139,11 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         time: saved.time,
         history_floor: backup::newest::known().max(backup::newest::start_at(saved.latest)),
         was_master: planner.old.is_some(),
-        former_store: planner
-            .old
-            .iter()
-            .map(|old| old.host.paths.store.clone())
-            .find(|old| *old != setup.host.paths.store),
+        former_store: planner.former_store(&setup.host),
         stage: stage.path().into(),
         replaced: planner.replaced(&setup, &stage)?,
         edited: request_for(flags, &endpoint)?.edited_files(),
+        rewritten: keys.rewritten,
         set_aside: None,
         joined: Vec::new(),
         setup,
@@ -154,7 +151,7 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         former,
         rivals,
     };
-    Ok(Plan { journal, stage, running, keeps_authorities: rotated.is_some(), changes, volumes })
+    Ok(Plan { journal, stage, running, keeps_authorities: keys.keeps_authorities, changes, volumes })
 }
 
 /// The backup's settings with the tunnel that the options name, or else the one that the workers have at present.
@@ -284,6 +281,19 @@ impl Planner<'_> {
         }
     }
 
+    fn keys(&self, saved: &Recovery, host: &Host, is_same: bool) -> keys::Keys {
+        if !is_same {
+            return keys::choose(saved, later::keys(saved, &self.request.options), true, self.handle);
+        }
+        let is_usable = check_usable(&host.paths.config.join("pki"), false).is_ok();
+        keys::choose(saved, Some(self.own_keys.clone()), is_usable, self.handle)
+    }
+
+    /// The directory of the old store, if the restored master has another.
+    fn former_store(&self, host: &Host) -> Option<PathBuf> {
+        Some(self.old.as_ref()?.host.paths.store.clone()).filter(|old| *old != host.paths.store)
+    }
+
     /// The endpoint that this master uses now, which may be newer than the backup's.
     fn own_endpoint(&self) -> Option<Endpoint> {
         let old = self.old.as_ref().filter(|old| !old.cluster.masters.is_empty())?;
@@ -406,6 +416,7 @@ impl Planner<'_> {
         let mut paths =
             vec![PathBuf::from(setup::FILE), Entry::Recover.file().into(), Entry::KeyRotation.file().into()];
         paths.push(backup::newest::SEEN_FILE.into());
+        paths.extend(stage.revocations().exists().then(|| REVOCATIONS_FILE.into()));
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.into_iter().chain([admin::TOKEN_PUBLIC_KEY_FILE]);
         let optional = optional.map(|file| config.join("pki").join(file));

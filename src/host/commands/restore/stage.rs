@@ -15,7 +15,7 @@ use host_base::{
     Error, Result,
     os::{exec, files, mounts::Mounts},
 };
-use host_config::{components::url, keys, setup::Setup};
+use host_config::{components::url, keys, options::REVOCATIONS_FILE, setup::Setup};
 use nix::sys::statvfs::statvfs;
 
 const PREFIX: &str = ".trireme-restore-";
@@ -121,6 +121,11 @@ impl Stage {
         self.path.join("config")
     }
 
+    /// The file with revocations that are newer than the store's, if there are any.
+    pub(super) fn revocations(&self) -> PathBuf {
+        self.path.join("revocations.json")
+    }
+
     /// Creates the store of a new member. `tool` has the arguments of `trireme store` that name the saved state.
     pub(super) fn load(&self, load: Load, Setup { cluster, host }: &Setup, tool: &[String]) -> Result<()> {
         let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
@@ -186,6 +191,11 @@ impl Stage {
             let (text, metadata) = read.map_err(Error::file("read", source))?;
             let mode = if metadata.permissions().mode() & 0o004 == 0 { Mode::Secret } else { Mode::Public };
             admin::write(&config.join(file), &text, mode)?;
+        }
+        if self.revocations().exists() {
+            let text =
+                fs::read_to_string(self.revocations()).map_err(Error::file("read", self.revocations()))?;
+            admin::write(Path::new(REVOCATIONS_FILE), &text, Mode::Secret)?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The part of `trireme restore --check` that opens the volumes' backups, reads a sample, and finds each claim's backup.
 
-use backup::{archive, file, folder, recovery::Recovery, restic::Repository};
+use backup::{archive, file, folder, recovery::Recovery, restic::Repositories};
 use host_base::{Error, Result};
 use host_config::{options::Options, previous_cluster::IDENTITY_FILE};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -17,7 +17,7 @@ const REPAIR: &str = "Delete no backup: only the index may be damaged. A running
 
 /// The lines about the saved cluster's claims. Fails if one that had a backup cannot get it.
 pub(super) fn check(saved: &Recovery, options: &Options, handle: &Handle) -> Result<String> {
-    let (mut stored, lineage) = saved.read("/registry/persistentvolumes/")?;
+    let (mut stored, lineage) = saved.read(&["/registry/persistentvolumes/"])?;
     if let Some(config) = file::encryption(&saved.authorities)
         .filter(|_| stored.iter().any(|(_, value)| value.starts_with(b"k8s")))
     {
@@ -31,9 +31,8 @@ pub(super) fn check(saved: &Recovery, options: &Options, handle: &Handle) -> Res
         return if has_backups { Ok(warning.into()) } else { describe(&volumes, &Catalog::default()) };
     }
     let id = folder::id(saved.contents.pki.get(IDENTITY_FILE).map_or("", String::as_str));
-    let repository = Repository::of_cluster(&id, options)?;
-    let findings = handle.block_on(repository.examine())?;
-    handle.block_on(repository.read_sample(SAMPLE_BYTES))?;
+    let repository = Repositories::of_cluster(&id, options)?;
+    let findings = handle.block_on(repository.examine(SAMPLE_BYTES))?;
     let catalog = Catalog { backups: findings.backups, lineage };
     let described =
         findings.unexplained.map_or_else(|| describe(&volumes, &catalog), |why| Err(Error::Refused(why)));

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use backup::restic::Repository;
+use backup::restic::Repositories;
 use host_base::{Error, Result, StepProgress, Steps, os::exec::shorten, printable};
 use host_config::backup::BackupOptions;
 use jiff::Timestamp;
@@ -24,7 +24,7 @@ use super::claim::{ClaimName, POLL_INTERVAL, poll};
 
 /// The claim's volume, if it can be backed up.
 pub(super) async fn check(client: &Client, claim: &ClaimName) -> Result<Volume> {
-    Repository::open().await?;
+    Repositories::open().await?;
     let (_, volume) = claim.find(client).await?;
     if volume.record.phase != Phase::Open
         || volume.record.is_in_doubt
@@ -53,7 +53,7 @@ pub(crate) fn of_all_claims(
     let lacking = |claims: String| {
         Error::Refused(format!("the backup lacks the volumes of these claims:\n{}", claims.trim_end()))
     };
-    if let Err(why) = handle.block_on(Repository::open()).map_err(|error| error.with_cause()) {
+    if let Err(why) = handle.block_on(Repositories::open()).map_err(|error| error.with_cause()) {
         return Err(lacking(wanted.iter().map(|(claim, _)| format!("  {claim}\n")).chain([why]).collect()));
     }
     let back_up = |volume: &str, progress: &mut StepProgress| {
