@@ -108,7 +108,8 @@ fn usable<'a>(id: &Id, claim: &Value, state: &'a State) -> Result<&'a Value, Str
         _ if is_retained(volume) => Ok(volume),
         Some(true) => Ok(volume),
         Some(false) => Err(format!("the directory of the volume {} was deleted", id.name)),
-        None => state.live.get(id).ok_or_else(deleted),
+        // A node that does not answer may still keep the data.
+        None => state.live.get(id).or(location(volume).map(|_| volume)).ok_or_else(deleted),
     }
 }
 
@@ -162,6 +163,11 @@ fn rebinding(past: &Value, volume: &Value, state: &State) -> Step {
         detail += &format!(
             ", whose DIRECTORY IS MISSING on {host}: its pods wait until {path} is back, and their events say what to do"
         );
+    } else if let Some(Location { host, .. }) = location(volume).filter(|_| {
+        !is_retained(volume) && !state.live.contains_key(&id) && !state.directories.contains_key(&id.name)
+    }) {
+        detail +=
+            &format!(", if node {host} still keeps the data: it does not answer, and the pods wait for it");
     } else if state.live.get(&Id::of(past)).is_some_and(is_terminating) {
         detail += ": the claim is being deleted, and is replaced";
     }

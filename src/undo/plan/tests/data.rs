@@ -29,7 +29,9 @@ fn a_claim_gets_its_volume_back_if_that_was_retained() {
     check(&[CLAIM_A, &retained], &[], &[WITH]);
     let taken = "Restore persistentvolumeclaim/a WITHOUT ITS DATA: the volume v went to the claim shop/other";
     check(&[CLAIM_A, &retained], &[&volume("Retain", "other")], &[taken]);
-    let steps = check(&[CLAIM_A, &volume("Delete", "a")], &[], &[WITHOUT]);
+    check(&[CLAIM_A, &volume("Delete", "a")], &[], &[&format!("{WITH}, if node w1 still keeps the data")]);
+    let steps =
+        check(&[CLAIM_A, &volume("Delete", "a").replace("trireme.io/local", "other")], &[], &[WITHOUT]);
     assert_eq!(steps[0].past["spec"], json!({}));
 }
 
@@ -82,7 +84,8 @@ fn the_last_policy_and_the_directory_decide_about_a_deleted_volume() {
     let [retained, deleting] = ["Retain", "Delete"].map(|policy| volume(policy, "a"));
     let with_last = |past: &str, last: &str| State { last: objects(&[last]), ..state(&[CLAIM_A, past], &[]) };
     begins(&with_last(&deleting, &retained), Included, &[WITH]);
-    begins(&with_last(&retained, &deleting), Included, &[WITHOUT]);
+    let purged = State { directories: [("v".into(), false)].into(), ..with_last(&retained, &deleting) };
+    begins(&purged, Included, &["Restore persistentvolumeclaim/a WITHOUT ITS DATA"]);
     let with_directory = |past: &str, exists| State {
         directories: [("v".into(), exists)].into(),
         ..state(&[CLAIM_A, past], &[])
