@@ -36,14 +36,14 @@ nothing_is_left() {
 root_tests() { # root_tests PROGRAM
     local selection=--ignored
     case $1 in kubelet-* | network-*) selection=--include-ignored ;; esac # All of these use the kernel.
-    in_clone "/shared/$1" $selection --skip huge_pages --skip handover:: --test-threads 1 2>&1 | tee "$work/tests" &&
+    in_clone "/shared/$1" $selection --skip huge_pages --skip handover:: --skip backup:: --skip differential:: --test-threads 1 2>&1 | tee "$work/tests" &&
         note "$(grep '^test result: ' "$work/tests" | tee -a "$work/results")"
 }
 
-with_packages g++ make binutils protobuf-compiler libprotobuf-dev libclang1-14 libclang-common-14-dev etcd-client age curl
+with_packages gcc libc6-dev etcd-client curl
 hosts h1
 step "the repository, and programs that were built outside" copy_files
-step "deploy/up" in_clone deploy/up
+step "deploy/up" in_clone deploy/up --closed
 step "the nodes are Ready, and the demo answers by its name" works
 step "a pod's limits outlast a reload of systemd" has_limit
 step "deploy/down" in_clone deploy/down

@@ -16,9 +16,10 @@ impl DeployCopy {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
-        let copied = Command::new("cp").arg("-r").arg(deploy).arg(folder.path()).status().unwrap();
-        assert!(copied.success());
+        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let mut copy = Command::new("cp");
+        copy.args(["-r", "deploy", "Cargo.toml"]).arg(folder.path()).current_dir(repository);
+        assert!(copy.status().unwrap().success());
         Self(folder)
     }
 
@@ -44,13 +45,13 @@ impl DeployCopy {
         found
     }
 
-    /// Asserts that the command fails with `expect` as its last line, and creates or removes no file.
+    /// Asserts that the command fails with `expect` as its last lines, and creates or removes no file.
     fn assert_refused(&self, mut command: Command, expect: &str) {
         let before = self.files();
         let output = command.output().unwrap();
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success(), "{command:?} succeeded");
-        assert_eq!(text.lines().last().unwrap_or_default(), expect, "{command:?}: {text}");
+        assert!(text.trim_end().ends_with(expect), "{command:?}: {text}");
         assert!(output.stdout.is_empty(), "{command:?} began: {}", String::from_utf8_lossy(&output.stdout));
         assert_eq!(self.files(), before, "{command:?} left something");
     }
@@ -73,20 +74,34 @@ fn wrong_options() {
     }
 }
 
+const NOBODY: [&str; 4] = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
+
 #[test]
 #[ignore = "needs root"]
-fn not_root() {
+fn without_root_or_namespaces_the_nodes_are_simulated() {
     let copy = DeployCopy::new();
-    let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
-    let expect =
-        "error: this needs root (namespaces, containers): run it again as root, for example with sudo";
-    copy.assert_refused(copy.up(&nobody, &[]), expect);
+    let unprivileged_root = ["setpriv", "--bounding-set=-sys_admin"];
+    for (before, reason) in [
+        (&NOBODY[..], "real containers need root: run this with sudo"),
+        (
+            &unprivileged_root,
+            "real containers need namespaces, which root may not create here: in a container, use --privileged",
+        ),
+    ] {
+        let mut command = copy.up(before, &["--masters=5", "--port=7443"]);
+        let output = command.env("TRIREME_BIN", "/bin/echo").output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "dev --masters 5 --nodes 2 --port 7443\n");
+        let note = format!("note: {reason}. Starting trireme dev, whose nodes are simulated\n");
+        assert_eq!(String::from_utf8_lossy(&output.stderr), note);
+        let expect = format!("error: these options need a sandbox: {reason}");
+        copy.assert_refused(copy.up(before, &["--dual-stack"]), &expect);
+    }
 }
 
-/// Fills `folder` with symlinks to all of the machine's programs except `program`, for use as `PATH`.
-fn path_without(program: &str, folder: &Path) -> String {
+/// Fills `folder` with symlinks to all of the machine's programs except these, for use as `PATH`.
+fn path_without(programs: &[&str], folder: &Path) -> String {
     for entry in ["/bin", "/sbin", "/usr/bin", "/usr/sbin"].into_iter().flat_map(std::fs::read_dir) {
-        for file in entry.flatten().filter(|file| file.file_name() != program) {
+        for file in entry.flatten().filter(|file| programs.iter().all(|name| file.file_name() != *name)) {
             let _ = symlink(file.path(), folder.join(file.file_name()));
         }
     }
@@ -95,21 +110,21 @@ fn path_without(program: &str, folder: &Path) -> String {
 
 #[test]
 #[ignore = "needs root"]
-fn tools_are_missing() {
+fn all_that_is_missing_is_named_at_once() {
     let copy = DeployCopy::new();
-    for (program, expect) in [
-        ("cargo", "error: there is no cargo in the PATH: install Rust 1.100 or newer from https://rustup.rs"),
-        ("apt-get", "error: there is no apt-get: run it on a Debian 12 machine"),
-    ] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut command = copy.up(&["/bin/bash"], &[]);
-        command
-            .env_remove("TRIREME_BIN")
-            .env("PATH", path_without(program, folder.path()))
-            .env("HOME", "/nonexistent");
-        copy.assert_refused(command, expect);
-    }
-    let mut command = copy.up(&[], &[]);
+    let folder = tempfile::tempdir().unwrap();
+    let absent = ["apt-get", "dpkg-query", "cargo", "g++", "kubectl", "nft"];
+    let mut command = copy.up(&["/bin/bash"], &["--port=1"]);
+    command.env_clear().env("PATH", path_without(&absent, folder.path())).env("HOME", "/nonexistent");
+    let expect = format!(
+        "error: cargo is missing: install Rust {} or newer from https://rustup.rs\n\
+         error: nft is missing: install it (in Debian, the package nftables)\n\
+         error: g++ is missing: install it (in Debian, the package g++)\n\
+         error: kubectl is missing: install it from https://kubernetes.io/docs/tasks/tools",
+        env!("CARGO_PKG_RUST_VERSION")
+    );
+    copy.assert_refused(command, &expect);
+    let mut command = copy.up(&[], &["--port=1"]);
     command.env("TRIREME_BIN", "/nonexistent/trireme");
     let expect = "error: TRIREME_BIN=/nonexistent/trireme cannot be run: give the path of a trireme binary";
     copy.assert_refused(command, expect);

@@ -145,7 +145,10 @@ fn archive(directory: &Path, image: &str, command: &[&str]) -> PathBuf {
         fs::create_dir_all(root.join(image)).unwrap();
     }
     sh(&format!(
-        "mkdir -p {0}/bin {0}/tmp {0}/etc {1}; cp /bin/busybox {0}/bin/; for c in sh cat echo sleep true grep hostname; do ln -s busybox {0}/bin/$c; done; tar -C {0} -cf {2}/layer.tar .",
+        "mkdir -p {0}/bin {0}/tmp {0}/etc {1}; cp /bin/busybox {0}/bin/
+         ldd /bin/busybox | grep -o '/[^ ]*' | xargs -r cp --parents -t {0}
+         for c in sh cat echo sleep true grep hostname; do ln -s busybox {0}/bin/$c; done
+         tar -C {0} -cf {2}/layer.tar .",
         root.display(),
         blobs.display(),
         work.display()
