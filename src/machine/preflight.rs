@@ -37,6 +37,8 @@ const REQUIRED_PROGRAMS: &[(&[Role], &str, &str)] = &[
     (&[Role::Master, Role::Worker], "modprobe", "kmod"),
     (&[Role::Master, Role::Worker], "conntrack", "conntrack"),
     (&[Role::Worker], "busybox", "busybox-static"),
+    // kube-proxy keeps pods closed with it while a reload has removed the rules of nftables.
+    (&[Role::Worker], "iptables-legacy", "iptables"),
 ];
 
 /// The ports that must be free, by role.

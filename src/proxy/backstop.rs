@@ -7,7 +7,8 @@
 //! Invariants:
 //! - The marking table is filled only in a transaction that finds the tables that it vouches for.
 //! - It marks after their verdicts, and a flush detaches it before them, so a packet in flight is dropped too.
-//! - The drop outlasts the proxy by [`rules::LEASE`]. It must end, because release 1.0.0 does not restore the marking table.
+//! - The drop outlasts the proxy. Only its switch ends it, which the package turns off on the way back to release 1.0.0,
+//!   because that does not restore the marking table. So a process turns it on only at its start, and with new rules.
 
 mod rules;
 
@@ -22,7 +23,7 @@ use crate::policy::{self, LocalNode};
 use crate::table::{BACKSTOP_TABLE, Table};
 use crate::{Config, Error, NodeView, Options, exec, guard, nft};
 
-/// The interval of renewals, and of checks that the rules are still in the kernel.
+/// The interval of checks that the rules are still in the kernel.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// The marking tables and the rules that drop, in the network namespace of the calling thread.
@@ -41,6 +42,8 @@ struct Part {
     handle: Option<u64>,
     /// Whether this process has written the rules that drop. Those of an earlier one may have another pod network.
     is_written: bool,
+    /// Whether this process has tried to turn on the rules of an earlier one.
+    has_started: bool,
 }
 
 impl Backstop {
@@ -54,7 +57,7 @@ impl Backstop {
         let part = |family: Family| {
             let options = config.options.iter().find(|options| options.family == family);
             let traffic = rules::Traffic { family, pods: options.and_then(|options| options.cluster_cidr) };
-            Part { traffic, handle: None, is_written: false }
+            Part { traffic, handle: None, is_written: false, has_started: false }
         };
         Self {
             guards: guarded.map(guard).collect(),
@@ -62,13 +65,16 @@ impl Backstop {
         }
     }
 
-    /// Renews the lease, and opens each family whose tables are in the kernel. `has_policies` says whether the host needs
+    /// Opens each family whose tables are in the kernel. `has_policies` says whether the host needs
     /// the tables of NetworkPolicies; while that is unknown, a closed host stays closed.
     pub async fn sync(&mut self, has_policies: Option<bool>) -> Result<(), Error> {
         let mut outcome = Ok(());
         for part in &mut self.parts {
             let family = part.traffic.family;
-            part.is_written &= renew(family);
+            if !std::mem::replace(&mut part.has_started, true) {
+                turn_on(family);
+            }
+            part.is_written &= rules::switch_file(family).exists();
             let Some(has_policies) = has_policies else { continue };
             let policies = has_policies
                 .then(|| policy::plan(&[], &[], &[], &LocalNode { family, ..LocalNode::default() }));
@@ -122,7 +128,7 @@ impl Part {
         }
         if !self.is_written {
             replace_rules(family, &self.traffic.dropping_rules()).await?;
-            self.is_written = renew(family);
+            self.is_written = turn_on(family);
         }
         Ok(())
     }
@@ -136,15 +142,15 @@ pub(crate) async fn remove(family: Family) -> Result<(), Error> {
 
 async fn remove_rules(family: Family) -> Result<(), Error> {
     // A mere listing would load iptables-legacy.
-    if !rules::lease_file(family).exists() {
+    if !rules::switch_file(family).exists() {
         return Ok(());
     }
     replace_rules(family, &rules::removal()).await
 }
 
 /// Returns false if the rules that drop are missing.
-fn renew(family: Family) -> bool {
-    std::fs::write(rules::lease_file(family), format!("+{}\n", family.unspecified())).is_ok()
+fn turn_on(family: Family) -> bool {
+    std::fs::write(rules::switch_file(family), format!("+{}\n", family.unspecified())).is_ok()
 }
 
 async fn replace_rules(family: Family, new: &[String]) -> Result<(), Error> {

@@ -1,7 +1,6 @@
 //! The rules of the backstop: those of nftables that mark packets, and those of iptables-legacy that drop the others. Pure.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use ipnet::IpNet;
 use meta::network::Family;
@@ -14,8 +13,6 @@ pub(super) const MAIN_CHAIN: &str = "mark-forward";
 /// The table of iptables-legacy that runs after all filters, and that firewalls leave alone.
 pub(super) const LEGACY_TABLE: &str = "security";
 const LEGACY_PRIORITY: i32 = 50;
-/// The time after the last renewal for which unmarked packets are dropped. Pods are evicted from a silent node by then.
-pub(super) const LEASE: Duration = Duration::from_mins(5);
 /// A bit that Kubernetes reserves and no longer uses. A packet has it only while it passes [`LEGACY_TABLE`].
 const MARK: u32 = 0x8000;
 const HOOKS: [&str; 3] = ["INPUT", "FORWARD", "OUTPUT"];
@@ -71,13 +68,12 @@ impl Traffic {
         emptying_script(self.family) + &lines.join("\n") + "\n"
     }
 
-    /// The commands for [`script`] that drop unmarked packets. The lease is a list of the match `recent`, in which the mask
+    /// The commands for [`script`] that drop unmarked packets. Their switch is a list of the match `recent`, in which the mask
     /// makes one entry stand for all addresses.
     pub(super) fn dropping_rules(&self) -> Vec<String> {
-        let leased = format!(
-            "-m recent --rcheck --seconds {} --name {} --mask {}",
-            LEASE.as_secs(),
-            lease_name(self.family),
+        let switched = format!(
+            "-m recent --rcheck --name {} --mask {}",
+            switch_name(self.family),
             self.family.unspecified()
         );
         let mut rules =
@@ -85,7 +81,7 @@ impl Traffic {
         for hook in HOOKS {
             rules.push(format!("-A {hook} -m mark ! --mark {MARK:#x}/{MARK:#x} -j {CHAIN_PREFIX}{hook}"));
             let rule = |(_, packets): (String, String)| {
-                format!("-A {CHAIN_PREFIX}{hook} {packets} {leased} -j DROP")
+                format!("-A {CHAIN_PREFIX}{hook} {packets} {switched} -j DROP")
             };
             rules.extend(self.matches(hook).into_iter().map(rule));
         }
@@ -115,11 +111,11 @@ pub(super) fn script(listing: &str, new: &[String]) -> String {
     lines.join("\n") + "\nCOMMIT\n"
 }
 
-fn lease_name(family: Family) -> String {
+fn switch_name(family: Family) -> String {
     format!("trireme-{}", family.keyword())
 }
 
-/// The kernel's file of the lease. It exists as long as the rules that drop.
-pub(super) fn lease_file(family: Family) -> PathBuf {
-    format!("/proc/thread-self/net/xt_recent/{}", lease_name(family)).into()
+/// The kernel's file of the switch. It exists as long as the rules that drop.
+pub(super) fn switch_file(family: Family) -> PathBuf {
+    format!("/proc/thread-self/net/xt_recent/{}", switch_name(family)).into()
 }

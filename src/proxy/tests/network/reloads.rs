@@ -208,8 +208,8 @@ fn connection(world: &World, from: &str, to: &str, address: &str) -> [TcpStream;
 }
 
 #[test]
-fn connections_through_nat_go_on_after_a_reload_while_the_lease_lasts() {
-    for has_lease in [true, false] {
+fn connections_through_nat_go_on_after_a_reload_while_the_switch_is_on() {
+    for is_on in [true, false] {
         let world = dual_stack();
         let mut backstop = start(&world);
         apply_translations(&world);
@@ -219,7 +219,7 @@ fn connections_through_nat_go_on_after_a_reload_while_the_lease_lasts() {
             connection(&world, "b", "out", "10.90.0.99:8080"),
         ];
         shell(&world, "node", "nft flush ruleset");
-        if !has_lease {
+        if !is_on {
             shell(&world, "node", "echo / >/proc/net/xt_recent/trireme-ip");
         }
         for mut end in connections.iter().flatten() {
@@ -234,7 +234,7 @@ fn connections_through_nat_go_on_after_a_reload_while_the_lease_lasts() {
             end.read_exact(&mut [0]).map_err(|error| error.kind())
         };
         for (number, ends) in connections.iter().enumerate() {
-            if has_lease {
+            if is_on {
                 assert_eq!(ends.each_ref().map(outcome), [Ok(()); 2], "{number}");
             } else {
                 // The end outside the pod has sent to the host's address.
@@ -275,16 +275,32 @@ fn other_programs_list_save_and_reload_the_ruleset() {
 }
 
 #[test]
-fn the_tables_of_an_earlier_release_work_at_once_and_after_a_reload_without_a_lease() {
+fn the_tables_of_an_earlier_release_work_at_once_and_after_a_reload_with_the_switch_off() {
     let world = dual_stack();
     let mut backstop = start(&world);
     apply_guards(&world);
     shell(&world, "node", "nft delete table ip trireme-network-policy");
     assert!(is_open(&world));
-    shell(&world, "node", "nft flush ruleset; echo / >/proc/net/xt_recent/trireme-ip");
+    // The package turns the switch off while the proxy still runs.
+    shell(&world, "node", "echo / >/proc/net/xt_recent/trireme-ip");
+    sync(&world, &mut backstop, Some(false));
+    shell(&world, "node", "nft flush ruleset");
     assert!(is_open(&world));
-    sync(&world, &mut backstop, None);
+    sync(&world, &mut Backstop::new(&config(&[])), None);
     assert!(is_closed(&world));
+}
+
+#[test]
+fn a_stopped_proxys_pods_stay_closed_without_a_time_limit() {
+    let world = dual_stack();
+    drop(start(&world));
+    let listing = world.output("node", LISTING);
+    assert!(listing.contains("-j DROP") && !listing.contains("--seconds"), "{listing}");
+    let reached = reached_during(&world, || {
+        shell(&world, "node", "nft flush ruleset");
+        assert!(is_closed(&world));
+    });
+    assert_eq!(reached, [""; 0]);
 }
 
 #[test]
