@@ -149,7 +149,7 @@ earlier_expire() {
 one_history() { gives "$(own h2)" own h3 && [ "$(on h3 trireme backup --list | tee /dev/stderr | wc -l)" = 2 ]; }
 asks_for_password() {
     local before
-    before=$(state_of h3 && on h3 trireme --version) && refused "/dev/stdin /etc/trireme/backup.password" on h3 trireme upgrade /shared/trireme.deb &&
+    before=$(state_of h3 && on h3 trireme --version) && refused "base64 >/etc/trireme/backup.password" on h3 trireme upgrade /shared/trireme.deb &&
         gives "$before" eval 'state_of h3 && on h3 trireme --version'
 }
 step "h3: the last release uploads" eval 'credentials h3 $secret && join_node h3 trireme init "${earlier[@]}" &&
