@@ -1,4 +1,5 @@
 # A cluster of kubeadm, with Kubernetes' own programs (TRIREME_UPSTREAM), is taken over, goes back, and is taken over for good.
+# It then gets the safe defaults.
 
 . tests/hosts.d/cluster.sh
 . tests/hosts.d/kubeadm.sh
@@ -71,7 +72,65 @@ old_serves() { # Kubernetes' own API server is ready, and hears from the kubelet
     until_true 180 k get widget shop && until_true 90 renews h1 && prints_no trireme k version
 }
 
-hosts h1 h2 h3
+plain='example|ZXhhbXBsZQ==' # the Secret's value in protobuf and in JSON
+stored() { etcdctl_h1 get "/registry/secrets/default/$1" --print-value-only | tr -cd '[:print:]'; } # stored SECRET
+old_server() { on h1 pidof kube-apiserver; }
+
+edit_old_server() { # edit_old_server SCRIPT: sed changes its manifest, and it restarts
+    local before
+    before=$(old_server) && on h1 sh -ec 'sed "$0" /etc/kubernetes/manifests/kube-apiserver.yaml >/root/edited
+        mv /root/edited /etc/kubernetes/manifests/kube-apiserver.yaml' "$1" && until_true 120 differs_from "$before" old_server && old_serves
+}
+
+decrypt() { # the old cluster gives up its encryption at rest
+    on h1 sed -i 's/providers: \[/&identity: {}, /' /etc/kubernetes/encryption/config.yaml && edit_old_server 's/event-ttl=2h/event-ttl=120m/' &&
+        k get secrets --all-namespaces --output json | k replace -f - && edit_old_server '/--encryption-provider-config/d; s/=120m/=2h/' &&
+        prints "$plain" stored shop
+}
+
+has() { prints "^$1 .* $2$" on $observer trireme config show; } # has KEY VALUE
+
+privileged_pod() {
+    k create namespace agents && until_true 30 k --namespace agents run pod --image test.local/busybox:1 --privileged &&
+        k --namespace agents wait --for condition=Ready --timeout 2m pod/pod
+}
+
+waits_for_way_back() {
+    prints "by deleting /etc/kubernetes.kubeadm on h1" diagnosis h2 && has hardening none && prints "$plain" stored shop
+}
+
+is_safe() { # on both masters and the worker
+    until_true 300 eval 'has hardening default && on h1 test -s /var/log/trireme/audit.log && on h2 test -s /var/log/trireme/audit.log &&
+        on h3 grep NoNewPrivileges /etc/systemd/system/kubelet.service && prints_no "lacks? the default|the cluster.s .* yet|its restart" diagnosis h1'
+}
+
+is_encrypted_at_rest() {
+    local host
+    prints ^k8s:enc:secretbox:v1: stored shop && prints_no "$plain" stored shop || return 1
+    for host in "$@"; do
+        gives ZXhhbXBsZQ== on h1 kubectl --server "https://${address[$host]}:6443" get secret shop --output 'jsonpath={.data.password}' || return 1
+    done
+}
+
+two_pods() { # a client on h4, and a server on h3 behind the Service server
+    local pod
+    for pod in client:h4 server:h3; do
+        k run "${pod%:*}" --image test.local/busybox:1 --overrides "{\"spec\": {\"nodeName\": \"${pod#*:}\"}}" --command -- \
+            sh -c 'echo served >/www/index.html; exec httpd -f -p 8080 -h /www' || return 1
+    done
+    k expose pod server --port 80 --target-port 8080 && k wait --for condition=Ready --timeout 2m pod/client pod/server && until_true 60 is_served
+}
+
+is_served() { gives served k exec client -- busybox timeout 3 busybox wget -qO- "$(k get service server --output 'jsonpath={.spec.clusterIP}')"; }
+received() { on h3 wg show trireme-wg transfer | cut -f2; }
+
+uses_tunnel() {
+    local before
+    until_true 400 has_defaults h3 && has pod-tunnel wireguard && has hardening default && before=$(received) && is_served &&
+        differs_from "$before" received && gives "0 0" k get pod client server --output 'jsonpath={..restartCount}'
+}
+
+hosts h1 h2 h3 h4
 step "Kubernetes' programs" upstream_files
 step "h1: kubeadm init" kubeadm_init
 step "helm install" shop first
@@ -113,6 +172,7 @@ step "h1: the way back" on h1 sh -c 'trireme reset --force &&
 step "config.yaml keeps the old API server's flags" on h1 grep event-ttl /etc/trireme/config.yaml
 step "Kubernetes serves again, with the same containers" eval 'old_serves && same_containers'
 
+step "the old cluster gives up its encryption at rest" decrypt
 step "h1: trireme takeover --snapshot, killed at each step" eval 'etcdctl_h1 snapshot save /root/etcd.db && until_done h1 --snapshot /root/etcd.db'
 step "no container has restarted" eval 'until_true 90 leads kube-controller-manager && renews h1 && same_containers'
 step "helm upgrade" eval 'shop second && k get widget shop | grep second && on h1 helm history shop | grep -c . | grep -x 3'
@@ -127,6 +187,19 @@ step "trireme status and backup" eval 'on h1 trireme status && on h1 trireme bac
 step "doctor names what depends on h1, and h1 cannot leave" eval 'refused "kube-proxy reaches the API only through" on h2 trireme doctor &&
     refused "kube-proxy reaches the API only through" on h1 trireme leave --force'
 
+step "the safe defaults wait while there is a way back" eval 'privileged_pod && waits_for_way_back'
+master=$(on h1 trireme token create --master)
+step "without it, the cluster gets the hardening; no request fails" eval 'containers >"$work/containers" &&
+    on h1 rm -r /etc/kubernetes.kubeadm && app_polled h3 is_safe'
+step "Secrets are encrypted at rest, and both masters read them" is_encrypted_at_rest h1 h2
+step "no container has restarted, and the privileged pod's namespace has its label" eval 'same_containers &&
+    prints "root on the nodes: agents" diagnosis h1'
+step "the tunnel waits for kubeadm's node, and doctor says so" eval 'has pod-tunnel none &&
+    refused "nodes of kubeadm are converted or deleted: h1" on h1 trireme doctor'
+step "trireme upgrade --finish lists the namespace as trireme apply shows it" prints "^note: .*root on the nodes: agents" on h1 trireme upgrade --finish
+step "h4 joins with an earlier command, reads the Secrets, and leaves" eval 'on h4 $master --no-kubelet && is_encrypted_at_rest h4 &&
+    on h4 trireme leave --yes'
+
 step "h1: trireme restore keeps kubeadm's kubelet and its pods" eval 'containers >"$work/containers" && on h1 trireme backup /root/saved &&
     k create configmap later && on h1 trireme restore --check /root/saved && on h2 systemctl disable --now trireme &&
     on h1 trireme restore --force /root/saved && refused "not found" k get configmap later && renews h1 && same_containers'
@@ -136,3 +209,7 @@ step "the masters are lost" eval 'on h3 trireme reset --force && lose_power h1 &
 step "h3: trireme takeover from the copies, killed at each step" until_done h3 $copies
 step "h3 is a Node" on h3 kubectl get node h3
 step "the first state is served at the old endpoint" eval 'accepted h1 "$work/bound" && on h3 kubectl get widget shop | grep first'
+
+observer=h3
+step "h4: trireme join, and two pods" eval 'with_upstream h4 && join_node h4 $(on h3 trireme token create) && two_pods'
+step "without kubeadm's node and the way back, their traffic takes the tunnel" eval 'k delete node h1 && on h3 rm -rf /etc/kubernetes.kubeadm && uses_tunnel'
