@@ -1,10 +1,11 @@
 //! Child processes that end with this one. The kernel sends the signal, so that it also follows a SIGKILL and reaches a
 //! paused child. Only the child itself can request it, so every child begins as this binary.
 
-use std::ffi::OsString;
+use std::ffi::{CStr, OsString};
 use std::io::{self, ErrorKind};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{ExitCode, ExitStatus};
+use std::time::Duration;
 
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -13,6 +14,9 @@ use tokio::process::{Child, Command};
 
 use crate::Error;
 
+/// The name that a child takes once it follows its parent. Until then, `ps` shows "exe".
+const NAME: &CStr = c"trireme";
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A shell's exit statuses for a command that cannot be run, and for one that does not exist.
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
@@ -35,13 +39,23 @@ pub fn follow_parent(parent: i32) -> Result<(), Error> {
 fn follow(parent: i32, signal: Signal) -> Result<(), Error> {
     let request = || {
         prctl::set_pdeathsig(signal)?;
-        // Otherwise `ps` shows "exe".
-        prctl::set_name(c"trireme")?;
+        prctl::set_name(NAME)?;
         // The signals that the parent has blocked are inherited.
         SigSet::empty().thread_set_mask()?;
         if getppid().as_raw() == parent { Ok(()) } else { Err(io::Error::other("it has exited")) }
     };
     request().map_err(Error::system(format!("follow the parent process {parent}")))
+}
+
+/// Waits until a new child follows this process, or has exited. If it were paused earlier, it could outlive it.
+pub(crate) async fn until_following(child: &mut Child) {
+    let is_new = |pid: u32| {
+        let name = std::fs::read(format!("/proc/{pid}/comm"));
+        name.is_ok_and(|name| name.trim_ascii_end() != NAME.to_bytes())
+    };
+    while child.id().is_some_and(is_new) && matches!(child.try_wait(), Ok(None)) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Replaces this process with the user's command, which gets SIGTERM when `parent` exits.

@@ -246,7 +246,7 @@ impl Cluster<'_> {
                 self.relay.mark_down(index);
                 "killed"
             }
-            Change::Pause(_) => master.pause().map(|()| "paused")?,
+            Change::Pause(_) => master.pause().await.map(|()| "paused")?,
             Change::Resume(_) => master.resume().map(|()| "resumed")?,
             Change::Restart(_) => master.restart().map(|()| "restarting")?,
         };

@@ -83,9 +83,12 @@ impl Master {
         self.state = State::Killed;
     }
 
-    pub(crate) fn pause(&mut self) -> Result<(), Error> {
+    pub(crate) async fn pause(&mut self) -> Result<(), Error> {
         if self.state == State::Restarting {
             return Err(Error::Refused(format!("{} is shutting down: wait for its restart", self.name)));
+        }
+        if let Some(process) = &mut self.process {
+            child::until_following(process).await;
         }
         self.check_running()?;
         self.signal(Signal::SIGSTOP);

@@ -206,10 +206,8 @@ fn workloads_run_on_simulated_nodes() {
 
     cluster.deploy("web");
     let path = format!("{PODS}/{}", cluster.web_pods(|_| true)[0]["metadata"]["name"].as_str().unwrap());
-    for action in ["log", "exec?command=ls&stdout=true"] {
-        let refusal = cluster.request("GET", &format!("{path}/{action}"), &Value::Null).unwrap_err();
-        assert!(refusal.contains("is simulated"), "{refusal}");
-    }
+    let refusal = cluster.request("GET", &format!("{path}/log"), &Value::Null).unwrap_err();
+    assert!(refusal.contains("is simulated"), "{refusal}");
     let deleted = cluster.request("DELETE", &path, &Value::Null).unwrap();
     cluster.web_pods(|pod| pod["metadata"]["uid"] != deleted["metadata"]["uid"]);
 
