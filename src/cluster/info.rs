@@ -174,13 +174,14 @@ impl ClusterInfo {
         if let Some(old) = &old {
             let is_changed = old.settings != self.settings || old.endpoint != self.endpoint;
             self.generation = old.generation.saturating_add(is_changed.into());
-            for removed in old.names.iter().filter(|name| !self.names.contains(name)) {
-                map.data.get_or_insert_default().remove(&format!("{NETWORK_KEY_PREFIX}{removed}"));
-            }
         }
+        // A master that is leaving may publish its key once more after its name was removed.
+        let is_master = |name: &str| self.names.iter().any(|master| master == name);
+        let data = map.data.get_or_insert_default();
+        data.retain(|key, _| key.strip_prefix(NETWORK_KEY_PREFIX).is_none_or(is_master));
         let old = old.map(|old| old.data()).unwrap_or_default();
         let changed = self.data().into_iter().filter(|(key, text)| old.get(key) != Some(text));
-        map.data.get_or_insert_default().extend(changed.map(|(key, text)| (key.into(), text)));
+        data.extend(changed.map(|(key, text)| (key.into(), text)));
     }
 
     /// Sets the endpoint, and the masters as `cluster` has them.
@@ -419,11 +420,11 @@ mod tests {
         let mut info = ClusterInfo::new("https://api.test", "authority", &Cluster::default());
         info.names = vec!["m1".into(), "m2".into()];
         let mut map = written(&info);
-        let keys = ["network.m1", "network.m2"];
+        let keys = ["network.m1", "network.m2", "network.earlier"];
         map.data.get_or_insert_default().extend(keys.map(|key| (key.into(), "{}".into())));
         info.names.pop();
         info.write_to(&mut map);
-        assert_eq!(keys.map(|key| map.data.as_ref().unwrap().contains_key(key)), [true, false]);
+        assert_eq!(keys.map(|key| map.data.as_ref().unwrap().contains_key(key)), [true, false, false]);
     }
 
     #[test]
