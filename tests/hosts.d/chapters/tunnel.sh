@@ -41,6 +41,8 @@ step "without a tunnel, it reaches them too" eval 'on h1 trireme change --pod-tu
 step "that choice is no fault" until_true 30 well
 step "a port that is closed at the master stops a change" eval 'drops h1 "udp dport 51820" &&
     refused "open UDP port 51820" on h1 trireme change --pod-tunnel wireguard && passes'
-step "it goes on once the port is open" eval 'on h1 trireme change --resume && encrypted connected'
+step "so does a path that loses large packets, and traffic goes on" eval 'drops h3 "ip length > 1400 udp dport 51820" &&
+    refused "but loses larger ones" on h1 trireme change --resume && connected && passes'
+step "it goes on once the path is free" eval 'on h1 trireme change --resume && encrypted connected'
 step "the master becomes a Node" eval 'on h1 trireme node enable && k rollout status daemonset web --timeout=90s &&
     encrypted connected && until_true 60 eval "reaches h2 h1 2 && reaches h1 h2 2"'
