@@ -173,7 +173,8 @@ impl<'a> Bound<'a> {
     async fn acquire(&self, path: &str) -> Result<PathBuf> {
         let setup = self.setup;
         if let Some(name) = meta::rules::local_volume::folder(&self.volume) {
-            return provisioned::set_up(setup, &self.claim, &self.volume, name).await;
+            let target = directory(setup, LOCAL_PLUGIN, &self.name);
+            return provisioned::set_up(setup, &self.claim, &self.volume, name, &target).await;
         }
         let path = PathBuf::from(path);
         let checked = setup.run_blocking(&path, blocking::TIMEOUT, |path, _| local::check_static(path)).await;

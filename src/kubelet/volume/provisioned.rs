@@ -19,17 +19,19 @@ use volume_model::disk::{Label, Role};
 use super::{
     claim_name, links,
     local::{self, admission::Request, space::Space},
+    mountpoints::is_mounted,
     setup::Setup,
     sharing, users,
 };
 use crate::{Error, error::Result, os::blocking};
 
-/// The directory of the volume in the folder `name`, which is created on its first use.
+/// The directory of the volume in the folder `name`, which is created on its first use. `target` is the pod's mount of it.
 pub(super) async fn set_up(
     setup: &Setup<'_>,
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     name: &str,
+    target: &Path,
 ) -> Result<PathBuf> {
     let space = Space::of(&setup.context.config);
     let folder = local::folder(&space.root, name);
@@ -43,7 +45,8 @@ pub(super) async fn set_up(
         bytes: image_bytes(capacity(volume)),
         is_new,
         is_filling,
-        is_unchecked: is_unchecked(volume, client::history_start()),
+        // A pod's link outlasts a reboot, and its mount does not.
+        is_unchecked: is_unchecked(volume, client::history_start()) && !is_mounted(target),
     };
     let take = move |_: &Path, abandoned: &AtomicBool| {
         let directory = request.acquire(&space, abandoned)?;

@@ -37,7 +37,7 @@ pub(in crate::volume) struct Request {
     pub(in crate::volume) is_new: bool,
     /// Whether the PersistentVolume has the annotation `FILL`.
     pub(in crate::volume) is_filling: bool,
-    /// Whether no master has looked for a newer copy since the store was set back.
+    /// Whether no master has looked for a newer copy since the store was set back, and the pod does not run on this one.
     pub(in crate::volume) is_unchecked: bool,
 }
 
@@ -57,6 +57,13 @@ impl Request {
     fn link_if_admitted(&self, root: &Path, abandoned: &AtomicBool) -> Result<bool> {
         let _turn = HELD.lock();
         check_disk(root)?;
+        if self.is_unchecked {
+            return Err(Error::VolumeBusy(
+                "the cluster was restored or recovered, and a master has yet to confirm that no node has a newer copy of \
+                 the volume: the events of its claim name the nodes that it waits for"
+                    .into(),
+            ));
+        }
         let was_user = self.is_user()?;
         if !was_user {
             self.admit(root)?;
@@ -96,13 +103,6 @@ impl Request {
         if self.is_filling {
             return Err(Error::VolumeBusy(
                 "the volume is being restored, copied or moved: the events of its claim have the progress"
-                    .into(),
-            ));
-        }
-        if self.is_unchecked {
-            return Err(Error::VolumeBusy(
-                "the cluster was restored or recovered, and a master has yet to confirm that no node has a newer copy of \
-                 the volume: the events of its claim name the nodes that it waits for"
                     .into(),
             ));
         }

@@ -146,14 +146,14 @@ fn the_inventory_misses_no_folder() {
 }
 
 #[test]
-fn after_a_restore_only_a_running_pod_has_the_folder_until_a_master_has_checked_it() {
+fn an_unchecked_folder_is_refused_also_to_its_pod_from_before_a_reboot() {
     let place = tempfile::tempdir().unwrap();
     let root = place.path();
     create(root, "a").unwrap();
-    acquire(root, "a", &link(root, "running")).unwrap();
+    acquire(root, "a", &link(root, "earlier")).unwrap();
     let unchecked =
         |name, pod| Request { is_unchecked: true, is_new: name == "b", ..request(name, &link(root, pod)) };
-    take(root, unchecked("a", "running")).unwrap();
+    assert_fails(take(root, unchecked("a", "earlier")), "a newer copy");
     assert_fails(take(root, unchecked("a", "new")), "a newer copy");
     assert_fails(take(root, unchecked("b", "first")), "a newer copy");
     assert!(!folder(root, "b").exists());
