@@ -71,7 +71,13 @@ pub fn with_present_keys(present: &str, saved: Option<&str>) -> Option<String> {
 /// The resources whose saved objects may not have the key with which `restored` encrypts, as `PLURAL.GROUP`.
 pub fn resources_to_rewrite(restored: &str, saved: Option<&str>) -> Vec<String> {
     let (restored, saved) = (parse(restored), parse(saved.unwrap_or_default()));
-    let is_stale = |rule: &&Value| keys(rule).count() > 1 || rules(&saved).all(|other| other != *rule);
+    // The newest backup's configuration may be from after the restored moment, at which there was no key at all.
+    let is_added = |key: &Value| key["name"].as_str().is_some_and(|name| name.starts_with("key-"));
+    let is_stale = |rule: &&Value| {
+        list(&rule["providers"]).count() > 1 && keys(rule).any(is_added)
+            || keys(rule).count() > 1
+            || rules(&saved).all(|other| other != *rule)
+    };
     let names = rules(&restored).filter(is_stale).flat_map(|rule| list(&rule["resources"]));
     names.filter(|name| !is_wildcard(name)).filter_map(Value::as_str).map(str::to_owned).collect()
 }
@@ -123,6 +129,11 @@ mod tests {
         assert_eq!(restored(Some(config(&["secrets"], &["key1"]))), expect(&["key-2", "key1"], "secrets"));
         assert_eq!(restored(None), expect(&["key-2", "identity"], "secrets"));
         assert_eq!(restored(Some(present.clone())), expect(&["key-2"], ""));
+        let rewritten = |keys: &[&str]| {
+            let same = config(&["secrets"], keys);
+            resources_to_rewrite(&same, Some(&same)).concat()
+        };
+        assert_eq!([rewritten(&["key1", "identity"]), rewritten(&["key-2", "identity"])], ["", "secrets"]);
         for saved in [
             config(&["secrets", "configmaps"], &["key1"]),
             config(&["*.*"], &["key1"]),
