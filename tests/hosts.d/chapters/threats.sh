@@ -39,6 +39,26 @@ keeps_to_its_names() {
         refused 'belongs to another namespace' k "${ingress[@]}" 'shop.example.com/orders*=site:80'
 }
 
+keeps_its_log() { # Each refused write has 15 kB, and all together more than the user's share.
+    local url="https://${address[h1]}:6443/api/v1/namespaces/tenant/secrets"
+    as view "$url?$(printf %015000d 0)=[1-4000]" --request DELETE --output /dev/null --write-out '%{http_code}\n' >"$work/codes"
+    gives "403 429" eval 'sort --unique "$work/codes" | xargs' && gets 200 view "${url%/*}/pods" &&
+        on h1 grep -rq '"resource":"namespaces","name":"tenant"' /var/log/trireme && k create namespace later
+}
+
+needs_iptables() { # needs_iptables JOIN…
+    local program=/usr/sbin/iptables-legacy
+    on h2 mv $program /root && refused "install iptables" on h2 "$@" && on h2 mv /root/iptables-legacy $program
+}
+
+has_switch() { on h2 grep src /proc/net/xt_recent/trireme-ip; }
+
+goes_back_open() { # dpkg runs this script of the installed package when it has unpacked another
+    local script=/var/lib/dpkg/info/trireme.postrm
+    on h2 $script upgrade 1.1.1 && has_switch && on h2 $script upgrade 1.0.0 && greps_none h2 src /proc/net/xt_recent/trireme-ip &&
+        on h2 systemctl restart trireme && until_true 30 has_switch
+}
+
 is_private() { # A pod asks the pods of cluster DNS on both hosts. A neighbor has a route to them.
     local pod pods
     pods=$(k --namespace kube-system get pods --selector k8s-app=kube-dns --output 'jsonpath={..podIP}' | grep ' ') || return 1
@@ -80,6 +100,7 @@ hosts h1 h2
 step "h1: trireme init with all add-ons" join_node h1 trireme init --endpoint $endpoint --ingress traefik \
     --load-balancer-addresses 10.92.0.200
 join=$(on h1 trireme token create)
+step "h2 is refused without iptables-legacy" needs_iptables $join
 step "h2: trireme join" join_node h2 $join
 step "two tenants, with a pod and a Secret each" tenants
 step "snapshots, Traefik, cluster DNS and WireGuard" add_ons
@@ -89,3 +110,5 @@ step "pods' traffic is encrypted, and a neighbor reaches no pod" until_true 30 i
 step "an editor makes no pod that reaches its node" stays_off_the_node
 step "a tenant takes no other site's host name" keeps_to_its_names
 step "a local user reads no key, log or pod data, and writes nothing" each local_user h1 h2
+step "a user's flood gets 429, and pushes nothing out of the audit log" keeps_its_log
+step "only the way back to 1.0.0 ends the drop after a flush" goes_back_open
