@@ -6,7 +6,7 @@
 mod keys;
 mod object;
 mod sample;
-mod series;
+pub mod series;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -33,10 +33,7 @@ use tokio_util::io::ReaderStream;
 use volume_model::backups::{Backup, Health};
 
 use self::object::Paths;
-pub use self::{
-    series::{Progress, Repositories},
-    verify::Findings,
-};
+pub use self::verify::Findings;
 use super::{bucket::Bucket, detached::detached, password};
 
 /// The oldest restic that opens today's repositories, and that sends the `Content-MD5` which Object Lock requires.

@@ -48,7 +48,7 @@ use super::{
     folder,
     kv::{ATTEMPTS, Kv, with_runtime},
     password,
-    restic::Repositories,
+    restic::series::Repositories,
 };
 
 /// The store's key of the [`Record`]. Its value is encrypted, because a snapshot of the store alone must not open the bucket.

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use backup::{
     lineage,
-    restic::{Repositories, Repository},
+    restic::{Repository, series::Repositories},
     shared,
 };
 use client::{EventType, WorkQueue};

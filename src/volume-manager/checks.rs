@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use backup::{
     lineage,
-    restic::{Progress, Repositories},
+    restic::series::{Progress, Repositories},
 };
 use cluster::api::apply;
 use host_base::Result;

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::restic::Repositories;
+use backup::restic::series::Repositories;
 use client::EventType;
 use cluster::volumes;
 use futures::{StreamExt, stream};

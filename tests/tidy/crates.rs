@@ -50,6 +50,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "etcd",
             "host-base",
             "host-config",
+            "meta",
             "raft",
             "serve",
             "volume-model",

@@ -7,7 +7,10 @@ use futures::TryStreamExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, from_value, json};
 
-use super::*;
+use super::{
+    series::{Progress, Repositories},
+    *,
+};
 use crate::{
     bucket::mock::{Mock, Service},
     folder::Entry,

@@ -6,7 +6,7 @@ mod claim;
 mod list;
 mod switch;
 
-use ::backup::{archive, restic::Repositories};
+use ::backup::{archive, restic::series::Repositories};
 use cluster::api::{JOURNAL_HINT, apply, create_missing, wait};
 use host_base::{DryRun, Error, OutputFlags, Result, StepProgress, Steps};
 use kube::Client;

@@ -1,6 +1,6 @@
 //! The part of `trireme restore --check` that opens the volumes' backups, reads a sample, and finds each claim's backup.
 
-use backup::{archive, file, folder, recovery::Recovery, restic::Repositories};
+use backup::{archive, file, folder, recovery::Recovery, restic::series::Repositories};
 use host_base::{Error, Result};
 use host_config::{options::Options, previous_cluster::IDENTITY_FILE};
 use k8s_openapi::api::core::v1::PersistentVolume;

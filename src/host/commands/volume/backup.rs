@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use backup::restic::Repositories;
+use backup::restic::series::Repositories;
 use host_base::{Error, Result, StepProgress, Steps, os::exec::shorten, printable};
 use host_config::backup::BackupOptions;
 use jiff::Timestamp;

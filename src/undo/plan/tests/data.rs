@@ -29,7 +29,8 @@ fn a_claim_gets_its_volume_back_if_that_was_retained() {
     check(&[CLAIM_A, &retained], &[], &[WITH]);
     let taken = "Restore persistentvolumeclaim/a WITHOUT ITS DATA: the volume v went to the claim shop/other";
     check(&[CLAIM_A, &retained], &[&volume("Retain", "other")], &[taken]);
-    check(&[CLAIM_A, &volume("Delete", "a")], &[], &[&format!("{WITH}, if node w1 still keeps the data")]);
+    let unanswered = state(&[CLAIM_A, &volume("Delete", "a")], &[]);
+    begins(&unanswered, Included, &[&format!("{WITH}, if node w1 still keeps the data")]);
     let steps =
         check(&[CLAIM_A, &volume("Delete", "a").replace("trireme.io/local", "other")], &[], &[WITHOUT]);
     assert_eq!(steps[0].past["spec"], json!({}));
