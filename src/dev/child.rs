@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
-use nix::unistd::{Pid, getppid};
+use nix::unistd::{Pid, getpgid, getpgrp, getppid};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::process::{Child, Command};
 
 use crate::Error;
@@ -58,9 +59,23 @@ pub(crate) async fn until_following(child: &mut Child) {
     }
 }
 
+/// Sets the soft limit of open files, for this process and its later children. `None` is the hard limit. Returns the
+/// former one.
+pub(crate) fn limit_open_files(count: Option<u64>) -> Option<u64> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    // If this is refused, a small cluster still runs.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: count.or(maximum), maximum });
+    current
+}
+
 /// Replaces this process with the user's command, which gets SIGTERM when `parent` exits.
-pub(crate) fn exec(parent: i32, command: &[OsString]) -> Result<ExitCode, Error> {
+pub(crate) fn exec(
+    parent: i32,
+    max_open_files: Option<u64>,
+    command: &[OsString],
+) -> Result<ExitCode, Error> {
     follow(parent, Signal::SIGTERM)?;
+    limit_open_files(max_open_files);
     let Some((program, arguments)) = command.split_first() else { return Ok(ExitCode::SUCCESS) };
     let error = std::process::Command::new(program).args(arguments).exec();
     crate::view::say(&format!("error: cannot run {}: {error}", program.display()));
@@ -73,6 +88,11 @@ pub(crate) fn signal(child: &Child, signal: Signal) {
         // A child keeps its PID until it is reaped. Only a setuid program refuses the signal.
         let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
     }
+}
+
+/// Whether a child gets the terminal's signals together with this process. Some programs, such as `timeout`, leave the group.
+pub(crate) fn shares_process_group(child: &Child) -> bool {
+    child.id().is_some_and(|pid| getpgid(Some(Pid::from_raw(pid.cast_signed()))) == Ok(getpgrp()))
 }
 
 /// The status that a shell reports for a process.

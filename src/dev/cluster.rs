@@ -47,12 +47,16 @@ struct Cluster<'a> {
     printed: View,
     /// The user's command.
     command: Option<Child>,
+    /// The user's own limit, which that command gets back.
+    max_open_files: Option<u64>,
 }
 
 /// Runs a cluster until a signal arrives or the user's command ends.
 pub(crate) fn run(flags: &Flags, verbosity: Option<u8>) -> Result<ExitCode, Error> {
     let begun = Instant::now();
     let signals = signals::receive()?;
+    // The relay has about 200 open files for each starting master, and a shell's limit is 1,024.
+    let max_open_files = child::limit_open_files(None);
     let OwnFolder(folder) = &OwnFolder::create(&std::env::temp_dir())?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.map_err(Error::system("start threads"))?.block_on(async {
@@ -75,6 +79,7 @@ pub(crate) fn run(flags: &Flags, verbosity: Option<u8>) -> Result<ExitCode, Erro
             phase: Phase::Starting,
             printed: View::default(),
             command: None,
+            max_open_files,
         };
         let ended = tokio::select! {
             ended = Box::pin(cluster.supervise(&control, signals)) => ended,
@@ -129,7 +134,7 @@ impl Cluster<'_> {
             };
             tokio::select! {
                 Some(received) = signals.recv() => match &self.command {
-                    Some(_) if received.is_ctrl_c => {}
+                    Some(command) if received.is_ctrl_c && child::shares_process_group(command) => {}
                     Some(command) => child::signal(command, received.signal),
                     None if self.flags.command.is_empty() => return Ok(ExitCode::SUCCESS),
                     None => return Ok(child::killed_by(received.signal as i32)),
@@ -211,6 +216,7 @@ impl Cluster<'_> {
 
     fn start_command(&mut self) -> Result<(), Error> {
         let mut command = child::own(&["dev", "exec"]);
+        command.args(self.max_open_files.map(|count| format!("--max-open-files={count}")));
         command.arg("--").args(&self.flags.command).env("KUBECONFIG", self.folder.kubeconfig());
         self.command = Some(command.spawn().map_err(Error::system("start the command"))?);
         Ok(())

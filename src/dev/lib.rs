@@ -58,6 +58,8 @@ enum Action {
     Exec {
         #[arg(long)]
         parent: i32,
+        #[arg(long)]
+        max_open_files: Option<u64>,
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
@@ -69,7 +71,9 @@ enum Action {
 pub fn run(flags: Flags, verbosity: Option<u8>) -> Result<ExitCode, Error> {
     match &flags.action {
         None => cluster::run(&flags, verbosity),
-        Some(Action::Exec { parent, command }) => child::exec(*parent, command),
+        Some(Action::Exec { parent, max_open_files, command }) => {
+            child::exec(*parent, *max_open_files, command)
+        }
         Some(Action::Request(request)) => {
             admin::print(&control::send(request)?)?;
             Ok(ExitCode::SUCCESS)

@@ -113,7 +113,7 @@ fn impersonating(shared: Client, name: &str) -> Client {
     Client::new(tower::service_fn(send), "default")
 }
 
-/// A client with few requests in flight. Each needs a connection, and a user may open only 1,024 files.
+/// A client with few requests in flight. Each needs a connection, which takes three open files with the relay's.
 pub(crate) fn limited(inner: Client) -> Client {
     let places = Arc::new(Semaphore::new(MAX_REQUESTS));
     let send = move |request: http::Request<Body>| {

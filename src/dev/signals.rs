@@ -9,8 +9,8 @@ use crate::Error;
 
 pub(crate) struct Received {
     pub(crate) signal: Signal,
-    /// The terminal sends Ctrl-C to the whole process group, so the user's command has it already. Many programs skip
-    /// their cleanup at a second one.
+    /// The terminal sends Ctrl-C to the whole process group, so a command in that group has it already. Many programs
+    /// skip their cleanup at a second one.
     pub(crate) is_ctrl_c: bool,
 }
 

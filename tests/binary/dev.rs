@@ -1,6 +1,7 @@
 //! Tests `trireme dev` as a user runs it, without root and without other programs than a shell.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -272,10 +273,12 @@ fn a_command_gets_the_cluster_and_decides_the_exit_status() {
     assert!(is_empty(&home));
 }
 
-/// A cluster of one master, with a command that prints its PID and waits.
+/// A script that prints its PID and waits.
+const WAIT: &str = r#"echo "pid $$"; echo "export KUBECONFIG=$KUBECONFIG"; exec sleep 600"#;
+
+/// A cluster of one master with the command [`WAIT`], and that command's PID.
 fn with_waiting_command(home: &TempDir) -> (Cluster<'_>, String) {
-    let script = r#"echo "pid $$"; echo "export KUBECONFIG=$KUBECONFIG"; exec sleep 600"#;
-    let cluster = Cluster::spawn(home, dev(home, "--masters 1 --nodes 0 -- sh -c").arg(script));
+    let cluster = Cluster::spawn(home, dev(home, "--masters 1 --nodes 0 -- sh -c").arg(WAIT));
     let pid = cluster.output().lines().find_map(|line| line.strip_prefix("pid ")).unwrap().to_owned();
     (cluster, pid)
 }
@@ -288,6 +291,29 @@ fn a_signal_reaches_the_command_and_nothing_is_left() {
     cluster.control("pause m1");
     assert_eq!(cluster.signal(Signal::SIGTERM), Some(128 + 15));
     assert!(has_exited(&master) && has_exited(&command) && is_empty(&home));
+}
+
+#[test]
+#[ignore = "needs script"]
+fn ctrl_c_reaches_a_command_that_has_left_the_process_group() {
+    let home = tempdir().unwrap();
+    let line =
+        r#"exec "$TRIREME" dev --masters 1 --nodes 0 -- env --default-signal timeout 600 sh -c "$WAIT""#;
+    let mut terminal = Command::new("script");
+    terminal.args(["--quiet", "--return", "--command", line, "/dev/null"]).stdin(Stdio::piped());
+    terminal.env("SHELL", "/bin/sh").env("TMPDIR", home.path()).env("TRIREME", TRIREME).env("WAIT", WAIT);
+    let mut cluster = Cluster::spawn(&home, &mut terminal);
+    cluster.process.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+    assert_eq!(until("the exit", || cluster.process.try_wait().unwrap()).code(), Some(128 + 2));
+    assert!(is_empty(&home));
+}
+
+#[test]
+fn the_limit_of_open_files_binds_only_the_command() {
+    let home = tempdir().unwrap();
+    let line = r#"ulimit -Sn 40; exec "$0" dev --masters 1 --nodes 0 -- sh -c 'ulimit -Sn'"#;
+    let (code, text) = run(Command::new("sh").args(["-c", line, TRIREME]).env("TMPDIR", home.path()));
+    assert!(code == 0 && text.starts_with("40\n"), "{code}: {text}");
 }
 
 #[test]
