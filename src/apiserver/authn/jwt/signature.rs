@@ -36,7 +36,7 @@ impl Header {
 /// The claims of a token that this key has signed. The caller has checked that the header's algorithm is allowed.
 pub(super) fn verified_claims(token: &str, header: &Header, key: &Jwk) -> Option<Value> {
     if header.alg != "ES512" {
-        return bearer::verified_claims(token, header.alg.parse().ok()?, &DecodingKey::from_jwk(key).ok()?);
+        return bearer::verified_claims(token, header.alg.parse().ok()?, &decoding_key(key)?);
     }
     let AlgorithmParameters::EllipticCurve(point) = &key.algorithm else { return None };
     if point.curve != EllipticCurve::P521 || header.crit.is_some() {
@@ -49,10 +49,46 @@ pub(super) fn verified_claims(token: &str, header: &Header, key: &Jwk) -> Option
     parse(message.split_once('.')?.1)
 }
 
+/// Some providers publish an RSA modulus with a leading zero, as RFC 7518 notes in 6.3.1.1. AWS-LC refuses that.
+fn decoding_key(key: &Jwk) -> Option<DecodingKey> {
+    let AlgorithmParameters::RSA(rsa) = &key.algorithm else { return DecodingKey::from_jwk(key).ok() };
+    let number = |text: &str| Some(Vec::from_iter(decode(text)?.into_iter().skip_while(|byte| *byte == 0)));
+    Some(DecodingKey::from_rsa_raw_components(&number(&rsa.n)?, &number(&rsa.e)?))
+}
+
 fn decode(part: &str) -> Option<Vec<u8>> {
     BASE64_URL_SAFE_NO_PAD.decode(part).ok()
 }
 
 fn parse<T: DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&decode(part)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use jsonwebtoken::{Algorithm, EncodingKey};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_modulus_may_have_a_leading_zero() {
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap().serialize_pem();
+        let private = EncodingKey::from_rsa_pem(pem.as_bytes()).unwrap();
+        let claims = json!({"sub": "jane"});
+        let token =
+            jsonwebtoken::encode(&jsonwebtoken::Header::new(Algorithm::RS256), &claims, &private).unwrap();
+        let public = json!(Jwk::from_encoding_key(&private, Algorithm::RS256).unwrap());
+        let modulus = decode(public["n"].as_str().unwrap()).unwrap();
+        for (prefix, expect) in [(vec![], Some(&claims)), (vec![0], Some(&claims)), (vec![1], None)] {
+            let modulus = BASE64_URL_SAFE_NO_PAD.encode([prefix.clone(), modulus.clone()].concat());
+            let key: Jwk =
+                serde_json::from_value(json!({"kty": "RSA", "n": modulus, "e": public["e"]})).unwrap();
+            assert_eq!(
+                verified_claims(&token, &Header::of(&token).unwrap(), &key).as_ref(),
+                expect,
+                "{prefix:?}"
+            );
+        }
+    }
 }
