@@ -70,14 +70,14 @@ impl Proxy {
             return None;
         }
         let authority = uri.authority()?;
+        // `Uri` takes an invalid port for none. A password with an unescaped slash leaves one, after the user's name.
+        let port =
+            authority.port_u16().or_else(|| authority.as_str().ends_with(authority.host()).then_some(80))?;
         let authorization = authority.as_str().rsplit_once('@').map(|(credentials, _)| {
             let colon = if credentials.contains(':') { "" } else { ":" };
             basic(&percent_decode_str(&format!("{credentials}{colon}")).collect::<Vec<u8>>())
         });
-        Some(Self {
-            address: format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80)),
-            authorization,
-        })
+        Some(Self { address: format!("{}:{port}", authority.host()), authorization })
     }
 }
 
@@ -117,8 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn other_kinds_of_proxy_are_refused_without_their_password() {
-        for url in ["socks5://me:secret@proxy.test:1080", "https://me:secret@proxy.test", "not a secret"] {
+    fn unusable_proxies_are_refused_without_their_password() {
+        for url in [
+            "socks5://me:secret@proxy.test:1080",
+            "https://me:secret@proxy.test",
+            "not a secret",
+            "http://proxy.test:80800",
+            "http://me:secret/1@proxy.test",
+        ] {
             let error = parse(&[("https_proxy", url)]).unwrap_err().to_string();
             assert!(error.starts_with("https_proxy ") && !error.contains("secret"), "{error}");
         }
