@@ -14,6 +14,7 @@ pub(crate) mod image;
 pub(crate) mod inventory;
 pub(crate) mod labels;
 pub(crate) mod lifecycle;
+mod locked;
 pub(crate) mod peers;
 mod records;
 pub(crate) mod space;
@@ -181,7 +182,7 @@ fn take_back(root: &Path, name: &str) -> Result<()> {
     let (checked, all) = (check(root, name), root.join(FOLDER));
     let is_missing = matches!(checked, Err(Error::Volume(_)));
     let Some(kept) = is_missing.then(|| Trash::of(&all).find(name)).flatten() else { return checked };
-    let moved = fs::rename(&kept, all.join(name)).and_then(|()| fs::File::open(&all)?.sync_all());
+    let moved = locked::rename(&kept, &all.join(name)).and_then(|()| fs::File::open(&all)?.sync_all());
     moved.map_err(Error::file("take back", &kept))?;
     tracing::info!(volume = name, "took a deleted local volume back");
     Ok(())

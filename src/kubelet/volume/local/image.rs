@@ -35,7 +35,7 @@ use nix::sys::{
 use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
 
 use self::sizing::Record;
-use super::entries;
+use super::{entries, locked};
 use crate::{
     Error,
     error::Result,
@@ -274,6 +274,7 @@ impl Drop for Snapshot {
 
 /// Btrfs' own sync wakes the kernel's thread that frees the space.
 pub(super) fn delete_snapshot(path: &Path) -> Result<()> {
+    locked::unlock_snapshot(path)?;
     program::output("btrfs", &["subvolume", "delete"], &[path])?;
     program::output("btrfs", &["filesystem", "sync"], &[path.parent().unwrap_or(path)]).map(drop)
 }

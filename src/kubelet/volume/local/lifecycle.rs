@@ -13,7 +13,7 @@ use volume_model::disk::{LABELS, Label, Relabel, Role};
 use super::{
     CHANGED, CREATING_DIR, FOLDER, HELD, HOLD_ENDED, Hold, REMOVING_DIR, check_disk, data, entries, folder,
     image::{Image, delete_snapshot},
-    inventory, kind, labels, names, record_disk, records, target,
+    inventory, kind, labels, locked, names, record_disk, records, target,
     transfer::{
         self,
         standby::{Standby, record::Record},
@@ -157,7 +157,7 @@ fn move_away(all: &Path, name: &str, keep: Duration) -> io::Result<()> {
     }
     if keep.is_zero() {
         fs::create_dir_all(all.join(REMOVING_DIR))?;
-        fs::rename(all.join(name), all.join(REMOVING_DIR).join(name))?;
+        locked::rename(&all.join(name), &all.join(REMOVING_DIR).join(name))?;
     } else {
         Trash::of(all).put(name, Timestamp::now().saturating_add(keep).unwrap_or(Timestamp::MAX))?;
     }

@@ -16,7 +16,7 @@ use volume_model::disk::Label;
 use super::{
     CHANGED, CREATING_DIR, FOLDER, HELD, Hold, data, entries, folder,
     image::{Image, sizing::MAX_FACTOR},
-    kind, record_disk, records,
+    kind, locked, record_disk, records,
     space::Space,
 };
 use crate::{
@@ -214,7 +214,7 @@ impl<'a> Target<'a> {
         File::open(partial).and_then(|open| open.sync_all()).map_err(Error::file("sync", partial))?;
         let turn = HELD.lock();
         check()?;
-        fs::rename(partial, folder).map_err(Error::file("create", folder))?;
+        locked::rename(partial, folder).map_err(Error::file("create", folder))?;
         // The folder must survive a loss of power, because it is not created twice.
         folder.ancestors().take(2).try_for_each(records::sync)?;
         drop(turn);

@@ -10,6 +10,8 @@ use std::{
 
 use jiff::Timestamp;
 
+use super::locked;
+
 const FOLDER: &str = ".deleted";
 
 pub(super) struct Trash<'a> {
@@ -34,7 +36,7 @@ impl<'a> Trash<'a> {
 
     pub(super) fn put(&self, name: &str, expires: Timestamp) -> io::Result<()> {
         fs::create_dir_all(self.directory())?;
-        fs::rename(self.volumes.join(name), self.path(name, expires))
+        locked::rename(&self.volumes.join(name), &self.path(name, expires))
     }
 
     /// The folder of the volume that was last deleted under this name.
@@ -54,7 +56,7 @@ impl<'a> Trash<'a> {
     /// Marks an entry for removal, and returns its new path.
     pub(super) fn condemn(&self, entry: &Entry) -> io::Result<PathBuf> {
         let doomed = self.path(&entry.name, Timestamp::UNIX_EPOCH);
-        fs::rename(self.path(&entry.name, entry.expires), &doomed)?;
+        locked::rename(&self.path(&entry.name, entry.expires), &doomed)?;
         fs::File::open(self.directory())?.sync_all().map(|()| doomed)
     }
 

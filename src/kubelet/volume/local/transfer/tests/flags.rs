@@ -57,6 +57,40 @@ fn a_move_keeps_flags_and_labels() {
 }
 
 #[test]
+#[ignore = "needs root, Btrfs and chattr"]
+fn an_image_with_a_locked_root_is_moved_and_leaves_no_snapshot() {
+    with_move(IMAGE, |moving| {
+        moving.write("file", 1);
+        chattr("+a", &moving.files);
+        moving.round(false);
+        moving.finish();
+        assert_eq!(lsattr(&local::data(&folder(&moving.to.root, IMAGE))), "a");
+        moving.restart_source();
+        assert_eq!(Image(&folder(&moving.from.root, IMAGE)).snapshots().count(), 0);
+    });
+}
+
+#[test]
+#[ignore = "needs root and chattr"]
+fn a_directory_with_a_locked_root_is_moved_deleted_and_taken_back() {
+    for flag in ["i", "a"] {
+        with_move(DIRECTORY, |moving| {
+            let Space { root, pods, .. } = &moving.from;
+            moving.write("file", 1);
+            chattr(&format!("+{flag}"), &moving.files);
+            moving.finish();
+            assert_eq!(lsattr(&folder(&moving.to.root, DIRECTORY)), flag);
+            remove(root, pods, DIRECTORY, Duration::from_secs(3600)).unwrap();
+            assert!(!moving.files.exists());
+            local::restore(root, DIRECTORY).unwrap();
+            assert_eq!(lsattr(&moving.files), flag);
+            remove(root, pods, DIRECTORY, Duration::ZERO).unwrap();
+            assert!(!moving.files.exists());
+        });
+    }
+}
+
+#[test]
 #[ignore = "needs root and chattr"]
 fn a_disk_that_lacks_a_flag_refuses_the_move() {
     with_move(DIRECTORY, |moving| {
