@@ -195,14 +195,40 @@ impl Repositories {
         let mut number = self.number;
         let find_free = move || loop {
             number += 1;
-            // An interrupted change may have left an empty repository, which has another password.
+            // An interrupted change may have left an empty repository, or only its key. With a second key of the same
+            // password, restic would take either, and fail at random.
             let next = Repository::in_folder(&format!("{cluster}.{number}"), &options)?;
-            if !next.exists {
+            if !next.exists && next.bucket.folder("keys").list()?.0.is_empty() {
                 return Ok((number, next));
             }
         };
         let (number, next) = detached(find_free).await?;
         Repository { paths: self.newest.paths.clone(), ..next }.prepare().await?;
         detached(move || marks.put(&number.to_string(), b"in use\n").map(drop)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt};
+
+    use super::*;
+    use crate::{bucket::mock::Mock, restic::Paths};
+
+    #[test]
+    #[ignore = "needs restic"]
+    fn a_repository_whose_creation_was_interrupted_is_passed_over() {
+        let mut mock = Mock::start();
+        let password = mock.dir.path().join("password");
+        fs::write(&password, "correct horse").unwrap();
+        fs::set_permissions(&password, fs::Permissions::from_mode(0o600)).unwrap();
+        mock.options.backup.password_file = Some(password);
+        let paths = Paths { cache: mock.dir.path().join("cache"), damaged: mock.dir.path().join("damaged") };
+        let open = || Repositories::of_cluster("c", &mock.options).unwrap().with_paths(&paths);
+        // restic writes the key first, and the configuration last.
+        mock.service.lock().insert(&format!("volumes/c.2/keys/{:064}", 0), b"{}".to_vec());
+        mock.runtime.block_on(open().begin_next()).unwrap();
+        let all = open();
+        assert_eq!((&*all.newest.name, all.newest.exists), ("c.3", true));
     }
 }
