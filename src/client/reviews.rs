@@ -154,8 +154,8 @@ impl Reviews {
         self.authenticate(token).await.ok().flatten()
     }
 
-    /// Authenticates a token with a TokenReview.
-    pub(crate) async fn authenticate(&self, token: String) -> kube::Result<Option<User>> {
+    /// Authenticates a token with a TokenReview; `None` if the token is invalid.
+    pub async fn authenticate(&self, token: String) -> kube::Result<Option<User>> {
         let key: [u8; 32] = Sha256::digest(&token).into();
         if let Some(known) = cached(&self.tokens, &key) {
             return Ok(known);

@@ -1,5 +1,7 @@
 //! Authentication and authorization of kubelet API requests, delegated to the API server. Streaming requests need the
 //! verb `create`.
+//!
+//! Invariant: an open stream ends once the API server refuses its client, but not while that is unreachable.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,8 +13,9 @@ use axum::{
     response::Response,
 };
 use client::{Attributes, Reviews, User};
-use futures::future::OptionFuture;
-use tokio::time::timeout;
+use futures::{StreamExt, future::OptionFuture};
+use serve::Connection;
+use tokio::time::{sleep, timeout};
 
 use super::app::text;
 use crate::config::{Config, Server};
@@ -32,6 +35,8 @@ const SUBRESOURCES: [(&str, &[&str]); 8] = [
 /// The timeout of a review of another kubelet. Standbys go on while the masters are down.
 const PEER_REVIEW_TIMEOUT: Duration = Duration::from_secs(1);
 const LATE_REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval of reviews of an open stream's client. The cache answers most of them.
+const STREAM_REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The name of the node that has sent a request.
 #[derive(Clone)]
@@ -42,6 +47,15 @@ pub(super) struct Access {
     reviews: Reviews,
     node: String,
     config: Server,
+}
+
+/// The client of an admitted request, and the permission that has admitted it.
+struct Grant {
+    user: User,
+    /// Set if the user has authenticated with it.
+    token: Option<String>,
+    verb: &'static str,
+    subresource: &'static str,
 }
 
 /// The verb of a request, and the node subresources that allow it, the narrowest first.
@@ -78,6 +92,40 @@ impl Access {
     async fn allows(&self, user: &User, verb: &'static str, subresource: &'static str) -> Option<bool> {
         let attributes = || Attributes::Node { verb, name: self.node.clone(), subresource };
         if self.config.always_allow { Some(true) } else { self.reviews.allows(user, attributes()).await }
+    }
+
+    async fn is_withdrawn(&self, grant: &Grant) -> bool {
+        let token = grant.token.clone().map(|token| self.reviews.authenticate(token));
+        matches!(OptionFuture::from(token).await, Some(Ok(None)))
+            || self.allows(&grant.user, grant.verb, grant.subresource).await == Some(false)
+    }
+
+    /// Runs until the connection is closed.
+    async fn close_when_withdrawn(self: Arc<Self>, grant: Grant, connection: Connection) {
+        sleep(STREAM_REVIEW_INTERVAL).await;
+        while !connection.is_closed() {
+            if timeout(LATE_REVIEW_TIMEOUT, self.is_withdrawn(&grant)).await == Ok(true) {
+                tracing::info!(user = grant.user.name, "closing a stream, because its client is now refused");
+                return connection.close();
+            }
+            sleep(STREAM_REVIEW_INTERVAL).await;
+        }
+    }
+
+    /// Serves an admitted request, and keeps reviewing its client if the response is a stream.
+    async fn serve(self: Arc<Self>, grant: Grant, request: Request<Body>, next: Next) -> Response {
+        mark_authenticated(&request);
+        let connection = request.extensions().get::<serve::Peer>().map(|peer| peer.connection.clone());
+        let is_log = request.uri().path().starts_with("/containerLogs/");
+        let response = next.run(request).await;
+        let reviewing = self.close_when_withdrawn(grant, connection.unwrap_or_default());
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            tokio::spawn(reviewing);
+        } else if is_log && response.status().is_success() {
+            // The connection may carry further requests, so the reviews end with the body.
+            return response.map(|body| Body::from_stream(body.into_data_stream().take_until(reviewing)));
+        }
+        response
     }
 }
 
@@ -124,11 +172,11 @@ fn mark_authenticated(request: &Request) {
 
 /// Passes a request on, or responds 401 or 403; 500 if the API server cannot be queried.
 pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Body>, next: Next) -> Response {
-    let (certified, token) =
-        (access.certificate_user(&request), token(&request).filter(|_| access.config.token_webhook));
+    let certified = access.certificate_user(&request);
+    let token = token(&request).filter(|_| certified.is_none() && access.config.token_webhook);
     let user = match certified {
         Some(user) => Some(user),
-        None => OptionFuture::from(token.map(|token| access.reviews.user(token))).await.flatten(),
+        None => OptionFuture::from(token.clone().map(|token| access.reviews.user(token))).await.flatten(),
     };
     let user = match user {
         Some(user) => user,
@@ -143,10 +191,7 @@ pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Bo
     let name = &user.name;
     for subresource in subresources {
         match access.allows(&user, verb, subresource).await {
-            Some(true) => {
-                mark_authenticated(&request);
-                return next.run(request).await;
-            }
+            Some(true) => return access.serve(Grant { user, token, verb, subresource }, request, next).await,
             Some(false) => {}
             None => {
                 let message = format!(
@@ -163,7 +208,58 @@ pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Bo
 
 #[cfg(test)]
 mod tests {
+    use axum::{Json, Router, middleware, routing::any};
+    use clap::{Args, FromArgMatches};
+    use http_body_util::BodyExt;
+    use parking_lot::Mutex;
+    use serde_json::json;
+    use tower::ServiceExt;
+
     use super::*;
+
+    /// The API server's verdicts on a token and on a permission; `None` while it is down.
+    type Verdicts = Arc<Mutex<Option<[bool; 2]>>>;
+
+    /// A kubelet that caches no reviews, and whose streams never end by themselves.
+    fn kubelet(verdicts: Verdicts) -> Router {
+        let api = Router::new().fallback(async |State(verdicts): State<Verdicts>| {
+            let [authenticated, allowed] = verdicts.lock().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+            let status =
+                json!({"authenticated": authenticated, "user": {"username": "a"}, "allowed": allowed});
+            Ok::<_, StatusCode>(Json(json!({"spec": {}, "status": status})))
+        });
+        let command = crate::Flags::augment_args(clap::Command::new("kubelet"));
+        let words = command.get_matches_from(["kubelet", "--kubeconfig=k", "--hostname-override=n"]);
+        let mut config = Config::new(crate::Flags::from_arg_matches(&words).unwrap()).unwrap();
+        let none = Duration::ZERO;
+        config.server.review_ttls = client::ReviewTtls { token: none, allowed: none, denied: none };
+        let api: Router = api.with_state(verdicts);
+        let access = Access::new(kube::Client::new(api, "default"), &config);
+        let endless = async || Body::from_stream(futures::stream::pending::<std::io::Result<String>>());
+        Router::new()
+            .route("/exec/a/b/c", any(async || StatusCode::SWITCHING_PROTOCOLS))
+            .route("/containerLogs/a/b/c", any(endless))
+            .layer(middleware::from_fn_with_state(Arc::new(access), check))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_outlasts_an_outage_but_not_a_refusal() {
+        for path in ["/exec/a/b/c", "/containerLogs/a/b/c"] {
+            for refusal in [[false, true], [true, false]] {
+                let verdicts = Verdicts::new(Mutex::new(Some([true, true])));
+                let peer = serve::Peer::new(([127, 0, 0, 1], 0).into(), Vec::new());
+                let request = Request::get(path).header(header::AUTHORIZATION, "Bearer t");
+                let request = request.extension(peer.clone()).body(Body::empty()).unwrap();
+                let response = kubelet(verdicts.clone()).oneshot(request).await.unwrap();
+                tokio::spawn(response.into_body().collect());
+                for (now, is_closed) in [(Some([true, true]), false), (None, false), (Some(refusal), true)] {
+                    *verdicts.lock() = now;
+                    sleep(STREAM_REVIEW_INTERVAL + LATE_REVIEW_TIMEOUT).await;
+                    assert_eq!(peer.connection.is_closed(), is_closed, "{path} {now:?}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn paths_become_attributes() {
