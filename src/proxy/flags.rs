@@ -156,15 +156,15 @@ pub struct Config {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct File {
-    bind_address: String,
+    bind_address: Option<String>,
     client_connection: ConnectionFile,
     #[serde(rename = "clusterCIDR")]
     cluster_cidr: Option<String>,
     conntrack: Conntrack,
-    detect_local_mode: String,
+    detect_local_mode: Option<String>,
     hostname_override: Option<String>,
-    iptables: ModeFile,
-    nftables: ModeFile,
+    iptables: Option<ModeFile>,
+    nftables: Option<ModeFile>,
     mode: Option<String>,
     healthz_bind_address: Option<String>,
     metrics_bind_address: Option<String>,
@@ -181,14 +181,14 @@ struct ConnectionFile {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ModeFile {
-    masquerade_all: bool,
+    masquerade_all: Option<bool>,
 }
 
 impl File {
     fn check_effect(&self) -> Result<(), String> {
-        let (field, why) = if !["", "ClusterCIDR"].contains(&self.detect_local_mode.as_str()) {
+        let (field, why) = if !matches!(self.detect_local_mode.as_deref(), None | Some("" | "ClusterCIDR")) {
             ("detectLocalMode", "the cluster's CIDR decides which traffic is that of pods")
-        } else if !["", "0.0.0.0", "::"].contains(&self.bind_address.as_str()) {
+        } else if !matches!(self.bind_address.as_deref(), None | Some("" | "0.0.0.0" | "::")) {
             ("bindAddress", "the Node has the primary address, and nodePortAddresses chooses others")
         } else {
             return Ok(());
@@ -239,8 +239,7 @@ impl Config {
                 .filter(|network| Family::of(*network) == family)
                 .collect(),
             masquerade_all: flags.masquerade_all
-                || file.iptables.masquerade_all
-                || file.nftables.masquerade_all,
+                || file.iptables.iter().chain(&file.nftables).any(|mode| mode.masquerade_all == Some(true)),
             masquerade_pods: flags.masquerade_pods,
             changing_range: None,
             prefer_same_node: flags.prefer_same_node,
@@ -385,6 +384,8 @@ pub(crate) mod tests {
             check("{bindAddress: 0.0.0.0, detectLocalMode: '', nftables: {syncPeriod: 0s}}"),
             (false, None)
         );
+        let empty = "bindAddress:\ndetectLocalMode: null\niptables:\nnftables: {masqueradeAll: null}";
+        assert_eq!(check(empty), (false, None));
         assert_eq!(check("nftables: {masqueradeAll: true}"), (true, None));
         assert!(check("detectLocalMode: NodeCIDR").1.unwrap().contains("detectLocalMode"));
         assert!(check("bindAddress: 192.0.2.1").1.unwrap().contains("bindAddress"));
