@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use machine::runtime::import_into_containerd;
+use machine::runtime::{cni_plugin_directory, import_into_containerd};
 
 use crate::layout::Layout;
 use crate::{Host, Result, exec, gateway::config::REGISTRIES, images};
@@ -27,7 +27,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
   [plugins."io.containerd.grpc.v1.cri".registry]
     config_path = "{registries}"
   [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = "/usr/lib/cni"
+    bin_dir = "{plugins}"
     conf_dir = "{cni}"
     max_conf_num = 1
   [plugins."io.containerd.grpc.v1.cri".containerd]
@@ -43,6 +43,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         state = host.path("containerd/state"),
         socket = host.path("containerd.sock"),
         cni = host.path("cni/net.d"),
+        plugins = cni_plugin_directory(),
         runc = host.path("containerd/state/runc"),
         registries = layout.balancer().path(REGISTRIES),
         pause = images::PAUSE,

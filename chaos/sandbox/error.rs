@@ -63,6 +63,14 @@ pub enum Error {
         /// The sandbox's name.
         name: String,
     },
+    /// Another checkout has a sandbox of that name.
+    #[error("the sandbox {name} runs in {}: run deploy/down in that checkout, or choose another --name", folder.display())]
+    NameTaken {
+        /// The sandbox's name.
+        name: String,
+        /// Its folder.
+        folder: PathBuf,
+    },
     /// The name cannot be part of file, namespace and device names.
     #[error("{name:?} cannot be a sandbox's name: use 1 to 20 characters of a-z, 0-9 and -, a letter first")]
     BadName {

@@ -20,6 +20,7 @@ mod leader;
 mod mounts;
 pub mod namespace;
 pub mod network;
+mod owner;
 pub mod panics;
 pub mod power;
 pub mod process;
@@ -270,6 +271,7 @@ impl Sandbox {
         let largest = Spec { gateway: Some(PathBuf::new()), ..Spec::new(9, 99, 0, PathBuf::new()) };
         let spec = read_spec(root, name)?.unwrap_or(largest);
         let layout = Layout::new(root, name, spec)?;
+        owner::check(&layout)?;
         for host in layout.hosts() {
             for component in
                 component::of(&host).filter(|r| r.namespace == component::NetworkNamespace::Machine)
@@ -285,6 +287,7 @@ impl Sandbox {
         mounts::unmount_below(&layout.folder)?;
         network::remove(&layout)?;
         cgroups::remove(&layout.cgroup());
+        owner::release(&layout)?;
         power::remove(&layout.folder)
     }
 }

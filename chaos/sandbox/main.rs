@@ -217,7 +217,7 @@ fn next_steps(sandbox: &Sandbox, demo: bool, sudo: &str) -> Vec<String> {
     let tool = format!("{sudo}deploy/sandbox{option}");
     let mut lines = vec![
         format!("\nThe cluster is ready{}. Next steps:\n", upstream.unwrap_or_default()),
-        format!("  export KUBECONFIG={}", sandbox.kubeconfig().display()),
+        format!("  export KUBECONFIG={}", host_config::quoted(&sandbox.kubeconfig())),
         "  kubectl get nodes,pods -A -o wide".into(),
     ];
     let published = sandbox.published().unwrap_or_default();

@@ -149,6 +149,21 @@ fn pid_file(host: &Host, component: &Component) -> std::path::PathBuf {
     host.folder.join(format!("{}.pid", component.name))
 }
 
+fn start_file(host: &Host, component: &Component) -> std::path::PathBuf {
+    host.folder.join(format!("{}.started", component.name))
+}
+
+/// The component's arguments, and the age of its program.
+fn describe_start(layout: &Layout, host: &Host, component: &Component) -> String {
+    let built = fs::metadata(component.path(layout, host)).and_then(|program| program.modified()).ok();
+    format!("{built:?}\n{}\n", component.command_line(layout, host).join("\n"))
+}
+
+/// Whether the component's program or arguments have changed since its start.
+pub(crate) fn is_outdated(layout: &Layout, host: &Host, component: &Component) -> bool {
+    fs::read_to_string(start_file(host, component)).ok() != Some(describe_start(layout, host, component))
+}
+
 /// Starts the component unless it runs.
 pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> {
     if find(host, component).is_some() {
@@ -195,6 +210,8 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
         NetworkNamespace::Host => namespace::inside(host, launch)?,
         NetworkNamespace::Machine => launch()?,
     };
+    let file = start_file(host, component);
+    fs::write(&file, describe_start(layout, host, component)).map_err(Error::file("write", file))?;
     let file = pid_file(host, component);
     fs::write(&file, format!("{}\n", child.id())).map_err(Error::file("write", file))?;
     // Until the launchers have executed the program, `find` misses it, and a second call would start it again.

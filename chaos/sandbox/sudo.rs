@@ -25,8 +25,8 @@ impl SudoUser {
         Some(Self { uid: id("SUDO_UID")?, gid: id("SUDO_GID")? }).filter(|user| user.uid != 0)
     }
 
-    /// Makes the user the only reader of `file`, and lets them pass the folders between `root` and the file. No link
-    /// below `root` is followed, so nothing outside changes.
+    /// Makes the user the only reader of `file`, and lets them pass the folders between `root` and the file. They own
+    /// the last folder, where `kubectl config` puts its lock. No link below `root` is followed, so nothing outside changes.
     pub fn give(self, root: &Path, file: &Path) -> Result<()> {
         let give = || {
             let mut opened = File::open(root)?;
@@ -39,7 +39,10 @@ impl SudoUser {
             if !found.is_file() || found.nlink() != 1 {
                 return Err(io::Error::other("it is not a plain file with one name"));
             }
-            folders.iter().skip(1).try_for_each(|folder| self.let_pass(folder))?;
+            if let [_root, between @ .., last] = &folders[..] {
+                between.iter().try_for_each(|folder| self.let_pass(folder))?;
+                fchown(last, Some(self.uid), Some(self.gid))?;
+            }
             opened.set_permissions(Permissions::from_mode(0o600))?;
             fchown(&opened, Some(self.uid), Some(self.gid))
         };
@@ -91,7 +94,7 @@ mod tests {
             let found = root.path().join(path).metadata().unwrap();
             format!("{:o} {}:{}", found.mode() & 0o7777, found.uid(), found.gid())
         });
-        assert_eq!(state, ["700 0:0", "710 0:567", "710 0:567", "600 1234:567"]);
+        assert_eq!(state, ["700 0:0", "710 0:567", "700 1234:567", "600 1234:567"]);
     }
 
     #[test]

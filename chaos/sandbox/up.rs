@@ -76,6 +76,7 @@ impl Sandbox {
     fn write_files(&self) -> Result<()> {
         let folder = &self.layout.folder;
         fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+        crate::owner::claim(&self.layout)?;
         let spec = serde_json::to_string_pretty(&self.layout.spec).expect("a Spec is plain data");
         let file = folder.join("sandbox.json");
         fs::write(&file, spec).map_err(Error::file("write", file))?;
@@ -178,6 +179,9 @@ impl Sandbox {
             for component in component::of(host) {
                 if matches!(process::state(host, component), State::Paused(_)) {
                     process::signal(host, component, nix::sys::signal::Signal::SIGCONT)?;
+                }
+                if process::is_outdated(&self.layout, host, component) {
+                    process::kill_if_running(host, component)?;
                 }
                 process::start(&self.layout, host, component)?;
             }
@@ -355,6 +359,7 @@ impl Sandbox {
 
 fn preflight(root: &Path, name: &str, spec: &Spec) -> Result<Layout> {
     let layout = Layout::new(root, name, spec.clone())?;
+    crate::owner::check(&layout)?;
     if spec.network.wireguard && spec.workers > 0 {
         return Err(Error::WireGuardWithWorkers);
     }

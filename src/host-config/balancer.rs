@@ -179,7 +179,7 @@ impl Balancer {
             binds = lines("bind", &self.binds, ""),
             freeze = self.servers.iter().enumerate().filter_map(freeze_rules).collect::<String>(),
             check = health_check(&relay),
-            ca = self.authority.display(),
+            ca = crate::quoted(&self.authority),
             servers = lines("server", &servers, &limit),
             plain = lines("server", &checked, ""),
         )

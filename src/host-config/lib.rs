@@ -32,3 +32,9 @@ pub mod time;
 pub mod unfinished;
 pub mod units;
 pub mod values;
+
+/// A path as one word for a shell or for HAProxy, in quotes only if it needs them.
+pub fn quoted(path: &std::path::Path) -> String {
+    let text = path.to_string_lossy();
+    shlex::try_quote(&text).unwrap_or_default().into_owned()
+}

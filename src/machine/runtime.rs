@@ -16,6 +16,7 @@ use host_base::{Error, Result, Steps, os::exec};
 use host_config::{components::Host, runtime::Runtime};
 
 use crate::{image_archive, images};
+pub use cni_plugins::installed as cni_plugin_directory;
 pub use containerd::import as import_into_containerd;
 pub use findings::Findings;
 

@@ -27,6 +27,11 @@ pub(super) fn packaged() -> Option<&'static str> {
     PACKAGED.into_iter().find(|directory| missing(&[directory]).is_empty())
 }
 
+/// The directory with the plugins of a package, or else the default one.
+pub fn installed() -> &'static str {
+    packaged().unwrap_or(DEFAULT)
+}
+
 /// The announcement of [`link`].
 pub(super) fn change(names: &[&str], from: &str) -> String {
     format!("{DEFAULT} will get links to {} in {from}", names.join(", "))

@@ -52,7 +52,7 @@ pull_fails() { # pull_fails NAME IMAGE TEXT
 }
 
 only_the_kubeconfig_is_readable() {
-    k create secret generic planted --from-literal password=planted-secret &&
+    k create secret generic planted --from-literal password=planted-secret && k config set-context --current --namespace default &&
         gives "user 600" on h1 stat --format '%U %a' $clone/.sandbox/default/admin.conf &&
         gives .sandbox/default/admin.conf as_user sh -c 'find .sandbox/default -type f -readable -size -20M 2>/dev/null |
             xargs grep -lE -e "^-+BEGIN .*PRIVATE KEY|client-key-data|planted-|Basic |$0" || true' "$(gateway_password)"

@@ -29,8 +29,10 @@ impl Drop for Guard {
 
 fn create(root: &Path) -> Sandbox {
     let binary = root.join("idle");
-    std::fs::write(&binary, STUB).unwrap();
-    std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
+    if !binary.exists() {
+        std::fs::write(&binary, STUB).unwrap();
+        std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
     let spec = Spec::new(2, 1, 17443, binary);
     Sandbox::create(root, NAME, &spec, &Steps::quiet()).unwrap()
 }
@@ -52,7 +54,7 @@ fn state(sandbox: &Sandbox, host: &str, component: &str) -> State {
 #[test]
 #[ignore = "needs root, containerd and iproute2"]
 fn lifecycle() {
-    let root = tempfile::tempdir().unwrap();
+    let root = tempfile::Builder::new().prefix("with a space").tempdir().unwrap();
     let _guard = Guard(root.path().into());
     let sandbox = create(root.path());
     assert_isolated();
@@ -64,6 +66,13 @@ fn lifecycle() {
     let State::Running(before) = state(&sandbox, "m1", "store") else { panic!("the store runs") };
     let again = create(root.path());
     assert_eq!(state(&again, "m1", "store"), State::Running(before));
+    let other = tempfile::tempdir().unwrap();
+    let refusal = Sandbox::down(other.path(), NAME).unwrap_err().to_string();
+    assert!(refusal.contains(&format!("runs in {}", again.layout.folder.display())), "{refusal}");
+    assert_eq!(state(&again, "m1", "store"), State::Running(before));
+    // A new binary replaces the old one.
+    std::fs::remove_file(root.path().join("idle")).unwrap();
+    assert_ne!(state(&create(root.path()), "m1", "store"), State::Running(before));
     Sandbox::down(root.path(), NAME).unwrap();
     assert_removed(root.path());
     Sandbox::down(root.path(), NAME).unwrap();
