@@ -95,6 +95,20 @@ pub(crate) fn shares_process_group(child: &Child) -> bool {
     child.id().is_some_and(|pid| getpgid(Some(Pid::from_raw(pid.cast_signed()))) == Ok(getpgrp()))
 }
 
+/// The variable that has the cluster's folder, in the user's command and in all that it starts.
+pub(crate) const MARK: &str = "TRIREME_DEV_FOLDER";
+
+/// Sends SIGTERM to the processes that the user's command has left running.
+pub(crate) fn terminate_marked(folder: &std::path::Path) {
+    let is_marked = |process: &procfs::process::Process| {
+        process.environ().is_ok_and(|all| all.get(&OsString::from(MARK)).is_some_and(|mark| mark == folder))
+    };
+    for process in procfs::process::all_processes().into_iter().flatten().flatten().filter(is_marked) {
+        // It may have exited meanwhile.
+        let _ = kill(Pid::from_raw(process.pid), Signal::SIGTERM);
+    }
+}
+
 /// The status that a shell reports for a process.
 pub(crate) fn exit_code(status: ExitStatus) -> ExitCode {
     status.code().map_or_else(|| killed_by(status.signal().unwrap_or_default()), |code| (code as u8).into())

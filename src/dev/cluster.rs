@@ -57,7 +57,7 @@ pub(crate) fn run(flags: &Flags, verbosity: Option<u8>) -> Result<ExitCode, Erro
     let signals = signals::receive()?;
     // The relay has about 200 open files for each starting master, and a shell's limit is 1,024.
     let max_open_files = child::limit_open_files(None);
-    let OwnFolder(folder) = &OwnFolder::create(&std::env::temp_dir())?;
+    let OwnFolder(folder) = &OwnFolder::create(&crate::folder::usable_parent(flags.masters)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.map_err(Error::system("start threads"))?.block_on(async {
         let control = control::listen(folder)?;
@@ -85,6 +85,7 @@ pub(crate) fn run(flags: &Flags, verbosity: Option<u8>) -> Result<ExitCode, Erro
             ended = Box::pin(cluster.supervise(&control, signals)) => ended,
             ended = run_nodes(&client, flags.nodes) => ended,
         };
+        child::terminate_marked(&folder.path);
         join_all(cluster.masters.iter_mut().map(Master::kill)).await;
         ended
     })
@@ -218,6 +219,7 @@ impl Cluster<'_> {
         let mut command = child::own(&["dev", "exec"]);
         command.args(self.max_open_files.map(|count| format!("--max-open-files={count}")));
         command.arg("--").args(&self.flags.command).env("KUBECONFIG", self.folder.kubeconfig());
+        command.env(child::MARK, &self.folder.path);
         self.command = Some(command.spawn().map_err(Error::system("start the command"))?);
         Ok(())
     }

@@ -64,12 +64,12 @@ fn find() -> Result<(Folder, UnixStream), Error> {
     if let Some(path) = kubeconfigs.iter().find_map(|file| folder::of_kubeconfig(file)) {
         return Folder::open(path).ok().and_then(connect).ok_or_else(|| Error::Ended(path.into()));
     }
-    let mut running = Vec::from_iter(Folder::all(&env::temp_dir()).filter_map(connect));
+    let mut running = Vec::from_iter(Folder::all(&folder::parent()).filter_map(connect));
     if running.len() > 1 {
         let lines = Vec::from_iter(running.iter().map(|(folder, _)| format!("  {}", folder.export())));
         return Err(Error::SeveralClusters(lines.join("\n")));
     }
-    running.pop().ok_or_else(|| Error::NoCluster(env::temp_dir()))
+    running.pop().ok_or_else(|| Error::NoCluster(folder::parent()))
 }
 
 pub(crate) fn listen(folder: &Folder) -> Result<UnixListener, Error> {

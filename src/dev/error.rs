@@ -6,7 +6,7 @@ use std::{io, net::SocketAddr, path::PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    #[error("cannot create the cluster's folder in {}: set TMPDIR to a folder that you may write to", parent.display())]
+    #[error("cannot create the cluster's folder in {}: set TMPDIR to another folder", parent.display())]
     Folder { parent: PathBuf, source: io::Error },
     #[error("cannot listen on {address}: choose another --port, or leave it out")]
     Endpoint { address: SocketAddr, source: io::Error },

@@ -17,6 +17,31 @@ const PREFIX: &str = "trireme-dev-";
 const DIGITS: usize = 8;
 const KUBECONFIG: &str = "admin.conf";
 
+/// The space that a master takes at its start, with a margin.
+const MASTER_MB: u64 = 32;
+
+/// The folder in which all clusters have theirs.
+pub(crate) fn parent() -> PathBuf {
+    Some(std::env::temp_dir()).filter(|path| !path.is_empty()).unwrap_or_else(|| "/tmp".into())
+}
+
+/// That folder, if it can take a cluster.
+pub(crate) fn usable_parent(masters: u8) -> Result<PathBuf, Error> {
+    let parent = parent();
+    let needed = MASTER_MB * u64::from(masters);
+    let check = || {
+        let disk = rustix::fs::statvfs(&parent)?;
+        if parent.to_string_lossy().contains(':') {
+            Err(io::Error::other("a colon would split KUBECONFIG"))
+        } else if (disk.f_bavail * disk.f_frsize) >> 20 < needed {
+            Err(io::Error::other(format!("less than {needed} MB are free")))
+        } else {
+            Ok(parent.clone())
+        }
+    };
+    check().map_err(|source| Error::Folder { parent: parent.clone(), source })
+}
+
 /// An open folder.
 pub(crate) struct Folder {
     pub(crate) path: PathBuf,

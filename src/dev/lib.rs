@@ -2,7 +2,7 @@
 //! process runs the endpoint and the simulated nodes.
 //!
 //! Invariants:
-//! - No child outlives this process, however it ends.
+//! - No master outlives this process, however it ends.
 //! - Every port is on loopback and needs TLS. Keys and the control socket are in a folder that only its owner can
 //!   enter.
 

@@ -372,3 +372,19 @@ fn a_start_that_fails_says_what_to_do() {
     assert_fails(dev(&home, "").env("TMPDIR", home.path().join("absent")), "set TMPDIR");
     assert!(is_empty(&home));
 }
+
+#[test]
+fn a_commands_children_end_with_the_cluster() {
+    let home = tempdir().unwrap();
+    let script = "sleep 600 >/dev/null 2>&1 & echo left $!";
+    let (code, text) = run(dev(&home, "--masters 1 --nodes 1 -- sh -c").arg(script));
+    assert_eq!(code, 0, "{text}");
+    let pid = text.lines().find_map(|line| line.strip_prefix("left ")).unwrap();
+    until("the child's exit", || has_exited(pid).then_some(()));
+}
+
+#[test]
+fn a_folder_with_a_colon_is_refused() {
+    let home = tempfile::Builder::new().prefix("a:b").tempdir().unwrap();
+    assert_fails(&mut dev(&home, "-- true"), "a colon would split KUBECONFIG");
+}
