@@ -84,6 +84,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs age"]
     fn the_key_is_frozen_and_age_agrees() {
         let key = Key::derive("correct horse", "3f9a1c0e5b7d").unwrap();
         // From Python's hashlib.scrypt.

@@ -180,6 +180,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "needs age"]
 fn encryption_replaces_plain_objects_and_a_restore_needs_the_identity() {
     let mut site = Site::new();
     let ((identity, recipient), (other, _)) = (site.key("identity"), site.key("other"));
@@ -215,6 +216,7 @@ fn encryption_replaces_plain_objects_and_a_restore_needs_the_identity() {
 }
 
 #[test]
+#[ignore = "needs age"]
 fn the_password_opens_all_and_the_objects_of_a_former_master_are_encrypted_too() {
     let mut site = Site::new();
     site.upload(&[]);
@@ -251,6 +253,7 @@ fn the_password_opens_all_and_the_objects_of_a_former_master_are_encrypted_too()
 }
 
 #[test]
+#[ignore = "needs age"]
 fn the_size_of_an_encrypted_object_is_known_and_a_failed_read_is_no_end() {
     use std::io::{self, Read};
     let file = tempfile::tempdir().unwrap();

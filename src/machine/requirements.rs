@@ -262,6 +262,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_probes_tell_what_this_kernel_has() {
         let setup = Setup::example(Role::Worker);
         for feature in [Feature::Link("veth"), Feature::Link("vxlan")]

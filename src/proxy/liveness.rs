@@ -202,6 +202,7 @@ mod tests {
 
     /// The nodes are loopback addresses in a new network namespace. Needs root.
     #[test]
+    #[ignore = "needs root"]
     fn the_way_of_the_pods_decides_and_a_block_of_pings_does_not() {
         let test = async {
             unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");

@@ -119,6 +119,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn losses_are_noticed_and_pods_are_not() {
         check(
             Notices::of_routing,
@@ -141,6 +142,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_flushed_ruleset_is_noticed() {
         let commands =
             &[("nft list ruleset", false), ("nft add table ip t", true), ("nft flush ruleset", true)];

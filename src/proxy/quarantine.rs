@@ -189,6 +189,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn only_the_objects_at_fault_are_left_out() {
         isolated(async {
             let (mut kernel, mut quarantine) = (KernelTable::default(), Quarantine::new(Recorder::silent()));
@@ -206,6 +207,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn no_object_is_blamed_for_the_rest_of_the_table() {
         isolated(async {
             let (mut kernel, mut quarantine) = (KernelTable::default(), Quarantine::new(Recorder::silent()));

@@ -119,6 +119,7 @@ fn failure(components: &[Vec<String>]) -> String {
 }
 
 #[test]
+#[ignore = "needs kubectl"]
 fn the_most_verbose_log_has_no_token() {
     let master = Master::new();
     let at = |name: &str| master.folder.path().join(name).display().to_string();
@@ -154,6 +155,7 @@ fn the_most_verbose_log_has_no_token() {
 }
 
 #[test]
+#[ignore = "needs kubectl"]
 fn a_single_process_master_keeps_its_data_across_a_restart() {
     let master = Master::new();
     let mut running = master.start();
@@ -234,6 +236,7 @@ fn the_load_balancer_keeps_a_slow_server_until_it_dies() {
 
 /// kubeadm writes a different `--initial-cluster` on each master, so the flag may differ from the membership.
 #[test]
+#[ignore = "needs kubectl"]
 fn initial_cluster_is_ignored_after_the_first_start() {
     let master = Master::new();
     let mut running = master.start();
@@ -248,6 +251,7 @@ fn initial_cluster_is_ignored_after_the_first_start() {
 }
 
 #[test]
+#[ignore = "needs kubectl"]
 fn the_process_exits_when_one_component_fails_to_start() {
     let master = Master::new();
     let taken = TcpListener::bind(("127.0.0.1", master.api)).unwrap();

@@ -105,6 +105,7 @@ impl Store {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn etcdctl_runs_its_commands() {
     let store = Store::start().await;
     let check = |words: &str, input: &str, expect: &str| {
@@ -144,6 +145,7 @@ async fn etcdctl_runs_its_commands() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn etcdctl_follows_changes_and_members() {
     let store = Store::start().await;
     store.etcdctl_until("watch --prefix w", "seen", "put w1 seen").await;

@@ -9,9 +9,11 @@ const STATES: [&str; 3] = ["Holds", "Differs", "Partly"];
 /// The folder of the files that the table names without one.
 const API_TESTS: &str = "src/apiserver/tests/api";
 
-/// Whether a file runs this test: as a function that is not ignored, as a row of `cases!`, or in a step of a script.
+/// Whether a file runs this test: as a function that is ignored at most for what it needs, as a row of `cases!`, or
+/// in a step of a script.
 fn runs(text: &str, name: &str) -> bool {
-    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    let lines: Vec<&str> =
+        text.lines().map(str::trim).filter(|line| !line.starts_with("#[ignore = \"needs ")).collect();
     lines.iter().zip(lines.iter().skip(1)).any(|(before, line)| {
         let is_test = *before == "#[test]" || before.starts_with("#[tokio::test");
         let is_step = line.starts_with("step \"") || line.starts_with("check \"");
@@ -76,7 +78,7 @@ fn every_crate_denies_unsafe_code() {
 
 #[test]
 fn only_tests_that_run_count() {
-    let text = "\n#[test]\nfn a() {}\nfn b() {}\n#[test]\n#[ignore]\nfn c() {}\nd::e,\nf() { :; }\nstep \"title\" g h1";
+    let text = "\n#[test]\n#[ignore = \"needs root\"]\nfn a() {}\nfn b() {}\n#[test]\n#[ignore]\nfn c() {}\nd::e,\nf() { :; }\nstep \"title\" g h1";
     assert_eq!(
         ["a", "b", "c", "d::e", "f", "g"].map(|name| runs(text, name)),
         [true, false, false, true, false, true]

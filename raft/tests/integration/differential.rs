@@ -344,6 +344,7 @@ fn missed(counts: &Counts) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn our_store_answers_as_etcd_does() {
     let _exclusive = EXCLUSIVE.lock().await;
     let begun = Instant::now();

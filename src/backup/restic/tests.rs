@@ -104,6 +104,7 @@ fn rot(service: &mut Service, key: &str) {
 }
 
 #[test]
+#[ignore = "needs restic"]
 fn a_lost_or_corrupt_index_costs_no_backup() {
     let mut site = Site::new();
     assert_eq!(site.check(), Ok(0));
@@ -124,6 +125,7 @@ fn a_lost_or_corrupt_index_costs_no_backup() {
 }
 
 #[test]
+#[ignore = "needs restic"]
 fn a_backup_without_its_data_is_named_and_the_next_one_mends_it() {
     let mut site = Site::new();
     site.change("data/", rot);
@@ -142,6 +144,7 @@ fn a_backup_without_its_data_is_named_and_the_next_one_mends_it() {
 }
 
 #[test]
+#[ignore = "needs restic"]
 fn a_check_that_keeps_failing_downloads_nothing_twice_and_deletes_nothing() {
     let mut site = Site::new();
     let frozen = site.change("data/", |service, key| service.objects.get_mut(key).unwrap().is_frozen = true);

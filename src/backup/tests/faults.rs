@@ -18,6 +18,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "needs age"]
 fn after_any_damage_the_next_days_round_makes_the_bucket_whole() {
     let mut site = Site::new();
     let (identity, recipient) = site.key("identity");
@@ -51,6 +52,7 @@ fn after_any_damage_the_next_days_round_makes_the_bucket_whole() {
 }
 
 #[test]
+#[ignore = "needs age"]
 fn objects_are_read_once_a_day_and_a_failed_repair_is_named() {
     let mut site = Site::new();
     let (_, recipient) = site.key("identity");

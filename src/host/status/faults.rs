@@ -300,6 +300,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_host_without_iptables_legacy_has_no_backstop() {
         assert!(refuses_backstop("/nonexistent/iptables-legacy"), "this test needs root");
         assert!(!refuses_backstop("iptables-legacy") && !refuses_backstop("ip6tables-legacy"));

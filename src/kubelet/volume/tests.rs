@@ -43,6 +43,7 @@ fn sub_path(volume: &Path, part: &str, target: &Path) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sub_paths_follow_symlinks_only_inside_the_volume() {
     in_own_namespace(|place| {
         let (volume, target) = (place.join("volume"), place.join("target"));
@@ -85,6 +86,7 @@ fn sub_paths_follow_symlinks_only_inside_the_volume() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_sub_path_that_is_swapped_for_a_symlink_stays_inside() {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     in_own_namespace(|place| {
@@ -109,6 +111,7 @@ fn a_sub_path_that_is_swapped_for_a_symlink_stays_inside() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn mount_options_add_to_those_of_the_source() {
     in_own_namespace(|place| {
         let (data, target) = (place.join("data"), place.join("target"));
@@ -122,6 +125,7 @@ fn mount_options_add_to_those_of_the_source() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pod_cleanup_keeps_the_data_of_mounted_volumes() {
     in_own_namespace(|place| {
         let (data, pod) = (place.join("data"), place.join("pods/uid-1"));
@@ -156,6 +160,7 @@ fn pod_cleanup_keeps_the_data_of_mounted_volumes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn linked_directories_get_one_mount_and_are_cleared() {
     in_own_namespace(|place| {
         for directory in ["disk/kubelet", "disk/pods"] {
@@ -186,6 +191,7 @@ fn linked_directories_get_one_mount_and_are_cleared() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn local_volumes_wait_for_their_disk() {
     in_own_namespace(|root| {
         let (all, pods, disk) = (root.join("local-volumes"), root.join("pods"), root.join("disk"));
@@ -221,6 +227,7 @@ fn local_volumes_wait_for_their_disk() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_tmpfs_is_resized_unless_its_files_are_too_large() {
     in_own_namespace(|place| {
         let path = place.join("memory");

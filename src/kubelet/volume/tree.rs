@@ -331,6 +331,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn fs_group_ownership_is_applied_recursively() {
         let place = tempfile::tempdir().unwrap();
         let at = |path: &str| place.path().join(path);

@@ -3,7 +3,7 @@
 export TRIREME_KERNEL=${TRIREME_KERNEL:-stock}
 . tests/hosts.d/cluster.sh
 
-unit_tests() { prints 'ok\. [1-9]' on h1 /shared/tests --test-threads 1 "$1"; } # unit_tests FILTER
+unit_tests() { prints 'ok\. [1-9]' on h1 /shared/tests --include-ignored --test-threads 1 "$1"; } # unit_tests FILTER
 
 step "the test program" cp "$TRIREME_KUBELET_TESTS" "$shared/tests"
 installer=true hosts h1

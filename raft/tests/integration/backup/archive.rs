@@ -378,6 +378,7 @@ async fn a_torn_tail_is_truncated_and_its_entries_are_archived_again() {
 
 /// A failing archive does not affect the store, and catches up afterwards.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn an_unwritable_archive_does_not_block_the_cluster() {
     let place = archive_dir();
     let archive = place.path().join("archive");

@@ -15,6 +15,7 @@ use std::process::Command;
 const PEER_PORTS: [u16; 3] = [11380, 11381, 11382];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn format_2_is_restored() {
     let mut cluster = Cluster::started(1, "").await;
     lose_all(&mut cluster).await;
@@ -59,6 +60,7 @@ async fn keys(cluster: &Cluster, number: usize) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn data_directories_of_format_2_are_opened() {
     let (mut cluster, before) = first_release(3).await;
     for (number, port) in PEER_PORTS.into_iter().enumerate() {
@@ -83,6 +85,7 @@ async fn data_directories_of_format_2_are_opened() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn an_archive_of_format_2_is_restored() {
     let (mut cluster, before) = first_release(1).await;
     lose_all(&mut cluster).await;

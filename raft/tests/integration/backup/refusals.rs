@@ -36,6 +36,7 @@ fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn a_damaged_snapshot_is_rejected() {
     let (cluster, whole) = saved().await;
     let check = async |bytes: &[u8], flags: &str, expect: &str| {
@@ -64,6 +65,7 @@ async fn a_damaged_snapshot_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn restore_does_not_overwrite_existing_data() {
     let (cluster, whole) = saved().await;
     let folder = cluster.folder.path();

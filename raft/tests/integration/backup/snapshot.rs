@@ -89,6 +89,7 @@ fn check_modes(path: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn three_members_are_restored_from_a_snapshot() {
     use pb::alarm_request::AlarmAction;
     let mut cluster = Cluster::started(3, "").await;
@@ -153,6 +154,7 @@ async fn three_members_are_restored_from_a_snapshot() {
 /// A restored cluster works like any other: members restart, a late one catches up by snapshot, and it can be
 /// saved and restored again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn a_restored_cluster_supports_restarts_catch_up_and_another_restore() {
     let mut cluster = Cluster::started(3, "").await;
     write_history(&cluster).await;
@@ -194,6 +196,7 @@ async fn a_restored_cluster_supports_restarts_catch_up_and_another_restore() {
 
 /// A leftover member of the old cluster, with the same address and flags, cannot connect to the restored one.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn a_member_of_the_old_cluster_cannot_join_the_restored_one() {
     let mut cluster = Cluster::started(3, "").await;
     write_history(&cluster).await;
@@ -261,6 +264,7 @@ async fn comes_back_as_another(cluster: &mut Cluster, lost: usize, meanwhile: im
 /// A member that is restored again has lost the votes and entries that it acknowledged since the first
 /// restore.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn a_member_restored_twice_rejoins_with_a_new_id() {
     let mut cluster = Cluster::started(3, "").await;
     write_history(&cluster).await;
@@ -274,6 +278,7 @@ async fn a_member_restored_twice_rejoins_with_a_new_id() {
 /// A member without data knows only the cluster ID derived from its flags, and a restored cluster has a
 /// different ID. The member must rejoin anyway, even after losing its data a second time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn a_member_of_a_restored_cluster_rejoins_after_losing_its_data() {
     let mut cluster = Cluster::started(3, "").await;
     write_history(&cluster).await;
@@ -287,6 +292,7 @@ async fn a_member_of_a_restored_cluster_rejoins_after_losing_its_data() {
 
 /// A restore can keep the original revisions, which suits a copy that no client of the old cluster will use.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn a_restore_without_a_revision_bump_keeps_revisions() {
     let mut cluster = Cluster::started(1, "").await;
     write_history_alone(&cluster).await;

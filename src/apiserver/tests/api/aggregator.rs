@@ -27,6 +27,7 @@ const MOVED: &str = "/apis/tea.example.com/v1/moved";
 const WATCH: &str = "/apis/tea.example.com/v1/watch/cups";
 
 #[test]
+#[ignore = "needs root"]
 fn other_servers_answer_for_their_groups() {
     in_a_namespace("aggregator::inside");
 }

@@ -28,6 +28,7 @@ const NEW: &str = "/apis/conv.example.com/v2/namespaces/default/things";
 type Calls = Arc<Mutex<Vec<BTreeSet<String>>>>;
 
 #[test]
+#[ignore = "needs root"]
 fn webhooks_convert() {
     in_a_namespace("conversion::inside");
 }

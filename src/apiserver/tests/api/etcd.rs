@@ -79,6 +79,7 @@ impl Server {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn the_api_runs_on_a_real_etcd() {
     let etcd = Server::start();
     let begun = Instant::now();
@@ -87,12 +88,14 @@ async fn the_api_runs_on_a_real_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn concurrent_writes_work_without_the_batch_service() {
     let etcd = Server::start();
     crowd::each_has_its_own_answer(&etcd.store().0, "/crowd").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn events_live_in_a_real_etcd() {
     let etcd = Server::start();
     let file = |flag: &str, name: &str| format!("--etcd-{flag}={}", etcd.folder.path().join(name).display());
@@ -107,6 +110,7 @@ async fn events_live_in_a_real_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn bad_input_is_rejected_on_a_real_etcd() {
     let etcd = Server::start();
     input::bad_queries(etcd.api().await).await;

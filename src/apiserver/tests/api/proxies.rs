@@ -40,6 +40,7 @@ const WRITES: [(&str, &str); 6] = [
 ];
 
 #[test]
+#[ignore = "needs root"]
 fn proxies_do_not_lend_the_servers_identity() {
     in_a_namespace("proxies::inside");
 }

@@ -20,6 +20,7 @@ const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 const JSON: &str = "application/json";
 
 #[test]
+#[ignore = "needs root"]
 fn metrics_come_from_kubelets() {
     in_a_namespace("resource_metrics::inside");
 }

@@ -27,6 +27,7 @@ const POD: &str = "/api/v1/namespaces/default/pods/p";
 const NOT_RUNNING: &str = "container not found (\"waiting\")";
 
 #[test]
+#[ignore = "needs root"]
 fn tunnels_reach_a_kubelet() {
     in_a_namespace("tunnel::inside");
 }

@@ -30,6 +30,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 type Asked = Arc<Mutex<Vec<(String, Value)>>>;
 
 #[test]
+#[ignore = "needs root"]
 fn webhooks_are_asked() {
     in_a_namespace("webhooks::inside");
 }

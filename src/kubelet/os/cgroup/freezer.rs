@@ -218,6 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn the_kernel_stops_the_containers_of_a_paused_pod() {
         let root = format!("/trireme-pause-{}", std::process::id());
         let cgroups = Cgroups::detect(&Names { root, ..Names::default() });

@@ -73,6 +73,7 @@ impl Node {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_static_pod_starts_after_its_victim_has_terminated() {
     let node = Node::start().await;
     node.add("small", asking(2, 0), "Running").await;
@@ -100,6 +101,7 @@ async fn a_static_pod_starts_after_its_victim_has_terminated() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_rejected_static_pod_starts_when_there_is_room() {
     let node = Node::start().await;
     node.add("critical", asking(6, 2_000_000_000), "Running").await;
@@ -115,6 +117,7 @@ async fn a_rejected_static_pod_starts_when_there_is_room() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_static_pod_replaces_the_version_of_an_earlier_kubelet() {
     let mut node = Node::start().await;
     let (old, new) = ([static_pod("agent", 1)], [static_pod("agent", 1)]);
@@ -128,6 +131,7 @@ async fn a_static_pod_replaces_the_version_of_an_earlier_kubelet() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_first_list_is_admitted_after_running_pods_and_by_age() {
     let node = Node::start().await;
     let listed = |name: &str, cpus: u32, year: u32, status: Value| {
@@ -160,6 +164,7 @@ async fn the_first_list_is_admitted_after_running_pods_and_by_age() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_label_that_the_scheduler_saw_first_admits_the_pod() {
     let node = Node::start().await;
     let with_labels = |labels: Value| {

@@ -150,6 +150,7 @@ fn claiming(name: &str, claim: &str) -> Pod {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn drivers_register_and_deregister() {
     let world = World::new(json!({}));
     let context = context_at(world.folder.path(), "", &[], world.runtime.clone(), &world.api);
@@ -170,6 +171,7 @@ async fn drivers_register_and_deregister() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_volume_is_mounted_and_unmounted() {
     let world = World::new(json!({"podInfoOnMount": true, "tokenRequests": [{"audience": "vault"}]}));
     let (mut registrar, mut first, mut second) = (JoinSet::new(), JoinSet::new(), JoinSet::new());
@@ -229,6 +231,7 @@ async fn a_volume_is_mounted_and_unmounted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_driver_that_hangs_holds_up_its_own_pods_only() {
     let world =
         World::new(json!({"attachRequired": false, "volumeLifecycleModes": ["Persistent", "Ephemeral"]}));
@@ -267,6 +270,7 @@ async fn a_driver_that_hangs_holds_up_its_own_pods_only() {
 
 /// Some drivers fail every attempt to unstage or unpublish a volume that they have refused.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_whose_volume_is_refused_can_be_deleted() {
     let world = World::new(json!({"attachRequired": true}));
     let (mut registrar, mut tasks) = (JoinSet::new(), JoinSet::new());

@@ -212,6 +212,7 @@ impl Node<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn devices_stay_with_their_pod_across_a_restart_until_it_is_deleted() {
     let machine = Machine::new("abc");
     let mut node = machine.start(&[]).await;
@@ -235,6 +236,7 @@ async fn devices_stay_with_their_pod_across_a_restart_until_it_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn an_unhealthy_device_is_not_given_and_is_replaced_at_a_restart() {
     let machine = Machine::new("AB");
     let mut node = machine.start(&[]).await;
@@ -263,6 +265,7 @@ async fn an_unhealthy_device_is_not_given_and_is_replaced_at_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_bad_plugin_holds_up_only_its_own_pods() {
     let machine = Machine::new("a");
     let mut node = machine.start(&[]).await;

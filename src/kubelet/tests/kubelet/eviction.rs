@@ -23,6 +23,7 @@ fn filling(mib: u32, volume: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn memory_and_disk_pressure_evict_pods() {
     let machine = Machine::start();
     let root = machine.directory().join("kubelet");
@@ -97,6 +98,7 @@ const GREEDY: [(&str, &str, &str); 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn every_file_that_a_pod_writes_counts_against_its_limit() {
     let machine = Machine::start();
     machine.import("test.local/with-volume:1", &["/bin/sh"]);
@@ -135,6 +137,7 @@ fn forking(processes: usize, priority: i32) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn pid_pressure_evicts_pods() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());

@@ -90,6 +90,7 @@ fn rights(path: &Path) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn modes_and_owners() {
     let items =
         |key: &str| json!([{"key": key, "path": "./in//own", "mode": 0}, {"key": key, "path": "plain"}]);
@@ -174,6 +175,7 @@ async fn messages_of_failed_mounts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_read_only_volume_has_the_mount_points_of_others() {
     let node = Node::new();
     let volumes =
@@ -188,6 +190,7 @@ async fn a_read_only_volume_has_the_mount_points_of_others() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_claim_has_one_mount_that_is_read_only_if_nobody_writes() {
     let node = Node::new();
     for (read_only, is_writable) in [([true, false], true), ([true, true], false)] {
@@ -212,6 +215,7 @@ async fn only_mutable_objects_are_followed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_secret_is_as_large_as_the_pods_memory() {
     let node = Node::new();
     let mut pod = mounting(&json!([{"name": "v", "secret": {"secretName": "keys"}}]), &json!({}));
@@ -223,6 +227,7 @@ async fn a_secret_is_as_large_as_the_pods_memory() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_raw_device_is_linked() {
     let node = Node::new();
     let device = node.folder.path().join("device");
@@ -247,6 +252,7 @@ impl Drop for Loop {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn only_a_blank_device_is_formatted() {
     let node = Node::new();
     let image = node.folder.path().join("image");
@@ -277,6 +283,7 @@ async fn only_a_blank_device_is_formatted() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_running_pod_of_release_0_1_keeps_its_volumes() {
     let node = Node::new();
     let field = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});

@@ -10,6 +10,7 @@ use crate::support::{Kubelet, NodeDir, TIMEOUT, api::Api, context_at, events::Ev
 
 /// Hooks run also with a single second of grace. An event leaves out the hook's output, which may be secret.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_failed_hook_has_an_event_and_its_container_is_stopped() {
     for (hook, grace, reason, message) in [
         ("postStart", 1, "FailedPostStartHook", "PostStartHook failed"),
@@ -60,6 +61,7 @@ fn calls(runtime: &Fake, kinds: &[&str]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pre_stop_hook_ends_when_its_container_exits() {
     let (_place, api, runtime, mut context) = node();
     let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -81,6 +83,7 @@ async fn a_pre_stop_hook_ends_when_its_container_exits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn an_interrupted_post_start_hook_is_repeated_before_the_next_container_starts() {
     let (_place, api, runtime, context) = node();
     runtime.hang();
@@ -103,6 +106,7 @@ async fn an_interrupted_post_start_hook_is_repeated_before_the_next_container_st
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_that_was_removed_while_no_kubelet_ran_gets_its_hooks_and_its_order() {
     let (_place, api, runtime, context) = node();
     let spec = json!({"nodeName": "t1", "initContainers": [container("a", "preStop"), container("b", "preStop")],

@@ -21,6 +21,7 @@ fn id(api: &Api, pod: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_gets_its_own_resources_and_its_runtime_class() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -66,6 +67,7 @@ async fn a_pod_gets_its_own_resources_and_its_runtime_class() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn logs_and_their_links_last_as_long_as_their_containers() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -109,6 +111,7 @@ async fn tags(context: &Context) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_full_disk_loses_its_unused_images() {
     let machine = Machine::with_disk(Some("size=100m"));
     for name in ["short:latest", "unused:1"] {

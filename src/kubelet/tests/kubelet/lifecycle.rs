@@ -54,6 +54,7 @@ fn id(api: &Api) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn pod_lifecycle_on_containerd() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());

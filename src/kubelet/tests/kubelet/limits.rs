@@ -56,6 +56,7 @@ fn has_counted(group: &Path, file: &str, key: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_and_its_container_get_their_limits_and_are_throttled() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -96,6 +97,7 @@ async fn a_pod_and_its_container_get_their_limits_and_are_throttled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_cannot_fork_beyond_its_limit() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -152,11 +154,13 @@ async fn run_out_of_memory(single_process: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn out_of_memory_kills_the_whole_container_on_v2() {
     run_out_of_memory(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn out_of_memory_kills_a_single_process_if_configured() {
     run_out_of_memory(true).await;
 }

@@ -1,7 +1,7 @@
 //! Tests of the kubelet with an in-memory API server, on a real containerd or on the fake runtime.
 //!
-//! They require root, containerd, runc, the CNI plugins and busybox. The tests in `disk` count the threads of the
-//! process, so they are ignored by default and run by themselves with `--ignored`.
+//! Most require root, containerd, runc, the CNI plugins and busybox. The tests in `disk` count the threads of the
+//! process, so they must run by themselves.
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod admission;

@@ -28,6 +28,7 @@ async fn run_pod(context: &Arc<Context>, api: &Api, image: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn only_what_an_earlier_boot_has_not_synced_is_removed() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -72,6 +73,7 @@ async fn only_what_an_earlier_boot_has_not_synced_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn an_image_that_was_loaded_by_hand_during_an_interrupted_pull_still_runs() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -93,6 +95,7 @@ async fn an_image_that_was_loaded_by_hand_during_an_interrupted_pull_still_runs(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_sandbox_with_empty_cni_results_stops_and_releases_its_address() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());

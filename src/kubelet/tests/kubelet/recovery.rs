@@ -78,6 +78,7 @@ fn resize_error(api: &Api) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_memory_limit_is_not_decreased_below_the_usage() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -103,6 +104,7 @@ async fn a_memory_limit_is_not_decreased_below_the_usage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_survives_its_sandbox() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -138,6 +140,7 @@ async fn a_pod_survives_its_sandbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn pods_with_unsupported_isolation_do_not_run() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());

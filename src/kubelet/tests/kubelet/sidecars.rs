@@ -46,6 +46,7 @@ fn readiness(api: &Api) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn sidecars_start_first_and_stop_last() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -88,6 +89,7 @@ async fn sidecars_start_first_and_stop_last() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_completes_when_its_sidecars_have_ended() {
     const GRACE: i64 = 8;
     let machine = Machine::start();

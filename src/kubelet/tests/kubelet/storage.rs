@@ -25,6 +25,7 @@ fn writer() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn data_outlives_its_pod() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
@@ -60,6 +61,7 @@ async fn data_outlives_its_pod() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pod_gets_its_fs_group_before_a_finished_pod_is_torn_down() {
     let (folder, api) = (tempfile::tempdir().unwrap(), Arc::new(Api::default()));
     "/var/lib/kubelet/local-volumes/pv1".clone_into(&mut api.data.lock());

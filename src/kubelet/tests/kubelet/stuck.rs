@@ -74,6 +74,7 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn an_ignored_status_patch_is_retried_after_a_delay() {
     let node = Node::start(plain()).await;
     *node.api.ignored.lock() = Some(0);
@@ -88,6 +89,7 @@ async fn an_ignored_status_patch_is_retried_after_a_delay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_container_that_cannot_be_stopped_keeps_its_pod() {
     let node = Node::start(plain()).await;
     let id = node.container("c");
@@ -106,6 +108,7 @@ async fn a_container_that_cannot_be_stopped_keeps_its_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_stop_that_hangs_keeps_its_pod_but_no_sidecar() {
     let mut spec = plain();
     spec["initContainers"] = json!([{"name": "side", "image": "i", "restartPolicy": "Always"}]);
@@ -125,6 +128,7 @@ async fn a_stop_that_hangs_keeps_its_pod_but_no_sidecar() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pod_is_not_deleted_until_its_sandbox_stops() {
     for (inject_fault, tries, error) in [
         (Fault::Fails, 2, "rpc error: code = Unknown desc = jammed"),
@@ -145,6 +149,7 @@ async fn a_pod_is_not_deleted_until_its_sandbox_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_pull_that_hangs_does_not_keep_its_pod() {
     let node = Node::start(plain()).await;
     node.runtime.inject_fault("slow:1", Fault::Hangs);
@@ -159,6 +164,7 @@ async fn a_pull_that_hangs_does_not_keep_its_pod() {
 
 /// When a StatefulSet replaces a force-deleted pod, logs and exec must reach the replacement.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn lookup_by_name_returns_the_newest_pod() {
     let node = Node::start(plain()).await;
     for minute in 0..8 {
@@ -176,6 +182,7 @@ async fn lookup_by_name_returns_the_newest_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_force_deleted_pod_leaves_its_resources_to_the_next() {
     let mut large = plain();
     large["containers"][0]["resources"] = json!({"requests": {"cpu": "5"}});
@@ -194,6 +201,7 @@ async fn a_force_deleted_pod_leaves_its_resources_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_deleted_pod_stops_although_its_worker_keeps_panicking() {
     let node = Node::start(plain()).await;
     let id = node.container("c");

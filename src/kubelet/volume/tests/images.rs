@@ -110,6 +110,7 @@ impl Volume {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_claim_at_90_percent_is_overwritten_during_and_after_snapshots() {
     on_disk(1000, |space| {
         let volume = Volume::new(space);
@@ -133,6 +134,7 @@ fn a_claim_at_90_percent_is_overwritten_during_and_after_snapshots() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_image_of_release_0_2_gets_its_claim_back() {
     on_disk(1000, |space| {
         let volume = Volume::former(space);
@@ -148,6 +150,7 @@ fn a_full_image_of_release_0_2_gets_its_claim_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_that_fills_its_claim_is_stopped() {
     on_disk(1000, |space| {
         let volume = Volume::new(space);
@@ -167,6 +170,7 @@ fn a_pod_that_fills_its_claim_is_stopped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn headroom_is_only_for_files_within_the_claim() {
     on_disk(1000, |space| {
         let volume = Volume::new(space);
@@ -185,6 +189,7 @@ fn headroom_is_only_for_files_within_the_claim() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_subvolumes_that_a_backup_lacks_are_listed() {
     on_disk(400, |space| {
         let volume = Volume::new(space);
@@ -197,6 +202,7 @@ fn the_subvolumes_that_a_backup_lacks_are_listed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_snapshot_fails_before_the_pod_does() {
     on_disk(200, |space| {
         let volume = Volume::new(space);
@@ -217,6 +223,7 @@ fn a_snapshot_fails_before_the_pod_does() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_snapshot_is_deleted_when_the_pod_needs_its_space() {
     on_disk(280, |space| {
         let volume = Volume::new(space);
@@ -232,6 +239,7 @@ fn a_snapshot_is_deleted_when_the_pod_needs_its_space() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_space_of_holes_is_replaced_and_then_given_back() {
     on_disk(1000, |space| {
         let volume = Volume::new(space);
@@ -255,6 +263,7 @@ fn the_space_of_holes_is_replaced_and_then_given_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_trimmed_image_keeps_its_reservation_and_an_unused_one_is_unmounted() {
     on_disk(200, |space| {
         let volume = Volume::new(space);
@@ -276,6 +285,7 @@ fn a_trimmed_image_keeps_its_reservation_and_an_unused_one_is_unmounted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_extended_image_keeps_files_beyond_its_claim() {
     on_disk(1000, |space| {
         local::tests::create(&space.root, NAME).unwrap();
@@ -291,6 +301,7 @@ fn an_extended_image_keeps_files_beyond_its_claim() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_claim_does_not_displace_its_predecessor() {
     on_disk(420, |space| {
         let label = |volume: &str, claim: &str, role| Label {

@@ -184,6 +184,7 @@ fn check(tables: impl Fn(&mut Random) -> [Table; 2] + Sync) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn any_services_make_valid_rules() {
     check(|random| {
         let (node, options) = (NodeView { name: "node".into(), ..NodeView::default() }, random.options());
@@ -195,6 +196,7 @@ fn any_services_make_valid_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn any_policies_make_valid_rules() {
     check(|random| {
         let family = random.one(&Family::ALL);

@@ -84,6 +84,7 @@ fn receiver(world: &World, host: &str, port: u16) -> UdpSocket {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn neither_a_service_nor_a_host_port_takes_a_port_of_a_host() {
     let world = World::new();
     for (host, port) in [("a", 8080), ("b", 8080), ("node", 22), ("node", 6443), ("out", 22)] {
@@ -116,6 +117,7 @@ fn neither_a_service_nor_a_host_port_takes_a_port_of_a_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_neighbor_reaches_only_published_ports() {
     let world = World::new();
     world.serve_tcp("out", 80);
@@ -165,6 +167,7 @@ fn a_neighbor_reaches_only_published_ports() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_its_routes_nothing_passes_beside_wireguard() {
     let world = World::new();
     for address in ["10.90.0.22", "10.244.2.2"] {
@@ -194,6 +197,7 @@ fn without_its_routes_nothing_passes_beside_wireguard() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_hosts_send_into_the_overlay() {
     let world = World::new();
     world.ip(&format!("-n {} address add 10.90.0.98/24 dev eth0", world.name("out")));
@@ -218,6 +222,7 @@ fn only_hosts_send_into_the_overlay() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_does_not_reach_the_loopback_addresses_of_its_node() {
     let world = World::new();
     for host in ["a", "node"] {
@@ -234,6 +239,7 @@ fn a_pod_does_not_reach_the_loopback_addresses_of_its_node() {
 
 /// A second link stands for the tunnel. The rules drop a reply that leaves beside it.
 #[test]
+#[ignore = "needs root"]
 fn with_wireguard_and_a_strict_reverse_path_filter_a_node_reaches_node_ports() {
     let world = World::new();
     world.serve_tcp("a", 8080);

@@ -18,6 +18,7 @@ fn received(world: &World, host: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_nodes_that_name_each_other_do_not_pass_a_packet_back_and_forth() {
     let world = World::of(&["out", "one", "other"]);
     world.link("one", "eth0", &format!("{ADDRESS}/24"), "out", "eth0", Some("10.90.0.99/24"));

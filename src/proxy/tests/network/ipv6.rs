@@ -72,6 +72,7 @@ fn rules(protocol: &str, affinity: &str, endpoints: &[&str]) -> Ruleset {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_service_has_its_address_and_its_node_port() {
     let (world, mut kernel) = (dual_stack(), KernelTable::default());
     world.apply(&mut kernel, rules("TCP", "None", &[A, B]).table);
@@ -91,6 +92,7 @@ fn a_service_has_its_address_and_its_node_port() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn stale_udp_connections_end() {
     let (world, mut kernel) = (dual_stack(), KernelTable::default());
     let client = world.inside("out", || UdpSocket::bind("[::]:5353").unwrap());
@@ -106,6 +108,7 @@ fn stale_udp_connections_end() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn policies_pass_neighbor_discovery_and_nothing_link_local() {
     let (world, mut kernel) = (dual_stack(), KernelTable::default());
     run(&world, &[("a", "address add fe80::a/64 dev eth0")]);
@@ -129,6 +132,7 @@ fn policies_pass_neighbor_discovery_and_nothing_link_local() {
 
 /// Two nodes in one subnet, which has one family. Each has a pod with both.
 #[test]
+#[ignore = "needs root"]
 fn the_overlay_carries_both_families_over_either() {
     for (prefix, length, pods) in [
         ("10.90.0.", 24, ["10.244.0.0/16", "fd00:244::/56"]),
@@ -177,6 +181,7 @@ fn the_overlay_carries_both_families_over_either() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pings_pass_the_standby_tunnel_of_nodes_that_had_pods_first() {
     for (active, standby) in [(Tunnel::Vxlan, Tunnel::None), (Tunnel::None, Tunnel::Vxlan)] {
         let world = World::of(&["one", "two", "a", "b"]);

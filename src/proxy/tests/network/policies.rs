@@ -73,6 +73,7 @@ fn check(world: &World, ways: &[(&str, &str, bool)]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn selected_pods_accept_only_allowed_traffic() {
     let (world, mut kernel) = (served(), KernelTable::default());
     let mut apply = |spec: Value| world.apply(&mut kernel, rules(for_a(spec), &pods()));
@@ -100,6 +101,7 @@ fn selected_pods_accept_only_allowed_traffic() {
 
 /// The outside sends from the tunnel address of the node 10.90.0.11.
 #[test]
+#[ignore = "needs root"]
 fn a_block_with_a_node_matches_its_tunnel_address() {
     let (world, mut kernel) = (served(), KernelTable::default());
     let out = world.name("out");
@@ -119,6 +121,7 @@ fn a_block_with_a_node_matches_its_tunnel_address() {
 
 /// For traffic through a Service, policies match the addresses of the client and of the endpoint.
 #[test]
+#[ignore = "needs root"]
 fn policies_see_addresses_behind_a_service() {
     let (world, mut kernel, mut policies) = (served(), KernelTable::default(), KernelTable::default());
     let port = json!({"port": 80, "protocol": "TCP", "nodePort": 30080});
@@ -146,6 +149,7 @@ fn policies_see_addresses_behind_a_service() {
 
 /// The node is also a master: the Service `kubernetes` leads to its port 6443.
 #[test]
+#[ignore = "needs root"]
 fn egress_to_the_own_node_needs_a_rule() {
     let (world, mut kernel) = (served(), KernelTable::default());
     world.serve_tcp("node", 6443);
@@ -176,6 +180,7 @@ fn egress_to_the_own_node_needs_a_rule() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn new_pods_are_held_until_their_address_is_known() {
     let (world, mut kernel) = (served(), KernelTable::default());
     let known = pod("b", Some("10.244.1.3"));
@@ -190,6 +195,7 @@ fn new_pods_are_held_until_their_address_is_known() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nft_takes_every_kind_of_rule() {
     let (world, mut kernel) = (World::of(&["node"]), KernelTable::default());
     let peers = json!([

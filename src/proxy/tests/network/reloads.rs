@@ -133,6 +133,7 @@ fn reached_during(world: &World, work: impl FnOnce() + Send) -> Vec<&'static str
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_forbidden_packet_passes_during_reloads_and_restarts() {
     let world = dual_stack();
     for way in FORBIDDEN {
@@ -174,6 +175,7 @@ fn no_forbidden_packet_passes_during_reloads_and_restarts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_closed_host_is_reached_and_opens_once_it_knows_that_it_has_no_policies() {
     let world = dual_stack();
     let mut backstop = start(&world);
@@ -208,6 +210,7 @@ fn connection(world: &World, from: &str, to: &str, address: &str) -> [TcpStream;
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_through_nat_go_on_after_a_reload_while_the_switch_is_on() {
     for is_on in [true, false] {
         let world = dual_stack();
@@ -246,6 +249,7 @@ fn connections_through_nat_go_on_after_a_reload_while_the_switch_is_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_open_host_resets_a_connection_that_it_does_not_know() {
     let world = dual_stack();
     start(&world);
@@ -263,6 +267,7 @@ fn an_open_host_resets_a_connection_that_it_does_not_know() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn other_programs_list_save_and_reload_the_ruleset() {
     let world = dual_stack();
     start(&world);
@@ -275,6 +280,7 @@ fn other_programs_list_save_and_reload_the_ruleset() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_tables_of_an_earlier_release_work_at_once_and_after_a_reload_with_the_switch_off() {
     let world = dual_stack();
     let mut backstop = start(&world);
@@ -291,6 +297,7 @@ fn the_tables_of_an_earlier_release_work_at_once_and_after_a_reload_with_the_swi
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stopped_proxys_pods_stay_closed_without_a_time_limit() {
     let world = dual_stack();
     drop(start(&world));
@@ -304,6 +311,7 @@ fn a_stopped_proxys_pods_stay_closed_without_a_time_limit() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_rules_are_written_once_and_removed_without_those_of_others() {
     #[derive(Parser)]
     struct Cli {

@@ -28,6 +28,7 @@ fn sync(world: &World, address: &str, standby: Option<Tunnel>) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_sync_repairs_the_overlay() {
     let world = two_nodes();
     world.serve_tcp("w2", 80);
@@ -47,6 +48,7 @@ fn one_sync_repairs_the_overlay() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_get_the_protocol_that_networkd_spares() {
     let world = two_nodes();
     world.ip(&format!("-n {} rule add from 10.244.1.0 ipproto 1 priority 214 table 214", world.name("w1")));

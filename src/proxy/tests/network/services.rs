@@ -84,6 +84,7 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_reach_endpoints_and_only_those() {
     let world = World::new();
     world.serve_tcp("a", 8080);
@@ -118,6 +119,7 @@ fn connections_reach_endpoints_and_only_those() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn policies_and_preferences() {
     let world = World::new();
     world.serve_tcp("a", 8080);
@@ -145,6 +147,7 @@ fn policies_and_preferences() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn session_affinity_outlasts_the_table() {
     let world = World::new();
     world.serve_tcp("a", 8080);
@@ -180,6 +183,7 @@ fn session_affinity_outlasts_the_table() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn load_balancers_drop_clients_outside_the_source_ranges() {
     let world = World::new();
     world.serve_tcp("a", 8080);
@@ -199,6 +203,7 @@ fn load_balancers_drop_clients_outside_the_source_ranges() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn traffic_leaving_the_cluster_is_masqueraded() {
     let world = World::new();
     world.serve_tcp("out", 8080);
@@ -218,6 +223,7 @@ fn traffic_leaving_the_cluster_is_masqueraded() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn stale_udp_connections_end() {
     let world = World::new();
     world.serve_udp("a", 8080);
@@ -249,6 +255,7 @@ fn stale_udp_connections_end() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_without_a_reply_moves_to_another_endpoint() {
     let (world, mut kernel) = (World::new(), KernelTable::default());
     world.serve_tcp("b", 8080);
@@ -281,6 +288,7 @@ fn a_connection_without_a_reply_moves_to_another_endpoint() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn terminating_endpoints_serve_under_local_policies() {
     let (world, mut kernel) = (World::new(), KernelTable::default());
     world.serve_tcp("a", 8080);
@@ -308,6 +316,7 @@ fn terminating_endpoints_serve_under_local_policies() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_flushed_or_replaced_table_is_restored() {
     let world = World::new();
     let mut kernel = KernelTable::default();
@@ -326,6 +335,7 @@ fn a_flushed_or_replaced_table_is_restored() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_forward_chain_with_a_drop_policy_is_detected() {
     let world = World::new();
     let drops = || world.inside("node", || wait(drops_forwarded()));
@@ -339,6 +349,7 @@ fn a_forward_chain_with_a_drop_policy_is_detected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn routes_follow_the_nodes() {
     let world = World::new();
     world.ip(&format!("-n {} route del 10.96.0.0/12 dev eth0", world.name("node")));
@@ -370,6 +381,7 @@ fn routes_follow_the_nodes() {
 /// Two nodes with a router between them that has no routes to pods. Each node has one pod, with an MTU of
 /// 1500.
 #[test]
+#[ignore = "needs root"]
 fn pods_are_reached_across_routers() {
     let world = World::of(&["one", "two", "router", "a", "b"]);
     let hosts = [("one", 1), ("two", 2)];

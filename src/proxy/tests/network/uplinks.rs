@@ -132,6 +132,7 @@ fn check(world: &World, from: &str, to: &[&str], is_open: bool) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_and_pods_reach_a_pod_and_a_neighbor_does_not() {
     let world = world();
     for (tunnel, clients) in
@@ -149,6 +150,7 @@ fn hosts_and_pods_reach_a_pod_and_a_neighbor_does_not() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_is_admitted_from_its_registration_to_its_deletion() {
     let world = world();
     apply(&world, HOSTS[0], Tunnel::None);
@@ -165,6 +167,7 @@ fn a_node_is_admitted_from_its_registration_to_its_deletion() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn after_a_boot_pods_are_closed_and_after_a_restart_the_rules_stay() {
     let world = world();
     let start = |flag| world.inside("w2", || wait(guard_after_boot(&config(&[flag])))).unwrap();

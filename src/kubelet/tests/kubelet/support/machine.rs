@@ -17,8 +17,12 @@ pub(crate) struct Machine {
 }
 
 /// Each package of containerd brings runc, but not at the same path.
-const NEEDED: [&str; 5] =
-    ["/usr/bin/containerd", "/usr/bin/ctr", "/usr/lib/cni/bridge", "/bin/busybox", "/usr/bin/nsenter"];
+const NEEDED: [&str; 4] = ["containerd", "ctr", "busybox", "nsenter"];
+
+fn cni_plugins() -> &'static str {
+    let mut folders = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"].into_iter();
+    folders.find(|folder| Path::new(folder).join("bridge").exists()).expect("the CNI plugins are installed")
+}
 
 fn sh(script: &str) -> String {
     let output = Command::new("sh").args(["-ec", script]).output().expect("sh runs");
@@ -37,10 +41,8 @@ impl Machine {
     /// options.
     pub(crate) fn with_disk(options: Option<&str>) -> Self {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
-        for path in NEEDED {
-            let advice =
-                "apt-get install containerd runc containernetworking-plugins busybox-static iproute2";
-            assert!(Path::new(path).exists(), "{path} is missing: {advice}");
+        for program in NEEDED {
+            sh(&format!("command -v {program}"));
         }
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("trk{}n{:02}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -109,10 +111,11 @@ fn start_containerd(name: &str, directory: &Path) -> Child {
         "version = 2\nroot = \"{}\"\nstate = \"{}\"\ndisabled_plugins = [\"io.containerd.snapshotter.v1.btrfs\"]\n\
          [grpc]\naddress = \"{}\"\n[plugins.\"io.containerd.grpc.v1.cri\"]\nsandbox_image = \"test.local/pause:1\"\n\
          restrict_oom_score_adj = true\nnetns_mounts_under_state_dir = true\n\
-         [plugins.\"io.containerd.grpc.v1.cri\".cni]\nbin_dir = \"/usr/lib/cni\"\nconf_dir = \"{}\"\n",
+         [plugins.\"io.containerd.grpc.v1.cri\".cni]\nbin_dir = \"{}\"\nconf_dir = \"{}\"\n",
         at("root"),
         at("state"),
         at("containerd.sock"),
+        cni_plugins(),
         at("cni"),
     );
     // The handler `runc-2` differs from the default one only in runc's state directory.
@@ -145,8 +148,8 @@ fn archive(directory: &Path, image: &str, command: &[&str]) -> PathBuf {
         fs::create_dir_all(root.join(image)).unwrap();
     }
     sh(&format!(
-        "mkdir -p {0}/bin {0}/tmp {0}/etc {1}; cp /bin/busybox {0}/bin/
-         ldd /bin/busybox | grep -o '/[^ ]*' | xargs -r cp --parents -t {0}
+        "mkdir -p {0}/bin {0}/tmp {0}/etc {1}; cp $(command -v busybox) {0}/bin/
+         ldd {0}/bin/busybox | grep -o '/[^ ]*' | xargs -r cp --parents -t {0}
          for c in sh cat echo sleep true grep hostname; do ln -s busybox {0}/bin/$c; done
          tar -C {0} -cf {2}/layer.tar .",
         root.display(),

@@ -4,6 +4,7 @@ use super::*;
 use crate::config::thresholds::{Settings, Thresholds};
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_grows_for_an_overfull_directory() {
     on_own_disk(1024 * MIB, |root| {
         let space = space(root);
@@ -23,6 +24,7 @@ fn an_image_grows_for_an_overfull_directory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_directory_stops_above_the_eviction_thresholds() {
     on_own_disk(200 * MIB, |root| {
         create(root, "a").unwrap();
@@ -40,6 +42,7 @@ fn a_directory_stops_above_the_eviction_thresholds() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_path_that_cannot_be_restored_fails_its_archive() {
     on_own_disk(200 * MIB, |root| {
         create(root, "a").unwrap();

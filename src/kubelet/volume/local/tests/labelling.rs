@@ -64,6 +64,7 @@ fn a_pod_keeps_its_folder_and_gets_no_other() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_closed_folder_gains_no_users() {
     on_own_disk(64 * MIB, |root| {
         create(root, "a").unwrap();
@@ -126,6 +127,7 @@ fn a_damaged_label_harms_only_its_folder() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_inventory_misses_no_folder() {
     on_own_disk(64 * MIB, |root| {
         create(root, "a").unwrap();

@@ -17,6 +17,7 @@ fn write(directory: &Path, mebibytes: usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_snapshot_takes_the_undo_data_of_another_namespace() {
     on_own_disk(340 * MIB, |root| {
         let space = space(root);
@@ -40,6 +41,7 @@ fn no_snapshot_takes_the_undo_data_of_another_namespace() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_last_deleted_snapshot_of_a_claim_is_protected() {
     on_own_disk(100 * MIB, |root| {
         let space = space(root);

@@ -165,6 +165,7 @@ fn play(moving: &Move, seed: u64) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn random_changes_leave_equal_trees() {
     let seeds = std::env::var("TRIREME_MOVE_SEEDS").ok().map(|text| text.parse().unwrap());
     for (name, usual) in [(DIRECTORY, 8), (IMAGE, 2)] {
@@ -175,6 +176,7 @@ fn random_changes_leave_equal_trees() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_changes_are_sent_also_after_a_cut_and_a_reboot() {
     for name in [DIRECTORY, IMAGE] {
         with_move(name, |moving| {
@@ -196,6 +198,7 @@ fn only_changes_are_sent_also_after_a_cut_and_a_reboot() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_file_that_has_just_changed_gets_no_stamp() {
     with_move(DIRECTORY, |moving| {
         moving.write("old", 0);
@@ -213,6 +216,7 @@ fn a_file_that_has_just_changed_gets_no_stamp() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_digest_changes_with_any_file_and_not_with_a_mount() {
     for name in [DIRECTORY, IMAGE] {
         with_move(name, |moving| {
@@ -233,6 +237,7 @@ fn a_digest_changes_with_any_file_and_not_with_a_mount() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_move_starts_afresh_if_its_base_is_lost() {
     for name in [DIRECTORY, IMAGE] {
         with_move(name, |moving| {
@@ -249,6 +254,7 @@ fn a_move_starts_afresh_if_its_base_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_last_round_needs_a_source_that_stays_closed_and_unused() {
     with_move(DIRECTORY, |moving| {
         assert_fails(moving.changes(true), "not closed");
@@ -265,6 +271,7 @@ fn the_last_round_needs_a_source_that_stays_closed_and_unused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_of_a_move_that_was_given_up_reaches_the_next() {
     for name in [DIRECTORY, IMAGE] {
         with_move(name, |moving| {
@@ -289,6 +296,7 @@ fn nothing_of_a_move_that_was_given_up_reaches_the_next() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_base_is_released_by_a_label_or_after_a_pause() {
     with_move(IMAGE, |moving| {
         let root = &moving.from.root;
@@ -308,6 +316,7 @@ fn the_base_is_released_by_a_label_or_after_a_pause() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_grows_as_it_arrives_and_can_move_on() {
     with_move(IMAGE, |moving| {
         moving.from.grow(IMAGE, 256 * MIB).unwrap();
@@ -330,6 +339,7 @@ fn an_image_grows_as_it_arrives_and_can_move_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_nested_subvolume_or_mount_stops_the_move() {
     with_move(IMAGE, |moving| {
         let nested = moving.files.join("deep/nested");
@@ -347,6 +357,7 @@ fn a_nested_subvolume_or_mount_stops_the_move() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn holes_stay_holes() {
     for name in [DIRECTORY, IMAGE] {
         with_move(name, |moving| {
@@ -380,6 +391,7 @@ fn entry(path: &str, mode: u32) -> Entry {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stream_cannot_leave_its_directory() {
     with_move(DIRECTORY, |moving| {
         moving.write("file", 1);

@@ -98,6 +98,7 @@ fn with_pair(test: impl FnOnce(Pair) + Send) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn many_cycles_at_80_percent_leave_equal_files_and_no_growth() {
     let cycles = std::env::var("TRIREME_STANDBY_CYCLES").map_or(16, |text| text.parse().unwrap());
     with_pair(|pair| {
@@ -128,6 +129,7 @@ fn many_cycles_at_80_percent_leave_equal_files_and_no_growth() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_idle_volume_sends_nothing_and_its_next_write_is_noticed() {
     with_pair(|pair| {
         pair.write("file", MIB);
@@ -150,6 +152,7 @@ fn an_idle_volume_sends_nothing_and_its_next_write_is_noticed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stream_that_is_cut_or_damaged_leaves_the_last_moment() {
     let cut = |stream: &mut Vec<u8>| stream.truncate(stream.len() - 1);
     let damage = |stream: &mut Vec<u8>| {
@@ -178,6 +181,7 @@ fn a_stream_that_is_cut_or_damaged_leaves_the_last_moment() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_its_volume_changes_a_standby_and_only_until_that_takes_over() {
     with_pair(|pair| {
         let standby = pair.standby();
@@ -200,6 +204,7 @@ fn only_its_volume_changes_a_standby_and_only_until_that_takes_over() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_moment_of_the_pods_other_claim_can_take_over() {
     with_pair(|pair| {
         pair.cycle();
@@ -212,6 +217,7 @@ fn the_moment_of_the_pods_other_claim_can_take_over() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn after_a_drain_the_old_copy_becomes_the_standby() {
     with_pair(|mut pair| {
         pair.write("large", 4 * MIB);
@@ -236,6 +242,7 @@ fn after_a_drain_the_old_copy_becomes_the_standby() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_nested_subvolume_is_reported_and_a_removed_standby_leaves_nothing() {
     with_pair(|pair| {
         pair.cycle();
@@ -247,6 +254,7 @@ fn a_nested_subvolume_is_reported_and_a_removed_standby_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn neither_a_device_nor_a_link_leads_out_of_a_standby() {
     with_pair(|pair| {
         let null = rustix::fs::makedev(1, 3);
