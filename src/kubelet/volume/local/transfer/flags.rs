@@ -78,7 +78,7 @@ pub(super) fn send_in_cycle(
     let found = send(snapshot, writer)?;
     let pause = if begun.elapsed() > SHORT_SEARCH { begun.elapsed() * PAUSE_FACTOR } else { Duration::ZERO };
     let mut searches = SEARCHES.lock();
-    searches.retain(|folder, _| folder.exists());
+    searches.retain(|other, _| other.parent() != folder.parent() || other.exists());
     searches.insert(
         folder.into(),
         Search { snapshot: snapshot.into(), found, pause_ends: Instant::now() + pause },
