@@ -68,7 +68,7 @@ pub enum Error {
     NameTaken {
         /// The sandbox's name.
         name: String,
-        /// Its folder.
+        /// The other sandbox's folder.
         folder: PathBuf,
     },
     /// The name cannot be part of file, namespace and device names.

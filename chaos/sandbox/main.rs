@@ -241,7 +241,7 @@ fn next_steps(sandbox: &Sandbox, demo: bool, sudo: &str) -> Vec<String> {
     lines
 }
 
-/// What the user should know about this sandbox.
+/// The closing notes on ports, proxies and the build.
 fn notes(open: bool, unoptimised: bool, sudo: &str) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     if open {

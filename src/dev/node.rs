@@ -44,7 +44,7 @@ const MAX_REQUESTS: usize = 16;
 pub struct Config {
     /// The Node's name.
     pub name: String,
-    /// Its InternalIP, at which nothing needs to listen.
+    /// The Node's InternalIP, at which nothing needs to listen.
     pub address: Ipv4Addr,
     /// The duration of its Lease. A quarter of it is the time between renewals, and the limit for a request.
     pub lease: Duration,

@@ -24,7 +24,7 @@ pub(super) const PROXY_PORT: u16 = 3128;
 /// The user name that goes with the password.
 pub(super) const USER: &str = "node";
 
-/// What the gateway needs to know. It is stored, so that a restart keeps the proxies that `up` has seen.
+/// The gateway's settings. They are stored, so that a restart keeps the proxies that `up` has seen.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Config {
     pub(super) namespace: String,

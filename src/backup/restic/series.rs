@@ -33,7 +33,7 @@ pub struct Repositories {
     options: Options,
 }
 
-/// What the checks have done so far.
+/// The checks' progress in all repositories.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Progress {

@@ -34,7 +34,7 @@ const REPAIRS: usize = 2;
 /// The pause before a repair is tried again for the same damage.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// What the checks have done so far. It is kept also if one fails.
+/// The checks' progress in one repository. It is kept also if one fails.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Progress {

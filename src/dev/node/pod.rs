@@ -12,7 +12,7 @@ use super::now;
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Pod {
-    /// Its metadata.
+    /// The pod's metadata.
     pub metadata: ObjectMeta,
     spec: Spec,
     status: Status,

@@ -16,9 +16,9 @@ use super::pod::{Phase, Pod};
 /// A running pod.
 #[derive(Clone, Debug)]
 pub struct Sandbox {
-    /// Its last known state.
+    /// The pod's last known state.
     pub pod: Arc<Pod>,
-    /// Its address.
+    /// The pod's address.
     pub address: Ipv4Addr,
     /// The time of its SIGTERM.
     stopping: Option<Instant>,

@@ -1,7 +1,7 @@
 //! The writes of cert-manager for a tenant. It may write in all namespaces, and copies the answers of the issuer's server,
 //! which may be the tenant's.
 //!
-//! Its solvers follow from Challenges, so those are checked in their place.
+//! Solvers follow from Challenges, so the Challenges are checked instead.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,7 @@ use crate::{
 /// and may be another namespace's at a renewal.
 const TENANTS: &str = "trireme.io/requested-by-tenant";
 
-/// What a Secret or a Challenge adds, although no Certificate asks for it.
+/// The names that a Secret or a Challenge adds, although no Certificate asks for it.
 #[derive(Default)]
 pub(super) struct Unrequested {
     pub(super) names: Names,

@@ -27,7 +27,7 @@ pub(crate) struct Record {
     audit: AuditContext,
     /// The end of the current phase, if the request is a heartbeat.
     pub(crate) deadline: Mutex<Option<Instant>>,
-    /// What the validating phase adds to the write's transaction.
+    /// The conditions that the validating phase adds to the write's transaction.
     pub(crate) conditions: Mutex<Extra>,
 }
 

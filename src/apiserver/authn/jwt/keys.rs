@@ -138,7 +138,7 @@ impl KeySet {
     }
 
     async fn exchange(&self, url: &Url) -> Result<Response<Bytes>, String> {
-        // Whoever can change a document in transit can sign in as any user.
+        // A document that is changed in transit could sign in any user.
         let host = url.host_str().filter(|_| url.scheme() == "https");
         let host =
             host.ok_or_else(|| format!("expected a URL with https, got {url}"))?.trim_matches(['[', ']']);
