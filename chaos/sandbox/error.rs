@@ -139,6 +139,9 @@ pub enum Error {
         /// The path of the log.
         log: PathBuf,
     },
+    /// No member of the store is the leader.
+    #[error("the store has no leader: see deploy/sandbox status, and name a host")]
+    NoLeader,
     /// The host is powered off.
     #[error("{host} is off: deploy/sandbox poweron {host}")]
     Off {

@@ -79,7 +79,10 @@ enum Action {
     /// Resume a paused component (SIGCONT).
     Resume { host: String, component: String },
     /// Power off a host: disconnect its network link, then kill all its processes.
-    Poweroff { host: String },
+    Poweroff {
+        /// A host's name, or `leader` for the host of the store's leader.
+        host: String,
+    },
     /// Power on a host. Its runtime state is cleared; its data on disk is kept.
     Poweron { host: String },
     /// Partition the network between the given hosts and all other hosts.
@@ -164,6 +167,10 @@ fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
         Action::Start { host, component } => sandbox.start(&host, &component),
         Action::Pause { host, component } => sandbox.pause(&host, &component),
         Action::Resume { host, component } => sandbox.resume(&host, &component),
+        Action::Poweroff { host } if host == "leader" => {
+            let host = sandbox.store_leader().ok_or(Error::NoLeader)?;
+            sandbox.poweroff(&host).and_then(|()| print(&[format!("{host} is off")]))
+        }
         Action::Poweroff { host } => sandbox.poweroff(&host),
         Action::Poweron { host } => sandbox.poweron(&host),
         Action::Partition { hosts } => sandbox.partition(&hosts),
