@@ -13,7 +13,7 @@ from table import FIRST_TIME, INT32, INT64, LAST_TIME, REPOSITORY
 ANNOTATIONS = {
     "claim": "io/backup-interval io/failover-after io/standby io/standby-max-lag",
     "volume": "io/backup-request io/last-error io/last-backup io/state io/restore-if-lost io/provisioned-for io/fill "
-    "io/unchanged io/placement",
+    "io/unchanged io/placement io/checked-in-history",
     "snapshot content": "io/restore-size io/storage-class io/max-size",
     "node": "io/behind-nat io/faults io/kubelet-server io/local-volume-space io/local-volumes-unsized "
     "io/local-volume-backups io/wireguard-endpoints io/wireguard-public-key io/answer io/reboot",
@@ -28,7 +28,8 @@ ANNOTATIONS = {
 OTHER_NAMES = """
     io/AddressAssigned io/DirectoryCreated io/PortsReserved io/local io/node io/nvidia-runtime io/pool io/snapshot-data
     io/snapshot-source io/volume-is-moving local/addons local/dns local/pause io/certificate io/node-name io/v1
-    io/outdated-settings io/Protected io/allow-http io/only-named-secrets io/redirects
+    io/outdated-settings io/Protected io/allow-http io/only-named-secrets io/redirects io/simulated
+    io/requested-by-tenant
 """
 # Kubernetes' annotations with numbers.
 FOREIGN = {
