@@ -1,4 +1,4 @@
-//! What the user sees of a cluster: the table of `trireme dev status`, and a line for each change.
+//! The printed state of a cluster: the table of `trireme dev status`, and a line for each change.
 
 use std::io::Write;
 
