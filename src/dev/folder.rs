@@ -75,8 +75,7 @@ impl Folder {
 
     /// The shell command that selects this cluster.
     pub(crate) fn export(&self) -> String {
-        let path = self.kubeconfig().display().to_string();
-        format!("export KUBECONFIG={}", shlex::try_quote(&path).unwrap_or_default())
+        format!("export KUBECONFIG={}", host_config::quoted(&self.kubeconfig()))
     }
 
     /// The control socket. The folder's own path may be too long for the address of a socket.
