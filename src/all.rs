@@ -5,7 +5,7 @@
 
 use std::{future::pending, time::Duration};
 
-use plane::{BoxError, Shared};
+use launch::{BoxError, Shared};
 use platform::tasks::vital_failure;
 use platform::threads::{Priority, raise_priority};
 use tokio::runtime::Builder;
@@ -25,13 +25,14 @@ const FAILURE_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
     let mut shared = Shared::among(components.iter().filter_map(Component::of_plane))?;
     if components.iter().any(|one| matches!(one, Component::Agent { .. })) {
-        shared.host_metrics = Some(host::register_metrics);
-        host::remember_history();
+        shared.host_metrics = Some(commands::register_metrics);
+        commands::remember_history();
     }
     let runtime = Builder::new_current_thread().enable_all().build()?;
     // From here on, signals are handled and no longer kill the process. `trireme run` is the exception: it would
     // lose a handled signal when it replaces the process, and systemd would wait for its timeout.
-    let replaces_process = components.iter().any(|one| matches!(one, Component::Host(host::Command::Run(_))));
+    let replaces_process =
+        components.iter().any(|one| matches!(one, Component::Host(commands::Command::Run(_))));
     let handle = || Ok::<_, BoxError>((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?));
     let signals = if replaces_process { None } else { Some(runtime.block_on(async { handle() })?) };
     let signalled = async {
@@ -63,7 +64,7 @@ pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
         tokio::select! {
             biased;
             () = give_up => Ok(false),
-            success = plane::run_together(components, start, stop) => Ok(success? && !failed.is_cancelled()),
+            success = launch::run_together(components, start, stop) => Ok(success? && !failed.is_cancelled()),
         }
     })
 }

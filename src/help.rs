@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn an_operators_command_has_a_dry_run_or_prints_json() {
-        let commands = <host::Command as clap::Subcommand>::augment_subcommands(Command::new("trireme"));
+        let commands = <commands::Command as clap::Subcommand>::augment_subcommands(Command::new("trireme"));
         let has_flag = |one: &Command| {
             let mut names = one.get_arguments().filter_map(clap::Arg::get_long_and_visible_aliases).flatten();
             names.any(|name| matches!(name, "dry-run" | "output"))

@@ -16,7 +16,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use plane::BoxError;
+use launch::BoxError;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
@@ -78,10 +78,10 @@ enum Command {
 enum Component {
     /// The operator's commands.
     #[command(flatten)]
-    Host(host::Command),
+    Host(commands::Command),
     /// The control plane.
     #[command(flatten)]
-    Plane(plane::Component),
+    Plane(launch::Component),
     /// Run the kubelet, the node agent.
     Kubelet(Box<kubelet::Flags>),
     /// Run kube-proxy, which implements Services and NetworkPolicies.
@@ -89,7 +89,7 @@ enum Component {
     /// Run the cluster DNS server.
     Dns(dns::Flags),
     /// Low-level tools: generate certificates, kubeconfigs and bootstrap tokens, or set up envtest.
-    Admin(admin::Flags),
+    Admin(pki::Flags),
     /// Run the host's background tasks, such as load balancer updates and certificate renewal. `trireme run`
     /// starts this command.
     #[command(hide = true)]
@@ -126,7 +126,7 @@ fn boxed<E: Into<BoxError>>(work: impl Future<Output = Result<(), E>> + 'static)
 }
 
 impl Component {
-    fn of_plane(&self) -> Option<&plane::Component> {
+    fn of_plane(&self) -> Option<&launch::Component> {
         match self {
             Self::Plane(component) => Some(component),
             _ => None,
@@ -134,18 +134,18 @@ impl Component {
     }
 
     /// Runs the component until `stop` is cancelled.
-    fn run(self, shared: plane::Shared, stop: CancellationToken) -> ComponentFuture {
+    fn run(self, shared: launch::Shared, stop: CancellationToken) -> ComponentFuture {
         match self {
             // The API server runs as a task, so that a new connection wakes only the worker thread that polls the socket.
-            Self::Plane(server @ plane::Component::KubeApiserver(_)) => {
+            Self::Plane(server @ launch::Component::KubeApiserver(_)) => {
                 Box::pin(async { tokio::spawn(server.run(shared, stop)).await? })
             }
             Self::Plane(component) => component.run(shared, stop),
             Self::Kubelet(flags) => boxed(kubelet::run(*flags, stop)),
             Self::KubeProxy(flags) => boxed(proxy::run(*flags, stop)),
             Self::Dns(flags) => boxed(dns::run(flags, stop)),
-            Self::Admin(flags) => boxed(admin::run(flags, stop)),
-            Self::Agent { kubelet } => boxed(host::agent(kubelet, stop)),
+            Self::Admin(flags) => boxed(pki::run(flags, stop)),
+            Self::Agent { kubelet } => boxed(commands::agent(kubelet, stop)),
             Self::FenceWatchdog { directory } => boxed(kubelet::fence_watchdog(directory, stop)),
             Self::Completion { shell } => boxed(async move {
                 clap_complete::generate(shell, &mut Arguments::command(), "trireme", &mut std::io::stdout());
@@ -155,7 +155,7 @@ impl Component {
                 let command = Arguments::command().name("trireme");
                 clap_mangen::generate_to(command, folder)
             }),
-            Self::Host(command) => boxed(host::run(command, apiserver::admission_plugins(), stop)),
+            Self::Host(command) => boxed(commands::run(command, apiserver::admission_plugins(), stop)),
         }
     }
 
@@ -201,7 +201,7 @@ impl Component {
             Self::KubeProxy(_) => Builder::new_current_thread(),
             _ => Builder::new_multi_thread(),
         };
-        let workers = self.of_plane().map_or(1, plane::Component::threads);
+        let workers = self.of_plane().map_or(1, launch::Component::threads);
         builder.worker_threads(workers).thread_name(self.thread_name()).enable_all().build()
     }
 }

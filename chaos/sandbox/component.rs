@@ -1,5 +1,5 @@
 //! The table of a sandbox host's components: name, program and network namespace. Trireme's components get the same
-//! flags as on real hosts (`src/host-config/components.rs`).
+//! flags as on real hosts (`src/host/config/components.rs`).
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! A model of HAProxy with the configuration of a master (`src/host-config/balancer.rs`): round robin, health checks,
+//! A model of HAProxy with the configuration of a master (`src/host/config/balancer.rs`): round robin, health checks,
 //! and the closing of all connections to a server that is marked down.
 
 use std::sync::Arc;

@@ -71,10 +71,10 @@ struct Unit {
 #[command(no_binary_name = true, args_override_self = true)]
 struct Arguments {
     #[command(subcommand)]
-    component: plane::Component,
+    component: launch::Component,
 }
 
-pub(super) fn parse(words: &[String]) -> Result<plane::Component> {
+pub(super) fn parse(words: &[String]) -> Result<launch::Component> {
     let parsed = Arguments::try_parse_from(words).map_err(|error| Error::Invalid(error.to_string()));
     parsed.map(|arguments| arguments.component)
 }
@@ -84,7 +84,7 @@ pub(super) fn components(
     layout: &Layout,
     host: &Host,
     process: &Component,
-) -> Result<Vec<(String, plane::Component)>> {
+) -> Result<Vec<(String, launch::Component)>> {
     let words = process.command(layout, host);
     let sections =
         words.strip_prefix(&["trireme".into(), "all".into()]).unwrap_or(&words).split(|word| word == "--");
@@ -276,18 +276,18 @@ impl script::Cluster for Cluster {
 }
 
 /// The main function of a master's process. Each component has a thread, as in the binary.
-async fn run_components(components: Vec<(String, plane::Component)>, stop: CancellationToken) {
-    let shared = plane::Shared::among(components.iter().map(|(_, component)| component)).unwrap_or_default();
-    let start = |(name, component): (String, plane::Component), stop| {
+async fn run_components(components: Vec<(String, launch::Component)>, stop: CancellationToken) {
+    let shared = launch::Shared::among(components.iter().map(|(_, component)| component)).unwrap_or_default();
+    let start = |(name, component): (String, launch::Component), stop| {
         let thread = RuntimeThread::start(&name, Priority::Normal)?;
         let running = thread.run(component.run(shared.clone(), stop));
         io::Result::Ok(async move {
             let (ended, _thread) = (running.await, thread);
             let logged =
-                |error: &plane::BoxError| tracing::error!("{name}: {}", serve::error::chain(error.as_ref()));
+                |error: &launch::BoxError| tracing::error!("{name}: {}", serve::error::chain(error.as_ref()));
             ended.is_ok_and(|ended| ended.inspect_err(logged).is_ok())
         })
     };
     // The supervisor restarts the process whatever the result is.
-    let _ = plane::run_together(components, start, stop.cancelled()).await;
+    let _ = launch::run_together(components, start, stop.cancelled()).await;
 }

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use admin::{Credential, Kubeconfig, Mode};
+use pki::{Credential, Kubeconfig, Mode};
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair};
 use sandbox::layout::Layout;
 use sandbox::{Host, Role};
@@ -26,7 +26,7 @@ const CERTIFICATES: [&str; 6] = [
     "etcd/peer",
 ];
 
-type BoxResult<T> = std::result::Result<T, plane::BoxError>;
+type BoxResult<T> = std::result::Result<T, launch::BoxError>;
 
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -64,7 +64,7 @@ pub(super) fn write(layout: &Layout) -> Result<()> {
 }
 
 fn write_file(host: &Host, name: &str, text: &str) -> BoxResult<()> {
-    Ok(admin::write(Path::new(&host.path(&format!("pki/{name}"))), text, Mode::Secret)?)
+    Ok(pki::write(Path::new(&host.path(&format!("pki/{name}"))), text, Mode::Secret)?)
 }
 
 fn parameters(user: &str, group: Option<&str>, names: Vec<String>) -> BoxResult<CertificateParams> {

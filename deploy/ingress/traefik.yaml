@@ -1,4 +1,4 @@
-# The objects of `ingress: traefik`; see docs/ingress.md. After a change, raise MODIFIED in src/cluster/addons/ingress.rs.
+# The objects of `ingress: traefik`; see docs/ingress.md. After a change, raise MODIFIED in src/host/cluster/addons/ingress.rs.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -77,7 +77,7 @@ class Table:
     def __init__(self) -> None:
         self.fields: dict[str, list[tuple[str, str, bool]]] = {}
         self.kinds: dict[str, str] = {}
-        for line in (REPOSITORY / "src/api/schema/k8s.tsv").read_text().splitlines():
+        for line in (REPOSITORY / "src/model/api/schema/k8s.tsv").read_text().splitlines():
             cells = line.split("\t")
             if cells[0] == "T":
                 fields = self.fields["#" + cells[1]] = []

@@ -2,49 +2,63 @@
 //! same features of their dependencies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
 
 use crate::{assert_none, code_files, keys, manifest, read, root};
+
+/// The groups of crates, from the lowest layer up, and the other groups that each may depend on. A crate belongs to the
+/// first group whose folder contains it. The volumes' manager runs in a master's agent, and so is on the layer of hosts.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("src/model", &[]),
+    ("src/shared", &["src/model"]),
+    ("raft", &["src/shared"]),
+    ("src/control", &["src/model", "src/shared", "raft"]),
+    ("src/volumes/manager", &["src/model", "src/shared", "src/control", "src/volumes", "src/host"]),
+    ("src/volumes", &["src/model", "src/shared"]),
+    ("src/node", &["src/model", "src/shared", "src/volumes"]),
+    ("src/host", &["src/model", "src/shared", "raft", "src/control", "src/volumes", "src/volumes/manager"]),
+];
 
 /// The folder of each crate, and the crates of the workspace that it may depend on. Dev-dependencies are not
 /// restricted.
 const ARROWS: &[(&str, &[&str])] = &[
     // Layers that components share.
-    ("src/meta", &[]),
-    ("src/api", &["meta"]),
-    ("src/strategy", &["api"]),
-    ("src/encryption", &["api", "serve", "strategy"]),
-    ("src/volume-model", &["meta"]),
-    ("src/etcd", &[]),
-    ("src/cri", &["serve"]),
-    ("src/platform", &[]),
-    ("src/probe", &[]),
-    ("src/serve", &["platform"]),
-    ("src/client", &["meta", "platform", "serve"]),
+    ("src/model/meta", &[]),
+    ("src/model/api", &["meta"]),
+    ("src/model/strategy", &["api"]),
+    ("src/control/encryption", &["api", "serve", "strategy"]),
+    ("src/volumes/model", &["meta"]),
+    ("src/shared/etcd", &[]),
+    ("src/shared/cri", &["serve"]),
+    ("src/shared/platform", &[]),
+    ("src/shared/ping", &[]),
+    ("src/shared/serve", &["platform"]),
+    ("src/shared/client", &["meta", "platform", "serve"]),
     // Components. Only the API server and the operator's commands reach the store.
     ("raft", &["etcd", "platform", "serve"]),
-    ("src/apiserver", &["api", "encryption", "etcd", "platform", "serve", "strategy"]),
-    ("src/scheduler", &["api", "client", "meta", "platform", "serve"]),
-    ("src/controllers", &["client", "meta", "serve"]),
+    ("src/control/apiserver", &["api", "encryption", "etcd", "platform", "serve", "strategy"]),
+    ("src/control/scheduler", &["api", "client", "meta", "platform", "serve"]),
+    ("src/control/controllers", &["client", "meta", "serve"]),
     (
-        "src/kubelet",
-        &["api", "client", "cri", "meta", "platform", "probe", "serve", "strategy", "volume-model"],
+        "src/node/kubelet",
+        &["api", "client", "cri", "meta", "platform", "ping", "serve", "strategy", "volume-model"],
     ),
-    ("src/proxy", &["client", "meta", "probe", "serve"]),
-    ("src/dns", &["client", "platform", "serve"]),
-    ("src/admin", &["meta", "serve"]),
+    ("src/node/proxy", &["client", "meta", "ping", "serve"]),
+    ("src/node/dns", &["client", "platform", "serve"]),
+    ("src/shared/pki", &["meta", "serve"]),
     // Hosts. The scheduler is only a library here, which says on which nodes a pod could run.
-    ("src/host-base", &["admin", "client", "meta"]),
-    ("src/host-config", &["admin", "host-base", "meta", "serve"]),
-    ("src/machine", &["admin", "cri", "host-base", "host-config", "meta", "serve"]),
+    ("src/host/base", &["pki", "client", "meta"]),
+    ("src/host/config", &["pki", "host-base", "meta", "serve"]),
+    ("src/host/machine", &["pki", "cri", "host-base", "host-config", "meta", "serve"]),
     (
-        "src/cluster",
-        &["admin", "client", "etcd", "host-base", "host-config", "machine", "meta", "serve", "volume-model"],
+        "src/host/cluster",
+        &["pki", "client", "etcd", "host-base", "host-config", "machine", "meta", "serve", "volume-model"],
     ),
     (
-        "src/backup",
+        "src/host/backup",
         &[
-            "admin",
+            "pki",
             "cluster",
             "encryption",
             "etcd",
@@ -56,10 +70,10 @@ const ARROWS: &[(&str, &[&str])] = &[
             "volume-model",
         ],
     ),
-    ("src/apply", &["admin", "host-base", "host-config"]),
-    ("src/undo", &["api", "backup", "client", "cluster", "host-base", "meta"]),
+    ("src/host/cluster-file", &["pki", "host-base", "host-config"]),
+    ("src/host/undo", &["api", "backup", "client", "cluster", "host-base", "meta"]),
     (
-        "src/volume-manager",
+        "src/volumes/manager",
         &[
             "backup",
             "client",
@@ -73,11 +87,11 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "src/host",
+        "src/host/commands",
         &[
-            "admin",
+            "pki",
             "api",
-            "apply",
+            "cluster-file",
             "backup",
             "client",
             "cluster",
@@ -88,7 +102,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "machine",
             "meta",
             "platform",
-            "probe",
+            "ping",
             "raft",
             "serve",
             "undo",
@@ -97,8 +111,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     // The start of components.
-    ("src/plane", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),
-    ("src/dev", &["admin", "client", "host-config", "meta", "platform", "serve"]),
+    ("src/control/launch", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),
+    ("src/host/dev", &["pki", "client", "host-config", "meta", "platform", "serve"]),
     // Harnesses.
     ("chaos/sandbox", &["host-base", "host-config", "machine"]),
     ("chaos/guarantees", &[]),
@@ -106,7 +120,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "chaos",
         &[
-            "admin",
+            "pki",
             "client",
             "dev",
             "etcd",
@@ -114,16 +128,16 @@ const ARROWS: &[(&str, &[&str])] = &[
             "host-base",
             "host-config",
             "meta",
-            "plane",
+            "launch",
             "platform",
             "raft",
             "sandbox",
-            "scheduler",
             "serve",
             "simulation",
             "support",
         ],
     ),
+    ("tests/benchmarks", &["chaos", "client", "dev", "host-base", "sandbox", "scheduler", "support"]),
     ("tests/support", &[]),
     ("tests/tidy", &[]),
     ("tests/unify", &[]),
@@ -143,6 +157,24 @@ fn arrows_point_one_way() {
 }
 
 #[test]
+fn groups_are_layers() {
+    let group = |folder: &str| LAYERS.iter().find(|(group, _)| Path::new(folder).starts_with(group));
+    let folders: BTreeMap<String, &str> =
+        ARROWS.iter().map(|(folder, _)| (package(folder), *folder)).collect();
+    let mut wrong = Vec::new();
+    for (folder, used) in
+        ARROWS.iter().filter(|(folder, _)| !folder.starts_with("chaos") && !folder.starts_with("tests"))
+    {
+        let (own, below) = group(folder).unwrap_or_else(|| panic!("{folder} is in no group"));
+        let allowed =
+            |used: &&str| group(used).is_some_and(|(group, _)| group == own || below.contains(group));
+        let forbidden = used.iter().map(|used| folders[*used]).filter(|used| !allowed(used));
+        wrong.extend(forbidden.map(|used| format!("{folder} must not depend on {used}")));
+    }
+    assert_none(wrong, "move the shared code into a lower group");
+}
+
+#[test]
 fn every_crate_has_a_row() {
     let files = code_files();
     let folders = files.iter().filter_map(|file| file.strip_suffix("/Cargo.toml"));
@@ -154,9 +186,16 @@ fn every_crate_has_a_row() {
 fn the_code_map_names_every_folder() {
     let map = read(&root().join("docs/architecture.md"));
     let folders = ARROWS.iter().map(|(folder, _)| *folder).chain(["tests", "deploy", "docs"]);
+    let in_row = |folder: &str, name: &str| {
+        map.lines().any(|row| row.starts_with(&format!("| `{folder}`")) && row.contains(&format!("`{name}`")))
+    };
+    let is_named = |folder: &str| {
+        let (group, name) = folder.rsplit_once('/').unwrap_or((folder, folder));
+        in_row(group, name)
+    };
     assert_none(
-        folders.filter(|folder| !map.contains(&format!("`{folder}`"))).map(String::from),
-        "the code map in docs/architecture.md must name it, in backticks",
+        folders.filter(|folder| !is_named(folder)).map(String::from),
+        "the row of its group in the code map of docs/architecture.md must name it, in backticks",
     );
 }
 

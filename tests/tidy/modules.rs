@@ -19,23 +19,23 @@ const CYCLES: &[(&str, usize)] = &[
     ("chaos", 6),
     ("chaos/sandbox", 2),
     ("raft", 4),
-    ("src/api", 2),
-    ("src/apiserver", 7),
-    ("src/backup", 2),
-    ("src/client", 2),
-    ("src/cluster", 2),
-    ("src/controllers", 2),
-    ("src/host", 2),
-    ("src/host-base", 2),
-    ("src/host-config", 2),
-    ("src/kubelet", 5),
-    ("src/machine", 2),
-    ("src/meta", 2),
-    ("src/proxy", 2),
-    ("src/scheduler", 2),
-    ("src/strategy", 3),
-    ("src/undo", 2),
-    ("src/volume-manager", 2),
+    ("src/model/api", 2),
+    ("src/control/apiserver", 7),
+    ("src/host/backup", 2),
+    ("src/shared/client", 2),
+    ("src/host/cluster", 2),
+    ("src/control/controllers", 2),
+    ("src/host/commands", 2),
+    ("src/host/base", 2),
+    ("src/host/config", 2),
+    ("src/node/kubelet", 5),
+    ("src/host/machine", 2),
+    ("src/model/meta", 2),
+    ("src/node/proxy", 2),
+    ("src/control/scheduler", 2),
+    ("src/model/strategy", 3),
+    ("src/host/undo", 2),
+    ("src/volumes/manager", 2),
 ];
 
 /// A module's path from the crate root. The root has the empty path.
@@ -61,7 +61,7 @@ fn import_cycles_stay_small() {
 
 #[test]
 fn top_level_modules_are_layers() {
-    for krate in ["src/api", "src/apiserver", "src/host", "src/meta"] {
+    for krate in ["src/model/api", "src/control/apiserver", "src/host/commands", "src/model/meta"] {
         let modules = modules(&root().join(krate));
         let mut folders = BTreeMap::<Module, BTreeSet<Module>>::new();
         for (module, paths) in modules.iter().filter(|(module, _)| !module.is_empty()) {

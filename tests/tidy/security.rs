@@ -7,7 +7,7 @@ use crate::{assert_none, code_files, manifest, read, root};
 const CASES: usize = 48;
 const STATES: [&str; 3] = ["Holds", "Differs", "Partly"];
 /// The folder of the files that the table names without one.
-const API_TESTS: &str = "src/apiserver/tests/api";
+const API_TESTS: &str = "src/control/apiserver/tests/api";
 
 /// Whether a file runs this test: as a function that is ignored at most for what it needs, as a row of `cases!`, or
 /// in a step of a script.

@@ -154,7 +154,7 @@ pub(super) async fn restore(it: &Injection<'_>) -> Result<String> {
 async fn restore_member(it: &Injection<'_>, host: &Host, snapshot: &str) -> Result<()> {
     power::remove(&host.store_data())?;
     let tool = match parse(&it.cluster.layout.restore_command(host, snapshot))? {
-        plane::Component::Store(cli) => cli.tool,
+        launch::Component::Store(cli) => cli.tool,
         _ => None,
     };
     let (tool, (done, restored)) = (tool.expect("the command is a tool of the store"), oneshot::channel());

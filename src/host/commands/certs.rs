@@ -4,7 +4,6 @@
 
 use std::{fs, path::Path};
 
-use admin::{Kubeconfig, Mode};
 use cluster::api::endpoint;
 use host_base::{DryRun, Error, Output, Result, os::files::ROOT_KUBECONFIG};
 use host_config::{
@@ -15,6 +14,7 @@ use host_config::{
     values::is_certificate_name,
 };
 use machine::certificates::{self, Certificate};
+use pki::{Kubeconfig, Mode};
 
 /// Renews this master's certificates and kubeconfigs: `all` of them, or those that are outdated or expire
 /// soon.
@@ -36,26 +36,26 @@ pub(crate) fn renew_for(setup: &Setup, endpoint: &str, all: bool) -> Result<()> 
     let file = config.join("admin.conf");
     let read = || fs::read_to_string(&file).map_err(Error::file("read", &file));
     let before = read().unwrap_or_default();
-    admin::ensure_host(&admin::Host { renew: all, ..pki_host(setup, endpoint, &Options::current()) })?;
+    pki::ensure_host(&pki::Host { renew: all, ..pki_host(setup, endpoint, &Options::current()) })?;
     let now = read()?;
     if now != before && setup.host.node {
         issue_bootstrap(setup)?;
     }
     if now != before && fs::read_to_string(ROOT_KUBECONFIG).is_ok_and(|theirs| theirs == before) {
-        admin::write(Path::new(ROOT_KUBECONFIG), &now, Mode::Secret)?;
+        pki::write(Path::new(ROOT_KUBECONFIG), &now, Mode::Secret)?;
     }
     Ok(())
 }
 
 /// Builds the description of this master from which its certificates are issued. The API server's certificate
 /// gets the `tls-san` names of both the cluster and this host's options.
-pub(crate) fn pki_host(setup: &Setup, endpoint: &str, options: &Options) -> admin::Host {
+pub(crate) fn pki_host(setup: &Setup, endpoint: &str, options: &Options) -> pki::Host {
     let (host, settings) = (&setup.host, &setup.cluster.settings);
     let names = settings.tls_san.iter().chain(&options.tls_san).filter(|name| is_certificate_name(name));
-    admin::Host {
+    pki::Host {
         dir: host.paths.config.clone(),
         shared: host.paths.config.join("pki"),
-        role: admin::Role::Master,
+        role: pki::Role::Master,
         name: host.name.clone(),
         addresses: vec![host.address],
         endpoint: endpoint.to_owned(),
@@ -71,7 +71,7 @@ pub(crate) fn issue_bootstrap(setup: &Setup) -> Result<()> {
     let config = &setup.host.paths.config;
     keys::check_usable(&config.join("pki"), false)?;
     let user = format!("system:node:{}", setup.host.name);
-    let kubeconfig = admin::user(&config.join("pki"), &endpoint(config)?, &user, &["system:nodes".into()])?;
+    let kubeconfig = pki::user(&config.join("pki"), &endpoint(config)?, &user, &["system:nodes".into()])?;
     Ok(kubeconfig.write(&config.join("bootstrap-kubelet.conf"))?)
 }
 

@@ -29,7 +29,7 @@ use meta::network::{Ranges, is_behind_nat, tunnel_address};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use crate::commands::{
+use crate::{
     hold, init,
     rolling::{Rollout, Ssh, Target},
 };

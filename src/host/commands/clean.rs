@@ -40,9 +40,9 @@ use meta::rules::logind;
 use tokio::runtime::Handle;
 
 use crate::{
+    kubeadm::static_pods::{self, BACKUP_DIR},
     launch::{obstacles, request},
     status,
-    takeover::static_pods::{self, BACKUP_DIR},
 };
 
 /// The operator's flags in the format of earlier releases.

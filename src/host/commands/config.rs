@@ -41,7 +41,7 @@ pub enum ConfigCommand {
 pub(crate) fn config(command: &ConfigCommand, steps: &Steps, handle: &Handle) -> Result<String> {
     match command {
         ConfigCommand::Check { file } => check::check_files(file.as_deref()),
-        ConfigCommand::Schema { cluster: true } => Ok(format!("{:#}\n", ::apply::schema())),
+        ConfigCommand::Schema { cluster: true } => Ok(format!("{:#}\n", ::cluster_file::schema())),
         ConfigCommand::Schema { cluster: false } => Ok(format!("{:#}\n", schema::of_options(|_| true))),
         ConfigCommand::Show(flags) => show::show(flags.output, handle),
         ConfigCommand::Apply(flags) => apply::apply(flags, steps, handle),

@@ -34,14 +34,14 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::{
+    kubeadm::way_back,
+    status::{self, waiting_for},
+    {
         change::{self, HostRequest, Link},
         hold::exclusively,
         rolling::Rollout,
         rotate_keys,
     },
-    status::{self, waiting_for},
-    takeover::way_back,
 };
 
 /// An agent's look for defaults that are due.

@@ -31,8 +31,8 @@ use meta::network::Family;
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::{certs, node, token},
     launch::{check, leftovers, obstacles, repetition, request::Request},
+    {certs, node, token},
 };
 
 /// The flags of `trireme init`.
@@ -126,7 +126,7 @@ fn check_host(
     let host = request.host(Role::Master, own)?;
     let endpoint = endpoint(options.endpoint.as_deref(), host.address)?;
     let masters = vec![Master { name: host.name.clone(), address: host.address }];
-    let token = admin::Token::random().id().to_owned();
+    let token = pki::Token::random().id().to_owned();
     let mut setup = Setup {
         cluster: Cluster { token, masters, settings: options.new_cluster_settings(), ..Cluster::default() },
         host,
@@ -167,7 +167,7 @@ fn prepare(setup: &Setup, endpoint: &str, request: &Request, job: &Job, steps: &
     request.save()?;
     steps.step("certificates and kubeconfigs", |_| {
         keys::remove_incomplete(&setup.host.paths.config.join("pki"))?;
-        Ok::<_, Error>(admin::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
+        Ok::<_, Error>(pki::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
     })?;
     node::prepare(setup, &request.options, steps)?;
     store_folder::create(&store_folder::of(&setup.host))
@@ -238,9 +238,8 @@ pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
 /// operator.
 pub(crate) fn install_root_kubeconfig(admin: &Path) -> String {
     let target = Path::new(ROOT_KUBECONFIG);
-    let copy = || {
-        fs::read_to_string(admin).is_ok_and(|text| admin::write(target, &text, admin::Mode::Secret).is_ok())
-    };
+    let copy =
+        || fs::read_to_string(admin).is_ok_and(|text| pki::write(target, &text, pki::Mode::Secret).is_ok());
     let has_it = match fs::read(target) {
         Ok(there) => fs::read(admin).is_ok_and(|ours| ours == there),
         Err(_) => !target.is_symlink() && copy(),
@@ -267,7 +266,7 @@ mod tests {
         setup.host.paths.config = config.path().into();
         let master = certs::pki_host(&setup, &url, &Options::default());
         assert_eq!(master.sans, ["127.0.0.2"]);
-        admin::ensure_host(&master).unwrap();
+        pki::ensure_host(&master).unwrap();
         assert_eq!(cluster::api::endpoint(config.path()).unwrap(), url);
         let cluster = Cluster { masters: vec![Master { name: "m1".into(), address }], ..Cluster::default() };
         assert_eq!(ClusterInfo::new(&url, "authority", &cluster).addresses(), "127.0.0.2:8443");

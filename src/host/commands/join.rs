@@ -6,7 +6,6 @@
 
 use std::{fs, net::Ipv4Addr};
 
-use admin::{Credential, Kubeconfig, Mode};
 use backup::shared::{self, Take};
 use cluster::{
     api,
@@ -25,11 +24,12 @@ use host_config::{
     unfinished::{self, Job},
 };
 use machine::{converge, preflight};
+use pki::{Credential, Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::{init, join_master, node, token},
     launch::{leftovers, obstacles, repetition, request::Request},
+    {init, join_master, node, token},
 };
 
 /// The flags of `trireme join`.
@@ -129,7 +129,7 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
 fn has_joined(Setup { host, .. }: &Setup, role: Role, flags: &JoinFlags) -> bool {
     let bundle = api::authority(&host.paths.config).unwrap_or_default();
     let wanted = flags.discovery_token_ca_cert_hash.trim();
-    let is_there = admin::ca_certificates(&bundle).any(|(hash, _)| hash.eq_ignore_ascii_case(wanted));
+    let is_there = pki::ca_certificates(&bundle).any(|(hash, _)| hash.eq_ignore_ascii_case(wanted));
     is_there && host.role == role && host.witness == flags.witness
 }
 
@@ -252,7 +252,7 @@ fn prepare_worker(
     job.begin()?;
     request.save()?;
     let config = &setup.host.paths.config;
-    admin::write(&config.join("pki/ca.crt"), &info.authority, Mode::Public)?;
+    pki::write(&config.join("pki/ca.crt"), &info.authority, Mode::Public)?;
     bootstrap(endpoint, &info.authority, token).write(&config.join("bootstrap-kubelet.conf"))?;
     node::prepare(&setup, &request.options, steps)?;
     Ok(setup)

@@ -31,8 +31,8 @@ use machine::converge;
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::{certs, init, node},
     launch::{leftovers, request::Request},
+    {certs, init, node},
 };
 
 /// Writes the files that the master needs to start.
@@ -71,7 +71,7 @@ pub(crate) fn prepare(
                 .iter()
                 .try_for_each(|(file, text)| keys::write(&pki, file, text))?;
         }
-        Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, &request.options))?)
+        Ok::<_, Error>(pki::ensure_host(&certs::pki_host(&setup, &endpoint, &request.options))?)
     })?;
     let others = steps.step("the other masters", |_| handle.block_on(other_masters(&setup, known)));
     if matches!(others, Err(Error::Refused(_))) {
@@ -80,7 +80,7 @@ pub(crate) fn prepare(
         unfinished::finish()?;
     }
     setup.cluster.masters = others?.into_iter().chain([Master { name, address }]).collect();
-    setup.cluster.token = admin::Token::random().id().to_owned();
+    setup.cluster.token = pki::Token::random().id().to_owned();
     steps
         .step("revoke earlier certificates of this name", |_| handle.block_on(claim_name(&setup, &server)))?;
     // This slow step runs before the member is added, so that the store does not wait for it.

@@ -4,7 +4,6 @@ mod issued;
 
 use std::{path::PathBuf, time::Duration};
 
-use admin::{Kubeconfig, Mode};
 use cluster::{
     api::{client_from_config, config_of, connect, endpoint},
     revocations,
@@ -14,10 +13,11 @@ use host_config::{components::HostPaths, keys, setup::Setup, time::Period};
 use jiff::Timestamp;
 use kube::Client;
 use meta::revocation::Revocations;
+use pki::{Kubeconfig, Mode};
 use tokio::time::timeout;
 
 use self::issued::{Issued, Target};
-use crate::commands::{certs, init};
+use crate::{certs, init};
 
 /// The user of the masters' `admin.conf`.
 const ADMIN: &str = "kubernetes-admin";
@@ -155,12 +155,12 @@ async fn issue(flags: &NewKubeconfig) -> Result<String> {
             [format!("issue a kubeconfig for {user} at {url}")].into_iter().chain(written),
         ));
     }
-    let made = admin::user_for(&pki(), &url, user, &flags.group, flags.ttl.duration)?;
+    let made = pki::user_for(&pki(), &url, user, &flags.group, flags.ttl.duration)?;
     let record = Issued::of(&made)
         .ok_or_else(|| Error::Refused(format!("cannot read the new certificate of {user}")))?;
     let mut text = to_yaml(&made, flags.endpoint.is_some());
     if let Some(file) = &flags.out {
-        admin::write(file, &text, Mode::Secret)?;
+        pki::write(file, &text, Mode::Secret)?;
         text = format!(
             "Wrote {} for the user {user}. Its ID is {}, and it expires at {}.\n",
             file.display(),
@@ -191,13 +191,8 @@ async fn revoke(target: &str, is_unlisted: bool, plan: DryRun) -> Result<String>
     let setup = Setup::read()?;
     // The command has a certificate of its own, because it may revoke that of `admin.conf`.
     let url = endpoint(&setup.host.paths.config)?;
-    let own = admin::user_for(
-        &pki(),
-        &url,
-        "system:revoker",
-        &["system:masters".into()],
-        Duration::from_secs(600),
-    )?;
+    let own =
+        pki::user_for(&pki(), &url, "system:revoker", &["system:masters".into()], Duration::from_secs(600))?;
     let config = config_of(&own).await?;
     let client = client_from_config(config.clone())?;
     match issued::resolve(&issued::read(&client).await?, target, is_unlisted || target == ADMIN)

@@ -23,9 +23,9 @@ use tokio::runtime::Handle;
 use volume_manager::departure;
 
 use crate::{
-    commands::{clean, reset},
+    kubeadm,
     launch::own_address,
-    status, takeover,
+    status, {clean, reset},
 };
 
 /// The flags of `trireme leave`.
@@ -134,7 +134,7 @@ async fn check_may_leave(setup: &Setup) -> Result<bool> {
     }
     membership::check_majority_remains(setup, &members, &status::lagging_masters(setup).await).await?;
     let all: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    let dependents = takeover::dependents(&connect(&config.join("admin.conf")).await?, &all).await?;
+    let dependents = kubeadm::dependents(&connect(&config.join("admin.conf")).await?, &all).await?;
     let problems = dependents.iter().filter(|dependent| dependent.master == own);
     let problems: String =
         problems.map(|problem| format!("\n- {}", printable(&problem.to_string()))).collect();

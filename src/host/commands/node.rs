@@ -1,6 +1,5 @@
 //! Makes a host a Node: for `init`, `join` and `restore`, and as `trireme node enable` on a master that has no kubelet.
 
-use admin::Mode;
 use cluster::{
     api::{connect, wait},
     conflicts::is_ready,
@@ -21,10 +20,11 @@ use machine::{
     node, preflight,
     runtime::NodeRuntime,
 };
+use pki::Mode;
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::certs,
+    certs,
     launch::{own_address, request::Request},
 };
 
@@ -123,7 +123,7 @@ fn prepare_files(setup: &Setup, options: &Options, keeps_config: bool, steps: &S
     if keeps_config && file.exists() {
         return Ok(());
     }
-    Ok(admin::write(&file, &kubelet_config(&setup.cluster, &setup.host, address::resolvers()), Mode::Public)?)
+    Ok(pki::write(&file, &kubelet_config(&setup.cluster, &setup.host, address::resolvers()), Mode::Public)?)
 }
 
 /// Waits for this host's Node, if the host has a kubelet. Returns a note if the Node cannot run pods yet.

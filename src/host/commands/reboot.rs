@@ -25,11 +25,11 @@ use tokio::{runtime::Handle, task::block_in_place};
 use volume_manager::{context::list, departure::MOVE_TIMEOUT, notes};
 
 use crate::{
-    commands::{
+    status,
+    {
         change::{HostRequest, Link},
         rolling::{Rollout, Target},
     },
-    status,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -40,7 +40,7 @@ use nix::{
 use tokio::{net::TcpStream, runtime::Handle, time::timeout};
 
 use crate::{
-    commands::init,
+    init,
     launch::{obstacles, own_address},
 };
 

@@ -7,7 +7,6 @@ pub(crate) mod worker;
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
-use admin::{Kubeconfig, Mode};
 use cluster::{
     api::{JOURNAL_HINT, connect_to, endpoint, is_serving, wait, wait_until_ready},
     info, nodes, reachability,
@@ -25,10 +24,11 @@ use host_config::{
     units::Unit,
 };
 use machine::converge::{self, Goal};
+use pki::{Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::certs,
+    certs,
     launch::{obstacles, own_address, request::Request},
 };
 
@@ -205,7 +205,7 @@ fn stop(setup: &Setup) -> Result<()> {
 pub(crate) fn set_kubeconfig_server(file: &Path, server: &str) -> Result<()> {
     let Ok(text) = fs::read_to_string(file) else { return Ok(()) };
     if let Some(text) = Kubeconfig::replace_server(&text, server) {
-        admin::write(file, &text, Mode::Secret)?;
+        pki::write(file, &text, Mode::Secret)?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use host_config::{
 };
 use tokio::runtime::Handle;
 
-use crate::{commands::clean, launch::own_address};
+use crate::{clean, launch::own_address};
 
 /// The flags of `trireme reset`.
 #[derive(clap::Args, Clone, Debug)]

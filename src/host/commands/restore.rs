@@ -49,7 +49,7 @@ use self::{
     endpoint::Endpoint,
     journal::{Journal, Phase},
 };
-use crate::commands::init;
+use crate::init;
 
 /// How long the operator's load balancer gets to notice the restored API server.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(15);

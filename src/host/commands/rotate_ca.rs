@@ -11,15 +11,15 @@ use std::{
     time::Duration,
 };
 
-use admin::{Credential, Files, Kubeconfig, Token};
 use cluster::{api::connect, ca_transfer, info};
 use host_base::{DryRun, Error, Result, Steps, os::files::remove};
 use host_config::{components::Role, journal::Entry, keys, setup::Setup, units::Unit};
 use machine::converge::Lock;
+use pki::{Credential, Files, Kubeconfig, Token};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::commands::{
+use crate::{
     certs, restart,
     rolling::{self, Rollout, Ssh},
     token,
@@ -104,7 +104,7 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
 /// Returns the remaining stages.
 fn plan(pki: &Path, flags: &RotateFlags) -> Result<Vec<Stage>> {
     let left: Vec<Stage> = Entry::Rotation.read()?.unwrap_or_default();
-    let former = admin::without_old_authorities(pki)?;
+    let former = pki::without_old_authorities(pki)?;
     let stages = match (flags.finish, left.is_empty(), former) {
         (false, false, _) if flags.own_kubelet_ca && !gives_kubelets_own_ca(&left) => {
             return Err(Error::Refused(
@@ -146,7 +146,7 @@ fn plan(pki: &Path, flags: &RotateFlags) -> Result<Vec<Stage>> {
 /// The files of the first two stages. The cluster's CA goes on signing for kubelets if it does now, unless they are to get
 /// their own: scrapers may verify them with it.
 fn new_authorities(pki: &Path, own_kubelet_ca: bool) -> Result<[Files; 2]> {
-    let mut stages = admin::new_authorities(pki)?;
+    let mut stages = pki::new_authorities(pki)?;
     if own_kubelet_ca || !keys::cluster_ca_signs_kubelets(pki) {
         return Ok(stages);
     }

@@ -7,7 +7,6 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
-use admin::{ENCRYPTION_CONFIG_FILE, Files, NewKeys, TOKEN_KEYS_FILE};
 use cluster::{
     api::{connect_locally, poll},
     ca_transfer,
@@ -16,10 +15,11 @@ use cluster::{
 use host_base::{DryRun, Error, Result, StepProgress, Steps};
 use host_config::{components::Role, journal::Entry, keys, setup::Setup, units::Unit};
 use machine::converge::Lock;
+use pki::{ENCRYPTION_CONFIG_FILE, Files, NewKeys, TOKEN_KEYS_FILE};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::commands::{
+use crate::{
     restart,
     rolling::{self, Rollout, Ssh},
 };
@@ -135,13 +135,13 @@ fn plan(pki: &Path, flags: &RotateKeysFlags) -> Result<Vec<Stage>> {
     if flags.finish {
         let nothing =
             || Error::Refused("there is nothing to finish: run the command without --finish first".into());
-        let files = admin::without_old_token_keys(pki)?.ok_or_else(nothing)?;
+        let files = pki::without_old_token_keys(pki)?.ok_or_else(nothing)?;
         if !flags.now {
             check_tokens_renewed(&pki.join(TOKEN_KEYS_FILE))?;
         }
         return Ok(vec![install("accepts only new tokens", files), Stage::RenewTokens]);
     }
-    let NewKeys { accepted, used, encrypted, rewritten } = admin::new_keys(pki)?;
+    let NewKeys { accepted, used, encrypted, rewritten } = pki::new_keys(pki)?;
     let first = [install("accepts the new keys", accepted), install("uses the new keys", used)];
     let last = install("lacks the old encryption key", rewritten);
     Ok(first.into_iter().chain(encrypted.into_iter().map(Stage::Rewrite)).chain([last]).collect())
@@ -237,7 +237,7 @@ pub(super) fn install(files: &Files, steps: &Steps, handle: &Handle) -> Result<(
     let pki = setup.host.paths.config.join("pki");
     let present = fs::read_to_string(pki.join(ENCRYPTION_CONFIG_FILE)).ok();
     let both = present.zip(files.get(ENCRYPTION_CONFIG_FILE));
-    if both.is_some_and(|(present, new)| !admin::keeps_encrypting_keys(&present, new)) {
+    if both.is_some_and(|(present, new)| !pki::keeps_encrypting_keys(&present, new)) {
         return Err(Error::Refused(format!(
             "this master encrypts with a key that the rotation lacks. Add that key to {ENCRYPTION_CONFIG_FILE} on the master \
              that rotates, and delete {} there",

@@ -38,7 +38,7 @@ use machine::{drop_ins, node, tunables};
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::certs,
+    certs,
     launch::{check, command_line, local_state::save_settings, obstacles, own_address},
 };
 

@@ -30,13 +30,13 @@ use machine::preflight;
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::{
+    launch::{repetition, request::Request},
+    status,
+    {
         config::{self, ApplyFlags, ConfigCommand},
         init::{self, InitFlags},
         join::{self, JoinFlags},
     },
-    launch::{repetition, request::Request},
-    status,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

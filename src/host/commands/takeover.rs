@@ -34,12 +34,7 @@ use raft::backup::{EtcdSnapshot, NewMember};
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::{certs, init, node},
-    launch::{
-        check, command_line,
-        request::{self, Request},
-    },
-    takeover::{
+    kubeadm::{
         data::Data,
         dependents::Facts,
         flags::{self, APISERVER, FlagSupport},
@@ -50,6 +45,11 @@ use crate::{
         static_pods::{self, BACKUP_DIR, ETCD, ETCD_CLIENTS},
         way_back,
     },
+    launch::{
+        check, command_line,
+        request::{self, Request},
+    },
+    {certs, init, node},
 };
 
 /// The timeout for finding out whether an old API server runs.
@@ -264,7 +264,7 @@ impl Takeover<'_> {
         settings.way_back = Some(host.name.clone());
         old.findings(&settings, report);
         let (token, masters) =
-            (admin::Token::random().id().to_owned(), vec![Master { name: host.name.clone(), address }]);
+            (pki::Token::random().id().to_owned(), vec![Master { name: host.name.clone(), address }]);
         let mut setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
         let request = Request::new(&self.with_old_flags(old, &mut setup, &options, report))?;
         request.check_options(&setup)?;
@@ -274,7 +274,7 @@ impl Takeover<'_> {
         let mut keys = self.folder.keys.clone();
         if let Some(file) = self.encryption() {
             keys.push((
-                admin::ENCRYPTION_CONFIG_FILE,
+                pki::ENCRYPTION_CONFIG_FILE,
                 fs::read_to_string(&file).map_err(Error::file("read", file))?,
             ));
         }
@@ -384,12 +384,10 @@ impl Takeover<'_> {
         steps.step("certificates and kubeconfigs", |_| {
             let pki = setup.host.paths.config.join("pki");
             // A file with this name would turn on encryption, even if the old API server did not use it.
-            ["etcd", admin::ENCRYPTION_CONFIG_FILE]
-                .iter()
-                .try_for_each(|old| files::remove(&pki.join(old)))?;
+            ["etcd", pki::ENCRYPTION_CONFIG_FILE].iter().try_for_each(|old| files::remove(&pki.join(old)))?;
             keys.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;
             sign_kubelets_with_cluster_ca(&pki)?;
-            Ok::<_, Error>(admin::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
+            Ok::<_, Error>(pki::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
         })?;
         request.save()?;
         node::prepare(setup, &request.options, steps)
@@ -451,7 +449,7 @@ fn import(snapshot: EtcdSnapshot, Setup { cluster, host }: &Setup) -> Result<()>
 
 fn summary(plan: &Plan, snapshot: &EtcdSnapshot, data: &Data, report: &Report) -> String {
     let settings = &plan.setup.cluster.settings;
-    let is_encrypted = plan.keys.iter().any(|(file, _)| *file == admin::ENCRYPTION_CONFIG_FILE);
+    let is_encrypted = plan.keys.iter().any(|(file, _)| *file == pki::ENCRYPTION_CONFIG_FILE);
     let facts = [
         ("Objects", format!("{} at revision {}", data.count(), snapshot.revision)),
         ("Endpoint", plan.endpoint.clone()),

@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::{Credential, Kubeconfig, Token};
 use cluster::{
     api::{authority, connect},
     ca_transfer::{self, Key},
@@ -25,6 +24,7 @@ use kube::{
     api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams},
 };
 use meta::revocation::TOKEN_NODE_KEY;
+use pki::{Credential, Kubeconfig, Token};
 use serde_json::json;
 use tokio::runtime::Handle;
 
@@ -182,7 +182,7 @@ pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<JoinCommand
     let token = Token::random();
     let secret = store(client, &token, ttl, None).await?.owner_ref(&());
     let info = signed_info(client, &token).await?;
-    Ok(JoinCommand { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
+    Ok(JoinCommand { token, secret, addresses: info.addresses(), ca_hash: pki::ca_hash(&info.authority)? })
 }
 
 /// Creates a token that gets the certificate of one node, also while that node runs.

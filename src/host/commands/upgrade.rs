@@ -42,7 +42,7 @@ use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
 use volume_manager::{context::list, notes};
 
-use crate::commands::{
+use crate::{
     defaults, hold, restart,
     rolling::{self, Rollout, Ssh, Target},
     token,

@@ -17,7 +17,7 @@ POD_SPEC = "api.core.v1.PodSpec"
 def read_types() -> dict[str, dict[str, str]]:
     """Returns the fields of each type, with the name of their own type, which is empty for scalars."""
     types: dict[str, dict[str, str]] = {}
-    for line in (ROOT / "src/api/schema/k8s.tsv").read_text().splitlines():
+    for line in (ROOT / "src/model/api/schema/k8s.tsv").read_text().splitlines():
         kind, *columns = line.split("\t")
         if kind == "T":
             fields = types[columns[0]] = {}

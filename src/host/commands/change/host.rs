@@ -20,17 +20,17 @@ use host_config::{
     sources::Sources,
 };
 use machine::{converge::Lock, firewall, kernel, preflight};
-use probe::{Answers, FULL, Probe, Sender};
+use ping::{Answers, FULL, Probe, Sender};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use crate::{
-    commands::{
+    launch::{check::pool, command_line, request::Request},
+    {
         certs,
         relocate::{set_kubeconfig_server, worker},
         restart, rotate_keys,
     },
-    launch::{check::pool, command_line, request::Request},
 };
 
 /// The time that a new tunnel or endpoint gets to work. WireGuard repeats a handshake after five seconds.
@@ -270,7 +270,7 @@ mod tests {
     fn a_tunnel_must_carry_packets_of_full_size() {
         let fault = |sizes: [usize; 2]| {
             let nodes = [("a".to_owned(), [10, 244, 1, 0].into()), ("b".to_owned(), [10, 244, 2, 0].into())];
-            let answer = |largest| probe::Answer { largest, source: None };
+            let answer = |largest| ping::Answer { largest, source: None };
             let answers = nodes.iter().map(|(_, address)| *address).zip(sizes.map(answer)).collect();
             tunnel_fault(Tunnel::Wireguard, &nodes, &answers).unwrap_or_default()
         };

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 
 use super::host::{self, HostRequest};
 use crate::{
-    commands::rolling::{self, LOCK_FILE, LOCK_TIMEOUT, Ssh, Target},
+    rolling::{self, LOCK_FILE, LOCK_TIMEOUT, Ssh, Target},
     status::Redactor,
 };
 

@@ -25,9 +25,8 @@ use tokio::runtime::Handle;
 
 use super::check::{missing_taints, node_addresses, unapplied, validate, warnings};
 use crate::{
-    commands::restart,
     launch::{check, request::Request},
-    status,
+    restart, status,
 };
 
 /// The flags of `trireme config apply`.

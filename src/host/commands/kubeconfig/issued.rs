@@ -1,11 +1,11 @@
 //! The cluster's record of the kubeconfigs that have been issued. It has no keys, and decides about no request.
 
-use admin::Kubeconfig;
 use cluster::records;
 use host_base::{Output, Result, printable};
 use jiff::Timestamp;
 use kube::Client;
 use meta::revocation::{Credential, Revocations};
+use pki::Kubeconfig;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -24,8 +24,8 @@ pub(super) struct Issued {
 
 impl Issued {
     pub(super) fn of(kubeconfig: &Kubeconfig) -> Option<Self> {
-        let admin::Credential::Certificate { certificate, .. } = &kubeconfig.credential else { return None };
-        let identity = serve::Identity::of(&admin::ca_certificates(certificate).next()?.1)?;
+        let pki::Credential::Certificate { certificate, .. } = &kubeconfig.credential else { return None };
+        let identity = serve::Identity::of(&pki::ca_certificates(certificate).next()?.1)?;
         let credential =
             Credential::certificate(&identity.common_name, identity.not_before, &identity.content_hash);
         Some(Self {
@@ -141,7 +141,7 @@ mod tests {
     fn example() -> Issued {
         let life = Duration::from_secs(60);
         let made =
-            admin::user_for(keys::example().path(), "https://10.0.0.1:6443", "ada", &["dev".into()], life);
+            pki::user_for(keys::example().path(), "https://10.0.0.1:6443", "ada", &["dev".into()], life);
         Issued::of(&made.unwrap()).unwrap()
     }
 

@@ -19,8 +19,8 @@ use tokio::{runtime::Handle, time::Instant};
 
 use super::{MoveFlags, configure, set_kubeconfig_server};
 use crate::{
-    commands::{init, restart},
     launch::{own_address, request::Request},
+    {init, restart},
 };
 
 /// How long the cluster gets to answer at its new address.

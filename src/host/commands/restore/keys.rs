@@ -2,13 +2,13 @@
 
 use std::{cmp::Reverse, fs, path::Path};
 
-use admin::Kubeconfig;
 use backup::{
     archive, encryption,
     file::{self, PkiFiles},
     recovery::Recovery,
 };
 use cluster::ca_transfer;
+use pki::Kubeconfig;
 use tokio::runtime::Handle;
 
 /// The keys of the restored cluster.
@@ -56,8 +56,8 @@ pub(super) fn is_same_cluster(saved: &PkiFiles, own: &PkiFiles) -> Option<bool> 
 /// Whether a kubeconfig trusts a CA of `saved`.
 pub(super) fn is_trusted_by(kubeconfig: &Path, saved: &PkiFiles) -> bool {
     let cluster = fs::read_to_string(kubeconfig).ok().and_then(|text| Kubeconfig::parse_cluster(&text));
-    let hashes: Vec<String> = admin::ca_certificates(text(saved, "ca.crt")).map(|(hash, _)| hash).collect();
-    cluster.is_some_and(|(_, bundle)| admin::ca_certificates(&bundle).any(|(hash, _)| hashes.contains(&hash)))
+    let hashes: Vec<String> = pki::ca_certificates(text(saved, "ca.crt")).map(|(hash, _)| hash).collect();
+    cluster.is_some_and(|(_, bundle)| pki::ca_certificates(&bundle).any(|(hash, _)| hashes.contains(&hash)))
 }
 
 /// The keys for a backup that predates the end of a CA rotation: this host's CAs, which the workers trust, with the backup's keys
@@ -66,9 +66,9 @@ fn after_rotation(saved: &PkiFiles, own: &PkiFiles) -> Option<PkiFiles> {
     // A rotation first puts a newer CA in front, and then removes the old one.
     let progress = |files| {
         let bundle = text(files, "ca.crt");
-        Some((admin::not_after(bundle.as_bytes())?, Reverse(admin::ca_certificates(bundle).count())))
+        Some((pki::not_after(bundle.as_bytes())?, Reverse(pki::ca_certificates(bundle).count())))
     };
-    let is_of_data = |file: &str| file == admin::ENCRYPTION_CONFIG_FILE || file.starts_with("sa.");
+    let is_of_data = |file: &str| file == pki::ENCRYPTION_CONFIG_FILE || file.starts_with("sa.");
     let is_whole = saved.iter().all(|(file, _)| is_of_data(file) || !text(own, file).is_empty());
     let authorities = own.iter().filter(|(file, _)| !is_of_data(file));
     let all = authorities.chain(saved.iter().filter(|(file, _)| is_of_data(file)));
@@ -85,8 +85,8 @@ fn with_present_keys(restored: &PkiFiles, present: &PkiFiles, loads: impl Fn(&st
     }
     let merged = own.and_then(|own| encryption::with_present_keys(own, saved)).filter(|merged| loads(merged));
     let mut kept: PkiFiles =
-        present.iter().filter(|(file, _)| file == admin::TOKEN_KEYS_FILE).cloned().collect();
-    kept.extend(merged.map(|text| (admin::ENCRYPTION_CONFIG_FILE.into(), text)));
+        present.iter().filter(|(file, _)| file == pki::TOKEN_KEYS_FILE).cloned().collect();
+    kept.extend(merged.map(|text| (pki::ENCRYPTION_CONFIG_FILE.into(), text)));
     let others = restored.iter().filter(|(file, _)| text(&kept, file).is_empty());
     others.chain(&kept).cloned().collect()
 }
@@ -97,7 +97,7 @@ mod tests {
 
     fn new_cluster() -> PkiFiles {
         let pki = tempfile::tempdir().unwrap();
-        admin::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap();
+        pki::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap();
         of_host(pki.path())
     }
 
@@ -116,12 +116,12 @@ mod tests {
     #[test]
     fn newer_cas_are_kept_and_the_keys_of_the_data_are_restored() {
         let mut saved = new_cluster();
-        let old = include_str!("../../takeover/testdata/pki/apiserver.crt");
+        let old = include_str!("../kubeadm/testdata/pki/apiserver.crt");
         saved.iter_mut().filter(|(file, _)| file == "ca.crt").for_each(|(_, text)| *text = old.into());
         let own = new_cluster();
         let merged = after_rotation(&saved, &own).unwrap();
         for (file, source) in
-            [("etcd/ca.key", &own), ("sa.key", &saved), (admin::ENCRYPTION_CONFIG_FILE, &saved)]
+            [("etcd/ca.key", &own), ("sa.key", &saved), (pki::ENCRYPTION_CONFIG_FILE, &saved)]
         {
             assert_eq!(text(&merged, file), text(source, file), "{file}");
         }
@@ -133,22 +133,22 @@ mod tests {
     #[test]
     fn the_keys_of_a_later_rotation_hold() {
         let pki = tempfile::tempdir().unwrap();
-        admin::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap();
+        pki::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap();
         let before = of_host(pki.path());
-        let rotation = admin::new_keys(pki.path()).unwrap();
+        let rotation = pki::new_keys(pki.path()).unwrap();
         for (file, text) in rotation.used.iter().chain(&rotation.rewritten) {
             fs::write(pki.path().join(file), text).unwrap();
         }
         let after = of_host(pki.path());
-        let config = |files: &PkiFiles| text(files, admin::ENCRYPTION_CONFIG_FILE).to_owned();
+        let config = |files: &PkiFiles| text(files, pki::ENCRYPTION_CONFIG_FILE).to_owned();
         let restored = with_present_keys(&before, &after, |_| true);
-        assert_eq!(text(&restored, admin::TOKEN_KEYS_FILE), rotation.used[admin::TOKEN_KEYS_FILE]);
+        assert_eq!(text(&restored, pki::TOKEN_KEYS_FILE), rotation.used[pki::TOKEN_KEYS_FILE]);
         assert!(
-            admin::keeps_encrypting_keys(&config(&restored), &config(&after)),
+            pki::keeps_encrypting_keys(&config(&restored), &config(&after)),
             "it writes with the new key"
         );
         assert!(
-            admin::keeps_encrypting_keys(&config(&before), &config(&restored)),
+            pki::keeps_encrypting_keys(&config(&before), &config(&restored)),
             "it reads with the old one"
         );
         assert_eq!(config(&with_present_keys(&before, &after, |_| false)), config(&before));
@@ -159,7 +159,7 @@ mod tests {
     fn a_backup_from_the_middle_of_a_rotation_does_not_bring_the_old_ca_back() {
         let own = new_cluster();
         let mut saved = own.clone();
-        let old = include_str!("../../takeover/testdata/pki/ca.crt");
+        let old = include_str!("../kubeadm/testdata/pki/ca.crt");
         saved.iter_mut().filter(|(file, _)| file == "ca.crt").for_each(|(_, text)| *text += old);
         assert_eq!(text(&after_rotation(&saved, &own).unwrap(), "ca.crt"), text(&own, "ca.crt"));
         assert_eq!(after_rotation(&own, &saved), None);

@@ -41,7 +41,7 @@ pub(super) fn stage_revocations(
     handle: &Handle,
 ) -> Result<()> {
     match revocations(source, saved, options, &stage.store(Load::First), handle) {
-        Ok(Some(copy)) => admin::write(&stage.revocations(), &json!(copy).to_string(), admin::Mode::Secret)?,
+        Ok(Some(copy)) => pki::write(&stage.revocations(), &json!(copy).to_string(), pki::Mode::Secret)?,
         Ok(None) => {}
         Err(error) => progress.note(&format!(
             "warning: revoke again the credentials that were revoked after {:.0}, because the archive's end cannot be read: {}",

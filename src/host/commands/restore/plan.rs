@@ -48,8 +48,8 @@ use super::{
     volume_backups,
 };
 use crate::{
-    commands::{certs, init, recover},
     launch::{obstacles, request::Request},
+    {certs, init, recover},
 };
 
 /// The unit that every host of a cluster has.
@@ -359,7 +359,7 @@ impl Planner<'_> {
             None => preflight::Before::Nothing,
         };
         let masters = vec![Master { name: host.name.clone(), address: host.address }];
-        let token = admin::Token::random().id().to_owned();
+        let token = pki::Token::random().id().to_owned();
         // A restored witness becomes a Node in a cluster with a tunnel, which VXLAN needs.
         host.node |= !settings.pod_tunnel.is_none() && self.old.as_ref().is_some_and(|old| old.host.witness);
         let setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
@@ -418,7 +418,7 @@ impl Planner<'_> {
         paths.push(backup::newest::SEEN_FILE.into());
         paths.extend(stage.revocations().exists().then(|| REVOCATIONS_FILE.into()));
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
-        let optional = ca_transfer::OPTIONAL_FILES.into_iter().chain([admin::TOKEN_PUBLIC_KEY_FILE]);
+        let optional = ca_transfer::OPTIONAL_FILES.into_iter().chain([pki::TOKEN_PUBLIC_KEY_FILE]);
         let optional = optional.map(|file| config.join("pki").join(file));
         paths.extend(optional.filter(|path| !paths.contains(path)).collect::<Vec<_>>());
         let is_same = |one: &Path, other: &Path| fs::read(one).ok() == fs::read(other).ok();

@@ -8,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use admin::Mode;
 use backup::download::{self, DOWNLOADS_DIR};
 use backup::file::PkiFiles;
 use host_base::{
@@ -17,6 +16,7 @@ use host_base::{
 };
 use host_config::{components::url, keys, options::REVOCATIONS_FILE, setup::Setup};
 use nix::sys::statvfs::statvfs;
+use pki::Mode;
 
 const PREFIX: &str = ".trireme-restore-";
 /// The directory with a store's data, below its data directory.
@@ -144,7 +144,7 @@ impl Stage {
     }
 
     /// Writes the cluster's keys, and issues the master's certificates and kubeconfigs from them.
-    pub(super) fn issue(&self, authorities: &PkiFiles, host: admin::Host) -> Result<()> {
+    pub(super) fn issue(&self, authorities: &PkiFiles, host: pki::Host) -> Result<()> {
         if let Some(file) =
             REQUIRED_KEYS.iter().find(|file| authorities.iter().all(|(name, _)| name != *file))
         {
@@ -152,7 +152,7 @@ impl Stage {
         }
         let pki = self.config().join("pki");
         authorities.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;
-        Ok(admin::ensure_host(&admin::Host { dir: self.config(), shared: pki, ..host })?)
+        Ok(pki::ensure_host(&pki::Host { dir: self.config(), shared: pki, ..host })?)
     }
 
     /// The paths of the keys, certificates and kubeconfigs, relative to [`Self::config`].
@@ -190,12 +190,12 @@ impl Stage {
             let read = fs::read_to_string(&source).and_then(|text| Ok((text, fs::metadata(&source)?)));
             let (text, metadata) = read.map_err(Error::file("read", source))?;
             let mode = if metadata.permissions().mode() & 0o004 == 0 { Mode::Secret } else { Mode::Public };
-            admin::write(&config.join(file), &text, mode)?;
+            pki::write(&config.join(file), &text, mode)?;
         }
         if self.revocations().exists() {
             let text =
                 fs::read_to_string(self.revocations()).map_err(Error::file("read", self.revocations()))?;
-            admin::write(Path::new(REVOCATIONS_FILE), &text, Mode::Secret)?;
+            pki::write(Path::new(REVOCATIONS_FILE), &text, Mode::Secret)?;
         }
         Ok(())
     }
@@ -262,7 +262,7 @@ mod tests {
             (stage.config().join("pki/etcd/ca.key"), "key", Mode::Secret),
             (stage.config().join("pki/ca.crt"), "certificate", Mode::Public),
         ] {
-            admin::write(&path, text, mode).unwrap();
+            pki::write(&path, text, mode).unwrap();
         }
         stage.install(&store, &config).and_then(|()| stage.install(&store, &config)).unwrap();
         assert_eq!(fs::read_to_string(store.join("member/log")).unwrap(), "final");

@@ -26,7 +26,7 @@ use super::{
     stage::{Load, Stage},
     text,
 };
-use crate::commands::node;
+use crate::node;
 
 /// The parent of the folder in which a roll-back sets aside the restored state. It is not the usual one, where a
 /// later folder would close the one that is being put back.

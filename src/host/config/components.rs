@@ -1,0 +1,438 @@
+//! The table of a host's components: program, roles and flags.
+//!
+//! The sandbox and real hosts use the same table, so tests cover the flags that real hosts run with. Flags
+//! have their upstream names, and are omitted where upstream's default fits.
+
+mod node;
+
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    runtime::Runtime,
+    settings::{Failover, Settings, Transition},
+};
+
+/// The port of the API on every master.
+pub const API_PORT: u16 = 6443;
+/// The role of a host in the cluster.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Store, API server, scheduler, controller manager.
+    Master,
+    /// Runs pods.
+    Worker,
+}
+
+/// A host's local view of its cluster.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Cluster {
+    /// The store's `--initial-cluster-token`, which distinguishes this cluster's members from another's.
+    pub token: String,
+    /// The masters, which are the store's `--initial-cluster`. A worker has this list only if it runs a local
+    /// load balancer.
+    pub masters: Vec<Master>,
+    /// Whether to use failure timeouts of a few seconds for nodes and leaders. Suitable when all hosts share
+    /// a machine.
+    #[serde(rename = "hasty")]
+    pub short_timers: bool,
+    /// Whether this host joined an existing cluster (`--initial-cluster-state=existing`).
+    #[serde(default)]
+    pub joined: bool,
+    /// The masters' virtual IP, if the endpoint is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_address: Option<IpAddr>,
+    /// Whether this master has had an encryption configuration, without which it then does not start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypts_secrets: bool,
+    /// This host's copy of the cluster-wide settings.
+    #[serde(default)]
+    pub settings: Settings,
+}
+
+impl Cluster {
+    /// The masters that serve the API: all but the witnesses. A witness that was restored as the only master serves it.
+    pub fn servers(&self) -> Vec<Master> {
+        let all = self.masters.iter().filter(|master| !self.settings.witnesses.contains(&master.name));
+        Some(all.cloned().collect::<Vec<_>>())
+            .filter(|all| !all.is_empty())
+            .unwrap_or_else(|| self.masters.clone())
+    }
+
+    /// The virtual IPs that the masters serve. During a change of the endpoint, these are the old and the new one.
+    pub fn virtual_addresses(&self) -> Vec<IpAddr> {
+        match &self.settings.transition {
+            Some(Transition::Endpoint(both)) => both.clone(),
+            _ => Vec::from_iter(self.virtual_address),
+        }
+    }
+}
+
+/// The name and address of a master.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Master {
+    /// Its name.
+    pub name: String,
+    /// Its address.
+    pub address: IpAddr,
+}
+
+/// A host of the cluster.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Host {
+    /// The host's name, which is also its Node's name.
+    pub name: String,
+    /// The address at which other hosts reach this one.
+    pub address: IpAddr,
+    /// The host's role.
+    pub role: Role,
+    /// Whether a master also runs a kubelet. Masters of earlier releases do not; see [`Self::is_node`].
+    #[serde(default)]
+    pub node: bool,
+    /// Whether a master runs only the store, which leaves leadership to the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
+    /// Its container runtime.
+    #[serde(default)]
+    pub runtime: Runtime,
+    /// The host's paths.
+    #[serde(rename = "places")]
+    pub paths: HostPaths,
+}
+
+/// The paths of a host's files.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HostPaths {
+    /// Kubeconfigs, and certificates in `pki/`.
+    pub config: PathBuf,
+    /// The store's data.
+    pub store: PathBuf,
+    /// The kubelet's volumes, certificates and configuration.
+    pub kubelet: PathBuf,
+    /// The container runtime's socket.
+    pub runtime: PathBuf,
+    /// CNI's configuration, which the kubelet writes.
+    pub cni: PathBuf,
+    /// The directory where CNI records pod IP allocations.
+    pub cni_data: PathBuf,
+    /// Set if several hosts share one machine, as in the sandbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_machine: Option<SharedMachine>,
+}
+
+/// The per-host paths of a host that shares its machine with others.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SharedMachine {
+    /// The parent cgroup of its pods.
+    pub cgroup: String,
+    /// The file from which the kubelet reads the boot ID, instead of reading the kernel's.
+    pub boot_id: PathBuf,
+    /// The logs of its pods.
+    pub logs: PathBuf,
+}
+
+impl HostPaths {
+    /// The paths on a real host, the same as kubeadm's.
+    #[must_use]
+    pub fn standard() -> Self {
+        Self {
+            config: "/etc/kubernetes".into(),
+            store: "/var/lib/trireme/store".into(),
+            kubelet: "/var/lib/kubelet".into(),
+            runtime: "/run/containerd/containerd.sock".into(),
+            cni: "/etc/cni/net.d".into(),
+            cni_data: "/var/lib/cni/networks".into(),
+            shared_machine: None,
+        }
+    }
+
+    /// The file by which kube-proxy lets the kubelet start pods. A reboot removes it.
+    pub fn policy_gate(&self) -> PathBuf {
+        let shared =
+            self.shared_machine.as_ref().map(|shared| shared.boot_id.with_file_name("network-policy"));
+        shared.unwrap_or_else(|| "/run/trireme-network-policy".into())
+    }
+}
+
+/// A row of the component table.
+pub struct Component {
+    /// The name of its program, as `ps` shows it.
+    pub program: &'static str,
+    /// The roles that run it.
+    pub roles: &'static [Role],
+    /// Its flags on a host.
+    pub flags: fn(&Cluster, &Host) -> Vec<String>,
+}
+
+impl Component {
+    /// Whether `host` runs this component. A master that is also a Node runs the workers' components too.
+    #[must_use]
+    pub fn runs_on(&self, host: &Host) -> bool {
+        if host.witness {
+            return self.program == "store";
+        }
+        self.roles.contains(&host.role) || host.is_node() && self.roles.contains(&Role::Worker)
+    }
+}
+
+/// All components, in start order.
+pub const COMPONENTS: [Component; 6] = [
+    Component { program: "store", roles: &[Role::Master], flags: store },
+    Component { program: "kube-apiserver", roles: &[Role::Master], flags: apiserver },
+    Component { program: "kube-scheduler", roles: &[Role::Master], flags: scheduler },
+    Component { program: "kube-controller-manager", roles: &[Role::Master], flags: controller_manager },
+    Component { program: "kubelet", roles: &[Role::Worker], flags: node::kubelet },
+    Component { program: "kube-proxy", roles: &[Role::Master, Role::Worker], flags: node::proxy },
+];
+
+/// The components of a host with their flags, as `trireme all` takes them.
+#[must_use]
+pub fn all_arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
+    let ours = COMPONENTS.iter().filter(|component| component.runs_on(host));
+    let line = |one: &Component| [vec![one.program.to_owned()], (one.flags)(cluster, host)].concat();
+    ours.map(line).collect::<Vec<_>>().join(&"--".to_owned())
+}
+
+/// `--name=value` for each pair.
+fn flags(pairs: &[(&str, String)]) -> Vec<String> {
+    pairs.iter().map(|(name, value)| format!("--{name}={value}")).collect()
+}
+
+/// The flag that makes a server listen on IPv6 too, if that is the family of the host's address.
+fn wildcard(flag: &str, host: &Host) -> Option<String> {
+    host.address.is_ipv6().then(|| format!("--{flag}=::"))
+}
+
+fn text(path: &Path) -> String {
+    path.display().to_string()
+}
+
+impl Host {
+    /// Whether it runs a kubelet.
+    #[must_use]
+    pub fn is_node(&self) -> bool {
+        self.role == Role::Worker || self.node
+    }
+
+    /// Whether it runs an API server.
+    pub fn is_server(&self) -> bool {
+        self.role == Role::Master && !self.witness
+    }
+
+    pub(super) fn config(&self, file: &str) -> String {
+        text(&self.paths.config.join(file))
+    }
+
+    pub(super) fn pki(&self, file: &str) -> String {
+        text(&self.paths.config.join("pki").join(file))
+    }
+
+    /// The file with the keys of service account tokens, which is `first` until they are rotated.
+    fn token_keys(&self, first: &str) -> String {
+        let rotated = self.pki(pki::TOKEN_KEYS_FILE);
+        if Path::new(&rotated).exists() { rotated } else { self.pki(first) }
+    }
+}
+
+/// The HTTPS URL of an address and port. An IPv6 address is put in brackets.
+pub fn url(address: IpAddr, port: u16) -> String {
+    format!("https://{}", std::net::SocketAddr::new(address, port))
+}
+
+/// Builds `Master` entries for addresses whose host names are unknown. The address serves as the name.
+pub fn unnamed_masters(addresses: &[IpAddr]) -> Vec<Master> {
+    addresses.iter().map(|address| Master { name: address.to_string(), address: *address }).collect()
+}
+
+/// Whether the endpoint is a master's own address, which means that the cluster has no shared load balancer.
+pub fn is_master_address(endpoint: &str, masters: &[Master]) -> bool {
+    masters.iter().any(|master| endpoint == url(master.address, API_PORT))
+}
+
+/// The name or address in a URL.
+pub fn host_of(url: &str) -> Option<String> {
+    let uri: http::Uri = url.parse().ok()?;
+    uri.host().map(|host| host.trim_matches(['[', ']']).to_owned())
+}
+
+fn store(cluster: &Cluster, host: &Host) -> Vec<String> {
+    let member = |master: &Master| format!("{}={}", master.name, url(master.address, 2380));
+    let mut words = flags(&[
+        ("name", host.name.clone()),
+        ("data-dir", text(&host.paths.store)),
+        ("listen-client-urls", format!("{},https://127.0.0.1:2379", url(host.address, 2379))),
+        ("advertise-client-urls", url(host.address, 2379)),
+        ("listen-peer-urls", url(host.address, 2380)),
+        ("initial-advertise-peer-urls", url(host.address, 2380)),
+        ("initial-cluster", cluster.masters.iter().map(member).collect::<Vec<_>>().join(",")),
+        ("initial-cluster-state", if cluster.joined { "existing" } else { "new" }.into()),
+        ("initial-cluster-token", cluster.token.clone()),
+        ("cert-file", host.pki("etcd/server.crt")),
+        ("key-file", host.pki("etcd/server.key")),
+        ("trusted-ca-file", host.pki("etcd/ca.crt")),
+        ("client-cert-auth", "true".into()),
+        ("peer-cert-file", host.pki("etcd/peer.crt")),
+        ("peer-key-file", host.pki("etcd/peer.key")),
+        ("peer-trusted-ca-file", host.pki("etcd/ca.crt")),
+        ("peer-client-cert-auth", "true".into()),
+        ("listen-metrics-urls", "http://127.0.0.1:2381".into()),
+        ("metrics-bind-address", std::net::SocketAddr::new(host.address, 2381).to_string()),
+        ("metrics-kubeconfig", host.config("proxy.conf")),
+    ]);
+    words.extend(host.witness.then(|| "--witness=true".into()));
+    words
+}
+
+fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
+    // The local store member comes first; the others are fallbacks.
+    let mut masters = cluster.servers();
+    masters.sort_by_key(|master| master.name != host.name);
+    let stores: Vec<_> = masters.iter().map(|master| url(master.address, 2379)).collect();
+    let pki = |file: &str| host.pki(file);
+    let mut words = flags(&[
+        ("advertise-address", host.address.to_string()),
+        ("secure-port", API_PORT.to_string()),
+        ("etcd-servers", stores.join(",")),
+        ("etcd-cafile", pki("etcd/ca.crt")),
+        ("etcd-certfile", pki("apiserver-etcd-client.crt")),
+        ("etcd-keyfile", pki("apiserver-etcd-client.key")),
+        ("client-ca-file", pki("ca.crt")),
+        ("tls-cert-file", pki("apiserver.crt")),
+        ("tls-private-key-file", pki("apiserver.key")),
+        ("kubelet-client-certificate", pki("apiserver-kubelet-client.crt")),
+        ("kubelet-client-key", pki("apiserver-kubelet-client.key")),
+        ("kubelet-certificate-authority", kubelet_authority(host)),
+        (
+            "service-account-issuer",
+            format!("https://kubernetes.default.svc.{}", cluster.settings.cluster_domain),
+        ),
+        ("service-account-key-file", host.token_keys("sa.pub")),
+        ("service-account-signing-key-file", host.token_keys("sa.key")),
+        (
+            "service-cluster-ip-range",
+            cluster.settings.assignable(cluster.settings.service_network).to_string(),
+        ),
+        ("service-node-port-range", "30000-32767".into()),
+        ("enable-admission-plugins", "NodeRestriction".into()),
+        ("enable-bootstrap-token-auth", "true".into()),
+        ("requestheader-client-ca-file", pki("front-proxy-ca.crt")),
+        ("requestheader-allowed-names", "front-proxy-client".into()),
+        ("proxy-client-cert-file", pki("front-proxy-client.crt")),
+        ("proxy-client-key-file", pki("front-proxy-client.key")),
+    ]);
+    if Path::new(&pki(pki::ENCRYPTION_CONFIG_FILE)).exists() {
+        words.extend(flags(&[
+            ("encryption-provider-config", pki(pki::ENCRYPTION_CONFIG_FILE)),
+            ("encryption-provider-config-automatic-reload", "true".into()),
+        ]));
+    }
+    if !cluster.short_timers {
+        // The delay gives a load balancer time for three health checks.
+        words.extend(flags(&[("shutdown-delay-duration", "2s".into())]));
+    }
+    if !cluster.virtual_addresses().is_empty() {
+        // HAProxy listens on the same port at the virtual IP.
+        words.extend(flags(&[("bind-address", host.address.to_string())]));
+    } else {
+        words.extend(wildcard("bind-address", host));
+    }
+    if let Some(Failover { toleration, .. }) = failover(cluster) {
+        words.extend(flags(&[
+            ("default-not-ready-toleration-seconds", toleration.to_string()),
+            ("default-unreachable-toleration-seconds", toleration.to_string()),
+        ]));
+    }
+    words
+}
+
+/// The timers for evicting pods from a dead node; `None` for Kubernetes' defaults.
+fn failover(cluster: &Cluster) -> Option<Failover> {
+    if cluster.short_timers {
+        Some(Failover { grace: 10, toleration: 5 })
+    } else {
+        cluster.settings.failover()
+    }
+}
+
+/// The flags that the scheduler and the controller manager share.
+fn leader_election_flags(cluster: &Cluster, host: &Host, kubeconfig: &str) -> Vec<String> {
+    let mut words = flags(&[
+        ("kubeconfig", host.config(kubeconfig)),
+        ("authentication-kubeconfig", host.config(kubeconfig)),
+        ("authorization-kubeconfig", host.config(kubeconfig)),
+        ("leader-elect", "true".into()),
+    ]);
+    words.extend(wildcard("bind-address", host));
+    if cluster.short_timers {
+        words.extend(flags(&[
+            ("leader-elect-lease-duration", "2s".into()),
+            ("leader-elect-renew-deadline", "1500ms".into()),
+            ("leader-elect-retry-period", "500ms".into()),
+        ]));
+    }
+    words
+}
+
+fn scheduler(cluster: &Cluster, host: &Host) -> Vec<String> {
+    leader_election_flags(cluster, host, "scheduler.conf")
+}
+
+fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
+    let mut words = leader_election_flags(cluster, host, "controller-manager.conf");
+    words.extend(flags(&[
+        ("root-ca-file", host.pki("ca.crt")),
+        ("client-ca-file", host.pki("ca.crt")),
+        ("service-account-private-key-file", host.token_keys("sa.key")),
+        ("allocate-node-cidrs", "true".into()),
+        ("cluster-cidr", cluster.settings.assignable(cluster.settings.pod_network).to_string()),
+        (
+            "service-cluster-ip-range",
+            cluster.settings.assignable(cluster.settings.service_network).to_string(),
+        ),
+    ]));
+    if let Some(Failover { grace, .. }) = failover(cluster) {
+        words.extend(flags(&[
+            ("node-monitor-grace-period", format!("{grace}s")),
+            ("node-monitor-period", "1s".into()),
+        ]));
+    }
+    // Every signer is set explicitly: upstream rejects `--cluster-signing-cert-file` together with per-signer
+    // flags.
+    let serving = if has_kubelet_ca(host) { "kubelet-ca" } else { "ca" };
+    let signers = [
+        ("kubelet-serving", serving),
+        ("kubelet-client", "ca"),
+        ("kube-apiserver-client", "ca"),
+        ("legacy-unknown", "ca"),
+    ];
+    for (signer, ca) in signers {
+        words.push(format!("--cluster-signing-{signer}-cert-file={}", host.pki(&format!("{ca}.crt"))));
+        words.push(format!("--cluster-signing-{signer}-key-file={}", host.pki(&format!("{ca}.key"))));
+    }
+    words
+}
+
+/// The CA bundle with which the API server verifies kubelets.
+const KUBELET_CA_BUNDLE: &str = "kubelet-ca-bundle.crt";
+
+/// The file with the CAs of the kubelets' serving certificates.
+pub fn kubelet_authority(host: &Host) -> String {
+    host.pki(if has_kubelet_ca(host) { KUBELET_CA_BUNDLE } else { "ca.crt" })
+}
+
+/// Whether the host has the separate kubelet CA, which earlier releases did not generate.
+fn has_kubelet_ca(host: &Host) -> bool {
+    Path::new(&host.pki(KUBELET_CA_BUNDLE)).exists()
+}
+
+#[cfg(test)]
+mod tests;

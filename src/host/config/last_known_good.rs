@@ -1,0 +1,142 @@
+//! Fallback to the last working configuration. A changed configuration is on trial until the unit has run
+//! with it for a while. If it is invalid, or the unit keeps failing with it, the unit starts with the last
+//! one that worked.
+
+use std::{fs, path::PathBuf, time::Duration};
+
+use host_base::Result;
+use pki::Mode;
+use serde::{Deserialize, Serialize};
+
+use crate::{options::Options, sources::Sources};
+
+/// How long a unit must run for its configuration to count as working. A component that rejects a flag exits
+/// sooner.
+pub const TRIAL_PERIOD: Duration = Duration::from_secs(10);
+/// The number of starts with an unproven configuration before falling back.
+const MAX_ATTEMPTS: u32 = 2;
+/// The units that keep a record.
+pub const UNITS: [&str; 2] = ["trireme.service", "kubelet.service"];
+
+/// A unit's record of its configurations.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct LastKnownGood {
+    /// The last configuration that worked.
+    good: Option<Sources>,
+    /// The configuration on trial, and how often the unit was started with it.
+    tried: Option<(Sources, u32)>,
+    /// Why the host's files were rejected at the unit's last start.
+    pub rejected: Option<String>,
+}
+
+impl LastKnownGood {
+    pub fn file(unit: &str) -> PathBuf {
+        format!("/var/lib/trireme/config/{unit}.json").into()
+    }
+
+    /// A unit's record; an empty one if there is none.
+    pub fn read(unit: &str) -> Self {
+        fs::read(Self::file(unit))
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
+    }
+
+    pub fn write(&self, unit: &str) -> Result<()> {
+        let text = serde_json::to_string_pretty(self).expect("a Trial is plain data");
+        Ok(pki::write(&Self::file(unit), &text, Mode::Secret)?)
+    }
+
+    /// Marks the configuration on trial as the last working one.
+    pub fn confirm(unit: &str) -> Result<()> {
+        let mut trial = Self::read(unit);
+        if trial.promote() { trial.write(unit) } else { Ok(()) }
+    }
+
+    /// Records a start with files that have no errors, and returns the configuration to use.
+    pub fn start(&mut self, files: Sources) -> Sources {
+        let good = self.good.get_or_insert_with(|| files.clone()).clone();
+        let failures = self.tried.take().filter(|(tried, _)| *tried == files).map_or(0, |(_, starts)| starts);
+        self.rejected = (failures >= MAX_ATTEMPTS).then(|| {
+            format!("the components exited {failures} times right after starting with the changed files")
+        });
+        if files == good || self.rejected.is_some() {
+            return good;
+        }
+        self.tried = Some((files.clone(), failures + 1));
+        files
+    }
+
+    /// The configuration of the unit's last start.
+    pub fn in_use(self) -> Option<Sources> {
+        self.tried.map(|(tried, _)| tried).or(self.good)
+    }
+
+    pub fn is_on_trial(&self) -> bool {
+        self.tried.is_some()
+    }
+
+    /// Records a start with files that have errors, and returns the last configuration that worked.
+    pub fn reject(&mut self, why: String) -> Option<Sources> {
+        (self.tried, self.rejected) = (None, Some(why));
+        self.good.clone()
+    }
+
+    /// Records that the unit has run long enough for the configuration on trial to count as working. Returns
+    /// whether the record has changed.
+    fn promote(&mut self) -> bool {
+        self.tried.take().map(|(tried, _)| self.good = Some(tried)).is_some()
+    }
+}
+
+impl Options {
+    /// Returns the options in effect: this host's own, with the cluster's bucket.
+    pub fn current() -> Self {
+        let own = Self::own();
+        Self { backup: own.backup.with_cluster(|_| false), ..own }
+    }
+
+    /// Returns the options in `config.yaml`. If that file cannot be parsed, returns the last options that
+    /// worked.
+    pub fn own() -> Self {
+        let good = UNITS.into_iter().filter_map(|unit| LastKnownGood::read(unit).good);
+        let mut sources = Sources::read().into_iter().chain(good);
+        sources.find_map(|sources| sources.options().ok()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(config: &str) -> Sources {
+        Sources { config: config.into(), flags: String::new() }
+    }
+
+    #[test]
+    fn a_failing_config_falls_back_to_the_last_known_good() {
+        let mut trial = LastKnownGood::default();
+        let starts = ["old", "new", "new", "new"].map(|config| trial.start(files(config)).config);
+        assert_eq!(starts, ["old", "new", "new", "old"]);
+        assert!(
+            trial.rejected.is_some() && !trial.promote(),
+            "running with the old files proves nothing of the new"
+        );
+        assert_eq!(trial.start(files("new")).config, "new", "the operator may have removed the cause");
+        assert!(trial.promote() && trial.rejected.is_none());
+        let starts = ["new"; 4].map(|config| trial.start(files(config)).config);
+        assert_eq!(starts, ["new"; 4], "later crashes are not blamed on files that have worked");
+    }
+
+    #[test]
+    fn files_with_mistakes_are_never_used() {
+        let mut trial = LastKnownGood::default();
+        assert_eq!(trial.reject("line 1".into()), None);
+        trial.start(files("old"));
+        trial.start(files("unproven"));
+        assert_eq!(trial.reject("line 2".into()), Some(files("old")));
+        assert!(!trial.promote());
+        assert_eq!(trial.rejected.as_deref(), Some("line 2"));
+    }
+}

@@ -1,0 +1,130 @@
+//! A Debian package of Trireme: its fields, whether it is whole, and whether a host has what it depends on.
+//!
+//! dpkg replaces the program before it looks at the dependencies, so an upgrade checks them first.
+
+use std::{
+    ffi::OsString,
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use host_base::{Error, Result, os::exec};
+
+/// The shell command that lists a host's packages for [`Package::missing_dependencies`].
+pub const LIST_INSTALLED: &str =
+    r"dpkg-query --show --showformat '${db:Status-Status}\t${Package}\t${Version}\t${Provides}\n'";
+
+/// A package for this machine's architecture.
+pub struct Package {
+    pub file: PathBuf,
+    pub version: String,
+    /// The version of Kubernetes that it serves.
+    pub kubernetes: String,
+    /// The control field `Host-Format`, which rises when hosts' settings gain features. It is 1 if the field is missing.
+    pub format: u8,
+    depends: String,
+    pub sha256: String,
+}
+
+impl Package {
+    /// Checks that a file is a whole package of Trireme for this architecture.
+    pub fn open(file: &Path) -> Result<Self> {
+        // A relative name may begin with a dash.
+        let path = OsString::from(Path::new(".").join(file));
+        let field = |name: &str| {
+            exec::run("dpkg-deb", &["--field".into(), path.clone(), name.into()])
+                .map(|text| text.trim().to_owned())
+        };
+        let found = format!("{} for {}", field("Package")?, field("Architecture")?);
+        let wanted = format!("trireme for {}", exec::run("dpkg", &["--print-architecture"])?.trim());
+        if found != wanted {
+            return Err(Error::Refused(format!("{} is {found}: give a package of {wanted}", file.display())));
+        }
+        exec::run("dpkg-deb", &["--contents".into(), path.clone()]).map_err(|error| {
+            Error::Refused(format!(
+                "{} is damaged, and nothing was changed: copy it again. {error}",
+                file.display()
+            ))
+        })?;
+        // Packages of release 0.1.0 have only the second field, and the earliest of them have neither.
+        let versions = [field("Kubernetes-API")?, field("Kubernetes-Version")?];
+        let kubernetes = versions.into_iter().find(|version| !version.is_empty());
+        Ok(Self {
+            file: file.into(),
+            version: field("Version")?,
+            kubernetes: kubernetes.unwrap_or_else(|| "v1.35.0".into()),
+            format: field("Host-Format")?.parse().unwrap_or(1),
+            depends: field("Depends")?,
+            sha256: File::open(file)
+                .and_then(|opened| pki::file_sha256(&opened))
+                .map_err(Error::file("read", file))?,
+        })
+    }
+
+    /// The shell script that installs this package from its standard input, and restarts the host's components.
+    /// It installs nothing if the input ends early. dpkg's output is held back, because a write to a closed SSH
+    /// connection would kill it. The last sync is for a package of an earlier release, whose commands do not sync.
+    pub fn install_script(&self) -> String {
+        format!(
+            "set -e; file=/var/cache/trireme-upgrade.deb; trap 'rm -f $file' EXIT; cat >$file; \
+             echo \"{}  $file\" | sha256sum --check --quiet >&2; \
+             said=$(dpkg --install $file 2>&1) || {{ echo \"$said\" >&2; exit 1; }}; \
+             sync --file-system /usr/bin /var/lib/dpkg; trireme upgrade --here; sync --file-system /etc /var/lib",
+            self.sha256
+        )
+    }
+
+    /// Whether a host has this version. `installed` is that host's output of [`LIST_INSTALLED`].
+    pub fn is_installed(&self, installed: &str) -> bool {
+        is_met(&format!("trireme (= {})", self.version), installed)
+    }
+
+    /// The dependencies that are not met on a host. `installed` is that host's output of [`LIST_INSTALLED`].
+    pub fn missing_dependencies(&self, installed: &str) -> Vec<&str> {
+        let all = self.depends.split(',').map(str::trim).filter(|one| !one.is_empty());
+        all.filter(|one| !one.split('|').any(|choice| is_met(choice, installed))).collect()
+    }
+}
+
+/// Whether a dependency such as `libc6 (>= 2.34)` is met.
+fn is_met(dependency: &str, installed: &str) -> bool {
+    let mut words = dependency.split([' ', '(', ')']).filter(|word| !word.is_empty());
+    let name = words.next().and_then(|name| name.split(':').next());
+    let constraint = words.next().zip(words.next());
+    installed.lines().any(|line| {
+        let [status, package, version, provides] = line.split('\t').collect::<Vec<_>>()[..] else {
+            return false;
+        };
+        let fits = |(relation, wanted): (&str, &str)| {
+            exec::run("dpkg", &["--compare-versions", "--", version, relation, wanted]).is_ok()
+        };
+        (status == "installed" || status.starts_with("triggers-"))
+            && (Some(package) == name && constraint.is_none_or(fits)
+                || provides.split(',').any(|one| one.split_whitespace().next() == name))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs dpkg"]
+    fn dependencies_are_met_by_version_alternative_or_provider() {
+        let installed = "installed\tlibc6\t2.36-9\t\nconfig-files\thaproxy\t2.6\t\n\
+            installed\tcontainerd.io\t1.7\tcontainerd, runc (= 1.1)\n";
+        let package = Package {
+            file: PathBuf::new(),
+            version: String::new(),
+            kubernetes: String::new(),
+            format: 2,
+            depends: "libc6 (>= 2.34), libc6 (>= 2.38), haproxy, runc, crio | containerd, ca-certificates"
+                .into(),
+            sha256: String::new(),
+        };
+        assert_eq!(
+            package.missing_dependencies(installed),
+            ["libc6 (>= 2.38)", "haproxy", "ca-certificates"]
+        );
+    }
+}
