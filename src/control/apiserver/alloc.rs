@@ -13,6 +13,7 @@ pub(crate) mod repair;
 
 use api::Object;
 use api::meta::field::{FieldError, Path};
+use api::meta::phrase::Phrase;
 use api::meta::status::Status;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -234,9 +235,9 @@ fn taken_error(claim: &Claim, path: &Path, service: &Object) -> FieldError {
         Claim::Address(ip) => FieldError::invalid(
             path,
             json!(addresses(service)),
-            format!("failed to allocate IP {ip}: provided IP is already allocated"),
+            format!("failed to allocate IP {ip}: {}", Phrase::IpAllocated),
         ),
-        Claim::Port(port) => FieldError::invalid(path, json!(port), "provided port is already allocated"),
+        Claim::Port(port) => FieldError::invalid(path, json!(port), Phrase::PortAllocated.to_string()),
     }
 }
 

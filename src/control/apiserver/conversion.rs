@@ -15,6 +15,7 @@ use crate::{
     watchcache::{Call, Converted, Entry, shared},
     webhook::Endpoint,
 };
+use api::meta::phrase::Phrase;
 use api::{
     Object,
     catalog::Resource,
@@ -126,7 +127,7 @@ pub(crate) async fn objects(
         let converted = call(server, &hook, &format!("{}/{version}", r.group), &sent, &texts).await;
         let failed = |why| {
             let kind = sent.first().map(|object| type_of(object)).unwrap_or_default();
-            Status::new(Reason::Unknown, format!("conversion webhook for {kind} {why}"))
+            Status::new(Reason::Unknown, format!("{} {kind} {why}", Phrase::ConversionFailed))
         };
         let converted = converted.map_err(failed)?;
         for ((place, _), mut object) in batch.iter().zip(converted) {

@@ -23,6 +23,7 @@ mod streams;
 mod wire;
 
 use api::Object;
+use api::meta::phrase::Phrase;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
@@ -227,10 +228,11 @@ pub enum KvError {
     Encryption(String),
     /// The store refuses to grow: its disks are full, or its quota is exceeded. Clients recognize etcd's message.
     #[error(
-        "the store has no space left and refuses writes that add data (etcdserver: mvcc: database space exceeded): \
+        "the store has no space left and refuses writes that add data ({}): \
          scale down what fills it and delete objects, or raise the store's --quota-backend-bytes; if the masters' \
          disks are full, free space there. Writes then resume by themselves, except on etcd, which needs etcdctl \
-         defrag and etcdctl alarm disarm"
+         defrag and etcdctl alarm disarm",
+        Phrase::StoreFull
     )]
     NoSpace,
     /// The store rejected the request, for example because it is too large or its lease does not exist.

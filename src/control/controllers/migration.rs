@@ -71,8 +71,7 @@ impl Controller for Migrator {
                 "the API server has no stored resource {:?} in the group {:?}",
                 wanted.resource, wanted.group
             );
-            let start = if wanted.group.is_empty() { "v1:".into() } else { format!("{}/", wanted.group) };
-            let is_unsure = undiscovered.iter().any(|failure| failure.starts_with(&start));
+            let is_unsure = undiscovered.iter().any(|failure| failure.group() == wanted.group);
             return if is_unsure { retry } else { Plan::of(vec![enter(context, &migration, "Failed", why)]) };
         };
         let progress =
@@ -93,6 +92,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::framework::controller::Undiscovered;
     use crate::framework::{
         controller::Resource,
         testing::{NOON, at, cluster_meta, context, load},
@@ -107,8 +107,11 @@ mod tests {
                 &stores,
                 json!({"metadata": cluster_meta("m"), "spec": spec, "status": status}),
             );
-            let failure = if resource == "configmaps" { "v1: refused" } else { "away.io/v1: refused" };
-            let found = Answer::Resources(vec![Resource::of::<Secret>()], vec![failure.into()]);
+            let version = if resource == "configmaps" { "v1" } else { "away.io/v1" };
+            let found = Answer::Resources(
+                vec![Resource::of::<Secret>()],
+                vec![Undiscovered::new(version, "refused")],
+            );
             let answers = HashMap::from([(Question::Discover, found)]);
             let plan = Migrator.reconcile(&context(&stores, &answers, at(NOON)), &Key::new("", "m"));
             let step = |action: &Action| match action {

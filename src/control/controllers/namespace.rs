@@ -103,7 +103,9 @@ impl Content {
 fn list_content(context: &Context<'_>, name: &str) -> Result<Content, Vec<Question>> {
     let (resources, undiscovered) = match context.answers.get(&Question::Discover) {
         None => return Err(vec![Question::Discover]),
-        Some(Answer::Resources(resources, failed)) => (resources.clone(), failed.clone()),
+        Some(Answer::Resources(resources, failed)) => {
+            (resources.clone(), failed.iter().map(ToString::to_string).collect())
+        }
         Some(other) => (Vec::new(), vec![format!("{other:?}")]),
     };
     let namespaced: Vec<Resource> = resources.into_iter().filter(|r| r.namespaced).collect();
@@ -241,6 +243,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::framework::controller::Undiscovered;
     use crate::{
         common::slim_pod::Pod,
         framework::testing::{NOON, at, cluster_meta, context, load},
@@ -295,7 +298,10 @@ mod tests {
         answers.insert(Question::Discover, Answer::Resources(vec![Resource::of::<Pod>()], vec![]));
         let plan = reconcile(&context(&stores, &answers, at(NOON)), &namespace);
         assert_eq!(plan.questions.len(), 1);
-        answers.insert(Question::Discover, Answer::Resources(vec![], vec!["metrics.k8s.io/v1".into()]));
+        answers.insert(
+            Question::Discover,
+            Answer::Resources(vec![], vec![Undiscovered::new("metrics.k8s.io/v1", "503")]),
+        );
         answers.insert(
             Question::Get(Target::of(&namespace)),
             Answer::Meta(Box::new(namespace.metadata.clone())),

@@ -247,11 +247,9 @@ fn find(context: &Context<'_>, name: &str) -> Result<Option<Resource>, Discovery
     }
     match context.answers.get(&Question::Discover) {
         Some(Answer::Resources(found, failed)) => {
-            let group = name.split_once('.').map_or("v1:".to_owned(), |(_, group)| format!("{group}/"));
+            let group = name.split_once('.').map_or("", |(_, group)| group);
             match named(found) {
-                None if failed.iter().any(|version| version.starts_with(&group)) => {
-                    Err(DiscoveryError::Failed)
-                }
+                None if failed.iter().any(|version| version.group() == group) => Err(DiscoveryError::Failed),
                 found => Ok(found),
             }
         }

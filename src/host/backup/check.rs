@@ -143,9 +143,7 @@ fn load(scratch: &Path, tool: impl FnOnce(NewMember) -> Tool) -> Outcome {
 
 fn classify(error: BackupError) -> Fault {
     let cause = std::error::Error::source(&error).map(|cause| format!(" ({cause})")).unwrap_or_default();
-    let is_full = |source: &io::Error| {
-        source.kind() == io::ErrorKind::StorageFull || source.to_string().contains("No space")
-    };
+    let is_full = |source: &io::Error| source.kind() == io::ErrorKind::StorageFull;
     let refused = Error::Refused(format!("{error}{cause}"));
     match error {
         BackupError::Damaged { source, .. } | BackupError::DamagedArchive { source, .. }

@@ -9,6 +9,7 @@ use kube::{
     api::{ListParams, Patch, PatchParams},
     core::Request,
 };
+use meta::phrase::Phrase;
 use serde_json::{Value, json};
 
 pub const LABEL: &str = "pod-security.kubernetes.io/enforce";
@@ -57,5 +58,5 @@ async fn exceeds_baseline(client: &Client, namespace: &str) -> Result<bool> {
         .map_err(Error::api(what()))?;
     let response = client.send(request.map(Into::into)).await.map_err(Error::api(what()))?;
     let mut warnings = response.headers().get_all(WARNING).iter().filter_map(|value| value.to_str().ok());
-    Ok(warnings.any(|text| text.contains("existing pods in namespace")))
+    Ok(warnings.any(|text| Phrase::PodsViolateLevel.is_in(text)))
 }

@@ -1,6 +1,7 @@
 //! Pure rules for the built-in kinds: which objects and fields controllers manage, and in which order objects
 //! are restored.
 
+use meta::phrase::Phrase;
 use serde_json::{Value, json};
 
 use super::object::{CLAIM, Id, SNAPSHOT, SNAPSHOT_CONTENT, VOLUME, items, owners, set, text};
@@ -235,10 +236,10 @@ pub(super) fn replacement_advice(id: &Id, refusal: &str) -> Option<&'static str>
 /// Only the message says so: a value that is out of range has the same reason and field in `details.causes`.
 pub(super) fn without_allocated(past: &Value, refusal: &str) -> Option<Value> {
     let mut service = past.clone();
-    if refusal.contains("IP is already allocated") {
+    if Phrase::IpAllocated.is_in(refusal) {
         ["/spec/clusterIP", "/spec/clusterIPs"].into_iter().for_each(|field| set(&mut service, field, None));
     }
-    if refusal.contains("port is already allocated") {
+    if Phrase::PortAllocated.is_in(refusal) {
         let ports =
             (0..items(past, "/spec/ports").len()).map(|index| format!("/spec/ports/{index}/nodePort"));
         ports.chain(["/spec/healthCheckNodePort".into()]).for_each(|field| set(&mut service, &field, None));

@@ -12,6 +12,7 @@ use kube::{
     api::{Patch, PatchParams, PostParams},
     core::Request,
 };
+use meta::phrase::Phrase;
 use meta::restore::KEEP_STATUS;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
@@ -102,10 +103,6 @@ fn is_about_status(refusal: &kube::core::Status) -> bool {
     !causes.is_empty() && causes.iter().all(|cause| cause.field.split(['.', '[']).next() == Some("status"))
 }
 
-fn is_over_quota(refusal: &str) -> bool {
-    refusal.contains("exceeded quota")
-}
-
 impl Writer<'_> {
     /// The live object with the kind and name of `object`.
     async fn live(&self, object: &Value) -> Outcome<Option<Value>> {
@@ -154,7 +151,8 @@ impl Writer<'_> {
         let trial =
             self.cluster.collection(claim)?.create(&params, kinds::recreated(claim).to_string().into());
         match self.cluster.call(trial).await {
-            Err(kube::Error::Api(status)) if status.code == 409 || is_over_quota(&status.message) => {}
+            Err(kube::Error::Api(status))
+                if status.code == 409 || Phrase::QuotaExceeded.is_in(&status.message) => {}
             Err(error) => return Err(format!("it could not be created again: {}", error_message(error))),
             Ok(_) => {}
         }
@@ -222,7 +220,9 @@ impl Writer<'_> {
                     refusal = error_message(error);
                     match kinds::without_allocated(&past, &refusal) {
                         Some(without_allocated) => past = without_allocated,
-                        None if doomed.is_some() && is_over_quota(&refusal) => sleep(QUOTA_DELAY).await,
+                        None if doomed.is_some() && Phrase::QuotaExceeded.is_in(&refusal) => {
+                            sleep(QUOTA_DELAY).await
+                        }
                         None => break,
                     }
                 }

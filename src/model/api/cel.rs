@@ -73,6 +73,9 @@ pub enum Failure {
     /// A runtime error, such as `no such key: a`.
     #[error("{0}")]
     Error(String),
+    /// No operator or function takes arguments of these types.
+    #[error("no such overload")]
+    NoSuchOverload,
     /// The evaluation exceeded its cost limit.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
@@ -218,7 +221,7 @@ impl Program {
         *budget -= allowed - left.unwrap_or_default();
         match result {
             _ if left.is_none() => Err(Failure::CostLimit),
-            result => result.map_err(|error| Failure::Error(error_message(&error))),
+            result => result.map_err(|error| failure(&error)),
         }
     }
 }
@@ -233,13 +236,13 @@ impl VariableResolver for Variables<'_> {
 }
 
 /// An evaluation error in cel-go's wording.
-fn error_message(error: &ExecutionError) -> String {
-    match error {
+fn failure(error: &ExecutionError) -> Failure {
+    Failure::Error(match error {
         ExecutionError::NoSuchKey(key) => format!("no such key: {key}"),
         ExecutionError::NoSuchOverload(_)
         | ExecutionError::UnsupportedBinaryOperator(..)
         | ExecutionError::ValuesNotComparable(..)
-        | ExecutionError::UnexpectedType { .. } => "no such overload".to_owned(),
+        | ExecutionError::UnexpectedType { .. } => return Failure::NoSuchOverload,
         ExecutionError::DivisionByZero(_) => "division by zero".to_owned(),
         ExecutionError::RemainderByZero(_) => "modulus by zero".to_owned(),
         ExecutionError::Overflow(..) => "integer overflow".to_owned(),
@@ -252,7 +255,7 @@ fn error_message(error: &ExecutionError) -> String {
         }
         ExecutionError::FunctionError { message, .. } => message.clone(),
         other => other.to_string(),
-    }
+    })
 }
 
 /// Finds the source positions of type errors. The parser exposes positions only with a syntax error, so the

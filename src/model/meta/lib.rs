@@ -12,6 +12,7 @@ pub mod kinds;
 pub mod name;
 pub mod network;
 pub mod object;
+pub mod phrase;
 pub mod quantity;
 pub mod restore;
 pub mod revocation;

@@ -2,12 +2,13 @@
 
 use std::{error::Error as StdError, fmt};
 
+use meta::phrase::Phrase;
+
 /// The `reason` of the Status that kube-rs makes from an error response whose body is not a Status.
 const NOT_A_STATUS: &str = "Failed to parse error data";
 
-/// Parts of the messages with which an API server reports, as an internal error, that something it needs is down.
-const OUTAGE_MESSAGES: [&str; 3] =
-    ["failed calling webhook", "conversion webhook for", "database space exceeded"];
+/// The internal errors with which an API server reports that something it needs is down.
+const OUTAGES: [Phrase; 3] = [Phrase::WebhookFailed, Phrase::ConversionFailed, Phrase::StoreFull];
 
 /// Whether a request failed because the API server, its store or a webhook is unavailable, and not because of the
 /// request's object.
@@ -15,7 +16,7 @@ const OUTAGE_MESSAGES: [&str; 3] =
 pub fn is_outage(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) if status.code == 500 => {
-            OUTAGE_MESSAGES.iter().any(|part| status.message.contains(part))
+            OUTAGES.iter().any(|outage| outage.is_in(&status.message))
         }
         kube::Error::Api(status) => matches!(status.code, 429 | 502..=504),
         kube::Error::HyperError(_) | kube::Error::Service(_) | kube::Error::ReadEvents(_) => true,

@@ -14,6 +14,7 @@ mod tests;
 
 use super::review::{Operation, Plugin, Review};
 use crate::registry::Reads;
+use api::meta::phrase::Phrase;
 use api::{Object, meta::status::Status};
 pub(super) use authors::RestrictAuthors;
 use checks::{Violation, violations};
@@ -202,7 +203,8 @@ fn existing_pod_warnings(
     if !found.is_empty() {
         let namespace = quoted([namespace]);
         texts.push(format!(
-            "existing pods in namespace {namespace} violate the new PodSecurity enforce level \"{demand}\""
+            "{} {namespace} violate the new PodSecurity enforce level \"{demand}\"",
+            Phrase::PodsViolateLevel
         ));
     }
     let mut lines: Vec<String> = found

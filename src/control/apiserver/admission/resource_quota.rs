@@ -11,6 +11,7 @@ use crate::{
     server::Server,
     store::{Compare, Extra, Op, keys},
 };
+use api::meta::phrase::Phrase;
 use api::{
     Object, Resource,
     meta::status::{Reason, Status},
@@ -161,7 +162,10 @@ fn with_usage(
     };
     let (requested, used, limited) = (list(&requested), list(&used), list(&hard));
     let name = quota.name();
-    Err(format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}"))
+    Err(format!(
+        "{}: {name}, requested: {requested}, used: {used}, limited: {limited}",
+        Phrase::QuotaExceeded
+    ))
 }
 
 /// The `resources` of a pod and of its containers.

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{blocking, heartbeat, metrics::requests::exclude_from_sli, server::Server, tunnel};
 use answer::{Answer, Question};
+use api::meta::phrase::Phrase;
 use api::{Object, Resource, Status};
 use futures::future::join_all;
 use hook::Hook;
@@ -127,7 +128,7 @@ async fn ask(review: &Review<'_>, hook: &Hook, request: Value, stage: Stage) -> 
         Err(why) if hook.ignores_failures => {
             tracing::warn!(webhook, why, "webhook call failed, ignored by its failurePolicy");
         }
-        Err(why) => return Err(Status::internal(format!("failed calling webhook {webhook:?}: {why}"))),
+        Err(why) => return Err(Status::internal(format!("{} {webhook:?}: {why}", Phrase::WebhookFailed))),
     }
     Ok(Vec::new())
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use api::Object;
 use api::meta::field::{FieldError, Path};
 use api::meta::network::Family;
+use api::meta::phrase::Phrase;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
@@ -229,7 +230,7 @@ impl Planner<'_> {
         let (first, last) = self.request.config.node_ports;
         let why = match u16::try_from(number) {
             Ok(port) if self.has(&Claim::Port(port)) && reuse => return Ok(()),
-            Ok(port) if self.has(&Claim::Port(port)) => "provided port is already allocated".to_owned(),
+            Ok(port) if self.has(&Claim::Port(port)) => Phrase::PortAllocated.to_string(),
             Ok(port) if (first..=last).contains(&port) => {
                 self.claims.push(ClaimRequest { claim: Claim::Port(port), explicit: true, path });
                 return Ok(());

@@ -247,6 +247,24 @@ pub(crate) enum Question {
     Inventory(inventory::Query),
 }
 
+/// A version of an API group whose discovery failed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{api_version}: {why}")]
+pub(crate) struct Undiscovered {
+    pub(crate) api_version: String,
+    pub(crate) why: String,
+}
+
+impl Undiscovered {
+    pub(crate) fn new(api_version: &str, why: &str) -> Self {
+        Self { api_version: api_version.into(), why: why.into() }
+    }
+
+    pub(crate) fn group(&self) -> &str {
+        self.api_version.split_once('/').map_or("", |(group, _)| group)
+    }
+}
+
 /// The server's answer to a [`Question`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
@@ -269,7 +287,7 @@ pub(crate) enum Answer {
     /// The result of [`Question::Texts`].
     Texts(Vec<String>),
     /// Resources, and the groups that could not be discovered.
-    Resources(Vec<Resource>, Vec<String>),
+    Resources(Vec<Resource>, Vec<Undiscovered>),
     /// Whether the SubjectAccessReview allowed the request.
     Allowed(bool),
     /// The result of a metrics query.

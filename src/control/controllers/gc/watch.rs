@@ -77,9 +77,8 @@ pub(crate) async fn watch_all(
         };
         collector.graph().set_resources(&found);
         let wanted: BTreeSet<Resource> = found.into_iter().filter(needs_watch).collect();
-        let is_unknown = |resource: &Resource| {
-            failed.iter().any(|f| f.starts_with(&format!("{}:", resource.api_version())))
-        };
+        let is_unknown =
+            |resource: &Resource| failed.iter().any(|one| one.api_version == resource.api_version());
         watches.retain(|resource, _| wanted.contains(resource) || is_unknown(resource));
         for resource in wanted {
             watches.entry(resource).or_insert_with_key(|resource| {

@@ -1,5 +1,6 @@
 //! Table tests of quota status.
 
+use crate::framework::controller::Undiscovered;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 
 use super::*;
@@ -92,9 +93,10 @@ fn usage_is_counted() {
 fn failed_discovery_frees_no_quota() {
     let (stores, hard) = (Stores::default(), json!({"count/widgets.example.com": "4"}));
     let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": hard}));
-    for answer in
-        [Answer::Failed("429".into()), Answer::Resources(Vec::new(), vec!["example.com/v1: 429".into()])]
-    {
+    for answer in [
+        Answer::Failed("429".into()),
+        Answer::Resources(Vec::new(), vec![Undiscovered::new("example.com/v1", "429")]),
+    ] {
         let answers = HashMap::from([(Question::Discover, answer)]);
         let plan =
             ResourceQuotas::new(MIN_RECOUNT_INTERVAL).reconcile(&context(&stores, &answers, at(NOON)), &key);

@@ -40,7 +40,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The request timeout, longer than an admission webhook may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
-const NO_SUCH_KIND: &str = "the cluster has no such kind";
 
 /// The folder's files by relative path.
 type Files = BTreeMap<String, (FileVersion, Arc<Manifest>)>;
@@ -137,7 +136,7 @@ impl Addons {
     /// Whether the object is unchanged since this master last applied it.
     async fn is_current(&self, key: &str, object: &Object, kinds: &mut DiscoveryCache) -> bool {
         let applied = self.applied.get(key).filter(|(digest, _)| *digest == object.digest);
-        let (Some((_, version)), Ok(api)) = (applied, kinds.api(object).await) else { return false };
+        let (Some((_, version)), Ok(Some(api))) = (applied, kinds.api(object).await) else { return false };
         let found = timeout(REQUEST_TIMEOUT, api.get_metadata(&object.name)).await;
         matches!(found, Ok(Ok(found)) if found.metadata.resource_version == *version)
     }
@@ -150,7 +149,10 @@ impl Addons {
         is_fallback: bool,
         kinds: &mut DiscoveryCache,
     ) -> std::result::Result<(), String> {
-        let api = kinds.api(object).await?;
+        let api = kinds.api(object).await?.ok_or_else(|| {
+            let version = object.kind.api_version();
+            format!("the cluster has no such kind in {version}: is its CustomResourceDefinition missing?")
+        })?;
         let parameters = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
         let patch = Patch::Apply(if is_fallback {
             let found = timeout(REQUEST_TIMEOUT, api.get_metadata_opt(&object.name)).await;
@@ -195,8 +197,8 @@ fn definition_patch(object: &Object, found: &ObjectMeta) -> Option<Value> {
 async fn remove_ingress(is_wanted: impl Fn(&str) -> bool, kinds: &mut DiscoveryCache) -> Result<()> {
     for object in ingress::MANIFEST.objects.iter().rev().filter(|object| !ingress::is_definition(object)) {
         let api = match kinds.api(object).await {
-            Ok(api) => api,
-            Err(why) if why.contains(NO_SUCH_KIND) => continue,
+            Ok(Some(api)) => api,
+            Ok(None) => continue,
             Err(why) => return Err(Error::Refused(format!("cannot remove the Ingress controller: {why}"))),
         };
         let key = object.key(kinds.is_cluster_scoped(object));
@@ -312,27 +314,22 @@ struct DiscoveryCache {
 }
 
 impl DiscoveryCache {
-    async fn api(&mut self, object: &Object) -> std::result::Result<Api<DynamicObject>, String> {
+    /// `None` if the cluster has no such kind.
+    async fn api(&mut self, object: &Object) -> std::result::Result<Option<Api<DynamicObject>>, String> {
         if !self.known.contains_key(&object.kind) {
             let found = timeout(REQUEST_TIMEOUT, pinned_kind(&self.client, &object.kind)).await;
-            let (resource, capabilities) = found.map_err(|_| "no answer in time")?.map_err(|error| {
-                let is_unknown = matches!(&error, kube::Error::Discovery(_))
-                    || matches!(&error, kube::Error::Api(status) if status.code == 404);
-                if is_unknown {
-                    format!(
-                        "{NO_SUCH_KIND} in {}: is its CustomResourceDefinition missing?",
-                        object.kind.api_version()
-                    )
-                } else {
-                    RequestError::from(error).to_string()
-                }
-            })?;
+            let (resource, capabilities) = match found.map_err(|_| "no answer in time")? {
+                Ok(found) => found,
+                Err(kube::Error::Discovery(_)) => return Ok(None),
+                Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
+                Err(error) => return Err(RequestError::from(error).to_string()),
+            };
             self.known.insert(object.kind.clone(), (resource, capabilities.scope));
         }
-        Ok(match &self.known[&object.kind] {
+        Ok(Some(match &self.known[&object.kind] {
             (resource, Scope::Cluster) => Api::all_with(self.client.clone(), resource),
             (resource, _) => Api::namespaced_with(self.client.clone(), &object.namespace, resource),
-        })
+        }))
     }
 
     fn is_cluster_scoped(&self, object: &Object) -> bool {

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroup, APIGroupList, API
 use serde_json::Value;
 
 use super::{Api, Failure, JSON, MAX_CONCURRENT_READS};
-use crate::framework::controller::{Answer, Resource};
+use crate::framework::controller::{Answer, Resource, Undiscovered};
 
 impl Api {
     async fn read(&self, path: &str) -> Result<Value, Failure> {
@@ -16,9 +16,8 @@ impl Api {
     }
 
     /// Returns two lists. The first has every resource that can be listed and deleted, each in the most
-    /// preferred API version that serves it. The second has the group versions whose discovery failed, as
-    /// `GROUP/VERSION: error`.
-    pub(crate) async fn discover(&self) -> Result<(Vec<Resource>, Vec<String>), Failure> {
+    /// preferred API version that serves it. The second has the group versions whose discovery failed.
+    pub(crate) async fn discover(&self) -> Result<(Vec<Resource>, Vec<Undiscovered>), Failure> {
         let groups = self.read("/apis").await?;
         let groups: APIGroupList = serde_json::from_value(groups).unwrap_or_default();
         let named = groups.groups.into_iter().flat_map(versions);
@@ -31,8 +30,8 @@ impl Api {
         for (version, answer) in answers {
             match answer.map(serde_json::from_value::<APIResourceList>) {
                 Ok(Ok(list)) => found.extend(resources(&version, list, is_deletable)),
-                Ok(Err(error)) => failed.push(format!("{version}: {error}")),
-                Err(failure) => failed.push(format!("{version}: {}", failure.message())),
+                Ok(Err(error)) => failed.push(Undiscovered::new(&version, &error.to_string())),
+                Err(failure) => failed.push(Undiscovered::new(&version, &failure.message())),
             }
         }
         let mut seen = BTreeSet::new();

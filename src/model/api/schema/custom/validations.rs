@@ -344,8 +344,10 @@ impl Evaluation<'_> {
                     let message = rule.failure_message(&variables, &mut self.budget);
                     self.errors.push(rule.violation(new, &at.path(), message));
                 }
-                Ok(_) => self.report_failure(node, at, "no such overload", rule),
-                Err(Failure::Error(why)) => self.report_failure(node, at, &why, rule),
+                Ok(_) => self.report_failure(node, at, &Failure::NoSuchOverload, rule),
+                Err(why @ (Failure::Error(_) | Failure::NoSuchOverload)) => {
+                    self.report_failure(node, at, &why, rule)
+                }
                 Err(Failure::CostLimit) => {
                     let text = format!(
                         "'{}': no further validation rules will be run due to call cost exceeds limit for rule: {}",
@@ -361,9 +363,9 @@ impl Evaluation<'_> {
     }
 
     /// Adds the error of a rule whose evaluation failed.
-    fn report_failure(&mut self, node: &Node, at: &LazyPath<'_>, why: &str, rule: &Validation) {
+    fn report_failure(&mut self, node: &Node, at: &LazyPath<'_>, why: &Failure, rule: &Validation) {
         let text = match why {
-            "no such overload" => format!(
+            Failure::NoSuchOverload => format!(
                 "'{why}': call arguments did not match a supported operator, function or macro signature for rule: {}",
                 rule.name()
             ),

@@ -2,7 +2,7 @@
 //!
 //! Every handler has a timeout, and a failed check is distinguished from one that could not be run.
 
-use std::time::Duration;
+use std::{error::Error, io, time::Duration};
 
 use bytes::Bytes;
 use http::{StatusCode, Uri, header::LOCATION, uri::PathAndQuery};
@@ -17,6 +17,12 @@ use tonic::{Code, client::Grpc, transport::Endpoint};
 use tonic_prost::ProstCodec;
 
 use crate::runtime::{Runtime, RuntimeError};
+
+/// The error of a TLS client whose server speaks plain text.
+const NOT_TLS: rustls::Error = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
+const TIMED_OUT: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
+
+type Cause = Box<dyn Error + Send + Sync>;
 
 /// Maximum size of a response body or command output in a probe's message.
 const MAX_BODY_BYTES: usize = 10 << 10;
@@ -127,23 +133,37 @@ pub async fn http_hook(
     action: &HTTPGetAction,
     limit: Duration,
 ) -> Result<(), String> {
-    let not_tls = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType).to_string();
-    match http_get(container, pod_ip, action, Caller::Lifecycle, limit).await {
-        Err(error) if error.ends_with(&not_tls) => {
+    let answer = match http_get(container, pod_ip, action, Caller::Lifecycle, limit).await {
+        Err(HttpError::NotTls(_)) => {
             let mut plain = HTTPGetAction { scheme: None, ..action.clone() };
             plain
                 .http_headers
                 .get_or_insert_default()
                 .retain(|one| !one.name.eq_ignore_ascii_case("authorization"));
-            http_get(container, pod_ip, &plain, Caller::Lifecycle, limit).await.map(drop)
+            http_get(container, pod_ip, &plain, Caller::Lifecycle, limit).await
         }
-        other => other.map(drop),
-    }
+        other => other,
+    };
+    answer.map(drop).map_err(|error| error.to_string())
+}
+
+/// A failed HTTP request, in the wording of Go's HTTP client.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// The server answered an HTTPS request in plain text.
+    #[error("Get \"{0}\": {NOT_TLS}")]
+    NotTls(String),
+    /// Any other failure of the request for a URL.
+    #[error("Get \"{0}\": {1}")]
+    Request(String, String),
+    /// The container has no such port.
+    #[error("{0}")]
+    Port(String),
 }
 
 /// The probe result for an HTTP response.
 #[must_use]
-pub fn http_outcome(answer: Result<HttpResponse, String>) -> Outcome {
+pub fn http_outcome(answer: Result<HttpResponse, HttpError>) -> Outcome {
     match answer {
         Ok(HttpResponse { status, body }) if status.is_success() => Outcome::Success(body),
         Ok(HttpResponse { status, body }) if status.is_redirection() => {
@@ -152,22 +172,22 @@ pub fn http_outcome(answer: Result<HttpResponse, String>) -> Outcome {
         Ok(HttpResponse { status, .. }) => {
             Outcome::Failed(format!("HTTP probe failed with statuscode: {}", status.as_u16()))
         }
-        Err(message) => Outcome::Failed(message),
+        Err(error) => Outcome::Failed(error.to_string()),
     }
 }
 
 /// An HTTP GET that follows redirects on the same host. Certificates are not verified, as upstream.
 ///
 /// # Errors
-/// When the request fails or times out, in the wording of Go's HTTP client.
+/// When the request fails or times out.
 pub async fn http_get(
     container: &Container,
     pod_ip: &str,
     action: &HTTPGetAction,
     caller: Caller,
     limit: Duration,
-) -> Result<HttpResponse, String> {
-    let port = port(container, &action.port)?;
+) -> Result<HttpResponse, HttpError> {
+    let port = port(container, &action.port).map_err(HttpError::Port)?;
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip);
     let scheme = action.scheme.as_deref().unwrap_or("HTTP").to_lowercase();
     let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
@@ -176,10 +196,10 @@ pub async fn http_get(
     let url = format!("{scheme}://{bracketed}:{port}{slash}{}", escaped(path));
     let headers = action.http_headers.as_deref().unwrap_or_default();
     match tokio::time::timeout(limit, follow(&url, headers, caller)).await {
-        Ok(answer) => answer.map_err(|error| format!("Get \"{url}\": {error}")),
-        Err(_) => Err(format!(
-            "Get \"{url}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
-        )),
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(cause)) if cause.downcast_ref() == Some(&NOT_TLS) => Err(HttpError::NotTls(url)),
+        Ok(Err(cause)) => Err(HttpError::Request(url, cause.to_string())),
+        Err(_) => Err(HttpError::Request(url, TIMED_OUT.into())),
     }
 }
 
@@ -197,8 +217,8 @@ fn dial_error(address: &str, cause: &str) -> String {
     format!("dial tcp {address}: {}", of_system.map_or(cause.to_owned(), |text| format!("connect: {text}")))
 }
 
-async fn follow(url: &str, headers: &[HTTPHeader], caller: Caller) -> Result<HttpResponse, String> {
-    let mut url: Uri = url.parse().map_err(|error: http::uri::InvalidUri| error.to_string())?;
+async fn follow(url: &str, headers: &[HTTPHeader], caller: Caller) -> Result<HttpResponse, Cause> {
+    let mut url: Uri = url.parse()?;
     for _ in 0..=MAX_REDIRECTS {
         let (answer, location) = get(&url, headers, caller).await?;
         let Some(location) = location.filter(|_| answer.status.is_redirection()) else { return Ok(answer) };
@@ -208,7 +228,7 @@ async fn follow(url: &str, headers: &[HTTPHeader], caller: Caller) -> Result<Htt
         }
         url = next;
     }
-    Err(format!("stopped after {MAX_REDIRECTS} redirects"))
+    Err(format!("stopped after {MAX_REDIRECTS} redirects").into())
 }
 
 /// Resolves a redirect's Location against the URL of the request.
@@ -269,7 +289,7 @@ async fn get(
     url: &Uri,
     headers: &[HTTPHeader],
     caller: Caller,
-) -> Result<(HttpResponse, Option<String>), String> {
+) -> Result<(HttpResponse, Option<String>), Cause> {
     let mut request = http::Request::get(url);
     if matches!(caller, Caller::Probe) {
         request = request.header("connection", "close");
@@ -277,22 +297,34 @@ async fn get(
     for (name, value) in with_defaults(headers, caller) {
         request = request.header(name, value.as_bytes());
     }
-    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+    let request = request.body(Empty::<Bytes>::new())?;
     let sent = if url.scheme_str() == Some("https") {
         Client::builder(TokioExecutor::new()).build(crate::pod::probe::tls::insecure()).request(request).await
     } else {
         Client::builder(TokioExecutor::new()).build_http().request(request).await
     };
-    let answer = sent.map_err(|error| {
-        let (address, cause) =
-            (url.authority().map_or("", |one| one.as_str()), serve::error::root_cause(&error));
-        if error.is_connect() { dial_error(address, &cause) } else { cause }
+    let answer = sent.map_err(|error| -> Cause {
+        let address = url.authority().map_or("", |one| one.as_str());
+        let cause = serve::error::root_cause(&error);
+        match error {
+            error if is_not_tls(&error) => NOT_TLS.into(),
+            error if error.is_connect() => dial_error(address, &cause).into(),
+            _ => cause.into(),
+        }
     })?;
     let status = answer.status();
     let location = answer.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let body = Limited::new(answer.into_body(), MAX_BODY_BYTES).collect().await;
     let body = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
     Ok((HttpResponse { status, body }, location))
+}
+
+/// An I/O error does not name the error that it wraps as its source.
+fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
+    match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(wrapped) => is_not_tls(wrapped),
+        None => error.downcast_ref() == Some(&NOT_TLS) || error.source().is_some_and(is_not_tls),
+    }
 }
 
 /// Opens and closes a TCP connection.

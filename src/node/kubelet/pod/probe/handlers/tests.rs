@@ -78,7 +78,7 @@ async fn refused_connections_have_upstreams_words() {
     assert_eq!(tcp("127.0.0.1", 1, limit).await, Outcome::Failed(refused.into()));
     let action = HTTPGetAction { port: IntOrString::Int(1), ..HTTPGetAction::default() };
     let got = http_get(&Container::default(), "127.0.0.1", &action, Caller::Probe, limit).await;
-    assert_eq!(got.unwrap_err(), format!("Get \"http://127.0.0.1:1/\": {refused}"));
+    assert_eq!(got.unwrap_err().to_string(), format!("Get \"http://127.0.0.1:1/\": {refused}"));
 }
 
 #[tokio::test]
