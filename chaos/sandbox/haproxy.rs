@@ -34,7 +34,7 @@ pub(crate) fn config(layout: &Layout) -> String {
 /// server.
 fn forward([outside, inside]: &[String; 2], (name, server): &(String, String)) -> String {
     format!(
-        "global\n  maxconn 8192\nlisten api\n  mode tcp\n  timeout connect 10s\n  timeout client 24h\n  \
+        "global\n  maxconn 8192\n  no strict-limits\nlisten api\n  mode tcp\n  timeout connect 10s\n  timeout client 24h\n  \
          timeout server 24h\n  option srvtcpka\n  srvtcpka-idle 2s\n  srvtcpka-intvl 2s\n  bind {outside}\n  \
          bind {inside}\n  server {name} {server}\n"
     )
