@@ -10,7 +10,6 @@ use std::time::Duration;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, getpgid, getpgrp, getppid};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::process::{Child, Command};
 
 use crate::Error;
@@ -59,15 +58,6 @@ pub(crate) async fn until_following(child: &mut Child) {
     }
 }
 
-/// Sets the soft limit of open files, for this process and its later children. `None` is the hard limit. Returns the
-/// former one.
-pub(crate) fn limit_open_files(count: Option<u64>) -> Option<u64> {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // If this is refused, a small cluster still runs.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: count.or(maximum), maximum });
-    current
-}
-
 /// Replaces this process with the user's command, which gets SIGTERM when `parent` exits.
 pub(crate) fn exec(
     parent: i32,
@@ -75,7 +65,7 @@ pub(crate) fn exec(
     command: &[OsString],
 ) -> Result<ExitCode, Error> {
     follow(parent, Signal::SIGTERM)?;
-    limit_open_files(max_open_files);
+    platform::files::limit_open_files(max_open_files);
     let Some((program, arguments)) = command.split_first() else { return Ok(ExitCode::SUCCESS) };
     let error = std::process::Command::new(program).args(arguments).exec();
     crate::view::say(&format!("error: cannot run {}: {error}", program.display()));

@@ -56,7 +56,7 @@ pub(crate) fn run(flags: &Flags, verbosity: Option<u8>) -> Result<ExitCode, Erro
     let begun = Instant::now();
     let signals = signals::receive()?;
     // The relay has about 200 open files for each starting master, and a shell's limit is 1,024.
-    let max_open_files = child::limit_open_files(None);
+    let max_open_files = platform::files::limit_open_files(None);
     let OwnFolder(folder) = &OwnFolder::create(&crate::folder::usable_parent(flags.masters)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.map_err(Error::system("start threads"))?.block_on(async {

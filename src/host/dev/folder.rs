@@ -30,10 +30,10 @@ pub(crate) fn usable_parent(masters: u8) -> Result<PathBuf, Error> {
     let parent = parent();
     let needed = MASTER_MB * u64::from(masters);
     let check = || {
-        let disk = rustix::fs::statvfs(&parent)?;
+        let disk = platform::disk::file_system_space(&parent)?;
         if parent.to_string_lossy().contains(':') {
             Err(io::Error::other("a colon would split KUBECONFIG"))
-        } else if (disk.f_bavail * disk.f_frsize) >> 20 < needed {
+        } else if disk.available >> 20 < needed {
             Err(io::Error::other(format!("less than {needed} MB are free")))
         } else {
             Ok(parent.clone())

@@ -10,6 +10,13 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde::{Deserialize, Serialize};
 
+/// The folder in which runtimes look for CNI plugins by default.
+pub const CNI_PLUGINS: &str = "/opt/cni/bin";
+/// The folders in which distributions install CNI plugins: Debian and Ubuntu; Fedora and RHEL.
+pub const PACKAGED_CNI_PLUGINS: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
+/// The caches of CNI results: of containerd and CRI-O, and of cri-dockerd. A file is named `NETWORK-SANDBOX-INTERFACE`.
+pub const CNI_RESULTS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/cache/results"];
+
 /// The annotation of a Node that other hosts cannot connect to. They reach it through WireGuard.
 pub const BEHIND_NAT: &str = "trireme.io/behind-nat";
 

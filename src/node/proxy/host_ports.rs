@@ -11,6 +11,7 @@ use std::time::Duration;
 use base64::Engine;
 use client::Recorder;
 use k8s_openapi::api::core::v1::ObjectReference;
+use meta::network::{CNI_PLUGINS, CNI_RESULTS, PACKAGED_CNI_PLUGINS};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -20,10 +21,6 @@ use crate::frontends::{Frontend, Protocol};
 use crate::refusals::Reported;
 use crate::{Error, Hosts, exec};
 
-/// The CNI cache directories: of containerd and CRI-O, and of cri-dockerd.
-const CNI_CACHE_DIRS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/cache/results"];
-/// Where the plugin is installed: by upstream, by Debian, by Fedora.
-const PORTMAP_PATHS: [&str; 3] = ["/opt/cni/bin/portmap", "/usr/lib/cni/portmap", "/usr/libexec/cni/portmap"];
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The time that a runtime may take between deleting a pod's hostPort rules and deleting its interface.
@@ -110,8 +107,10 @@ impl PortmapCall {
     }
 
     async fn run(&self, verb: &str) -> Result<(), Error> {
-        let plugin = PORTMAP_PATHS.map(Path::new).into_iter().find(|path| path.exists());
-        let plugin = plugin.unwrap_or(Path::new(PORTMAP_PATHS[0]));
+        let portmap = |folder| Path::new(folder).join("portmap");
+        let plugin =
+            [CNI_PLUGINS].into_iter().chain(PACKAGED_CNI_PLUGINS).map(portmap).find(|path| path.exists());
+        let plugin = &plugin.unwrap_or_else(|| portmap(CNI_PLUGINS));
         let mut command = Command::new(plugin);
         command.env("CNI_COMMAND", verb).env("CNI_PATH", plugin.with_file_name(""));
         command.env("CNI_CONTAINERID", &self.container).env("CNI_IFNAME", &self.interface);
@@ -160,7 +159,7 @@ async fn restore() -> Result<(), Error> {
 }
 
 fn current_calls() -> Vec<PortmapCall> {
-    let entries = CNI_CACHE_DIRS.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();
+    let entries = CNI_RESULTS.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();
     let read = |file: PathBuf| PortmapCall::read(&std::fs::read(file).ok()?);
     entries.filter_map(|entry| read(entry.ok()?.path())).filter(PortmapCall::is_current).collect()
 }

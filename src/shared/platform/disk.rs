@@ -19,7 +19,8 @@ pub struct Space {
     pub available: u64,
 }
 
-pub(crate) fn file_system_space(path: &Path) -> io::Result<Space> {
+/// The size of the real file system at a path. One that is short of inodes has no space available.
+pub fn file_system_space(path: &Path) -> io::Result<Space> {
     let found = statvfs(path)?;
     let has_inodes = found.files() == 0 || found.files_available() >= MIN_FREE_INODES;
     let available = if has_inodes { found.blocks_available() } else { 0 };

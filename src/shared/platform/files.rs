@@ -1,8 +1,11 @@
-//! Waits for changes of files, so that a loop need not read them every second.
+//! Waits for changes of files, so that a loop need not read them every second. Also the limit of open files.
 
 use std::{io, path::Path, time::Duration};
 
-use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use rustix::{
+    fs::inotify::{self, CreateFlags, WatchFlags},
+    process::{Resource, Rlimit, getrlimit, setrlimit},
+};
 use tokio::{
     io::AsyncReadExt,
     net::unix::pipe::Receiver,
@@ -13,6 +16,15 @@ use tokio::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which further changes are taken together with the first.
 const DEBOUNCE: Duration = Duration::from_millis(200);
+
+/// Sets the soft limit of open files, for this process and its later children. `None` is the hard limit. Returns the
+/// former one.
+pub fn limit_open_files(count: Option<u64>) -> Option<u64> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    // If this is refused, the former limit still serves a small cluster.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: count.or(maximum), maximum });
+    current
+}
 
 /// A subscription to inotify.
 pub struct FileWatch {

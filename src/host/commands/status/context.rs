@@ -15,7 +15,6 @@ use host_config::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     sync::OnceCell,
@@ -51,8 +50,7 @@ impl Context {
     pub(super) fn start(setup: Setup) -> Result<&'static Self> {
         let end = Instant::now() + LIMIT;
         // The probes of a few hundred nodes need more than a shell's 1024 files.
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+        platform::files::limit_open_files(None);
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.map_err(Error::api("start a runtime"))?;
         Ok(Box::leak(Box::new(Self { setup, end, runtime, nodes: OnceCell::new(), report: OnceLock::new() })))

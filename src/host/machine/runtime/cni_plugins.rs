@@ -5,11 +5,9 @@ use std::{fs, os::unix::fs::symlink, path::Path};
 
 use host_base::{Error, Result};
 
-/// Where runtimes look for CNI plugins by default.
-pub(crate) const DEFAULT: &str = "/opt/cni/bin";
-/// Where distributions install them: Debian and Ubuntu; Fedora and RHEL.
-pub(crate) const PACKAGED: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
-/// The package that has them.
+pub(crate) use meta::network::{CNI_PLUGINS as DEFAULT, PACKAGED_CNI_PLUGINS as PACKAGED};
+
+/// The package that has the plugins.
 pub(super) const PACKAGE: &str = "containernetworking-plugins";
 /// The plugins that the pod network needs.
 const NEEDED: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];

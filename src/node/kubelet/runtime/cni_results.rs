@@ -5,14 +5,13 @@ use std::fs;
 
 use serde::de::IgnoredAny;
 
-/// The cache of containerd and CRI-O, and that of cri-dockerd. A file is named `NETWORK-SANDBOX-INTERFACE`.
-const FOLDERS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/cache/results"];
-
 /// Removes the damaged results of a sandbox, and returns whether it had any.
 pub(super) fn remove_damaged(sandbox: &str) -> bool {
     let infix = format!("-{sandbox}-");
     let mut found = false;
-    for file in FOLDERS.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path()) {
+    for file in
+        meta::network::CNI_RESULTS.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path())
+    {
         if file.to_string_lossy().contains(&infix)
             && fs::read(&file).is_ok_and(|bytes| serde_json::from_slice::<IgnoredAny>(&bytes).is_err())
             && fs::remove_file(&file).is_ok()

@@ -20,7 +20,7 @@ pub(crate) struct Machine {
 const NEEDED: [&str; 4] = ["containerd", "ctr", "busybox", "nsenter"];
 
 fn cni_plugins() -> &'static str {
-    let mut folders = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"].into_iter();
+    let mut folders = meta::network::PACKAGED_CNI_PLUGINS.into_iter().chain([meta::network::CNI_PLUGINS]);
     folders.find(|folder| Path::new(folder).join("bridge").exists()).expect("the CNI plugins are installed")
 }
 
