@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use host_config::components::API_PORT;
+use host_config::components::{API_PORT, HostKind};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
@@ -193,22 +193,20 @@ impl Host {
         host_config::components::Host {
             name: self.name.clone(),
             address: self.address.into(),
-            role: if self.role == Role::Worker {
-                host_config::components::Role::Worker
-            } else {
-                host_config::components::Role::Master
+            kind: match self.role {
+                Role::Worker => HostKind::Worker,
+                _ if self.node => HostKind::MasterNode,
+                _ => HostKind::Master,
             },
-            node: self.node,
-            witness: false,
             runtime: host_config::runtime::Runtime::Containerd,
-            paths: host_config::components::HostPaths {
+            paths: host_config::paths::HostPaths {
                 config: self.folder.clone(),
                 store: self.store_data(),
                 kubelet: file("kubelet"),
                 runtime: file("containerd.sock"),
                 cni: file("cni/net.d"),
                 cni_data: file("cni/data"),
-                shared_machine: Some(host_config::components::SharedMachine {
+                shared_machine: Some(host_config::paths::SharedMachine {
                     cgroup: self.cgroup.clone(),
                     boot_id: file("boot-id"),
                     logs: file("pods-log"),

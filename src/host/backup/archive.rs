@@ -10,8 +10,9 @@ use std::{
 
 use bytes::Bytes;
 use host_base::{Error, Result, os::files};
-use host_config::{components::Role, options::Options, setup::Setup};
+use host_config::setup::Setup;
 use jiff::Timestamp;
+use machine::{records::setup, sources};
 use raft::backup::history::{self, Moment};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
@@ -42,14 +43,14 @@ pub struct Archive {
 
 /// The setup of this host, which must be a master.
 pub fn master() -> Result<Setup> {
-    let setup = Setup::read().ok().filter(|setup| setup.host.role == Role::Master);
+    let setup = setup::read().ok().filter(|setup| setup.host.is_master());
     setup.ok_or_else(|| Error::Refused("this host is no master: run this on one, as root".into()))
 }
 
 impl Archive {
     /// Opens the archive, and waits briefly for it to reach the present.
     pub fn open(setup: &Setup, encryption: Option<&Path>) -> Result<Self> {
-        let (options, pki) = (Options::current().backup, setup.host.paths.config.join("pki"));
+        let (options, pki) = (sources::current_options().backup, setup.host.paths.pki());
         let folder = Folder::of(options.dir(), &pki)?;
         if !folder.archive().exists() {
             return Err(Error::Refused(format!(

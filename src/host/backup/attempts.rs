@@ -1,10 +1,10 @@
 //! The outcome of a master's latest rounds. It is stored in `/run`, so that a full disk can still be reported.
 
-use std::{collections::BTreeSet, fs, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use host_base::Result;
 use jiff::Timestamp;
-use pki::Mode;
+use machine::records::Record;
 use serde::{Deserialize, Serialize};
 
 use super::{audit::Audit, folder::Folder, mirror::Declined};
@@ -63,14 +63,10 @@ impl Attempts {
     }
 
     pub(super) fn read(folder: &Folder) -> Self {
-        fs::read(Self::file(folder))
-            .ok()
-            .and_then(|text| serde_json::from_slice(&text).ok())
-            .unwrap_or_default()
+        Record::secret(Self::file(folder)).find().unwrap_or_default()
     }
 
     pub(super) fn write(&self, folder: &Folder) -> Result<()> {
-        let text = serde_json::to_string(self).expect("Attempts are plain data");
-        Ok(pki::write(&Self::file(folder), &text, Mode::Secret)?)
+        Record::secret(Self::file(folder)).write(self)
     }
 }

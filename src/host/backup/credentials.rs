@@ -3,8 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use configparser::ini::{Ini, IniDefault};
-use host_base::{Error, Result, printable};
-use host_config::sources;
+use host_base::{Error, Result, os::files::read_text, printable};
 use rusty_s3::Credentials;
 
 /// The profile that is used. The lines of an environment file belong to it too.
@@ -19,7 +18,7 @@ pub(super) fn read_private(file: &Path, what: &str) -> Result<String> {
             "other users have access to {what} in {name}: run chmod 600 {name}"
         )));
     }
-    sources::read_text(file)
+    read_text(file)
 }
 
 pub(super) fn read(file: &Path) -> Result<Credentials> {

@@ -13,8 +13,8 @@ use std::{
 use host_base::{
     Error, Result,
     os::files::{self, create_private},
+    sha256_hex,
 };
-use host_config::previous_cluster::sha256_hex;
 use jiff::Timestamp;
 use raft::backup::history::Files;
 use tempfile::TempDir;

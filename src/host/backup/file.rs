@@ -12,10 +12,8 @@ use std::{
 };
 
 use cluster::{api::endpoint, ca_transfer, store_members::StoreClient};
-use host_base::{Error, Result, os::files::create_private};
-use host_config::{
-    components::is_master_address, previous_cluster::sha256_hex, settings::Settings, setup::Setup,
-};
+use host_base::{Error, Result, os::files::create_private, sha256_hex};
+use host_config::{components::is_master_address, settings::Settings, setup::Setup};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, Header};
@@ -58,8 +56,8 @@ pub type PkiFiles = Vec<(String, String)>;
 impl Contents {
     /// Describes the cluster of this master as it is now.
     pub(super) fn of(setup: &Setup) -> Result<(Self, PkiFiles)> {
-        let (pki, cluster) = (setup.host.paths.config.join("pki"), &setup.cluster);
-        let endpoint = endpoint(&setup.host.paths.config)?;
+        let (pki, cluster) = (setup.host.paths.pki(), &setup.cluster);
+        let endpoint = endpoint(&setup.host.paths)?;
         let read = |file: &str| {
             let path = pki.join(file);
             fs::read_to_string(&path).map(|text| (file.to_owned(), text)).map_err(Error::file("read", path))
@@ -132,7 +130,7 @@ fn write(
     handle: &Handle,
 ) -> Result<u64> {
     has_space()?;
-    let ((contents, authorities), pki) = (Contents::of(setup)?, setup.host.paths.config.join("pki"));
+    let ((contents, authorities), pki) = (Contents::of(setup)?, setup.host.paths.pki());
     let contents = Contents { history: history.map(str::to_owned), ..contents };
     let failed = || Error::file("write", part);
     let mut tar = Builder::new(create_private(part)?);

@@ -24,10 +24,10 @@ use host_base::{
 };
 use host_config::{
     backup::{BackupOptions, HOUR, MINUTE},
-    previous_cluster,
     settings::Settings,
 };
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use machine::records::previous_cluster;
 use nix::{sys::statvfs::statvfs, unistd::gethostname};
 use tempfile::TempDir;
 

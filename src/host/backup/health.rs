@@ -5,11 +5,11 @@ use std::time::Duration;
 use host_base::printable;
 use host_config::{
     backup::Policy,
-    options::Options,
     setup::Setup,
     time::{age, before},
 };
 use jiff::Timestamp;
+use machine::sources;
 
 use super::{
     attempts::{Attempts, Failure, Other},
@@ -59,8 +59,8 @@ struct State<'a> {
 
 /// Examines the backups of this master.
 pub fn inspect(setup: &Setup) -> Health {
-    let (options, host) = (Options::current().backup, &setup.host.name);
-    let found = Folder::of(options.dir(), &setup.host.paths.config.join("pki"));
+    let (options, host) = (sources::current_options().backup, &setup.host.name);
+    let found = Folder::of(options.dir(), &setup.host.paths.pki());
     let (local, folder) = match found.and_then(|folder| Ok((Local::read(&folder)?, folder))) {
         Ok(found) => found,
         Err(error) => {

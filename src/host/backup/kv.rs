@@ -52,7 +52,7 @@ impl<'a> Kv<'a> {
             )));
         }
         let _context = handle.enter();
-        let tls = store_members::master_tls(&host.paths.config.join("pki"))?;
+        let tls = store_members::master_tls(&host.paths.pki())?;
         let endpoint =
             Endpoint::from_shared(url(host.address, 2379)).and_then(|endpoint| endpoint.tls_config(tls));
         let channel = endpoint.map_err(Error::api("reach this master's store member"))?.connect_lazy();

@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use host_base::{Error, Result, error::warn};
-use host_config::{components::Host, options::Options, setup::Setup};
+use host_config::components::Host;
 use jiff::Timestamp;
+use machine::{records::setup, sources};
 use pki::Mode;
 use tokio::{runtime::Handle, task::spawn_blocking};
 use volume_model::backups::Lineage;
@@ -14,7 +15,7 @@ use super::{attempts::Attempts, folder::Folder, kv::with_runtime, member::Member
 /// The lineage of the history that this master's store is in.
 pub async fn read() -> Result<Lineage> {
     let read =
-        || with_runtime(|handle| Ok(Member::connect(&Setup::read()?.host, handle)?.settle(None)?.lineage()));
+        || with_runtime(|handle| Ok(Member::connect(&setup::read()?.host, handle)?.settle(None)?.lineage()));
     spawn_blocking(read).await.map_err(Error::api("read the cluster's history"))?
 }
 
@@ -64,7 +65,7 @@ fn file(folder: &Folder, host: &str) -> PathBuf {
 }
 
 fn folder(host: &Host) -> Result<Folder> {
-    Folder::of(Options::current().backup.dir(), &host.paths.config.join("pki"))
+    Folder::of(sources::current_options().backup.dir(), &host.paths.pki())
 }
 
 #[cfg(test)]

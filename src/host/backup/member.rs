@@ -8,8 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use cluster::store_members::{self, StoreClient};
-use host_base::{Error, Result, os::address};
-use host_config::{components::Host, previous_cluster::sha256_hex};
+use host_base::{Error, Result, os::address, sha256_hex};
+use host_config::components::Host;
 use jiff::Timestamp;
 use tokio::runtime::Handle;
 
@@ -37,8 +37,7 @@ pub(super) struct Member<'a> {
 impl<'a> Member<'a> {
     pub(super) fn connect(host: &'a Host, handle: &'a Handle) -> Result<Self> {
         let kv = Kv::new(host, handle, KEY, "the history of the backups")?;
-        let mut client =
-            handle.block_on(StoreClient::connect(&host.paths.config.join("pki"), host.address))?;
+        let mut client = handle.block_on(StoreClient::connect(&host.paths.pki(), host.address))?;
         let all = handle.block_on(client.members())?;
         let own = store_members::find(&all, host.address).ok_or_else(|| {
             Error::Refused(format!("the store has no member at {}: run trireme doctor", host.address))

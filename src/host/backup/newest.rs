@@ -9,8 +9,12 @@ use std::{fmt, fs, path::Path, time::Duration};
 
 use bytes::Bytes;
 use host_base::{Result, error::warn_once, os::files, printable};
-use host_config::{components::Host, setup::Setup};
+use host_config::{
+    components::Host,
+    paths::{HISTORY_RESUMED_FILE, HISTORY_SEEN_FILE},
+};
 use jiff::Timestamp;
+use machine::records::setup;
 use pki::Mode;
 use serde::Deserialize;
 use tokio::runtime::Handle;
@@ -20,10 +24,6 @@ use super::{
     kv::{ATTEMPTS, Kv, with_runtime},
 };
 
-/// The start of the newest history, in milliseconds. `trireme reset` of every release deletes its folder.
-pub const SEEN_FILE: &str = "/var/lib/trireme/config/history-seen";
-/// The least start of this master's history, until the store has it. That may lack its majority for long.
-const RESUMED_FILE: &str = "/var/lib/trireme/config/history-resumed";
 /// The key from which API servers read the start of their history.
 const KEY: Bytes = Bytes::from_static(meta::history::START_KEY.as_bytes());
 /// The key in which API servers note a [`Newer`], for as long as they refuse its host.
@@ -49,19 +49,19 @@ impl fmt::Display for Newer {
 
 /// Lets this host obey any history. Its components must be restarted afterwards.
 pub fn forget() -> Result<()> {
-    files::remove(Path::new(SEEN_FILE))
+    files::remove(Path::new(HISTORY_SEEN_FILE))
 }
 
 /// The start of the newest history that this host has seen or begun; zero if there is none.
 pub fn known() -> u64 {
-    read(SEEN_FILE).max(read(RESUMED_FILE))
+    read(HISTORY_SEEN_FILE).max(read(HISTORY_RESUMED_FILE))
 }
 
 /// Makes the history of this master's store newer than all that this host knows and than the start `floor`, as soon as
 /// the store runs.
 pub fn resume(floor: u64) -> Result<()> {
     let start = after(floor.max(known()), Timestamp::now());
-    Ok(pki::write(Path::new(RESUMED_FILE), &start.to_string(), Mode::Public)?)
+    Ok(pki::write(Path::new(HISTORY_RESUMED_FILE), &start.to_string(), Mode::Public)?)
 }
 
 /// As [`resume`], for a store that has its majority. It returns when the store has the new start.
@@ -79,7 +79,7 @@ pub fn keep(host: &Host, floor: u64, handle: &Handle) -> Result<()> {
 
 /// The newest history for which this master's cluster refuses a host.
 pub fn refused(host: &Host, handle: &Handle) -> Result<Option<Newer>> {
-    let own = Newer { host: host.name.clone(), start: read(SEEN_FILE) };
+    let own = Newer { host: host.name.clone(), start: read(HISTORY_SEEN_FILE) };
     let note = Kv::new(host, handle, REFUSED_KEY, "the history of refused hosts")?.read()?.value;
     let start = start_key(host, handle)?.read()?.value;
     Ok(newer(number(&start.unwrap_or_default()), own, &note.unwrap_or_default()))
@@ -103,7 +103,7 @@ pub fn start_at(time: Timestamp) -> u64 {
 /// The agent's part of [`resume`]. It returns when nothing is left to do.
 pub async fn publish() {
     let mut last_error = String::new();
-    while let Ok(text) = fs::read(RESUMED_FILE) {
+    while let Ok(text) = fs::read(HISTORY_RESUMED_FILE) {
         tokio::time::sleep(RETRY_DELAY).await;
         let resumed = number(&text);
         warn_once(detached(move || with_runtime(|handle| raise(resumed, handle))).await, &mut last_error);
@@ -111,11 +111,11 @@ pub async fn publish() {
 }
 
 fn raise(start: u64, handle: &Handle) -> Result<()> {
-    let kv = start_key(&Setup::read()?.host, handle)?;
+    let kv = start_key(&setup::read()?.host, handle)?;
     let found = kv.read()?;
     let is_later = found.value.is_some_and(|value| number(&value) >= start);
     if is_later || kv.write(start.to_string().into(), found.written)? {
-        files::remove(Path::new(RESUMED_FILE))?;
+        files::remove(Path::new(HISTORY_RESUMED_FILE))?;
     }
     Ok(())
 }

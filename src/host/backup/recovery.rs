@@ -12,8 +12,9 @@ use std::{
 };
 
 use host_base::{Error, Result, os::files::create_private};
-use host_config::{components::HostPaths, options::Options, previous_cluster, time::before};
+use host_config::{options::Options, time::before};
 use jiff::Timestamp;
+use machine::records::previous_cluster;
 use raft::backup::{
     BackupError,
     history::{self, Moment},
@@ -192,10 +193,7 @@ impl Recovery {
 
 /// The cluster that this host is a master of, or was before its reset.
 fn own_cluster_id() -> Option<String> {
-    let present = previous_cluster::identity(&HostPaths::standard().config.join("pki"));
-    present
-        .or_else(|| fs::read_to_string(previous_cluster::FILE).ok())
-        .map(|identity| folder::id(identity.trim()))
+    previous_cluster::present_or_former().map(|identity| folder::id(identity.trim()))
 }
 
 fn only_cluster(dir: &Path, bucket: Option<&Bucket>) -> Result<String> {

@@ -22,7 +22,7 @@ use std::{
 use cluster::volumes::Archive;
 use futures::{StreamExt, stream};
 use host_base::{Error, Result, os::exec};
-use host_config::{backup::PASSWORD_FILE, options::Options};
+use host_config::{options::Options, paths::PASSWORD_FILE};
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::{

@@ -8,6 +8,7 @@ use std::{fs, path::PathBuf, thread, time::Duration};
 use host_base::{Error, Result, Steps, os::disks};
 use host_config::{backup::Policy, options::Options, setup::Setup, time::before};
 use jiff::Timestamp;
+use machine::{records::setup, sources};
 use pki::Mode;
 use tokio::runtime::Handle;
 
@@ -58,9 +59,9 @@ struct Work<'a> {
 impl Round {
     /// Loads this master's configuration.
     pub fn read() -> Result<Self> {
-        let setup = Setup::read()?;
-        let options = Options::current();
-        let folder = Folder::of(options.backup.dir(), &setup.host.paths.config.join("pki"))?;
+        let setup = setup::read()?;
+        let options = sources::current_options();
+        let folder = Folder::of(options.backup.dir(), &setup.host.paths.pki())?;
         Ok(Self { policy: options.backup.policy(&setup.cluster.settings), setup, options, folder })
     }
 

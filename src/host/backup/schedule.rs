@@ -4,7 +4,7 @@
 
 use std::{process::Stdio, time::Duration};
 
-use host_config::{components::Role, setup::Setup};
+use machine::records::setup;
 use tokio::{process::Command, task::spawn_blocking};
 
 use super::round::Round;
@@ -16,7 +16,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// The agent's backup loop. On a worker it returns immediately; on a master it runs forever.
 pub async fn run() {
-    if !Setup::read().is_ok_and(|setup| setup.host.role == Role::Master) {
+    if !setup::read().is_ok_and(|setup| setup.host.is_master()) {
         return;
     }
     // A restore, a recovery and a copy all start the agent, so its first round finds a new history.

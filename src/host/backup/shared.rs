@@ -1,7 +1,7 @@
 //! The bucket as a setting of the cluster: its options, credentials and password are given on one master, and all have them.
 //!
 //! ```text
-//! config.yaml, and the files that it names ── edits ─► the store's key ─► each master's copy ─► Options::current
+//! config.yaml, and the files that it names ── edits ─► the store's key ─► each master's copy ─► sources::current_options
 //! ```
 //!
 //! Invariants:
@@ -23,18 +23,23 @@ use cluster::ca_transfer::Key;
 use host_base::{
     Error, Result,
     error::warn_once,
-    os::{exec, files, locks, packages},
+    os::{
+        exec,
+        files::{self, read_text},
+        locks, packages,
+    },
 };
 use host_config::{
     backup::BackupOptions,
     bucket::{self, AUTHORITIES, BUCKET, CREDENTIALS, FILE_KEYS, OPTIONS_FILE, PASSWORD, Values},
-    components::{Host, Role},
+    components::Host,
     options::Options,
-    previous_cluster,
-    setup::Setup,
-    sources::{Sources, read_text},
 };
 use jiff::Timestamp;
+use machine::{
+    records::{previous_cluster, setup},
+    sources,
+};
 use pki::Mode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -98,19 +103,19 @@ struct Stored<'a> {
 /// does the latter.
 pub fn sync(host: &Host, take: Take, handle: &Handle) -> Result<()> {
     // The options of the last start, which stand in for a file with a typo, are no edit.
-    let options = Sources::read().ok().and_then(|sources| sources.options().ok());
+    let options = sources::read().ok().and_then(|sources| sources.options().ok());
     update(host, handle, |state| options.as_ref().map_or(Ok(()), |options| state.edit(&options.backup, take)))
 }
 
 /// As [`sync`], for a task that runs on a master.
 pub async fn refresh() -> Result<()> {
-    detached(|| with_runtime(|handle| sync(&Setup::read()?.host, Take::Edited, handle))).await
+    detached(|| with_runtime(|handle| sync(&setup::read()?.host, Take::Edited, handle))).await
 }
 
 /// The agent's loop. On a worker it returns immediately.
 pub async fn follow() {
     let mut last_error = String::new();
-    while Setup::read().is_ok_and(|setup| setup.host.role == Role::Master) {
+    while setup::read().is_ok_and(|setup| setup.host.is_master()) {
         tokio::time::sleep(POLL_INTERVAL).await;
         warn_once(refresh().await, &mut last_error);
     }
@@ -119,7 +124,7 @@ pub async fn follow() {
 /// Fails if this master's options would leave the cluster with a bucket that it cannot use. Changes nothing.
 pub fn check(host: &Host, options: &BackupOptions, take: Take, handle: &Handle) -> Result<()> {
     let mut state = State::read();
-    if state.seen.is_none() && options.bucket().is_some() && Setup::exists() {
+    if state.seen.is_none() && options.bucket().is_some() && setup::exists() {
         // Another master may have been upgraded before this one.
         state.record = Stored::new(host, handle).and_then(|stored| stored.read()).unwrap_or_default().0;
     }
@@ -128,18 +133,19 @@ pub fn check(host: &Host, options: &BackupOptions, take: Take, handle: &Handle) 
 
 /// The reason why this master's options or files need attention.
 pub(super) fn problem() -> Option<Error> {
-    State::read().check(&Options::own().backup, Take::Edited).err()
+    State::read().check(&sources::own_options().backup, Take::Edited).err()
 }
 
 /// The keys for which the cluster has other values than this master's `config.yaml`.
 pub(super) fn overridden() -> Vec<String> {
-    let own = own_values(&Options::own().backup).unwrap_or_default();
+    let own = own_values(&sources::own_options().backup).unwrap_or_default();
     edits::differences(&own, &State::read().record.values).into_iter().map(str::to_owned).collect()
 }
 
 /// The public key to which uploads are encrypted.
 pub(super) fn recipient(host: &Host) -> Result<String> {
-    let missing = || problem().unwrap_or_else(|| password::missing(Options::own().backup.password_file()));
+    let missing =
+        || problem().unwrap_or_else(|| password::missing(sources::own_options().backup.password_file()));
     State::read().recipient(&cluster_id(host))?.map(|recipient| recipient.key).ok_or_else(missing)
 }
 
@@ -157,13 +163,13 @@ pub fn for_restore(options: &Options, flags: &Options) -> Options {
         is_given(key)
             || is_given(BUCKET) && own.get(key).is_none_or(|value| !value.is_null()) && key != PASSWORD
     };
-    Options { backup: options.backup.clone().with_cluster(stays), ..options.clone() }
+    Options { backup: sources::with_cluster_bucket(options.backup.clone(), stays), ..options.clone() }
 }
 
 /// Makes the content of this master's password file the cluster's password. An interrupted call is completed by the next.
 pub fn change_password(host: &Host, handle: &Handle) -> Result<()> {
     sync(host, Take::Edited, handle)?;
-    let options = Options::own().backup;
+    let options = sources::own_options().backup;
     let new = password::read(options.password_file())?;
     handle.block_on(async { Repositories::open().await?.add_password(&new).await })?;
     set_password(host, &new, handle)?;
@@ -179,7 +185,7 @@ pub fn change_password(host: &Host, handle: &Handle) -> Result<()> {
 /// Makes this master's password the cluster's, unless the volumes' backups refuse it. A restored store may have one that
 /// was replaced since.
 pub fn adopt_password(host: &Host, handle: &Handle) -> Result<()> {
-    let (options, record) = (Options::own().backup, State::read().record);
+    let (options, record) = (sources::own_options().backup, State::read().record);
     if !has_bucket(&record.values) || !options.password_file().exists() {
         return Ok(());
     }
@@ -241,7 +247,7 @@ fn own_values(options: &BackupOptions) -> Result<Values> {
 }
 
 fn pki(host: &Host) -> PathBuf {
-    host.paths.config.join("pki")
+    host.paths.pki()
 }
 
 /// The name of the cluster's folder.

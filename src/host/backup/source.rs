@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use host_base::Result;
 use host_config::{options::Options, time};
-use jiff::Timestamp;
+use jiff::{Timestamp, tz::TimeZone};
 
 use super::{
     age::Identities,
@@ -46,8 +46,13 @@ pub enum TargetTime {
     Time(Timestamp),
 }
 
+/// A clap value parser for a time in the past.
+pub fn parse_past_time(text: &str) -> std::result::Result<Timestamp, String> {
+    time::parse(text, Timestamp::now(), &TimeZone::system())
+}
+
 pub fn parse_target_time(text: &str) -> std::result::Result<TargetTime, String> {
-    if text == "latest" { Ok(TargetTime::Latest) } else { time::parse_past_time(text).map(TargetTime::Time) }
+    if text == "latest" { Ok(TargetTime::Latest) } else { parse_past_time(text).map(TargetTime::Time) }
 }
 
 impl RestoreSource {

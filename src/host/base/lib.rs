@@ -9,6 +9,13 @@ pub mod manual;
 pub mod os;
 pub mod steps;
 
+use sha2::{Digest, Sha256};
+
 pub use consent::{Consent, DryRun};
 pub use error::{Error, Result};
 pub use steps::{Output, OutputFlags, StepProgress, Steps, conclude, print, printable};
+
+/// SHA-256 in hex.
+pub fn sha256_hex(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}

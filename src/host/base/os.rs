@@ -2,7 +2,6 @@
 
 pub mod address;
 pub mod disks;
-pub mod durable;
 pub mod exec;
 pub mod files;
 pub mod locks;

@@ -9,19 +9,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result};
+use host_base::{Error, Result, os::files::read_text, sha256_hex};
 use host_config::{
-    backup::{BackupOptions, PASSWORD_FILE},
+    backup::BackupOptions,
     bucket::PASSWORD,
-    previous_cluster::sha256_hex,
-    sources::read_text,
+    paths::{BUCKET_CA_FILE, BUCKET_CREDENTIALS_FILE, PASSWORD_FILE},
 };
 
 use crate::survey::Site;
 
 /// The paths on the masters.
-pub(crate) const PLACES: [&str; 3] =
-    ["/etc/trireme/backup.credentials", "/etc/trireme/backup.ca.crt", PASSWORD_FILE];
+pub(crate) const PLACES: [&str; 3] = [BUCKET_CREDENTIALS_FILE, BUCKET_CA_FILE, PASSWORD_FILE];
 
 /// Files on this machine, by their paths on the masters.
 pub(crate) type Sources = BTreeMap<&'static str, PathBuf>;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use host_base::{Error, Result, Steps, printable};
-use host_config::{backup::PASSWORD_FILE, previous_cluster::sha256_hex, sources::CONFIG};
+use host_base::{Error, Result, Steps, printable, sha256_hex};
+use host_config::paths::{CONFIG, PASSWORD_FILE};
 use pki::Mode;
 
 use crate::{

@@ -5,13 +5,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, manual};
+use host_base::{Error, Result, manual, os::files::read_text};
 use host_config::{
-    backup::{BackupOptions, PASSWORD_FILE},
-    components::{self, Host},
+    backup::BackupOptions,
+    components::{self, Host, HostKind},
     options::{Options, endpoint_url},
-    parse_error, schema,
-    sources::{read_text, set_keys},
+    parse_error,
+    paths::PASSWORD_FILE,
+    schema,
+    sources::set_keys,
     table::{KEYS, Key, Scope},
 };
 use serde::Deserialize;
@@ -35,10 +37,10 @@ pub(crate) enum Role {
 
 impl Role {
     pub(crate) fn of(host: &Host) -> Self {
-        match host.role {
-            components::Role::Master if host.witness => Self::Witness,
-            components::Role::Master => Self::Master,
-            components::Role::Worker => Self::Worker,
+        match host.kind {
+            HostKind::Master | HostKind::MasterNode => Self::Master,
+            HostKind::Witness => Self::Witness,
+            HostKind::Worker => Self::Worker,
         }
     }
 
@@ -172,8 +174,7 @@ impl Entry {
         let role =
             if self.role == Role::Worker { components::Role::Worker } else { components::Role::Master };
         let host = options.host(role, options.name.as_deref().unwrap_or(name).to_lowercase(), self.address);
-        let witness = self.role == Role::Witness;
-        Host { witness, node: host.node && !witness, ..host }
+        if self.role == Role::Witness { Host { kind: HostKind::Witness, ..host } } else { host }
     }
 }
 

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use host_base::{Error, Result};
-use host_config::sources::read_text;
+use host_base::{Error, Result, os::files::read_text};
 use jiff::Timestamp;
 use pki::{Credential, Kubeconfig};
 

@@ -2,8 +2,7 @@
 
 use std::{fs, path::Path};
 
-use host_base::{Error, Result, printable};
-use host_config::previous_cluster::sha256_hex;
+use host_base::{Error, Result, printable, sha256_hex};
 
 use crate::{file::Entry, remote::Ssh};
 

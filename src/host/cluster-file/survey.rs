@@ -4,11 +4,14 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use host_base::{Error, Result, printable};
 use host_config::{
-    backup::PASSWORD_FILE,
-    bucket, components, journal,
+    bucket, components,
+    paths::{self, CONFIG, HOST_JSON, HostPaths, PASSWORD_FILE},
+    setup::{MAX_LAG_SECONDS, Setup, spares_master},
+    sources::{Sources, set_keys},
+};
+use machine::records::{
+    journal,
     last_known_good::{LastKnownGood, UNITS},
-    setup::{self, MAX_LAG_SECONDS, Setup, spares_master},
-    sources::{CONFIG, Sources, set_keys},
     unfinished::Job,
 };
 use pki::Kubeconfig;
@@ -243,8 +246,8 @@ impl Facts {
             (stale, |facts, text| facts.needs_restart = text.contains("trireme (deleted)")),
             (&format!("ls {UPGRADE_MARK}"), |facts, _| facts.needs_restart = true),
             (&format!("ls {DNS_MARK}"), |facts, _| facts.needs_dns_restart = true),
-            (&cat(setup::FILE.as_ref()), |facts, text| facts.setup = serde_json::from_str(text).ok()),
-            ("cat /etc/kubernetes/pki/ca.crt", |facts, text| facts.authorities = hashes(text)),
+            (&cat(HOST_JSON.as_ref()), |facts, text| facts.setup = serde_json::from_str(text).ok()),
+            (&cat(&HostPaths::standard().ca_cert()), |facts, text| facts.authorities = hashes(text)),
             (&cat(journal::Entry::Setup.file()), |facts, text| {
                 facts.unfinished = Some(printable(&Job::parse(text).command))
             }),
@@ -260,8 +263,8 @@ impl Facts {
                 facts.password = Some(text.trim_start_matches('\u{feff}').trim().into())
             }),
             (&cat(&bucket::file(bucket::PASSWORD)), |facts, text| facts.cluster_password = Some(text.into())),
-            (&cat(&LastKnownGood::file(UNITS[0])), Self::add_running),
-            (&cat(&LastKnownGood::file(UNITS[1])), Self::add_running),
+            (&cat(&paths::last_known_good(UNITS[0])), Self::add_running),
+            (&cat(&paths::last_known_good(UNITS[1])), Self::add_running),
         ];
         let script: String =
             queries.iter().map(|(query, _)| format!("({query}) 2>/dev/null || :; printf '\\0'; ")).collect();

@@ -24,8 +24,6 @@ pub mod grants;
 pub mod ingress;
 pub mod manifest;
 
-/// Where a master's manifests are.
-pub const FOLDER: &str = "/etc/trireme/manifests";
 /// The field manager of server-side apply, the same on all masters.
 pub const FIELD_MANAGER: &str = "trireme-addons";
 /// The type and label of the Secrets that hold the masters' records. Secrets are used because a record
@@ -74,8 +72,7 @@ impl Records {
     pub async fn read(client: &Client, host: &Host) -> Result<Self> {
         // The store is queried because the local list of masters lags, and a new master's claims must count
         // immediately.
-        let masters =
-            StoreClient::connect(&host.paths.config.join("pki"), host.address).await?.masters().await?;
+        let masters = StoreClient::connect(&host.paths.pki(), host.address).await?.masters().await?;
         let secrets = secrets(client).list(&ListParams::default().labels(RECORD_TYPE)).await;
         let secrets = secrets.map_err(Error::api("read the masters' records of add-ons"))?.items;
         let record = |master: &Master| {

@@ -5,6 +5,7 @@ use std::{fs, path::Path, time::Duration};
 use host_base::{Error, Result, StepProgress};
 use host_config::{
     components::{API_PORT, Host, Role, is_master_address, url},
+    paths::HostPaths,
     setup::Setup,
 };
 use jiff::{Timestamp, fmt::rfc2822};
@@ -48,21 +49,21 @@ pub async fn config_of(kubeconfig: &pki::Kubeconfig) -> Result<Config> {
 }
 
 /// The API endpoint in this master's `admin.conf`.
-pub fn endpoint(config: &Path) -> Result<String> {
-    server_in(&config.join("admin.conf"))
+pub fn endpoint(paths: &HostPaths) -> Result<String> {
+    server_in(&paths.admin_conf())
 }
 
 /// The cluster's CA bundle on this host.
-pub fn authority(config: &Path) -> Result<String> {
-    let file = config.join("pki/ca.crt");
+pub fn authority(paths: &HostPaths) -> Result<String> {
+    let file = paths.ca_cert();
     std::fs::read_to_string(&file).map_err(Error::file("read", &file))
 }
 
 /// The endpoint that a host uses; `None` if its cluster has none.
 pub fn shared_endpoint(Setup { cluster, host }: &Setup) -> Result<Option<String>> {
-    let url = match host.role {
-        Role::Master => endpoint(&host.paths.config)?,
-        Role::Worker if cluster.masters.is_empty() => server_in(&host.paths.config.join("kubelet.conf"))?,
+    let url = match host.role() {
+        Role::Master => endpoint(&host.paths)?,
+        Role::Worker if cluster.masters.is_empty() => server_in(&host.paths.kubelet_conf())?,
         Role::Worker => return Ok(None),
     };
     Ok(Some(url).filter(|url| !is_master_address(url, &cluster.masters)))
@@ -109,15 +110,19 @@ pub fn with_server(mut config: Config, url: &str) -> Result<Config> {
 /// An administrator's client for this master's own API server, because the endpoint may be what has failed. A witness
 /// has only the endpoint.
 pub async fn connect_locally(host: &Host) -> Result<Client> {
-    let admin = host.paths.config.join("admin.conf");
-    if host.witness { connect(&admin).await } else { connect_to(&admin, &url(host.address, API_PORT)).await }
+    let admin = host.paths.admin_conf();
+    if host.is_witness() {
+        connect(&admin).await
+    } else {
+        connect_to(&admin, &url(host.address, API_PORT)).await
+    }
 }
 
 /// A client with a master's or a worker's own credentials.
 pub async fn connect_as_agent(host: &Host) -> Result<Client> {
-    match host.role {
+    match host.role() {
         Role::Master => connect_locally(host).await,
-        Role::Worker => connect(&host.paths.config.join("kubelet.conf")).await,
+        Role::Worker => connect(&host.paths.kubelet_conf()).await,
     }
 }
 

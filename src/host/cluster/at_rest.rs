@@ -64,7 +64,7 @@ impl DerivedKey {
 
 #[cfg(test)]
 mod tests {
-    use host_config::keys;
+    use machine::keys;
 
     use super::{EncryptionStage::*, *};
 

@@ -187,7 +187,7 @@ pub async fn delete_secret(client: &Client) -> Result<()> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use host_config::keys::{restrict_permissions, write};
+    use machine::keys::{restrict_permissions, write};
 
     use super::*;
 

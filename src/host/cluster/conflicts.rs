@@ -9,7 +9,7 @@ use std::{fs, net::IpAddr, path::Path, time::Duration};
 use host_base::{Error, Result, StepProgress};
 use host_config::{
     components::{Role, unnamed_masters},
-    previous_cluster,
+    paths::FORMER_CLUSTER_FILE,
 };
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo};
 use kube::{Api, Client, ResourceExt, api::ListParams};
@@ -49,7 +49,7 @@ pub async fn check(
     progress: &mut StepProgress,
 ) -> Result<()> {
     let (begun, machine, was_master) =
-        (Instant::now(), machine_ids(), Path::new(previous_cluster::FILE).exists());
+        (Instant::now(), machine_ids(), Path::new(FORMER_CLUSTER_FILE).exists());
     loop {
         let taken = match master_conflict(new, &ClusterInfo::get(anonymous).await?) {
             Some(why) => Some(Conflict { why, may_be_own: was_master }),

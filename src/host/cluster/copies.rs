@@ -4,14 +4,15 @@
 //! - Neither a new machine ID nor a new address makes a copy. Both together do, or a running original.
 //! - A machine that has started beside its original stays a copy when the original stops, until `trireme move`.
 
-use std::{fs, net::IpAddr, path::Path, time::Duration};
+use std::{fs, net::IpAddr, time::Duration};
 
 use host_base::{
     Error, Result,
     os::{address, exec},
 };
 use host_config::{
-    components::{API_PORT, Role, url},
+    components::{API_PORT, url},
+    paths::MACHINE_FILE,
     setup::Setup,
 };
 use jiff::Timestamp;
@@ -23,7 +24,7 @@ use kube::{
     Api, Client,
     api::{ListParams, Patch, PatchParams, PostParams},
 };
-use pki::Mode;
+use machine::records::Record;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,8 +35,6 @@ use crate::{
     nodes::has_address,
 };
 
-/// The record of the machine on which this host last started. Earlier releases have none.
-const RECORD_FILE: &str = "/var/lib/trireme/machine.json";
 /// Timeout for each query of the cluster. It delays a start while the cluster is down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,24 +45,23 @@ const EVENT_LIFETIME_SECONDS: i64 = 25;
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
+struct LastStart {
     machine_id: String,
     /// The host's address when its original was seen running, and the evidence.
     original: Option<(IpAddr, String)>,
 }
 
-impl Record {
+impl LastStart {
     fn own() -> Self {
         Self { machine_id: machine_id(), original: None }
     }
 
     fn read() -> Self {
-        fs::read(RECORD_FILE).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        Record::public(MACHINE_FILE).find().unwrap_or_default()
     }
 
     fn write(&self) -> Result<()> {
-        let text = serde_json::to_string(self).map_err(Error::api("record the machine ID"))?;
-        Ok(pki::write(Path::new(RECORD_FILE), &text, Mode::Public)?)
+        Record::public(MACHINE_FILE).write(self)
     }
 }
 
@@ -97,19 +95,19 @@ pub(crate) fn machine_id() -> String {
 
 /// Records that this machine is the host.
 pub fn adopt() -> Result<()> {
-    if is_adopted() { Ok(()) } else { Record::own().write() }
+    if is_adopted() { Ok(()) } else { LastStart::own().write() }
 }
 
 pub fn is_adopted() -> bool {
-    Record::read() == Record::own()
+    LastStart::read() == LastStart::own()
 }
 
 /// The evidence of a copy that needs no query. `is_lost` means that the host's address is not this machine's.
 pub fn recorded(setup: &Setup, is_lost: bool) -> Option<String> {
-    from_record(&Record::read(), setup.host.address, &machine_id(), is_lost)
+    from_record(&LastStart::read(), setup.host.address, &machine_id(), is_lost)
 }
 
-fn from_record(record: &Record, address: IpAddr, own_id: &str, is_lost: bool) -> Option<String> {
+fn from_record(record: &LastStart, address: IpAddr, own_id: &str, is_lost: bool) -> Option<String> {
     match &record.original {
         Some((at, evidence)) if *at == address => Some(evidence.clone()),
         _ => (is_lost && differs(&record.machine_id, own_id))
@@ -124,7 +122,7 @@ fn differs(id: &str, own_id: &str) -> bool {
 /// Looks for the original. This takes a quarter of the Lease's duration if the host's address or machine ID has
 /// changed, and one request otherwise.
 pub async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
-    let (mut record, own_id, address) = (Record::read(), machine_id(), setup.host.address);
+    let (mut record, own_id, address) = (LastStart::read(), machine_id(), setup.host.address);
     let mut running = if is_lost { answering_member(setup).await } else { None };
     let found = if running.is_none() { find_node(setup).await } else { None };
     let mut is_answered = found.is_some();
@@ -156,7 +154,8 @@ pub async fn examine_at_start(setup: &Setup, is_lost: bool) -> Verdict {
     let verdict = examine(setup, is_lost).await;
     if let Verdict::CopyOfRunning(evidence) = &verdict {
         // The verdict also holds on a full disk.
-        let _ = Record { original: Some((setup.host.address, evidence.clone())), ..Record::read() }.write();
+        let _ =
+            LastStart { original: Some((setup.host.address, evidence.clone())), ..LastStart::read() }.write();
     }
     verdict
 }
@@ -164,17 +163,17 @@ pub async fn examine_at_start(setup: &Setup, is_lost: bool) -> Verdict {
 /// Evidence that a store member of this cluster answers at the master's address.
 async fn answering_member(setup: &Setup) -> Option<String> {
     let address = setup.host.address;
-    let answers = setup.host.role == Role::Master && membership::status(setup, address).await.is_some();
+    let answers = setup.host.is_master() && membership::status(setup, address).await.is_some();
     answers.then(|| format!("that master's store member answers at {address}, which is not this machine"))
 }
 
 fn has_node(setup: &Setup) -> bool {
-    setup.host.is_node() && setup.host.paths.config.join("kubelet.conf").exists()
+    setup.host.is_node() && setup.host.paths.kubelet_conf().exists()
 }
 
 /// A client, and the host's Node if it exists and the kubelet may read it. `None` if no API server answers.
 async fn find_node(setup: &Setup) -> Option<(Client, Option<Node>)> {
-    let kubeconfig = setup.host.paths.config.join("kubelet.conf");
+    let kubeconfig = setup.host.paths.kubelet_conf();
     let get = async |master: Option<IpAddr>| {
         let client = match master {
             Some(master) => connect_to(&kubeconfig, &url(master, API_PORT)).await,
@@ -310,7 +309,8 @@ mod tests {
     fn a_copy_has_another_id_and_address_or_has_seen_its_original() {
         let (address, moved) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let is_copy = |id: &str, original: Option<IpAddr>, is_lost| {
-            let record = Record { machine_id: id.into(), original: original.map(|at| (at, "seen".into())) };
+            let record =
+                LastStart { machine_id: id.into(), original: original.map(|at| (at, "seen".into())) };
             from_record(&record, address, "own", is_lost).is_some()
         };
         assert!(is_copy("other", None, true));

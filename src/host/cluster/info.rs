@@ -211,7 +211,7 @@ impl ClusterInfo {
     pub fn set_witness(&mut self, host: &Host) {
         if let Some(settings) = &mut self.settings {
             settings.witnesses.remove(&host.name);
-            settings.witnesses.extend(host.witness.then(|| host.name.clone()));
+            settings.witnesses.extend(host.is_witness().then(|| host.name.clone()));
         }
     }
 
@@ -234,16 +234,16 @@ impl ClusterInfo {
 
 /// Reads cluster-info with a host's own kubeconfig.
 pub async fn get_as_host(host: &Host) -> Result<ClusterInfo> {
-    let client = match host.role {
-        Role::Master => connect(&host.paths.config.join("admin.conf")).await?,
-        Role::Worker => anonymous(config(&host.paths.config.join("kubelet.conf")).await?)?,
+    let client = match host.role() {
+        Role::Master => connect(&host.paths.admin_conf()).await?,
+        Role::Worker => anonymous(config(&host.paths.kubelet_conf()).await?)?,
     };
     ClusterInfo::get(&client).await
 }
 
 /// Reads cluster-info on a worker whose load balancer may not run yet. `None` if all servers fail.
 pub async fn get_from_any_server(setup: &Setup) -> Option<ClusterInfo> {
-    let own = config(&setup.host.paths.config.join("kubelet.conf")).await.ok()?;
+    let own = config(&setup.host.paths.kubelet_conf()).await.ok()?;
     let get = async |master: Option<IpAddr>| {
         let mut server = own.clone();
         if let Some(master) = master {
@@ -267,8 +267,8 @@ pub async fn watch(client: &Client, mut take: impl FnMut(Option<ClusterInfo>)) {
 
 /// Writes cluster-info as a master knows it, if it is missing or invalid.
 pub async fn repair(client: &Client, setup: &Setup) -> Result<()> {
-    let config = &setup.host.paths.config;
-    let own = ClusterInfo::new(&endpoint(config)?, &authority(config)?, &setup.cluster);
+    let paths = &setup.host.paths;
+    let own = ClusterInfo::new(&endpoint(paths)?, &authority(paths)?, &setup.cluster);
     write(client, |map| Ok(ClusterInfo::parse(map).unwrap_or_else(|| own.clone()))).await.map(drop)
 }
 
@@ -286,7 +286,7 @@ pub async fn find(client: &Client) -> Result<Option<ClusterInfo>> {
 
 /// Publishes the masters as one of them knows them, and returns the result.
 pub async fn publish_masters(client: &Client, setup: &Setup) -> Result<ClusterInfo> {
-    let endpoint = endpoint(&setup.host.paths.config)?;
+    let endpoint = endpoint(&setup.host.paths)?;
     let change = |info: &mut ClusterInfo| {
         info.set_masters(&endpoint, &setup.cluster);
         info.set_witness(&setup.host);

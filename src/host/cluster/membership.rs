@@ -5,27 +5,22 @@
 //! - A master that was removed stays stopped while no such member answers. Otherwise the masters that a recovery
 //!   has given up could form a second majority.
 
-use std::{fs, net::IpAddr, path::Path, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use etcd::pb;
 use futures::future::{join_all, select_ok};
-use host_base::{
-    Error, Result,
-    os::{address, files},
-};
-use host_config::{components::Master, leaving::Departure, setup::Setup};
-use pki::Mode;
+use host_base::{Error, Result, os::address};
+use host_config::{components::Master, paths::REMOVED_FILE, setup::Setup};
+use machine::records::{Record, leaving::Departure};
 use tokio::time::timeout;
 
 use crate::store_members::{self, StoreClient};
 
-/// The record of a removal. It holds the cluster's token, so that it does not apply to a later cluster.
-pub const REMOVED_FILE: &str = "/var/lib/trireme/removed";
 /// Timeout for asking whether a member runs.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 async fn list(setup: &Setup, at: IpAddr) -> Result<(StoreClient, Vec<pb::Member>)> {
-    let mut client = StoreClient::connect(&setup.host.paths.config.join("pki"), at).await?;
+    let mut client = StoreClient::connect(&setup.host.paths.pki(), at).await?;
     let members = client.members().await?;
     Ok((client, members))
 }
@@ -51,7 +46,7 @@ pub async fn remove(setup: &Setup, address: IpAddr) -> Result<()> {
 
 /// The status of the member at an address, with or without a majority; `None` if it does not answer.
 pub async fn status(setup: &Setup, at: IpAddr) -> Option<pb::StatusResponse> {
-    let pki = setup.host.paths.config.join("pki");
+    let pki = setup.host.paths.pki();
     timeout(PROBE_TIMEOUT, async { StoreClient::connect(&pki, at).await?.status().await }).await.ok()?.ok()
 }
 
@@ -70,7 +65,7 @@ pub async fn leave(setup: &Setup) -> Result<Departure> {
     let removed = match client.remove(setup.host.address).await {
         // The leader may disconnect the removed member before that member replies.
         Err(error) => {
-            let pki = setup.host.paths.config.join("pki");
+            let pki = setup.host.paths.pki();
             let other = StoreClient::connect_any(&pki, &setup.other_masters()).await;
             other.map_err(|_| error)?.remove(setup.host.address).await
         }
@@ -110,7 +105,7 @@ pub async fn was_removed(setup: &Setup, limit: Duration) -> bool {
         join_all(setup.other_masters().into_iter().map(ask)).await.into_iter().flatten().collect();
     // The verdict also holds if a full disk prevents the record.
     if answers.contains(&false) {
-        let _ = pki::write(Path::new(REMOVED_FILE), &setup.cluster.token, Mode::Public);
+        let _ = Record::public(REMOVED_FILE).write_text(&setup.cluster.token);
         return true;
     }
     if !answers.is_empty() {
@@ -121,11 +116,11 @@ pub async fn was_removed(setup: &Setup, limit: Duration) -> bool {
 
 /// [`was_removed`] without a query.
 pub fn is_known_removed(setup: &Setup) -> bool {
-    fs::read_to_string(REMOVED_FILE).is_ok_and(|token| token == setup.cluster.token)
+    Record::public(REMOVED_FILE).has_text(&setup.cluster.token)
 }
 
 pub fn forget_removal() -> Result<()> {
-    files::remove(Path::new(REMOVED_FILE))
+    Record::public(REMOVED_FILE).remove()
 }
 
 /// Whether the list has this master. During `trireme move`, its member has another address, at which no other

@@ -37,7 +37,7 @@ pub fn is_foreign(version: &str) -> bool {
 /// Returns this host's Node once it is Ready, or else the reason to wait. If the operator installs the
 /// network plug-in, a registered Node is enough.
 pub async fn ready_node(setup: &Setup) -> std::result::Result<Node, String> {
-    let kubeconfig = setup.host.paths.config.join("kubelet.conf");
+    let kubeconfig = setup.host.paths.kubelet_conf();
     if !kubeconfig.exists() {
         return Err("the kubelet waits for its certificate".into());
     }

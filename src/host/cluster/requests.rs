@@ -60,7 +60,7 @@ impl Request {
     /// Publishes a host's output or its error. Neither may have a secret.
     pub async fn answer(&self, host: &Host, result: std::result::Result<String, String>) -> Result<()> {
         let text = json!(Answer { time: self.time, result }).to_string();
-        let write = async |client: &Client| write_answer(client, &host.name, host.role, Some(&text)).await;
+        let write = async |client: &Client| write_answer(client, &host.name, host.role(), Some(&text)).await;
         retry(host, WRITE_TIMEOUT, write).await
     }
 }

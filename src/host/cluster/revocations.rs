@@ -2,22 +2,22 @@
 //!
 //! Each master keeps a copy and merges it back, so that a restore or an undo does not make a credential valid again.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
-use host_base::{Error, Result};
+use host_base::{Error, Result, error::warn};
 use host_config::{
     components::{API_PORT, Master, url},
-    options::REVOCATIONS_FILE,
+    paths::REVOCATIONS_FILE,
 };
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, Config, ResourceExt};
+use machine::records::Record;
 use meta::{
     revocation::{CONFIG_MAP, LocalCopy, Revocations},
     rules::hosts::WIREGUARD_KEY_ANNOTATION,
 };
-use pki::Mode;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -49,16 +49,13 @@ pub async fn add(client: &Client, mut new: Revocations) -> Result<()> {
         data.extend(new.to_data());
     })
     .await?;
-    let text = json!(LocalCopy { cluster, data: new.to_data() }).to_string();
     // A full disk must not stop a revocation. The agent tries again.
-    if let Err(error) = pki::write(Path::new(REVOCATIONS_FILE), &text, Mode::Secret) {
-        tracing::warn!("{}", Error::from(error).with_cause());
-    }
+    warn(Record::secret(REVOCATIONS_FILE).write(&LocalCopy { cluster, data: new.to_data() }));
     Ok(())
 }
 
 fn local_copy() -> LocalCopy {
-    serde_json::from_slice(&fs::read(REVOCATIONS_FILE).unwrap_or_default()).unwrap_or_default()
+    Record::secret(REVOCATIONS_FILE).find().unwrap_or_default()
 }
 
 /// Makes the cluster's list and this master's copy equal.

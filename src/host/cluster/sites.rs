@@ -2,7 +2,6 @@
 
 use host_base::{Error, Result, manual, printable};
 use host_config::{
-    components::Role,
     settings::{self, Hardening, Settings},
     setup::Setup,
 };
@@ -89,7 +88,7 @@ fn needs_annotation(ingress: &Ingress) -> bool {
 
 /// The [`notes`] at the end of a master's upgrade, which they never fail.
 pub async fn after_upgrade(setup: &Setup) -> String {
-    if setup.host.role != Role::Master {
+    if setup.host.is_worker() {
         return String::new();
     }
     let read = async { notes(&connect_locally(&setup.host).await?, &setup.cluster.settings).await };

@@ -28,11 +28,16 @@ use cluster::{
 use host_base::{Result, error::warn_once};
 use host_config::{
     components::{Host, Role},
-    last_known_good::{LastKnownGood, TRIAL_PERIOD},
     setup::Setup,
     units::Unit,
 };
-use machine::firewall;
+use machine::{
+    firewall,
+    records::{
+        last_known_good::{LastKnownGood, TRIAL_PERIOD},
+        setup,
+    },
+};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use volume_manager::manager;
@@ -57,13 +62,13 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// If this host is not set up.
 pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     let images = job("image import", &stop, || image_import_loop(&setup.host));
     if is_kubelet {
         tokio::join!(stop.run_until_cancelled(mark_config_good(Unit::MasterKubelet.name())), images);
         return Ok(());
     }
-    let is_master = setup.host.role == Role::Master;
+    let is_master = setup.host.is_master();
     let is_server = setup.host.is_server();
     let info_changed = Notify::new();
     let has_traefik = watch::Sender::new(false);
@@ -165,11 +170,11 @@ async fn watch_loop(info_changed: &Notify) {
     let mut last_info = None;
     loop {
         let watch = async {
-            let host = Setup::read()?.host;
+            let host = setup::read()?.host;
             let client = connect_as_agent(&host).await?;
             tokio::select! {
                 done = requests::watch(&client, &host.name) => done,
-                never = cluster_info::watch(&client, host.role, &mut last_info, info_changed) => match never {},
+                never = cluster_info::watch(&client, host.role(), &mut last_info, info_changed) => match never {},
             }
         };
         warn_once(Box::pin(watch).await, &mut last_error);
@@ -203,7 +208,7 @@ async fn manifest_loop(is_server: bool, has_traefik: &watch::Sender<bool>) {
 async fn redirect_loop(has_traefik: &watch::Sender<bool>) {
     let mut last_error = String::new();
     loop {
-        let follow = async { redirects::follow(&connect_as_agent(&Setup::read()?.host).await?).await };
+        let follow = async { redirects::follow(&connect_as_agent(&setup::read()?.host).await?).await };
         warn_once(redirects::with_traefik(has_traefik, Box::pin(follow)).await, &mut last_error);
         tokio::time::sleep(manifests::POLL_INTERVAL).await;
     }
@@ -253,14 +258,14 @@ async fn sync_loop(mut setup: Setup, info_changed: &Notify) {
             tokio::join!(tokio::time::timeout(pause, info_changed.notified()), tokio::time::sleep(MIN_PAUSE));
         let work = async {
             // A command may have changed the setup.
-            setup = Setup::read()?;
-            match setup.host.role {
+            setup = setup::read()?;
+            match setup.host.role() {
                 Role::Master => master::sync(&mut setup, &mut memory).await,
                 Role::Worker => worker::sync(&mut setup).await,
             }
         };
         let done = Box::pin(work).await;
-        let has_nothing_to_follow = setup.host.role == Role::Worker && setup.cluster.masters.is_empty();
+        let has_nothing_to_follow = setup.host.is_worker() && setup.cluster.masters.is_empty();
         pause = match done {
             Ok(()) if local_state::is_outdated(&setup) => TURN_POLL_INTERVAL,
             // A sync does nothing while a command has the lock, so a change gets a second one.

@@ -8,7 +8,8 @@ use backup::{
     shared::{self, Take},
 };
 use host_base::{DryRun, Error, Output, Result, Steps};
-use host_config::{components::Role, options::Options, setup::Setup};
+use host_config::setup::Setup;
+use machine::{records::setup, sources};
 use tokio::runtime::Handle;
 
 const NO_VOLUMES: &str = "This backup has no data of volumes. Those are backed up only into a bucket.";
@@ -45,8 +46,8 @@ pub struct BackupFlags {
 
 /// Saves the cluster of this master.
 pub(crate) fn backup(flags: &BackupFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let setup = Setup::read()?;
-    if setup.host.role == Role::Worker {
+    let setup = setup::read()?;
+    if setup.host.is_worker() {
         return Err(Error::Refused(
             "a worker does not have the cluster's state: run this on a master".into(),
         ));
@@ -79,17 +80,17 @@ fn round(flags: &BackupFlags, setup: &Setup, steps: &Steps, handle: &Handle) -> 
     host_base::print(&saved)?;
     host_base::print(&volumes(setup, steps, handle)?)?;
     synced
-        .and(shared::check(&setup.host, &Options::own().backup, Take::Edited, handle))
+        .and(shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle))
         .map(|()| String::new())
 }
 
 /// Adds the local volumes to a backup in the bucket.
 fn volumes(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
-    let options = Options::current().backup;
+    let options = sources::current_options().backup;
     if options.bucket().is_none() {
         return Ok(format!("{NO_VOLUMES}\n"));
     }
-    let client = handle.block_on(client::connect(&setup.host.paths.config.join("admin.conf"), "trireme"));
+    let client = handle.block_on(client::connect(&setup.host.paths.admin_conf(), "trireme"));
     let client = client.map_err(Error::api("look for local volumes"))?.kube();
     super::volume::backup::of_all_claims(&client, &options, steps, handle)
 }

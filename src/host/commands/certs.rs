@@ -5,24 +5,29 @@
 use std::{fs, path::Path};
 
 use cluster::api::endpoint;
-use host_base::{DryRun, Error, Output, Result, os::files::ROOT_KUBECONFIG};
+use host_base::{DryRun, Error, Output, Result};
 use host_config::{
-    components::{HostPaths, Role, host_of, is_master_address},
-    keys,
+    components::{host_of, is_master_address},
     options::Options,
+    paths::{HostPaths, ROOT_KUBECONFIG},
     setup::Setup,
     values::is_certificate_name,
 };
-use machine::certificates::{self, Certificate};
+use machine::{
+    certificates::{self, Certificate},
+    keys,
+    records::setup,
+    sources,
+};
 use pki::{Kubeconfig, Mode};
 
 /// Renews this master's certificates and kubeconfigs: `all` of them, or those that are outdated or expire
 /// soon.
 pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
-    let config = &setup.host.paths.config;
+    let paths = &setup.host.paths;
     // A lost `admin.conf` is issued again, for the endpoint that the scheduler uses.
-    let of_scheduler = || Kubeconfig::parse_cluster(&fs::read_to_string(config.join("scheduler.conf")).ok()?);
-    let endpoint = endpoint(config).or_else(|error| of_scheduler().map(|(url, _)| url).ok_or(error))?;
+    let of_scheduler = || Kubeconfig::parse_cluster(&fs::read_to_string(paths.scheduler_conf()).ok()?);
+    let endpoint = endpoint(paths).or_else(|error| of_scheduler().map(|(url, _)| url).ok_or(error))?;
     // In earlier releases, all masters used the first master's API server.
     let endpoint =
         if is_master_address(&endpoint, &setup.cluster.masters) { setup.nearest_server() } else { endpoint };
@@ -31,14 +36,14 @@ pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
 
 /// Like [`renew`], with `endpoint` as the server in the kubeconfigs.
 pub(crate) fn renew_for(setup: &Setup, endpoint: &str, all: bool) -> Result<()> {
-    let config = &setup.host.paths.config;
-    keys::check_usable(&config.join("pki"), setup.cluster.encrypts_secrets)?;
-    let file = config.join("admin.conf");
+    let paths = &setup.host.paths;
+    keys::check_usable(&paths.pki(), setup.cluster.encrypts_secrets)?;
+    let file = paths.admin_conf();
     let read = || fs::read_to_string(&file).map_err(Error::file("read", &file));
     let before = read().unwrap_or_default();
-    pki::ensure_host(&pki::Host { renew: all, ..pki_host(setup, endpoint, &Options::current()) })?;
+    pki::ensure_host(&pki::Host { renew: all, ..pki_host(setup, endpoint, &sources::current_options()) })?;
     let now = read()?;
-    if now != before && setup.host.node {
+    if now != before && setup.host.is_master_node() {
         issue_bootstrap(setup)?;
     }
     if now != before && fs::read_to_string(ROOT_KUBECONFIG).is_ok_and(|theirs| theirs == before) {
@@ -54,7 +59,7 @@ pub(crate) fn pki_host(setup: &Setup, endpoint: &str, options: &Options) -> pki:
     let names = settings.tls_san.iter().chain(&options.tls_san).filter(|name| is_certificate_name(name));
     pki::Host {
         dir: host.paths.config.clone(),
-        shared: host.paths.config.join("pki"),
+        shared: host.paths.pki(),
         role: pki::Role::Master,
         name: host.name.clone(),
         addresses: vec![host.address],
@@ -68,17 +73,17 @@ pub(crate) fn pki_host(setup: &Setup, endpoint: &str, options: &Options) -> pki:
 
 /// Writes the kubeconfig with which a master's kubelet requests its certificates. A master has the CA, so it needs no token.
 pub(crate) fn issue_bootstrap(setup: &Setup) -> Result<()> {
-    let config = &setup.host.paths.config;
-    keys::check_usable(&config.join("pki"), false)?;
+    let paths = &setup.host.paths;
+    keys::check_usable(&paths.pki(), false)?;
     let user = format!("system:node:{}", setup.host.name);
-    let kubeconfig = pki::user(&config.join("pki"), &endpoint(config)?, &user, &["system:nodes".into()])?;
-    Ok(kubeconfig.write(&config.join("bootstrap-kubelet.conf"))?)
+    let kubeconfig = pki::user(&paths.pki(), &endpoint(paths)?, &user, &["system:nodes".into()])?;
+    Ok(kubeconfig.write(&paths.bootstrap_conf())?)
 }
 
 /// `trireme certs renew`.
 pub(crate) fn renew_all(plan: DryRun) -> Result<String> {
-    let setup = Setup::read()?;
-    if setup.host.role == Role::Worker {
+    let setup = setup::read()?;
+    if setup.host.is_worker() {
         return Err(Error::Refused("the kubelet of a worker renews its certificates automatically".into()));
     }
     plan.perform("renew all certificates and kubeconfigs of this master", || {

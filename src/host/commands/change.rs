@@ -16,7 +16,6 @@ use cluster::{
 };
 use host_base::{Consent, DryRun, Error, Result, Steps, error::warn, os::address, printable};
 use host_config::{
-    balancer,
     change::{ChangeRequest, Plan, State},
     components::{Cluster, Role, is_master_address},
     settings::{SafeDefault, Tunnel},
@@ -25,6 +24,7 @@ use host_config::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{Api, Client, ResourceExt, api::DeleteParams};
+use machine::{records::setup, virtual_ip::unused_address};
 use meta::network::{Ranges, is_behind_nat, tunnel_address};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -86,7 +86,7 @@ pub(crate) fn change(flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Res
     if flags.answer {
         return link::answer(handle);
     }
-    hold::exclusively(flags.plan, steps, handle, || change_cluster(&Setup::read()?, flags, steps, handle))
+    hold::exclusively(flags.plan, steps, handle, || change_cluster(&setup::read()?, flags, steps, handle))
 }
 
 fn change_cluster(setup: &Setup, flags: &ChangeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
@@ -263,7 +263,7 @@ impl<'a> Run<'a> {
         let present = address::resolve(&url).map(|server| server.ip());
         let virtual_address = match self.setup.cluster.virtual_address {
             Some(own) if present == Some(own) => Some(own),
-            _ => balancer::unused_address(&url)?,
+            _ => unused_address(&url)?,
         };
         Ok(ChangeRequest::Endpoint(Some(url), virtual_address))
     }

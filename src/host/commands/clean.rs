@@ -16,37 +16,39 @@ use cluster::{
 };
 use host_base::{
     DryRun, Error, Result, Steps, conclude, error,
-    os::{disks, durable, exec, files, mounts::Mounts},
+    os::{disks, exec, files, mounts::Mounts},
 };
 use host_config::{
-    components::{API_PORT, Host, Role, url},
-    journal::Entry,
+    components::{API_PORT, Host, url},
     kubelet,
-    leaving::{Departure, Leaving},
-    previous_cluster,
+    paths::{
+        BUILT_IN_IMAGES_DIR, CONFIG, FLAGS, FORMER_CLUSTER_FILE, HOST_JSON, HostPaths, KUBEADM_COPY_DIR,
+    },
     settings::{Settings, Tunnel},
-    setup::{self, Setup},
-    sources::CONFIG,
+    setup::Setup,
     units::{PROXY_FAILURE_FILE, Unit},
 };
 use machine::{
     cleanup::{self, Cleanup, LOCAL_VOLUMES},
     converge::{self, Goal},
-    firewall, node,
-    runtime::{ARCHIVE_DIR, NodeRuntime},
+    durable, firewall, node,
+    records::{
+        journal::Entry,
+        leaving::{Departure, Leaving},
+        previous_cluster,
+    },
+    runtime::NodeRuntime,
     set_aside::SetAside,
 };
 use meta::rules::logind;
 use tokio::runtime::Handle;
 
 use crate::{
-    kubeadm::static_pods::{self, BACKUP_DIR},
+    kubeadm::static_pods,
     launch::{obstacles, request},
     status,
 };
 
-/// The operator's flags in the format of earlier releases.
-const FLAGS_FILE: &str = "/etc/trireme/flags";
 /// Timeout for deleting this master's Node through another master.
 const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reporting that this worker has stopped.
@@ -120,7 +122,7 @@ pub(crate) fn preview(setup: &Setup, first: &[&str]) -> Result<String> {
     actions.extend(converge::preview(setup, Goal::Clean)?);
     actions
         .extend(setup.host.is_node().then(|| "remove the pods, their logs and the kubelet's files".into()));
-    actions.extend((setup.host.role == Role::Master).then(|| "delete the store, or set it aside".into()));
+    actions.extend(setup.host.is_master().then(|| "delete the store, or set it aside".into()));
     actions.push("remove the rules, routes, certificates and kubeconfigs".into());
     Ok(DryRun::report(actions))
 }
@@ -163,9 +165,10 @@ pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &
         steps.step("files", |_| remove_files(leaving, &mut failures).inspect_err(|_| drop(durable::sync())));
     let (staying, aside) = failures.pass(removed)?.unzip();
     notes.extend(staying);
-    if Path::new(BACKUP_DIR).exists() {
-        notes +=
-            &format!("\n{BACKUP_DIR} stays, with the files of the control plane from before the takeover.");
+    if Path::new(KUBEADM_COPY_DIR).exists() {
+        notes += &format!(
+            "\n{KUBEADM_COPY_DIR} stays, with the files of the control plane from before the takeover."
+        );
     }
     if Path::new(CONFIG).exists() {
         notes += &format!("\n{CONFIG} stays, and applies to the next init, join or restore.");
@@ -217,7 +220,7 @@ async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
     match departure {
         Departure::Worker => {
             let report = async {
-                let client = connect(&setup.host.paths.config.join("kubelet.conf")).await?;
+                let client = connect(&setup.host.paths.kubelet_conf()).await?;
                 nodes::report_stopped(&client, &setup.host.name).await
             };
             // Otherwise the cluster notices within a minute.
@@ -229,7 +232,7 @@ async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
         Departure::Removed | Departure::RemovedEarlier | Departure::StillMember => {}
     }
     let Host { name, address, paths, .. } = &setup.host;
-    let admin = paths.config.join("admin.conf");
+    let admin = paths.admin_conf();
     for other in setup.other_masters() {
         let delete = async {
             nodes::delete_at(&connect_to(&admin, &url(other, API_PORT)).await?, name, *address).await
@@ -243,7 +246,7 @@ async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
 
 /// Plans the deletion of all files but those of the host's description. Also returns whether local volumes stay.
 fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup, bool)> {
-    let (paths, is_master) = (&host.paths, host.role == Role::Master);
+    let (paths, is_master) = (&host.paths, host.is_master());
     let mut cleanup = Cleanup::new(mounts, fs::read_to_string(CONFIG).unwrap_or_default());
     let mut has_volumes = false;
     // After a takeover, the kubelet's directory and the logs are those of kubeadm's running kubelet.
@@ -259,24 +262,24 @@ fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup
         .filter(|file| fs::read_to_string(file).is_ok_and(|text| text.starts_with(logind::HEADER)));
     let fixed = [
         status::HISTORY.as_ref(),
-        FLAGS_FILE.as_ref(),
+        FLAGS.as_ref(),
         PROXY_FAILURE_FILE.as_ref(),
         Entry::Rotation.file(),
         Entry::KeyRotation.file(),
     ];
     network
         .into_iter()
-        .chain(files::root_kubeconfig_copy(&paths.config))
-        .chain(files::kubeconfigs(&paths.config, host.is_node()))
+        .chain(cleanup::root_kubeconfig_copy(paths))
+        .chain(paths.kubeconfigs(host.is_node()))
         .chain(fixed.map(PathBuf::from))
         .chain(of_logind)
         .try_for_each(|path| failures.pass(cleanup.add(&path)).map(drop))?;
     if is_master {
         failures.pass(cleanup.add_store(&paths.store))?;
     }
-    failures.pass(cleanup.add_pki(&paths.config.join("pki")))?;
+    failures.pass(cleanup.add_pki(&paths.pki()))?;
     // A store that this host does not run, such as one on a disk that was not mounted at a reset, is not deleted.
-    let other_store = Path::new("/var/lib/trireme/store/member").exists().then_some("store");
+    let other_store = HostPaths::standard().store.join("member").exists().then_some("store");
     let stay: Vec<&str> = is_master.then_some("former-cluster").into_iter().chain(other_store).collect();
     failures.pass(cleanup.add_state(&stay))?;
     failures.pass_each(cleanup.blocked.drain(..).map(Err))?;
@@ -292,9 +295,9 @@ fn pod_logs(host: &Host) -> PathBuf {
 fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<(String, SetAside)> {
     let host = &leaving.setup.host;
     // On a full disk, this makes room for what is set aside.
-    failures.pass(files::remove(Path::new(ARCHIVE_DIR)))?;
+    failures.pass(files::remove(Path::new(BUILT_IN_IMAGES_DIR)))?;
     let mut aside = SetAside::begin("reset")?;
-    if host.role == Role::Master && leaving.departure.keeps_store() {
+    if host.is_master() && leaving.departure.keeps_store() {
         set_aside(host, &mut aside).map_err(|error| {
             Error::Refused(format!(
                 "the store, the keys and the other files stay, because they cannot be set aside: {}. If the disk is \
@@ -303,19 +306,19 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<(String, S
             ))
         })?;
     }
-    if let Some(cluster) = previous_cluster::identity(&host.paths.config.join("pki")) {
+    if let Some(cluster) = previous_cluster::identity(&host.paths.pki()) {
         // The record only adds a check to a later restore, so a full disk need not stop the reset.
-        let _ = previous_cluster::record(Path::new(previous_cluster::FILE), &cluster);
+        let _ = previous_cluster::record(Path::new(FORMER_CLUSTER_FILE), &cluster);
     }
     // The flags of a takeover are the old control plane's, and exist nowhere else.
-    if !(Path::new(BACKUP_DIR).exists() || !host.is_node() && static_pods::has_kubelet()) {
+    if !(Path::new(KUBEADM_COPY_DIR).exists() || !host.is_node() && static_pods::has_kubelet()) {
         failures.pass(request::remove_added_flags())?;
     }
     let (cleanup, has_volumes) = plan(host, Mounts::read()?, failures)?;
     failures.pass_each(cleanup.delete())?;
     failures.pass(converge::clean(&leaving.setup))?;
     let mut notes = aside.sentence().map(|sentence| format!("\n{sentence}")).unwrap_or_default();
-    failures.pass(files::remove(Path::new(setup::FILE)))?;
+    failures.pass(files::remove(Path::new(HOST_JSON)))?;
     // The record lets a second run finish, so it is removed last, also on the disk.
     failures.pass(durable::sync())?;
     if has_volumes {
@@ -334,10 +337,11 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<(String, S
 /// Sets aside the store, and all files with which it can run again.
 fn set_aside(host: &Host, aside: &mut SetAside) -> Result<()> {
     let paths = &host.paths;
-    let kubelet = ["config.yaml", "pki"].map(|name| paths.kubelet.join(name));
-    files::credentials(&paths.config, host.is_node())
+    let kubelet = [paths.kubelet_yaml(), paths.kubelet_pki()];
+    paths
+        .credentials(host.is_node())
         .into_iter()
-        .chain([setup::FILE, CONFIG, FLAGS_FILE].map(PathBuf::from))
+        .chain([HOST_JSON, CONFIG, FLAGS].map(PathBuf::from))
         .chain(kubelet.into_iter().filter(|_| host.is_node()))
         .try_for_each(|path| aside.copy(&path))?;
     aside.take_store(&paths.store)

@@ -22,13 +22,13 @@ use cluster::{
 use host_base::{DryRun, Error, Result, Steps};
 use host_config::{
     change::Plan,
-    components::Role,
     settings::{EncryptionStage, Hardening, Ingress, SafeDefault, Settings},
     setup::Setup,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt, api::ListParams};
+use machine::records::setup;
 use meta::rules::hosts::MASTER_LABEL;
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -97,7 +97,7 @@ async fn end_way_back(client: &Client, setup: &Setup, info: &ClusterInfo, master
 /// Gives the cluster what it lacks. Only an operator repeats an attempt that has failed.
 pub(crate) fn adopt(is_by_agent: bool, steps: &Steps, handle: &Handle) -> Result<String> {
     exclusively(DryRun::default(), steps, handle, || {
-        let setup = &Setup::read()?;
+        let setup = &setup::read()?;
         let client = || handle.block_on(connect_locally(&setup.host));
         let has_failed = || handle.block_on(Record::read(&client()?)).map(|record| record.failure.is_some());
         let lacking = handle.block_on(lacking(&client()?, setup))?;
@@ -164,7 +164,7 @@ fn ways_out(lacked: &BTreeSet<SafeDefault>, now: &Settings) -> String {
 
 /// Lists the namespaces and sites that are exempt from this release's defaults. On a worker, it lists none.
 pub(crate) async fn exceptions(setup: &Setup) -> String {
-    if setup.host.role != Role::Master {
+    if setup.host.is_worker() {
         return String::new();
     }
     let namespaces =
@@ -203,7 +203,7 @@ fn encrypt_at_rest(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<Stri
     let link = Link { own: &setup.host, ssh: None, handle };
     let client = || handle.block_on(connect_locally(&setup.host));
     let publish = |stage| handle.block_on(update(&client()?, |settings| settings.encryption = Some(stage)));
-    let key = DerivedKey::read(&setup.host.paths.config.join("pki"))?.name;
+    let key = DerivedKey::read(&setup.host.paths.pki())?.name;
     for (stage, effect) in
         [(EncryptionStage::Accept, "accepts the key of Secrets"), (EncryptionStage::Use, "encrypts Secrets")]
     {

@@ -2,9 +2,11 @@
 
 use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf};
 
-use backup::archive::{self, Archive};
+use backup::{
+    archive::{self, Archive},
+    source::parse_past_time,
+};
 use host_base::{Error, Result};
-use host_config::time;
 use jiff::Timestamp;
 use raft::backup::history::Moment;
 use serde_json::{Value, json};
@@ -35,13 +37,13 @@ pub struct HistoryFlags {
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     pub all_namespaces: bool,
     /// Print the objects as they were at a time (2026-11-25T17:40:00Z, "2026-11-25 18:40"), or a duration before now (15m).
-    #[arg(long, value_name = "TIME|DURATION", value_parser = time::parse_past_time)]
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_past_time)]
     pub at: Option<Timestamp>,
     /// Format of the objects that --at prints.
     #[arg(short, long, value_enum, default_value = "yaml", requires = "at")]
     pub output: Format,
     /// Show only the changes after this time [default: all that the archive has].
-    #[arg(long, value_name = "TIME|DURATION", value_parser = time::parse_past_time, conflicts_with = "at")]
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_past_time, conflicts_with = "at")]
     pub since: Option<Timestamp>,
     /// Number of an object's latest changes to show.
     #[arg(long, value_name = "COUNT", default_value = "100", conflicts_with = "at")]

@@ -7,12 +7,9 @@ use cluster::{
     defaults::{self, HOLD_DURATION, Record},
 };
 use host_base::{DryRun, Result, Steps, error::warn};
-use host_config::{
-    components::{Host, Role},
-    setup::Setup,
-};
+use host_config::{components::Host, setup::Setup};
 use jiff::Timestamp;
-use machine::converge::state_lock;
+use machine::{converge::state_lock, records::setup};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -28,9 +25,9 @@ pub(crate) fn exclusively<T>(
     handle: &Handle,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     let host = &setup.host;
-    if plan.dry_run || host.role == Role::Worker || !handle.block_on(may_overlap(&setup)).unwrap_or(false) {
+    if plan.dry_run || host.is_worker() || !handle.block_on(may_overlap(&setup)).unwrap_or(false) {
         return work();
     }
     let what = "the command that gives the cluster this release's defaults";

@@ -3,8 +3,8 @@
 use std::{fs::File, path::PathBuf};
 
 use host_base::{DryRun, Error, Result, Steps};
-use host_config::setup::Setup;
-use machine::image_folder;
+use host_config::{paths::IMAGE_FOLDER, setup::Setup};
+use machine::{image_folder, records::setup};
 
 /// `trireme image …`
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -24,17 +24,17 @@ pub enum ImageCommand {
 }
 
 pub(crate) fn image(ImageCommand::Import { archives, plan }: &ImageCommand, steps: &Steps) -> Result<String> {
-    let node = Setup::exists().then(Setup::read).transpose()?.filter(|setup| setup.host.is_node());
+    let node = setup::exists().then(setup::read).transpose()?.filter(|setup| setup.host.is_node());
     let Some(Setup { host, .. }) = node else {
         return Err(Error::Refused(format!(
             "this host runs no pods yet: copy archives to {}, and they will be imported when it becomes a node",
-            image_folder::FOLDER
+            IMAGE_FOLDER
         )));
     };
     if plan.dry_run {
         let action = |archive: &PathBuf| {
             File::open(archive).map_err(Error::file("read", archive))?;
-            Ok(format!("import {}, and keep a copy in {}", archive.display(), image_folder::FOLDER))
+            Ok(format!("import {}, and keep a copy in {IMAGE_FOLDER}", archive.display()))
         };
         return archives.iter().map(action).collect::<Result<Vec<_>>>().map(DryRun::report);
     }

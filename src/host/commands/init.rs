@@ -13,20 +13,19 @@ use cluster::{
     info::ClusterInfo,
     join_secret::MasterSecret,
 };
-use host_base::{
-    Consent, DryRun, Error, Result, Steps,
-    os::{address, files::ROOT_KUBECONFIG},
-};
+use host_base::{Consent, DryRun, Error, Result, Steps, os::address};
 use host_config::{
-    balancer,
     components::{API_PORT, Cluster, Master, Role, url},
-    keys,
     options::{Options, endpoint_url},
+    paths::ROOT_KUBECONFIG,
     setup::Setup,
-    store_folder,
-    unfinished::{self, Job},
 };
-use machine::{converge, kubectl, preflight};
+use machine::{
+    converge, keys, kubectl, preflight,
+    records::unfinished::{self, Job},
+    store_folder,
+    virtual_ip::unused_address,
+};
 use meta::network::Family;
 use tokio::runtime::Handle;
 
@@ -88,9 +87,9 @@ pub(crate) fn create(
         }
     };
     steps.step("start", |_| obstacles::check_all(&setup).and_then(|()| converge::start(&setup)))?;
-    let config = &setup.host.paths.config;
+    let paths = &setup.host.paths;
     let addons = built_in::manifests(&setup.cluster.settings, address::has_resolver());
-    let joining = bootstrap_cluster(&setup, &api::endpoint(config)?, &addons, steps, runtime)?;
+    let joining = bootstrap_cluster(&setup, &api::endpoint(paths)?, &addons, steps, runtime)?;
     shared::sync(&setup.host, Take::Edited, runtime)?;
     if let Some(secret) = secret {
         let activate = async {
@@ -101,7 +100,7 @@ pub(crate) fn create(
     let note = kubectl::note().map(|note| format!("\n{note}")).unwrap_or_default();
     if dns_ready::is_expected(&setup) {
         steps.step("cluster DNS", |progress| {
-            runtime.block_on(dns_ready::wait_for_pod(&setup, &config.join("admin.conf"), progress))
+            runtime.block_on(dns_ready::wait_for_pod(&setup, &paths.admin_conf(), progress))
         })?;
     }
     unfinished::finish().map(|()| joining + &note)
@@ -131,7 +130,7 @@ fn check_host(
         cluster: Cluster { token, masters, settings: options.new_cluster_settings(), ..Cluster::default() },
         host,
     };
-    let pki = setup.host.paths.config.join("pki");
+    let pki = setup.host.paths.pki();
     steps.step("checks", |progress| {
         leftovers::warn_of_loopback_port(progress);
         preflight::check(&setup.host, progress)?;
@@ -166,7 +165,7 @@ fn prepare(setup: &Setup, endpoint: &str, request: &Request, job: &Job, steps: &
     job.begin()?;
     request.save()?;
     steps.step("certificates and kubeconfigs", |_| {
-        keys::remove_incomplete(&setup.host.paths.config.join("pki"))?;
+        keys::remove_incomplete(&setup.host.paths.pki())?;
         Ok::<_, Error>(pki::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
     })?;
     node::prepare(setup, &request.options, steps)?;
@@ -176,7 +175,7 @@ fn prepare(setup: &Setup, endpoint: &str, request: &Request, job: &Job, steps: &
 /// Returns the address of `endpoint` if the masters are to serve it as a virtual IP. In that case, fails if
 /// this host lacks HAProxy or keepalived.
 pub(crate) fn virtual_ip(endpoint: &str) -> Result<Option<IpAddr>> {
-    let address = balancer::unused_address(endpoint)?;
+    let address = unused_address(endpoint)?;
     if address.is_some() {
         preflight::check_balancer(Role::Master)?;
     }
@@ -193,15 +192,15 @@ pub(crate) fn bootstrap_cluster(
     steps: &Steps,
     runtime: &Handle,
 ) -> Result<String> {
-    let config = &setup.host.paths.config;
-    let admin = config.join("admin.conf");
+    let paths = &setup.host.paths;
+    let admin = paths.admin_conf();
     let here = url(setup.host.address, API_PORT);
     steps.step("API server", |progress| {
         runtime.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
         store_folder::confirm(&store_folder::of(&setup.host))
     })?;
     let (for_worker, for_master) = steps.step("add-ons and join token", |_| {
-        let authority = cluster::api::authority(config)?;
+        let authority = cluster::api::authority(paths)?;
         let info = ClusterInfo::new(endpoint, &authority, &setup.cluster);
         runtime.block_on(async {
             let client = connect_to(&admin, &here).await?;
@@ -267,7 +266,7 @@ mod tests {
         let master = certs::pki_host(&setup, &url, &Options::default());
         assert_eq!(master.sans, ["127.0.0.2"]);
         pki::ensure_host(&master).unwrap();
-        assert_eq!(cluster::api::endpoint(config.path()).unwrap(), url);
+        assert_eq!(cluster::api::endpoint(&setup.host.paths).unwrap(), url);
         let cluster = Cluster { masters: vec![Master { name: "m1".into(), address }], ..Cluster::default() };
         assert_eq!(ClusterInfo::new(&url, "authority", &cluster).addresses(), "127.0.0.2:8443");
     }

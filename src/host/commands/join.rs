@@ -18,12 +18,15 @@ use cluster::{
 use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, os::address};
 use host_config::{
     balancer,
-    components::{Cluster, Role, unnamed_masters},
+    components::{Cluster, HostKind, Role, unnamed_masters},
     options::Options,
     setup::Setup,
-    unfinished::{self, Job},
 };
-use machine::{converge, preflight};
+use machine::{
+    converge, preflight,
+    records::unfinished::{self, Job},
+    sources,
+};
 use pki::{Credential, Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
@@ -117,7 +120,7 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     };
     if role == Role::Master {
         warn(shared::sync(&setup.host, Take::Edited, handle));
-        warn(shared::check(&setup.host, &Options::own().backup, Take::Edited, handle));
+        warn(shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle));
     }
     let notes = node::await_node(&setup, steps, handle)?;
     token::erase(&setup.host)?;
@@ -127,10 +130,10 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
 
 /// Whether a host is in the cluster that the flags name, in this role.
 fn has_joined(Setup { host, .. }: &Setup, role: Role, flags: &JoinFlags) -> bool {
-    let bundle = api::authority(&host.paths.config).unwrap_or_default();
+    let bundle = api::authority(&host.paths).unwrap_or_default();
     let wanted = flags.discovery_token_ca_cert_hash.trim();
     let is_there = pki::ca_certificates(&bundle).any(|(hash, _)| hash.eq_ignore_ascii_case(wanted));
-    is_there && host.role == role && host.witness == flags.witness
+    is_there && host.role() == role && host.is_witness() == flags.witness
 }
 
 /// Checks the host and the cluster, and returns the host's setup.
@@ -144,15 +147,16 @@ fn check(
     let urls = urls(&flags.addresses)?;
     // The address is chosen later, because it depends on the route to the cluster.
     let mut host = request.host(role, Ipv4Addr::UNSPECIFIED.into())?;
-    host.witness = flags.witness;
-    host.node = host.node && !flags.witness;
+    if flags.witness {
+        host.kind = HostKind::Witness;
+    }
     steps.step("checks", |progress| {
         check_role_options(role, &request.options)?;
         leftovers::warn_of_loopback_port(progress);
         preflight::check(&host, progress)?;
         leftovers::check_store(&host, &request.options)?;
         if role == Role::Worker {
-            leftovers::check_keys_for_join(&host.paths.config.join("pki"), &[])?;
+            leftovers::check_keys_for_join(&host.paths.pki(), &[])?;
         }
         Ok::<_, Error>(())
     })?;
@@ -215,7 +219,7 @@ fn check_cluster(info: &ClusterInfo, Setup { cluster, host }: &Setup) -> Result<
         others.partition(|name| cluster.settings.witnesses.contains(*name));
     let why = if cluster.settings.transition.is_some() {
         "a trireme change is unfinished: wait for it, or run trireme change --resume on a master"
-    } else if host.witness && (servers.len() < witnesses.len() + 2 || info.settings.is_none()) {
+    } else if host.is_witness() && (servers.len() < witnesses.len() + 2 || info.settings.is_none()) {
         "a witness needs two more masters than the cluster has witnesses: join another master first"
     } else {
         return Ok(());
@@ -251,16 +255,16 @@ fn prepare_worker(
     steps.step("kernel modules and settings", |_| converge::prepare_kernel(&setup))?;
     job.begin()?;
     request.save()?;
-    let config = &setup.host.paths.config;
-    pki::write(&config.join("pki/ca.crt"), &info.authority, Mode::Public)?;
-    bootstrap(endpoint, &info.authority, token).write(&config.join("bootstrap-kubelet.conf"))?;
+    let paths = &setup.host.paths;
+    pki::write(&paths.ca_cert(), &info.authority, Mode::Public)?;
+    bootstrap(endpoint, &info.authority, token).write(&paths.bootstrap_conf())?;
     node::prepare(&setup, &request.options, steps)?;
     Ok(setup)
 }
 
 /// Replaces the token in the bootstrap kubeconfig that an unfinished join left behind with `token`.
 fn replace_token(setup: &Setup, token: &str) -> Result<()> {
-    let file = setup.host.paths.config.join("bootstrap-kubelet.conf");
+    let file = setup.host.paths.bootstrap_conf();
     let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
     let damaged =
         || Error::Refused(format!("{} is damaged: run trireme reset, and join again", file.display()));

@@ -17,17 +17,21 @@ use cluster::{
     revocations,
     store_members::{self, StoreClient},
 };
-use host_base::{Error, Result, Steps, os::files};
+use host_base::{Error, Result, Steps};
 use host_config::{
     components::{API_PORT, Host, Master, is_master_address, url},
-    keys,
     setup::Setup,
-    store_folder,
-    unfinished::{self, Job},
 };
 use k8s_openapi::api::core::v1::Endpoints;
 use kube::{Api, Client};
-use machine::converge;
+use machine::{
+    cleanup, converge, keys,
+    records::{
+        setup,
+        unfinished::{self, Job},
+    },
+    store_folder,
+};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -45,14 +49,13 @@ pub(crate) fn prepare(
     steps: &Steps,
     handle: &Handle,
 ) -> Result<Setup> {
-    let config = setup.host.paths.config.clone();
     let name = setup.host.name.clone();
     let address = setup.host.address;
-    let pki = config.join("pki");
+    let pki = setup.host.paths.pki();
     let ClusterInfo { endpoint, masters: known, .. } = info;
     // Without a load balancer, each master uses its own API server, and a witness another's.
     let endpoint = match known.first() {
-        Some(other) if setup.host.witness => url(*other, API_PORT),
+        Some(other) if setup.host.is_witness() => url(*other, API_PORT),
         Some(_) => url(address, API_PORT),
         None => endpoint,
     };
@@ -76,7 +79,7 @@ pub(crate) fn prepare(
     let others = steps.step("the other masters", |_| handle.block_on(other_masters(&setup, known)));
     if matches!(others, Err(Error::Refused(_))) {
         // A rejected host must not keep the cluster's keys.
-        files::remove_configuration(&config, setup.host.node)?;
+        cleanup::remove_configuration(&setup.host.paths, setup.host.is_master_node())?;
         unfinished::finish()?;
     }
     setup.cluster.masters = others?.into_iter().chain([Master { name, address }]).collect();
@@ -87,14 +90,14 @@ pub(crate) fn prepare(
     node::prepare(&setup, &request.options, steps)?;
     request.save()?;
     store_folder::create(&store_folder::of(&setup.host))?;
-    setup.write().map(|()| setup)
+    setup::write(&setup).map(|()| setup)
 }
 
 /// Revokes the node certificates that a join token may have obtained while this master's name was free.
 async fn claim_name(Setup { cluster, host }: &Setup, server: &str) -> Result<()> {
-    let mut config = api::with_server(api::config(&host.paths.config.join("admin.conf")).await?, server)?;
+    let mut config = api::with_server(api::config(&host.paths.admin_conf()).await?, server)?;
     // Without an endpoint, the server is an address from the command line, which its certificate may lack.
-    let is_direct = is_master_address(&api::endpoint(&host.paths.config)?, &cluster.masters);
+    let is_direct = is_master_address(&api::endpoint(&host.paths)?, &cluster.masters);
     config.tls_server_name = if is_direct { Some("kubernetes".into()) } else { None };
     revocations::revoke_node(&config, &cluster.servers(), &host.name).await
 }
@@ -102,10 +105,9 @@ async fn claim_name(Setup { cluster, host }: &Setup, server: &str) -> Result<()>
 /// The masters that the store lists, without this one. `known` are their addresses, if cluster-info has them.
 async fn other_masters(Setup { host, .. }: &Setup, mut known: Vec<IpAddr>) -> Result<Vec<Master>> {
     if known.is_empty() {
-        known = masters(&connect(&host.paths.config.join("admin.conf")).await?).await?;
+        known = masters(&connect(&host.paths.admin_conf()).await?).await?;
     }
-    let mut listed =
-        StoreClient::connect_any(&host.paths.config.join("pki"), &known).await?.masters().await?;
+    let mut listed = StoreClient::connect_any(&host.paths.pki(), &known).await?.masters().await?;
     check_no_conflict(&listed, &host.name, host.address)?;
     listed.retain(|master| master.address != host.address);
     Ok(listed)
@@ -117,18 +119,20 @@ pub(crate) async fn add_member(setup: &mut Setup) -> Result<()> {
     if store_folder::has_data(&store_folder::of(&setup.host)) {
         return Ok(());
     }
-    if setup.host.witness || setup.cluster.settings.witnesses.contains(name) {
+    if setup.host.is_witness() || setup.cluster.settings.witnesses.contains(name) {
         // Without a load balancer, the kubeconfig of a new master names its own API server, which does not run yet.
-        let admin = paths.config.join("admin.conf");
+        let admin = paths.admin_conf();
         let other = setup.cluster.servers().into_iter().find(|master| master.name != *name);
         let client = match other {
-            Some(other) if !setup.host.witness => connect_to(&admin, &url(other.address, API_PORT)).await?,
+            Some(other) if !setup.host.is_witness() => {
+                connect_to(&admin, &url(other.address, API_PORT)).await?
+            }
             _ => connect(&admin).await?,
         };
         let info = info::update(&client, |info| info.set_witness(&setup.host)).await?;
         setup.cluster.settings = info.settings.unwrap_or_default();
     }
-    let mut group = StoreClient::connect_any(&paths.config.join("pki"), &setup.other_masters()).await?;
+    let mut group = StoreClient::connect_any(&paths.pki(), &setup.other_masters()).await?;
     let own = |one: Master| if one.address == *address { Master { name: name.clone(), ..one } } else { one };
     setup.cluster.masters =
         store_members::to_masters(&group.add(*address).await?).into_iter().map(own).collect();
@@ -137,12 +141,11 @@ pub(crate) async fn add_member(setup: &mut Setup) -> Result<()> {
 
 /// Waits until this master's store member is a voter and its API server is ready.
 pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
-    let config = &setup.host.paths.config;
+    let paths = &setup.host.paths;
     let name = &setup.host.name;
     let address = setup.host.address;
     steps.step("the store member is a voter", |progress| {
-        let mut group =
-            handle.block_on(StoreClient::connect_any(&config.join("pki"), &setup.other_masters()))?;
+        let mut group = handle.block_on(StoreClient::connect_any(&paths.pki(), &setup.other_masters()))?;
         handle.block_on(wait(
             "this master's store member to become a voter",
             JOURNAL_HINT,
@@ -150,8 +153,8 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
             async || store_members::check_voter(&mut group, address).await,
         ))
     })?;
-    if !setup.host.witness {
-        let admin = config.join("admin.conf");
+    if !setup.host.is_witness() {
+        let admin = paths.admin_conf();
         let here = url(address, API_PORT);
         steps.step("API server", |progress| {
             handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))
@@ -164,9 +167,9 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
     store_folder::confirm(&store_folder::of(&setup.host))?;
     // After a failure, the agent's first round does it, and doctor reports the cause.
     let _ = Round::read().and_then(|round| round.claim_archive(handle));
-    let kubectl = init::install_root_kubeconfig(&config.join("admin.conf"));
-    let role = if setup.host.witness { "witness" } else { "master" };
-    Ok(format!("\n{name} is a {role} of the cluster at {} now.{kubectl}\n", api::endpoint(config)?))
+    let kubectl = init::install_root_kubeconfig(&paths.admin_conf());
+    let role = if setup.host.is_witness() { "witness" } else { "master" };
+    Ok(format!("\n{name} is a {role} of the cluster at {} now.{kubectl}\n", api::endpoint(paths)?))
 }
 
 /// Refuses a name or an address that another master has.

@@ -9,9 +9,10 @@ use cluster::{
     revocations,
 };
 use host_base::{DryRun, Error, Output, Result};
-use host_config::{components::HostPaths, keys, setup::Setup, time::Period};
+use host_config::{paths::HostPaths, time::Period};
 use jiff::Timestamp;
 use kube::Client;
+use machine::{keys, records::setup};
 use meta::revocation::Revocations;
 use pki::{Kubeconfig, Mode};
 use tokio::time::timeout;
@@ -113,11 +114,11 @@ pub(crate) async fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
 }
 
 fn pki() -> PathBuf {
-    HostPaths::standard().config.join("pki")
+    HostPaths::standard().pki()
 }
 
 async fn admin_client() -> Result<Client> {
-    connect(&HostPaths::standard().config.join("admin.conf")).await
+    connect(&HostPaths::standard().admin_conf()).await
 }
 
 fn check_name(user: &str) -> Result<()> {
@@ -147,7 +148,7 @@ async fn issue(flags: &NewKubeconfig) -> Result<String> {
     }
     let url = match &flags.endpoint {
         Some(given) => init::endpoint(Some(given), [0, 0, 0, 0].into())?,
-        None => endpoint(&HostPaths::standard().config)?,
+        None => endpoint(&HostPaths::standard())?,
     };
     if flags.plan.dry_run {
         let written = flags.out.iter().map(|file| format!("write {}", file.display()));
@@ -188,9 +189,9 @@ fn to_yaml(kubeconfig: &Kubeconfig, has_other_endpoint: bool) -> String {
 
 async fn revoke(target: &str, is_unlisted: bool, plan: DryRun) -> Result<String> {
     check_name(target)?;
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     // The command has a certificate of its own, because it may revoke that of `admin.conf`.
-    let url = endpoint(&setup.host.paths.config)?;
+    let url = endpoint(&setup.host.paths)?;
     let own =
         pki::user_for(&pki(), &url, "system:revoker", &["system:masters".into()], Duration::from_secs(600))?;
     let config = config_of(&own).await?;

@@ -15,9 +15,12 @@ use cluster::{
 };
 use host_base::{DryRun, Error, Result, Steps, consent, printable, steps};
 use host_config::{
-    components::{Role, host_of, is_master_address},
-    leaving::{Departure, Leaving},
+    components::{host_of, is_master_address},
     setup::Setup,
+};
+use machine::records::{
+    leaving::{Departure, Leaving},
+    setup,
 };
 use tokio::runtime::Handle;
 use volume_manager::departure;
@@ -63,11 +66,11 @@ pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Resul
 
 /// Checks the host, and returns whether it has a Node to drain.
 fn check(steps: &Steps, handle: &Handle) -> Result<(Setup, bool)> {
-    if !Setup::exists() {
+    if !setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster".into()));
     }
-    let setup = Setup::read()?;
-    let is_master = setup.host.role == Role::Master;
+    let setup = setup::read()?;
+    let is_master = setup.host.is_master();
     let is_in_cluster = steps.step("checks", |_| {
         own_address::refuse_copy(&setup, handle)?;
         clean::check(&setup)?;
@@ -80,9 +83,9 @@ fn check(steps: &Steps, handle: &Handle) -> Result<(Setup, bool)> {
 
 /// Drains the host, and removes a master's member from the store.
 fn depart(setup: Setup, drain_timeout: Option<Duration>, steps: &Steps, handle: &Handle) -> Result<Leaving> {
-    let is_master = setup.host.role == Role::Master;
+    let is_master = setup.host.is_master();
     if let Some(timeout) = drain_timeout {
-        let kubeconfig = setup.host.paths.config.join(if is_master { "admin.conf" } else { "kubelet.conf" });
+        let kubeconfig = setup.host.kubeconfig();
         steps.step("drain the node", |progress| {
             handle.block_on(async {
                 let name = &setup.host.name;
@@ -111,7 +114,7 @@ fn depart(setup: Setup, drain_timeout: Option<Duration>, steps: &Steps, handle: 
 /// Fails if the cluster cannot work without this master. Returns `false` if its member is removed already, as after
 /// an interrupted run.
 async fn check_may_leave(setup: &Setup) -> Result<bool> {
-    let config = &setup.host.paths.config;
+    let paths = &setup.host.paths;
     let (_, members) = membership::majority(setup).await.map_err(|error| {
         Error::Refused(format!(
             "no majority of the store answers, so this master cannot leave: {}. trireme doctor has details",
@@ -125,7 +128,7 @@ async fn check_may_leave(setup: &Setup) -> Result<bool> {
     if !members.iter().any(|member| !member.is_learner && member.id != own_id && is_server(&member.name)) {
         return Err(last_master_error());
     }
-    let (own, endpoint) = (setup.host.address, endpoint(config)?);
+    let (own, endpoint) = (setup.host.address, endpoint(paths)?);
     let is_here = host_of(&endpoint).is_some_and(|host| host == own.to_string());
     if is_here && !is_master_address(&endpoint, &setup.cluster.masters) {
         return Err(Error::Refused(format!(
@@ -134,7 +137,7 @@ async fn check_may_leave(setup: &Setup) -> Result<bool> {
     }
     membership::check_majority_remains(setup, &members, &status::lagging_masters(setup).await).await?;
     let all: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    let dependents = kubeadm::dependents(&connect(&config.join("admin.conf")).await?, &all).await?;
+    let dependents = kubeadm::dependents(&connect(&paths.admin_conf()).await?, &all).await?;
     let problems = dependents.iter().filter(|dependent| dependent.master == own);
     let problems: String =
         problems.map(|problem| format!("\n- {}", printable(&problem.to_string()))).collect();

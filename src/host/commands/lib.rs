@@ -45,8 +45,9 @@ mod volume;
 use std::{path::PathBuf, sync::Arc};
 
 use clap::Subcommand;
-use host_base::{DryRun, Output, OutputFlags, Result, Steps, error, interrupt, os, steps};
-use host_config::journal;
+use host_base::{DryRun, Output, OutputFlags, Result, Steps, error, interrupt, steps};
+use host_config::paths::{ADMIN_CONF, HISTORY_SEEN_FILE};
+use machine::records::journal;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -85,7 +86,7 @@ pub use volume::{
 /// Makes the API clients of this process refuse an older history of the cluster than this host has seen. Call it before
 /// the components start.
 pub fn remember_history() {
-    client::remember_history(::backup::newest::SEEN_FILE.as_ref());
+    client::remember_history(HISTORY_SEEN_FILE.as_ref());
 }
 
 /// The operator's commands.
@@ -180,7 +181,7 @@ pub enum Command {
         #[command(subcommand)]
         what: TokenCommand,
         /// Path to an administrator's kubeconfig.
-        #[arg(long, global = true, env = "KUBECONFIG", default_value = "/etc/kubernetes/admin.conf")]
+        #[arg(long, global = true, env = "KUBECONFIG", default_value = ADMIN_CONF)]
         kubeconfig: PathBuf,
     },
     /// Run this host's components as configured by `trireme init` or `trireme join`. The systemd units use
@@ -269,13 +270,13 @@ pub async fn run(
     let work = move |steps, handle: &Handle| {
         let done = perform(command, &admission_plugins, steps, handle);
         // The steps before a failure were reported as done too.
-        let synced = if sync == DiskSync::BeforeResult { os::durable::sync() } else { Ok(()) };
+        let synced = if sync == DiskSync::BeforeResult { machine::durable::sync() } else { Ok(()) };
         done.and_then(|text| synced.map(|()| text))
     };
     let done = interrupt::run(Steps::printed(), &stop, work, interrupt::stop_children).await;
     let printed = done.and_then(|text| steps::print(&text));
     if sync == DiskSync::AfterResult && !stop.is_cancelled() {
-        error::warn(os::durable::sync());
+        error::warn(machine::durable::sync());
     }
     printed
 }

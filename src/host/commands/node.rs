@@ -10,15 +10,17 @@ use host_base::{
     os::{address, disks},
 };
 use host_config::{
-    components::Role,
-    kubelet::{self, kubelet_config},
+    components::{HostKind, Role},
+    kubelet::kubelet_config,
     options::Options,
     setup::Setup,
 };
 use machine::{
     converge::{self, Goal},
     node, preflight,
+    records::setup,
     runtime::NodeRuntime,
+    sources,
 };
 use pki::Mode;
 use tokio::runtime::Handle;
@@ -48,17 +50,17 @@ pub enum NodeCommand {
 /// Adds a kubelet to a master.
 pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> Result<String> {
     let NodeCommand::Enable { dedicated, consent, plan } = *command;
-    let mut setup = Setup::read()?;
-    if setup.host.role == Role::Worker {
+    let mut setup = setup::read()?;
+    if setup.host.is_worker() {
         return Err(Error::Refused("a worker is a Node already: run this on a master".into()));
     }
-    if setup.host.witness {
+    if setup.host.is_witness() {
         return Err(Error::Refused(
             "a witness runs no pods: run trireme leave, and join again without --witness".into(),
         ));
     }
     own_address::refuse_copy(&setup, handle)?;
-    if !setup.host.node {
+    if !setup.host.is_master_node() {
         let request = Request::new(&Options { dedicated: dedicated.then_some(true), ..Options::default() })?;
         if request.options.no_kubelet == Some(true) {
             return Err(Error::Refused(
@@ -66,8 +68,9 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
             ));
         }
         let wanted = request.options.host(Role::Master, setup.host.name.clone(), setup.host.address);
-        (setup.host.node, setup.host.runtime, setup.host.paths.runtime) =
-            (true, wanted.runtime, wanted.paths.runtime);
+        setup.host.kind = HostKind::MasterNode;
+        setup.host.runtime = wanted.runtime;
+        setup.host.paths.runtime = wanted.paths.runtime;
         steps.step("checks", |progress| {
             request.check_options(&setup)?;
             disks::check(&setup.host.paths.kubelet)?;
@@ -83,9 +86,9 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
         prepare(&setup, &request.options, steps)?;
     } else if plan.dry_run {
         return converge::preview(&setup, Goal::Running(&[])).map(DryRun::report);
-    } else if !kubelet::file(&setup.host).exists() {
+    } else if !setup.host.paths.kubelet_yaml().exists() {
         disks::check(&setup.host.paths.kubelet)?;
-        prepare(&setup, &Options::current(), steps)?;
+        prepare(&setup, &sources::current_options(), steps)?;
     }
     steps.step("start", |_| converge::start(&setup))?;
     let notes = await_node(&setup, steps, handle)?;
@@ -116,10 +119,10 @@ fn prepare_files(setup: &Setup, options: &Options, keeps_config: bool, steps: &S
     }
     node::configure(setup, options)?;
     NodeRuntime::of(&setup.host).prepare(steps)?;
-    if setup.host.role == Role::Master {
+    if setup.host.is_master() {
         certs::issue_bootstrap(setup)?;
     }
-    let file = kubelet::file(&setup.host);
+    let file = setup.host.paths.kubelet_yaml();
     if keeps_config && file.exists() {
         return Ok(());
     }
@@ -137,8 +140,8 @@ pub(crate) fn await_node(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
             let node =
                 wait("this node to become Ready", "journalctl -u kubelet has details", progress, started)
                     .await?;
-            if setup.host.role == Role::Master {
-                let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
+            if setup.host.is_master() {
+                let client = connect(&setup.host.paths.admin_conf()).await?;
                 nodes::label_master(&client, &setup.host.name).await?;
             }
             Ok::<_, Error>(node)

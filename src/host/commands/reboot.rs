@@ -20,6 +20,7 @@ use host_base::{DryRun, Error, Result, Steps, consent::confirm, error::warn};
 use host_config::{components::Role, setup::Setup};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::{Api, Client, ResourceExt};
+use machine::records::setup;
 use meta::rules::storage::claims_of_pod;
 use tokio::{runtime::Handle, task::block_in_place};
 use volume_manager::{context::list, departure::MOVE_TIMEOUT, notes};
@@ -63,7 +64,7 @@ struct Run<'a> {
 }
 
 pub(crate) fn reboot(flags: &RebootFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let setup = &Setup::read()?;
+    let setup = &setup::read()?;
     let own = Target::local(setup);
     let mut hosts = Rollout::begin_with(setup, "", handle, |_| Ok(()))?;
     let client = handle.block_on(connect_locally(&setup.host))?;

@@ -21,15 +21,18 @@ use cluster::{
 use futures::future::join_all;
 use host_base::{
     DryRun, Error, Result, StepProgress, Steps, conclude, consent,
-    os::{durable, exec, files},
+    os::{exec, files},
 };
 use host_config::{
-    components::{COMPONENTS, Master, Role, host_of},
-    recovering::Recovering,
+    components::{COMPONENTS, Master, host_of},
     setup::Setup,
+};
+use machine::{
+    converge, durable,
+    records::{recovering::Recovering, setup},
+    set_aside::SetAside,
     store_folder,
 };
-use machine::{converge, set_aside::SetAside};
 use nix::{
     sys::{
         signal::{Signal, kill},
@@ -64,19 +67,19 @@ pub struct RecoverFlags {
 
 /// Makes this master the store's only member, with its local data.
 pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    if !Setup::exists() {
+    if !setup::exists() {
         return Err(Error::Refused(
             "this host belongs to no cluster: run this on a remaining master, or use trireme restore".into(),
         ));
     }
-    let mut setup = Setup::read()?;
+    let mut setup = setup::read()?;
     if flags.keep_history {
         return keep_history::keep_history(&setup, flags, steps, handle);
     }
     steps.step("checks", |_| check_host(&setup, handle))?;
     let is_forced =
         steps.step("check that quorum is lost", |_| handle.block_on(check_quorum_lost(&setup)))?;
-    let endpoint = endpoint(&setup.host.paths.config)?;
+    let endpoint = endpoint(&setup.host.paths)?;
     let virtual_ip = virtual_ip(&setup, &endpoint)?;
     if !is_forced {
         check_space(&setup.host.paths.store)?;
@@ -119,12 +122,12 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
 
 /// Fails unless this machine is a master that can run its store.
 fn check_host(setup: &Setup, handle: &Handle) -> Result<()> {
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         return Err(Error::Refused(
             "a worker does not have the cluster's state: run this on a master".into(),
         ));
     }
-    if setup.host.witness {
+    if setup.host.is_witness() {
         return Err(Error::Refused(
             "a witness does not serve the API: run this on a master. If none is left, trireme restore --to-time latest makes this host \
              one, from its archive"
@@ -252,7 +255,7 @@ fn stop_and_copy(
 }
 
 fn force_new_cluster(setup: &Setup, progress: &mut StepProgress, handle: &Handle) -> Result<()> {
-    let (mut store, pki) = (RecoveryProcess::start(setup)?, setup.host.paths.config.join("pki"));
+    let (mut store, pki) = (RecoveryProcess::start(setup)?, setup.host.paths.pki());
     let has_answered = async || match StoreClient::connect_any(&pki, &[setup.host.address]).await {
         // The members that differed from this one are no longer in the cluster.
         Ok(mut client) => client.disarm_corruption().await.map(|()| true).map_err(|error| error.to_string()),

@@ -18,12 +18,16 @@ use host_base::{
 };
 use host_config::{
     balancer,
-    components::{API_PORT, Cluster, Master, Role, is_master_address, url},
+    components::{API_PORT, Cluster, Host, Master, Role, is_master_address, url},
     options::Options,
     setup::Setup,
     units::Unit,
 };
-use machine::converge::{self, Goal};
+use machine::{
+    converge::{self, Goal},
+    records::setup,
+    sources,
+};
 use pki::{Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
@@ -58,11 +62,11 @@ pub struct MoveFlags {
 
 /// Moves this host, and returns what the operator still has to do.
 pub(crate) fn relocate(flags: &MoveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    if !Setup::exists() {
+    if !setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster".into()));
     }
-    let setup = Setup::read()?;
-    match setup.host.role {
+    let setup = setup::read()?;
+    match setup.host.role() {
         Role::Master if flags.master.is_some() || flags.endpoint.is_some() => Err(Error::Refused(
             "--master and --endpoint are for workers. To give this master a new address, run trireme move without \
              them. To add it to a cluster that was restored elsewhere, reset it and join again"
@@ -91,7 +95,7 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
         actions.push("publish the address in the store's member list and in cluster-info".into());
         return Ok(DryRun::report(actions));
     }
-    let (name, config) = (&new.host.name, &new.host.paths.config);
+    let Host { name, paths, .. } = &new.host;
     if address != old.host.address && address::is_local(old.host.address) {
         // With two masters, the request to update the store member must be sent while the old address is
         // still reachable. The update may not commit until after the move, so an error is ignored.
@@ -102,11 +106,11 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
         // The master list keeps the old address here, so that `renew` can tell whether the endpoint is this
         // master.
         certs::renew(&Setup { host: new.host.clone(), ..with_address(&old, old.host.address) }, false)?;
-        set_kubeconfig_server(&config.join("kubelet.conf"), &endpoint(config)?)?;
-        if Options::current().address.is_some() {
+        set_kubeconfig_server(&paths.kubelet_conf(), &endpoint(paths)?)?;
+        if sources::current_options().address.is_some() {
             configure(address)?;
         }
-        new.write()
+        setup::write(&new)
     })?;
     steps.step("start", |_| converge::start(&new))?;
     let masters = steps.step("the store's member", |progress| {
@@ -117,11 +121,11 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
     })?;
     let cluster = Cluster { masters, ..new.cluster.clone() };
     steps.step("cluster-info", |progress| handle.block_on(publish(&new, &cluster, progress)))?;
-    let endpoint = endpoint(config)?;
+    let endpoint = endpoint(paths)?;
     let has_own_balancer =
         cluster.virtual_address.is_none() && !is_master_address(&endpoint, &cluster.masters);
     // With an external load balancer, the kubelet may not reach the API until the operator updates it.
-    if new.host.node && !has_own_balancer {
+    if new.host.is_master_node() && !has_own_balancer {
         steps.step("node Ready", |progress| handle.block_on(await_node(&new, progress)))?;
     }
     Ok(format!("\n{name} is a master at {address}.\n{}", manual_steps(&cluster, &endpoint, address)))
@@ -131,8 +135,11 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
 /// route to the cluster.
 fn detect_new_address(setup: &Setup) -> Result<IpAddr> {
     let (old, virtual_ip) = (setup.host.address, setup.cluster.virtual_address);
-    let kept =
-        Options::current().address.into_iter().chain([old]).find(|address| address::is_local(*address));
+    let kept = sources::current_options()
+        .address
+        .into_iter()
+        .chain([old])
+        .find(|address| address::is_local(*address));
     match kept.or_else(|| address::in_subnet_of(virtual_ip.unwrap_or(old))) {
         Some(address) => Ok(address),
         None => address::choose(
@@ -158,7 +165,7 @@ fn check(setup: &Setup, address: IpAddr) -> Result<()> {
         (Some(virtual_ip), _) if virtual_ip == address => {
             "is the cluster's virtual IP: give another --address".into()
         }
-        (Some(virtual_ip), _) if !setup.host.witness && !address::shares_subnet(address, virtual_ip) => {
+        (Some(virtual_ip), _) if !setup.host.is_witness() && !address::shares_subnet(address, virtual_ip) => {
             format!(
                 "is not in the subnet of the virtual IP {virtual_ip}, which all masters must share. Only trireme \
                      restore takes a cluster to another subnet"
@@ -172,8 +179,7 @@ fn check(setup: &Setup, address: IpAddr) -> Result<()> {
 /// Asks the first other ready master to connect to `address`.
 async fn check_reachable(setup: &Setup, address: IpAddr, progress: &mut StepProgress) -> Result<()> {
     for other in other_masters(setup) {
-        let client =
-            connect_to(&setup.host.paths.config.join("admin.conf"), &url(other.address, API_PORT)).await?;
+        let client = connect_to(&setup.host.paths.admin_conf(), &url(other.address, API_PORT)).await?;
         if let Ok(Ok(())) = tokio::time::timeout(READY_TIMEOUT, is_serving(&client)).await {
             return reachability::check(&client, Role::Master, address, progress).await;
         }
@@ -215,18 +221,18 @@ pub(crate) fn set_kubeconfig_server(file: &Path, server: &str) -> Result<()> {
 async fn update_member(setup: &Setup, address: IpAddr) -> Result<Vec<Master>> {
     let all: Vec<IpAddr> =
         other_masters(setup).map(|other| other.address).chain([setup.host.address]).collect();
-    let mut group = StoreClient::connect_any(&setup.host.paths.config.join("pki"), &all).await?;
+    let mut group = StoreClient::connect_any(&setup.host.paths.pki(), &all).await?;
     group.update(&setup.host.name, address).await?;
     group.masters().await
 }
 
 /// Writes the masters' addresses to cluster-info.
 async fn publish(setup: &Setup, cluster: &Cluster, progress: &mut StepProgress) -> Result<()> {
-    let config = &setup.host.paths.config;
-    let (admin, here) = (config.join("admin.conf"), setup.nearest_server());
+    let paths = &setup.host.paths;
+    let (admin, here) = (paths.admin_conf(), setup.nearest_server());
     wait_until_ready(&admin, &here, JOURNAL_HINT, progress).await?;
     let client = connect_to(&admin, &here).await?;
-    let endpoint = endpoint(config)?;
+    let endpoint = endpoint(paths)?;
     info::update(&client, |info| info.set_endpoint(&endpoint, cluster)).await.map(drop)
 }
 

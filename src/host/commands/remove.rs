@@ -3,6 +3,7 @@
 use cluster::{api, membership, nodes, revocations};
 use host_base::{DryRun, Error, Result};
 use host_config::{components::Role, setup::Setup};
+use machine::records::setup;
 use tokio::runtime::Handle;
 use volume_manager::departure;
 
@@ -13,11 +14,11 @@ const MASTER_KEYS: &str = "Its disk has the cluster's keys. If someone else can 
 
 /// Revokes a host's credentials, and removes its Node and a master's member. A host that still works needs `force`.
 pub(crate) fn remove(name: &str, force: bool, plan: DryRun, handle: &Handle) -> Result<String> {
-    if !Setup::exists() {
+    if !setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster: run this on a master".into()));
     }
-    let setup = Setup::read()?;
-    if setup.host.role == Role::Worker {
+    let setup = setup::read()?;
+    if setup.host.is_worker() {
         return Err(Error::Refused("a worker cannot remove other hosts: run this on a master".into()));
     }
     own_address::refuse_copy(&setup, handle)?;
@@ -29,7 +30,7 @@ pub(crate) fn remove(name: &str, force: bool, plan: DryRun, handle: &Handle) -> 
 
 async fn remove_host(setup: &Setup, name: &str, force: bool, plan: DryRun) -> Result<String> {
     let report = status::full_report(setup).await;
-    let config = api::config(&setup.host.paths.config.join("admin.conf")).await?;
+    let config = api::config(&setup.host.paths.admin_conf()).await?;
     let client = api::client_from_config(config.clone())?;
     let revoke = async || revocations::revoke_node(&config, &setup.cluster.servers(), name).await;
     let mut actions = vec![format!("revoke the credentials of {name}")];

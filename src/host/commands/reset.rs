@@ -8,12 +8,11 @@ use std::net::Ipv4Addr;
 
 use cluster::{copies::Verdict, membership};
 use host_base::{DryRun, Error, Result, Steps, consent::confirm, os::address};
-use host_config::{
-    components::Role,
+use host_config::{components::HostKind, options::Options, setup::Setup};
+use machine::records::{
     journal::Entry,
     leaving::{Departure, Leaving},
-    options::Options,
-    setup::Setup,
+    setup,
     unfinished::Job,
 };
 use tokio::runtime::Handle;
@@ -55,7 +54,7 @@ pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Resul
         }
     };
     let cleaned = clean::clean(&leaving, flags.force, steps, handle)?;
-    if Setup::exists() {
+    if setup::exists() {
         return Err(Error::Refused(format!(
             "this host is not reset, and units that could not be removed start again at its next boot.{}",
             cleaned.notes
@@ -66,11 +65,11 @@ pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Resul
 
 /// Checks the host, and finds out whether it is a copy of another.
 fn check(force: bool, steps: &Steps, handle: &Handle) -> Result<(Setup, Verdict)> {
-    if !Setup::has_cluster_files() {
+    if !setup::has_cluster_files() {
         return Err(Error::Refused("this host belongs to no cluster: there is nothing to reset".into()));
     }
-    let setup = match Setup::read() {
-        Err(error) if Setup::exists() && !force => return Err(error),
+    let setup = match setup::read() {
+        Err(error) if setup::exists() && !force => return Err(error),
         // `host.json` was not written yet, or is unreadable.
         read => read.unwrap_or_else(|_| infer()),
     };
@@ -99,23 +98,27 @@ fn effect(setup: &Setup, verdict: &Verdict) -> String {
 fn infer() -> Setup {
     // A host without a valid name or a default route can still be reset.
     let name = address::name(None).unwrap_or_else(|_| "localhost".into());
-    let mut setup = Setup::infer(name, address::choose(None, None).unwrap_or(Ipv4Addr::LOCALHOST.into()));
+    let mut setup = setup::infer(name, address::choose(None, None).unwrap_or(Ipv4Addr::LOCALHOST.into()));
     let is_begun = |command| Job::new(&[command], &Options::default()).is_begun_with_any_options();
-    if !Setup::exists() && (is_begun("init") || is_begun("join")) {
-        let has = |file| setup.host.paths.config.join(file).exists();
+    if !setup::exists() && (is_begun("init") || is_begun("join")) {
+        let paths = &setup.host.paths;
         // A kubelet that has run is not that of this command.
-        let is_node = has("bootstrap-kubelet.conf") && !has("kubelet.conf");
-        let role = if is_node && !has("pki/ca.key") { Role::Worker } else { Role::Master };
-        (setup.host.role, setup.host.node) = (role, is_node);
+        setup.host.kind = if !paths.bootstrap_conf().exists() || paths.kubelet_conf().exists() {
+            HostKind::Master
+        } else if paths.ca_key().exists() {
+            HostKind::MasterNode
+        } else {
+            HostKind::Worker
+        };
     }
     setup
 }
 
 fn remove_member(setup: &Setup, force: bool, steps: &Steps, handle: &Handle) -> Result<Departure> {
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         return Ok(Departure::Worker);
     }
-    if !Setup::exists() {
+    if !setup::exists() {
         return Ok(Departure::Last);
     }
     steps.step("remove the store member", |progress| match handle.block_on(membership::leave(setup)) {
@@ -136,15 +139,15 @@ fn remove_member(setup: &Setup, force: bool, steps: &Steps, handle: &Handle) -> 
 
 /// The sentence that says what a host loses when it is removed.
 pub(crate) fn loss(setup: &Setup) -> String {
-    let what = match setup.host.role {
-        Role::Master if setup.cluster.masters.len() < 2 => {
+    let what = match setup.host.kind {
+        HostKind::Worker => "its pods. Local volumes stay on its disk",
+        _ if setup.cluster.masters.len() < 2 => {
             "ALL data of the cluster, because it is the last master. The store and the keys are set aside"
         }
-        Role::Master if setup.host.node => {
-            "its pods, its copy of the cluster's data, and the keys of its CAs"
+        HostKind::MasterNode => "its pods, its copy of the cluster's data, and the keys of its CAs",
+        HostKind::Master | HostKind::Witness => {
+            "its copy of the cluster's data, and the keys of its certificate authorities"
         }
-        Role::Master => "its copy of the cluster's data, and the keys of its certificate authorities",
-        Role::Worker => "its pods. Local volumes stay on its disk",
     };
     format!("This removes {} from its cluster, with {what}.", setup.host.name)
 }

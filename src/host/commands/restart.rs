@@ -7,14 +7,11 @@ use cluster::{
     store_members::{self, StoreClient},
 };
 use host_base::{Error, Result, Steps, error::warn, os::exec};
-use host_config::{
-    applied::Applied,
-    components::Host,
-    last_known_good::LastKnownGood,
-    setup::Setup,
-    units::{self, Unit},
+use host_config::{components::Host, setup::Setup, units::Unit};
+use machine::{
+    converge::Lock,
+    records::{applied::Applied, last_known_good::LastKnownGood, proxy_failure},
 };
-use machine::converge::Lock;
 use tokio::runtime::Handle;
 
 use crate::launch::{check::kubelet_files, obstacles};
@@ -58,7 +55,7 @@ fn not_restarted(obstacle: Error) -> Error {
 /// Restarts one unit.
 pub(crate) fn one(unit: Unit, setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
     obstacles::check(setup, unit).map_err(not_restarted)?;
-    let (kubeconfig, mut heartbeat) = (setup.host.paths.config.join("kubelet.conf"), Heartbeat::default());
+    let (kubeconfig, mut heartbeat) = (setup.host.paths.kubelet_conf(), Heartbeat::default());
     let works = async || {
         if unit == Unit::ControlPlane {
             return control_plane_works(&setup.host).await;
@@ -74,15 +71,14 @@ pub(crate) fn one(unit: Unit, setup: &Setup, steps: &Steps, handle: &Handle) -> 
 }
 
 async fn control_plane_works(host: &Host) -> std::result::Result<(), String> {
-    let config = &host.paths.config;
-    let mut group = StoreClient::connect_any(&config.join("pki"), &[host.address])
-        .await
-        .map_err(|error| error.to_string())?;
+    let paths = &host.paths;
+    let mut group =
+        StoreClient::connect_any(&paths.pki(), &[host.address]).await.map_err(|error| error.to_string())?;
     store_members::check_voter(&mut group, host.address).await?;
-    if host.witness {
+    if host.is_witness() {
         return Ok(());
     }
-    if let Some(why) = units::proxy_failure() {
+    if let Some(why) = proxy_failure() {
         return Err(format!("kube-proxy does not start: {why}"));
     }
     is_serving(&connect_locally(host).await.map_err(|error| error.to_string())?).await

@@ -34,14 +34,16 @@ use cluster::{
     rewrite::Migration,
 };
 use host_base::{Consent, Error, Result, StepProgress, Steps, conclude, consent, steps};
-use host_config::{
-    components::{API_PORT, url},
-    options::Options,
-    setup::Setup,
-    unfinished::{self, Job},
-};
+use host_config::components::{API_PORT, url};
 use kube::Client;
-use machine::{converge, preflight};
+use machine::{
+    converge, preflight,
+    records::{
+        setup,
+        unfinished::{self, Job},
+    },
+    sources,
+};
 use tokio::{runtime::Handle, time::Instant};
 
 pub use self::flags::RestoreFlags;
@@ -70,7 +72,7 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
         }
         Some(begun) if begun.job == job => resume(begun, flags, steps, handle)?,
         // Once a restored cluster has started, another restore replaces it as it does any other.
-        Some(begun) if begun.phase < Phase::Installed || !Setup::exists() => {
+        Some(begun) if begun.phase < Phase::Installed || !setup::exists() => {
             return Err(Error::Refused(format!(
                 "the restore to {} is unfinished: {}",
                 begun.moment(),
@@ -112,7 +114,7 @@ fn confirm(is_needed: bool, flags: &RestoreFlags, what: &str) -> Result<()> {
 /// Repeats the checks whose results may have changed since a restore was interrupted.
 fn resume(journal: Journal, flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<Journal> {
     steps.progress().note(&format!("continuing the interrupted restore to {}", journal.moment()));
-    if journal.phase < Phase::Installed || !Setup::exists() {
+    if journal.phase < Phase::Installed || !setup::exists() {
         handle.block_on(journal.rivals.ensure_stopped(journal.setup.host.address))?;
     }
     // The old cluster may have run since.
@@ -122,7 +124,7 @@ fn resume(journal: Journal, flags: &RestoreFlags, steps: &Steps, handle: &Handle
 
 fn roll_back(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let is_current =
-        |last: &Journal| Setup::read().is_ok_and(|now| now.cluster.token == last.setup.cluster.token);
+        |last: &Journal| setup::read().is_ok_and(|now| now.cluster.token == last.setup.cluster.token);
     let found = match Journal::unfinished()? {
         None => Journal::last_finished()?.filter(is_current),
         begun => begun,
@@ -140,8 +142,8 @@ fn roll_back(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<Str
 /// Starts the restored master, and returns the message for the operator.
 fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
     // Masters may have joined since an earlier run wrote `host.json`.
-    let setup = &Setup::read().unwrap_or_else(|_| journal.setup.clone());
-    let (admin, here) = (setup.host.paths.config.join("admin.conf"), url(setup.host.address, API_PORT));
+    let setup = &setup::read().unwrap_or_else(|_| journal.setup.clone());
+    let (admin, here) = (setup.host.paths.admin_conf(), url(setup.host.address, API_PORT));
     let replaced = if journal.was_master { Replaced::of(&setup.host)? } else { Replaced::default() };
     newest::resume(journal.history_floor)?;
     steps.step("start", |_| converge::start(setup))?;
@@ -153,14 +155,14 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
         let adopt = || if journal.was_master { Ok(()) } else { shared::adopt_password(&setup.host, handle) };
         let shared = shared::sync(&setup.host, take, handle).and_then(|()| adopt());
         if let Err(error) =
-            shared.and(shared::check(&setup.host, &Options::own().backup, Take::Edited, handle))
+            shared.and(shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle))
         {
             progress.note(&format!("warning: {}", error.with_cause()));
         }
         handle.block_on(connect_to(&admin, &here))
     })?;
     let (deleted, is_reachable) = steps.step("cluster-info and former masters", |progress| {
-        let authority = cluster::api::authority(&setup.host.paths.config)?;
+        let authority = cluster::api::authority(&setup.host.paths)?;
         let info = ClusterInfo::new(&journal.endpoint.url(), &authority, &setup.cluster);
         handle.block_on(info.publish(&client))?;
         let deleted = handle.block_on(update_objects(&client, journal, progress));

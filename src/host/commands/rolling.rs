@@ -70,7 +70,7 @@ impl Target {
     pub(crate) fn local(setup: &Setup) -> Self {
         Self {
             name: setup.host.name.clone(),
-            role: setup.host.role,
+            role: setup.host.role(),
             is_ready: true,
             lags: false,
             is_node: setup.host.is_node(),
@@ -112,7 +112,7 @@ impl Rollout {
 
     /// Only lists the hosts.
     pub(crate) fn list(setup: &Setup, otherwise: &str, handle: &Handle) -> Result<Self> {
-        if setup.host.role == Role::Worker {
+        if setup.host.is_worker() {
             return Err(Error::Refused(format!(
                 "a worker does not know the other hosts: run this on a master{otherwise}"
             )));
@@ -232,7 +232,7 @@ impl Rollout {
                 work(target)?;
                 // This release has waited for the heartbeat itself. Earlier ones report success while the kubelet is dead.
                 let has_waited = self.restarts_kubelets && target.is_current;
-                let admin = host.paths.config.join("admin.conf");
+                let admin = host.paths.admin_conf();
                 let mut heartbeat = Heartbeat::default();
                 let ready = async || {
                     if target.is_node && !has_waited {

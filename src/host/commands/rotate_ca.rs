@@ -13,8 +13,12 @@ use std::{
 
 use cluster::{api::connect, ca_transfer, info};
 use host_base::{DryRun, Error, Result, Steps, os::files::remove};
-use host_config::{components::Role, journal::Entry, keys, setup::Setup, units::Unit};
-use machine::converge::Lock;
+use host_config::{components::Role, setup::Setup, units::Unit};
+use machine::{
+    converge::Lock,
+    keys,
+    records::{journal::Entry, setup},
+};
 use pki::{Credential, Files, Kubeconfig, Token};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -69,11 +73,11 @@ struct HostPayload {
 
 /// Runs the remaining stages, or with `--finish` the last one, on all hosts.
 pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     let mut hosts = Rollout::begin(&setup, &flags.ssh, "", handle)?;
     hosts.restarts_kubelets = true;
     restart::check(&setup)?;
-    let mut stages = plan(&setup.host.paths.config.join("pki"), flags)?;
+    let mut stages = plan(&setup.host.paths.pki(), flags)?;
     if flags.plan.dry_run {
         return Ok(DryRun::report(stages.iter().flat_map(|stage| hosts.preview(&stage.name))));
     }
@@ -96,14 +100,14 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
             "\nAll {} hosts use the new CAs, and still trust the old ones. Replace all users' kubeconfigs (trireme \
          kubeconfig, or {}). Then stop trusting the old CAs:\n\n  trireme certs rotate-ca --finish\n",
             hosts.targets().len(),
-            setup.host.paths.config.join("admin.conf").display()
+            setup.host.paths.admin_conf().display()
         )
     })
 }
 
 /// Returns the remaining stages.
 fn plan(pki: &Path, flags: &RotateFlags) -> Result<Vec<Stage>> {
-    let left: Vec<Stage> = Entry::Rotation.read()?.unwrap_or_default();
+    let left: Vec<Stage> = Entry::Rotation.record().read()?.unwrap_or_default();
     let former = pki::without_old_authorities(pki)?;
     let stages = match (flags.finish, left.is_empty(), former) {
         (false, false, _) if flags.own_kubelet_ca && !gives_kubelets_own_ca(&left) => {
@@ -165,7 +169,11 @@ fn gives_kubelets_own_ca(stages: &[Stage]) -> bool {
 }
 
 fn save(stages: &[Stage]) -> Result<()> {
-    if stages.is_empty() { Entry::Rotation.remove() } else { Entry::Rotation.write(&stages) }
+    if stages.is_empty() {
+        Entry::Rotation.record().remove()
+    } else {
+        Entry::Rotation.record().write(&stages)
+    }
 }
 
 fn run_stage(
@@ -176,9 +184,9 @@ fn run_stage(
     steps: &Steps,
     handle: &Handle,
 ) -> Result<()> {
-    let config = &setup.host.paths.config;
+    let paths = &setup.host.paths;
     // A new client each time: this host's kubeconfig changes with the stage.
-    let client = async || connect(&config.join("admin.conf")).await;
+    let client = async || connect(&paths.admin_conf()).await;
     handle.block_on(async { ca_transfer::delete_secret(&client().await?).await })?;
     hosts.for_each_host(&stage.name, steps, handle, |target| {
         let install = |token: Option<&Token>| {
@@ -219,13 +227,13 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
     if let Some(file) = delivery.files.keys().find(|file| !ca_transfer::is_shared(file)) {
         return Err(wrong(format!("{file} is not a CA file")));
     }
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     restart::check(&setup)?;
-    let config = &setup.host.paths.config;
+    let paths = &setup.host.paths;
     for (file, text) in &delivery.files {
-        keys::write(&config.join("pki"), file, text)?;
+        keys::write(&paths.pki(), file, text)?;
     }
-    match setup.host.role {
+    match setup.host.role() {
         Role::Master => certs::renew(&setup, false)?,
         Role::Worker => write_bootstrap(&setup, delivery)?,
     }
@@ -241,7 +249,7 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
 /// Gives a worker's kubelet the new CA and the token.
 fn write_bootstrap(setup: &Setup, delivery: HostPayload) -> Result<()> {
     let paths = &setup.host.paths;
-    let bootstrap = paths.config.join("bootstrap-kubelet.conf");
+    let bootstrap = paths.bootstrap_conf();
     let text = fs::read_to_string(&bootstrap).map_err(Error::file("read", &bootstrap))?;
     let (endpoint, _) = Kubeconfig::parse_cluster(&text)
         .ok_or_else(|| Error::Refused(format!("{} names no cluster", bootstrap.display())))?;
@@ -259,8 +267,8 @@ fn write_bootstrap(setup: &Setup, delivery: HostPayload) -> Result<()> {
 fn remove_kubelet_certificates(setup: &Setup) -> Result<()> {
     let paths = &setup.host.paths;
     let own = ["kubelet-client-current.pem", "kubelet-server-current.pem"];
-    let own = own.map(|file| paths.kubelet.join("pki").join(file));
-    for file in own.into_iter().chain([paths.config.join("kubelet.conf")]) {
+    let own = own.map(|file| paths.kubelet_pki().join(file));
+    for file in own.into_iter().chain([paths.kubelet_conf()]) {
         remove(&file)?;
     }
     Ok(())

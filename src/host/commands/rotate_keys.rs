@@ -13,8 +13,12 @@ use cluster::{
     rewrite::{self, Migration},
 };
 use host_base::{DryRun, Error, Result, StepProgress, Steps};
-use host_config::{components::Role, journal::Entry, keys, setup::Setup, units::Unit};
-use machine::converge::Lock;
+use host_config::{setup::Setup, units::Unit};
+use machine::{
+    converge::Lock,
+    keys,
+    records::{journal::Entry, setup},
+};
 use pki::{ENCRYPTION_CONFIG_FILE, Files, NewKeys, TOKEN_KEYS_FILE};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -68,14 +72,12 @@ struct Rotation {
 
 /// Runs the remaining stages of a rotation, or those of a new one.
 pub(crate) fn rotate(flags: &RotateKeysFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     let mut masters = Rollout::of_masters(&setup, &flags.ssh, handle)?;
     restart::check(&setup)?;
     let mut rotation = match unfinished(flags)? {
         Some(rotation) => rotation,
-        None => {
-            Rotation { masters: masters.names(), stages: plan(&setup.host.paths.config.join("pki"), flags)? }
-        }
+        None => Rotation { masters: masters.names(), stages: plan(&setup.host.paths.pki(), flags)? },
     };
     if flags.plan.dry_run {
         return Ok(DryRun::report(rotation.stages.iter().flat_map(|stage| match stage {
@@ -88,7 +90,7 @@ pub(crate) fn rotate(flags: &RotateKeysFlags, steps: &Steps, handle: &Handle) ->
         if let Some(new) = masters.names().iter().find(|name| !rotation.masters.contains(name)) {
             return abandon(&format!("{new} has joined during the rotation"));
         }
-        Entry::KeyRotation.write(&rotation)?;
+        Entry::KeyRotation.record().write(&rotation)?;
         let done = stage.run(&setup, &masters, &flags.ssh, steps, handle).and_then(|secrets| {
             renewed.extend(secrets);
             Rollout::of_masters(&setup, &flags.ssh, handle)
@@ -97,13 +99,13 @@ pub(crate) fn rotate(flags: &RotateKeysFlags, steps: &Steps, handle: &Handle) ->
             done.map_err(|error| Error::Refused(format!("{error}. No key was lost; run the command again")))?;
         rotation.stages.remove(0);
     }
-    Entry::KeyRotation.remove()?;
+    Entry::KeyRotation.record().remove()?;
     Ok(report(flags.finish, &renewed))
 }
 
 /// Ends a rotation that cannot go on. The next one keeps the keys that this one has added.
 fn abandon<T>(why: &str) -> Result<T> {
-    Entry::KeyRotation.remove()?;
+    Entry::KeyRotation.record().remove()?;
     Err(Error::Refused(format!("{why}. The old keys stay, and a new rotation is needed")))
 }
 
@@ -122,7 +124,7 @@ fn report(is_finished: bool, renewed: &[String]) -> String {
 
 /// The rotation to resume.
 fn unfinished(flags: &RotateKeysFlags) -> Result<Option<Rotation>> {
-    let Some(left) = Entry::KeyRotation.read::<Rotation>()? else { return Ok(None) };
+    let Some(left) = Entry::KeyRotation.record().read::<Rotation>()? else { return Ok(None) };
     let is_finishing = matches!(left.stages.last(), Some(Stage::RenewTokens));
     let flag = if is_finishing { " --finish" } else { "" };
     let why =
@@ -220,9 +222,9 @@ async fn migrate(client: &kube::Client, resource: &str, progress: &mut StepProgr
 pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<String> {
     let misuse = || Error::Refused("this command is only for use by trireme certs rotate-keys".into());
     let files: Files = serde_json::from_reader(io::stdin()).map_err(|_| misuse())?;
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     let is_key = |file: &String| [ENCRYPTION_CONFIG_FILE, TOKEN_KEYS_FILE].contains(&file.as_str());
-    if setup.host.role != Role::Master || !files.keys().all(is_key) {
+    if setup.host.is_worker() || !files.keys().all(is_key) {
         return Err(misuse());
     }
     install(&files, steps, handle)?;
@@ -232,9 +234,9 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
 /// Restarts this master's control plane with these files below `pki/`.
 pub(super) fn install(files: &Files, steps: &Steps, handle: &Handle) -> Result<()> {
     let lock = Lock::wait()?;
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     restart::check(&setup)?;
-    let pki = setup.host.paths.config.join("pki");
+    let pki = setup.host.paths.pki();
     let present = fs::read_to_string(pki.join(ENCRYPTION_CONFIG_FILE)).ok();
     let both = present.zip(files.get(ENCRYPTION_CONFIG_FILE));
     if both.is_some_and(|(present, new)| !pki::keeps_encrypting_keys(&present, new)) {

@@ -24,17 +24,18 @@ use host_base::{
     os::{disks, files},
 };
 use host_config::{
-    applied::Applied,
     components::COMPONENTS,
     hardening,
-    last_known_good::LastKnownGood,
     settings::Tunnel,
     setup::Setup,
     sources::Sources,
-    store_folder,
     units::{PROXY_FAILURE_FILE, Unit},
 };
-use machine::{drop_ins, node, tunables};
+use machine::{
+    drop_ins, node,
+    records::{applied::Applied, last_known_good::LastKnownGood, setup},
+    sources, store_folder, tunables,
+};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -60,7 +61,7 @@ pub struct RunFlags {
 
 /// Replaces this process with the components of a unit, so that `ps` shows their flags. It returns only if that fails.
 pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
-    let mut setup = Setup::read().map_err(|error| match error {
+    let mut setup = setup::read().map_err(|error| match error {
         Error::File { source, .. } if source.kind() == ErrorKind::NotFound => Error::Refused(
             "this host is not set up: trireme init makes the first master of a cluster, trireme join adds others".into(),
         ),
@@ -161,8 +162,8 @@ fn wait_for(check: impl Fn() -> Result<()>) -> Result<()> {
 /// Records what this master has, and lets it start without its store only as a member of a running cluster.
 fn prepare_store(setup: &mut Setup, handle: &Handle) -> Result<()> {
     warn(store_folder::confirm(&store_folder::of(&setup.host)));
-    if !setup.cluster.encrypts_secrets && setup.has_encryption_config() {
-        warn(setup.write());
+    if !setup.cluster.encrypts_secrets && setup::has_encryption_config(setup) {
+        warn(setup::write(setup));
     }
     wait_for(|| obstacles::check_store(setup).or_else(|lost| handle.block_on(check_majority(setup, lost))))?;
     // This is not saved: with its data, the first master checks that they are of its cluster.
@@ -172,7 +173,7 @@ fn prepare_store(setup: &mut Setup, handle: &Handle) -> Result<()> {
 
 /// Fails with `lost` unless a majority of the masters runs and has this one as a member.
 async fn check_majority(setup: &Setup, lost: Error) -> Result<()> {
-    let pki = setup.host.paths.config.join("pki");
+    let pki = setup.host.paths.pki();
     for other in setup.other_masters() {
         let members = async { StoreClient::connect(&pki, other).await?.members().await };
         let Ok(Ok(members)) = tokio::time::timeout(QUERY_TIMEOUT, members).await else { continue };
@@ -221,7 +222,7 @@ fn defer_archive(words: &mut Vec<String>) -> Result<()> {
 /// The configuration to start with: the host's files, unless they are invalid or the unit keeps failing with them.
 fn configuration(unit: Unit, setup: &Setup) -> Sources {
     let mut trial = LastKnownGood::read(unit.name());
-    let sources = match Sources::read() {
+    let sources = match sources::read() {
         Err(error) => trial.reject(error.with_cause()).unwrap_or_default(),
         Ok(files) => match check::validate(&files, setup, &check::parse_with_component).as_slice() {
             [] => trial.start(files),

@@ -18,15 +18,17 @@ use cluster::{
 use futures::future::{OptionFuture, try_join_all};
 use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, manual};
 use host_config::{
-    applied::published_keys,
-    components::{API_PORT, Role, url},
-    last_known_good::LastKnownGood,
+    components::{API_PORT, url},
     options::{Options, SetupOptions, endpoint_url},
+    paths::CONFIG,
     setup::Setup,
-    sources::{CONFIG, Sources, set_keys},
-    unfinished::Job,
+    sources::{Sources, set_keys},
 };
-use machine::preflight;
+use machine::{
+    preflight,
+    records::{applied::published_keys, last_known_good::LastKnownGood, setup, unfinished::Job},
+    sources,
+};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -77,7 +79,7 @@ pub(crate) fn setup(flags: &SetupFlags, steps: &Steps, handle: &Handle) -> Resul
     if let Some(setup) = repetition::member(handle)? {
         return update(&setup, &wish, plan, steps, handle);
     }
-    let unfinished = Job::read().filter(|_| Setup::exists());
+    let unfinished = Job::read().filter(|_| setup::exists());
     if unfinished.is_none() {
         preflight::check_unused()?;
         // The rules of the other hosts depend on their cluster.
@@ -114,7 +116,7 @@ pub(crate) fn setup(flags: &SetupFlags, steps: &Steps, handle: &Handle) -> Resul
 
 /// Applies the file of a host that is in its cluster, if it has changed.
 fn update(setup: &Setup, wish: &Wish, plan: DryRun, steps: &Steps, handle: &Handle) -> Result<String> {
-    if (setup.host.role == Role::Master) != wish.master.is_some() || setup.host.witness != wish.is_witness {
+    if setup.host.is_master() != wish.master.is_some() || setup.host.is_witness() != wish.is_witness {
         let why = "this host belongs to a cluster already, in another role: correct its file, or run trireme leave first";
         return Err(Error::Refused(why.into()));
     }
@@ -122,11 +124,11 @@ fn update(setup: &Setup, wish: &Wish, plan: DryRun, steps: &Steps, handle: &Hand
         let options = Options { setup: SetupOptions::default(), ..files.options().unwrap_or_default() };
         (set_keys(&options), published_keys(&files), files.flags)
     };
-    if LastKnownGood::read(setup.unit()).in_use().map(of_components) == Some(of_components(Sources::read()?))
+    if LastKnownGood::read(setup.unit()).in_use().map(of_components) == Some(of_components(sources::read()?))
     {
         return repetition::confirm(setup, &Options::default());
     }
-    if setup.host.role == Role::Master {
+    if setup.host.is_master() {
         handle.block_on(retry(TURN_TIMEOUT, async || status::check_spared(setup, &setup.host.name).await))?;
     }
     config::config(&ConfigCommand::Apply(ApplyFlags { force: false, plan }), steps, handle)
@@ -172,8 +174,8 @@ impl Wish {
     /// Deletes the uploaded keys once all listed masters have them, because pods can often read the secret.
     async fn end_masters_secret(&self) -> Result<()> {
         let Some((founders, own)) = &self.master else { return Ok(()) };
-        let host = Setup::read()?.host;
-        let members = StoreClient::connect(&host.paths.config.join("pki"), *own).await?.masters().await?;
+        let host = setup::read()?.host;
+        let members = StoreClient::connect(&host.paths.pki(), *own).await?.masters().await?;
         if founders.addresses.iter().all(|listed| members.iter().any(|member| member.address == *listed)) {
             ca_transfer::delete_secret(&connect_locally(&host).await?).await?;
         }
@@ -196,7 +198,7 @@ impl Wish {
         let mut found_at = None;
         let look = async || self.look(&mut found_at).await;
         let search = poll("the other hosts", limit, POLL_INTERVAL, progress, look);
-        let waiting = self.master.as_ref().filter(|_| !Setup::exists());
+        let waiting = self.master.as_ref().filter(|_| !setup::exists());
         tokio::select! {
             way = search => way,
             Some(Err(error)) = OptionFuture::from(waiting.map(|(all, own)| all.prove_waiting((*own, PORT).into()))) => Err(error),

@@ -12,6 +12,7 @@ use std::{fs::File, io::ErrorKind};
 use host_base::{Error, Output, OutputFlags, Result};
 use host_config::{components::Role, setup::Setup};
 use jiff::Timestamp;
+use machine::records::setup;
 use serde::Serialize;
 
 mod addons;
@@ -54,7 +55,7 @@ use report::{Leader, Report, days};
 const ON_A_MASTER: &str = "a worker does not know the whole cluster: run this on a master";
 
 fn read_setup() -> Result<Setup> {
-    let setup = Setup::read().map_err(|error| match error {
+    let setup = setup::read().map_err(|error| match error {
         Error::File { source, .. } if source.kind() == ErrorKind::NotFound => {
             Error::Refused(match doctor::restore_problem("") {
                 Some(problem) => format!("{}: {}", problem.what, problem.remedy),
@@ -74,14 +75,14 @@ fn read_setup() -> Result<Setup> {
 
 /// Probes the masters, and records the findings in the history.
 pub(crate) async fn record_history() -> Result<()> {
-    let report = collect::probe(&Setup::read()?).await;
+    let report = collect::probe(&setup::read()?).await;
     History::read().after(&report.findings(), Timestamp::now()).write()
 }
 
 /// `trireme status`.
 pub(crate) fn status(flags: &OutputFlags) -> Result<String> {
     let context = Context::start(read_setup()?)?;
-    if context.setup.host.role == Role::Worker {
+    if context.setup.host.is_worker() {
         return Err(Error::Refused(ON_A_MASTER.into()));
     }
     let identity = Task::start(|| doctor::identity_problem(&context.setup));
@@ -104,7 +105,7 @@ pub(crate) fn doctor(flags: &OutputFlags) -> Result<String> {
     let context = Context::start(read_setup()?)?;
     let outcome = checks::run(context);
     let count = outcome.problems.len();
-    let failure = match context.setup.host.role {
+    let failure = match context.setup.host.role() {
         Role::Worker if count == 0 => return Err(Error::Refused(ON_A_MASTER.into())),
         Role::Worker => ON_A_MASTER.into(),
         Role::Master => format!("the cluster has {count} problem{}", if count == 1 { "" } else { "s" }),

@@ -19,21 +19,29 @@ use cluster::{
 };
 use host_base::{
     Consent, Error, Result, Steps, conclude,
-    os::{address, durable, files},
+    os::{address, files},
     steps,
 };
 use host_config::{
     components::{API_PORT, COMPONENTS, Cluster, Master, Role, host_of, url},
-    keys::{self, sign_kubelets_with_cluster_ca},
     options::Options,
+    paths::{ADDED_FLAGS_FILE, KUBEADM_COPY_DIR, KUBERNETES_DIR},
     setup::Setup,
-    unfinished::{self, Job},
 };
-use machine::{converge, preflight};
+use machine::{
+    converge, durable,
+    keys::{self, sign_kubelets_with_cluster_ca},
+    preflight,
+    records::{
+        setup,
+        unfinished::{self, Job},
+    },
+};
 use raft::backup::{EtcdSnapshot, NewMember};
 use tokio::runtime::Handle;
 
 use crate::{
+    certs, init,
     kubeadm::{
         data::Data,
         dependents::Facts,
@@ -42,14 +50,11 @@ use crate::{
         kubelets,
         plan::OldCluster,
         report::{Report, format_list},
-        static_pods::{self, BACKUP_DIR, ETCD, ETCD_CLIENTS},
+        static_pods::{self, ETCD, ETCD_CLIENTS},
         way_back,
     },
-    launch::{
-        check, command_line,
-        request::{self, Request},
-    },
-    {certs, init, node},
+    launch::{check, command_line, request::Request},
+    node,
 };
 
 /// The timeout for finding out whether an old API server runs.
@@ -68,7 +73,7 @@ pub struct TakeoverFlags {
     #[arg(long, value_name = "FILE", conflicts_with = "etcd")]
     pub snapshot: Option<PathBuf>,
     /// The /etc/kubernetes of an old master, or a copy of it.
-    #[arg(long, value_name = "DIR", default_value = "/etc/kubernetes")]
+    #[arg(long, value_name = "DIR", default_value = KUBERNETES_DIR)]
     pub from: PathBuf,
     /// Directory with the old cluster's CAs and service account key [default: pki in --from].
     #[arg(long, value_name = "DIR")]
@@ -115,11 +120,11 @@ pub(crate) fn takeover(
     let job =
         Job::new(&["takeover"], &Options { data_dir: flags.options.data_dir.clone(), ..Options::default() });
     // A run with corrected flags must find an interrupted one.
-    let setup = match (job.is_begun_with_any_options(), Setup::exists()) {
+    let setup = match (job.is_begun_with_any_options(), setup::exists()) {
         (true, _) if flags.check => {
             return Err(Error::Refused("a takeover was interrupted: run it again without --check".into()));
         }
-        (true, true) => Setup::read()?,
+        (true, true) => setup::read()?,
         (true, false) => {
             let aside = steps.step("undo the interrupted takeover", |_| way_back::take_back())?;
             return Err(Error::Refused(format!(
@@ -140,7 +145,7 @@ pub(crate) fn takeover(
     };
     let text = start(&setup, steps, handle)?;
     // The old control plane's flags are the cluster's own: a reset must not remove them from config.yaml.
-    files::remove(Path::new(request::ADDED_FLAGS_FILE))?;
+    files::remove(Path::new(ADDED_FLAGS_FILE))?;
     durable::sync()?;
     conclude(&text, unfinished::forget)
 }
@@ -151,16 +156,15 @@ fn start(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     steps.step("start", |_| converge::start(setup))?;
     let joining = init::bootstrap_cluster(
         setup,
-        &api::endpoint(&host.paths.config)?,
+        &api::endpoint(&host.paths)?,
         &[built_in::RBAC.into()],
         steps,
         handle,
     )?;
     let silent = steps.step("the kubelets' certificates", |_| {
         handle.block_on(async {
-            let client =
-                connect_to(&host.paths.config.join("admin.conf"), &url(host.address, API_PORT)).await?;
-            kubelets::record(&client, host.node.then_some(host.name.as_str())).await
+            let client = connect_to(&host.paths.admin_conf(), &url(host.address, API_PORT)).await?;
+            kubelets::record(&client, host.is_master_node().then_some(host.name.as_str())).await
         })
     })?;
     let mut text = format!("\nTrireme has taken over the cluster.\n{joining}");
@@ -171,9 +175,9 @@ fn start(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
             silent.join(", ")
         );
     }
-    if Path::new(BACKUP_DIR).exists() {
+    if Path::new(KUBEADM_COPY_DIR).exists() {
         text += &format!(
-            "\nThe way back: etcd's data are as they were, and {BACKUP_DIR} has the former /etc/kubernetes. Delete \
+            "\nThe way back: etcd's data are as they were, and {KUBEADM_COPY_DIR} has the former /etc/kubernetes. Delete \
              that folder when you no longer need it: the cluster then gets the safe defaults of a new one.\n"
         );
     }
@@ -281,7 +285,7 @@ impl Takeover<'_> {
         ca_transfer::check_same_cluster(
             &self.folder.pki.display().to_string(),
             &keys,
-            &setup.host.paths.config.join("pki"),
+            &setup.host.paths.pki(),
         )?;
         self.check_host(&setup, report);
         for dependent in self.handle.block_on(Facts::of(data).dependents(&[address])) {
@@ -343,8 +347,8 @@ impl Takeover<'_> {
         report.notes.extend(warnings.into_iter().map(|text| format!("On this host, {text}")));
         report.blockers.extend(problems.into_iter().map(|text| format!("On this host, {text}")));
         let store = &setup.host.paths.store;
-        if Path::new(BACKUP_DIR).exists() {
-            report.blocker(format!("{BACKUP_DIR} is left from an earlier takeover: move it away"));
+        if Path::new(KUBEADM_COPY_DIR).exists() {
+            report.blocker(format!("{KUBEADM_COPY_DIR} is left from an earlier takeover: move it away"));
         }
         if files::entries(store).is_ok_and(|entries| !entries.is_empty()) {
             report.blocker(format!(
@@ -382,7 +386,7 @@ impl Takeover<'_> {
         steps.step("stop etcd", |progress| handle.block_on(static_pods::stop(ETCD, progress)))?;
         steps.step("kernel modules and settings", |_| converge::prepare_kernel(setup))?;
         steps.step("certificates and kubeconfigs", |_| {
-            let pki = setup.host.paths.config.join("pki");
+            let pki = setup.host.paths.pki();
             // A file with this name would turn on encryption, even if the old API server did not use it.
             ["etcd", pki::ENCRYPTION_CONFIG_FILE].iter().try_for_each(|old| files::remove(&pki.join(old)))?;
             keys.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;

@@ -14,15 +14,13 @@ use cluster::{
     revocations,
 };
 use host_base::{DryRun, Error, Output, OutputFlags, Result};
-use host_config::{
-    components::{Host, HostPaths},
-    options::Options,
-};
+use host_config::{components::Host, paths::HostPaths};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
     Api, Client, Resource, ResourceExt,
     api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams},
 };
+use machine::sources;
 use meta::revocation::TOKEN_NODE_KEY;
 use pki::{Credential, Kubeconfig, Token};
 use serde_json::json;
@@ -85,7 +83,8 @@ pub(crate) fn token(command: &TokenCommand, kubeconfig: &Path, handle: &Handle) 
         TokenCommand::Generate(flags) => generate(flags.output),
         TokenCommand::Activate { ttl, plan } => {
             let client = &client()?;
-            let (_, secret) = join_secret::parse(&Options::current().setup.secret.unwrap_or_default())?;
+            let (_, secret) =
+                join_secret::parse(&sources::current_options().setup.secret.unwrap_or_default())?;
             let secret = secret.ok_or_else(|| {
                 Error::Refused("setup.secret is that of workers: use that of masters".into())
             })?;
@@ -129,7 +128,7 @@ async fn invite(client: &Client, ttl: Duration, is_for_master: bool) -> Result<S
 /// Uploads the cluster's keys, and returns the join command that opens them.
 pub(crate) async fn invite_master(client: &Client, ttl: Duration) -> Result<String> {
     let (invitation, key) = (create(client, ttl).await?, Key::random()?);
-    let pki = HostPaths::standard().config.join("pki");
+    let pki = HostPaths::standard().pki();
     ca_transfer::publish(client, &pki, &key, invitation.secret.clone()).await?;
     Ok(invitation.command(Some(&key)))
 }
@@ -145,12 +144,12 @@ fn generate(output: Output) -> Result<String> {
 
 /// Lets hosts join with a secret of `trireme setup`. They wait for the signature, so that comes last.
 pub(crate) async fn activate(client: &Client, secret: &MasterSecret, ttl: Duration) -> Result<()> {
-    let config = HostPaths::standard().config;
-    let signature = secret.sign(&authority(&config)?)?;
+    let paths = HostPaths::standard();
+    let signature = secret.sign(&authority(&paths)?)?;
     let workers = secret.of_workers()?;
     delete_if_revoked(client, workers.token.id()).await?;
     let owner = store(client, &workers.token, ttl, None).await?.owner_ref(&());
-    ca_transfer::publish(client, &config.join("pki"), &secret.certificate_key()?, owner).await?;
+    ca_transfer::publish(client, &paths.pki(), &secret.certificate_key()?, owner).await?;
     info::update(client, |info| info.ca_signature.clone_from(&signature)).await.map(drop)
 }
 
@@ -208,7 +207,7 @@ async fn store(client: &Client, token: &Token, ttl: Duration, node: Option<&str>
 
 /// Removes the token from the disk of a worker that has joined. A thief could add nodes with it.
 pub(crate) fn erase(host: &Host) -> Result<()> {
-    let file = host.paths.config.join("bootstrap-kubelet.conf");
+    let file = host.paths.bootstrap_conf();
     match fs::read_to_string(&file).ok().and_then(|text| Kubeconfig::parse(&text)) {
         Some(old @ Kubeconfig { credential: Credential::Token(_), .. }) => {
             Ok(Kubeconfig { credential: Credential::Token("erased".into()), ..old }.write(&file)?)
@@ -262,7 +261,7 @@ async fn record_revocation(client: &Client, id: &str, kubeconfig: &Path) -> Resu
     let Some(uid) = secret_uid(client, id).await? else { return Ok(()) };
     revocations::revoke_token(client, &uid).await?;
     // Another kubeconfig may be of another cluster. The masters' agents then update their copies.
-    let own = HostPaths::standard().config.join("admin.conf");
+    let own = HostPaths::standard().admin_conf();
     if kubeconfig == own.as_path() { revocations::sync(client).await } else { Ok(()) }
 }
 

@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeMap, io::IsTerminal, path::PathBuf};
 
-use backup::archive::{self, Archive};
+use backup::{
+    archive::{self, Archive},
+    source::parse_past_time,
+};
 use cluster::api::connect;
 use host_base::{Error, Result, Steps, consent, print};
-use host_config::time;
 use jiff::Timestamp;
 use serde_json::Value;
 use tokio::runtime::Handle;
@@ -31,7 +33,7 @@ pub struct UndoFlags {
     #[arg(short, long)]
     pub namespace: String,
     /// Time to go back to: a time (2026-11-25T17:40:00Z, "2026-11-25 18:40"), or a duration before now (15m).
-    #[arg(long, value_name = "TIME|DURATION", value_parser = time::parse_past_time)]
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_past_time)]
     pub since: Timestamp,
     /// Only show what would be done.
     #[arg(long)]
@@ -67,7 +69,7 @@ pub(crate) fn undo(flags: &UndoFlags, steps: &Steps, handle: &Handle) -> Result<
     let last = later.iter().filter_map(|(id, versions)| Some((id.clone(), versions.last()?.value.clone())));
     let mut state = State { past: objects, last: last.collect(), ..State::default() };
     let cluster = handle.block_on(async {
-        let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
+        let client = connect(&setup.host.paths.admin_conf()).await?;
         let mut cluster = Cluster::discover(client, &flags.namespace, &state).await?;
         cluster.read(&mut state).await.map(|()| cluster)
     })?;

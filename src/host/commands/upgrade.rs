@@ -18,9 +18,7 @@ use cluster::{
 };
 use host_base::{DryRun, Error, Result, Steps, error::warn};
 use host_config::{
-    components::Role,
-    journal::Entry,
-    options::Options,
+    components::HostKind,
     runtime::Runtime,
     settings::{Hardening, Settings, Tunnel},
     setup::Setup,
@@ -34,7 +32,9 @@ use kube::{
 use machine::{
     converge::{self, Goal},
     package::{LIST_INSTALLED, Package},
+    records::{journal::Entry, setup},
     runtime::NodeRuntime,
+    sources,
 };
 use meta::network::Family;
 use serde_json::json;
@@ -83,7 +83,7 @@ pub struct UpgradeFlags {
 
 /// Upgrades all hosts, or this one.
 pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     if flags.check_files {
         return crate::launch::check::kubelet_files(&setup).map(|()| String::new());
     }
@@ -91,7 +91,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
         return defaults::adopt(true, steps, handle);
     }
     if flags.finish {
-        let restart = || handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf")));
+        let restart = || handle.block_on(restart_dns(&setup.host.paths.admin_conf()));
         let finish = || restart().map(|()| defaults::finish(setup.clone(), steps, handle));
         return flags
             .plan
@@ -100,7 +100,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     if flags.package.is_some() && !flags.here {
         // The cluster's settings may change during the wait.
         return hold::exclusively(flags.plan, steps, handle, || {
-            install_or_restart(&Setup::read()?, flags, steps, handle)
+            install_or_restart(&setup::read()?, flags, steps, handle)
         });
     }
     install_or_restart(&setup, flags, steps, handle)
@@ -109,11 +109,11 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
 fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     restart::check(setup)?;
     let masters = handle.block_on(cluster_version(setup));
-    let fits = |version: &str| skew::check(setup.host.role, version, &masters);
+    let fits = |version: &str| skew::check(setup.host.role(), version, &masters);
     let Some(file) = &flags.package else {
         fits(KUBERNETES)?;
-        if setup.host.role == Role::Master {
-            shared::check(&setup.host, &Options::own().backup, Take::Edited, handle)?;
+        if setup.host.is_master() {
+            shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle)?;
         }
         if flags.plan.dry_run {
             return converge::preview(setup, Goal::Running(Unit::of(&setup.host))).map(DryRun::report);
@@ -125,7 +125,7 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
     check_features(
         &package,
         setup,
-        Masters { has_node: setup.host.node, has_plain: setup.host.is_server() && !setup.host.node },
+        Masters { has_node: setup.host.is_master_node(), has_plain: setup.host.kind == HostKind::Master },
     )?;
     if package.format < STANDBY_FORMAT && handle.block_on(has_standbys(setup)) {
         return Err(unsupported(
@@ -167,7 +167,7 @@ fn upgrade_all(
         check_dependencies(package, hosts.targets(), ssh).map(|with_version| (hosts, with_version))
     })?;
     // The version alone is not enough: the package may be installed, and the restart still to come.
-    let progress = || Entry::Upgrade.text().ok().flatten().unwrap_or_default();
+    let progress = || Entry::Upgrade.record().text().ok().flatten().unwrap_or_default();
     let (line, count) = (|name: &str| format!("{} {name}\n", package.sha256), hosts.targets().len());
     done.retain(|name| progress().contains(&line(name)));
     hosts.skip(&done);
@@ -178,7 +178,7 @@ fn upgrade_all(
     announce_rollback(package, setup, steps, handle);
     let work = |target: &Target| {
         install(package, target, ssh)?;
-        Entry::Upgrade.write_text(&(progress() + &line(&target.name)))
+        Entry::Upgrade.record().write_text(&(progress() + &line(&target.name)))
     };
     hosts.for_each_host(&title, steps, handle, work).map_err(|error| {
         Error::Refused(format!(
@@ -186,9 +186,8 @@ fn upgrade_all(
              the previous package: trireme upgrade FORMER.deb"
         ))
     })?;
-    steps
-        .step("cluster DNS", |_| handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf"))))?;
-    Entry::Upgrade.remove()?;
+    steps.step("cluster DNS", |_| handle.block_on(restart_dns(&setup.host.paths.admin_conf())))?;
+    Entry::Upgrade.record().remove()?;
     let notes = handle.block_on(defaults::exceptions(setup));
     Ok(format!("\nAll {count} hosts run {}.\n{notes}", package.version))
 }
@@ -201,9 +200,9 @@ fn install(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
 /// Makes the API servers report the package's version of Kubernetes, if it is an earlier one. A failure is only shown,
 /// because the rollback may be what repairs the API.
 fn announce_rollback(package: &Package, setup: &Setup, steps: &Steps, handle: &Handle) {
-    if setup.host.role == Role::Master && minor_of(&package.kubernetes) < minor_of(KUBERNETES) {
+    if setup.host.is_master() && minor_of(&package.kubernetes) < minor_of(KUBERNETES) {
         let announce = async {
-            let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
+            let client = connect(&setup.host.paths.admin_conf()).await?;
             set_rollback(client, Some(&package.kubernetes)).await
         };
         let title = format!("the API reports Kubernetes {}", package.kubernetes);
@@ -244,8 +243,7 @@ fn unsupported(package: &Package, what: &str) -> Error {
 
 /// Whether a claim has a standby. Without the API, the answer is no, because the rollback may be what repairs it.
 async fn has_standbys(setup: &Setup) -> bool {
-    let listed =
-        async { list(kube::Api::all(connect(&setup.host.paths.config.join("admin.conf")).await?)).await };
+    let listed = async { list(kube::Api::all(connect(&setup.host.paths.admin_conf()).await?)).await };
     let Ok(Ok(volumes)) = tokio::time::timeout(API_TIMEOUT, listed).await else { return false };
     volumes
         .iter()
@@ -289,8 +287,7 @@ fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Resul
 /// Returns the Kubernetes version of the masters. If they do not respond, returns this binary's version
 /// instead of failing, because the upgrade may be what repairs them.
 async fn cluster_version(setup: &Setup) -> String {
-    let kubeconfig = if setup.host.role == Role::Master { "admin.conf" } else { "kubelet.conf" };
-    let asked = async { version(&connect(&setup.host.paths.config.join(kubeconfig)).await?).await };
+    let asked = async { version(&connect(&setup.host.kubeconfig()).await?).await };
     asked.await.unwrap_or_else(|_| KUBERNETES.to_owned())
 }
 
@@ -377,7 +374,7 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
     warn(handle.block_on(sites::keep_http(setup)));
     restart::all(setup, steps, handle)?;
     token::erase(&setup.host)?;
-    if setup.host.role == Role::Master {
+    if setup.host.is_master() {
         // The next master's upgrade looks for the password in the store.
         warn(shared::sync(&setup.host, Take::Edited, handle));
     }
@@ -406,6 +403,8 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
 
 #[cfg(test)]
 mod tests {
+    use host_config::components::Role;
+
     use super::*;
 
     #[test]

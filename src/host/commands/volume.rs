@@ -67,7 +67,7 @@ pub enum VolumeCommand {
 pub(crate) fn volume(command: &VolumeCommand, steps: &Steps, handle: &Handle) -> Result<String> {
     let kubeconfig = match command {
         VolumeCommand::Adopt(flags) => flags.kubeconfig.clone(),
-        _ => archive::master()?.host.paths.config.join("admin.conf"),
+        _ => archive::master()?.host.paths.admin_conf(),
     };
     let connected = handle.block_on(client::connect(&kubeconfig, "trireme"));
     let connection = connected.map_err(Error::api(format!("use {}", kubeconfig.display())))?;

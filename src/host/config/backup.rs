@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{list::comma_separated, settings::Settings, time::Period};
+use crate::{list::comma_separated, paths::PASSWORD_FILE, settings::Settings, time::Period};
 
 pub const HOUR: Duration = Duration::from_secs(3600);
 pub const MINUTE: Duration = Duration::from_secs(60);
@@ -17,8 +17,6 @@ pub const MINUTE: Duration = Duration::from_secs(60);
 pub const DEFAULT_RETENTION: Duration = Duration::from_secs(48 * 3600);
 /// The value that turns the bucket or the further recipients off.
 pub const NONE: &str = "none";
-/// The default of `password-file`.
-pub const PASSWORD_FILE: &str = "/etc/trireme/backup.password";
 const HELP_HEADING: &str = "Backups (keys below `backup:` in /etc/trireme/config.yaml)";
 
 /// The options of scheduled backups and of the store's archive.

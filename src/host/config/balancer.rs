@@ -9,27 +9,20 @@
 //! but unhealthy.
 
 use std::{
-    io::ErrorKind,
-    net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs},
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
-    time::Duration,
 };
 
-use host_base::{
-    Error, Result,
-    os::{address, exec},
-};
+use host_base::os::exec;
 use meta::rules::hosts::SILENT_MASTER_HEADER;
 
 use crate::{
-    components::{API_PORT, Host, Master, Role, host_of},
+    components::{API_PORT, Host, HostKind, Master, Role},
     hardening::{Service, unit_limits},
+    paths::{HAPROXY_CONFIG, KEEPALIVED_CONFIG},
     setup::Setup,
     units::SLICE,
 };
-
-/// Timeout for probing whether an address is unused. The kernel sends three ARP requests, one per second.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// HAProxy's health check. A dead host fails its first step within `timeout connect`, while a slow API server gets
 /// as long as `timeout check` to pass the others.
@@ -206,7 +199,7 @@ fn master_config(addresses: &[IpAddr], masters: &[Master], host: &Host) -> Balan
             .map(|address| format!("{} transparent", SocketAddr::new(*address, API_PORT)))
             .collect(),
         servers: servers(masters),
-        authority: host.paths.config.join("pki/ca.crt"),
+        authority: host.paths.ca_cert(),
         timeouts: Timeouts::MASTER,
         // After a reload for changed masters, the old process gets time to finish its connections. It runs no
         // health checks, so the agent closes its connections to lost masters.
@@ -219,7 +212,7 @@ fn worker_config(masters: &[Master], host: &Host) -> Balancer {
     Balancer {
         binds: vec![LOCAL_URL.trim_start_matches("https://").to_owned()],
         servers: servers(masters),
-        authority: host.paths.config.join("pki/ca.crt"),
+        authority: host.paths.ca_cert(),
         timeouts: Timeouts::WORKER,
         // The old process stops at once: it no longer runs health checks, and only the worker's components
         // use it.
@@ -262,17 +255,15 @@ const HAPROXY_STATE: &str = "/run/trireme-haproxy.state";
 pub const HAPROXY_DROP_IN: &str = "/etc/systemd/system/trireme-haproxy.service.d/keepalived.conf";
 /// HAProxy's master CLI, in the unit's runtime directory.
 pub const HAPROXY_SOCKET: &str = "/run/trireme-haproxy/master.sock";
-pub const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
-pub const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
 
 /// The load balancer units that run on this host.
 pub fn unit_names(setup: &Setup) -> &'static [&'static str] {
-    match setup.host.role {
-        Role::Master if !setup.host.witness && !setup.cluster.virtual_addresses().is_empty() => {
+    match setup.host.kind {
+        HostKind::Master | HostKind::MasterNode if !setup.cluster.virtual_addresses().is_empty() => {
             &[HAPROXY_UNIT, KEEPALIVED_UNIT]
         }
         // A worker has a list of masters only in a cluster without an endpoint.
-        Role::Worker if !setup.cluster.masters.is_empty() => &[HAPROXY_UNIT],
+        HostKind::Worker if !setup.cluster.masters.is_empty() => &[HAPROXY_UNIT],
         _ => &[],
     }
 }
@@ -321,7 +312,7 @@ pub fn files(setup: &Setup, interface: &str, authority: &str) -> Vec<(&'static s
     let haproxy =
         |balancer: Balancer| (HAPROXY_CONFIG, format!("# CA bundle: {authority}\n{}", balancer.config()));
     let record = |state: u8| format!("-+/bin/sh -c 'echo {state} >{HAPROXY_STATE}'");
-    match setup.host.role {
+    match setup.host.role() {
         _ if unit_names(setup).is_empty() => Vec::new(),
         Role::Master => vec![
             haproxy(master_config(&addresses, &masters, &setup.host)),
@@ -341,35 +332,6 @@ pub fn served_by(config: &str) -> impl Iterator<Item = &str> {
         .lines()
         .map(str::trim)
         .filter(|line| line.starts_with("interface ") || line.parse::<IpAddr>().is_ok())
-}
-
-/// Returns the address of `endpoint` if it is unused and in this host's subnet. Such an address becomes the
-/// masters' virtual IP.
-pub fn unused_address(endpoint: &str) -> Result<Option<IpAddr>> {
-    let host = host_of(endpoint).unwrap_or_default();
-    let addresses = (host.as_str(), API_PORT)
-        .to_socket_addrs()
-        .map_err(|error| Error::Refused(format!("cannot resolve --endpoint {host}: {error}")))?;
-    let port = endpoint.parse().ok().and_then(|uri: http::Uri| uri.port_u16());
-    for address in addresses.map(|address| address.ip()) {
-        if address::is_neighbour(address)? && is_unused(address) {
-            return match port {
-                Some(API_PORT) => Ok(Some(address)),
-                _ => Err(Error::Refused(format!(
-                    "{address} is unused, so it would become a virtual IP of the masters, which requires port \
-                     {API_PORT}: use --endpoint {host}, or start your load balancer first"
-                ))),
-            };
-        }
-    }
-    Ok(None)
-}
-
-fn is_unused(address: IpAddr) -> bool {
-    // A stale neighbour cache entry would hide for a while that the address is unused.
-    let _ = exec::output("ip", &["neighbour", "flush", "to", &address.to_string()]);
-    let reached = TcpStream::connect_timeout(&SocketAddr::new(address, API_PORT), PROBE_TIMEOUT);
-    reached.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
 }
 
 #[cfg(test)]

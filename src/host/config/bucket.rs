@@ -2,17 +2,12 @@
 //!
 //! The crate `backup` writes the copy. Its files of credentials, CAs and the password are beside it.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use crate::backup::BackupOptions;
+use crate::{backup::BackupOptions, paths::BUCKET_DIR};
 
-/// The folder of the copy.
-pub const DIR: &str = "/var/lib/trireme/bucket";
 /// The file in it that has the options, if the cluster has ever had a bucket.
 pub const OPTIONS_FILE: &str = "options.json";
 
@@ -33,7 +28,7 @@ fn is_shared(key: &str) -> bool {
 
 /// The copy of the file that a key names.
 pub fn file(key: &str) -> PathBuf {
-    Path::new(DIR).join(key)
+    Path::new(BUCKET_DIR).join(key)
 }
 
 impl BackupOptions {
@@ -49,13 +44,7 @@ impl BackupOptions {
     }
 
     /// These options with the cluster's value for each shared key, unless that `stays`.
-    #[must_use]
-    pub fn with_cluster(self, stays: impl Fn(&str) -> bool) -> Self {
-        let copy = fs::read(file(OPTIONS_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        copy.and_then(|copy| self.with(copy, stays)).unwrap_or(self)
-    }
-
-    fn with(&self, cluster: Values, stays: impl Fn(&str) -> bool) -> Option<Self> {
+    pub fn with(&self, cluster: Values, stays: impl Fn(&str) -> bool) -> Option<Self> {
         let mut values = self.values();
         let known = serde_json::to_value(Self::default()).ok()?;
         values.retain(|key, _| !is_shared(key) || stays(key));

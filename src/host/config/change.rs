@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     balancer::router_id,
-    components::{Cluster, Role, host_of, unnamed_masters},
+    components::{Cluster, host_of, unnamed_masters},
     settings::{Transition, Tunnel},
     setup::Setup,
     units::Unit,
@@ -69,7 +69,7 @@ impl State {
 /// Takes a host's setup to the next state, and returns the units that must restart.
 pub fn advance(setup: &mut Setup, from: &State, to: &State, servers: &[IpAddr]) -> Vec<Unit> {
     to.apply_to(&mut setup.cluster);
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         setup.cluster.virtual_address = None;
         if from.endpoint != to.endpoint {
             setup.cluster.masters = if to.endpoint.is_none() { unnamed_masters(servers) } else { Vec::new() };

@@ -3,6 +3,7 @@
 //! The sandbox and real hosts use the same table, so tests cover the flags that real hosts run with. Flags
 //! have their upstream names, and are omitted where upstream's default fits.
 
+mod kind;
 mod node;
 
 use std::{
@@ -12,22 +13,15 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use self::kind::{HostKind, Role};
 use crate::{
+    paths::HostPaths,
     runtime::Runtime,
     settings::{Failover, Settings, Transition},
 };
 
 /// The port of the API on every master.
 pub const API_PORT: u16 = 6443;
-/// The role of a host in the cluster.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// Store, API server, scheduler, controller manager.
-    Master,
-    /// Runs pods.
-    Worker,
-}
 
 /// A host's local view of its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -91,76 +85,14 @@ pub struct Host {
     pub name: String,
     /// The address at which other hosts reach this one.
     pub address: IpAddr,
-    /// The host's role.
-    pub role: Role,
-    /// Whether a master also runs a kubelet. Masters of earlier releases do not; see [`Self::is_node`].
-    #[serde(default)]
-    pub node: bool,
-    /// Whether a master runs only the store, which leaves leadership to the others.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub witness: bool,
+    #[serde(flatten)]
+    pub kind: HostKind,
     /// Its container runtime.
     #[serde(default)]
     pub runtime: Runtime,
     /// The host's paths.
     #[serde(rename = "places")]
     pub paths: HostPaths,
-}
-
-/// The paths of a host's files.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct HostPaths {
-    /// Kubeconfigs, and certificates in `pki/`.
-    pub config: PathBuf,
-    /// The store's data.
-    pub store: PathBuf,
-    /// The kubelet's volumes, certificates and configuration.
-    pub kubelet: PathBuf,
-    /// The container runtime's socket.
-    pub runtime: PathBuf,
-    /// CNI's configuration, which the kubelet writes.
-    pub cni: PathBuf,
-    /// The directory where CNI records pod IP allocations.
-    pub cni_data: PathBuf,
-    /// Set if several hosts share one machine, as in the sandbox.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shared_machine: Option<SharedMachine>,
-}
-
-/// The per-host paths of a host that shares its machine with others.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct SharedMachine {
-    /// The parent cgroup of its pods.
-    pub cgroup: String,
-    /// The file from which the kubelet reads the boot ID, instead of reading the kernel's.
-    pub boot_id: PathBuf,
-    /// The logs of its pods.
-    pub logs: PathBuf,
-}
-
-impl HostPaths {
-    /// The paths on a real host, the same as kubeadm's.
-    #[must_use]
-    pub fn standard() -> Self {
-        Self {
-            config: "/etc/kubernetes".into(),
-            store: "/var/lib/trireme/store".into(),
-            kubelet: "/var/lib/kubelet".into(),
-            runtime: "/run/containerd/containerd.sock".into(),
-            cni: "/etc/cni/net.d".into(),
-            cni_data: "/var/lib/cni/networks".into(),
-            shared_machine: None,
-        }
-    }
-
-    /// The file by which kube-proxy lets the kubelet start pods. A reboot removes it.
-    pub fn policy_gate(&self) -> PathBuf {
-        let shared =
-            self.shared_machine.as_ref().map(|shared| shared.boot_id.with_file_name("network-policy"));
-        shared.unwrap_or_else(|| "/run/trireme-network-policy".into())
-    }
 }
 
 /// A row of the component table.
@@ -177,10 +109,10 @@ impl Component {
     /// Whether `host` runs this component. A master that is also a Node runs the workers' components too.
     #[must_use]
     pub fn runs_on(&self, host: &Host) -> bool {
-        if host.witness {
+        if host.is_witness() {
             return self.program == "store";
         }
-        self.roles.contains(&host.role) || host.is_node() && self.roles.contains(&Role::Worker)
+        host.kind.roles().iter().any(|role| self.roles.contains(role))
     }
 }
 
@@ -217,23 +149,44 @@ fn text(path: &Path) -> String {
 }
 
 impl Host {
+    pub fn role(&self) -> Role {
+        if self.is_worker() { Role::Worker } else { Role::Master }
+    }
+
+    pub fn is_worker(&self) -> bool {
+        self.kind == HostKind::Worker
+    }
+
+    /// Whether it runs a member of the store.
+    pub fn is_master(&self) -> bool {
+        !self.is_worker()
+    }
+
+    pub fn is_master_node(&self) -> bool {
+        self.kind == HostKind::MasterNode
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.kind == HostKind::Witness
+    }
+
     /// Whether it runs a kubelet.
-    #[must_use]
     pub fn is_node(&self) -> bool {
-        self.role == Role::Worker || self.node
+        matches!(self.kind, HostKind::Worker | HostKind::MasterNode)
     }
 
     /// Whether it runs an API server.
     pub fn is_server(&self) -> bool {
-        self.role == Role::Master && !self.witness
+        matches!(self.kind, HostKind::Master | HostKind::MasterNode)
     }
 
-    pub(super) fn config(&self, file: &str) -> String {
-        text(&self.paths.config.join(file))
+    /// The kubeconfig with the most rights that this host has.
+    pub fn kubeconfig(&self) -> PathBuf {
+        if self.is_worker() { self.paths.kubelet_conf() } else { self.paths.admin_conf() }
     }
 
     pub(super) fn pki(&self, file: &str) -> String {
-        text(&self.paths.config.join("pki").join(file))
+        text(&self.paths.pki().join(file))
     }
 
     /// The file with the keys of service account tokens, which is `first` until they are rotated.
@@ -286,9 +239,9 @@ fn store(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("peer-client-cert-auth", "true".into()),
         ("listen-metrics-urls", "http://127.0.0.1:2381".into()),
         ("metrics-bind-address", std::net::SocketAddr::new(host.address, 2381).to_string()),
-        ("metrics-kubeconfig", host.config("proxy.conf")),
+        ("metrics-kubeconfig", text(&host.paths.proxy_conf())),
     ]);
-    words.extend(host.witness.then(|| "--witness=true".into()));
+    words.extend(host.is_witness().then(|| "--witness=true".into()));
     words
 }
 
@@ -364,11 +317,11 @@ fn failover(cluster: &Cluster) -> Option<Failover> {
 }
 
 /// The flags that the scheduler and the controller manager share.
-fn leader_election_flags(cluster: &Cluster, host: &Host, kubeconfig: &str) -> Vec<String> {
+fn leader_election_flags(cluster: &Cluster, host: &Host, kubeconfig: &Path) -> Vec<String> {
     let mut words = flags(&[
-        ("kubeconfig", host.config(kubeconfig)),
-        ("authentication-kubeconfig", host.config(kubeconfig)),
-        ("authorization-kubeconfig", host.config(kubeconfig)),
+        ("kubeconfig", text(kubeconfig)),
+        ("authentication-kubeconfig", text(kubeconfig)),
+        ("authorization-kubeconfig", text(kubeconfig)),
         ("leader-elect", "true".into()),
     ]);
     words.extend(wildcard("bind-address", host));
@@ -383,11 +336,11 @@ fn leader_election_flags(cluster: &Cluster, host: &Host, kubeconfig: &str) -> Ve
 }
 
 fn scheduler(cluster: &Cluster, host: &Host) -> Vec<String> {
-    leader_election_flags(cluster, host, "scheduler.conf")
+    leader_election_flags(cluster, host, &host.paths.scheduler_conf())
 }
 
 fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
-    let mut words = leader_election_flags(cluster, host, "controller-manager.conf");
+    let mut words = leader_election_flags(cluster, host, &host.paths.controller_manager_conf());
     words.extend(flags(&[
         ("root-ca-file", host.pki("ca.crt")),
         ("client-ca-file", host.pki("ca.crt")),

@@ -1,16 +1,13 @@
 //! The kubelet's configuration file. It is written when the host becomes a Node, and the operator may then edit it.
 //! Later, Trireme only appends defaults that it lacks.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 use serde_json::{Map, Value, json};
 
 use crate::{
-    components::{Cluster, Host, Role, SharedMachine},
-    sources::Sources,
+    components::{Cluster, Host},
+    paths::SharedMachine,
 };
 
 /// The CPU and memory reserved for a master's control plane.
@@ -19,19 +16,6 @@ const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
 /// The beginnings of the keys that an earlier release, or an earlier `pod-failover`, has left out. The keys with one
 /// beginning must fit each other, so the operator's choice of one replaces all.
 const LATER_DEFAULTS: [&str; 2] = ["shutdownGracePeriod", "nodeLeaseDurationSeconds"];
-
-pub fn file(host: &Host) -> PathBuf {
-    host.paths.kubelet.join("config.yaml")
-}
-
-/// The text of a node's file, unless it is a link or has drop-ins, whose settings a default could contradict.
-pub fn extensible_text(host: &Host) -> Option<String> {
-    let Sources { config, flags } = Sources::read().ok()?;
-    if !host.is_node() || file(host).is_symlink() || (config + &flags).contains("config-dir") {
-        return None;
-    }
-    fs::read_to_string(file(host)).ok()
-}
 
 /// A file's text with the `LATER_DEFAULTS` that it lacks. It stays as it is if lines cannot be appended, as to JSON.
 pub fn with_later_defaults(text: &str, cluster: &Cluster, host: &Host) -> String {
@@ -51,7 +35,7 @@ pub fn with_later_defaults(text: &str, cluster: &Cluster, host: &Host) -> String
 
 /// The settings in a host's file; none if it cannot be read.
 pub fn read(host: &Host) -> Map<String, Value> {
-    let text = fs::read_to_string(file(host)).unwrap_or_default();
+    let text = fs::read_to_string(host.paths.kubelet_yaml()).unwrap_or_default();
     serde_saphyr::from_str(&text).unwrap_or_default()
 }
 
@@ -70,7 +54,7 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         "clusterDNS": [cluster.settings.dns_address()],
         "clusterDomain": cluster.settings.cluster_domain,
         "resolvConf": resolvers,
-        "staticPodPath": host.config("manifests"),
+        "staticPodPath": host.paths.manifests(),
         "serverTLSBootstrap": true,
         "rotateCertificates": true,
         // With the default of one, a hanging registry would block pulls from all other registries.
@@ -83,7 +67,7 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         // The kubelet renews its Lease at intervals of a quarter of this duration.
         config["nodeLeaseDurationSeconds"] = 20.into();
     }
-    if host.role == Role::Master && host.paths.shared_machine.is_none() {
+    if host.is_master() && host.paths.shared_machine.is_none() {
         config["kubeReserved"] = RESERVED.into_iter().collect();
     }
     if let Some(SharedMachine { logs, .. }) = &host.paths.shared_machine {
@@ -102,7 +86,7 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{settings::Settings, setup::Setup};
+    use crate::{components::Role, settings::Settings, setup::Setup};
 
     #[test]
     fn an_earlier_file_gains_the_defaults_and_keeps_the_operators_edits() {

@@ -2,34 +2,26 @@
 
 #![expect(missing_docs, reason = "a part of `host`, in which a name that is clear has no comment")]
 
-pub mod applied;
 pub mod backup;
 pub mod balancer;
 pub mod bucket;
 pub mod change;
 pub mod components;
 pub mod hardening;
-pub mod journal;
-pub mod keys;
 pub mod kubelet;
-pub mod last_known_good;
-pub mod leaving;
 pub mod list;
 pub mod no_proxy;
 pub mod options;
 pub mod parse_error;
-pub mod previous_cluster;
-pub mod recovering;
+pub mod paths;
 pub mod registries;
 pub mod runtime;
 pub mod schema;
 pub mod settings;
 pub mod setup;
 pub mod sources;
-pub mod store_folder;
 pub mod table;
 pub mod time;
-pub mod unfinished;
 pub mod units;
 pub mod values;
 

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backup::BackupOptions,
-    components::{API_PORT, Host, HostPaths, Role},
+    components::{API_PORT, Host, HostKind, Role},
     list::{comma_separated, one_or_many},
+    paths::HostPaths,
     registries::Registry,
     runtime::Runtime,
     settings::{Hardening, Ingress, NetworkPlugin, Part, Tunnel},
@@ -190,9 +191,6 @@ impl SetupOptions {
     }
 }
 
-/// A master's copy of the list of revoked credentials.
-pub const REVOCATIONS_FILE: &str = "/var/lib/trireme/revocations.json";
-
 /// The shortest failover time of pods, in seconds. With less, an ordinary restart of a kubelet would evict its pods.
 const MIN_FAILOVER_SECONDS: u64 = 30;
 
@@ -232,15 +230,12 @@ impl Options {
             runtime: given.or(runtime.socket()).map_or(standard.runtime.clone(), PathBuf::from),
             ..standard
         };
-        Host {
-            name,
-            address,
-            role,
-            node: role == Role::Master && self.no_kubelet != Some(true),
-            witness: false,
-            runtime,
-            paths,
-        }
+        let kind = match role {
+            Role::Worker => HostKind::Worker,
+            Role::Master if self.no_kubelet == Some(true) => HostKind::Master,
+            Role::Master => HostKind::MasterNode,
+        };
+        Host { name, address, kind, runtime, paths }
     }
 
     pub fn is_behind_nat(&self) -> bool {

@@ -1,18 +1,14 @@
 //! A host's saved setup (`host.json`): its role, and its copy of the cluster's settings and masters.
 
-use std::{fs, net::IpAddr, path::Path};
+use std::net::IpAddr;
 
-use host_base::{Error, Result, os::files::KERNEL_FILES};
-use pki::Mode;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     components::{API_PORT, Cluster, Host, Role, url},
     options::Options,
-    units::{self, Unit},
+    units::Unit,
 };
-
-pub const FILE: &str = "/etc/trireme/host.json";
 
 /// The seconds of lag from which the quorum cannot rely on a store member. The alert has the same.
 pub const MAX_LAG_SECONDS: u64 = 10;
@@ -30,49 +26,10 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Whether this host was set up.
-    pub fn exists() -> bool {
-        Path::new(FILE).exists()
-    }
-
-    /// Whether the host has any cluster files, including those of a command that failed halfway.
-    pub fn has_cluster_files() -> bool {
-        Self::exists() || KERNEL_FILES.iter().any(|file| Path::new(file).exists())
-    }
-
-    pub fn read() -> Result<Self> {
-        let text = fs::read_to_string(FILE).map_err(Error::file("read", FILE))?;
-        serde_json::from_str(&text).map_err(|error| {
-            Error::Refused(format!(
-                "{FILE} is damaged: {error}. Restore it, or run trireme reset --force and join again"
-            ))
-        })
-    }
-
-    /// Infers the setup from the installed units, for when `host.json` is missing or unreadable.
-    pub fn infer(name: String, address: IpAddr) -> Self {
-        let has = |unit: Unit| {
-            let file = units::file(unit.name());
-            // After a takeover, the kubelet's unit is kubeadm's.
-            !file.is_symlink() && fs::read_to_string(file).is_ok_and(|text| text.contains("Trireme"))
-        };
-        let role = if has(Unit::Worker) && !has(Unit::ControlPlane) { Role::Worker } else { Role::Master };
-        let host = Options::current().host(role, name, address);
-        Self { cluster: Cluster::default(), host: Host { node: has(Unit::MasterKubelet), ..host } }
-    }
-
-    pub fn write(&self) -> Result<()> {
-        Ok(pki::write(Path::new(FILE), &self.text(self.has_encryption_config()), Mode::Public)?)
-    }
-
     pub fn text(&self, has_encryption_config: bool) -> String {
         let mut saved = self.clone();
         saved.cluster.encrypts_secrets |= has_encryption_config;
         serde_json::to_string_pretty(&saved).expect("a Setup is plain data")
-    }
-
-    pub fn has_encryption_config(&self) -> bool {
-        self.host.paths.config.join("pki").join(pki::ENCRYPTION_CONFIG_FILE).exists()
     }
 
     /// The addresses of the masters, without this host's.
@@ -87,7 +44,8 @@ impl Setup {
 
     /// The server in this master's kubeconfigs if the cluster has no endpoint: its own, or another's on a witness.
     pub fn nearest_server(&self) -> String {
-        let other = self.cluster.servers().first().filter(|_| self.host.witness).map(|master| master.address);
+        let other =
+            self.cluster.servers().first().filter(|_| self.host.is_witness()).map(|master| master.address);
         url(other.unwrap_or(self.host.address), API_PORT)
     }
 
@@ -108,18 +66,48 @@ impl Setup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Settings;
+    use crate::{components::HostKind, settings::Settings};
+
+    /// The key `host` of `host.json`, without white space.
+    fn host(keys: &str) -> String {
+        let places =
+            r#""config":"/etc/kubernetes","store":"/var/lib/trireme/store","kubelet":"/var/lib/kubelet","#
+                .to_owned()
+                + r#""runtime":"/run/containerd/containerd.sock","cni":"/etc/cni/net.d","cniData":"/var/lib/cni/networks""#;
+        format!(r#"{{"name":"m1","address":"10.0.0.1",{keys},"places":{{{places}}}}}"#)
+    }
 
     #[test]
-    fn a_master_of_an_earlier_release_stays_as_it_is() {
-        let written = r#"{
-          "cluster": {"token": "abcdef", "masters": [{"name": "m1", "address": "10.0.0.1"}], "hasty": false, "joined": false},
-          "host": {"name": "m1", "address": "10.0.0.1", "role": "master", "places": {
-            "config": "/etc/kubernetes", "store": "/var/lib/trireme/store", "kubelet": "/var/lib/kubelet",
-            "runtime": "/run/containerd/containerd.sock", "cni": "/etc/cni/net.d", "cniData": "/var/lib/cni/networks"}}}"#;
-        let Setup { cluster, host } = serde_json::from_str(written).unwrap();
-        assert_eq!(Unit::of(&host), [Unit::ControlPlane]);
-        assert_eq!(cluster.settings, Settings::default());
-        assert_eq!(cluster.settings.failover(), None);
+    fn the_stored_form_of_each_kind_is_frozen() {
+        for (kind, keys) in [
+            (HostKind::Worker, r#""role":"worker","node":false"#),
+            (HostKind::Master, r#""role":"master","node":false"#),
+            (HostKind::MasterNode, r#""role":"master","node":true"#),
+            (HostKind::Witness, r#""role":"master","node":false,"witness":true"#),
+        ] {
+            let stored = host(&format!(r#"{keys},"runtime":"containerd""#));
+            let expect = Host { kind, ..Setup::example(Role::Master).host };
+            assert_eq!(serde_json::to_string(&expect).unwrap(), stored);
+            assert_eq!(serde_json::from_str::<Host>(&stored).unwrap(), expect);
+        }
+    }
+
+    #[test]
+    fn missing_keys_mean_no_kubelet_and_the_first_settings() {
+        let cluster =
+            r#"{"token": "abcdef", "masters": [{"name": "m1", "address": "10.0.0.1"}], "hasty": false}"#;
+        for (keys, kind) in [
+            (r#""role":"master""#, HostKind::Master),
+            (r#""role":"worker""#, HostKind::Worker),
+            // The record of a reset may have this.
+            (r#""role":"worker","node":true"#, HostKind::Worker),
+        ] {
+            let setup: Setup =
+                serde_json::from_str(&format!(r#"{{"cluster": {cluster}, "host": {}}}"#, host(keys)))
+                    .unwrap();
+            assert_eq!(setup.host.kind, kind);
+            assert_eq!(setup.cluster.settings, Settings::default());
+            assert_eq!(setup.cluster.settings.failover(), None);
+        }
     }
 }

@@ -1,22 +1,9 @@
 //! The two files that configure a host: `config.yaml` and `flags`.
 
-use std::{fs, io::ErrorKind, path::Path};
-
-use host_base::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::{options::Options, parse_error};
-
-/// The configuration file.
-pub const CONFIG: &str = "/etc/trireme/config.yaml";
-/// Extra flags of components, one component per line: `kube-proxy --enforce-network-policy=false`.
-pub const FLAGS: &str = "/etc/trireme/flags";
-/// The names that people give the configuration file by mistake, in any case.
-const MISNAMED: [&str; 7] =
-    ["config.yml", "config.yaml", "config.yaml.txt", "config.json", "config", "trireme.yaml", "trireme.yml"];
-/// The largest file that is read, in bytes.
-const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The texts of both files. A missing file is empty.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -35,23 +22,6 @@ pub struct Line {
 }
 
 impl Sources {
-    /// Reads the host's files.
-    pub fn read() -> Result<Self> {
-        Ok(Self { config: read_text(Path::new(CONFIG))?, flags: read_text(Path::new(FLAGS))? })
-    }
-
-    /// Reads the host's files for a command. Unlike a start, a command refuses a misnamed `config.yaml`.
-    pub fn for_command() -> Result<Self> {
-        check_file_name(Path::new(CONFIG))?;
-        Self::read()
-    }
-
-    /// Reads the host's `flags`, and another file in place of `config.yaml`.
-    pub fn with_config(file: &Path) -> Result<Self> {
-        fs::metadata(file).map_err(Error::file("read", file))?;
-        Ok(Self { config: read_text(file)?, flags: read_text(Path::new(FLAGS))? })
-    }
-
     /// The options of `config.yaml`, or the line and message of the parse error.
     pub fn options(&self) -> std::result::Result<Options, (Option<usize>, String)> {
         // A key without a value, as after commenting out all items of its list, counts as unset.
@@ -105,33 +75,6 @@ impl Sources {
             Self { config: yaml(&all), ..edited }
         }
     }
-}
-
-/// Reads a text file, removing a byte-order mark and converting CRLF line ends. A missing file is empty.
-pub fn read_text(path: &Path) -> Result<String> {
-    let refused = |why: &str| Error::Refused(format!("{} {why}", path.display()));
-    let bytes = match fs::metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
-        Ok(found) if found.len() > MAX_FILE_BYTES => {
-            return Err(refused("is larger than 1 MiB: is it the right file?"));
-        }
-        _ => fs::read(path).map_err(Error::file("read", path))?,
-    };
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| refused("is not UTF-8 text: save it with that encoding"))?;
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
-}
-
-/// Refuses a file that was meant to be `config`, such as `config.yml`, if `config` itself is missing.
-pub fn check_file_name(config: &Path) -> Result<()> {
-    let folder = config.parent().filter(|_| !config.exists());
-    let files = folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
-    let mut misnamed =
-        files.filter(|file| MISNAMED.iter().any(|name| file.file_name().eq_ignore_ascii_case(name)));
-    misnamed.next().map_or(Ok(()), |file| {
-        let (found, config) = (file.path(), config.display());
-        Err(Error::Refused(format!("{} is not read: rename it to {config}, or remove it", found.display())))
-    })
 }
 
 /// Finds the top-level `key` in the YAML `text`. Returns the index of its first line, and all lines of the

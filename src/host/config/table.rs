@@ -8,7 +8,7 @@ use Scope::{AnyHost, Master, Node, Server};
 use serde_json::{Map, Value};
 
 use crate::{
-    components::{Host, Role},
+    components::Host,
     options::{Options, failover_seconds},
     settings::{Hardening, NetworkPlugin, SafeDefault, Settings, Tunnel},
     sources::set_keys,
@@ -224,7 +224,7 @@ impl Key {
     pub fn applies_to(&self, host: &Host) -> bool {
         match self.scope {
             Scope::Cluster | AnyHost => true,
-            Master => host.role == Role::Master,
+            Master => host.is_master(),
             Server => host.is_server(),
             Node => host.is_node(),
         }

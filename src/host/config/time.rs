@@ -53,13 +53,8 @@ fn duration(text: &str) -> Result<Duration, String> {
     Ok(total.saturating_add(serve::flags::duration(rest).map_err(|_| invalid())?))
 }
 
-/// A clap value parser for a time in the past.
-pub fn parse_past_time(text: &str) -> Result<Timestamp, String> {
-    parse(text, Timestamp::now(), &TimeZone::system())
-}
-
 /// Parses `text` as a time with a UTC offset, as a local time in `zone`, or as a duration before `now`.
-fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
+pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
     let ago = || duration(text).ok().map(|duration| before(now, duration));
     let local = || zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();
     match text.parse().ok().or_else(ago).or_else(local) {

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
-    components::{Component, Host, Role},
+    components::{Component, Host, HostKind, Role},
     hardening::{Service, unit_limits},
     settings::Hardening,
 };
@@ -32,10 +32,6 @@ pub const DEFAULTS_UNIT: &str = "trireme-defaults";
 /// The file in which a master's kube-proxy says why it does not start, while the store and the API keep running.
 pub const PROXY_FAILURE_FILE: &str = "/run/trireme-proxy-failure";
 
-pub fn proxy_failure() -> Option<String> {
-    std::fs::read_to_string(PROXY_FAILURE_FILE).ok()
-}
-
 /// The path of a unit's file.
 pub fn file(name: &str) -> PathBuf {
     Path::new("/etc/systemd/system").join(name)
@@ -55,10 +51,10 @@ pub enum Unit {
 impl Unit {
     /// A host's units, in the order in which they start. The first one also runs the agent.
     pub fn of(host: &Host) -> &'static [Self] {
-        match host.role {
-            Role::Master if host.node => &[Self::ControlPlane, Self::MasterKubelet],
-            Role::Master => &[Self::ControlPlane],
-            Role::Worker => &[Self::Worker],
+        match host.kind {
+            HostKind::MasterNode => &[Self::ControlPlane, Self::MasterKubelet],
+            HostKind::Master | HostKind::Witness => &[Self::ControlPlane],
+            HostKind::Worker => &[Self::Worker],
         }
     }
 

@@ -10,12 +10,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use host_config::paths::HostPaths;
+
 use crate::Error;
 
 const PREFIX: &str = "trireme-dev-";
 /// The number of hexadecimal digits after the prefix.
 const DIGITS: usize = 8;
-const KUBECONFIG: &str = "admin.conf";
 
 /// The space that a master takes at its start, with a margin.
 const MASTER_MB: u64 = 32;
@@ -70,7 +71,7 @@ impl Folder {
     }
 
     pub(crate) fn kubeconfig(&self) -> PathBuf {
-        self.path.join(KUBECONFIG)
+        HostPaths::with_config(&self.path).admin_conf()
     }
 
     /// The shell command that selects this cluster.

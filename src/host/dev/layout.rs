@@ -6,8 +6,11 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use host_config::components::{self, COMPONENTS, Cluster, Host, HostPaths, Role};
-use host_config::settings::Settings;
+use host_config::{
+    components::{self, COMPONENTS, Cluster, Host, HostKind},
+    paths::HostPaths,
+    settings::Settings,
+};
 use tokio::net::TcpSocket;
 
 use crate::Error;
@@ -77,7 +80,7 @@ impl Layout {
         let settings = Settings::of_new_cluster();
         pki::ensure_host(&pki::Host {
             dir: folder.into(),
-            shared: folder.join("pki"),
+            shared: HostPaths::with_config(folder).pki(),
             role: pki::Role::Master,
             name: "trireme-dev".into(),
             addresses: places.iter().map(|place| place.ip).collect(),
@@ -95,7 +98,7 @@ impl Layout {
 
     /// The certificate of the cluster's CA.
     pub(crate) fn authority(&self) -> PathBuf {
-        self.folder.join("pki/ca.crt")
+        HostPaths::with_config(&self.folder).ca_cert()
     }
 
     pub(crate) fn log(&self, place: &Place) -> PathBuf {
@@ -108,11 +111,9 @@ impl Layout {
         let host = Host {
             name: place.name.clone(),
             address: place.ip,
-            role: Role::Master,
-            node: false,
-            witness: false,
+            kind: HostKind::Master,
             runtime: Default::default(),
-            paths: HostPaths { config: self.folder.clone(), store, ..HostPaths::standard() },
+            paths: HostPaths { store, ..HostPaths::with_config(&self.folder) },
         };
         let lines = COMPONENTS.iter().filter_map(|component| {
             let changes = self.changes(component.program, place)?;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use host_base::{Error, Result};
-use host_config::components::HostPaths;
+use host_config::paths::HostPaths;
 use jiff::Timestamp;
 use pki::{Credential, Kubeconfig};
 use serde::Serialize;
@@ -23,7 +23,7 @@ pub struct Certificate {
 pub fn list() -> Result<Vec<Certificate>> {
     let paths = HostPaths::standard();
     let mut rows = Vec::new();
-    for folder in [&paths.config, &paths.kubelet.join("pki")] {
+    for folder in [&paths.config, &paths.kubelet_pki()] {
         collect(folder, Timestamp::now(), &mut rows)?;
     }
     rows.sort_by(|one, other| (one.expires, &one.file).cmp(&(other.expires, &other.file)));

@@ -13,6 +13,7 @@ use host_base::{
     Error, Result,
     os::{files, mounts::Mounts},
 };
+use host_config::paths::{HostPaths, KERNEL_FILES, PKI, RECORDS_DIR, ROOT_KUBECONFIG};
 use meta::rules::local_volume::Kind;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
@@ -27,7 +28,7 @@ const KUBELET_NAMES: &[&str] = &[
     "image-pulls",
     "image-writes",
     "pinned-images",
-    "pki",
+    PKI,
     "plugins",
     "plugins_registry",
     "pod-resources",
@@ -38,9 +39,7 @@ const KUBELET_NAMES: &[&str] = &[
 /// The directory of local volumes in the kubelet's root directory, and the prefix of the records about it.
 pub const LOCAL_VOLUMES: &str = "local-volumes";
 
-/// The folder of a host's state, unless that is the store.
-const STATE_DIR: &str = "/var/lib/trireme";
-/// The names in [`STATE_DIR`].
+/// The names in [`RECORDS_DIR`].
 const STATE_NAMES: &[&str] = &[
     "bucket",
     "config",
@@ -108,7 +107,7 @@ impl Cleanup {
     /// Adds `/var/lib/trireme`, except for the entries with these names.
     pub fn add_state(&mut self, except: &[&str]) -> Result<()> {
         self.add_folder(
-            Path::new(STATE_DIR),
+            Path::new(RECORDS_DIR),
             |name| STATE_NAMES.contains(&name),
             |name| except.contains(&name),
         )
@@ -226,6 +225,18 @@ fn detach(point: &Path, has_submounts: bool) -> nix::Result<()> {
     umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
 }
 
+/// Root's kubeconfig, if it is still a copy of `admin.conf`.
+pub fn root_kubeconfig_copy(paths: &HostPaths) -> Option<PathBuf> {
+    let admin = fs::read(paths.admin_conf()).ok()?;
+    (fs::read(ROOT_KUBECONFIG).ok()? == admin).then(|| ROOT_KUBECONFIG.into())
+}
+
+/// Removes the host's credentials and the kernel's settings.
+pub fn remove_configuration(paths: &HostPaths, is_node: bool) -> Result<()> {
+    let credentials = root_kubeconfig_copy(paths).into_iter().chain(paths.credentials(is_node));
+    credentials.chain(KERNEL_FILES.map(Into::into)).try_for_each(|path| files::remove(&path))
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
@@ -314,7 +325,7 @@ mod tests {
 
     #[test]
     fn every_name_in_the_state_folder_is_known() {
-        let pattern = regex::Regex::new(&format!("\"{STATE_DIR}/([a-z.-]+)")).unwrap();
+        let pattern = regex::Regex::new(&format!("\"{RECORDS_DIR}/([a-z.-]+)")).unwrap();
         let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")];
         while let Some(path) = paths.pop() {
             paths.extend(files::entries(&path).unwrap_or_default());

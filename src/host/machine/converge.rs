@@ -26,7 +26,6 @@ use host_base::{
     os::{exec, files},
 };
 use host_config::{
-    keys,
     setup::Setup,
     units::{self, DEFAULTS_UNIT, FOLLOW_UNIT, Unit},
 };
@@ -35,6 +34,8 @@ pub use plan::Goal;
 use plan::{Action, Observed};
 use render::{Description, Facts};
 use system::System;
+
+use crate::{keys, records::setup};
 pub use system::{Lock, STATE_DIR, state_lock};
 
 /// The time within which the agent usually releases the lock.
@@ -100,7 +101,7 @@ pub fn differences(setup: &Setup) -> Result<Vec<String>> {
         return Ok(Vec::new());
     }
     match Lock::wait_for(AGENT_TIMEOUT) {
-        Ok(_lock) => find(&Setup::read()?),
+        Ok(_lock) => find(&setup::read()?),
         Err(_) => Ok(Vec::new()),
     }
 }
@@ -118,7 +119,7 @@ impl Lock {
         units: &[Unit],
         restart: &dyn Fn(Unit) -> Result<()>,
     ) -> Result<()> {
-        keys::restrict_permissions(&setup.host.paths.config.join("pki"))?;
+        keys::restrict_permissions(&setup.host.paths.pki())?;
         execute(&mut System { restart }, setup, Goal::Running(units))
     }
 }

@@ -40,7 +40,7 @@ pub static ALL: [DropIn; 3] = [
         file: "/etc/systemd/network/00-trireme.network",
         text: "[Match]\nName=cni0 trireme-* veth????????\n\n[Link]\nUnmanaged=yes\n",
         effect: "keep systemd-networkd off the interfaces of pods",
-        is_needed: |host| !host.witness && exec::is_installed("networkctl"),
+        is_needed: |host| !host.is_witness() && exec::is_installed("networkctl"),
         reader: Some("systemd-networkd.service"),
     },
     DropIn {
@@ -48,7 +48,7 @@ pub static ALL: [DropIn; 3] = [
         text: "[device-trireme]\nmatch-device=interface-name:cni0;interface-name:trireme-*;interface-name:veth????????\n\
                managed=0\n",
         effect: "keep NetworkManager off the interfaces of pods",
-        is_needed: |host| !host.witness && exec::is_installed("NetworkManager"),
+        is_needed: |host| !host.is_witness() && exec::is_installed("NetworkManager"),
         reader: Some("NetworkManager.service"),
     },
 ];

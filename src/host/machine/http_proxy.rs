@@ -12,11 +12,9 @@ use host_base::{
     Result,
     os::{exec, files},
 };
-use host_config::{components::Cluster, options::Options, setup::Setup};
+use host_config::{components::Cluster, options::Options, paths::RUNTIME_PROXY_FILE, setup::Setup};
 use ipnet::IpNet;
 use pki::Mode;
-
-const ENV_FILE: &str = "/etc/trireme/runtime-proxy.env";
 
 fn drop_in(unit: &str) -> PathBuf {
     format!("/etc/systemd/system/{unit}.d/trireme-proxy.conf").into()
@@ -27,8 +25,8 @@ pub(crate) fn configure(unit: &str, setup: &Setup, options: &Options) -> Result<
     let Some(text) = environment(&setup.cluster, subnet(setup.host.address), options) else {
         return unconfigure(unit);
     };
-    let is_new = files::update(Path::new(ENV_FILE), &text, Mode::Secret)?;
-    let service = format!("[Service]\nEnvironmentFile=-{ENV_FILE}\n");
+    let is_new = files::update(Path::new(RUNTIME_PROXY_FILE), &text, Mode::Secret)?;
+    let service = format!("[Service]\nEnvironmentFile=-{RUNTIME_PROXY_FILE}\n");
     if files::update(&drop_in(unit), &service, Mode::Public)? {
         return exec::run("systemctl", &["daemon-reload"]).map(|_| true);
     }
@@ -41,7 +39,7 @@ fn unconfigure(unit: &str) -> Result<bool> {
         return Ok(false);
     }
     files::remove_with_empty_folder(&drop_in(unit))?;
-    files::remove(Path::new(ENV_FILE))?;
+    files::remove(Path::new(RUNTIME_PROXY_FILE))?;
     exec::run("systemctl", &["daemon-reload"]).map(|_| true)
 }
 

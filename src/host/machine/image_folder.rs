@@ -11,24 +11,22 @@ use host_base::{
     Error, Result,
     os::{files, locks},
 };
-use host_config::components::Host;
+use host_config::{
+    components::Host,
+    paths::{IMAGE_FOLDER, IMAGE_LOCK_FILE, IMAGE_STATE_FILE, IMAGE_TEMP_FILE},
+};
 use jiff::{SignedDuration, Timestamp};
 use pki::Mode;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     image_archive,
+    records::Record,
     runtime::NodeRuntime,
     watched_dir::{self, FileVersion},
 };
 
-/// The folder of image archives. It is outside `/var/lib/trireme`, because `trireme reset` removes that.
-pub const FOLDER: &str = "/var/lib/trireme-images";
 const EXTENSIONS: [&str; 8] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.xz", ".txz", ".tar.bz2"];
-const STATE_FILE: &str = "/var/lib/trireme/image-archives.json";
-/// The lock file, held by the agent or a command while it imports.
-const LOCK_FILE: &str = "/var/lib/trireme/image-archives.lock";
-const TEMP_FILE: &str = "/var/lib/trireme/image-archive.tar";
 /// The file in the kubelet's root directory that names images which it must keep.
 const PINNED_IMAGES_FILE: &str = "pinned-images";
 /// The shortest and longest delay before a failed import is retried. Between these bounds, the delay equals
@@ -76,25 +74,25 @@ impl Import {
 type Imports = BTreeMap<String, Import>;
 
 fn read() -> Imports {
-    fs::read(STATE_FILE).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+    Record::public(IMAGE_STATE_FILE).find().unwrap_or_default()
 }
 
 /// Changes the state under the lock, and pins the images of all archives.
 fn change<T>(host: &Host, change: impl FnOnce(&mut Imports) -> Result<T>) -> Result<T> {
-    let folder = Path::new(LOCK_FILE).with_file_name("");
+    let folder = Path::new(IMAGE_LOCK_FILE).with_file_name("");
     fs::create_dir_all(&folder).map_err(Error::file("create", folder))?;
-    let _lock = locks::take(Path::new(LOCK_FILE))?;
+    let _lock = locks::take(Path::new(IMAGE_LOCK_FILE))?;
     let mut imports = read();
     let done = change(&mut imports)?;
     let names: BTreeSet<_> = imports.values().flat_map(|import| &import.images).collect();
     let pinned: String = names.into_iter().map(|name| format!("{name}\n")).collect();
     files::update(&host.paths.kubelet.join(PINNED_IMAGES_FILE), &pinned, Mode::Public)?;
-    files::update(Path::new(STATE_FILE), &serde_json::json!(imports).to_string(), Mode::Public)?;
+    files::update(Path::new(IMAGE_STATE_FILE), &serde_json::json!(imports).to_string(), Mode::Public)?;
     Ok(done)
 }
 
 fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
-    image_archive::open(archive, Path::new(TEMP_FILE), |tar| NodeRuntime::of(host).import(tar))
+    image_archive::open(archive, Path::new(IMAGE_TEMP_FILE), |tar| NodeRuntime::of(host).import(tar))
 }
 
 /// Marks every archive for import, because the runtime may have lost its images.
@@ -108,11 +106,11 @@ pub fn start(host: &Host) -> Result<()> {
 /// Forgets removed archives and imports at most one. Returns whether an import was attempted, in which case
 /// more may be due.
 pub fn step(host: &Host) -> Result<bool> {
-    if !Path::new(FOLDER).exists() && read().is_empty() {
+    if !Path::new(IMAGE_FOLDER).exists() && read().is_empty() {
         return Ok(false);
     }
     change(host, |imports| {
-        let (files, now) = (watched_dir::list(Path::new(FOLDER), &EXTENSIONS)?, Timestamp::now());
+        let (files, now) = (watched_dir::list(Path::new(IMAGE_FOLDER), &EXTENSIONS)?, Timestamp::now());
         imports.retain(|name, _| files.contains_key(name));
         let due = files.into_iter().find(|(name, stamp)| {
             stamp.is_stable(now) && imports.get(name).is_none_or(|import| import.is_due(*stamp, now))
@@ -123,7 +121,7 @@ pub fn step(host: &Host) -> Result<bool> {
         if is_away() {
             return Ok(false);
         }
-        let done = import(host, &Path::new(FOLDER).join(&archive));
+        let done = import(host, &Path::new(IMAGE_FOLDER).join(&archive));
         if done.is_err() && is_away() {
             return Ok(false);
         }
@@ -144,7 +142,7 @@ pub fn add(host: &Host, archive: &Path) -> Result<Vec<String>> {
         let images = import(host, archive)?;
         NodeRuntime::of(host).repair_files(&images)?;
         let name = name_in_folder(archive);
-        let target = Path::new(FOLDER).join(&name);
+        let target = Path::new(IMAGE_FOLDER).join(&name);
         let kept = keep(archive, &target).map_err(Error::file("keep a copy of the archive as", target))?;
         imports.insert(name, Import { stamp: FileVersion::of(&kept), images: images.clone(), failure: None });
         Ok(images)
@@ -158,8 +156,8 @@ fn name_in_folder(archive: &Path) -> String {
 }
 
 fn keep(archive: &Path, target: &Path) -> std::io::Result<fs::Metadata> {
-    fs::create_dir_all(FOLDER)?;
-    let partial = Path::new(FOLDER).join(".partial");
+    fs::create_dir_all(IMAGE_FOLDER)?;
+    let partial = Path::new(IMAGE_FOLDER).join(".partial");
     serve::file::replace(target, &partial, 0o600, serve::file::Durability::Synced, |to| {
         let mut from = File::open(archive)?;
         to.set_permissions(from.metadata()?.permissions())?;

@@ -2,8 +2,7 @@
 
 use std::{fs, path::Path};
 
-use host_base::os::files::KERNEL_FILES;
-use host_config::settings::Settings;
+use host_config::{paths::KERNEL_FILES, settings::Settings};
 use meta::network::Family;
 
 /// The kernel modules, each with a file and a text in it that show that the kernel has it. `/sys/module` lacks some that

@@ -16,8 +16,7 @@ use host_base::{
 };
 use host_config::{
     components::{API_PORT, Cluster, Host, Role},
-    journal::Entry,
-    previous_cluster,
+    paths::{APISERVER_MANIFEST, FORMER_CLUSTER_FILE},
     settings::{NetworkPlugin, Tunnel},
     setup::Setup,
 };
@@ -25,7 +24,9 @@ use meta::network::{Family, WIREGUARD_PORT};
 use nix::{net::if_::if_nametoindex, sys::statvfs::statvfs, unistd::geteuid};
 
 use crate::{
-    drop_ins, firewall, kernel, requirements,
+    drop_ins, firewall, kernel,
+    records::{journal::Entry, setup},
+    requirements,
     runtime::{Findings, NodeRuntime},
     tunables,
 };
@@ -53,7 +54,6 @@ const PROXY_PORTS: [u16; 2] = [10249, 10256];
 /// The minimum free disk space in MB. With less, a host fills up within days.
 const MIN_FREE_MB: u64 = 2048;
 
-const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 const K3S_CONFIG: &str = "/etc/rancher/k3s";
 /// The folder of a k3s agent. The removal of k3s may leave it, so it counts only together with the agent's data.
 const K3S_NODE: &str = "/etc/rancher/node";
@@ -103,8 +103,8 @@ pub fn check_unused() -> Result<()> {
                 .into(),
         ));
     }
-    if Setup::exists() {
-        return Err(Error::Refused(if Setup::read().is_ok_and(|setup| !setup.host.is_node()) {
+    if setup::exists() {
+        return Err(Error::Refused(if setup::read().is_ok_and(|setup| !setup.host.is_node()) {
             "this host belongs to a cluster already, as a master: trireme node enable makes it run pods"
                 .into()
         } else {
@@ -117,18 +117,13 @@ pub fn check_unused() -> Result<()> {
 /// Fails with all problems that prevent this machine from becoming `host`, and prints warnings.
 pub fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
     check_unused()?;
-    if host.role == Role::Worker
-        && Setup::has_cluster_files()
-        && host.paths.config.join("pki/ca.key").exists()
-    {
+    if host.is_worker() && setup::has_cluster_files() && host.paths.ca_key().exists() {
         return Err(Error::Refused(
             "this host has keys from a master's setup that was not finished: trireme reset removes them"
                 .into(),
         ));
     }
-    let roles = [Role::Master, Role::Worker].into_iter();
-    let has = |role: &Role| *role == host.role || *role == Role::Worker && host.is_node();
-    to_result(&inspect(host, &roles.filter(has).collect::<Vec<_>>()), progress)
+    to_result(&inspect(host, host.kind.roles()), progress)
 }
 
 /// The state of a host before a restore.
@@ -145,7 +140,7 @@ pub enum Before {
 /// Like [`check`], for a restore. The host is judged by the backup's settings.
 pub fn check_restore(setup: &Setup, before: Before, progress: &mut StepProgress) -> Result<()> {
     let host = &setup.host;
-    let machine = inspect(host, if host.node { &[Role::Master, Role::Worker] } else { &[Role::Master] });
+    let machine = inspect(host, host.kind.roles());
     // The store and the API may work without these, and a disaster is no time for a new kernel.
     unmet_requirements(setup).iter().for_each(|text| progress.note(&format!("warning: {text}")));
     to_result(&for_restore(machine, before, setup.cluster.settings.service_proxy), progress)
@@ -183,13 +178,13 @@ pub fn check_kubelet(host: &Host, progress: &mut StepProgress) -> Result<()> {
 /// in `freed`.
 pub fn check_takeover(setup: &Setup, freed: &[u16]) -> (Vec<String>, Vec<String>) {
     let Setup { cluster, host } = setup;
-    let mut machine = inspect(host, if host.node { &[Role::Master, Role::Worker] } else { &[Role::Master] });
+    let mut machine = inspect(host, host.kind.roles());
     let is_needed = |port: &u16| cluster.settings.service_proxy || !PROXY_PORTS.contains(port);
     machine.taken.retain(|port| is_needed(port) && !freed.contains(port));
     // kubeadm's kubelet stays, unless this host is to run Trireme's.
-    machine.other = machine
-        .other
-        .filter(|(file, remove)| !remove.contains("kubeadm") || host.node && file.ends_with(".conf"));
+    machine.other = machine.other.filter(|(file, remove)| {
+        !remove.contains("kubeadm") || host.is_master_node() && file.ends_with(".conf")
+    });
     (
         warnings(&machine).map(str::to_owned).chain(machine.runtime.warnings.clone()).collect(),
         [problems(&machine), unmet_requirements(setup)].concat(),
@@ -234,7 +229,7 @@ pub fn changes(setup: &Setup, consent: Consent, progress: &mut StepProgress) -> 
 fn clear_text_warning(Setup { cluster: Cluster { settings, .. }, host }: &Setup) -> Option<String> {
     let is_clear =
         settings.network_plugin == NetworkPlugin::Trireme && settings.pod_tunnel != Tunnel::Wireguard;
-    (is_clear && !host.witness && address::is_public(host.address)).then(|| {
+    (is_clear && !host.is_witness() && address::is_public(host.address)).then(|| {
         format!(
             "{} is a public address, and the traffic of pods between hosts will not be encrypted. To encrypt it, run \
              trireme change --pod-tunnel wireguard",
@@ -260,7 +255,7 @@ pub fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &Setup) 
              net.ipv6.conf.default.disable_ipv6 to 0, and boot without ipv6.disable=1"
         ));
     }
-    if settings.has_tunnel(Tunnel::Wireguard) && !host.witness {
+    if settings.has_tunnel(Tunnel::Wireguard) && !host.is_witness() {
         let is_in_kernel = || {
             Path::new("/sys/module/wireguard").exists()
                 || exec::run("modprobe", &["--dry-run", "wireguard"]).is_ok()
@@ -334,7 +329,7 @@ fn inspect(host: &Host, wanted: &[Role]) -> Machine {
         // An unfinished command has already passed this check, and may since have written a kubelet
         // configuration.
         other: other_installation(Path::new("/")).filter(|_| !Entry::Setup.exists()),
-        was_master: Setup::exists() || Path::new(previous_cluster::FILE).exists(),
+        was_master: setup::exists() || Path::new(FORMER_CLUSTER_FILE).exists(),
         runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),
         enforces_selinux: selinux::is_enforcing(),

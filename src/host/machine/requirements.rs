@@ -15,7 +15,8 @@ use host_base::{
     os::{exec, packages},
 };
 use host_config::{
-    components::{Host, Role},
+    components::Host,
+    paths::RECORDS_DIR,
     runtime::Runtime,
     settings::{NetworkPlugin, Tunnel},
     setup::Setup,
@@ -59,7 +60,7 @@ const FEATURES: [Row; 11] = [
         is_node(setup) && setup.cluster.settings.network_plugin == NetworkPlugin::Trireme
     }),
     ("vxlan", Feature::Link("vxlan"), |setup| {
-        !setup.host.witness && setup.cluster.settings.has_tunnel(Tunnel::Vxlan)
+        !setup.host.is_witness() && setup.cluster.settings.has_tunnel(Tunnel::Vxlan)
     }),
     ("nftables", Feature::Nftables(Family::V4), |setup| has_rules(setup, Family::V4)),
     ("nftables6", Feature::Nftables(Family::V6), |setup| has_rules(setup, Family::V6)),
@@ -74,7 +75,7 @@ fn is_node(setup: &Setup) -> bool {
 }
 
 fn has_rules(setup: &Setup, family: Family) -> bool {
-    !setup.host.witness && setup.cluster.settings.pod_network.of(family).is_some()
+    !setup.host.is_witness() && setup.cluster.settings.pod_network.of(family).is_some()
 }
 
 impl Feature {
@@ -207,9 +208,9 @@ fn needed(setup: &Setup) -> impl Iterator<Item = Row> {
 /// One finding for each disk that a host cannot write to. A folder that does not exist yet is judged by its parent.
 fn of_disks(host: &Host) -> Vec<Unmet> {
     let folders: [(&Path, bool); 6] = [
-        (&host.paths.store, host.role == Role::Master),
+        (&host.paths.store, host.is_master()),
         (&host.paths.kubelet, host.is_node()),
-        (Path::new("/var/lib/trireme"), true),
+        (Path::new(RECORDS_DIR), true),
         (Path::new("/var/lib/containerd"), host.is_node() && host.runtime == Runtime::Containerd),
         (Path::new("/var/log/pods"), host.is_node()),
         (&host.paths.config, true),
@@ -233,6 +234,8 @@ fn of_disks(host: &Host) -> Vec<Unmet> {
 
 #[cfg(test)]
 mod tests {
+    use host_config::components::{HostKind, Role};
+
     use super::*;
 
     #[test]
@@ -244,11 +247,11 @@ mod tests {
             format!("cpu memory pids {modules} veth nftables apparmor")
         );
         let mut master = Setup::example(Role::Master);
-        master.host.node = false;
+        master.host.kind = HostKind::Master;
         master.cluster.settings.pod_tunnel = Tunnel::Vxlan;
         master.cluster.settings.pod_network = "fd00::/56".parse().unwrap();
         assert_eq!(names(&master), format!("{modules} vxlan nftables6"));
-        master.host.witness = true;
+        master.host.kind = HostKind::Witness;
         assert_eq!(names(&master), modules);
     }
 

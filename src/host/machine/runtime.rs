@@ -13,15 +13,12 @@ mod socket;
 use std::{fs, path::Path};
 
 use host_base::{Error, Result, Steps, os::exec};
-use host_config::{components::Host, runtime::Runtime};
+use host_config::{components::Host, paths::BUILT_IN_IMAGES_DIR, runtime::Runtime};
 
 use crate::{image_archive, images};
 pub use cni_plugins::installed as cni_plugin_directory;
 pub use containerd::import as import_into_containerd;
 pub use findings::Findings;
-
-/// Where the archives of the pause and DNS images are kept.
-pub const ARCHIVE_DIR: &str = "/var/lib/trireme/images";
 
 /// The names of those images, and of their archives.
 const BUILT_IN: [(&str, &str); 2] = [(images::PAUSE, "pause.tar"), (images::DNS, "dns.tar")];
@@ -78,7 +75,7 @@ impl<'a> NodeRuntime<'a> {
             // A packaged binary has its build time as mtime, so an archive of the previous release may look
             // newer.
             for (_, archive) in BUILT_IN {
-                let _ = fs::remove_file(Path::new(ARCHIVE_DIR).join(archive));
+                let _ = fs::remove_file(Path::new(BUILT_IN_IMAGES_DIR).join(archive));
             }
             let runtime = self.identify()?;
             let is_update = runtime.has_image(images::PAUSE)?;
@@ -93,8 +90,10 @@ impl<'a> NodeRuntime<'a> {
                 }
                 Runtime::Docker => docker::tag_pause(socket::sandbox_image(self.socket)?),
                 Runtime::Other => {
-                    progress
-                        .note(&format!("warning: {}", unsupported(&Path::new(ARCHIVE_DIR).join("dns.tar"))));
+                    progress.note(&format!(
+                        "warning: {}",
+                        unsupported(&Path::new(BUILT_IN_IMAGES_DIR).join("dns.tar"))
+                    ));
                     Ok(())
                 }
             }
@@ -122,7 +121,7 @@ impl<'a> NodeRuntime<'a> {
 
     fn import_built_in(self) -> Result<()> {
         let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
-        images::ensure(Path::new(ARCHIVE_DIR), &program, false, |archive| match self.kind {
+        images::ensure(Path::new(BUILT_IN_IMAGES_DIR), &program, false, |archive| match self.kind {
             Runtime::Other => Ok(()),
             _ => self.import(archive),
         })

@@ -73,9 +73,8 @@ fn claims_in(volumes: &Path) -> Vec<Resident> {
 /// The notice for this host. A worker may not list volumes, and reads its disk.
 pub fn before_leaving(setup: &Setup, handle: &Handle) -> String {
     let host = &setup.host;
-    let listed = handle.block_on(async {
-        claims_on(&connect(&host.paths.config.join("admin.conf")).await?, &host.name).await
-    });
+    let listed =
+        handle.block_on(async { claims_on(&connect(&host.paths.admin_conf()).await?, &host.name).await });
     moves(&host.name, &listed.unwrap_or_else(|_| claims_in(&host.paths.kubelet.join(LOCAL_VOLUMES))))
 }
 

@@ -11,7 +11,6 @@ use futures::StreamExt;
 use host_base::{Error, Result};
 use host_config::{
     components::{API_PORT, kubelet_authority, url},
-    options::Options,
     setup::Setup,
 };
 use k8s_openapi::{
@@ -23,6 +22,7 @@ use kube::{
     api::PartialObjectMeta,
     runtime::{WatchStreamExt, watcher},
 };
+use machine::{records::setup, sources};
 use meta::rules::{
     local_volume::{self, BACKUPS, FILL},
     storage::{annotation, volume_name},
@@ -64,8 +64,8 @@ struct Queues {
 /// Waits until this master's store member is the leader, and manages the volumes until another one is, or the
 /// backup options or the credentials change.
 pub async fn run() -> Result<()> {
-    let setup = Setup::read()?;
-    let kubeconfig = setup.host.paths.config.join("admin.conf");
+    let setup = setup::read()?;
+    let kubeconfig = setup.host.paths.admin_conf();
     tokio::select! {
         biased;
         () = client::wait_for_renewal(&kubeconfig) => Ok(()),
@@ -74,14 +74,14 @@ pub async fn run() -> Result<()> {
 }
 
 async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
-    let mut store = StoreClient::connect(&setup.host.paths.config.join("pki"), setup.host.address).await?;
+    let mut store = StoreClient::connect(&setup.host.paths.pki(), setup.host.address).await?;
     while leads(&mut store).await? != Some(true) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // Copies go to this master's API server, because a load balancer ends connections that are silent for long.
     let config = api::with_server(api::config(kubeconfig).await?, &url(setup.host.address, API_PORT))?;
     let client = client::Client::new(config, "trireme-volumes").map_err(Error::api("set up a client"))?;
-    let options = Options::current().backup;
+    let options = sources::current_options().backup;
     let keep = options.policy(&setup.cluster.settings).archive.unwrap_or_default();
     let queues = Queues {
         changes: Arc::default(),
@@ -107,7 +107,9 @@ async fn manage(setup: &Setup, kubeconfig: &Path) -> Result<()> {
     tasks.spawn(watch_snapshots(context.kube(), queues.snapshots));
     let mut history = 0;
     // An election that this member wins again does not interrupt the copies.
-    while leads(&mut store).await? != Some(false) && json!(Options::current().backup) == json!(options) {
+    while leads(&mut store).await? != Some(false)
+        && json!(sources::current_options().backup) == json!(options)
+    {
         // A new history closes the volumes to pods, and changes no object.
         if std::mem::replace(&mut history, client::history_start()) != history {
             queues.changes.notify_one();

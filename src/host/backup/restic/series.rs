@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 
 use cluster::volumes::Archive;
 use host_base::Result;
-use host_config::{components::HostPaths, options::Options};
+use host_config::{options::Options, paths::HostPaths};
 use jiff::Timestamp;
+use machine::sources;
 use serde::{Deserialize, Serialize};
 use volume_model::backups::Backup;
 
@@ -52,8 +53,8 @@ impl Repositories {
     /// Checks this master's options, and that the bucket answers.
     pub async fn open() -> Result<Self> {
         let open = || {
-            let options = Options::current();
-            let folder = Folder::of(options.backup.dir(), &HostPaths::standard().config.join("pki"))?;
+            let options = sources::current_options();
+            let folder = Folder::of(options.backup.dir(), &HostPaths::standard().pki())?;
             Self::of_cluster(&folder.id, &options)
         };
         detached(open).await

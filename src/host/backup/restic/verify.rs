@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use host_base::{Error, Result};
+use host_base::{Error, Result, sha256_hex};
 use host_config::time::before;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ fn damage(findings: &Result<Findings>) -> Option<String> {
     let damaged = findings.backups.iter().filter(|backup| backup.health == Health::Damaged);
     let mut text: String = damaged.map(|backup| &*backup.id).collect();
     text.extend(findings.unexplained.is_some().then_some('?'));
-    (!text.is_empty()).then(|| host_config::previous_cluster::sha256_hex(text.as_bytes()))
+    (!text.is_empty()).then(|| sha256_hex(text.as_bytes()))
 }
 
 impl Repository {

@@ -16,12 +16,26 @@ pub use pki::Mode;
 
 use crate::{Error, Result, os::mounts::Mounts};
 
-/// The kubeconfig that root's kubectl uses.
-pub const ROOT_KUBECONFIG: &str = "/root/.kube/config";
-/// The files that apply the kernel modules and sysctls at boot.
-pub const KERNEL_FILES: [&str; 2] = ["/etc/modules-load.d/trireme.conf", "/etc/sysctl.d/90-trireme.conf"];
 /// The name of every folder that holds what a command has set aside.
 pub const SET_ASIDE: &str = "trireme-set-aside";
+
+/// The largest text file that is read, in bytes.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Reads a text file, removing a byte-order mark and converting CRLF line ends. A missing file is empty.
+pub fn read_text(path: &Path) -> Result<String> {
+    let refused = |why: &str| Error::Refused(format!("{} {why}", path.display()));
+    let bytes = match fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
+        Ok(found) if found.len() > MAX_FILE_BYTES => {
+            return Err(refused("is larger than 1 MiB: is it the right file?"));
+        }
+        _ => fs::read(path).map_err(Error::file("read", path))?,
+    };
+    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| refused("is not UTF-8 text: save it with that encoding"))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+}
 
 /// Creates an empty file with mode 0600. An existing file is removed first, because it would keep its mode.
 ///
@@ -45,30 +59,6 @@ pub fn remove_with_empty_folder(path: &Path) -> Result<()> {
     remove(path)?;
     let _ = path.parent().map(fs::remove_dir);
     Ok(())
-}
-
-/// A host's kubeconfigs. The kubelet's count only if the kubelet is Trireme's.
-pub fn kubeconfigs(config: &Path, is_node: bool) -> Vec<PathBuf> {
-    let names = ["admin", "controller-manager", "scheduler", "proxy", "kubelet", "bootstrap-kubelet"];
-    let ours = names.into_iter().filter(|name| is_node || !name.contains("kubelet"));
-    ours.map(|name| config.join(format!("{name}.conf"))).collect()
-}
-
-/// The [`kubeconfigs`] and the folder of certificates.
-pub fn credentials(config: &Path, is_node: bool) -> Vec<PathBuf> {
-    [kubeconfigs(config, is_node), vec![config.join("pki")]].concat()
-}
-
-/// Root's kubeconfig, if it is still a copy of `admin.conf`.
-pub fn root_kubeconfig_copy(config: &Path) -> Option<PathBuf> {
-    let admin = fs::read(config.join("admin.conf")).ok()?;
-    (fs::read(ROOT_KUBECONFIG).ok()? == admin).then(|| ROOT_KUBECONFIG.into())
-}
-
-/// Removes the [`credentials`] and the kernel's settings.
-pub fn remove_configuration(config: &Path, is_node: bool) -> Result<()> {
-    let credentials = root_kubeconfig_copy(config).into_iter().chain(credentials(config, is_node));
-    credentials.chain(KERNEL_FILES.map(Into::into)).try_for_each(|path| remove(&path))
 }
 
 /// Removes a file or folder if it exists. A folder that is a mount point, or a link to a folder, is emptied

@@ -1,8 +1,8 @@
 //! Files and surveys, with their plans. The host `hN` has the address 10.0.0.N.
 
 use host_config::{
-    backup::PASSWORD_FILE,
     components::{self, Cluster, Master},
+    paths::PASSWORD_FILE,
 };
 
 use super::*;
@@ -43,7 +43,7 @@ fn outcome(now: &str, roles: &str, options: &str, edit: impl FnOnce(&mut Survey)
             survey.status.hosts.push(Member {
                 name,
                 address: host.address.to_string(),
-                role: host.role,
+                role: host.role(),
                 ready: true,
                 lag: None,
             });

@@ -75,7 +75,7 @@ async fn shrink(client: &Client) -> kube::Result<()> {
 
 /// Asks each API server itself, because a master may have no Node. One that does not answer may be going back.
 async fn are_servers_upgraded(setup: &Setup) -> bool {
-    let admin = setup.host.paths.config.join("admin.conf");
+    let admin = setup.host.paths.admin_conf();
     for master in setup.cluster.servers() {
         let Ok(client) = connect_to(&admin, &url(master.address, API_PORT)).await else { return false };
         if !client.apiserver_version().await.is_ok_and(|version| !is_former(&version.git_version)) {

@@ -63,7 +63,7 @@ fn holding_rules(address: IpAddr) -> String {
 
 async fn ask_clients_to_reconnect(setup: &Setup, server: IpAddr) -> Result<()> {
     let action = format!("ask the clients of {server} to reconnect");
-    let client = connect_to(&setup.host.paths.config.join("admin.conf"), &url(server, API_PORT)).await?;
+    let client = connect_to(&setup.host.paths.admin_conf(), &url(server, API_PORT)).await?;
     let request =
         http::Request::post("/trireme/reconnect").body(Vec::new()).map_err(Error::api(action.clone()))?;
     let answer =

@@ -11,9 +11,10 @@ use cluster::api::shared_endpoint;
 use host_base::{Error, Result};
 use host_config::{
     balancer::{LOCAL_URL, LOOPBACK_PORT},
-    components::{API_PORT, Role, host_of, url},
+    components::{API_PORT, host_of, url},
     setup::Setup,
 };
+use machine::records::setup;
 use platform::net::{KeepAlive, Socket, connect};
 use tokio::{io::copy_bidirectional, task::JoinSet, time::timeout};
 
@@ -46,7 +47,7 @@ pub(super) async fn serve() -> Result<()> {
 
 /// After a failure, the client sees its connection close.
 async fn pass_on(mut client: Socket) -> Option<()> {
-    let setup = Setup::read().ok()?;
+    let setup = setup::read().ok()?;
     for server in servers(&setup, shared_endpoint(&setup).ok().flatten()) {
         let port = server.parse::<http::Uri>().ok()?.port_u16().unwrap_or(API_PORT);
         if let Ok(Ok(mut api)) =
@@ -60,7 +61,7 @@ async fn pass_on(mut client: Socket) -> Option<()> {
 
 /// The URLs to try in turn.
 fn servers(setup: &Setup, endpoint: Option<String>) -> Vec<String> {
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         return vec![endpoint.unwrap_or_else(|| LOCAL_URL.into())];
     }
     let masters = setup.cluster.servers().into_iter().map(|master| url(master.address, API_PORT));

@@ -15,13 +15,13 @@ use std::{
 use client::RequestError;
 use cluster::{
     addons::{
-        Claim, FIELD_MANAGER, FOLDER, Failure, Record, Records, ingress,
+        Claim, FIELD_MANAGER, Failure, Record, Records, ingress,
         manifest::{Manifest, Object},
     },
     api::connect,
 };
 use host_base::{Error, Result};
-use host_config::{settings::Ingress, setup::Setup};
+use host_config::{paths::ADDONS_DIR, settings::Ingress};
 use jiff::Timestamp;
 use kube::{
     Api, Client,
@@ -29,7 +29,10 @@ use kube::{
     core::GroupVersionKind,
     discovery::{Scope, pinned_kind},
 };
-use machine::watched_dir::{self, FileVersion};
+use machine::{
+    records::setup,
+    watched_dir::{self, FileVersion},
+};
 use serde_json::{Value, json, value::to_raw_value};
 use tokio::time::timeout;
 
@@ -64,9 +67,10 @@ impl Addons {
     /// Reads changed files, and makes a pass if one is due.
     pub(super) async fn tick(&mut self) -> Result<()> {
         let known = self.files.clone();
-        let files = tokio::task::spawn_blocking(move || read(Path::new(FOLDER), &known, Timestamp::now()));
+        let files =
+            tokio::task::spawn_blocking(move || read(Path::new(ADDONS_DIR), &known, Timestamp::now()));
         let mut files = files.await.map_err(Error::api("read the manifests"))??;
-        let settings = Setup::read()?.cluster.settings;
+        let settings = setup::read()?.cluster.settings;
         if settings.ingress == Ingress::Traefik {
             let (modified, manifest) = ingress::version(settings.hardening);
             files.insert(ingress::FILE.into(), (FileVersion::built_in(modified), manifest));
@@ -89,8 +93,8 @@ impl Addons {
 
     /// Applies the objects that are out of date. Returns whether there were no failures.
     async fn reconcile(&mut self) -> Result<bool> {
-        let host = Setup::read()?.host;
-        let client = connect(&host.paths.config.join("admin.conf")).await?;
+        let host = setup::read()?.host;
+        let client = connect(&host.paths.admin_conf()).await?;
         let mut kinds = DiscoveryCache { client: client.clone(), known: HashMap::new() };
         let files = self.files.clone();
         for object in files.values().flat_map(|(_, manifest)| &manifest.objects) {

@@ -12,9 +12,9 @@ use cluster::{
     turns,
 };
 use host_base::Result;
-use host_config::{components::is_master_address, setup::Setup, store_folder, units::DEFAULTS_UNIT};
+use host_config::{components::is_master_address, setup::Setup, units::DEFAULTS_UNIT};
 use kube::Client;
-use machine::converge::Goal;
+use machine::{converge::Goal, store_folder};
 use tokio::task::block_in_place;
 
 use super::dns;
@@ -64,7 +64,7 @@ async fn is_admin_revoked(setup: &Setup) -> bool {
 
 /// Updates the local list of masters, and the load balancer, from the store's member list. Returns whether it is current.
 async fn sync_members(setup: &mut Setup) -> Result<bool> {
-    let pki = setup.host.paths.config.join("pki");
+    let pki = setup.host.paths.pki();
     let masters = StoreClient::connect(&pki, setup.host.address).await?.masters().await?;
     if masters == setup.cluster.masters {
         return Ok(true);
@@ -75,7 +75,7 @@ async fn sync_members(setup: &mut Setup) -> Result<bool> {
     }
     let Some(lock) = local_state::lock(setup)? else { return Ok(false) };
     // The master that a witness's kubeconfigs name may have left.
-    if setup.host.witness && is_master_address(&endpoint(&setup.host.paths.config)?, &setup.cluster.masters) {
+    if setup.host.is_witness() && is_master_address(&endpoint(&setup.host.paths)?, &setup.cluster.masters) {
         let mut next = setup.clone();
         next.cluster.masters.clone_from(&masters);
         block_in_place(|| certs::renew_for(&next, &next.nearest_server(), false))?;
@@ -126,7 +126,7 @@ async fn reconcile_cluster(
     knows_masters: bool,
     watch: &mut defaults::Watch,
 ) -> Result<()> {
-    let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
+    let client = connect(&setup.host.paths.admin_conf()).await?;
     let work = async {
         let info = if knows_masters {
             info::publish_masters(&client, setup).await?
@@ -134,7 +134,7 @@ async fn reconcile_cluster(
             ClusterInfo::get(&client).await?
         };
         save_settings(setup, &info)?;
-        if setup.host.node {
+        if setup.host.is_master_node() {
             nodes::label_master(&client, &setup.host.name).await?;
         }
         let done = revocations::sync(&client)

@@ -7,13 +7,14 @@
 use std::{fs, net::IpAddr, time::Duration};
 
 use cluster::api::connect;
-use host_base::{Error, Result};
-use host_config::{keys, previous_cluster::sha256_hex, setup::Setup};
+use host_base::{Error, Result, sha256_hex};
+use host_config::setup::Setup;
 use k8s_openapi::api::{certificates::v1::CertificateSigningRequest, core::v1::Node};
 use kube::{
     Api, ResourceExt,
     api::{ListParams, Patch, PatchParams},
 };
+use machine::{keys, records::setup};
 use serde_json::json;
 use x509_parser::{
     certification_request::X509CertificationRequest,
@@ -40,18 +41,18 @@ struct Approver {
 
 /// Approves the pending requests that are safe. Does nothing if kubelets have their own CA.
 pub(super) async fn approve() -> Result<()> {
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     let paths = setup.host.paths.clone();
-    if !keys::cluster_ca_signs_kubelets(&paths.config.join("pki")) {
+    if !keys::cluster_ca_signs_kubelets(&paths.pki()) {
         return Ok(());
     }
-    let file = paths.config.join("pki/apiserver.crt");
+    let file = paths.pki().join("apiserver.crt");
     let api_names = pki::alternative_names(&fs::read_to_string(&file).map_err(Error::file("read", &file))?);
-    let own = fs::read_to_string(paths.kubelet.join("pki/kubelet-client-current.pem")).unwrap_or_default();
+    let own = fs::read_to_string(paths.kubelet_pki().join("kubelet-client-current.pem")).unwrap_or_default();
     let own_credential =
         pki::ca_certificates(&own).next().map(|(_, der)| format!("X509SHA256={}", sha256_hex(&der)));
     let approver = Approver { setup, api_names, own_credential };
-    let pass = approver.approve_pending(connect(&paths.config.join("admin.conf")).await?);
+    let pass = approver.approve_pending(connect(&paths.admin_conf()).await?);
     let action = "approve the serving certificates of kubelets";
     tokio::time::timeout(API_TIMEOUT, pass).await.map_err(Error::api(action))?.map_err(Error::api(action))
 }

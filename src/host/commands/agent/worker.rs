@@ -1,6 +1,6 @@
 //! A worker's periodic sync: the cluster's settings, and the masters behind its local load balancer.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use cluster::{api, info};
 use futures::{FutureExt, future::select_ok};
@@ -8,6 +8,7 @@ use host_base::{Error, Result, os::exec};
 use host_config::{
     balancer,
     components::{API_PORT, Master, Role, is_master_address, unnamed_masters, url},
+    paths::HostPaths,
     setup::Setup,
 };
 use machine::{converge::Goal, preflight};
@@ -19,7 +20,7 @@ use crate::launch::local_state::{self, save_settings};
 /// Updates a worker's list of masters from cluster-info. cluster-info lists no masters if the cluster has an
 /// endpoint, or if the masters have not published their addresses yet.
 pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
-    let config = setup.host.paths.config.clone();
+    let paths = setup.host.paths.clone();
     let info = info::get_as_host(&setup.host).await?;
     save_settings(setup, &info)?;
     if info.turns.first() == Some(&setup.host.name)
@@ -39,7 +40,7 @@ pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
         return Ok(());
     }
     if masters != setup.cluster.masters {
-        reach_any(&config, &masters).await?;
+        reach_any(&paths, &masters).await?;
     }
     let Some(lock) = local_state::lock(setup)? else { return Ok(()) };
     if setup.cluster.masters.is_empty() {
@@ -48,14 +49,14 @@ pub(super) async fn sync(setup: &mut Setup) -> Result<()> {
     } else if masters != setup.cluster.masters {
         local_state::save_masters(&lock, setup, masters, Goal::Masters)?;
     }
-    block_in_place(|| use_local_balancer(&config, setup.unit()))
+    block_in_place(|| use_local_balancer(&paths, setup.unit()))
 }
 
 /// Fails unless one of the masters is ready. A worker that lists only dead ones would never learn of others.
-async fn reach_any(config: &Path, masters: &[Master]) -> Result<()> {
+async fn reach_any(paths: &HostPaths, masters: &[Master]) -> Result<()> {
     let reach = |master: &Master| {
         let server = url(master.address, API_PORT);
-        let kubeconfig = config.join("kubelet.conf");
+        let kubeconfig = paths.kubelet_conf();
         async move { api::is_serving(&api::connect_to(&kubeconfig, &server).await?).await.map_err(Error::Refused) }.boxed()
     };
     let reached = api::within_timeout(select_ok(Vec::from_iter(masters.iter().map(reach)))).await;
@@ -64,9 +65,9 @@ async fn reach_any(config: &Path, masters: &[Master]) -> Result<()> {
 
 /// Points this worker's kubeconfigs at its local load balancer. Workers that joined with an earlier release
 /// use a single master.
-fn use_local_balancer(config: &Path, unit: &str) -> Result<()> {
+fn use_local_balancer(paths: &HostPaths, unit: &str) -> Result<()> {
     let mut is_new = false;
-    for file in ["bootstrap-kubelet.conf", "kubelet.conf"].map(|file| config.join(file)) {
+    for file in [paths.bootstrap_conf(), paths.kubelet_conf()] {
         let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
         if let Some(text) = Kubeconfig::replace_server(&text, balancer::LOCAL_URL) {
             pki::write(&file, &text, Mode::Secret)?;

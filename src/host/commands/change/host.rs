@@ -17,9 +17,8 @@ use host_config::{
     options::{Options, endpoint_url},
     settings::{EncryptionStage, SafeDefault, Tunnel},
     setup::Setup,
-    sources::Sources,
 };
-use machine::{converge::Lock, firewall, kernel, preflight};
+use machine::{converge::Lock, firewall, kernel, preflight, records::setup, sources};
 use ping::{Answers, FULL, Probe, Sender};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -62,7 +61,7 @@ pub(crate) enum HostRequest {
 
 /// Performs a request, and returns the lines for the operator.
 pub(super) fn perform(request: HostRequest, handle: &Handle) -> Result<String> {
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     match request {
         HostRequest::Ping => {}
         HostRequest::Check { from, to } => return check(setup, &from, &to),
@@ -85,12 +84,12 @@ pub(super) async fn check_published(request: &HostRequest, own: &Host) -> Result
     let agrees: &dyn Fn(&ClusterInfo) -> bool = match request {
         HostRequest::Apply { to, servers, .. } => &move |info| is_published(to, servers, info),
         HostRequest::Encrypt { stage, .. } => &move |info| {
-            own.role == Role::Master && info.settings.as_ref().is_some_and(|it| it.encryption == Some(*stage))
+            own.is_master() && info.settings.as_ref().is_some_and(|it| it.encryption == Some(*stage))
         },
         HostRequest::Reboot(_) => &|info| !info.turns.is_empty(),
         _ => return Ok(()),
     };
-    let read = async || match own.role {
+    let read = async || match own.role() {
         Role::Master => ClusterInfo::get(&connect_locally(own).await?).await,
         Role::Worker => info::get_as_host(own).await,
     };
@@ -113,9 +112,9 @@ fn is_published(state: &State, servers: &[IpAddr], info: &ClusterInfo) -> bool {
 }
 
 fn declined(setup: &Setup) -> Result<BTreeSet<SafeDefault>> {
-    let options = Options::current();
-    let flags = command_line::own_flags("kube-apiserver", &Sources::read()?, &options).concat();
-    let has_own_encryption = DerivedKey::read(&setup.host.paths.config.join("pki"))?.has_other_file()
+    let options = sources::current_options();
+    let flags = command_line::own_flags("kube-apiserver", &sources::read()?, &options).concat();
+    let has_own_encryption = DerivedKey::read(&setup.host.paths.pki())?.has_other_file()
         || flags.iter().any(|flag| command_line::name(flag) == Some("--encryption-provider-config"));
     let mut declined = options.new_cluster_settings().declined;
     declined.extend(has_own_encryption.then_some(SafeDefault::Encryption));
@@ -123,7 +122,7 @@ fn declined(setup: &Setup) -> Result<BTreeSet<SafeDefault>> {
 }
 
 fn encrypt(setup: &Setup, stage: EncryptionStage, name: &str, handle: &Handle) -> Result<()> {
-    let key = DerivedKey::read(&setup.host.paths.config.join("pki"))?;
+    let key = DerivedKey::read(&setup.host.paths.pki())?;
     if key.name != name || key.has_other_file() {
         return Err(Error::Refused(
             "its keys differ from those of another master: give all the same files in pki/".into(),
@@ -156,13 +155,10 @@ fn check(mut setup: Setup, from: &State, to: &State) -> Result<String> {
         &setup,
         to.pod_network.families().filter(|family| from.pod_network.of(*family).is_none()),
     )?;
-    let needs_balancer = if host.role == Role::Worker {
-        to.endpoint.is_none()
-    } else {
-        !balancer::unit_names(&setup).is_empty()
-    };
+    let needs_balancer =
+        if host.is_worker() { to.endpoint.is_none() } else { !balancer::unit_names(&setup).is_empty() };
     if needs_balancer && !has_balancer && from.endpoint != to.endpoint {
-        preflight::check_balancer(host.role)?;
+        preflight::check_balancer(host.role())?;
     }
     if let Some(far) =
         to.virtual_address.filter(|ip| host.is_server() && !address::shares_subnet(host.address, *ip))
@@ -172,7 +168,7 @@ fn check(mut setup: Setup, from: &State, to: &State) -> Result<String> {
         )));
     }
     let is_strict = |name: &String| {
-        from.pod_tunnel != to.pod_tunnel && !host.witness && kernel::filters_strictly(root, name)
+        from.pod_tunnel != to.pod_tunnel && !host.is_witness() && kernel::filters_strictly(root, name)
     };
     if let Some(name) = address::interface(host.address).ok().filter(is_strict) {
         return Err(Error::Refused(format!(
@@ -195,7 +191,7 @@ async fn eventually(mut test: impl AsyncFnMut() -> Option<String>) -> Result<()>
 }
 
 async fn test_endpoint(setup: &Setup, url: &str) -> Result<()> {
-    let authority = cluster::api::authority(&setup.host.paths.config)?;
+    let authority = cluster::api::authority(&setup.host.paths)?;
     let why = || format!("the cluster does not answer at {url}: make that lead to port 6443 of the masters");
     eventually(async || (server_at(url, &authority).await != Server::Ours).then(why)).await
 }
@@ -241,7 +237,7 @@ fn apply(from: &State, to: &State, servers: &[IpAddr], handle: &Handle) -> Resul
     // The URL goes into kubeconfigs, which can name programs.
     let endpoint = to.endpoint.as_deref().map(endpoint_url).transpose()?;
     let lock = Lock::wait()?;
-    let mut setup = Setup::read()?;
+    let mut setup = setup::read()?;
     restart::check(&setup)?;
     let units = advance(&mut setup, from, to, servers);
     Request::correcting(&setup.cluster.settings)?.correcting_endpoint(endpoint.as_deref()).save()?;
@@ -253,13 +249,13 @@ fn apply(from: &State, to: &State, servers: &[IpAddr], handle: &Handle) -> Resul
 
 /// Points this host's kubeconfigs to an endpoint, or to the masters if there is none.
 fn use_endpoint(setup: &Setup, endpoint: Option<&str>) -> Result<()> {
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         return worker::set_server(&setup.host, endpoint.unwrap_or(balancer::LOCAL_URL));
     }
     let nearest = setup.nearest_server();
     let server = endpoint.unwrap_or(&nearest);
     certs::renew_for(setup, server, false)?;
-    set_kubeconfig_server(&setup.host.paths.config.join("kubelet.conf"), server)
+    set_kubeconfig_server(&setup.host.paths.kubelet_conf(), server)
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@ use std::{
 
 use cluster::requests::{self, Request};
 use host_base::{Error, Result, os::locks};
-use host_config::{components::Host, setup::Setup};
-use machine::converge::STATE_DIR;
+use host_config::components::Host;
+use machine::{converge::STATE_DIR, records::setup};
 use serde_json::json;
 use tokio::runtime::Handle;
 
@@ -78,7 +78,7 @@ pub(super) fn answer(handle: &Handle) -> Result<String> {
     let text = fs::read(request_file()).map_err(Error::file("read", request_file()))?;
     let mut request: Request = serde_json::from_slice(&text).map_err(Error::api("read the request"))?;
     let body = serde_json::from_value(request.body.take()).map_err(Error::api("read the request"));
-    let own = Setup::read()?.host;
+    let own = setup::read()?.host;
     let done = body.and_then(|body| {
         let _lock = locks::take_within(Path::new(LOCK_FILE), LOCK_TIMEOUT)?;
         handle.block_on(host::check_published(&body, &own))?;

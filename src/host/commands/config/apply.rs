@@ -8,18 +8,24 @@ use cluster::{
 };
 use host_base::{DryRun, Error, Result, StepProgress, Steps, error::warn};
 use host_config::{
-    applied::{Applied, published_keys},
     components::Role,
-    last_known_good::LastKnownGood,
-    options::Options,
+    paths::{CONFIG, FLAGS},
     settings::{NetworkPlugin, Settings},
     setup::{Setup, spares_master},
-    sources::{self, CONFIG, Sources},
+    sources::Sources,
     table::{self, Change, Difference, Key},
     units::Unit,
 };
 use kube::ResourceExt;
-use machine::converge::{self, Goal, Lock};
+use machine::{
+    converge::{self, Goal, Lock},
+    records::{
+        applied::{Applied, published_keys},
+        last_known_good::LastKnownGood,
+        setup,
+    },
+    sources,
+};
 use meta::network::is_behind_nat;
 use tokio::runtime::Handle;
 
@@ -42,14 +48,14 @@ pub struct ApplyFlags {
 }
 
 pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    let sources = Sources::for_command()?;
-    let setup = Setup::read()?;
-    let keys = match setup.host.role {
+    let sources = sources::for_command()?;
+    let setup = setup::read()?;
+    let keys = match setup.host.role() {
         Role::Worker => Vec::new(),
         Role::Master if flags.force => Applied::default().edited(&sources),
         Role::Master => Applied::read(&setup).edited(&sources),
     };
-    let is_master = setup.host.role == Role::Master;
+    let is_master = setup.host.is_master();
     let take = if flags.force { Take::All } else { Take::Edited };
     steps.step("checks", |progress| {
         let options = sources.options().unwrap_or_default();
@@ -68,7 +74,7 @@ pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Resul
         return preview(&edits, setup, handle);
     }
     let lock = Lock::wait()?;
-    let mut setup = Setup::read()?;
+    let mut setup = setup::read()?;
     let exchange = |setup: &mut Setup| {
         steps.step("the cluster's settings", |progress| {
             Ok::<_, Error>(handle.block_on(edits.exchange(setup, progress)))
@@ -103,7 +109,7 @@ pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Resul
 
 /// Checks that the cluster is ready for a master's edits and for its restart. An API that does not answer prevents neither.
 async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgress) -> Result<()> {
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         return Ok(());
     }
     let change = api::within_timeout(async { info::change(&api::connect_locally(&setup.host).await?).await });
@@ -111,7 +117,7 @@ async fn check_cluster(setup: &Setup, edited: &[&Key], progress: &mut StepProgre
         let why = "an unfinished change would revert tls-san: first run trireme change with --resume or --roll-back";
         return Err(Error::Refused(why.into()));
     }
-    let ends_tunnel = Options::current().network_plugin == Some(NetworkPlugin::None)
+    let ends_tunnel = sources::current_options().network_plugin == Some(NetworkPlugin::None)
         && edited.iter().any(|key| key.name == "network-plugin");
     if ends_tunnel
         && let Ok(nodes) = status::list_nodes(setup).await
@@ -149,7 +155,7 @@ fn needs_restarts(changes: &[Difference]) -> bool {
 /// Restarts a host whose turn it is.
 pub(super) fn follow(steps: &Steps, handle: &Handle) -> Result<String> {
     let lock = Lock::wait()?;
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     // A command may have restarted the host meanwhile.
     if Applied::read(&setup).is_outdated(&setup.cluster.settings) {
         warn(Request::correcting(&setup.cluster.settings).and_then(|request| request.save()));
@@ -160,7 +166,7 @@ pub(super) fn follow(steps: &Steps, handle: &Handle) -> Result<String> {
 }
 
 fn end_turn(setup: &Setup, handle: &Handle) {
-    if setup.host.role == Role::Master {
+    if setup.host.is_master() {
         handle.block_on(turns::end(&setup.host));
     }
 }
@@ -185,7 +191,7 @@ impl Edits {
 
     /// Gives the cluster the edits, and `setup` the result. Returns the changes, or `None` if the API does not answer.
     async fn exchange(&self, setup: &mut Setup, progress: &mut StepProgress) -> Option<Vec<Difference>> {
-        let former = match setup.host.role {
+        let former = match setup.host.role() {
             Role::Master => self.publish(setup, progress).await,
             Role::Worker => read(setup).await,
         };
@@ -199,7 +205,7 @@ impl Edits {
 
     /// Takes the turn in the same write, so that this master tries the settings first. Returns the former ones.
     async fn publish(&self, setup: &Setup, progress: &mut StepProgress) -> Result<Settings> {
-        let client = api::connect(&setup.host.paths.config.join("admin.conf")).await?;
+        let client = api::connect(&setup.host.paths.admin_conf()).await?;
         if self.repairs {
             api::within_timeout(info::repair(&client, setup)).await?;
         }
@@ -218,7 +224,7 @@ impl Edits {
 fn check_accepted(setup: &Setup, sources: &Sources) -> Result<()> {
     let rejected = Unit::of(&setup.host).iter().find_map(|unit| LastKnownGood::read(unit.name()).rejected);
     let Some(why) = rejected else { return Ok(()) };
-    let or_flags = sources.lines().next().map(|_| format!(" or {}", sources::FLAGS)).unwrap_or_default();
+    let or_flags = sources.lines().next().map(|_| format!(" or {FLAGS}")).unwrap_or_default();
     Err(Error::Refused(format!(
         "{why}, so this host runs with its last working configuration. journalctl -u trireme -u kubelet has the \
          cause: correct {CONFIG}{or_flags}, and run this command again"

@@ -8,15 +8,19 @@ use std::{
 use cluster::{api, nodes};
 use host_base::{Error, Result, os::address};
 use host_config::{
-    applied::Applied,
     components::{Cluster, Role},
     options::{Options, endpoint_url},
+    paths::CONFIG,
     setup::Setup,
-    sources::{CONFIG, Sources},
+    sources::Sources,
     table,
 };
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
+use machine::{
+    records::{applied::Applied, setup},
+    sources,
+};
 
 use crate::{
     launch::{check, command_line},
@@ -24,16 +28,16 @@ use crate::{
 };
 
 pub(super) fn check_files(file: Option<&Path>) -> Result<String> {
-    let sources = file.map_or_else(Sources::for_command, Sources::with_config)?;
+    let sources = file.map_or_else(sources::for_command, sources::with_config)?;
     let name = file.unwrap_or(Path::new(CONFIG)).display().to_string();
     let options = sources.options().unwrap_or_default();
-    let setup = if Setup::exists() { Setup::read()? } else { planned_setup(&options) };
+    let setup = if setup::exists() { setup::read()? } else { planned_setup(&options) };
     let config_errors = validate(&sources, &setup, &[]);
     if !config_errors.is_empty() {
         let listed = check::format_errors(&config_errors).replace(CONFIG, &name);
         return Err(Error::Refused(format!("the configuration is invalid:\n{listed}")));
     }
-    if Setup::exists() {
+    if setup::exists() {
         check::kubelet_files(&setup)?;
     }
     let mut notes = [unapplied(&sources, &setup), warnings(&options, &setup)].concat();
@@ -51,7 +55,7 @@ pub(super) fn unapplied(sources: &Sources, setup: &Setup) -> Vec<String> {
     let edited = Applied::read(setup).edited(sources);
     let notes = table::differences(settings, &wanted).into_iter().map(|one| {
         let name = one.key.name;
-        let remedy = match setup.host.role {
+        let remedy = match setup.host.role() {
             Role::Worker => "Only a master can change it",
             Role::Master if edited.iter().any(|key| key.name == name) => "trireme config apply changes it",
             Role::Master if name == "tls-san" => {
@@ -74,7 +78,7 @@ pub(super) fn validate(
     let options = sources.options().unwrap_or_default();
     // A host without kubeconfigs has no endpoint to contradict.
     let own = || options.endpoint.as_ref().and_then(|text| endpoint_url(text).ok());
-    let endpoint = api::shared_endpoint(setup).ok().filter(|_| Setup::exists()).unwrap_or_else(own);
+    let endpoint = api::shared_endpoint(setup).ok().filter(|_| setup::exists()).unwrap_or_else(own);
     found.extend(
         check::validate_addresses(&options, setup, endpoint.as_deref()).iter().map(|one| one.locate(sources)),
     );

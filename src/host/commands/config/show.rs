@@ -3,11 +3,13 @@
 use cluster::{api, info};
 use host_base::{Output, Result, steps};
 use host_config::{
-    applied::Applied,
-    last_known_good::LastKnownGood,
     setup::Setup,
     sources::{Sources, set_keys},
     table::{self, Change, Home, KEYS, Key, NONE},
+};
+use machine::{
+    records::{applied::Applied, last_known_good::LastKnownGood, setup},
+    sources,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -26,9 +28,9 @@ struct Row {
 }
 
 pub(super) fn show(output: Output, handle: &Handle) -> Result<String> {
-    let mut setup = Setup::read()?;
+    let mut setup = setup::read()?;
     let endpoint = api::shared_endpoint(&setup)?;
-    let files = Sources::read()?;
+    let files = sources::read()?;
     let running = LastKnownGood::read(setup.unit()).in_use().unwrap_or_else(|| files.clone());
     let mut notes = Vec::new();
     let mut generation = None;

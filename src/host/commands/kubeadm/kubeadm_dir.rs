@@ -6,8 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result};
-use host_config::{components::HostPaths, sources::read_text};
+use host_base::{Error, Result, os::files::read_text};
+use host_config::paths::HostPaths;
 use meta::Object;
 
 use super::{
@@ -33,10 +33,11 @@ pub(crate) struct KubeadmDir {
 
 impl KubeadmDir {
     pub(crate) fn read(path: &Path, pki: Option<&Path>) -> Result<Self> {
-        let pki = pki.map_or_else(|| path.join("pki"), Path::to_owned);
+        let paths = HostPaths::with_config(path);
+        let pki = pki.map_or_else(|| paths.pki(), Path::to_owned);
         let mut flags = BTreeMap::new();
         for program in PROGRAMS {
-            let file = path.join(format!("manifests/{program}.yaml"));
+            let file = paths.manifests().join(format!("{program}.yaml"));
             let manifest = read_text(&file)?;
             if !manifest.is_empty() {
                 let pod: Object = serde_saphyr::from_str(&manifest).map_err(|error| {
@@ -49,8 +50,7 @@ impl KubeadmDir {
             path: path.to_owned(),
             keys: keys(&pki)?,
             names: pki::alternative_names(&read_text(&pki.join("apiserver.crt"))?),
-            endpoint: pki::Kubeconfig::parse_cluster(&read_text(&path.join("admin.conf"))?)
-                .map(|(url, _)| url),
+            endpoint: pki::Kubeconfig::parse_cluster(&read_text(&paths.admin_conf())?).map(|(url, _)| url),
             flags,
             pki,
         })
@@ -59,9 +59,9 @@ impl KubeadmDir {
     /// The file that a flag of the API server names. A file below `/etc/kubernetes` is looked for in this folder.
     pub(crate) fn file(&self, flag: &str) -> Option<PathBuf> {
         let (file, usual) =
-            (Path::new(flags::value(self.flags.get(APISERVER)?, flag)?), HostPaths::standard().config);
+            (Path::new(flags::value(self.flags.get(APISERVER)?, flag)?), HostPaths::standard());
         let below = |old: PathBuf, new: &Path| file.strip_prefix(old).ok().map(|rest| new.join(rest));
-        Some(below(usual.join("pki"), &self.pki).or(below(usual, &self.path)).unwrap_or(file.to_owned()))
+        Some(below(usual.pki(), &self.pki).or(below(usual.config, &self.path)).unwrap_or(file.to_owned()))
     }
 
     /// The old API server's access to etcd, at `urls` if there are any.

@@ -4,11 +4,8 @@ use std::path::PathBuf;
 
 use cluster::api::wait;
 use host_base::{Result, StepProgress, os::files};
-use host_config::components::{API_PORT, HostPaths};
+use host_config::{components::API_PORT, paths::HostPaths};
 use machine::preflight::is_port_in_use;
-
-/// The copy of `/etc/kubernetes` from before the takeover.
-pub(crate) const BACKUP_DIR: &str = "/etc/kubernetes.kubeadm";
 
 /// A static pod's name, and those of its ports that Trireme needs.
 pub(crate) type StaticPod = (&'static str, &'static [u16]);
@@ -19,7 +16,7 @@ pub(crate) const ETCD_CLIENTS: &[StaticPod] =
 pub(crate) const ETCD: &[StaticPod] = &[("etcd", &[2379, 2380, 2381])];
 
 fn manifest(name: &str) -> PathBuf {
-    HostPaths::standard().config.join(format!("manifests/{name}.yaml"))
+    HostPaths::standard().manifests().join(format!("{name}.yaml"))
 }
 
 /// The ports of those of these pods that this host has a manifest for.
@@ -29,7 +26,7 @@ pub(crate) fn ports(pods: &[StaticPod]) -> Vec<u16> {
 
 /// Whether this host has a kubelet that Trireme did not set up.
 pub(crate) fn has_kubelet() -> bool {
-    HostPaths::standard().kubelet.join("config.yaml").exists() || is_port_in_use(&10250)
+    HostPaths::standard().kubelet_yaml().exists() || is_port_in_use(&10250)
 }
 
 /// Removes the manifests of these pods, and waits until the kubelet has stopped them.

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use encryption::Unreadable;
 use host_config::{
     components::{COMPONENTS, Role},
-    keys,
     options::Options,
     settings::{NetworkPlugin, SafeDefault, Settings},
     setup::Setup,
 };
+use machine::keys;
 use serde_json::{Value, json};
 
 use super::{

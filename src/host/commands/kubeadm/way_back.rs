@@ -12,21 +12,27 @@ use std::{
 
 use host_base::{
     Error, Result,
-    os::{
-        exec,
-        files::{self, KERNEL_FILES},
-    },
+    os::{exec, files},
 };
-use host_config::{components::HostPaths, journal::Entry, kubelet, setup::Setup, unfinished};
-use machine::{node, set_aside::SetAside};
+use host_config::{
+    paths::{ADDED_FLAGS_FILE, HostPaths, KERNEL_FILES, KUBEADM_COPY_DIR, PKI},
+    setup::Setup,
+};
+use machine::{
+    cleanup, node,
+    records::{journal::Entry, unfinished},
+    set_aside::SetAside,
+};
 use serde::{Deserialize, Serialize};
 
-use super::static_pods::BACKUP_DIR;
 use crate::launch::request;
 
 const MANIFESTS: &str = "manifests";
+
 /// The folders in which a takeover changes files. If one is a link, its contents are copied.
-const CHANGED_FOLDERS: [&str; 3] = [MANIFESTS, "pki", "pki/etcd"];
+fn changed_folders() -> [PathBuf; 3] {
+    [MANIFESTS.into(), PKI.into(), Path::new(PKI).join("etcd")]
+}
 
 #[derive(Deserialize, Serialize)]
 struct Record {
@@ -36,43 +42,43 @@ struct Record {
     had_config: bool,
 }
 
-/// Records what the takeover is about to create, and copies `/etc/kubernetes`, if it exists, to [`BACKUP_DIR`].
+/// Records what the takeover is about to create, and copies `/etc/kubernetes`, if it exists, to [`KUBEADM_COPY_DIR`].
 pub(crate) fn prepare(setup: &Setup) -> Result<()> {
     let config = &setup.host.paths.config;
     let record = Record { setup: setup.clone(), had_config: config.exists() };
-    Entry::Takeover.write(&record)?;
-    if record.had_config { save(config, Path::new(BACKUP_DIR)) } else { Ok(()) }
+    Entry::Takeover.record().write(&record)?;
+    if record.had_config { save(config, Path::new(KUBEADM_COPY_DIR)) } else { Ok(()) }
 }
 
 /// Starts the old control plane again, and removes what the takeover has written. Returns a sentence if files
 /// were set aside.
 pub(crate) fn take_back() -> Result<Option<String>> {
-    let record = Entry::Takeover.read::<Record>().ok().flatten();
+    let record = Entry::Takeover.record().find::<Record>();
     let (config, mut aside) = (HostPaths::standard().config, SetAside::begin("takeover")?);
     let is_node = record.as_ref().is_some_and(|record| record.setup.host.is_node());
-    put_back(Path::new(BACKUP_DIR), &config, is_node, &mut aside)?;
+    put_back(Path::new(KUBEADM_COPY_DIR), &config, is_node, &mut aside)?;
     if let Some(Record { setup, had_config }) = &record {
         if !had_config {
-            files::remove_configuration(&config, is_node)?;
+            cleanup::remove_configuration(&HostPaths::standard(), is_node)?;
             let _ = fs::remove_dir(&config);
         }
         if is_node {
             // The next run would take this file for that of kubeadm's kubelet.
-            files::remove(&kubelet::file(&setup.host))?;
+            files::remove(&setup.host.paths.kubelet_yaml())?;
             node::unconfigure(setup)?;
         }
         files::remove(&setup.host.paths.store)?;
     }
     KERNEL_FILES.iter().try_for_each(|file| files::remove(Path::new(file)))?;
     request::remove_added_flags()?;
-    files::remove(Path::new(request::ADDED_FLAGS_FILE))?;
+    files::remove(Path::new(ADDED_FLAGS_FILE))?;
     let sentence = aside.finish()?;
     unfinished::finish().map(|()| sentence)
 }
 
 /// Whether this host's takeover has finished, and has no copy to go back to.
 pub(crate) fn is_given_up() -> bool {
-    !Entry::Takeover.exists() && Path::new(BACKUP_DIR).try_exists().is_ok_and(|exists| !exists)
+    !Entry::Takeover.exists() && Path::new(KUBEADM_COPY_DIR).try_exists().is_ok_and(|exists| !exists)
 }
 
 /// The name of a copy that is not complete.
@@ -92,8 +98,8 @@ fn save(config: &Path, saved: &Path) -> Result<()> {
     let part = partial(saved);
     files::remove(&part)?;
     copy(config.join("."), &part)?;
-    for name in CHANGED_FOLDERS {
-        let link = part.join(name);
+    for name in changed_folders() {
+        let link = part.join(&name);
         if link.is_symlink() {
             fs::remove_file(&link).map_err(Error::file("remove", &link))?;
             copy(config.join(name).join("."), &link)?;
@@ -107,11 +113,12 @@ fn save(config: &Path, saved: &Path) -> Result<()> {
 /// Makes `config` as it was when it was `saved`, and removes that copy. Does nothing if there is none.
 fn put_back(saved: &Path, config: &Path, is_node: bool, aside: &mut SetAside) -> Result<()> {
     if saved.exists() {
-        for path in files::credentials(config, is_node) {
+        for path in HostPaths::with_config(config).credentials(is_node) {
             prune(&saved.join(path.file_name().unwrap_or_default()), &path, aside)?;
         }
         overwrite(saved, config, aside)?;
-        for folder in CHANGED_FOLDERS.map(|name| config.join(name)).iter().filter(|folder| folder.exists()) {
+        for folder in changed_folders().map(|name| config.join(name)).iter().filter(|folder| folder.exists())
+        {
             sync(folder)?;
         }
         files::remove(&partial(saved))?;

@@ -134,7 +134,7 @@ pub(super) fn resolve<'a>(
 mod tests {
     use std::time::Duration;
 
-    use host_config::keys;
+    use machine::keys;
 
     use super::*;
 

@@ -12,9 +12,11 @@ use host_base::{Error, Result, os::exec};
 use host_config::{
     components::{COMPONENTS, Component},
     options::Options,
+    paths::{CONFIG, FLAGS},
     setup::Setup,
-    sources::{CONFIG, FLAGS, Line, Sources},
+    sources::{Line, Sources},
 };
+use machine::sources;
 
 use crate::launch::command_line;
 pub(crate) use files::missing_files;
@@ -86,9 +88,9 @@ pub(crate) fn parse_strictly(words: &[String]) -> std::result::Result<(), String
 pub(crate) fn kubelet_files(setup: &Setup) -> Result<()> {
     let kubelet = COMPONENTS.iter().find(|one| one.program == "kubelet" && one.runs_on(&setup.host));
     let Some(kubelet) = kubelet else { return Ok(()) };
-    let sources = valid_part(Sources::read().unwrap_or_default(), setup, &parse_with_component);
+    let sources = valid_part(sources::read().unwrap_or_default(), setup, &parse_with_component);
     let options = sources.options().unwrap_or_default();
-    let file = host_config::kubelet::file(&setup.host);
+    let file = setup.host.paths.kubelet_yaml();
     parse_strictly(&command_line::build(kubelet, &setup.cluster, &setup.host, &sources, &options))
         .map_err(|why| Error::Refused(format!("the kubelet would not start with {}: {why}", file.display())))
 }

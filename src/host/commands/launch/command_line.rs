@@ -4,9 +4,10 @@
 
 use backup::folder::store_flags;
 use host_config::{
-    components::{Cluster, Component, Host, HostPaths},
+    components::{Cluster, Component, Host},
     hardening, kubelet,
-    options::{Options, REVOCATIONS_FILE},
+    options::Options,
+    paths::{HostPaths, REVOCATIONS_FILE},
     settings::Settings,
     sources::Sources,
 };
@@ -71,7 +72,7 @@ pub(crate) fn own_flags(program: &str, sources: &Sources, options: &Options) -> 
 /// The flags that the options imply for a component.
 fn implied_flags(options: &Options, program: &str, settings: &Settings) -> Vec<String> {
     match program {
-        "store" => store_flags(&options.backup, settings, &HostPaths::standard().config.join("pki")),
+        "store" => store_flags(&options.backup, settings, &HostPaths::standard().pki()),
         "kube-controller-manager" => {
             let retention = options.backup.policy(settings).archive;
             Vec::from_iter(

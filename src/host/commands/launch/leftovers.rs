@@ -3,15 +3,8 @@
 use std::{fs, path::Path};
 
 use host_base::{Error, Result, StepProgress};
-use host_config::{
-    balancer::LOOPBACK_PORT,
-    components::{Host, HostPaths, Role},
-    keys,
-    options::Options,
-    setup::Setup,
-    store_folder,
-};
-use machine::preflight::is_port_in_use;
+use host_config::{balancer::LOOPBACK_PORT, components::Host, options::Options, paths::HostPaths};
+use machine::{keys, preflight::is_port_in_use, records::setup, store_folder};
 
 use crate::launch::obstacles;
 
@@ -20,7 +13,7 @@ const CLUSTER_KEYS: [&str; 2] = ["sa.key", pki::ENCRYPTION_CONFIG_FILE];
 
 /// A program at the API's loopback port gets only a warning, because the host works without that port.
 pub(crate) fn warn_of_loopback_port(progress: &mut StepProgress) {
-    if !Setup::exists() && is_port_in_use(&LOOPBACK_PORT) {
+    if !setup::exists() && is_port_in_use(&LOOPBACK_PORT) {
         progress.note(&format!(
             "warning: port {LOOPBACK_PORT} is in use, so network plug-ins will not find the API on loopback. Find the \
              process with: ss -tlnp sport = :{LOOPBACK_PORT}"
@@ -31,7 +24,7 @@ pub(crate) fn warn_of_loopback_port(progress: &mut StepProgress) {
 /// Fails if a disk is missing, which may hold such data, or if a new master has a store.
 pub(crate) fn check_store(host: &Host, options: &Options) -> Result<()> {
     obstacles::check_disks(host)?;
-    if host.role == Role::Worker {
+    if host.is_worker() {
         return Ok(());
     }
     // The usual place counts with another --data-dir too, because a reset deletes it.
@@ -79,6 +72,8 @@ fn foreign_key(key: &Path, pki: &Path) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use host_config::{components::Role, setup::Setup};
+
     use super::*;
 
     #[test]

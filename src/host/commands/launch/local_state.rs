@@ -6,20 +6,21 @@ use std::{fs, path::Path};
 use cluster::info::ClusterInfo;
 use host_base::{Error, Result, os::exec};
 use host_config::{
-    applied::Applied,
     components::Master,
-    journal::Entry,
     settings::{NetworkPlugin, Tunnel},
     setup::Setup,
     units::FOLLOW_UNIT,
 };
-use machine::converge::{Goal, Lock, STATE_DIR};
+use machine::{
+    converge::{Goal, Lock, STATE_DIR},
+    records::{applied::Applied, journal::Entry, setup},
+};
 use tokio::task::block_in_place;
 
 /// Takes the lock, unless a command has it, or has changed the setup since it was read.
 pub(crate) fn lock(setup: &Setup) -> Result<Option<Lock>> {
     let lock = Lock::try_take()?;
-    Ok(if Setup::read()? == *setup { lock } else { None })
+    Ok(if setup::read()? == *setup { lock } else { None })
 }
 
 /// Saves the cluster's settings for this host's next start. WireGuard stays unless a command has replaced it, because
@@ -47,7 +48,7 @@ pub(crate) fn save_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()>
     }
     tracing::info!(generation = info.generation, "the cluster's settings have changed");
     setup.cluster.settings = settings.clone();
-    setup.write()
+    setup::write(setup)
 }
 
 /// Saves another list of masters, and gives it to the load balancer. After a failure, the next call tries again.
@@ -61,7 +62,7 @@ pub(crate) fn save_masters(
     tracing::info!(masters = names.join(" "), "the masters have changed");
     let mut next = setup.clone();
     next.cluster.masters = masters;
-    block_in_place(|| lock.converge(&next, goal).inspect_err(|_| drop(setup.write())))?;
+    block_in_place(|| lock.converge(&next, goal).inspect_err(|_| drop(setup::write(setup))))?;
     *setup = next;
     Ok(())
 }

@@ -7,16 +7,12 @@ use std::path::{Path, PathBuf};
 use host_base::{Error, Result, os::disks};
 use host_config::{
     components::{Host, Role},
-    keys,
-    options::Options,
+    paths::RECORDS_DIR,
     runtime::Runtime,
     setup::Setup,
-    store_folder,
     units::Unit,
 };
-
-/// The folder in which every unit keeps records.
-const STATE_DIR: &str = "/var/lib/trireme";
+use machine::{keys, sources, store_folder};
 
 /// The folders that a unit cannot do without. Backups and local volumes are not among them: a missing disk stops
 /// only the backups, or the pods that use it.
@@ -27,7 +23,7 @@ pub(crate) fn required_folders(host: &Host, unit: Unit) -> Vec<PathBuf> {
         (_, Runtime::Docker) => vec![host.paths.kubelet.clone(), "/var/lib/docker".into()],
         (_, Runtime::Other) => vec![host.paths.kubelet.clone()],
     };
-    own.into_iter().chain([STATE_DIR.into(), host.paths.config.join("pki")]).collect()
+    own.into_iter().chain([RECORDS_DIR.into(), host.paths.pki()]).collect()
 }
 
 /// Fails if a disk that the host needs is not mounted.
@@ -46,7 +42,7 @@ fn check_but_store(setup: &Setup, unit: Unit) -> Result<()> {
     if unit != Unit::ControlPlane {
         return check_kubelet_folder(&setup.host);
     }
-    keys::check_present(&setup.host.paths.config.join("pki"), setup.cluster.encrypts_secrets)
+    keys::check_present(&setup.host.paths.pki(), setup.cluster.encrypts_secrets)
 }
 
 /// Fails if one of the host's units must not start.
@@ -81,10 +77,13 @@ pub(crate) fn check_store(setup: &Setup) -> Result<()> {
 
 fn check_kubelet_folder(host: &Host) -> Result<()> {
     let folder = &host.paths.kubelet;
-    if ["config.yaml", "pki"].iter().any(|name| !matches!(folder.join(name).try_exists(), Ok(false))) {
+    if [host.paths.kubelet_yaml(), host.paths.kubelet_pki()]
+        .iter()
+        .any(|path| !matches!(path.try_exists(), Ok(false)))
+    {
         return Ok(());
     }
-    let remedy = match host.role {
+    let remedy = match host.role() {
         Role::Master => "run trireme node enable",
         Role::Worker => "run trireme reset, and join again",
     };
@@ -97,8 +96,8 @@ fn check_kubelet_folder(host: &Host) -> Result<()> {
 
 /// All obstacles of a host, and the missing disks of its backups and local volumes, each with its remedy.
 pub(crate) fn all(setup: &Setup) -> Vec<String> {
-    let (host, options) = (&setup.host, Options::current());
-    let is_master = host.role == Role::Master;
+    let (host, options) = (&setup.host, sources::current_options());
+    let is_master = host.is_master();
     let of_units = Unit::of(host).iter().map(|unit| check(setup, *unit));
     let volumes = host.paths.kubelet.join("local-volumes");
     let others: [(bool, &Path); 2] = [(is_master, options.backup.dir()), (host.is_node(), &volumes)];
@@ -117,7 +116,7 @@ pub(crate) fn all(setup: &Setup) -> Vec<String> {
 mod tests {
     use std::fs;
 
-    use host_config::components::unnamed_masters;
+    use host_config::{components::unnamed_masters, options::Options};
 
     use super::*;
     use crate::certs;

@@ -5,7 +5,6 @@
 use std::{
     fs,
     net::{IpAddr, SocketAddr, TcpStream},
-    path::Path,
     time::{Duration, Instant},
 };
 
@@ -20,19 +19,18 @@ use host_base::{
 use host_config::{
     balancer::{HAPROXY_UNIT, KEEPALIVED_UNIT},
     components::{API_PORT, Host, Role},
-    leaving::Leaving,
-    options::Options,
-    recovering::Recovering,
+    paths::LOCAL_ADDRESS_FILE,
     setup::Setup,
     units::Unit,
 };
-use machine::runtime::NodeRuntime;
-use pki::{Kubeconfig, Mode};
+use machine::{
+    records::{Record, leaving::Leaving, recovering::Recovering, setup},
+    runtime::NodeRuntime,
+    sources,
+};
+use pki::Kubeconfig;
 use tokio::runtime::Handle;
 
-/// The file that records the host's address once that address has been seen on an interface. A NAT address
-/// never appears on an interface, and must not count as lost.
-const SEEN_FILE: &str = "/var/lib/trireme/local-address";
 /// How long a starting master waits for its address, which DHCP may assign late.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +42,7 @@ const COPY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Brings `setup` up to date before a unit starts its components. Fails if this machine must not run them.
 pub(crate) fn update_before_start(setup: &mut Setup, is_master_kubelet: bool, handle: &Handle) -> Result<()> {
-    if setup.host.role == Role::Master {
+    if setup.host.is_master() {
         check_master(setup, is_master_kubelet, handle)?;
     } else {
         wait_while_copy(setup, handle)?;
@@ -105,7 +103,7 @@ fn halt(setup: &Setup, reason: Error) -> Error {
     let _ = exec::output("systemctl", &["stop", KEEPALIVED_UNIT, HAPROXY_UNIT]);
     let mut own = vec!["stop"];
     own.extend(Unit::of(&setup.host).iter().map(|unit| unit.name()));
-    if setup.host.node && copies::kubelet_runs() {
+    if setup.host.is_master_node() && copies::kubelet_runs() {
         let _ = exec::output("systemctl", &["stop", Unit::MasterKubelet.name()]);
         let _ = NodeRuntime::of(&setup.host).remove_pods();
     }
@@ -144,15 +142,15 @@ fn wait_while_copy(setup: &Setup, handle: &Handle) -> Result<()> {
 fn follow_address(setup: &mut Setup) -> Result<()> {
     let old = setup.host.address;
     if let Some(new) =
-        Options::current().address.or_else(|| detect_new_address(setup)).filter(|new| *new != old)
+        sources::current_options().address.or_else(|| detect_new_address(setup)).filter(|new| *new != old)
     {
         tracing::info!(%old, %new, "this host's address has changed");
         setup.host.address = new;
-        setup.write()?;
+        setup::write(setup)?;
     }
     if address::is_local(setup.host.address) && !was_seen(setup.host.address) {
         // A full disk must not keep the kubelet from starting.
-        let _ = pki::write(Path::new(SEEN_FILE), &setup.host.address.to_string(), Mode::Public);
+        let _ = Record::public(LOCAL_ADDRESS_FILE).write_text(&setup.host.address.to_string());
     }
     Ok(())
 }
@@ -160,10 +158,10 @@ fn follow_address(setup: &mut Setup) -> Result<()> {
 /// Checks a running host's address, and stops a master that the cluster has removed.
 pub(crate) async fn watch() -> Result<()> {
     // A blocking task must not wait for the runtime, whose timers panic when the agent stops.
-    let check = || Setup::read().and_then(|setup| check_address(&setup).map(|()| setup));
+    let check = || setup::read().and_then(|setup| check_address(&setup).map(|()| setup));
     let setup =
         tokio::task::spawn_blocking(check).await.map_err(Error::api("check this host's address"))??;
-    match setup.host.role {
+    match setup.host.role() {
         Role::Master => check_membership(&setup, membership::PROBE_TIMEOUT).await,
         Role::Worker => Ok(()),
     }
@@ -172,7 +170,7 @@ pub(crate) async fn watch() -> Result<()> {
 /// Restarts a running worker that has a new address. Fails on any other host that has lost its address.
 fn check_address(setup: &Setup) -> Result<()> {
     let Some(loss) = lost_message(&setup.host) else { return Ok(()) };
-    if setup.host.role == Role::Master || Options::current().address.is_some() {
+    if setup.host.is_master() || sources::current_options().address.is_some() {
         return Err(Error::Refused(format!("{loss}: {REMEDY}")));
     }
     match detect_new_address(setup) {
@@ -233,11 +231,11 @@ pub(crate) fn lost_message(host: &Host) -> Option<String> {
 }
 
 fn is_lost(host: &Host) -> bool {
-    (host.role == Role::Master || was_seen(host.address)) && !address::is_local(host.address)
+    (host.is_master() || was_seen(host.address)) && !address::is_local(host.address)
 }
 
 fn was_seen(address: IpAddr) -> bool {
-    fs::read_to_string(SEEN_FILE).is_ok_and(|seen| seen == address.to_string())
+    Record::public(LOCAL_ADDRESS_FILE).has_text(&address.to_string())
 }
 
 /// A worker's new address: the source address of a connection to the cluster. A route lookup is not enough,
@@ -265,6 +263,6 @@ fn servers(setup: &Setup) -> Vec<SocketAddr> {
             .map(|master| SocketAddr::new(master.address, API_PORT))
             .collect();
     }
-    let text = fs::read_to_string(setup.host.paths.config.join("kubelet.conf")).unwrap_or_default();
+    let text = fs::read_to_string(setup.host.paths.kubelet_conf()).unwrap_or_default();
     Kubeconfig::parse_cluster(&text).and_then(|(url, _)| address::resolve(&url)).into_iter().collect()
 }

@@ -5,17 +5,18 @@ use cluster::{
     membership::is_known_removed,
 };
 use host_base::{Error, Result};
-use host_config::{journal::Entry, options::Options, setup::Setup, table};
+use host_config::{options::Options, setup::Setup, table};
+use machine::records::{journal::Entry, setup};
 use tokio::runtime::Handle;
 
 use super::{check, own_address, request::Request};
 
 /// The setup of a host that belongs to a cluster, and is not on its way in or out.
 pub(crate) fn member(handle: &Handle) -> Result<Option<Setup>> {
-    if !Setup::exists() || [Entry::Setup, Entry::Leave, Entry::Restore].into_iter().any(Entry::exists) {
+    if !setup::exists() || [Entry::Setup, Entry::Leave, Entry::Restore].into_iter().any(Entry::exists) {
         return Ok(None);
     }
-    let setup = Setup::read()?;
+    let setup = setup::read()?;
     own_address::refuse_copy(&setup, handle)?;
     let answer = handle.block_on(within_timeout(async {
         Ok(connect_as_agent(&setup.host).await?.apiserver_version().await)

@@ -13,21 +13,23 @@ use host_base::{
 use host_config::{
     components::{Host, Role},
     options::{Options, endpoint_url},
+    paths::{ADDED_FLAGS_FILE, CONFIG},
     settings::{NetworkPlugin, Settings},
     setup::Setup,
-    sources::{CONFIG, Sources, set_keys},
+    sources::{Sources, set_keys},
     table::{self, KEYS},
 };
-use machine::preflight;
+use machine::{
+    preflight,
+    records::{Record, setup},
+    sources,
+};
 use meta::network::Family;
 use pki::Mode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::launch::check::{self, InvalidOption};
-
-/// The record that lets `reset` remove the added flags from `config.yaml`.
-pub(crate) const ADDED_FLAGS_FILE: &str = "/var/lib/trireme/config/added-flags.json";
 
 /// `config.yaml` before and after flags were added to it.
 #[derive(Deserialize, Serialize)]
@@ -47,7 +49,7 @@ pub(crate) struct Request {
 impl Request {
     /// Reads the host's files and overrides them with the flags.
     pub(crate) fn new(flags: &Options) -> Result<Self> {
-        let files = Sources::for_command()?;
+        let files = sources::for_command()?;
         let of_file = check::parse(&files).map_err(|config_error| check::to_error(&[config_error]))?;
         let (mut all, given) = (set_keys(&of_file), set_keys(flags));
         merge(&mut all, &given);
@@ -176,14 +178,10 @@ impl Request {
         let before =
             AddedFlags::current().map_or_else(|| self.files.config.clone(), |earlier| earlier.before);
         // A host that is set up keeps the flags that were added earlier.
-        let base = if Setup::exists() { self.files.config.clone() } else { before.clone() };
+        let base = if setup::exists() { self.files.config.clone() } else { before.clone() };
         let addition =
             AddedFlags { after: Sources { config: base, ..Sources::default() }.with(&keys).config, before };
-        pki::write(
-            Path::new(ADDED_FLAGS_FILE),
-            &serde_json::to_string(&addition).expect("texts become JSON"),
-            Mode::Secret,
-        )?;
+        Record::secret(ADDED_FLAGS_FILE).write(&addition)?;
         Ok(pki::write(Path::new(CONFIG), &addition.after, Mode::Secret)?)
     }
 }
@@ -192,7 +190,7 @@ impl AddedFlags {
     /// Reads the saved `AddedFlags`; `None` if there is none, or if the operator has edited `config.yaml` since
     /// it was saved.
     fn current() -> Option<Self> {
-        let addition: Self = serde_json::from_slice(&fs::read(ADDED_FLAGS_FILE).ok()?).ok()?;
+        let addition: Self = Record::secret(ADDED_FLAGS_FILE).find()?;
         (fs::read_to_string(CONFIG).ok()? == addition.after).then_some(addition)
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use backup::newest::{self, Newer};
 use cluster::membership;
 use host_base::{DryRun, Error, Result, StepProgress, Steps, consent};
-use host_config::{components::Role, setup::Setup};
+use host_config::setup::Setup;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::RecoverFlags;
@@ -43,7 +43,7 @@ pub(super) fn keep_history(
 }
 
 async fn check_majority(setup: &Setup) -> Result<()> {
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         return Err(Error::Refused("run this on a master of the cluster whose data are to stay".into()));
     }
     let why = match timeout(membership::PROBE_TIMEOUT, membership::majority(setup)).await {

@@ -14,7 +14,7 @@ use host_config::{
     options::Options,
     setup::Setup,
 };
-use machine::preflight;
+use machine::{preflight, records::setup, sources};
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{MoveFlags, configure, set_kubeconfig_server};
@@ -26,8 +26,6 @@ use crate::{
 /// How long the cluster gets to answer at its new address.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The kubeconfigs that a worker may have.
-const KUBECONFIGS: [&str; 3] = ["kubelet.conf", "bootstrap-kubelet.conf", "proxy.conf"];
 
 /// The way in which a worker reaches its cluster.
 #[derive(Debug, Eq, PartialEq)]
@@ -52,7 +50,7 @@ pub(super) fn relocate(
     let own = flags.address.map(|address| address::choose(Some(address), None)).transpose()?;
     if own.is_none()
         && given.is_none()
-        && Options::current().address.is_some_and(|old| !address::is_local(old))
+        && sources::current_options().address.is_some_and(|old| !address::is_local(old))
     {
         return Err(Error::Refused(
             "this host's address is configured: give the new one with --address".into(),
@@ -82,7 +80,7 @@ pub(super) fn relocate(
     }
     own.map_or(Ok(()), configure)?;
     restart::all(&setup, steps, handle)?;
-    Ok(format!("\n{} works at {}.\n", setup.host.name, Setup::read()?.host.address))
+    Ok(format!("\n{} works at {}.\n", setup.host.name, setup::read()?.host.address))
 }
 
 /// Checks that this worker's cluster answers at `url`, and finds the route in its cluster-info. `master` is the value
@@ -93,9 +91,9 @@ async fn find_route(
     master: Option<IpAddr>,
     progress: &mut StepProgress,
 ) -> Result<Route> {
-    let authority = cluster::api::authority(&setup.host.paths.config)?;
+    let authority = cluster::api::authority(&setup.host.paths)?;
     ensure_answers(url, &authority, progress).await?;
-    let kubeconfigs = KUBECONFIGS.map(|file| setup.host.paths.config.join(file));
+    let kubeconfigs = setup.host.paths.worker_kubeconfigs();
     let config = config(kubeconfigs.iter().find(|file| file.exists()).unwrap_or(&kubeconfigs[0])).await?;
     let client = anonymous(with_server(config, url)?)?;
     let info = tokio::time::timeout(ANSWER_TIMEOUT, ClusterInfo::get(&client)).await;
@@ -146,7 +144,7 @@ fn route(info: &ClusterInfo, url: &str, master: Option<IpAddr>) -> Route {
 /// Writes the route to this worker's files.
 fn follow(setup: &mut Setup, route: &Route) -> Result<()> {
     setup.cluster.masters = unnamed_masters(&route.masters);
-    setup.write()?;
+    setup::write(setup)?;
     set_server(&setup.host, &route.server)?;
     let endpoint = route.masters.is_empty().then_some(route.server.as_str());
     // A file with a mistake must not keep the worker from its cluster.
@@ -156,7 +154,7 @@ fn follow(setup: &mut Setup, route: &Route) -> Result<()> {
 
 /// Points a worker's kubeconfigs to a server.
 pub(crate) fn set_server(host: &Host, server: &str) -> Result<()> {
-    KUBECONFIGS.iter().try_for_each(|file| set_kubeconfig_server(&host.paths.config.join(file), server))
+    host.paths.worker_kubeconfigs().iter().try_for_each(|file| set_kubeconfig_server(file, server))
 }
 
 #[cfg(test)]

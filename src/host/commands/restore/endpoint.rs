@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use backup::file::Contents;
 use host_base::{Error, Result, os::address};
 use host_config::{
-    balancer,
     components::{API_PORT, Cluster, host_of, is_master_address, url},
     settings::Settings,
 };
+use machine::virtual_ip::unused_address;
 use serde::{Deserialize, Serialize};
 
 /// The way in which hosts and users reach a cluster's API.
@@ -40,7 +40,7 @@ pub(super) enum Place {
 
 /// Probes the network for the place of a URL.
 pub(super) fn locate(url: &str) -> Result<Place> {
-    if let Some(address) = balancer::unused_address(url)? {
+    if let Some(address) = unused_address(url)? {
         return Ok(Place::Unused(address));
     }
     Ok(match address::resolve(url).map(|server| server.ip()) {

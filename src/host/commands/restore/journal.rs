@@ -11,14 +11,11 @@ use std::{
 use host_base::{
     Error, Result,
     os::{files, locks},
+    sha256_hex,
 };
-use host_config::{
-    journal::Entry,
-    previous_cluster::{LAST_RESTORE, sha256_hex},
-    setup::Setup,
-};
+use host_config::{paths::LAST_RESTORE, setup::Setup};
 use jiff::Timestamp;
-use machine::set_aside::SetAside;
+use machine::{records::journal::Entry, set_aside::SetAside};
 use serde::{Deserialize, Serialize};
 
 use super::{endpoint::Endpoint, rivals::Rivals};
@@ -119,7 +116,7 @@ impl Journal {
     /// Records that `phase` is complete.
     pub(super) fn reach(&mut self, phase: Phase) -> Result<()> {
         self.phase = phase;
-        Entry::Restore.write(self)
+        Entry::Restore.record().write(self)
     }
 
     /// Records that the restore has succeeded.
@@ -133,7 +130,7 @@ impl Journal {
         if Self::last_finished().ok().flatten().as_ref().is_some_and(is_same) {
             files::remove(Path::new(LAST_RESTORE))?;
         }
-        Entry::Restore.remove()
+        Entry::Restore.record().remove()
     }
 
     /// The folder for this restore's old files. Its name is unique to the restore, and it is never finished, so

@@ -11,7 +11,8 @@ use backup::{
     source::{RestoreSource, TargetTime},
 };
 use host_base::{Error, Result, StepProgress};
-use host_config::{options::Options, previous_cluster::IDENTITY_FILE};
+use host_config::options::Options;
+use machine::records::previous_cluster::IDENTITY_FILE;
 use meta::revocation::{CONFIG_MAP, LocalCopy};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;

@@ -44,7 +44,7 @@ async fn has_kubelet(node: &Node, host: &Host) -> bool {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     for address in addresses.filter_map(|one| one.address.parse::<IpAddr>().ok()) {
         // This host's own kubelet serves another Node.
-        let is_replaced = host.node && address::is_local(address);
+        let is_replaced = host.is_master_node() && address::is_local(address);
         let connect = timeout(CONNECT_TIMEOUT, TcpStream::connect((address, KUBELET_PORT)));
         if !is_replaced && matches!(connect.await, Ok(Ok(_))) {
             return true;

@@ -19,23 +19,24 @@ use cluster::{
 };
 use host_base::{
     Error, Result, StepProgress, Steps,
-    os::{
-        address, disks,
-        files::{KERNEL_FILES, ROOT_KUBECONFIG},
-    },
+    os::{address, disks},
 };
 use host_config::{
-    components::{Cluster, Host, Master, Role},
-    journal::Entry,
-    keys::check_usable,
-    options::{Options, REVOCATIONS_FILE},
-    previous_cluster,
+    components::{Cluster, Host, HostKind, Master, Role},
+    options::Options,
+    paths::{
+        FORMER_CLUSTER_FILE, HISTORY_SEEN_FILE, HOST_JSON, KERNEL_FILES, REVOCATIONS_FILE, ROOT_KUBECONFIG,
+    },
     settings::{NetworkPlugin, Settings, Transition, Tunnel},
-    setup::{self, Setup},
+    setup::Setup,
     table::{self, Difference},
 };
 use jiff::Timestamp;
-use machine::preflight;
+use machine::{
+    keys::check_usable,
+    preflight,
+    records::{journal::Entry, previous_cluster, setup},
+};
 use tokio::runtime::Handle;
 
 use super::{
@@ -86,7 +87,7 @@ struct Planner<'a> {
 pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Handle) -> Result<Plan> {
     let (request, old) = (Request::new(&flags.options)?, current_master()?);
     let mut host = new_host(&request, old.as_ref())?;
-    let own_keys = keys::of_host(&host.paths.config.join("pki"));
+    let own_keys = keys::of_host(&host.paths.pki());
     let planner = Planner { flags, request, old, own_keys, handle };
     let options = &planner.request.options;
     disks::check(&host.paths.store)?;
@@ -212,7 +213,7 @@ pub(super) fn open(flags: &RestoreFlags, options: &Options, stage: &Stage) -> Re
     if source.file.is_none() {
         disks::check(options.backup.dir())?;
     }
-    if let Some(TargetTime::Time(time)) = source.to_time.filter(|_| Setup::exists()) {
+    if let Some(TargetTime::Time(time)) = source.to_time.filter(|_| setup::exists()) {
         let age = Duration::try_from(Timestamp::now().duration_since(time)).unwrap_or_default();
         std::thread::sleep(MAX_ARCHIVE_LAG.saturating_sub(age));
     }
@@ -221,14 +222,14 @@ pub(super) fn open(flags: &RestoreFlags, options: &Options, stage: &Stage) -> Re
 
 /// This host's setup if it is a master, also one whose `host.json` is lost or damaged.
 fn current_master() -> Result<Option<Setup>> {
-    if !Setup::exists() && !Path::new(UNIT_FILE).exists() {
+    if !setup::exists() && !Path::new(UNIT_FILE).exists() {
         return Ok(None);
     }
-    let setup = match Setup::read() {
+    let setup = match setup::read() {
         Ok(setup) => setup,
-        Err(_) => Setup::infer(address::name(None)?, address::choose(None, None)?),
+        Err(_) => setup::infer(address::name(None)?, address::choose(None, None)?),
     };
-    if setup.host.role == Role::Worker {
+    if setup.host.is_worker() {
         return Err(Error::Refused(
             "this host is a worker, and a restore needs a master or a host that belongs to no cluster. After the \
              restore, it prints how workers find the cluster"
@@ -244,7 +245,11 @@ fn new_host(request: &Request, old: Option<&Setup>) -> Result<Host> {
     let Some(Setup { host, .. }) = old else {
         return request.host(Role::Master, Ipv4Addr::UNSPECIFIED.into());
     };
-    let (options, mut host) = (&request.options, Host { witness: false, ..host.clone() });
+    let options = &request.options;
+    let mut host = host.clone();
+    if host.is_witness() {
+        host.kind = HostKind::Master;
+    }
     host.name = address::name(options.name.clone().or(Some(host.name)))?;
     if options.data_dir.is_some() {
         host.paths.store = options.host(Role::Master, String::new(), host.address).paths.store;
@@ -258,25 +263,15 @@ impl Planner<'_> {
     fn check_identity(&self, saved: &Recovery, host: &Host) -> Result<bool> {
         let is_chosen = self.flags.other_cluster || self.flags.source.cluster.is_some();
         if self.old.is_none() {
-            ca_transfer::check_same_cluster(
-                "the backup",
-                &saved.authorities,
-                &host.paths.config.join("pki"),
-            )?;
+            ca_transfer::check_same_cluster("the backup", &saved.authorities, &host.paths.pki())?;
         }
         let identity = saved.contents.pki.get(previous_cluster::IDENTITY_FILE).filter(|_| !is_chosen);
         match (keys::is_same_cluster(&saved.authorities, &self.own_keys), &self.old) {
             (Some(false), Some(_)) if !is_chosen => Err(previous_cluster::other_cluster_error()),
             (Some(is_same), Some(_)) => Ok(is_same),
-            (None, Some(_))
-                if keys::is_trusted_by(&host.paths.config.join("admin.conf"), &saved.authorities) =>
-            {
-                Ok(true)
-            }
+            (None, Some(_)) if keys::is_trusted_by(&host.paths.admin_conf(), &saved.authorities) => Ok(true),
             _ => identity
-                .map_or(Ok(()), |identity| {
-                    previous_cluster::check(Path::new(previous_cluster::FILE), identity)
-                })
+                .map_or(Ok(()), |identity| previous_cluster::check(Path::new(FORMER_CLUSTER_FILE), identity))
                 .map(|()| false),
         }
     }
@@ -285,7 +280,7 @@ impl Planner<'_> {
         if !is_same {
             return keys::choose(saved, later::keys(saved, &self.request.options), true, self.handle);
         }
-        let is_usable = check_usable(&host.paths.config.join("pki"), false).is_ok();
+        let is_usable = check_usable(&host.paths.pki(), false).is_ok();
         keys::choose(saved, Some(self.own_keys.clone()), is_usable, self.handle)
     }
 
@@ -297,7 +292,7 @@ impl Planner<'_> {
     /// The endpoint that this master uses now, which may be newer than the backup's.
     fn own_endpoint(&self) -> Option<Endpoint> {
         let old = self.old.as_ref().filter(|old| !old.cluster.masters.is_empty())?;
-        Some(Endpoint::of_master(api::endpoint(&old.host.paths.config).ok()?, &old.cluster))
+        Some(Endpoint::of_master(api::endpoint(&old.host.paths).ok()?, &old.cluster))
     }
 
     /// The URL of `--endpoint`, or that of `config.yaml` if it differs from the cluster's.
@@ -347,13 +342,13 @@ impl Planner<'_> {
         saved: &Recovery,
         progress: &mut StepProgress,
     ) -> Result<Setup> {
-        let kubeconfig = host.paths.config.join("kubelet.conf");
+        let kubeconfig = host.paths.kubelet_conf();
         let state = match &self.old {
             Some(_) => preflight::Before::Master,
             None if keys::is_trusted_by(&kubeconfig, &saved.authorities)
                 && !saved.contents.settings.inherited_flags.is_empty() =>
             {
-                host.node = false;
+                host.kind = HostKind::Master;
                 preflight::Before::KubeadmNode
             }
             None => preflight::Before::Nothing,
@@ -361,7 +356,9 @@ impl Planner<'_> {
         let masters = vec![Master { name: host.name.clone(), address: host.address }];
         let token = pki::Token::random().id().to_owned();
         // A restored witness becomes a Node in a cluster with a tunnel, which VXLAN needs.
-        host.node |= !settings.pod_tunnel.is_none() && self.old.as_ref().is_some_and(|old| old.host.witness);
+        if !settings.pod_tunnel.is_none() && self.old.as_ref().is_some_and(|old| old.host.is_witness()) {
+            host.kind = HostKind::MasterNode;
+        }
         let setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
         obstacles::check_disks(&setup.host)?;
         preflight::check_restore(&setup, state, progress)?;
@@ -412,36 +409,32 @@ impl Planner<'_> {
     /// The files that the restore sets aside. Others in their folders, such as the operator's CAs for OIDC, stay.
     /// `host.json` comes first, because no component starts without it.
     fn replaced(&self, Setup { cluster, host }: &Setup, stage: &Stage) -> Result<Vec<PathBuf>> {
-        let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
+        let own = &host.paths;
         let mut paths =
-            vec![PathBuf::from(setup::FILE), Entry::Recover.file().into(), Entry::KeyRotation.file().into()];
-        paths.push(backup::newest::SEEN_FILE.into());
+            vec![PathBuf::from(HOST_JSON), Entry::Recover.file().into(), Entry::KeyRotation.file().into()];
+        paths.push(HISTORY_SEEN_FILE.into());
         paths.extend(stage.revocations().exists().then(|| REVOCATIONS_FILE.into()));
-        paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
+        paths.extend(stage.credentials()?.iter().map(|file| own.config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.into_iter().chain([pki::TOKEN_PUBLIC_KEY_FILE]);
-        let optional = optional.map(|file| config.join("pki").join(file));
+        let optional = optional.map(|file| own.pki().join(file));
         paths.extend(optional.filter(|path| !paths.contains(path)).collect::<Vec<_>>());
         let is_same = |one: &Path, other: &Path| fs::read(one).ok() == fs::read(other).ok();
-        if is_same(Path::new(ROOT_KUBECONFIG), &config.join("admin.conf")) {
+        if is_same(Path::new(ROOT_KUBECONFIG), &own.admin_conf()) {
             paths.push(ROOT_KUBECONFIG.into());
         }
-        if !is_same(&config.join("pki/ca.crt"), &stage.config().join("pki/ca.crt")) {
+        if !is_same(&own.ca_cert(), &stage.paths().ca_cert()) {
             paths.push(Entry::Rotation.file().into());
         }
         if self.old.is_none() {
             paths.extend(KERNEL_FILES.map(PathBuf::from));
         }
-        if host.node {
-            paths.extend([
-                config.join("kubelet.conf"),
-                config.join("bootstrap-kubelet.conf"),
-                kubelet.join("pki"),
-            ]);
+        if host.is_master_node() {
+            paths.extend([own.kubelet_conf(), own.bootstrap_conf(), own.kubelet_pki()]);
             let dns =
                 |cluster: &Cluster| (cluster.settings.dns_address(), cluster.settings.cluster_domain.clone());
             let is_right = |old: &Setup| old.cluster.masters.is_empty() || dns(&old.cluster) == dns(cluster);
             if !self.old.as_ref().is_some_and(is_right) {
-                paths.push(kubelet.join("config.yaml"));
+                paths.push(own.kubelet_yaml());
             }
         }
         Ok(paths)

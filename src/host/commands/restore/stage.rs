@@ -14,7 +14,12 @@ use host_base::{
     Error, Result,
     os::{exec, files, mounts::Mounts},
 };
-use host_config::{components::url, keys, options::REVOCATIONS_FILE, setup::Setup};
+use host_config::{
+    components::url,
+    paths::{HostPaths, REVOCATIONS_FILE},
+    setup::Setup,
+};
+use machine::keys;
 use nix::sys::statvfs::statvfs;
 use pki::Mode;
 
@@ -150,9 +155,13 @@ impl Stage {
         {
             return Err(Error::Refused(format!("the backup has no pki/{file}: use another backup")));
         }
-        let pki = self.config().join("pki");
+        let pki = self.paths().pki();
         authorities.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;
         Ok(pki::ensure_host(&pki::Host { dir: self.config(), shared: pki, ..host })?)
+    }
+
+    pub(super) fn paths(&self) -> HostPaths {
+        HostPaths::with_config(self.config())
     }
 
     /// The paths of the keys, certificates and kubeconfigs, relative to [`Self::config`].
@@ -171,7 +180,7 @@ impl Stage {
 
     /// Whether the directory still has what [`Self::install`] needs.
     pub(super) fn is_whole(&self) -> bool {
-        self.config().join("admin.conf").exists() && self.store(Load::First).exists()
+        self.paths().admin_conf().exists() && self.store(Load::First).exists()
     }
 
     /// Moves the new store to `store`, and copies the credentials to `config`. It can be repeated.

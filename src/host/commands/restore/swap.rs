@@ -9,13 +9,9 @@ use std::path::Path;
 
 use backup::{newest, source::TargetTime};
 use cluster::copies;
-use host_base::{
-    Error, Result, Steps,
-    error::warn,
-    os::{disks, durable},
-};
-use host_config::{options::Options, setup::Setup};
-use machine::{converge, set_aside::SetAside};
+use host_base::{Error, Result, Steps, error::warn, os::disks};
+use host_config::{options::Options, paths::RECORDS_DIR};
+use machine::{converge, durable, records::setup, set_aside::SetAside};
 use tokio::runtime::Handle;
 
 use super::{
@@ -30,7 +26,7 @@ use crate::node;
 
 /// The parent of the folder in which a roll-back sets aside the restored state. It is not the usual one, where a
 /// later folder would close the one that is being put back.
-const ROLL_BACK_PARENT: &str = "/var/lib/trireme";
+const ROLL_BACK_PARENT: &str = RECORDS_DIR;
 
 /// Performs the phases that remain before the start.
 pub(super) fn install(journal: &mut Journal, flags: &RestoreFlags, steps: &Steps) -> Result<()> {
@@ -114,7 +110,7 @@ pub(super) fn check_roll_back(journal: &Journal, handle: &Handle) -> Result<()> 
     if journal.is_rolling_back || journal.phase < Phase::Cleared {
         return Ok(());
     }
-    if journal.phase == Phase::Installed && !journal.was_master && Setup::has_cluster_files() {
+    if journal.phase == Phase::Installed && !journal.was_master && setup::has_cluster_files() {
         return Err(Error::Refused(format!(
             "this host belonged to no cluster before the restore. {}",
             text::WAY_BACK
@@ -128,7 +124,7 @@ pub(super) fn check_roll_back(journal: &Journal, handle: &Handle) -> Result<()> 
              taken back. The restore had said: {sentence}"
         )));
     }
-    let Some(now) = Setup::read().ok().filter(|now| now.cluster.token == journal.setup.cluster.token) else {
+    let Some(now) = setup::read().ok().filter(|now| now.cluster.token == journal.setup.cluster.token) else {
         return Ok(());
     };
     let masters = now.cluster.masters.iter().map(|master| master.address).collect();
@@ -138,7 +134,7 @@ pub(super) fn check_roll_back(journal: &Journal, handle: &Handle) -> Result<()> 
 
 /// Returns the host to its state before the restore. Returns the restored state, which is set aside.
 pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<SetAside> {
-    if let Some(now) = Setup::read().ok().filter(|now| now.cluster.token == journal.setup.cluster.token) {
+    if let Some(now) = setup::read().ok().filter(|now| now.cluster.token == journal.setup.cluster.token) {
         journal.joined = now.other_masters();
     }
     journal.is_rolling_back = true;
@@ -164,7 +160,7 @@ pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<SetAside
         Stage::open(&journal.stage).remove()
     })?;
     // A master whose `host.json` was damaged stays stopped, as it was.
-    if let Some(former) = Setup::read().ok().filter(|_| journal.was_master) {
+    if let Some(former) = setup::read().ok().filter(|_| journal.was_master) {
         steps.step("start", |_| converge::start(&former))?;
     }
     durable::sync().map(|()| aside)

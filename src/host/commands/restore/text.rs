@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cluster::membership::REMOVED_FILE;
+use host_config::paths::REMOVED_FILE;
 
 use super::{
     endpoint::Endpoint,
@@ -23,7 +23,7 @@ pub(super) const WAY_BACK: &str = "To return to the former masters, run trireme 
 /// Says what will be restored, and what will happen to this host.
 pub(super) fn plan(Plan { journal, keeps_authorities, changes, .. }: &Plan) -> String {
     let (host, settings) = (&journal.setup.host, &journal.setup.cluster.settings);
-    let kubelet = if host.node { "" } else { ", without a kubelet of Trireme's" };
+    let kubelet = if host.is_master_node() { "" } else { ", without a kubelet of Trireme's" };
     let workers = journal.endpoint.move_command(&journal.former);
     let this_host = if journal.was_master {
         "its control plane is stopped, and its store and keys are set aside; its local volumes and config.yaml stay"

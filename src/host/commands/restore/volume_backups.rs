@@ -2,8 +2,9 @@
 
 use backup::{archive, file, folder, recovery::Recovery, restic::series::Repositories};
 use host_base::{Error, Result};
-use host_config::{options::Options, previous_cluster::IDENTITY_FILE};
+use host_config::options::Options;
 use k8s_openapi::api::core::v1::PersistentVolume;
+use machine::records::previous_cluster::IDENTITY_FILE;
 use tokio::runtime::Handle;
 use volume_manager::{notes, survey};
 use volume_model::{

@@ -17,14 +17,16 @@ use flate2::{Compression, write::GzEncoder};
 use futures::future::join_all;
 use host_base::{
     Error, Result, Steps,
-    os::{exec, files},
+    os::{
+        exec,
+        files::{self, read_text},
+    },
 };
 use host_config::{
-    components::{Host, HostPaths, Role},
-    options::Options,
-    setup::Setup,
-    sources,
+    components::Host,
+    paths::{CONFIG, HOST_JSON, HostPaths},
 };
+use machine::{records::setup, sources};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -95,7 +97,7 @@ pub(crate) fn bundle(file: &Path, steps: &Steps, handle: &Handle) -> Result<Stri
         return Err(Error::Refused(format!("{} exists: remove it, or name another file", file.display())));
     }
     let archive = files::create_private(file)?;
-    let host = Setup::read().ok().map(|setup| setup.host);
+    let host = setup::read().ok().map(|setup| setup.host);
     let paths = host.as_ref().map_or_else(HostPaths::standard, |host| host.paths.clone());
     let written = steps.step("collect logs and state", |_| {
         let commands = join_all(COMMANDS.map(|(name, line)| {
@@ -131,27 +133,22 @@ fn run(line: &str) -> String {
 }
 
 fn configuration(paths: &HostPaths) -> impl Iterator<Item = (String, Content)> {
-    let files = [
-        ("config", sources::CONFIG.into()),
-        ("host", "/etc/trireme/host.json".into()),
-        ("kubelet", paths.kubelet.join("config.yaml")),
-    ];
+    let files = [("config", CONFIG.into()), ("host", HOST_JSON.into()), ("kubelet", paths.kubelet_yaml())];
     files.into_iter().map(|(name, path): (&str, std::path::PathBuf)| {
-        let content =
-            sources::read_text(&path).map_or_else(|e| Content::Text(e.with_cause()), Content::Configuration);
+        let content = read_text(&path).map_or_else(|e| Content::Text(e.with_cause()), Content::Configuration);
         (format!("config/{name}.json"), content)
     })
 }
 
 /// The passwords that `config.yaml` refers to.
 fn password_files() -> impl Iterator<Item = String> {
-    let registries = Options::current().registries.into_iter();
+    let registries = sources::current_options().registries.into_iter();
     registries.filter_map(|registry| fs::read_to_string(registry.password_file?).ok())
 }
 
 async fn objects(host: &Host) -> Vec<(String, Content)> {
-    let is_master = host.role == Role::Master;
-    let kubeconfig = &host.paths.config.join(if is_master { "admin.conf" } else { "kubelet.conf" });
+    let is_master = host.is_master();
+    let kubeconfig = &host.kubeconfig();
     let lists = OBJECTS.iter().filter_map(|(name, path, field)| {
         let selector = if is_master { String::new() } else { format!("{}%3D{}", (*field)?, host.name) };
         let url = format!("{path}?limit=10000&fieldSelector={selector}");

@@ -12,16 +12,13 @@ use cluster::{addons::built_in, copies, info, membership::is_known_removed, rebo
 use host_base::{Result, interrupt, printable};
 use host_config::{
     components::Role,
-    last_known_good::LastKnownGood,
-    options::Options,
     settings::{Hardening, Ingress, SafeDefault},
     setup::Setup,
-    sources::Sources,
     units::Unit,
 };
 use jiff::Timestamp;
 use kube::ResourceExt;
-use machine::{certificates, kubectl};
+use machine::{certificates, kubectl, records::last_known_good::LastKnownGood, sources};
 
 use super::{
     addons,
@@ -119,7 +116,7 @@ pub(super) fn run_until(context: &'static Context, checks: &[(&str, Check)], end
         });
         (subject, task)
     };
-    let fits = |(_, check): &&(&str, Check)| host.role == Role::Master || matches!(check, Check::AnyHost(_));
+    let fits = |(_, check): &&(&str, Check)| host.is_master() || matches!(check, Check::AnyHost(_));
     let tasks: Vec<(&str, _)> = checks.iter().filter(fits).map(start).collect();
     let (mut all, mut skipped) = (Outcome::default(), Vec::new());
     let failed = |subject, why: &str| {
@@ -280,7 +277,7 @@ fn dependents(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
 fn configuration(context: &Context) -> Result<Outcome> {
     let setup = &context.setup;
     let rejected = Unit::of(&setup.host).iter().find_map(|unit| LastKnownGood::read(unit.name()).rejected);
-    let errors = Sources::read()
+    let errors = sources::read()
         .map(|files| check::format_errors(&check::validate(&files, setup, &check::parse_with_component)));
     let errors = errors.unwrap_or_else(|error| error.with_cause());
     Ok(doctor::config_problem(&setup.host.name, rejected, &errors).into_iter().collect())
@@ -292,7 +289,7 @@ fn backups(context: &Context) -> Result<Outcome> {
     let host = [&*context.setup.host.name];
     let mut samples =
         vec![Metric::BackupVerified.of(&host, backups.verified.unwrap_or_default().as_second())];
-    let options = Options::current().backup;
+    let options = sources::current_options().backup;
     let interval = options.policy(&context.setup.cluster.settings).interval;
     samples.extend(interval.map(|interval| Metric::BackupInterval.of(&host, interval.as_secs())));
     let mut summary = backups.summary;
@@ -315,7 +312,7 @@ fn hardening_note(context: &Context) -> Result<Outcome> {
     let settings = &context.setup.cluster.settings;
     let is_declined =
         settings.hardening == Hardening::None && settings.declined.contains(&SafeDefault::Hardening);
-    if !is_declined || Options::current().hardening == Some(Hardening::None) {
+    if !is_declined || sources::current_options().hardening == Some(Hardening::None) {
         return Ok(Outcome::default());
     }
     let traefik = "- Traefik runs on every node, and its token there reads the sites' keys.\n";

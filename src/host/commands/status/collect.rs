@@ -112,7 +112,7 @@ pub(super) async fn probe(setup: &Setup) -> Report {
 async fn masters(setup: &Setup) -> Report {
     let query = async |master: &Master, limit| {
         let port = if setup.cluster.servers().contains(master) { API_PORT } else { STORE_PORT };
-        let pki = setup.host.paths.config.join("pki");
+        let pki = setup.host.paths.pki();
         let metrics = async { StoreClient::connect(&pki, master.address).await?.metrics().await };
         let (report, certificate_expires, metrics) = tokio::join!(
             master_report(setup, master, limit),
@@ -153,11 +153,14 @@ async fn masters(setup: &Setup) -> Report {
 
 /// Queries a master's store member and API server.
 async fn master_report(setup: &Setup, master: &Master, limit: Duration) -> HostReport {
-    let pki = setup.host.paths.config.join("pki");
+    let pki = setup.host.paths.pki();
     let member = async { StoreClient::connect(&pki, master.address).await?.status().await };
     let is_own = master.name == setup.host.name;
-    let witness =
-        if is_own { setup.host.witness } else { setup.cluster.settings.witnesses.contains(&master.name) };
+    let witness = if is_own {
+        setup.host.is_witness()
+    } else {
+        setup.cluster.settings.witnesses.contains(&master.name)
+    };
     let server = async {
         if witness {
             return Ok(None);
@@ -220,7 +223,7 @@ async fn any_store_state(setup: &Setup) -> Answer<(Vec<Master>, Vec<String>)> {
 
 /// The members and the alarms, according to the member at `address`.
 async fn store_state(setup: &Setup, address: IpAddr) -> Result<(Vec<Master>, Vec<String>)> {
-    let mut store = StoreClient::connect(&setup.host.paths.config.join("pki"), address).await?;
+    let mut store = StoreClient::connect(&setup.host.paths.pki(), address).await?;
     let (members, alarms) = (store.members().await?, store.alarms().await?);
     let named = |id: u64| members.iter().find(|member| member.id == id).map(|member| member.name.clone());
     let text = |alarm: &etcd::pb::AlarmMember| {
@@ -311,5 +314,5 @@ async fn expiry(address: IpAddr, port: u16) -> Option<Timestamp> {
 
 /// The path of `admin.conf`.
 pub(super) fn admin_kubeconfig(setup: &Setup) -> PathBuf {
-    setup.host.paths.config.join("admin.conf")
+    setup.host.paths.admin_conf()
 }

@@ -7,7 +7,7 @@ use cluster::{
     privileged,
 };
 use host_base::{Result, printable};
-use host_config::{components::Role, settings::SafeDefault, units::DEFAULTS_UNIT};
+use host_config::{components::Role, paths::KUBEADM_COPY_DIR, settings::SafeDefault, units::DEFAULTS_UNIT};
 use jiff::Timestamp;
 
 use super::{
@@ -15,7 +15,6 @@ use super::{
     problem::{Outcome, Problem, problem, some_of},
     report::HostReport,
 };
-use crate::kubeadm::static_pods::BACKUP_DIR;
 
 const FINISH: &str = "trireme upgrade --finish";
 
@@ -27,7 +26,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
     if let Some(master) = &context.setup.cluster.settings.way_back {
         let faults = String::from_iter(lacking.into_iter().map(|default| format!("- {}\n", fault(default))));
         let summary = format!(
-            "\nThe cluster works as before its takeover, until you give up the way back by deleting {BACKUP_DIR} on {}. Until \
+            "\nThe cluster works as before its takeover, until you give up the way back by deleting {KUBEADM_COPY_DIR} on {}. Until \
              then:\n{faults}",
             printable(master)
         );

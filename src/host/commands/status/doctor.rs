@@ -3,16 +3,17 @@
 
 use backup::{health::Health, newest::Newer};
 use cluster::{
-    addons::{FOLDER, Overridden, Records, ingress},
+    addons::{Overridden, Records, ingress},
     membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
 };
 use host_base::{manual, printable};
 use host_config::{
     components::{Host, Role},
-    journal::{self, Entry},
+    paths::ADDONS_DIR,
     setup::Setup,
 };
 use jiff::{SignedDuration, Timestamp};
+use machine::records::journal::{self, Entry};
 
 use super::{
     history::Finding,
@@ -142,13 +143,13 @@ pub(super) fn addon_problems(records: &Records) -> Vec<Problem> {
                 let remedy = "delete an object of that name that you have installed, or set ingress: none";
                 return problem(master, what, Some(failure.since), remedy);
             }
-            let what = printable(&format!("{FOLDER}/{}: {}", failure.file, failure.message));
+            let what = printable(&format!("{ADDONS_DIR}/{}: {}", failure.file, failure.message));
             problem(master, what, Some(failure.since), "correct the file there, or move it out of the folder")
         })
     });
     let overridden =
         records.overridden().into_iter().map(|Overridden { master, file, by_master, by_file }| {
-            let what = format!("{FOLDER}/{file} is overridden by the newer {by_file} of {by_master}");
+            let what = format!("{ADDONS_DIR}/{file} is overridden by the newer {by_file} of {by_master}");
             problem(master, printable(&what), None, "copy the right version to all masters")
         });
     failures.chain(overridden).collect()

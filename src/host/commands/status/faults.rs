@@ -14,16 +14,20 @@ use std::{
 
 use host_base::{Result, manual, os::exec, printable};
 use host_config::{
-    applied::Applied,
     balancer,
-    journal::{self, Entry},
+    paths::IMAGE_FOLDER,
     settings::NetworkPlugin,
     setup::Setup,
-    units::{self, FOLLOW_UNIT, Unit},
+    units::{FOLLOW_UNIT, Unit},
 };
 use jiff::Timestamp;
 use machine::{
     cni, converge, firewall, image_folder,
+    records::{
+        applied::Applied,
+        journal::{self, Entry},
+        proxy_failure,
+    },
     requirements::{self, Unmet},
 };
 use meta::network::{Family, Ranges};
@@ -152,7 +156,7 @@ impl Fault {
                 "put them into containerd's bin_dir there, or remove them from the first file in /etc/cni/net.d".into(),
             ),
             Self::ImageArchive { message, .. } => {
-                (message.clone(), format!("replace the archive, or move it out of {}", image_folder::FOLDER))
+                (message.clone(), format!("replace the archive, or move it out of {IMAGE_FOLDER}"))
             }
             Self::Configuration => (
                 "runs with its last working configuration".into(),
@@ -181,7 +185,7 @@ pub(super) fn of_units(setup: &Setup) -> Result<Vec<Fault>> {
 
 pub(super) fn of_proxy(setup: &Setup) -> Option<Fault> {
     let has_stale_rules = setup.cluster.settings.service_proxy && is_proxy_unhealthy().is_some();
-    units::proxy_failure().map(Fault::ProxyFailure).or(has_stale_rules.then_some(Fault::StaleRules))
+    proxy_failure().map(Fault::ProxyFailure).or(has_stale_rules.then_some(Fault::StaleRules))
 }
 
 fn of_backstop(setup: &Setup) -> Option<Fault> {

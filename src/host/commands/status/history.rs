@@ -4,11 +4,11 @@
 //! All times are from this host's clock. A start time is that of the last probe before the change, or of the
 //! first probe after a boot.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::collections::BTreeMap;
 
 use host_base::Result;
 use jiff::Timestamp;
-use pki::Mode;
+use machine::records::Record;
 use serde::{Deserialize, Serialize};
 
 /// The file is on tmpfs, because it is written every few seconds.
@@ -51,12 +51,11 @@ pub(super) struct History {
 impl History {
     /// Reads the agent's history; empty if the agent has not run.
     pub(super) fn read() -> Self {
-        fs::read(FILE).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        Record::public(FILE).find().unwrap_or_default()
     }
 
     pub(super) fn write(&self) -> Result<()> {
-        let text = serde_json::to_string(self).expect("a History is plain data");
-        Ok(pki::write(Path::new(FILE), &text, Mode::Public)?)
+        Record::public(FILE).write(self)
     }
 
     /// The start time of a current finding; `None` if the history is stale.

@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_config::{components::Host, previous_cluster::sha256_hex};
+use host_base::sha256_hex;
+use host_config::components::Host;
 use parking_lot::Mutex;
 use pki::{ENCRYPTION_CONFIG_FILE, TOKEN_KEYS_FILE};
 use serde_json::Value;
@@ -27,7 +28,7 @@ const FINGERPRINT_LENGTH: usize = 16;
 pub(super) type Fingerprints = BTreeMap<String, String>;
 
 pub(super) fn fingerprints(host: &Host) -> Fingerprints {
-    let pki = host.paths.config.join("pki");
+    let pki = host.paths.pki();
     FILES.iter().filter_map(|&(file, _)| Some((file.to_owned(), of_file(&pki.join(file))?))).collect()
 }
 

@@ -62,7 +62,7 @@ struct Round<'a> {
 
 pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
     let setup = &context.setup;
-    if setup.host.witness {
+    if setup.host.is_witness() {
         return Ok(Outcome::incomplete(
             "cluster DNS and Services, to which a witness has no way: run trireme doctor on a master",
         ));

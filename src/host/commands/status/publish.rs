@@ -13,13 +13,16 @@ use client::files::FileWatch;
 use cluster::{api::connect_as_agent, turns::OUTDATED_LABEL};
 use futures::future::select_ok;
 use host_base::{Error, Result};
-use host_config::{components::Role, last_known_good::LastKnownGood, setup::Setup, units::Unit};
+use host_config::{components::Role, setup::Setup, units::Unit};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{
     Api, Client, ResourceExt,
     api::{ObjectMeta, Patch, PatchParams, PostParams},
 };
-use machine::firewall;
+use machine::{
+    firewall,
+    records::{last_known_good::LastKnownGood, setup},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -147,7 +150,7 @@ pub(crate) async fn publish_faults() {
     let mut units = FileWatch::default();
     loop {
         let inspect =
-            move || Setup::read().and_then(|setup| Ok((Record::of(&setup, &mut passed)?, setup, passed)));
+            move || setup::read().and_then(|setup| Ok((Record::of(&setup, &mut passed)?, setup, passed)));
         let failure = match tokio::task::spawn_blocking(inspect).await {
             Ok(Ok((record, setup, now_passed))) => {
                 passed = now_passed;
@@ -191,7 +194,7 @@ impl Publisher {
         self.known = None;
         let host = &setup.host;
         let client = connect_as_agent(host).await?;
-        let has_written = match host.role {
+        let has_written = match host.role() {
             Role::Worker => annotate(client, &host.name, &text, record.is_outdated()).await,
             Role::Master => write_key(client, &host.name, &text).await,
         };

@@ -15,12 +15,12 @@ use futures::{StreamExt, stream};
 use host_base::{Error, Result, printable};
 use host_config::{
     backup::BackupOptions,
-    options::Options,
     time::{age, before},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, Client, ResourceExt, api::ListParams};
+use machine::sources;
 use meta::rules::{
     local_volume::{Kind, Location, UNSIZED, hostname},
     storage::{LOCAL_VOLUMES, annotation},
@@ -89,7 +89,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
     let nodes: BTreeMap<_, &Node> =
         cluster.nodes.iter().filter_map(|node| Some((hostname(node)?, node))).collect();
     let client = context.block_on(context.client(None))?;
-    let options = Options::current().backup;
+    let options = sources::current_options().backup;
     let query = async |volume: &Volume<'_>| match nodes.get(&*volume.at.host) {
         None => Some(Ok(State::WithoutNode)),
         // A Node that is not Ready has its own problem.

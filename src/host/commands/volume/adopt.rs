@@ -11,6 +11,7 @@ use std::{
 use cluster::volumes::{self, Archive};
 use futures::{StreamExt, stream};
 use host_base::{DryRun, Error, Result, Steps, os::address};
+use host_config::paths::ADMIN_CONF;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
@@ -58,7 +59,7 @@ pub struct VolumeAdoptFlags {
     #[arg(long, value_name = "NAME", default_value = "local")]
     pub class: String,
     /// Path to an administrator's kubeconfig. With one, this machine need not belong to the cluster.
-    #[arg(long, env = "KUBECONFIG", default_value = "/etc/kubernetes/admin.conf")]
+    #[arg(long, env = "KUBECONFIG", default_value = ADMIN_CONF)]
     pub kubeconfig: PathBuf,
     /// Whether to print the plan only.
     #[command(flatten)]

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use host_base::{Error, Output, Result, steps::table};
-use host_config::options::Options;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::Client;
+use machine::sources;
 use meta::quantity::Quantity;
 use serde_json::json;
 use volume_manager::{checks, notes, survey::Survey};
@@ -36,7 +36,7 @@ pub(super) async fn volumes(client: &Client, namespace: Option<&str>, output: Ou
     let names = survey.world.volumes.values().filter(is_listed).map(|volume| volume.name.clone()).collect();
     survey.add_usage(client, names).await;
     let world = survey.world;
-    let has_backups = Options::current().backup.volume_interval().is_some();
+    let has_backups = sources::current_options().backup.volume_interval().is_some();
     let catalog = if has_backups { catalog_in_time(client).await } else { Ok(Catalog::default()) };
     let mut listed: Vec<&Volume> = world.volumes.values().filter(is_listed).collect();
     listed.sort_by_key(|volume| (owner(volume), volume.claim.is_none()));

@@ -2,8 +2,9 @@
 
 use host_base::os::address;
 
-use super::{Cluster, Host, SharedMachine, flags, text, wildcard};
+use super::{Cluster, Host, flags, text, wildcard};
 use crate::{
+    paths::SharedMachine,
     runtime,
     settings::{NetworkPlugin, Tunnel},
 };
@@ -12,14 +13,14 @@ pub(super) fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
     let paths = &host.paths;
     let is_our_network = cluster.settings.network_plugin == NetworkPlugin::Trireme;
     let mut words = flags(&[
-        ("kubeconfig", host.config("kubelet.conf")),
-        ("bootstrap-kubeconfig", host.config("bootstrap-kubelet.conf")),
-        ("config", text(&paths.kubelet.join("config.yaml"))),
+        ("kubeconfig", text(&host.paths.kubelet_conf())),
+        ("bootstrap-kubeconfig", text(&host.paths.bootstrap_conf())),
+        ("config", text(&paths.kubelet_yaml())),
         ("container-runtime-endpoint", format!("unix://{}", paths.runtime.display())),
         ("hostname-override", host.name.clone()),
         ("node-ip", node_addresses(cluster, host)),
         ("root-dir", text(&paths.kubelet)),
-        ("cert-dir", text(&paths.kubelet.join("pki"))),
+        ("cert-dir", text(&paths.kubelet_pki())),
         ("cni-conf-dir", if is_our_network { text(&paths.cni) } else { String::new() }),
         ("cni-data-dir", text(&paths.cni_data)),
     ]);
@@ -42,9 +43,9 @@ fn node_addresses(cluster: &Cluster, host: &Host) -> String {
 
 pub(super) fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
     // A worker that joined with a token has only the kubelet's kubeconfig.
-    let own = host.paths.config.join("proxy.conf").exists();
+    let own = host.paths.proxy_conf().exists();
     let mut words = flags(&[
-        ("kubeconfig", host.config(if own { "proxy.conf" } else { "kubelet.conf" })),
+        ("kubeconfig", text(&if own { host.paths.proxy_conf() } else { host.paths.kubelet_conf() })),
         ("hostname-override", host.name.clone()),
         ("cluster-cidr", cluster.settings.pod_network.to_string()),
         ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
@@ -64,15 +65,17 @@ pub(super) fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
         cluster.settings.standby_tunnel().map(|tunnel| format!("--standby-pod-tunnel={}", tunnel.name())),
     );
     if cluster.settings.has_tunnel(Tunnel::Wireguard) {
-        let folder = if host.is_node() { &host.paths.kubelet } else { &host.paths.config };
-        words.extend(flags(&[("wireguard-key-file", text(&folder.join("pki/wireguard.key")))]));
-        words.extend(host.is_node().then(|| format!("--node-kubeconfig={}", host.config("kubelet.conf"))));
+        let folder = if host.is_node() { host.paths.kubelet_pki() } else { host.paths.pki() };
+        words.extend(flags(&[("wireguard-key-file", text(&folder.join("wireguard.key")))]));
+        words.extend(
+            host.is_node().then(|| format!("--node-kubeconfig={}", text(&host.paths.kubelet_conf()))),
+        );
     }
     // A sandbox has no cluster-info.
     if !host.is_node() && is_our_network && host.paths.shared_machine.is_none() {
         words.extend(flags(&[
             ("master-addresses", node_addresses(cluster, host)),
-            ("node-kubeconfig", host.config("admin.conf")),
+            ("node-kubeconfig", text(&host.paths.admin_conf())),
         ]));
     }
     if !cluster.settings.service_proxy {

@@ -1,21 +1,14 @@
 //! Tests of the command lines of a host.
 
 use super::*;
-use crate::{kubelet::kubelet_config, setup::Setup};
+use crate::{components::HostKind, kubelet::kubelet_config, setup::Setup};
 
-fn line(role: Role) -> String {
+fn line(kind: HostKind) -> String {
     let address = IpAddr::from([10, 0, 0, 1]);
     let masters = ["m1", "m2"].map(|name| Master { name: name.into(), address }).into();
     let cluster = Cluster { token: "t".into(), masters, ..Cluster::default() };
-    let host = Host {
-        name: "m2".into(),
-        address,
-        role,
-        node: false,
-        witness: false,
-        runtime: Runtime::Containerd,
-        paths: HostPaths::standard(),
-    };
+    let host =
+        Host { name: "m2".into(), address, kind, runtime: Runtime::Containerd, paths: HostPaths::standard() };
     all_arguments(&cluster, &host).join(" ")
 }
 
@@ -36,7 +29,7 @@ fn the_settings_reach_the_components() {
 
 #[test]
 fn a_host_runs_what_its_role_needs() {
-    let (master, worker) = (line(Role::Master), line(Role::Worker));
+    let (master, worker) = (line(HostKind::Master), line(HostKind::Worker));
     let programs = |line: &str| {
         line.split(" -- ").map(|one| one.split(' ').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
     };

@@ -7,11 +7,11 @@ use std::{
 
 use host_base::{Error, Result};
 use host_config::{
-    balancer::{self, HAPROXY_CONFIG, HAPROXY_UNIT, KEEPALIVED_CONFIG, KEEPALIVED_UNIT},
-    components::{Cluster, Master, Role, unnamed_masters},
-    kubelet,
+    balancer::{self, HAPROXY_UNIT, KEEPALIVED_UNIT},
+    components::{Cluster, Host, HostKind, Master, Role, unnamed_masters},
+    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG},
     settings::{Settings, Tunnel},
-    setup::{self, Setup},
+    setup::Setup,
     units::{self, Unit},
 };
 
@@ -33,14 +33,6 @@ pub(super) const TUNNELS: [Tunnel; 3] = [Tunnel::None, Tunnel::Vxlan, Tunnel::Wi
 pub(super) const ENDPOINTS: [Endpoint; 3] = [Endpoint::None, Endpoint::Virtual, Endpoint::External];
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Kind {
-    Master,
-    MasterWithoutKubelet,
-    Witness,
-    Worker,
-}
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Endpoint {
     None,
     Virtual,
@@ -50,7 +42,7 @@ pub(super) enum Endpoint {
 /// A combination of a host's role and its cluster's options.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Case {
-    pub(super) kind: Kind,
+    pub(super) kind: HostKind,
     pub(super) endpoint: Endpoint,
     pub(super) tunnel: Tunnel,
     pub(super) networks: (&'static str, &'static str),
@@ -59,7 +51,7 @@ pub(super) struct Case {
 impl Case {
     pub(super) fn all() -> Vec<Self> {
         let mut all = Vec::new();
-        for kind in [Kind::Master, Kind::MasterWithoutKubelet, Kind::Witness, Kind::Worker] {
+        for kind in [HostKind::MasterNode, HostKind::Master, HostKind::Witness, HostKind::Worker] {
             for endpoint in ENDPOINTS {
                 for tunnel in TUNNELS {
                     all.extend(NETWORKS.map(|networks| Self { kind, endpoint, tunnel, networks }));
@@ -71,10 +63,8 @@ impl Case {
 
     /// The setup that `init` or `join` gives the host.
     pub(super) fn setup(self) -> Setup {
-        let is_master = self.kind != Kind::Worker;
-        let mut host = Setup::example(if is_master { Role::Master } else { Role::Worker }).host;
-        host.node = self.kind == Kind::Master;
-        host.witness = self.kind == Kind::Witness;
+        let is_master = self.kind != HostKind::Worker;
+        let host = Host { kind: self.kind, ..Setup::example(Role::Master).host };
         let masters = match self.endpoint {
             _ if is_master => vec![Master { name: host.name.clone(), address: host.address }],
             Endpoint::None => unnamed_masters(&[host.address]),
@@ -128,7 +118,7 @@ impl Model {
         let file = units::file(unit);
         assert_eq!(self.loaded[&file], self.state.files[&file], "systemd has an earlier {unit}");
         self.state.active.insert(unit);
-        let setup: Setup = serde_json::from_str(self.text(setup::FILE)).unwrap();
+        let setup: Setup = serde_json::from_str(self.text(HOST_JSON)).unwrap();
         if unit == HAPROXY_UNIT {
             self.balancers.insert(unit, self.text(HAPROXY_CONFIG).into());
         } else if unit == KEEPALIVED_UNIT {
@@ -150,10 +140,10 @@ impl Machine for Model {
             program: "/usr/bin/trireme".into(),
             interface: "eth0".into(),
             uplinks: Uplinks { accepting: vec!["eth0".into()], recorded: None },
-            drop_ins: drop_ins::ALL.iter().filter(|_| !setup.host.witness).collect(),
+            drop_ins: drop_ins::ALL.iter().filter(|_| !setup.host.is_witness()).collect(),
             authority: self.authority.clone(),
             has_encryption_config: false,
-            kubelet_config: self.state.files.get(&kubelet::file(&setup.host)).cloned(),
+            kubelet_config: self.state.files.get(&setup.host.paths.kubelet_yaml()).cloned(),
         })
     }
 

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use host_base::os::files::KERNEL_FILES;
 use host_config::{
-    balancer::{self, HAPROXY_CONFIG, HAPROXY_DROP_IN, HAPROXY_UNIT, KEEPALIVED_CONFIG, KEEPALIVED_UNIT},
+    balancer::{self, HAPROXY_DROP_IN, HAPROXY_UNIT, KEEPALIVED_UNIT},
     components::Host,
     kubelet,
+    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, KERNEL_FILES},
     settings::Hardening,
-    setup::{self, Setup},
+    setup::Setup,
     units::{self, SLICE, Unit},
 };
 
@@ -127,8 +127,8 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
     for (path, text) in KERNEL_FILES.into_iter().zip(kernel::texts(&facts.uplinks, settings)) {
         all.set(path, text);
     }
-    all.files.push(file(setup::FILE, Part::Record, None));
-    all.set(setup::FILE, setup.text(facts.has_encryption_config));
+    all.files.push(file(HOST_JSON, Part::Record, None));
+    all.set(HOST_JSON, setup.text(facts.has_encryption_config));
     for one in &facts.drop_ins {
         all.set(one.file, one.text.into());
     }
@@ -138,8 +138,8 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
         all.set(path, text);
     }
     if let Some(text) = &facts.kubelet_config {
-        all.files.push(file(kubelet::file(host), Part::Kubelet, None));
-        all.set(kubelet::file(host), kubelet::with_later_defaults(text, cluster, host));
+        all.files.push(file(host.paths.kubelet_yaml(), Part::Kubelet, None));
+        all.set(host.paths.kubelet_yaml(), kubelet::with_later_defaults(text, cluster, host));
     }
 
     all.set(units::file(SLICE.0), SLICE.1.into());
@@ -152,7 +152,7 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
     if settings.hardening == Hardening::Cis && host.is_node() {
         // The CIS benchmark asks for this. The files have no secrets.
         let network = host.paths.cni.join("10-trireme.conflist");
-        all.private = vec![units::file(Unit::Worker.name()), kubelet::file(host), network];
+        all.private = vec![units::file(Unit::Worker.name()), host.paths.kubelet_yaml(), network];
     }
     all
 }

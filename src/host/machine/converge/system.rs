@@ -9,13 +9,14 @@ use std::{
 
 use host_base::{
     Error, Result,
-    os::{address, durable, exec, files, locks},
+    os::{address, exec, files, locks},
+    sha256_hex,
 };
 use host_config::{
     balancer::{self, KEEPALIVED_UNIT},
-    kubelet,
-    previous_cluster::sha256_hex,
+    components::Host,
     setup::Setup,
+    sources::Sources,
     units::{self, Unit},
 };
 use pki::Mode;
@@ -25,7 +26,7 @@ use super::{
     plan::{Action, Observed},
     render::{Description, Facts, File, Reader},
 };
-use crate::{drop_ins, kernel};
+use crate::{drop_ins, durable, kernel, records::setup, sources};
 
 /// The lock and the journal. They are in memory, because a boot makes every program read its files.
 pub const STATE_DIR: &str = "/run/trireme-host";
@@ -84,9 +85,9 @@ impl Machine for System<'_> {
             interface: if has_virtual_ip { address::interface(host.address)? } else { String::new() },
             uplinks: kernel::Uplinks::read(Path::new("/")),
             drop_ins: drop_ins::needed(host).collect(),
-            authority: sha256_hex(&fs::read(host.paths.config.join("pki/ca.crt")).unwrap_or_default()),
-            has_encryption_config: setup.has_encryption_config(),
-            kubelet_config: kubelet::extensible_text(host),
+            authority: sha256_hex(&fs::read(host.paths.ca_cert()).unwrap_or_default()),
+            has_encryption_config: setup::has_encryption_config(setup),
+            kubelet_config: extensible_kubelet_config(host),
         })
     }
 
@@ -167,4 +168,13 @@ fn is_private(path: &Path) -> bool {
 
 fn write_in_place(path: PathBuf, text: &str) -> Result<()> {
     fs::write(&path, text).map_err(Error::file("write", path))
+}
+
+/// The text of the kubelet's file, unless it is a link or has drop-ins, whose settings a default could contradict.
+fn extensible_kubelet_config(host: &Host) -> Option<String> {
+    let Sources { config, flags } = sources::read().ok()?;
+    if !host.is_node() || host.paths.kubelet_yaml().is_symlink() || (config + &flags).contains("config-dir") {
+        return None;
+    }
+    fs::read_to_string(host.paths.kubelet_yaml()).ok()
 }

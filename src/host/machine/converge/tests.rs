@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use host_config::{
-    balancer::{HAPROXY_UNIT, KEEPALIVED_CONFIG},
+    balancer::HAPROXY_UNIT,
     change::{ChangeRequest, Plan, State, advance},
-    components::Master,
+    components::{HostKind, Master},
+    paths::{HOST_JSON, KEEPALIVED_CONFIG},
     settings::Hardening,
-    setup,
 };
 
 use super::{
-    model::{Case, ENDPOINTS, Endpoint, Kind, Model, NETWORKS, TUNNELS, VIRTUAL_IP},
+    model::{Case, ENDPOINTS, Endpoint, Model, NETWORKS, TUNNELS, VIRTUAL_IP},
     *,
 };
 
@@ -20,7 +20,7 @@ fn lines(model: &Model, setup: &Setup, goal: Goal<'_>) -> Vec<String> {
 }
 
 fn master_with_virtual_ip() -> Setup {
-    Case { kind: Kind::Master, endpoint: Endpoint::Virtual, ..Case::all()[0] }.setup()
+    Case { kind: HostKind::MasterNode, endpoint: Endpoint::Virtual, ..Case::all()[0] }.setup()
 }
 
 /// Kills a run after each number of its actions. A second run must give the result of an undisturbed one.
@@ -101,7 +101,7 @@ fn a_reset_leaves_only_the_record_also_of_an_interrupted_setup() {
             cleaned.push(model);
         }
         for Model { state, .. } in cleaned {
-            assert!(state.files.keys().all(|path| path == Path::new(setup::FILE)), "{case:?}: {state:?}");
+            assert!(state.files.keys().all(|path| path == Path::new(HOST_JSON)), "{case:?}: {state:?}");
             assert!(
                 state.enabled.is_empty() && state.active.is_empty() && state.stale.is_empty(),
                 "{case:?}"
@@ -185,7 +185,7 @@ fn changes(case: Case) -> Vec<(ChangeRequest, Case)> {
 fn a_changed_host_equals_one_that_was_set_up_with_that_option() {
     let mut count = 0;
     for case in Case::all() {
-        let now = State::of(&Case { kind: Kind::Master, ..case }.setup().cluster, url(case.endpoint));
+        let now = State::of(&Case { kind: HostKind::MasterNode, ..case }.setup().cluster, url(case.endpoint));
         for (request, result) in changes(case) {
             let Some(mut plan) = Plan::new(now.clone(), request).unwrap() else { continue };
             let mut setup = case.setup();

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use host_config::{
-    components::{API_PORT, Role},
+    components::API_PORT,
     settings::{NetworkPlugin, Tunnel},
     setup::Setup,
 };
@@ -67,7 +67,7 @@ fn vrrp_group(network: IpNet) -> IpAddr {
 
 /// The flows that a host needs. `is_new` adds those for masters that may join later.
 pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay: bool) -> Vec<Flow> {
-    let (is_master, is_node) = (host.role == Role::Master, host.is_node());
+    let (is_master, is_node) = (host.is_master(), host.is_node());
     let has_peers = is_master && (is_new || cluster.masters.len() > 1);
     // A new master does not know yet whether the endpoint is a virtual IP.
     let has_virtual_ip = is_new || !cluster.virtual_addresses().is_empty();
@@ -77,8 +77,8 @@ pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay:
         (Flow::Tcp(STORE_PEERS.number), has_peers),
         (Flow::Tcp(KUBELET.number), is_node && (has_peers || !is_master)),
         (Flow::Udp(VXLAN_PORT), has_overlay || is_node && cluster.settings.has_tunnel(Tunnel::Vxlan)),
-        (Flow::Udp(WIREGUARD_PORT), !host.witness && cluster.settings.has_tunnel(Tunnel::Wireguard)),
-        (Flow::Vrrp, has_peers && has_virtual_ip && !host.witness),
+        (Flow::Udp(WIREGUARD_PORT), !host.is_witness() && cluster.settings.has_tunnel(Tunnel::Wireguard)),
+        (Flow::Vrrp, has_peers && has_virtual_ip && !host.is_witness()),
         (Flow::PodsToApi, is_master && is_node),
         (Flow::FromPods, is_node),
         (Flow::ToPods, is_node),

@@ -42,8 +42,7 @@ const FIREWALLD: &str = include_str!("testdata/firewalld.json");
 
 /// The commands for a new master that is a Node.
 fn commands(table: (Manager, Table)) -> Vec<String> {
-    let mut setup = Setup::example(Role::Master);
-    setup.host.node = true;
+    let setup = Setup::example(Role::Master);
     let blocked = evaluate(&[table], &flows::needed(&setup, true, false), &setup, PODS, Some("eth0"));
     blocked.iter().flat_map(|one| one.commands(PODS)).collect()
 }

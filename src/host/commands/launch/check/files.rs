@@ -2,12 +2,7 @@
 
 use std::path::Path;
 
-use host_config::{
-    components::{COMPONENTS, Role},
-    options::Options,
-    setup::Setup,
-    sources::Sources,
-};
+use host_config::{components::COMPONENTS, options::Options, setup::Setup, sources::Sources};
 
 use super::{ConfigError, Location, operator_flags};
 
@@ -20,7 +15,7 @@ const OTHER_FLAGS: [&str; 2] = ["--network-policy-gate-file", "--bootstrap-kubec
 /// invalidate the configuration.
 pub(crate) fn missing_files(options: &Options, sources: &Sources, setup: &Setup) -> Vec<ConfigError> {
     let paths = &setup.host.paths;
-    let pki = paths.config.join("pki");
+    let pki = paths.pki();
     // Setup creates the certificates and kubeconfigs, and the kubelet its own files.
     let is_generated = |path: &Path| {
         let is_kubeconfig =
@@ -59,7 +54,7 @@ pub(crate) fn missing_files(options: &Options, sources: &Sources, setup: &Setup)
     found.extend(
         options.load_balancer_hook.as_deref().and_then(|path| missing(location, "load-balancer-hook", path)),
     );
-    let is_master = setup.host.role == Role::Master;
+    let is_master = setup.host.is_master();
     if let Some(why) = is_master.then(|| backup::check_encryption(&options.backup).err()).flatten() {
         found
             .push(ConfigError { location: Location::Config(sources.line_of("backup", "s3-age")), text: why });

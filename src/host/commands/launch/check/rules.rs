@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use host_config::{
-    components::{Role, is_master_address},
+    components::is_master_address,
     options::{Options, endpoint_url},
     settings::{NetworkPlugin, Settings, Tunnel},
     setup::Setup,
@@ -71,14 +71,14 @@ fn unusable_tunnel(options: &Options, Setup { cluster, host }: &Setup) -> Option
             Some("is a part of Trireme's pod network, which network-plugin turns off".into())
         }
         (Tunnel::Wireguard, _) => None,
-        (Tunnel::Vxlan, _) => (!host.is_node() && !host.witness)
+        (Tunnel::Vxlan, _) => (!host.is_node() && !host.is_witness())
             .then(|| "reaches only Nodes: use wireguard, or dedicated instead of no-kubelet".into()),
     }
 }
 
 /// Why this host cannot be behind NAT.
 fn unusable_behind_nat(Setup { cluster, host }: &Setup) -> Option<String> {
-    if host.role == Role::Master {
+    if host.is_master() {
         return Some("is an option of workers: all hosts must be able to connect to a master".into());
     }
     (cluster.settings.pod_tunnel != Tunnel::Wireguard)
@@ -88,16 +88,13 @@ fn unusable_behind_nat(Setup { cluster, host }: &Setup) -> Option<String> {
 /// The options that conflict with settings that were fixed when the host or its cluster was set up.
 pub(super) fn validate_against_setup(options: &Options, setup: &Setup) -> Vec<InvalidOption> {
     let (host, settings) = (&setup.host, &setup.cluster.settings);
-    let wanted = options.host(host.role, host.name.clone(), host.address);
+    let wanted = options.host(host.role(), host.name.clone(), host.address);
     let rejoin = |now: &dyn Display| {
         format!("this host was set up with {now}. To change that, run trireme leave and join again")
     };
     let (store, socket) = (host.paths.store.display(), host.paths.runtime.display());
-    let data_dir = options
-        .data_dir
-        .as_ref()
-        .filter(|_| host.role == Role::Master)
-        .map(|path| path.display().to_string());
+    let data_dir =
+        options.data_dir.as_ref().filter(|_| host.is_master()).map(|path| path.display().to_string());
     let runtime = options.container_runtime.map(|runtime| format!("{runtime:?}").to_lowercase());
     let other_socket =
         |_: &String| (host.is_node() && wanted.paths.runtime != host.paths.runtime).then(|| rejoin(&socket));
@@ -173,7 +170,7 @@ pub(crate) fn validate_addresses(
             endpoint.unwrap_or(table::NONE)
         )),
     };
-    let moved = options.address.filter(|address| host.role == Role::Master && *address != host.address);
+    let moved = options.address.filter(|address| host.is_master() && *address != host.address);
     [
         validate_each("endpoint", &options.endpoint, other_endpoint),
         validate_each("address", &moved, |_| {

@@ -1,6 +1,7 @@
 //! Tests of configuration files and the errors reported for them.
 
-use host_config::{components::Role, settings::Settings, sources};
+use host_base::os::files::read_text;
+use host_config::{components::Role, settings::Settings, sources::set_keys};
 use serde_json::json;
 
 use super::*;
@@ -147,7 +148,7 @@ fn files_as_editors_save_them() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let read = |bytes: &[u8]| {
         std::fs::write(file.path(), bytes).unwrap();
-        sources::read_text(file.path()).map_err(|error| error.to_string())
+        read_text(file.path()).map_err(|error| error.to_string())
     };
     assert_eq!(
         read("\u{feff}name: m1\r\ndedicated: true\r\n".as_bytes()).unwrap(),
@@ -173,7 +174,7 @@ fn flags_are_added_to_the_file_and_its_comments_stay() {
 
 #[test]
 fn one_value_is_a_list_of_one() {
-    let read = |config: &str| json!(sources::set_keys(&files(config, "").options().unwrap()));
+    let read = |config: &str| json!(set_keys(&files(config, "").options().unwrap()));
     for (short, long) in [
         ("tls-san: k8s.example.com", "tls-san: [k8s.example.com]"),
         ("no-proxy: a, 10.0.0.0/8,", "no-proxy: [a, 10.0.0.0/8]"),

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use host_config::{options::Options, sources::set_keys};
+use host_config::sources::set_keys;
+use machine::sources;
 use regex::Regex;
 use serde_json::Value;
 
@@ -55,7 +56,7 @@ impl Redactor {
     /// A redactor that knows the passwords of this host's options.
     pub(crate) fn of_options() -> Self {
         let mut redactor = Self::new();
-        redactor.configuration(&mut Value::Object(set_keys(&Options::current())));
+        redactor.configuration(&mut Value::Object(set_keys(&sources::current_options())));
         redactor
     }
 

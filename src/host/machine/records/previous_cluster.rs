@@ -5,35 +5,32 @@
 
 use std::{fs, path::Path};
 
-use host_base::{Error, Result};
-use pki::Mode;
-use sha2::{Digest, Sha256};
+use host_base::{Error, Result, sha256_hex};
+use host_config::paths::{FORMER_CLUSTER_FILE, HostPaths};
 
-/// The path of the record.
-pub const FILE: &str = "/var/lib/trireme/former-cluster";
-/// The record of the last finished restore.
-pub const LAST_RESTORE: &str = "/var/lib/trireme/last-restore.json";
+use crate::records::Record;
+
 /// The file below `pki/` that identifies a cluster.
 pub const IDENTITY_FILE: &str = "sa.pub";
-
-/// SHA-256 in hex.
-pub fn sha256_hex(bytes: &[u8]) -> String {
-    hex::encode(Sha256::digest(bytes))
-}
 
 /// The identity of the cluster that `pki` belongs to; `None` on a worker.
 pub fn identity(pki: &Path) -> Option<String> {
     fs::read(pki.join(IDENTITY_FILE)).ok().map(|key| sha256_hex(&key))
 }
 
+/// The identity of the cluster that this host is a master of, or was last.
+pub fn present_or_former() -> Option<String> {
+    identity(&HostPaths::standard().pki()).or_else(|| Record::public(FORMER_CLUSTER_FILE).text().ok()?)
+}
+
 pub fn record(file: &Path, identity: &str) -> Result<()> {
-    Ok(pki::write(file, &format!("{identity}\n"), Mode::Public)?)
+    Record::public(file).write_text(&format!("{identity}\n"))
 }
 
 /// Fails if `identity`, the cluster identity of a backup, differs from the one recorded in `file`.
 pub fn check(file: &Path, identity: &str) -> Result<()> {
-    match fs::read_to_string(file) {
-        Ok(former) if former.trim() != identity => Err(other_cluster_error()),
+    match Record::public(file).text() {
+        Ok(Some(former)) if former.trim() != identity => Err(other_cluster_error()),
         _ => Ok(()),
     }
 }

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use host_base::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::{journal::Entry, setup::Setup};
+use host_config::setup::Setup;
+
+use crate::records::journal::Entry;
 
 /// An unfinished recovery.
 #[derive(Debug, Deserialize, Serialize)]
@@ -25,12 +27,12 @@ impl Recovering {
     }
 
     pub fn read(setup: &Setup) -> Option<Self> {
-        let record: Self = Entry::Recover.read().ok()??;
+        let record: Self = Entry::Recover.record().find()?;
         (record.token == setup.cluster.token).then_some(record)
     }
 
     pub fn finish() -> Result<()> {
-        Entry::Recover.remove()
+        Entry::Recover.record().remove()
     }
 
     /// Fails if the store may be rewritten while `host.json` still lists other masters. As a cluster of one, it would
@@ -47,6 +49,6 @@ impl Recovering {
     }
 
     fn write(&self) -> Result<()> {
-        Entry::Recover.write(self)
+        Entry::Recover.record().write(self)
     }
 }

@@ -14,19 +14,21 @@ use std::{
 use host_base::{Error, Result, os::files};
 use pki::Mode;
 
-use crate::{components::Host, options::Options, sources::Sources};
+use host_config::{components::Host, options::Options, sources::Sources};
+
+use crate::sources;
 
 /// The file that permits a start without data.
 const FIRST_START_FILE: &str = "first-start";
 
 /// The folder in which this master's store runs. A `--data-dir` among the store's extra flags overrides the setup's.
 pub fn of(host: &Host) -> PathBuf {
-    with_options(host, &Options::current())
+    with_options(host, &sources::current_options())
 }
 
 /// [`of`], with options that are not saved yet.
 pub fn with_options(host: &Host, options: &Options) -> PathBuf {
-    overridden(&Sources::read().unwrap_or_default(), options).unwrap_or_else(|| host.paths.store.clone())
+    overridden(&sources::read().unwrap_or_default(), options).unwrap_or_else(|| host.paths.store.clone())
 }
 
 fn overridden(sources: &Sources, options: &Options) -> Option<PathBuf> {

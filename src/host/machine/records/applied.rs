@@ -1,21 +1,19 @@
 //! The record of what a host has last applied: the cluster's settings, and the cluster's keys in its own `config.yaml`.
 
-use std::{fs, path::Path};
-
 use host_base::Result;
 use jiff::Timestamp;
-use pki::Mode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{
+use host_config::{
+    paths::APPLIED_FILE,
     settings::Settings,
     setup::Setup,
     sources::{Sources, set_keys},
     table::{self, Change, Difference, KEYS, Key},
 };
 
-const FILE: &str = "/var/lib/trireme/config/applied.json";
+use crate::records::Record;
 
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -39,7 +37,7 @@ pub struct Applied {
 
 impl Applied {
     fn saved(setup: &Setup) -> Option<Self> {
-        let saved: Self = serde_json::from_slice(&fs::read(FILE).ok()?).ok()?;
+        let saved: Self = Record::public(APPLIED_FILE).find()?;
         (saved.token == setup.cluster.token).then_some(saved)
     }
 
@@ -74,8 +72,7 @@ impl Applied {
     }
 
     fn write(&self) -> Result<()> {
-        let text = serde_json::to_string_pretty(self).expect("the record is plain data");
-        Ok(pki::write(Path::new(FILE), &text, Mode::Public)?)
+        Record::public(APPLIED_FILE).write(self)
     }
 
     /// The changes to `wanted` that need a restart of this host.
@@ -123,6 +120,8 @@ pub fn published_keys(sources: &Sources) -> Map<String, Value> {
 
 #[cfg(test)]
 mod tests {
+    use host_config::settings::{Transition, Tunnel};
+
     use super::*;
 
     fn file(config: &str) -> Sources {
@@ -131,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_standby_tunnel_needs_a_restart_once_the_change_has_ended() {
-        let transition = Some(crate::settings::Transition::Tunnel(crate::settings::Tunnel::Vxlan));
+        let transition = Some(Transition::Tunnel(Tunnel::Vxlan));
         let applied =
             Applied { settings: Settings { transition, ..Settings::default() }, ..Applied::default() };
         assert!(!applied.is_outdated(&applied.settings));

@@ -1,19 +1,14 @@
 //! A host's journal: an entry for each command that has begun and not finished, from which a second run continues.
 //!
-//! Each entry is a file of its own, with the name and the contents that earlier releases read.
+//! Each entry is a file of its own.
 
-use std::{
-    fs::{self, File},
-    io::ErrorKind,
-    path::Path,
-};
+use std::{fs::File, path::Path};
 
-use host_base::{
-    Error, Result,
-    os::{files, locks},
-};
-use pki::Mode;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use host_base::os::locks;
+use host_config::paths;
+use serde::{Deserialize, Serialize};
+
+use crate::records::Record;
 
 /// Running commands share a lock of this file.
 const LOCK_FILE: &str = "/run/trireme-command.lock";
@@ -57,21 +52,23 @@ impl Entry {
     fn row(self) -> (&'static str, &'static str, &'static str) {
         let again = "run it again there";
         match self {
-            Self::Leave => ("/etc/trireme/leaving.json", "leave or reset", "run trireme reset there"),
+            Self::Leave => (paths::LEAVING, "leave or reset", "run trireme reset there"),
             Self::Restore => (
-                "/var/lib/trireme/unfinished-restore.json",
+                paths::UNFINISHED_RESTORE,
                 "restore",
                 "if trireme restore does not run, run it again, or take it back with trireme restore --roll-back",
             ),
-            Self::Takeover => ("/var/lib/trireme/takeover.json", "takeover", again),
-            Self::Recover => ("/var/lib/trireme/recovering", "recover", again),
-            Self::Setup => {
-                ("/var/lib/trireme/unfinished", "init or join", "run it again there, with the same options")
-            }
-            Self::Rotation => ("/etc/trireme/rotation.json", "certs rotate-ca", again),
-            Self::KeyRotation => ("/etc/trireme/key-rotation.json", "certs rotate-keys", again),
-            Self::Upgrade => ("/var/lib/trireme/upgraded-hosts", "upgrade", again),
+            Self::Takeover => (paths::TAKEOVER, "takeover", again),
+            Self::Recover => (paths::RECOVERING, "recover", again),
+            Self::Setup => (paths::UNFINISHED, "init or join", "run it again there, with the same options"),
+            Self::Rotation => (paths::ROTATION, "certs rotate-ca", again),
+            Self::KeyRotation => (paths::KEY_ROTATION, "certs rotate-keys", again),
+            Self::Upgrade => (paths::UPGRADED_HOSTS, "upgrade", again),
         }
+    }
+
+    pub fn record(self) -> Record {
+        Record::secret(self.file())
     }
 
     /// The entry's file.
@@ -88,36 +85,6 @@ impl Entry {
     /// Whether the command has begun and not finished.
     pub fn exists(self) -> bool {
         self.file().exists()
-    }
-
-    /// The entry's contents; `None` if the journal lacks it.
-    pub fn text(self) -> Result<Option<String>> {
-        match fs::read_to_string(self.file()) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(Error::file("read", self.file())),
-        }
-    }
-
-    /// Like [`Self::text`], for an entry in JSON.
-    pub fn read<T: DeserializeOwned>(self) -> Result<Option<T>> {
-        let parsed = self.text()?.map(|text| serde_json::from_str(&text)).transpose();
-        parsed.map_err(Error::api(format!("read {}", self.file().display())))
-    }
-
-    /// Replaces the entry atomically, and syncs it.
-    pub fn write_text(self, text: &str) -> Result<()> {
-        Ok(pki::write(self.file(), text, Mode::Secret)?)
-    }
-
-    /// Like [`Self::write_text`], for an entry in JSON.
-    pub fn write(self, value: &impl Serialize) -> Result<()> {
-        let text = serde_json::to_string_pretty(value);
-        self.write_text(&text.map_err(Error::api(format!("write {}", self.file().display())))?)
-    }
-
-    /// Removes the entry, if it exists.
-    pub fn remove(self) -> Result<()> {
-        files::remove(self.file())
     }
 }
 

@@ -4,7 +4,9 @@
 use host_base::{Result, os::files};
 use serde::{Deserialize, Serialize};
 
-use crate::{journal::Entry, setup::Setup};
+use host_config::setup::Setup;
+
+use crate::records::journal::Entry;
 
 /// A host that is being cleaned.
 #[derive(Debug, Deserialize, Serialize)]
@@ -42,11 +44,11 @@ impl Departure {
 
 impl Leaving {
     pub fn read() -> Option<Self> {
-        Entry::Leave.read().ok()?
+        Entry::Leave.record().find()
     }
 
     pub fn write(&self) -> Result<()> {
-        Entry::Leave.write(self)
+        Entry::Leave.record().write(self)
     }
 
     /// Deletes the record, when the host is clean or runs again.

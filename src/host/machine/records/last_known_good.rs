@@ -2,13 +2,14 @@
 //! with it for a while. If it is invalid, or the unit keeps failing with it, the unit starts with the last
 //! one that worked.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use host_base::Result;
-use pki::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::{options::Options, sources::Sources};
+use host_config::{paths, sources::Sources};
+
+use crate::records::Record;
 
 /// How long a unit must run for its configuration to count as working. A component that rejects a flag exits
 /// sooner.
@@ -23,7 +24,7 @@ pub const UNITS: [&str; 2] = ["trireme.service", "kubelet.service"];
 #[serde(default, rename_all = "camelCase")]
 pub struct LastKnownGood {
     /// The last configuration that worked.
-    good: Option<Sources>,
+    pub(crate) good: Option<Sources>,
     /// The configuration on trial, and how often the unit was started with it.
     tried: Option<(Sources, u32)>,
     /// Why the host's files were rejected at the unit's last start.
@@ -31,21 +32,13 @@ pub struct LastKnownGood {
 }
 
 impl LastKnownGood {
-    pub fn file(unit: &str) -> PathBuf {
-        format!("/var/lib/trireme/config/{unit}.json").into()
-    }
-
     /// A unit's record; an empty one if there is none.
     pub fn read(unit: &str) -> Self {
-        fs::read(Self::file(unit))
-            .ok()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            .unwrap_or_default()
+        Record::secret(paths::last_known_good(unit)).find().unwrap_or_default()
     }
 
     pub fn write(&self, unit: &str) -> Result<()> {
-        let text = serde_json::to_string_pretty(self).expect("a Trial is plain data");
-        Ok(pki::write(&Self::file(unit), &text, Mode::Secret)?)
+        Record::secret(paths::last_known_good(unit)).write(self)
     }
 
     /// Marks the configuration on trial as the last working one.
@@ -87,22 +80,6 @@ impl LastKnownGood {
     /// whether the record has changed.
     fn promote(&mut self) -> bool {
         self.tried.take().map(|(tried, _)| self.good = Some(tried)).is_some()
-    }
-}
-
-impl Options {
-    /// Returns the options in effect: this host's own, with the cluster's bucket.
-    pub fn current() -> Self {
-        let own = Self::own();
-        Self { backup: own.backup.with_cluster(|_| false), ..own }
-    }
-
-    /// Returns the options in `config.yaml`. If that file cannot be parsed, returns the last options that
-    /// worked.
-    pub fn own() -> Self {
-        let good = UNITS.into_iter().filter_map(|unit| LastKnownGood::read(unit).good);
-        let mut sources = Sources::read().into_iter().chain(good);
-        sources.find_map(|sources| sources.options().ok()).unwrap_or_default()
     }
 }
 

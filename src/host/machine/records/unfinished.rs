@@ -1,10 +1,15 @@
 //! The record of an `init`, `join` or `restore` that has started to change this host but has not succeeded
 //! yet. It lets the same command resume instead of rejecting the host as already set up.
 
-use host_base::{Error, Result, os::durable};
+use host_base::{Error, Result, sha256_hex};
 use serde_json::json;
 
-use crate::{journal::Entry, leaving::Leaving, options::Options, previous_cluster, setup::Setup};
+use host_config::{options::Options, setup::Setup};
+
+use crate::{
+    durable,
+    records::{journal::Entry, leaving::Leaving, setup},
+};
 
 /// A command with its options.
 #[derive(Debug, Eq, PartialEq)]
@@ -18,13 +23,13 @@ pub struct Job {
 impl Job {
     /// `words` are the command's name and any other arguments that identify the job.
     pub fn new(words: &[&str], flags: &Options) -> Self {
-        let hash = previous_cluster::sha256_hex(json!([words, flags]).to_string().as_bytes());
+        let hash = sha256_hex(json!([words, flags]).to_string().as_bytes());
         Self { hash, command: words.first().copied().unwrap_or_default().into() }
     }
 
     /// The job that is unfinished.
     pub fn read() -> Option<Self> {
-        Some(Self::parse(&Entry::Setup.text().ok()??))
+        Some(Self::parse(&Entry::Setup.record().text().ok()??))
     }
 
     /// Parses the journal's entry.
@@ -36,7 +41,7 @@ impl Job {
     pub fn begin(&self) -> Result<()> {
         // A forced reset that has left something keeps its record, which is not about the new cluster.
         Leaving::forget()?;
-        Entry::Setup.write_text(&format!("{} {}", self.hash, self.command))
+        Entry::Setup.record().write_text(&format!("{} {}", self.hash, self.command))
     }
 
     pub fn is_begun(&self) -> bool {
@@ -50,13 +55,13 @@ impl Job {
 
     /// The saved setup, if an earlier run of this job wrote one.
     pub fn resume(&self) -> Result<Option<Setup>> {
-        (self.is_begun() && Setup::exists()).then(Setup::read).transpose()
+        (self.is_begun() && setup::exists()).then(setup::read).transpose()
     }
 
     /// Fails if another unfinished job has left files that this one must not build on.
     pub fn refuse_other(&self) -> Result<()> {
         Self::read()
-            .and_then(|other| self.conflict(&other, Setup::exists()))
+            .and_then(|other| self.conflict(&other, setup::exists()))
             .map_or(Ok(()), |why| Err(Error::Refused(why)))
     }
 
@@ -82,8 +87,8 @@ pub fn finish() -> Result<()> {
 
 /// Like [`finish`], for a job that has synced its changes.
 pub fn forget() -> Result<()> {
-    Entry::Takeover.remove()?;
-    Entry::Setup.remove()
+    Entry::Takeover.record().remove()?;
+    Entry::Setup.record().remove()
 }
 
 #[cfg(test)]
