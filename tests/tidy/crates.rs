@@ -29,6 +29,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/model/strategy", &["api"]),
     ("src/control/encryption", &["api", "serve", "strategy"]),
     ("src/volumes/model", &["meta"]),
+    ("src/volumes/node", &["meta", "platform", "serve", "volume-model"]),
     ("src/shared/etcd", &[]),
     ("src/shared/cri", &["serve"]),
     ("src/shared/platform", &[]),
@@ -42,7 +43,18 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/control/controllers", &["client", "meta", "serve"]),
     (
         "src/node/kubelet",
-        &["api", "client", "cri", "meta", "platform", "ping", "serve", "strategy", "volume-model"],
+        &[
+            "api",
+            "client",
+            "cri",
+            "meta",
+            "platform",
+            "ping",
+            "serve",
+            "strategy",
+            "volume-model",
+            "volume-node",
+        ],
     ),
     ("src/node/proxy", &["client", "meta", "ping", "serve"]),
     ("src/node/dns", &["client", "platform", "serve"]),
@@ -51,10 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/host/base", &["pki", "client", "meta"]),
     ("src/host/config", &["pki", "host-base", "meta", "serve"]),
     ("src/host/machine", &["pki", "cri", "host-base", "host-config", "meta", "serve"]),
-    (
-        "src/host/cluster",
-        &["pki", "client", "etcd", "host-base", "host-config", "machine", "meta", "serve", "volume-model"],
-    ),
+    ("src/host/cluster", &["pki", "client", "etcd", "host-base", "host-config", "machine", "meta", "serve"]),
     (
         "src/host/backup",
         &[
@@ -72,7 +81,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("src/host/cluster-file", &["pki", "host-base", "host-config", "machine"]),
-    ("src/host/undo", &["api", "backup", "client", "cluster", "host-base", "meta"]),
+    ("src/host/undo", &["api", "backup", "client", "cluster", "host-base", "meta", "volume-manager"]),
     (
         "src/volumes/manager",
         &[
@@ -139,6 +148,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("tests/benchmarks", &["chaos", "client", "dev", "host-base", "sandbox", "scheduler", "support"]),
+    ("tests/bucket", &["host-config"]),
     ("tests/support", &[]),
     ("tests/tidy", &[]),
     ("tests/unify", &[]),

@@ -36,6 +36,7 @@ const CYCLES: &[(&str, usize)] = &[
     ("src/model/strategy", 3),
     ("src/host/undo", 2),
     ("src/volumes/manager", 2),
+    ("src/volumes/node", 5),
 ];
 
 /// A module's path from the crate root. The root has the empty path.

@@ -2,8 +2,6 @@
 
 pub(super) mod download;
 mod failure;
-#[cfg(test)]
-pub(super) mod mock;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -32,7 +30,7 @@ const SHA256_HEADER: &str = "x-amz-meta-sha256";
 
 /// A folder of a bucket.
 #[derive(Clone)]
-pub(super) struct Bucket {
+pub struct Bucket {
     s3: rusty_s3::Bucket,
     /// Empty, or with a trailing slash.
     prefix: String,
@@ -45,11 +43,11 @@ pub(super) struct Bucket {
 
 /// A request that has failed in spite of its retries.
 #[derive(Debug)]
-pub(super) struct Failed {
+pub struct Failed {
     pub(super) cause: Cause,
-    pub(super) error: Error,
+    pub error: Error,
     /// Whether a part of an object had been downloaded.
-    pub(super) has_begun: bool,
+    pub has_begun: bool,
 }
 
 impl From<Failed> for Error {
@@ -60,7 +58,7 @@ impl From<Failed> for Error {
 
 impl Bucket {
     /// Opens the bucket and prefix given by `--backup-s3-bucket`; `None` if that option is not set.
-    pub(super) fn from_options(options: &Options) -> Result<Option<Self>> {
+    pub fn from_options(options: &Options) -> Result<Option<Self>> {
         options.backup.bucket().map(|location| Self::open(location, options)).transpose()
     }
 
@@ -101,7 +99,7 @@ impl Bucket {
     }
 
     /// A subfolder.
-    pub(super) fn folder(&self, name: &str) -> Self {
+    pub fn folder(&self, name: &str) -> Self {
         Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
     }
 
@@ -110,12 +108,12 @@ impl Bucket {
     }
 
     /// The `s3://` URL of a key, for messages.
-    pub(super) fn url(&self, key: &str) -> String {
+    pub fn url(&self, key: &str) -> String {
         format!("s3://{}/{}{key}", self.s3.name(), self.prefix)
     }
 
     /// All objects below this folder, and the time by the service's clock.
-    pub(super) fn list(&self) -> Result<(Vec<Entry>, Option<Timestamp>)> {
+    pub fn list(&self) -> Result<(Vec<Entry>, Option<Timestamp>)> {
         let mut entries = Vec::new();
         let mut token = String::new();
         let mut seen = BTreeSet::new();
@@ -153,13 +151,13 @@ impl Bucket {
     }
 
     /// Whether an object exists. Fails if the bucket does not.
-    pub(super) fn has(&self, key: &str) -> Result<bool> {
+    pub fn has(&self, key: &str) -> Result<bool> {
         let (found, _) = Self { prefix: self.object(key), ..self.clone() }.list()?;
         Ok(found.iter().any(|entry| entry.key.is_empty()))
     }
 
     /// The arguments and the environment with which restic uses this folder as its repository.
-    pub(super) fn for_restic(&self, options: &Options) -> (Vec<String>, Vec<(&'static str, String)>) {
+    pub fn for_restic(&self, options: &Options) -> (Vec<String>, Vec<(&'static str, String)>) {
         let (name, origin) = (self.s3.name(), self.s3.base_url().origin().ascii_serialization());
         let is_path = self.s3.base_url().path().trim_matches('/').ends_with(name);
         let service = if is_path { origin } else { origin.replacen(&format!("//{name}."), "//", 1) };
@@ -197,7 +195,7 @@ impl Bucket {
     }
 
     /// Deletes an object. Returns the service's reason if it declines, as it may for a locked object.
-    pub(super) fn delete(&self, key: &str) -> Result<Option<String>> {
+    pub fn delete(&self, key: &str) -> Result<Option<String>> {
         let object = self.object(key);
         let action = || self.s3.delete_object(Some(&self.credentials), &object);
         match self.retry("delete", key, || self.send(action(), &[], None)) {

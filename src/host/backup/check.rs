@@ -61,7 +61,7 @@ pub(super) fn scratch(places: &[&Path], size: u64) -> Result<TempDir> {
 }
 
 /// Fails unless the file system of `path` can take `bytes` more. A store may be running on it.
-pub(super) fn require_space(path: &Path, bytes: u64) -> Result<()> {
+pub fn require_space(path: &Path, bytes: u64) -> Result<()> {
     let (needed, free) = (bytes.saturating_add(MARGIN_BYTES), Disk::of(path).free);
     if free >= needed {
         return Ok(());

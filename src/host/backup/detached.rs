@@ -3,9 +3,7 @@
 use host_base::{Error, Result};
 use tokio::sync::oneshot;
 
-pub(super) async fn detached<T: Send + 'static>(
-    call: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
+pub async fn detached<T: Send + 'static>(call: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let (sender, result) = oneshot::channel();
     std::thread::Builder::new()
         .spawn(move || sender.send(call()).is_ok())

@@ -17,7 +17,7 @@ const COSTS: (u8, u32, u32) = (15, 8, 3);
 pub(super) struct Key([u8; 32]);
 
 /// Reads a password as restic does: without a byte-order mark, and without white space around it.
-pub(super) fn read(file: &Path) -> Result<String> {
+pub fn read(file: &Path) -> Result<String> {
     read_private(file, "the bucket's password")?;
     let text = fs::read_to_string(file).map_err(Error::file("read", file))?;
     match text.trim_start_matches('\u{feff}').trim() {
@@ -30,7 +30,7 @@ pub(super) fn read(file: &Path) -> Result<String> {
 }
 
 /// The error for a bucket without a password.
-pub(super) fn missing(file: &Path) -> Error {
+pub fn missing(file: &Path) -> Error {
     Error::Refused(format!(
         "the bucket needs a password, which encrypts everything in it. If its backups have one, put that into {0}. \
          Otherwise make one, and keep a copy elsewhere: \

@@ -53,7 +53,6 @@ use super::{
     folder,
     kv::{ATTEMPTS, Kv, with_runtime},
     password,
-    restic::series::Repositories,
 };
 
 /// The store's key of the [`Record`]. Its value is encrypted, because a snapshot of the store alone must not open the bucket.
@@ -166,36 +165,23 @@ pub fn for_restore(options: &Options, flags: &Options) -> Options {
     Options { backup: sources::with_cluster_bucket(options.backup.clone(), stays), ..options.clone() }
 }
 
-/// Makes the content of this master's password file the cluster's password. An interrupted call is completed by the next.
-pub fn change_password(host: &Host, handle: &Handle) -> Result<()> {
-    sync(host, Take::Edited, handle)?;
+/// This master's password, if the cluster has a bucket with another one.
+pub fn differing_password() -> Result<Option<String>> {
     let options = sources::own_options().backup;
-    let new = password::read(options.password_file())?;
-    handle.block_on(async { Repositories::open().await?.add_password(&new).await })?;
-    set_password(host, &new, handle)?;
-    let former = State::read().record.former;
-    handle.block_on(async { Repositories::open().await?.remove_passwords(&former).await }).map_err(|error| {
-        Error::Refused(format!(
-            "the new password is in effect, but a former one still opens the volumes' backups: run this command again. {}",
-            error.with_cause()
-        ))
-    })
-}
-
-/// Makes this master's password the cluster's, unless the volumes' backups refuse it. A restored store may have one that
-/// was replaced since.
-pub fn adopt_password(host: &Host, handle: &Handle) -> Result<()> {
-    let (options, record) = (sources::own_options().backup, State::read().record);
+    let record = State::read().record;
     if !has_bucket(&record.values) || !options.password_file().exists() {
-        return Ok(());
+        return Ok(None);
     }
     let own = password::read(options.password_file())?;
-    let is_later = record.password() != Some(&own)
-        && handle.block_on(async { Repositories::open().await?.accepts(&own).await })?;
-    if is_later { set_password(host, &own, handle) } else { Ok(()) }
+    Ok((record.password() != Some(&own)).then_some(own))
 }
 
-fn set_password(host: &Host, password: &str, handle: &Handle) -> Result<()> {
+/// The passwords that the cluster has replaced.
+pub fn former_passwords() -> Vec<String> {
+    State::read().record.former
+}
+
+pub fn set_password(host: &Host, password: &str, handle: &Handle) -> Result<()> {
     update(host, handle, |state| {
         let mut values = state.record.values.clone();
         values.insert(PASSWORD.into(), password.into());

@@ -9,12 +9,13 @@ use etcd::pb::{self, kv_client::KvClient, maintenance_client::MaintenanceClient}
 use host_base::{Result, os::exec};
 use host_config::backup::Policy;
 use jiff::Timestamp;
+use mock_bucket::Mock;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     age::Cipher,
     audit::Audit,
-    bucket::{Bucket, mock::Mock},
+    bucket::Bucket,
     catalog::Catalog,
     check::{self, Fault},
     cleanup::objection,

@@ -31,4 +31,3 @@ pub mod sites;
 pub mod skew;
 pub mod store_members;
 pub mod turns;
-pub mod volumes;

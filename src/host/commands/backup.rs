@@ -69,7 +69,7 @@ pub(crate) fn backup(flags: &BackupFlags, steps: &Steps, handle: &Handle) -> Res
 
 fn round(flags: &BackupFlags, setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     if flags.change_password {
-        steps.step("change the password", |_| shared::change_password(&setup.host, handle))?;
+        steps.step("change the password", |_| volume_manager::password::change(&setup.host, handle))?;
     }
     // The backup is made all the same, with the bucket that the cluster has.
     let synced = shared::sync(&setup.host, Take::Edited, handle);

@@ -152,7 +152,8 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
         replaced.record(&setup.host, handle)?;
         // A master's file may be older than its copy of the cluster's bucket.
         let take = if journal.was_master { Take::Edited } else { Take::All };
-        let adopt = || if journal.was_master { Ok(()) } else { shared::adopt_password(&setup.host, handle) };
+        let adopt =
+            || if journal.was_master { Ok(()) } else { volume_manager::password::adopt(&setup.host, handle) };
         let shared = shared::sync(&setup.host, take, handle).and_then(|()| adopt());
         if let Err(error) =
             shared.and(shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle))

@@ -6,11 +6,12 @@ mod claim;
 mod list;
 mod switch;
 
-use ::backup::{archive, restic::series::Repositories};
+use ::backup::archive;
 use cluster::api::{JOURNAL_HINT, apply, create_missing, wait};
 use host_base::{DryRun, Error, OutputFlags, Result, StepProgress, Steps};
 use kube::Client;
 use tokio::runtime::Handle;
+use volume_manager::restic::series::Repositories;
 
 use self::switch::Switch;
 pub use self::{

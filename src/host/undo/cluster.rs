@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use cluster::volumes::{Directory, directory};
 use host_base::{Error, Result};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
 use kube::{
@@ -14,6 +13,7 @@ use kube::{
     core::Request,
 };
 use serde_json::{Value, json};
+use volume_manager::kubelet::{Directory, directory};
 
 use super::{
     object::{CLAIM, Id, Objects, VOLUME, items, owners, text},

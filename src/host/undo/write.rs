@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use cluster::volumes::take_back;
 use host_base::StepProgress;
 use kube::{
     api::{Patch, PatchParams, PostParams},
@@ -16,6 +15,7 @@ use meta::phrase::Phrase;
 use meta::restore::KEEP_STATUS;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
+use volume_manager::kubelet::take_back;
 
 use super::{
     cluster::{BuiltRequest, Cluster, KUBELET_TIMEOUT, Outcome, core, error_message},

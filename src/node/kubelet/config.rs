@@ -430,6 +430,14 @@ impl Config {
         self.root.join(POD_DIRECTORIES)
     }
 
+    /// The disk of the local volumes.
+    pub(crate) fn volume_space(&self) -> volume_node::Space {
+        let thresholds = self.thresholds.clone();
+        volume_node::Space::new(&self.root, &self.pods(), move |resource, total| {
+            thresholds.highest(resource, total)
+        })
+    }
+
     /// The directory of a pod's volumes and files.
     #[must_use]
     pub fn pod_dir(&self, uid: &str) -> PathBuf {

@@ -72,12 +72,9 @@ pub enum Error {
     /// A volume could not be set up; the text becomes the message of an event.
     #[error("{0}")]
     Volume(String),
-    /// A local volume cannot be used until a master has finished its work on it; the text says why.
-    #[error("{0}")]
-    VolumeBusy(String),
-    /// An image cannot grow for a snapshot; the text says why.
-    #[error("the copy of a volume in use needs headroom, and {0}. Or stop its pods")]
-    NoHeadroom(String),
+    /// Work on a local volume, a mount or a tree of files has failed.
+    #[error(transparent)]
+    Local(#[from] volume_node::Error),
     /// The setup of a pod's volume failed.
     #[error("{step}")]
     Mount {
@@ -87,9 +84,6 @@ pub enum Error {
         #[source]
         source: Box<Self>,
     },
-    /// The disk of a volume is not mounted; the text says what to do.
-    #[error("{0}")]
-    DiskMissing(String),
     /// A plugin was rejected, or a container cannot get its devices; the text becomes the message of an event.
     #[error("{0}")]
     Plugin(String),
@@ -146,7 +140,7 @@ impl Error {
     /// Whether a pod's volume waits for a master.
     pub(crate) fn is_volume_busy(&self) -> bool {
         match self {
-            Self::VolumeBusy(_) => true,
+            Self::Local(volume_node::Error::Busy(_)) => true,
             Self::Mount { source, .. } => source.is_volume_busy(),
             _ => false,
         }

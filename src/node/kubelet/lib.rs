@@ -62,7 +62,6 @@ use crate::{
     manager::{Manager, manifests::Manifests},
     node::lease::Heartbeat,
     runtime::Runtime,
-    volume::local::space::Space,
 };
 
 /// Retry interval for reaching the runtime or the API server at startup.
@@ -89,7 +88,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     volume::make_well_known_dirs(&config.root);
     let root = config.root.clone();
     // The volumes' disk may hang, so nothing waits for this thread.
-    std::thread::spawn(move || volume::local::record_disk(&root));
+    std::thread::spawn(move || volume_node::record_disk(&root));
     let mut handover = Handover::default();
     while !stop.is_cancelled() {
         tokio::select! {
@@ -340,7 +339,7 @@ fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>,
     let state = (context.clone(), client.kube(), changed.clone());
     spawn_restarting(tasks, "plugins", state.clone(), |(of, kube, _)| watch_plugins(of, kube));
     spawn_restarting(tasks, "standbys", (context.clone(), client.config().clone()), |(of, config)| {
-        volume::replication::run(Space::of(&of.config), of.cgroups.clone(), config)
+        volume_node::replication::run(of.config.volume_space(), Arc::new(of.cgroups.clone()), config)
     });
     spawn_restarting(tasks, "node status", state, |(of, kube, notify)| async move {
         // The first volumes would otherwise be directories.

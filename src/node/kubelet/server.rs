@@ -6,7 +6,6 @@ mod access;
 mod app;
 mod container_logs;
 mod disks;
-mod local_volumes;
 mod metrics;
 pub(crate) mod pod_resources;
 mod stats;
@@ -35,9 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use meta::network::bracketed;
 
-use crate::{
-    Error, context::Context, error::Result, manager::Manager, node::certificates, volume::local::space::Space,
-};
+use crate::{Error, context::Context, error::Result, manager::Manager, node::certificates};
 
 use app::{App, Shared, text};
 pub use metrics::{container_metrics, resource_metrics};
@@ -154,9 +151,9 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         };
         debugging = debugging.route_layer(middleware::from_fn(refuse));
     }
-    let space = Space::of(&app.context.config);
+    let space = app.context.config.volume_space();
     let access = Arc::new(access);
-    let for_peers = local_volumes::standbys::router(space.clone())
+    let for_peers = volume_node::peer_router(space.clone())
         .route_layer(middleware::from_fn_with_state(access.clone(), access::check_peer));
     let for_users = debugging
         .route("/pods", get(pods))
@@ -168,7 +165,7 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/stats/summary", get(stats::summary))
         .route("/pings", post(pings))
         .with_state(app)
-        .merge(local_volumes::router(space))
+        .merge(volume_node::router(space))
         .merge(health::slis_router(checks.clone()))
         .merge(health::router(checks))
         .layer(middleware::from_fn_with_state(access, access::check));

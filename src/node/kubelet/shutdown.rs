@@ -65,7 +65,7 @@ async fn watch_logind(
         if begins {
             terminate_pods(context, manager).await;
             if let Err(error) =
-                crate::volume::replication::progress::flush_for(&context.config.root, None).await
+                volume_node::replication::progress::flush_for(&context.config.root, None).await
             {
                 tracing::warn!(error = error.chain(), "a standby lacks the last writes before the shutdown");
             }

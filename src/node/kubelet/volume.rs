@@ -11,26 +11,19 @@ mod certificates;
 mod claim;
 mod csi;
 mod device;
-mod disk;
 mod failure;
 mod files;
 mod host_path;
-mod links;
-pub(crate) mod local;
 mod memory;
 mod mount;
-mod mountpoints;
 mod nfs;
 mod ownership;
 mod payload;
 pub(crate) mod persistent;
-mod program;
 mod provisioned;
-pub(crate) mod replication;
 mod setup;
 mod sharing;
 pub(crate) mod subpath;
-mod tree;
 mod trust;
 mod users;
 mod waiting;
@@ -62,6 +55,10 @@ use mountpoints::is_mounted;
 pub(crate) use setup::Mounted;
 use setup::Setup;
 use tree::GroupAccess;
+use volume_node::{
+    links,
+    os::{mountpoints, program, tree},
+};
 
 type SetUp = for<'a> fn(Setup<'a>) -> BoxFuture<'a, Result<Mounted>>;
 
@@ -141,7 +138,11 @@ pub async fn set_up(context: &Context, pod: &Pod, ips: &[String]) -> Result<Vec<
     chmod(&directory, PRIVATE)?;
     let report = |error: &Error| record_event(context, pod, None, true, "FailedMount", error.chain());
     let work = users::required_volumes(pod).map(|volume| {
-        waiting::retry_while_busy(&local::CHANGED, move || set_up_one(context, pod, ips, volume), report)
+        waiting::retry_while_busy(
+            &volume_node::CHANGED,
+            move || set_up_one(context, pod, ips, volume),
+            report,
+        )
     });
     futures::future::try_join_all(work).await
 }
@@ -326,7 +327,7 @@ pub(crate) fn awaits_teardown(pod: &Path) -> bool {
 pub(crate) async fn tear_down(context: &Arc<Context>, uid: &str) -> Result<()> {
     context.certificates.forget(uid);
     // subPath mounts would keep their volumes busy.
-    in_pod_dir(context, uid, |folder| mountpoints::unmount(&folder.join("volume-subpaths"))).await?;
+    in_pod_dir(context, uid, |folder| Ok(mountpoints::unmount(&folder.join("volume-subpaths"))?)).await?;
     context.csi.unmount(uid).await?;
     in_pod_dir(context, uid, clear).await
 }

@@ -7,13 +7,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::{
-    lineage,
-    restic::{Repository, series::Repositories},
-    shared,
-};
+use backup::{lineage, shared};
 use client::{EventType, WorkQueue};
-use cluster::volumes;
 use host_base::{Error, Result};
 use host_config::{backup::BackupOptions, time::before};
 use jiff::Timestamp;
@@ -37,7 +32,9 @@ use volume_model::{
 use super::{
     checks::{self, Verdict},
     context::{Bound, Context, get, list},
+    kubelet,
     notes::{self, BACKUP_REQUEST, LAST_BACKUP, LAST_ERROR, UNCHANGED, Unchanged},
+    restic::{Repository, series::Repositories},
     survey::readiness,
 };
 
@@ -199,10 +196,10 @@ impl Backups {
         repository.prepare().await?;
         let until = Timestamp::now();
         // A kubelet of release 0.2 has no digests.
-        let digest = tokio::time::timeout(KUBELET_TIMEOUT, volumes::digest(&client, at)).await;
+        let digest = tokio::time::timeout(KUBELET_TIMEOUT, kubelet::digest(&client, at)).await;
         let digest = digest.ok().and_then(Result::ok).flatten();
         let is_same = known.is_some_and(|known| Some(known.digest) == digest);
-        let omitted = volumes::omitted(&client, at).await?;
+        let omitted = kubelet::omitted(&client, at).await?;
         let backup = match record.last_backup.clone() {
             Some(last) if is_same && self.is_stored(&last, omitted.is_some()).await? => last,
             _ => self.save(repository, volume, claim, record, omitted.is_some()).await?,
@@ -232,15 +229,15 @@ impl Backups {
     ) -> Result<BackupRef> {
         let client = self.context.kube();
         let at = &record.at;
-        let listed = tokio::time::timeout(KUBELET_TIMEOUT, volumes::inventory(&client, &at.host)).await;
+        let listed = tokio::time::timeout(KUBELET_TIMEOUT, kubelet::inventory(&client, &at.host)).await;
         let inventory = listed.map_err(Error::api(format!("reach node {}", at.host)))??.unwrap_or_default();
         let label = inventory.folders.get(&at.folder).and_then(|folder| folder.label.as_ref());
         if label.is_some_and(|label| !label.is_current()) {
             return Err(Error::Refused(format!("the folder {at} is not the volume's current copy yet")));
         }
-        let usage = tokio::time::timeout(KUBELET_TIMEOUT, volumes::usage(&client, at)).await;
+        let usage = tokio::time::timeout(KUBELET_TIMEOUT, kubelet::usage(&client, at)).await;
         let history = lineage::read().await?.own;
-        let (archive, is_live) = volumes::export_live(&self.context.client, at).await?;
+        let (archive, is_live) = kubelet::export_live(&self.context.client, at).await?;
         let mut backup = Backup {
             time: Timestamp::now(),
             history,

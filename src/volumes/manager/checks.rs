@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use backup::{
-    lineage,
-    restic::series::{Progress, Repositories},
-};
+use backup::lineage;
 use cluster::api::apply;
 use host_base::Result;
 use jiff::Timestamp;
@@ -15,7 +12,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use volume_model::backups::{Catalog, Health};
 
-use super::{context::get, notes};
+use super::{
+    context::get,
+    notes,
+    restic::series::{Progress, Repositories},
+};
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "trireme-volume-backups";

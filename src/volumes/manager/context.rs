@@ -3,7 +3,6 @@
 use std::{fmt::Debug, path::PathBuf, sync::Arc};
 
 use client::{EventType, Informer, Recorder, reference};
-use cluster::volumes::{self, Directory};
 use host_base::{Error, Result};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::{
@@ -16,6 +15,8 @@ use meta::rules::{
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+use super::kubelet::{self, Directory};
 
 pub(super) struct Context {
     pub(super) client: client::Client,
@@ -84,7 +85,7 @@ impl Context {
         Some(Bound { volume, claim, at })
     }
 
-    /// As [`volumes::copy`], but fails if the copy would lack files.
+    /// As [`kubelet::copy`], but fails if the copy would lack files.
     pub(super) async fn copy(
         &self,
         from: &Location,
@@ -93,12 +94,12 @@ impl Context {
         may_grow: bool,
     ) -> Result<()> {
         // The source of a complete copy may have been deleted since.
-        if volumes::directory(&self.kube(), to).await? != Directory::Present
-            && let Some(files) = volumes::omitted(&self.kube(), from).await?
+        if kubelet::directory(&self.kube(), to).await? != Directory::Present
+            && let Some(files) = kubelet::omitted(&self.kube(), from).await?
         {
             return Err(Error::Refused(format!("a copy would lack {files}")));
         }
-        volumes::copy(&self.client, from, to, bytes, may_grow).await
+        kubelet::copy(&self.client, from, to, bytes, may_grow).await
     }
 
     /// Records an event of a volume's claim.

@@ -2,9 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::restic::series::Repositories;
 use client::EventType;
-use cluster::volumes;
 use futures::{StreamExt, stream};
 use host_base::{Error, Result};
 use kube::ResourceExt;
@@ -18,7 +16,7 @@ use meta::{
 use tokio::time::Instant;
 use volume_model::{Job, Source, Volume};
 
-use super::{context::Context, snapshots};
+use super::{context::Context, kubelet, restic::series::Repositories, snapshots};
 
 /// The pauses before a move's further attempts, which outlast the restart of a kubelet.
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
@@ -39,24 +37,24 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
         format!("copying {source} to node {}", to.host),
     );
     match source {
-        Source::Standby(moment) => retry(|| volumes::promote(client, to, *moment)).await?,
+        Source::Standby(moment) => retry(|| kubelet::promote(client, to, *moment)).await?,
         Source::Present if volume.record.is_standby(to) => {
-            let moment = retry(|| volumes::flush(client, from, job.is_final)).await?;
+            let moment = retry(|| kubelet::flush(client, from, job.is_final)).await?;
             if !job.is_final {
                 return Ok(());
             }
-            retry(|| volumes::promote(client, to, moment)).await?;
+            retry(|| kubelet::promote(client, to, moment)).await?;
         }
         Source::Present if job.is_final => retry(|| complete_move(client, from, to, bytes)).await?,
         Source::Present => {
-            return catch_up(|| retry(|| volumes::send_changes(client, from, to, bytes))).await;
+            return catch_up(|| retry(|| kubelet::send_changes(client, from, to, bytes))).await;
         }
         Source::Backup(backup) => {
             let archive = Repositories::open().await?.load(&backup.id, volume.claim_name()).await?;
-            volumes::import(client, to, bytes, archive).await?;
+            kubelet::import(client, to, bytes, archive).await?;
         }
         Source::Empty => {
-            volumes::import(client, to, bytes, stream::iter([Ok(EMPTY_ARCHIVE[..].into())]).boxed()).await?
+            kubelet::import(client, to, bytes, stream::iter([Ok(EMPTY_ARCHIVE[..].into())]).boxed()).await?
         }
         Source::Volume(name) => context.copy(&folder_of(&context, name)?.0, to, bytes, true).await?,
         // A clone is a tenant's request, and stays within the size that the quota has counted.
@@ -69,8 +67,8 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
 
 /// Sends the last changes of a closed folder. On a node that is too full for a snapshot, all its files are copied instead.
 async fn complete_move(client: &client::Client, from: &Location, to: &Location, bytes: u64) -> Result<()> {
-    match volumes::send_rest(client, from, to, bytes).await {
-        Err(Error::NoHeadroom(_)) => volumes::copy(client, from, to, bytes, true).await,
+    match kubelet::send_rest(client, from, to, bytes).await {
+        Err(Error::NoHeadroom(_)) => kubelet::copy(client, from, to, bytes, true).await,
         sent => sent,
     }
 }

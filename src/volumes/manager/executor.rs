@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use client::EventType;
-use cluster::volumes::{self, Directory};
 use host_base::{Error, Result};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::{
@@ -16,7 +15,9 @@ use volume_model::{Part, Phase, Record, Step};
 
 use super::{
     context::{Context, update},
-    kept, notes,
+    kept,
+    kubelet::{self, Directory},
+    notes,
     survey::Survey,
 };
 
@@ -37,10 +38,10 @@ impl Executor<'_> {
         let request = async {
             match step {
                 Step::Write(name, record) => self.write(name, record).await,
-                Step::Relabel(at, change) => volumes::relabel(&client, at, change).await,
+                Step::Relabel(at, change) => kubelet::relabel(&client, at, change).await,
                 Step::Stop { pod, is_forced } => self.stop(pod, *is_forced).await,
-                Step::TakeBack(at) => volumes::take_back(&client, at).await.map(drop),
-                Step::Discard(at) => volumes::delete(&client, at, self.keep).await,
+                Step::TakeBack(at) => kubelet::take_back(&client, at).await.map(drop),
+                Step::Discard(at) => kubelet::delete(&client, at, self.keep).await,
                 Step::Keep { at, of } => self.keep(at, of.as_deref()).await,
                 Step::Forget(name) => self.forget(name).await,
                 Step::Confirm(name) => self.confirm(name).await,
@@ -120,7 +121,7 @@ impl Executor<'_> {
 
     async fn keep(&self, at: &Location, of: Option<&str>) -> Result<()> {
         let folder = self.survey.world.folder(at);
-        if folder.is_some() && volumes::directory(&self.context.kube(), at).await? != Directory::Present {
+        if folder.is_some() && kubelet::directory(&self.context.kube(), at).await? != Directory::Present {
             return Err(Error::Refused(format!("the folder {at} was deleted since it was listed")));
         }
         let kept =

@@ -1,4 +1,5 @@
-//! The annotations of local volumes and their claims.
+//! The annotations of local volumes, their claims and their snapshots. Those that the scheduler, the controllers or a
+//! kubelet read are in `meta::rules::local_volume`.
 
 use std::time::Duration;
 
@@ -40,6 +41,13 @@ pub const BACKUP_REQUEST: &str = "trireme.io/backup-request";
 pub(super) const PLACEMENT: &str = "trireme.io/placement";
 /// Annotation of a volume: its `State`.
 pub const STATE: &str = "trireme.io/state";
+/// Annotation of a snapshot's content: the size of its volume, in bytes.
+pub(super) const RESTORE_SIZE: &str = "trireme.io/restore-size";
+/// Annotation of a snapshot's content: the StorageClass of its volume.
+pub(super) const STORAGE_CLASS: &str = "trireme.io/storage-class";
+/// Annotation of a snapshot's content: the limit of its archive, in bytes. Files that share their blocks can be far larger
+/// than their volume, whose size a quota has counted.
+pub(super) const MAX_SIZE: &str = "trireme.io/max-size";
 /// The values of [`FILL`] during a transition. A master of release 0.2 cannot parse them, and leaves the volume alone.
 const LEAVING: &str = "leaving";
 const SWITCHING: &str = "switching";

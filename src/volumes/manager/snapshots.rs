@@ -9,7 +9,6 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{EventType, reference};
-use cluster::volumes::{self, Directory};
 use host_base::{Error, Result};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, ResourceQuota};
@@ -29,7 +28,8 @@ use tokio::sync::Mutex;
 
 use super::{
     context::{Context, Object, get, update},
-    notes,
+    kubelet::{self, Directory},
+    notes::{self, MAX_SIZE, RESTORE_SIZE, STORAGE_CLASS},
     snapshot_api::{Class, Content, ContentSource, ContentSpec, Snapshot},
     snapshot_quota::{self, Charge},
 };
@@ -39,13 +39,6 @@ const FINALIZER: &str = "trireme.io/snapshot-data";
 const CONTROLLER_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 /// The finalizer of a claim of which a snapshot is being taken.
 const SOURCE_FINALIZER: &str = "trireme.io/snapshot-source";
-/// The annotation of a content with the size of its volume, in bytes.
-const RESTORE_SIZE: &str = "trireme.io/restore-size";
-/// The annotation of a content with the StorageClass of its volume.
-const STORAGE_CLASS: &str = "trireme.io/storage-class";
-/// The annotation of a content with the limit of its archive, in bytes. Files that share their blocks can be far larger
-/// than their volume, whose size a quota has counted.
-const MAX_SIZE: &str = "trireme.io/max-size";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 /// How often a snapshot is looked at whose claim is not bound, or does not exist.
 const CLAIM_INTERVAL: Duration = Duration::from_secs(5);
@@ -99,7 +92,7 @@ pub(super) async fn keep_found(context: &Context, folders: &[Location]) -> Resul
     let known: Vec<Location> = contents.iter().filter_map(location).collect();
     for at in folders.iter().filter(|at| !known.contains(at)) {
         // The folder may have been deleted with its content since it was listed.
-        if volumes::directory(&context.kube(), at).await? == Directory::Present {
+        if kubelet::directory(&context.kube(), at).await? == Directory::Present {
             let name = format!("snapcontent-found-{:.16}", digest(at.to_string()));
             let spec = json!({"driver": LOCAL_PROVISIONER, "deletionPolicy": "Retain", "source": {"snapshotHandle": at},
                 "volumeSnapshotRef": {"namespace": "kube-system", "name": name}});
@@ -310,7 +303,7 @@ async fn reconcile_content(context: &Context, name: &str, keep: Duration) -> Res
         && let Some(at) = location(&content).filter(|_| deletes_data)
         && get(&Api::<Node>::all(context.kube()), &at.host).await?.is_some()
     {
-        volumes::delete(&context.kube(), &at, keep).await?;
+        kubelet::delete(&context.kube(), &at, keep).await?;
     }
     if is_deleted {
         return remove_finalizers(&contents, &content, &[FINALIZER, CONTROLLER_FINALIZER]).await;
@@ -352,7 +345,7 @@ async fn take(context: &Context, content: &Content) -> Result<Value> {
     let limit = size(content, MAX_SIZE).unwrap_or_default().unsigned_abs();
     match content.spec.source.volume_handle.as_deref().and_then(Location::parse) {
         Some(from) => context.copy(&from, &at, limit, false).await?,
-        None if volumes::take_back(&context.kube(), &at).await? == Directory::Present => {}
+        None if kubelet::take_back(&context.kube(), &at).await? == Directory::Present => {}
         None => return Err(Error::Refused(format!("node {} has no snapshot {}", at.host, at.folder))),
     }
     let size = size(content, RESTORE_SIZE);

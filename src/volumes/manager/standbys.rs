@@ -3,7 +3,6 @@
 use std::{net::SocketAddr, time::Duration};
 
 use client::EventType;
-use cluster::volumes;
 use futures::future::join_all;
 use host_base::{Error, Result, os::exec::shorten};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, PersistentVolumeClaimCondition};
@@ -15,7 +14,7 @@ use meta::network::{is_behind_nat, node_addresses, tunnel_address};
 use serde_json::json;
 use volume_model::{Volume, World, protection, replication::Peers};
 
-use super::{context::Context, survey::Survey};
+use super::{context::Context, kubelet, survey::Survey};
 
 /// The condition of a claim that wants a standby.
 const PROTECTED: &str = "trireme.io/Protected";
@@ -33,7 +32,7 @@ pub(super) async fn publish_peers(context: &Context, survey: &Survey) -> Result<
             outdated.push((node.name_any(), wanted));
         }
     }
-    let requests = join_all(outdated.iter().map(|(host, peers)| volumes::set_peers(&client, host, peers)));
+    let requests = join_all(outdated.iter().map(|(host, peers)| kubelet::set_peers(&client, host, peers)));
     let results = tokio::time::timeout(REQUEST_TIMEOUT, requests).await;
     results.map_err(Error::api("give the nodes their peers"))?.into_iter().collect()
 }

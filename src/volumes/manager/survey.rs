@@ -5,7 +5,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use backup::REVISION_BUMP;
-use cluster::volumes;
 use futures::{StreamExt, stream};
 use host_base::Result;
 use jiff::Timestamp;
@@ -27,7 +26,7 @@ use volume_model::{Claim, Site, Volume, World};
 
 use super::{
     context::{list, updated},
-    kept,
+    kept, kubelet,
     notes::{self, FAILOVER_AFTER},
     placement, pods,
 };
@@ -118,7 +117,7 @@ impl Survey {
         let world = &self.world;
         let measure = async |name: String| {
             let at = Some(&world.volumes[&name].record.at).filter(|at| world.is_present(at))?;
-            let usage = tokio::time::timeout(USAGE_TIMEOUT, volumes::usage(client, at)).await.ok()?.ok()?;
+            let usage = tokio::time::timeout(USAGE_TIMEOUT, kubelet::usage(client, at)).await.ok()?.ok()?;
             Some((name, usage.used))
         };
         let measured: Vec<_> = stream::iter(names).map(measure).buffered(CONCURRENCY).collect().await;
@@ -233,7 +232,7 @@ async fn site(client: &Client, node: &Node, is_confirmed: bool) -> Site {
         return Site::Unconfirmed;
     }
     let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
-    match tokio::time::timeout(KUBELET_TIMEOUT, volumes::inventory(client, &node.name_any())).await {
+    match tokio::time::timeout(KUBELET_TIMEOUT, kubelet::inventory(client, &node.name_any())).await {
         Ok(Ok(Some(inventory))) => Site::Up { ready_since: since("True"), is_cordoned, inventory },
         Ok(Ok(None)) => Site::Unlisted("the node must be upgraded first".into()),
         Ok(Err(error)) => Site::Unlisted(error.with_cause()),

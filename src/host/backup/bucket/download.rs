@@ -34,7 +34,7 @@ impl Received {
 
 impl Bucket {
     /// Copies an object to a writer, and returns its SHA-256. Fails if another one was uploaded with it.
-    pub(crate) fn get(&self, key: &str, to: &mut impl Write) -> Result<String, Failed> {
+    pub fn get(&self, key: &str, to: &mut impl Write) -> Result<String, Failed> {
         self.get_rest(key, Received::default(), to)
     }
 

@@ -7,12 +7,9 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    failure::Failure,
-    mock::{BRIEF, Dialect, Mishap, Mock},
-    xml::Refusal,
-    *,
-};
+use mock_bucket::{BRIEF, Dialect, Mishap, Mock};
+
+use super::{failure::Failure, xml::Refusal, *};
 
 const HASTY: Patience = Patience { pause: Duration::from_millis(1), ..Patience::USUAL };
 const SLOW_DOWN: Option<Mishap> = Some(Mishap::Refused(503, "SlowDown"));

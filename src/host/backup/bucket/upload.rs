@@ -32,7 +32,7 @@ fn content_md5(bytes: &[u8]) -> (&'static str, String) {
 
 impl Bucket {
     /// Stores bytes under a key, and returns their SHA-256.
-    pub(crate) fn put(&self, key: &str, bytes: &[u8]) -> Result<String> {
+    pub fn put(&self, key: &str, bytes: &[u8]) -> Result<String> {
         let object = self.object(key);
         let sha256 = hex::encode(Sha256::digest(bytes));
         let headers = [content_md5(bytes), (SHA256_HEADER, sha256.clone())];

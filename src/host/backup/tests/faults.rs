@@ -1,12 +1,10 @@
 //! Tests of uploads and restores with a bucket that fails, and that loses, changes and freezes objects.
 
+use mock_bucket::{BRIEF, Mishap};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::*;
-use crate::{
-    bucket::mock::{BRIEF, Mishap},
-    download::{self, DOWNLOADS_DIR, Scratch},
-};
+use crate::download::{self, DOWNLOADS_DIR, Scratch};
 
 const A_DAY_LATER: Duration = Duration::from_secs(86_401);
 

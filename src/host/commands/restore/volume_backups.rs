@@ -1,12 +1,12 @@
 //! The part of `trireme restore --check` that opens the volumes' backups, reads a sample, and finds each claim's backup.
 
-use backup::{archive, file, folder, recovery::Recovery, restic::series::Repositories};
+use backup::{archive, file, folder, recovery::Recovery};
 use host_base::{Error, Result};
 use host_config::options::Options;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use machine::records::previous_cluster::IDENTITY_FILE;
 use tokio::runtime::Handle;
-use volume_manager::{notes, survey};
+use volume_manager::{notes, restic::series::Repositories, survey};
 use volume_model::{
     Claim, Volume,
     backups::{Catalog, Health},

@@ -7,10 +7,7 @@ use std::{
     time::Duration,
 };
 
-use cluster::{
-    conflicts::is_ready,
-    volumes::{Directory, directory, usage},
-};
+use cluster::conflicts::is_ready;
 use futures::{StreamExt, stream};
 use host_base::{Error, Result, printable};
 use host_config::{
@@ -29,6 +26,7 @@ use volume_manager::{
     backups,
     checks::Verdict,
     kept,
+    kubelet::{Directory, directory, usage},
     notes::{self, FAILOVER_AFTER, LAST_ERROR, RESTORE_IF_LOST},
 };
 use volume_model::{Phase, backups::Health};

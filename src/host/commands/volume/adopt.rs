@@ -8,7 +8,6 @@ use std::{
     process::Stdio,
 };
 
-use cluster::volumes::{self, Archive};
 use futures::{StreamExt, stream};
 use host_base::{DryRun, Error, Result, Steps, os::address};
 use host_config::paths::ADMIN_CONF;
@@ -31,6 +30,7 @@ use tokio::{process::Command, runtime::Handle};
 use tokio_util::io::ReaderStream;
 use volume_manager::{
     context::{get, list},
+    kubelet::{self, Archive},
     notes,
 };
 
@@ -100,7 +100,7 @@ pub(super) fn adopt(
         || {
             steps.step("copy", |_| {
                 handle
-                    .block_on(async { volumes::import(client, at, image_bytes(*size), archive(from)?).await })
+                    .block_on(async { kubelet::import(client, at, image_bytes(*size), archive(from)?).await })
             })?;
             // A pod may have got an empty volume for the claim meanwhile. The copy then becomes a Released volume.
             handle.block_on(unbound_claim(&client.kube(), claim))?;

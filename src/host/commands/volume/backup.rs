@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use backup::restic::series::Repositories;
 use host_base::{Error, Result, StepProgress, Steps, os::exec::shorten, printable};
 use host_config::backup::BackupOptions;
 use jiff::Timestamp;
@@ -17,6 +16,7 @@ use volume_manager::{
     checks::Verdict,
     context::{get, list},
     notes::{self, BACKUP_REQUEST, LAST_ERROR},
+    restic::series::Repositories,
 };
 use volume_model::{BackupRef, Phase, Volume, backups::Health};
 

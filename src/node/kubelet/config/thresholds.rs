@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use meta::quantity::Quantity;
+use volume_node::Resource;
 
 /// An eviction signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -230,6 +231,16 @@ impl Thresholds {
         self.0.iter().copied().chain(pods).collect()
     }
 
+    /// The free amount of a disk's `total` below which the first of its thresholds is met.
+    pub(crate) fn highest(&self, resource: Resource, total: u64) -> u64 {
+        let signals = match resource {
+            Resource::Bytes => [Signal::Nodefs, Signal::Imagefs],
+            Resource::Inodes => [Signal::NodefsInodes, Signal::ImagefsInodes],
+        };
+        let relevant = self.0.iter().filter(|one| signals.contains(&one.signal));
+        relevant.map(|one| one.min_available.of(total)).max().unwrap_or_default()
+    }
+
     /// The amount that the hard threshold of `signal` keeps free, in bytes, inodes or process IDs. This
     /// amount is not allocatable to pods.
     #[must_use]
@@ -272,6 +283,7 @@ mod tests {
         let defaults = Thresholds::new(&Settings::default()).unwrap();
         let kept = (defaults.reserved(Signal::Memory, 1 << 30), defaults.reserved(Signal::Nodefs, 1_000));
         assert_eq!(kept, (100 << 20, 100));
+        assert_eq!([Resource::Bytes, Resource::Inodes].map(|one| defaults.highest(one, 1_000)), [150, 50]);
         assert!(defaults.list(true).iter().any(|one| one.signal == Signal::PodsMemory));
         assert!(defaults.list(false).iter().all(|one| one.signal != Signal::PodsMemory));
     }

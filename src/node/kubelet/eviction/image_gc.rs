@@ -10,10 +10,10 @@ use std::{
 
 use client::EventType;
 use tokio::{sync::Mutex, time::Instant};
+use volume_node::os::free_bytes;
 
 use crate::{
     context::Context,
-    node::machine,
     pulls::BUNDLED_PREFIX,
     runtime::{Result, cri, docker, label},
 };
@@ -101,7 +101,7 @@ impl ImageGc {
     pub async fn collect(&self) -> Result<()> {
         let context = &self.context;
         let place = context.runtime.image_fs().await?.into_iter().find_map(|one| one.fs_id);
-        let Some((free, total)) = place.and_then(|place| machine::disk(Path::new(&place.mountpoint))) else {
+        let Some((free, total)) = place.and_then(|place| free_bytes(Path::new(&place.mountpoint))) else {
             return Ok(());
         };
         let excess = context.config.image_limits.bytes_to_free(free, total);

@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use volume_node::os::{free_bytes, free_inodes};
+
 use crate::{
     config::thresholds::Signal,
     context::Context,
@@ -71,10 +73,10 @@ pub(super) async fn observe(context: &Context, pods: &[Snapshot]) -> (Observatio
     let found = [
         (Signal::Memory, memory),
         (Signal::PodsMemory, of_pods),
-        (Signal::Nodefs, machine::disk(root)),
-        (Signal::NodefsInodes, machine::inodes(root)),
-        (Signal::Imagefs, machine::disk(images)),
-        (Signal::ImagefsInodes, machine::inodes(images)),
+        (Signal::Nodefs, free_bytes(root)),
+        (Signal::NodefsInodes, free_inodes(root)),
+        (Signal::Imagefs, free_bytes(images)),
+        (Signal::ImagefsInodes, free_inodes(images)),
         (Signal::Pids, processes),
     ];
     let found = found.into_iter().filter_map(|(signal, level)| level.map(|level| (signal, level)));

@@ -6,8 +6,8 @@ use k8s_openapi::{
     api::core::v1::{NodeSwapStatus, NodeSystemInfo},
     apimachinery::pkg::api::resource::Quantity,
 };
-use nix::sys::statvfs::statvfs;
 use serve::version::architecture;
+use volume_node::os::free_bytes;
 
 use crate::{
     Config,
@@ -26,28 +26,12 @@ pub(super) fn bytes_in(text: &str, key: &str) -> Option<u64> {
     line.split_whitespace().nth(1)?.parse::<u64>().ok().map(|kib| kib * 1024)
 }
 
-/// Free and total bytes of the filesystem of a path.
-#[must_use]
-pub(crate) fn disk(path: &Path) -> Option<(u64, u64)> {
-    let found = path.ancestors().find(|path| path.exists())?;
-    let stat = statvfs(found).ok()?;
-    let size = stat.fragment_size();
-    Some((stat.blocks_available() * size, stat.blocks() * size))
-}
-
-/// Free and total inodes of the filesystem of a path; `None` if the filesystem has no fixed number (Btrfs).
-#[must_use]
-pub(crate) fn inodes(path: &Path) -> Option<(u64, u64)> {
-    let stat = statvfs(path).ok()?;
-    (stat.files() > 0).then(|| (stat.files_available(), stat.files()))
-}
-
 /// The node's capacity.
 #[must_use]
 pub(crate) fn capacity(config: &Config) -> List {
     let cpus = cpus::online();
     let memory = meminfo("MemTotal:").unwrap_or(0) / 1024;
-    let storage = disk(&config.root).map_or(0, |(_, total)| total) / 1024;
+    let storage = free_bytes(&config.root).map_or(0, |(_, total)| total) / 1024;
     [
         ("cpu", cpus.to_string()),
         ("memory", format!("{memory}Ki")),

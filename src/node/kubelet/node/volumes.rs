@@ -15,14 +15,9 @@ use meta::{
     },
 };
 use serde_json::{Value, json};
+use volume_node::Space;
 
-use crate::{
-    Error,
-    context::Context,
-    error::Result,
-    os::blocking,
-    volume::local::{self, image, space::Space},
-};
+use crate::{Error, context::Context, error::Result, os::blocking};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which images are adjusted while their use changes.
@@ -53,7 +48,7 @@ async fn adjust_images(context: &Context) {
 
 /// Empties the trash as far as needed, and unmounts the images that nothing uses.
 pub(crate) async fn tidy(context: &Context) {
-    let work = |space: Space| space.purge().and(local::lifecycle::tidy(&space.root, &space.pods));
+    let work = |space: Space| Ok(space.tidy()?);
     if let Err(error) = on_disk(context, "tidy", REMOVAL_TIMEOUT, work).await {
         tracing::warn!(error = error.chain(), "cannot clean up the local volumes");
     }
@@ -61,9 +56,7 @@ pub(crate) async fn tidy(context: &Context) {
 
 /// Updates the Node's annotations if they are out of date.
 pub(crate) async fn publish(context: &Context, kube: &kube::Client) {
-    let measure = |space: Space| {
-        Ok(image::obstacle(&local::folder(&space.root, "")).map_or_else(|| Ok(space.for_images()), Err))
-    };
+    let measure = |space: Space| Ok(space.offer());
     let Ok(found) = on_disk(context, "space", blocking::OPTIONAL_TIMEOUT, measure).await else { return };
     let Some(annotations) = context.node().and_then(|node| changes(&node, found)) else { return };
     let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
@@ -82,7 +75,8 @@ async fn on_disk<T: Send + 'static>(
     limit: Duration,
     work: fn(Space) -> Result<T>,
 ) -> Result<T> {
-    let (space, all) = (Space::of(&context.config), local::folder(&context.config.root, ""));
+    let space = context.config.volume_space();
+    let all = volume_node::folder(&context.config.root, "");
     blocking::call(&all, caller, limit, move |_| work(space)).await.map_err(Error::file("reach", &all))?
 }
 

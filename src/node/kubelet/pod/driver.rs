@@ -324,7 +324,7 @@ impl Driver {
         }
         // This precedes the terminal status, after which a controller starts the next pod.
         if self.state.is_dead() && !self.snapshot.read().terminated {
-            crate::volume::local::release(&self.shared.context.config.pod_dir(uid(&self.state.pod)));
+            volume_node::links::release(&self.shared.context.config.pod_dir(uid(&self.state.pod)));
         }
         self.publish(&new);
         self.send_status(&new);

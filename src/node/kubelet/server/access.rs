@@ -38,10 +38,6 @@ const LATE_REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval of reviews of an open stream's client. The cache answers most of them.
 const STREAM_REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The name of the node that has sent a request.
-#[derive(Clone)]
-pub(super) struct PeerNode(pub(super) String);
-
 /// Authenticates and authorizes requests.
 pub(super) struct Access {
     reviews: Reviews,
@@ -160,7 +156,7 @@ pub(super) async fn check_peer(
         );
     }
     mark_authenticated(&request);
-    request.extensions_mut().insert(PeerNode(name.into()));
+    request.extensions_mut().insert(volume_node::PeerNode(name.into()));
     next.run(request).await
 }
 

@@ -14,13 +14,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use volume_node::os::{free_bytes, free_inodes};
 
 use crate::{
     context::Context,
     csi::Usage,
     eviction::{self, PodUsage, Space},
     manager::Manager,
-    node::machine,
     os::blocking,
     pod::driver::Snapshot,
     podspec::{namespace, spec, uid},
@@ -64,11 +64,11 @@ impl Disks {
 
 /// Usage of the filesystem that a path is on. The headroom of a local volume is left out.
 fn filesystem(path: &Path) -> Option<Usage> {
-    if let Some((capacity, claim)) = volume::local::image::usage::of_claim(path) {
+    if let Some((capacity, claim)) = volume_node::usage_of_claim(path) {
         return Some(Usage { bytes: Some([claim.free, capacity, claim.used]), inodes: None });
     }
     let used = |(left, all): (u64, u64)| [left, all, all.saturating_sub(left)];
-    Some(Usage { bytes: Some(used(machine::disk(path)?)), inodes: machine::inodes(path).map(used) })
+    Some(Usage { bytes: Some(used(free_bytes(path)?)), inodes: free_inodes(path).map(used) })
 }
 
 /// Usage of these pods' claims: local and hostPath volumes that respond, and volumes that CSI drivers measure.

@@ -159,7 +159,7 @@ fn write_volumes(page: &mut Exposition, claims: &disks::Claims) {
 fn write_standbys(page: &mut Exposition, context: &Context) {
     let name = "kubelet_volume_standby_lag_seconds";
     page.metric(name, "gauge");
-    for progress in volume::replication::progress::list(&context.config.root).values() {
+    for progress in volume_node::replication::progress::list(&context.config.root).values() {
         let (namespace, claim) = progress.claim.split_once('/').unwrap_or_default();
         let lag = progress.lag().map_or("+Inf".into(), |seconds| format!("{seconds:.3}"));
         page.sample(name, &[("namespace", namespace), ("persistentvolumeclaim", claim)], lag, None);

@@ -21,7 +21,7 @@ use super::{
     device::{self, Filesystem},
     failure,
     files::make_private_dir,
-    links, local,
+    links,
     mountpoints::is_mounted,
     nfs, ownership, provisioned,
     setup::{Mounted, Setup},
@@ -177,7 +177,9 @@ impl<'a> Bound<'a> {
             return provisioned::set_up(setup, &self.claim, &self.volume, name, &target).await;
         }
         let path = PathBuf::from(path);
-        let checked = setup.run_blocking(&path, blocking::TIMEOUT, |path, _| local::check_static(path)).await;
+        let checked = setup
+            .run_blocking(&path, blocking::TIMEOUT, |path, _| Ok(volume_node::check_static(path)?))
+            .await;
         checked
             .map_err(|error| failure::of_step("MountVolume.NewMounter initialization", &self.name, error))?;
         links::set(&setup.link(), &path).map_err(Error::file("record the use of", &path))?;
@@ -223,8 +225,8 @@ pub(crate) async fn check_present(context: &Context, pod: &Pod, at: &Mounted) ->
     let (root, source, target) = (context.config.root.clone(), path.clone(), at.path.clone());
     let check = move |abandoned: &AtomicBool| {
         match source.file_name().and_then(|name| name.to_str()) {
-            Some(name) if source == local::folder(&root, name) => local::check(&root, name)?,
-            _ => local::check_static(&source)?,
+            Some(name) if source == volume_node::folder(&root, name) => volume_node::check(&root, name)?,
+            _ => volume_node::check_static(&source)?,
         }
         let flags = if is_mounted(&target) { bind::flags_of(&target).ok() } else { None };
         attach(&source, &target, flags.unwrap_or(MsFlags::empty()), abandoned)

@@ -15,14 +15,9 @@ use meta::rules::{
 };
 use serde_json::{Value, json};
 use volume_model::disk::{Label, Role};
+use volume_node::Request;
 
-use super::{
-    claim_name, links,
-    local::{self, admission::Request, space::Space},
-    mountpoints::is_mounted,
-    setup::Setup,
-    sharing, users,
-};
+use super::{claim_name, links, mountpoints::is_mounted, setup::Setup, sharing, users};
 use crate::{Error, error::Result, os::blocking};
 
 /// The directory of the volume in the folder `name`, which is created on its first use. `target` is the pod's mount of it.
@@ -33,8 +28,8 @@ pub(super) async fn set_up(
     name: &str,
     target: &Path,
 ) -> Result<PathBuf> {
-    let space = Space::of(&setup.context.config);
-    let folder = local::folder(&space.root, name);
+    let space = setup.context.config.volume_space();
+    let folder = volume_node::folder(&setup.context.config.root, name);
     let is_filling = annotation(&volume.metadata, FILL).is_some();
     let is_new = !is_filling && is_new(setup.pod, &setup.volume.name, claim, volume);
     let request = Request {

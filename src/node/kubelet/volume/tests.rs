@@ -1,7 +1,5 @@
 //! Tests of subPaths and of a pod's teardown, with real mounts in a private mount namespace.
 
-mod images;
-
 use std::{
     os::unix::fs::{MetadataExt, symlink},
     sync::atomic::AtomicBool,
@@ -187,42 +185,6 @@ fn linked_directories_get_one_mount_and_are_cleared() {
         clear(&pod).unwrap();
         remove(&pod).unwrap();
         assert!(mounts() == 0 && !pod.exists());
-    });
-}
-
-#[test]
-#[ignore = "needs root"]
-fn local_volumes_wait_for_their_disk() {
-    in_own_namespace(|root| {
-        let (all, pods, disk) = (root.join("local-volumes"), root.join("pods"), root.join("disk"));
-        let link = links::path(&pods.join("uid-1"), "data");
-        fs::create_dir(&disk).unwrap();
-        bind(&disk, &all);
-        local::tests::create(root, "old").unwrap();
-        fs::write(local::tests::acquire(root, "old", &link).unwrap().join("file"), "x").unwrap();
-        local::release(&pods.join("uid-1"));
-        nix::mount::umount(&all).unwrap();
-        // A copy from before the move to the disk must not be taken for the volume.
-        fs::create_dir(all.join("old")).unwrap();
-        local::record_disk(root);
-        for refused in
-            [local::tests::acquire(root, "old", &link).map(drop), local::tests::create(root, "new")]
-        {
-            let error = refused.unwrap_err().to_string();
-            assert!(error.contains(&format!("is not mounted: mount it at {}.", all.display())), "{error}");
-        }
-        assert!(matches!(
-            local::lifecycle::remove(root, &pods, "old", std::time::Duration::ZERO),
-            Err(local::lifecycle::RemoveError::Disk(_))
-        ));
-        assert_eq!(fs::read_dir(&all).unwrap().count(), 1);
-        bind(&disk, &all);
-        assert_eq!(fs::read_to_string(all.join("old/file")).unwrap(), "x");
-        local::lifecycle::remove(root, &pods, "old", std::time::Duration::ZERO).unwrap();
-
-        nix::mount::umount(&all).unwrap();
-        fs::remove_file(root.join("local-volumes.mount")).unwrap();
-        local::tests::create(root, "new").unwrap();
     });
 }
 

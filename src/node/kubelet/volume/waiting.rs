@@ -55,7 +55,11 @@ mod tests {
         let attempts = Cell::new(0);
         let attempt = || async {
             attempts.set(attempts.get() + 1);
-            if Instant::now() < released { Err(Error::VolumeBusy("busy".into())) } else { Ok(()) }
+            if Instant::now() < released {
+                Err(volume_node::Error::Busy("busy".into()).into())
+            } else {
+                Ok(())
+            }
         };
         let master = async {
             tokio::time::sleep_until(relabelled).await;

@@ -10,15 +10,19 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
     process::{Child, Command},
     sync::{OwnedRwLockWriteGuard, RwLock},
     time::{sleep, timeout},
 };
+use volume_node::{
+    Error, Result,
+    replication::{Freezer, Resume},
+};
 
 use super::{Cgroups, QOS_CLASSES};
-use crate::{Error, error::Result};
 
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -94,6 +98,15 @@ pub(crate) struct Pause {
     directories: Vec<PathBuf>,
     guard: Option<Child>,
     turns: Vec<OwnedRwLockWriteGuard<()>>,
+}
+
+impl Freezer for Cgroups {
+    fn pause(&self, uids: BTreeSet<String>) -> BoxFuture<'_, Result<Resume>> {
+        Box::pin(async move {
+            let pause = self.freeze(&uids).await?;
+            Ok(Box::new(move || pause.end()) as Resume)
+        })
+    }
 }
 
 impl Cgroups {

@@ -359,7 +359,7 @@ pub(super) async fn delete(shared: Shared, pod: Arc<Pod>, patch: Option<Value>) 
     let Context { cluster, config, .. } = &*shared.context;
     // `kubectl drain` returns when the pod is deleted.
     if shared.context.node().and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
-        && let Err(error) = volume::replication::progress::flush_for(&config.root, Some(uid(&pod))).await
+        && let Err(error) = volume_node::replication::progress::flush_for(&config.root, Some(uid(&pod))).await
     {
         let text = format!(
             "A standby lacks the pod's last writes. Keep the node on until its volume has moved: {}",
