@@ -44,9 +44,6 @@ pub enum Error {
     /// The command cannot proceed; the message is complete.
     #[error("{0}")]
     Refused(String),
-    /// A node is too full for the snapshot that a copy needs; the message is complete.
-    #[error("{0}")]
-    NoHeadroom(String),
     /// Certificates or kubeconfigs could not be generated.
     #[error(transparent)]
     Admin(#[from] pki::Error),

@@ -195,7 +195,7 @@ impl Backups {
         let repository = repositories.newest();
         repository.prepare().await?;
         let until = Timestamp::now();
-        // A kubelet of release 0.2 has no digests.
+        // Without a digest, all files are read.
         let digest = tokio::time::timeout(KUBELET_TIMEOUT, kubelet::digest(&client, at)).await;
         let digest = digest.ok().and_then(Result::ok).flatten();
         let is_same = known.is_some_and(|known| Some(known.digest) == digest);
@@ -230,14 +230,14 @@ impl Backups {
         let client = self.context.kube();
         let at = &record.at;
         let listed = tokio::time::timeout(KUBELET_TIMEOUT, kubelet::inventory(&client, &at.host)).await;
-        let inventory = listed.map_err(Error::api(format!("reach node {}", at.host)))??.unwrap_or_default();
+        let inventory = listed.map_err(Error::api(format!("reach node {}", at.host)))??;
         let label = inventory.folders.get(&at.folder).and_then(|folder| folder.label.as_ref());
         if label.is_some_and(|label| !label.is_current()) {
             return Err(Error::Refused(format!("the folder {at} is not the volume's current copy yet")));
         }
         let usage = tokio::time::timeout(KUBELET_TIMEOUT, kubelet::usage(&client, at)).await;
         let history = lineage::read().await?.own;
-        let (archive, is_live) = kubelet::export_live(&self.context.client, at).await?;
+        let (archive, is_live) = kubelet::export(&self.context.client, at, true).await?;
         let mut backup = Backup {
             time: Timestamp::now(),
             history,

@@ -16,7 +16,7 @@ use meta::rules::{
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::kubelet::{self, Directory};
+use super::kubelet;
 
 pub(super) struct Context {
     pub(super) client: client::Client,
@@ -94,7 +94,7 @@ impl Context {
         may_grow: bool,
     ) -> Result<()> {
         // The source of a complete copy may have been deleted since.
-        if kubelet::directory(&self.kube(), to).await? != Directory::Present
+        if !kubelet::exists(&self.kube(), to).await?
             && let Some(files) = kubelet::omitted(&self.kube(), from).await?
         {
             return Err(Error::Refused(format!("a copy would lack {files}")));

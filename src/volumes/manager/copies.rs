@@ -45,7 +45,7 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
             }
             retry(|| kubelet::promote(client, to, moment)).await?;
         }
-        Source::Present if job.is_final => retry(|| complete_move(client, from, to, bytes)).await?,
+        Source::Present if job.is_final => retry(|| kubelet::send_rest(client, from, to, bytes)).await?,
         Source::Present => {
             return catch_up(|| retry(|| kubelet::send_changes(client, from, to, bytes))).await;
         }
@@ -63,14 +63,6 @@ pub(super) async fn run(context: Arc<Context>, job: Job, volume: Volume) -> Resu
     }
     context.event(&volume.name, EventType::Normal, "Copied", format!("node {} has {source}", to.host));
     Ok(())
-}
-
-/// Sends the last changes of a closed folder. On a node that is too full for a snapshot, all its files are copied instead.
-async fn complete_move(client: &client::Client, from: &Location, to: &Location, bytes: u64) -> Result<()> {
-    match kubelet::send_rest(client, from, to, bytes).await {
-        Err(Error::NoHeadroom(_)) => kubelet::copy(client, from, to, bytes, true).await,
-        sent => sent,
-    }
 }
 
 async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {

@@ -15,9 +15,7 @@ use volume_model::{Part, Phase, Record, Step};
 
 use super::{
     context::{Context, update},
-    kept,
-    kubelet::{self, Directory},
-    notes,
+    kept, kubelet, notes,
     survey::Survey,
 };
 
@@ -121,7 +119,7 @@ impl Executor<'_> {
 
     async fn keep(&self, at: &Location, of: Option<&str>) -> Result<()> {
         let folder = self.survey.world.folder(at);
-        if folder.is_some() && kubelet::directory(&self.context.kube(), at).await? != Directory::Present {
+        if folder.is_some() && !kubelet::exists(&self.context.kube(), at).await? {
             return Err(Error::Refused(format!("the folder {at} was deleted since it was listed")));
         }
         let kept =

@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 
 use super::{
     context::{Context, Object, get, update},
-    kubelet::{self, Directory},
+    kubelet,
     notes::{self, MAX_SIZE, RESTORE_SIZE, STORAGE_CLASS},
     snapshot_api::{Class, Content, ContentSource, ContentSpec, Snapshot},
     snapshot_quota::{self, Charge},
@@ -92,7 +92,7 @@ pub(super) async fn keep_found(context: &Context, folders: &[Location]) -> Resul
     let known: Vec<Location> = contents.iter().filter_map(location).collect();
     for at in folders.iter().filter(|at| !known.contains(at)) {
         // The folder may have been deleted with its content since it was listed.
-        if kubelet::directory(&context.kube(), at).await? == Directory::Present {
+        if kubelet::exists(&context.kube(), at).await? {
             let name = format!("snapcontent-found-{:.16}", digest(at.to_string()));
             let spec = json!({"driver": LOCAL_PROVISIONER, "deletionPolicy": "Retain", "source": {"snapshotHandle": at},
                 "volumeSnapshotRef": {"namespace": "kube-system", "name": name}});
@@ -345,7 +345,7 @@ async fn take(context: &Context, content: &Content) -> Result<Value> {
     let limit = size(content, MAX_SIZE).unwrap_or_default().unsigned_abs();
     match content.spec.source.volume_handle.as_deref().and_then(Location::parse) {
         Some(from) => context.copy(&from, &at, limit, false).await?,
-        None if kubelet::take_back(&context.kube(), &at).await? == Directory::Present => {}
+        None if kubelet::take_back(&context.kube(), &at).await? => {}
         None => return Err(Error::Refused(format!("node {} has no snapshot {}", at.host, at.folder))),
     }
     let size = size(content, RESTORE_SIZE);

@@ -233,8 +233,7 @@ async fn site(client: &Client, node: &Node, is_confirmed: bool) -> Site {
     }
     let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
     match tokio::time::timeout(KUBELET_TIMEOUT, kubelet::inventory(client, &node.name_any())).await {
-        Ok(Ok(Some(inventory))) => Site::Up { ready_since: since("True"), is_cordoned, inventory },
-        Ok(Ok(None)) => Site::Unlisted("the node must be upgraded first".into()),
+        Ok(Ok(inventory)) => Site::Up { ready_since: since("True"), is_cordoned, inventory },
         Ok(Err(error)) => Site::Unlisted(error.with_cause()),
         Err(_) => Site::Unlisted("its kubelet does not answer".into()),
     }

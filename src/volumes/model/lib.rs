@@ -13,6 +13,7 @@ mod outage;
 mod placement;
 mod plan;
 mod protection;
+pub mod protocol;
 mod record;
 pub mod replication;
 mod request;

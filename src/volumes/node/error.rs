@@ -2,12 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
+use volume_model::protocol::Refusal;
+
 /// Why work on a volume has failed. Each text is a complete message.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A request is malformed.
     #[error("{0}")]
     Invalid(String),
+    /// Another node may not change this folder.
+    #[error("{0}")]
+    Forbidden(String),
+    /// A folder does not exist, although its disk is mounted.
+    #[error("{0}")]
+    Missing(String),
     /// A file or directory could not be read, written or mounted.
     #[error("cannot {action} {path}")]
     File {
@@ -41,6 +49,18 @@ impl Error {
 
     pub(crate) fn errno(action: &'static str, path: &Path) -> impl FnOnce(nix::errno::Errno) -> Self {
         move |errno| Self::file(action, path)(errno.into())
+    }
+
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Invalid(_) => Refusal::Invalid,
+            Self::Forbidden(_) => Refusal::Forbidden,
+            Self::Missing(_) => Refusal::Missing,
+            Self::Volume(_) => Refusal::Conflict,
+            Self::File { .. } | Self::Busy(_) => Refusal::Unavailable,
+            Self::NoHeadroom(_) => Refusal::NoHeadroom,
+            Self::DiskMissing(_) => Refusal::NotMounted,
+        }
     }
 
     /// The whole chain of causes in one line, for events and logs.

@@ -72,7 +72,7 @@ impl Hold {
     fn create(root: &Path, name: &str) -> Result<Option<Self>> {
         let mut held = HELD.lock();
         match take_back(root, name) {
-            Err(Error::Volume(_)) => Self::exclusive(&mut held, root, name).map(Some),
+            Err(Error::Missing(_)) => Self::exclusive(&mut held, root, name).map(Some),
             checked => checked.map(|()| None),
         }
     }
@@ -146,7 +146,7 @@ pub fn record_disk(root: &Path) {
 /// Checks that a folder exists.
 ///
 /// # Errors
-/// [`Error::DiskMissing`] if its disk is not mounted, and [`Error::Volume`] if only the folder is missing.
+/// [`Error::DiskMissing`] if its disk is not mounted, and [`Error::Missing`] if only the folder is missing.
 pub fn check(root: &Path, name: &str) -> Result<()> {
     check_disk(root)?;
     let folder = folder(root, name);
@@ -161,7 +161,7 @@ pub fn check(root: &Path, name: &str) -> Result<()> {
         Kind::Image => "To get it from a backup, run on a master: trireme volume restore".into(),
         Kind::Snapshot => "A snapshot has no backup".into(),
     };
-    Err(Error::Volume(format!(
+    Err(Error::Missing(format!(
         "local volume {name} is missing: {folder} does not exist on the node. Mount its disk, or copy its data there. {advice}"
     )))
 }
@@ -179,7 +179,7 @@ pub(crate) fn restore(root: &Path, name: &str) -> Result<()> {
 
 fn take_back(root: &Path, name: &str) -> Result<()> {
     let (checked, all) = (check(root, name), root.join(FOLDER));
-    let is_missing = matches!(checked, Err(Error::Volume(_)));
+    let is_missing = matches!(checked, Err(Error::Missing(_)));
     let Some(kept) = is_missing.then(|| Trash::of(&all).find(name)).flatten() else { return checked };
     let moved = locked::rename(&kept, &all.join(name)).and_then(|()| fs::File::open(&all)?.sync_all());
     moved.map_err(Error::file("take back", &kept))?;

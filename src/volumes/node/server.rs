@@ -1,22 +1,4 @@
-//! `/local-volumes`: the inventory of the `trireme.io/local` provisioner's folders, and `/local-volumes/NAME`: one of
-//! them. N is the size of an image. Data leave only by POST, so that, as for exec, `get nodes/proxy` is not enough.
-//!
-//! ```text
-//! GET                              200 if it exists, 410 if it is in the trash, 404 if it is missing
-//! DELETE [?keep=SECONDS]           removes it, or moves it to the trash
-//! PUT                              takes it out of the trash
-//! PATCH ?bytes=N                   enlarges it
-//! GET /usage                       measures it
-//! GET /digest                      answers with a value that changes with its files, or null
-//! GET /subvolumes                  lists the Btrfs subvolumes and the mounts whose files an archive lacks
-//! PUT /label                       changes its label; 409 if it has another one than expected
-//! POST /export[?live=true]         answers with a tar archive; `live` is for backups, also of a directory in use
-//! POST /export/failure             answers with the reason why the last archive broke off
-//! POST /import?bytes=N[&grow=true] creates it from the request's archive, or with `&from=NAME` from another folder
-//! POST /transfer/begin             answers with the request for a round of a move; 204 if it is complete
-//! POST /transfer/send[?last=true]  answers such a request with its changes; 507 without headroom
-//! POST /transfer/receive?bytes=N   applies such changes
-//! ```
+//! Serves the masters' requests about the node's folders, as `volume_model::protocol` describes them.
 
 mod bodies;
 pub(super) mod standbys;
@@ -35,9 +17,12 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use meta::rules::local_volume::is_name;
 use parking_lot::Mutex;
-use serde::Deserialize;
 use tokio::{net::unix::pipe, sync::oneshot};
 use tokio_util::io::ReaderStream;
+use volume_model::{
+    disk::{Inventory, Usage},
+    protocol::{FOLDERS, IN_USE_HEADER, Options, REASON_HEADER, Refusal, route},
+};
 
 use crate::{
     Error,
@@ -55,8 +40,6 @@ use crate::{
 };
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// The header of an export that is `true` if pods can change the files while they are read.
-const IN_USE_HEADER: &str = "trireme-in-use";
 /// The longest pause in an archive, which is longer than the master's own limit.
 const IMPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// The purpose of all requests that fill a folder.
@@ -76,36 +59,25 @@ impl Volumes {
 
 type Shared = State<Arc<Volumes>>;
 
-#[derive(Deserialize, Default)]
-#[serde(default)]
-struct Options {
-    keep: u64,
-    bytes: u64,
-    from: Option<String>,
-    grow: bool,
-    live: bool,
-    last: bool,
-}
-
 /// The routes for masters. The kubelet authorizes their requests.
 pub fn router(space: Space) -> Router {
     let folder = Router::new()
         .route("/", get(check).put(restore).delete(remove).patch(grow))
-        .route("/usage", get(usage))
-        .route("/digest", get(digest))
-        .route("/subvolumes", get(subvolumes))
-        .route("/standby/flush", post(standbys::flush))
-        .route("/standby/promote", post(standbys::promote))
-        .route("/label", put(relabel))
-        .route("/export", post(export))
-        .route("/export/failure", post(export_failure))
-        .route("/import", post(import))
-        .route("/transfer/begin", post(begin_round))
-        .route("/transfer/send", post(send_round))
-        .route("/transfer/receive", post(receive_round));
+        .route(route::USAGE, get(usage))
+        .route(route::DIGEST, get(digest))
+        .route(route::SUBVOLUMES, get(subvolumes))
+        .route(route::FLUSH, post(standbys::flush))
+        .route(route::PROMOTE, post(standbys::promote))
+        .route(route::LABEL, put(relabel))
+        .route(route::EXPORT, post(export))
+        .route(route::EXPORT_FAILURE, post(export_failure))
+        .route(route::IMPORT, post(import))
+        .route(route::BEGIN_ROUND, post(begin_round))
+        .route(route::SEND_ROUND, post(send_round))
+        .route(route::RECEIVE_ROUND, post(receive_round));
     Router::new()
-        .route("/local-volumes", get(list).put(standbys::set_peers))
-        .nest("/local-volumes/{name}", folder)
+        .route(FOLDERS, get(list).put(standbys::set_peers))
+        .nest(&format!("{FOLDERS}/{{name}}"), folder)
         .with_state(Volumes::new(space))
 }
 
@@ -126,63 +98,53 @@ async fn on_folder<T: Send + 'static>(
         .map_err(Error::file("reach", &folder))?
 }
 
-fn text(status: StatusCode, message: impl Into<String>) -> Response {
-    (status, message.into()).into_response()
-}
-
 fn invalid_name(name: &str) -> Error {
     Error::Invalid(format!("{name:?} is not the name of a volume"))
 }
 
-fn answer(outcome: Result<StatusCode>) -> Response {
-    match outcome {
-        Ok(status) => text(status, ""),
-        Err(Error::Invalid(why)) => text(StatusCode::BAD_REQUEST, why),
-        Err(Error::Volume(why)) if why.contains(" is missing: ") => text(StatusCode::NOT_FOUND, why),
-        Err(Error::Volume(why)) => text(StatusCode::CONFLICT, why),
-        Err(error @ Error::NoHeadroom(_)) => text(StatusCode::INSUFFICIENT_STORAGE, error.chain()),
-        Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.chain()),
+fn refuse(refusal: Refusal, text: String) -> Response {
+    let status = StatusCode::from_u16(refusal.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    (status, [(REASON_HEADER, refusal.name())], text).into_response()
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        refuse(self.refusal(), self.chain())
     }
 }
 
-fn done(outcome: Result<()>) -> Response {
-    answer(outcome.map(|()| StatusCode::OK))
-}
-
-async fn check(State(volumes): Shared, Path(name): Path<String>) -> Response {
+async fn check(State(volumes): Shared, Path(name): Path<String>) -> Result<Response> {
     let check = |Space { root, .. }: &Space, name: &str| match folders::check(root, name) {
-        Err(Error::Volume(_)) if folders::is_in_trash(root, name) => Ok(StatusCode::GONE),
-        checked => checked.map(|()| StatusCode::OK),
+        Err(Error::Missing(_)) if folders::is_in_trash(root, name) => {
+            Ok(refuse(Refusal::Trashed, String::new()))
+        }
+        checked => checked.map(IntoResponse::into_response),
     };
-    answer(on_folder(volumes, name, ("check", blocking::TIMEOUT), check).await)
+    on_folder(volumes, name, ("check", blocking::TIMEOUT), check).await
 }
 
-async fn restore(State(volumes): Shared, Path(name): Path<String>) -> Response {
-    done(
-        on_folder(volumes, name, ("check", blocking::TIMEOUT), |space, name| {
-            folders::restore(&space.root, name)
-        })
-        .await,
-    )
+async fn restore(State(volumes): Shared, Path(name): Path<String>) -> Result<()> {
+    let restore = |space: &Space, name: &str| folders::restore(&space.root, name);
+    on_folder(volumes, name, ("check", blocking::TIMEOUT), restore).await
 }
 
-async fn grow(State(volumes): Shared, Path(name): Path<String>, Query(options): Query<Options>) -> Response {
-    done(
-        on_folder(volumes, name, ("grow", blocking::TIMEOUT), move |space, name| {
-            space.grow(name, options.bytes)
-        })
-        .await,
-    )
+async fn grow(
+    State(volumes): Shared,
+    Path(name): Path<String>,
+    Query(options): Query<Options>,
+) -> Result<()> {
+    let grow = move |space: &Space, name: &str| space.grow(name, options.bytes);
+    on_folder(volumes, name, ("grow", blocking::TIMEOUT), grow).await
 }
 
 async fn remove(
     State(volumes): Shared,
     Path(name): Path<String>,
     Query(options): Query<Options>,
-) -> Response {
+) -> Result<Response> {
     let remove = move |space: &Space, name: &str| {
         let why = match lifecycle::remove(&space.root, &space.pods, name, Duration::from_secs(options.keep)) {
-            Ok(()) => return Ok(text(StatusCode::OK, "")),
+            Ok(()) => return Ok(().into_response()),
             Err(RemoveError::InUse(user)) => {
                 return Err(Error::Volume(format!("local volume \"{name}\" is used by {user}")));
             }
@@ -191,21 +153,12 @@ async fn remove(
         };
         let message = format!("cannot remove local volume \"{name}\": {why}");
         tracing::warn!("{message}");
-        Ok(text(StatusCode::INTERNAL_SERVER_ERROR, message))
+        Ok(refuse(Refusal::NotRemoved, message))
     };
-    on_folder(volumes, name, ("remove", Duration::MAX), remove)
-        .await
-        .unwrap_or_else(|error| answer(Err(error)))
+    on_folder(volumes, name, ("remove", Duration::MAX), remove).await
 }
 
-fn respond(outcome: Result<impl IntoResponse>) -> Response {
-    match outcome {
-        Ok(response) => response.into_response(),
-        Err(error) => answer(Err(error)),
-    }
-}
-
-async fn list(State(volumes): Shared) -> Response {
+async fn list(State(volumes): Shared) -> Result<Json<Inventory>> {
     let all = folders::folder(&volumes.space.root, "");
     let read = blocking::call(&all, "inventory", blocking::TIMEOUT, move |_| {
         let root = &volumes.space.root;
@@ -216,43 +169,37 @@ async fn list(State(volumes): Shared) -> Response {
                 folder.replication.error = progress.error;
             }
         }
-        Ok(inventory)
+        Ok(Json(inventory))
     });
-    respond(read.await.map_err(Error::file("reach", &all)).flatten().map(Json))
+    read.await.map_err(Error::file("reach", &all))?
 }
 
-async fn usage(State(volumes): Shared, Path(name): Path<String>) -> Response {
-    respond(on_folder(volumes, name, ("usage", blocking::TIMEOUT), inventory::usage).await.map(Json))
+async fn usage(State(volumes): Shared, Path(name): Path<String>) -> Result<Json<Usage>> {
+    on_folder(volumes, name, ("usage", blocking::TIMEOUT), inventory::usage).await.map(Json)
 }
 
-async fn digest(State(volumes): Shared, Path(name): Path<String>) -> Response {
-    respond(on_folder(volumes, name, ("digest", Duration::MAX), inventory::digest).await.map(Json))
+async fn digest(State(volumes): Shared, Path(name): Path<String>) -> Result<Json<Option<String>>> {
+    on_folder(volumes, name, ("digest", Duration::MAX), inventory::digest).await.map(Json)
 }
 
-async fn subvolumes(State(volumes): Shared, Path(name): Path<String>) -> Response {
-    respond(
-        on_folder(volumes, name, ("subvolumes", blocking::TIMEOUT), inventory::subvolumes).await.map(Json),
-    )
+async fn subvolumes(State(volumes): Shared, Path(name): Path<String>) -> Result<Json<Vec<String>>> {
+    on_folder(volumes, name, ("subvolumes", blocking::TIMEOUT), inventory::subvolumes).await.map(Json)
 }
 
-async fn relabel(State(volumes): Shared, Path(name): Path<String>, body: Bytes) -> Response {
+async fn relabel(State(volumes): Shared, Path(name): Path<String>, body: Bytes) -> Result<()> {
     let relabel = move |space: &Space, name: &str| match serde_json::from_slice(&body) {
         Ok(request) => lifecycle::relabel(&space.root, name, &request),
         Err(error) => Err(Error::Invalid(format!("the request for a label is invalid: {error}"))),
     };
-    done(on_folder(volumes, name, ("label", blocking::TIMEOUT), relabel).await)
+    on_folder(volumes, name, ("label", blocking::TIMEOUT), relabel).await
 }
 
+/// A failure after the start of the archive breaks the connection.
 async fn export(
     State(volumes): Shared,
     Path(name): Path<String>,
     Query(options): Query<Options>,
-) -> Response {
-    respond(start_export(volumes, name, options.live).await)
-}
-
-/// A failure after the start of the archive breaks the connection.
-async fn start_export(volumes: Arc<Volumes>, name: String, is_backup: bool) -> Result<Response> {
+) -> Result<Response> {
     let failed = || Error::file("open a pipe in", &volumes.space.root);
     let (output, archive) = pipe::pipe().map_err(failed())?;
     let output = output.into_blocking_fd().map_err(failed())?;
@@ -260,7 +207,7 @@ async fn start_export(volumes: Arc<Volumes>, name: String, is_backup: bool) -> R
     let shared = volumes.clone();
     let export = move |space: &Space, name: &str| {
         shared.export_failures.lock().remove(name);
-        let source = Source::open(space, name, is_backup)?;
+        let source = Source::open(space, name, options.live)?;
         let _ = start.send(source.is_in_use);
         source.write(output.into()).inspect_err(|error| {
             log_failure(name, error);
@@ -275,8 +222,8 @@ async fn start_export(volumes: Arc<Volumes>, name: String, is_backup: bool) -> R
     Ok(([(IN_USE_HEADER, is_in_use.to_string())], body).into_response())
 }
 
-async fn export_failure(State(volumes): Shared, Path(name): Path<String>) -> Response {
-    text(StatusCode::OK, volumes.export_failures.lock().remove(&name).unwrap_or_default())
+async fn export_failure(State(volumes): Shared, Path(name): Path<String>) -> String {
+    volumes.export_failures.lock().remove(&name).unwrap_or_default()
 }
 
 fn log_failure(name: &str, error: &Error) {
@@ -288,7 +235,7 @@ async fn import(
     Path(name): Path<String>,
     Query(options): Query<Options>,
     body: Body,
-) -> Response {
+) -> Result<()> {
     let size = Size { bytes: options.bytes, may_grow: options.grow };
     let import = |archive| {
         on_folder(volumes, name, FILLING, move |space, name| match options.from {
@@ -297,15 +244,12 @@ async fn import(
             None => copy::import(space, name, size, archive).inspect_err(|error| log_failure(name, error)),
         })
     };
-    done(bodies::read_with(body, IMPORT_IDLE_TIMEOUT, import).await)
+    bodies::read_with(body, IMPORT_IDLE_TIMEOUT, import).await
 }
 
-async fn begin_round(State(volumes): Shared, Path(name): Path<String>) -> Response {
-    let request = on_folder(volumes, name, FILLING, |space, name| target::begin(&space.root, name)).await;
-    match request.transpose() {
-        Some(request) => respond(request),
-        None => StatusCode::NO_CONTENT.into_response(),
-    }
+async fn begin_round(State(volumes): Shared, Path(name): Path<String>) -> Result<Response> {
+    let request = on_folder(volumes, name, FILLING, |space, name| target::begin(&space.root, name)).await?;
+    Ok(request.map_or_else(|| StatusCode::NO_CONTENT.into_response(), IntoResponse::into_response))
 }
 
 async fn send_round(
@@ -313,9 +257,9 @@ async fn send_round(
     Path(name): Path<String>,
     Query(options): Query<Options>,
     body: Body,
-) -> Response {
+) -> Result<Body> {
     let start = |request| start_round(volumes, name, request, options.last);
-    respond(bodies::read_with(body, transfer::IDLE_TIMEOUT, start).await)
+    bodies::read_with(body, transfer::IDLE_TIMEOUT, start).await
 }
 
 /// A failure after the start is part of the stream.
@@ -344,13 +288,13 @@ async fn receive_round(
     Path(name): Path<String>,
     Query(options): Query<Options>,
     body: Body,
-) -> Response {
+) -> Result<()> {
     let receive = |changes| {
         on_folder(volumes, name, FILLING, move |space, name| {
             target::receive(space, name, options.bytes, changes).inspect_err(|error| log_failure(name, error))
         })
     };
-    done(bodies::read_with(body, transfer::IDLE_TIMEOUT, receive).await)
+    bodies::read_with(body, transfer::IDLE_TIMEOUT, receive).await
 }
 
 #[cfg(test)]

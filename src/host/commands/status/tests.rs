@@ -10,6 +10,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
+use volume_model::protocol::{REASON_HEADER, Refusal};
 
 use super::{
     checks::{Check, run_until},
@@ -111,10 +112,10 @@ fn only_volumes_that_have_had_a_folder_are_missed() {
         })
     };
     let state = async |Path(name): Path<String>| match name.as_str() {
-        "there" => (StatusCode::OK, ""),
-        "unmounted" => (StatusCode::SERVICE_UNAVAILABLE, "the disk of the local volumes is not mounted"),
-        "earlier" => (StatusCode::METHOD_NOT_ALLOWED, ""),
-        _ => (StatusCode::NOT_FOUND, "local volume x is missing"),
+        "there" => (StatusCode::OK, [(REASON_HEADER, String::new())]),
+        "unmounted" => (StatusCode::SERVICE_UNAVAILABLE, [(REASON_HEADER, Refusal::NotMounted.name())]),
+        "earlier" => (StatusCode::METHOD_NOT_ALLOWED, [(REASON_HEADER, String::new())]),
+        _ => (StatusCode::NOT_FOUND, [(REASON_HEADER, Refusal::Missing.name())]),
     };
     let mut volumes = Vec::from(["there", "unmounted", "earlier", "lost"].map(|name| volume(name, "w1", "")));
     volumes.extend([volume("new", "w1", "u"), volume("away", "w2", "")]);

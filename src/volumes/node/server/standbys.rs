@@ -1,9 +1,6 @@
 //! The routes for standbys. `/standbys` is for other kubelets, and a standby's label says which one may use it.
 //!
 //! ```text
-//! PUT  /local-volumes                                  stores the kubelet's peers
-//! POST /local-volumes/NAME/standby/flush[?last=true]   updates the folder's standby now, and answers with the moment
-//! POST /local-volumes/NAME/standby/promote?moment=T    chooses the data of a standby that is about to take over
 //! POST /standbys/NAME/of/FOLDER                        begins a cycle
 //! PUT  /standbys/NAME/of/FOLDER?from=T&to=T[&keep=T]   completes it, with the changes if there are any
 //! ```
@@ -14,17 +11,15 @@ use axum::{
     Extension, Json, Router,
     body::Body,
     extract::{Path, Query, State},
-    http::StatusCode,
-    response::Response,
     routing::post,
 };
 use bytes::Bytes;
 use jiff::Timestamp;
 use meta::rules::local_volume::{Location, is_name};
 use serde::Deserialize;
-use volume_model::replication::Span;
+use volume_model::{protocol::Options, replication::Span};
 
-use super::{Options, Shared, Volumes, answer, bodies, done, on_folder, respond, text};
+use super::{Shared, Volumes, bodies, on_folder};
 use crate::{
     Error,
     error::Result,
@@ -33,7 +28,7 @@ use crate::{
         space::Space,
         transfer::{
             primary,
-            standby::{Standby, interruption, refusal},
+            standby::{self, Standby, interruption, refusal},
         },
     },
     os::blocking,
@@ -54,11 +49,6 @@ struct Cycle {
     keep: Option<Timestamp>,
 }
 
-#[derive(Deserialize)]
-pub(super) struct Promotion {
-    moment: Timestamp,
-}
-
 /// The routes for other kubelets.
 pub fn router(space: Space) -> Router {
     Router::new()
@@ -66,44 +56,42 @@ pub fn router(space: Space) -> Router {
         .with_state(Volumes::new(space))
 }
 
-pub(super) async fn set_peers(State(volumes): Shared, body: Bytes) -> Response {
+pub(super) async fn set_peers(State(volumes): Shared, body: Bytes) -> Result<()> {
     let all = folders::folder(&volumes.space.root, "");
     let write =
         blocking::call(&all, "peers", blocking::TIMEOUT, move |_| match serde_json::from_slice(&body) {
             Ok(new) => peers::write(&volumes.space.root, &new),
             Err(error) => Err(Error::Invalid(format!("the list of peers is invalid: {error}"))),
         });
-    done(write.await.map_err(Error::file("reach", &all)).flatten())
+    write.await.map_err(Error::file("reach", &all))?
 }
 
 pub(super) async fn flush(
     State(volumes): Shared,
     Path(name): Path<String>,
     Query(options): Query<Options>,
-) -> Response {
-    let flush = async {
-        let span = progress::flush(&folders::folder(&volumes.space.root, &name)).await?;
-        if options.last {
-            on_folder(volumes, name, ("seal", Duration::MAX), move |space, name| {
-                primary::seal(space, name, span)
-            })
-            .await?;
-        }
-        Ok(Json(span.to))
-    };
-    respond(flush.await)
+) -> Result<Json<Timestamp>> {
+    let span = progress::flush(&folders::folder(&volumes.space.root, &name)).await?;
+    if options.last {
+        on_folder(volumes, name, ("seal", Duration::MAX), move |space, name| {
+            primary::seal(space, name, span)
+        })
+        .await?;
+    }
+    Ok(Json(span.to))
 }
 
 pub(super) async fn promote(
     State(volumes): Shared,
     Path(name): Path<String>,
-    Query(chosen): Query<Promotion>,
-) -> Response {
+    Query(options): Query<Options>,
+) -> Result<()> {
+    let moment = options.moment.ok_or_else(|| Error::Invalid("the request names no moment".into()))?;
     let promote = move |space: &Space, name: &str| match Standby::find(&space.root, name)? {
-        Some(standby) => standby.promote(chosen.moment),
+        Some(standby) => standby.promote(moment),
         None => Err(Error::Volume(format!("local volume {name} is not a standby"))),
     };
-    done(on_folder(volumes, name, ("promote", Duration::MAX), promote).await)
+    on_folder(volumes, name, ("promote", Duration::MAX), promote).await
 }
 
 /// The standby `name`, if it is that of the folder `from`.
@@ -119,26 +107,15 @@ async fn authorize(volumes: &Arc<Volumes>, name: &str, from: &Location) -> Resul
     on_folder(volumes.clone(), name.into(), ("authorize", blocking::TIMEOUT), find).await
 }
 
-fn forbidden(error: Error) -> Response {
-    match error {
-        Error::Volume(why) => text(StatusCode::FORBIDDEN, why),
-        other => answer(Err(other)),
-    }
-}
-
 async fn begin(
     State(volumes): Shared,
     Extension(PeerNode(host)): Extension<PeerNode>,
     Path((name, folder)): Path<(String, String)>,
-) -> Response {
+) -> Result<Json<standby::State>> {
     let from = Location { host, folder };
-    match authorize(&volumes, &name, &from).await {
-        Ok(standby) => {
-            let begin = move |space: &Space, _: &str| standby.begin(space, &from).map(Json);
-            respond(on_folder(volumes, name, ("begin", Duration::MAX), begin).await)
-        }
-        Err(error) => forbidden(error),
-    }
+    let standby = authorize(&volumes, &name, &from).await?;
+    let begin = move |space: &Space, _: &str| standby.begin(space, &from).map(Json);
+    on_folder(volumes, name, ("begin", Duration::MAX), begin).await
 }
 
 async fn complete(
@@ -147,12 +124,9 @@ async fn complete(
     Path((name, folder)): Path<(String, String)>,
     Query(cycle): Query<Cycle>,
     body: Body,
-) -> Response {
+) -> Result<()> {
     let from = Location { host, folder };
-    let standby = match authorize(&volumes, &name, &from).await {
-        Ok(standby) => standby,
-        Err(error) => return forbidden(error),
-    };
+    let standby = authorize(&volumes, &name, &from).await?;
     let span = Span { from: cycle.from, to: cycle.to.max(cycle.from) };
     let own = standby.clone();
     let receive = |stream| {
@@ -161,7 +135,7 @@ async fn complete(
         })
     };
     tokio::select! {
-        received = bodies::read_with(body, IDLE_TIMEOUT, receive) => done(received),
-        () = standby.interrupted.notified() => done(Err(interruption())),
+        received = bodies::read_with(body, IDLE_TIMEOUT, receive) => received,
+        () = standby.interrupted.notified() => Err(interruption()),
     }
 }

@@ -311,7 +311,7 @@ fn withdraw_promotion(folder: &Path, record: &mut Record) -> Result<()> {
 
 /// The answer to a folder that may not send changes. It tells nothing about this node's folders.
 pub(crate) fn refusal(from: &Location) -> Error {
-    Error::Volume(format!("the node has no such standby of {from}"))
+    Error::Forbidden(format!("the node has no such standby of {from}"))
 }
 
 pub(crate) fn interruption() -> Error {

@@ -74,7 +74,7 @@ pub(crate) fn begin(root: &Path, name: &str) -> Result<Option<Vec<u8>>> {
     }
     let turn = HELD.lock();
     match check(root, name) {
-        Err(Error::Volume(_)) => {}
+        Err(Error::Missing(_)) => {}
         checked => return checked.map(|()| None),
     }
     if !labels::has_role(root, name, &Role::Staged)? {
@@ -120,7 +120,7 @@ impl Round<'_> {
     fn hold(&self) -> Result<Option<Hold>> {
         let mut held = HELD.lock();
         match check(self.root, self.name) {
-            Err(Error::Volume(_)) => self.check_latest()?,
+            Err(Error::Missing(_)) => self.check_latest()?,
             checked => return checked.map(|()| None),
         }
         Hold::exclusive(&mut held, self.root, self.name).map(Some)

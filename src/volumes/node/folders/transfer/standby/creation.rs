@@ -36,7 +36,7 @@ pub(super) fn open(space: &Space, name: &str, label: &Label, of: &Location) -> R
 /// Takes the copy that was moved to `of` out of the trash, if that was sealed and the standby has no folder yet.
 fn adopt(root: &Path, name: &str, label: &Label, of: &Location) -> Result<()> {
     let _turn = HELD.lock();
-    if !matches!(check(root, name), Err(Error::Volume(_))) {
+    if !matches!(check(root, name), Err(Error::Missing(_))) {
         return Ok(());
     }
     let all = root.join(FOLDER);
