@@ -1,7 +1,7 @@
 //! An S3 service for tests, on loopback. It behaves as a bucket with Object Lock and a default retention does: it
 //! refuses data without a correct `Content-MD5`. It speaks the dialects of several services, and fails from a seed.
 
-#![expect(missing_docs, clippy::unwrap_used, reason = "a helper of tests, which fail by a panic")]
+#![allow(missing_docs, clippy::unwrap_used, reason = "a helper of tests, which fail by a panic")]
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -5,7 +5,11 @@
 //! - Only the copy that the disks call current is backed up.
 //! - A check follows each backup, and a new backup follows one that the check finds damaged.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use backup::{lineage, shared};
 use client::{EventType, WorkQueue};
@@ -68,6 +72,20 @@ pub fn interval(options: &BackupOptions, claim: &PersistentVolumeClaim) -> Resul
     let Some(default) = options.volume_interval() else { return Ok(None) };
     let interval = notes::duration(claim, BACKUP_INTERVAL)?.unwrap_or(default);
     Ok((!interval.is_zero()).then(|| interval.clamp(MIN_INTERVAL, MAX_INTERVAL)))
+}
+
+/// The claims with local data that have not opted out of backups, each with the name of its volume.
+pub async fn wanted(client: &kube::Client, options: &BackupOptions) -> Result<BTreeSet<(String, String)>> {
+    let volumes = list(Api::<PersistentVolume>::all(client.clone())).await?;
+    let claims = list(Api::<PersistentVolumeClaim>::all(client.clone())).await?;
+    let claims = BTreeMap::from_iter(claims.iter().map(|claim| (claim.uid(), claim)));
+    let entry = |volume: &PersistentVolume| {
+        let claim = claims.get(&volume.spec.as_ref()?.claim_ref.as_ref()?.uid)?;
+        let has_data = notes::record(volume).is_some() && !notes::is_unused(volume, claim);
+        (has_data && !matches!(interval(options, claim), Ok(None)))
+            .then_some((notes::claim_name(volume)?, volume.name_any()))
+    };
+    Ok(volumes.iter().filter_map(entry).collect())
 }
 
 /// The value of the nodes' annotation [`BACKUPS`], by which the scheduler plans the space for backups.

@@ -48,13 +48,13 @@ pub(super) const STORAGE_CLASS: &str = "trireme.io/storage-class";
 /// Annotation of a snapshot's content: the limit of its archive, in bytes. Files that share their blocks can be far larger
 /// than their volume, whose size a quota has counted.
 pub(super) const MAX_SIZE: &str = "trireme.io/max-size";
-/// The values of [`FILL`] during a transition. A master of release 0.2 cannot parse them, and leaves the volume alone.
+/// The values of [`FILL`] during a transition. Unlike the others, they are no JSON.
 const LEAVING: &str = "leaving";
 const SWITCHING: &str = "switching";
 /// A label that no node has. A leaving volume requires it, so that its pods wait for its next node.
 const NO_NODE: &str = "trireme.io/volume-is-moving";
 
-/// The parts of a [`Record`] that release 0.2 did not have.
+/// The parts of a [`Record`] that have no annotation or field of their own.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct State {
@@ -69,7 +69,7 @@ struct State {
     standby: Option<Standby>,
 }
 
-/// The value of [`FILL`] for a clone, or for a restore that release 0.2 has begun.
+/// The value of [`FILL`] for a clone, or for a restore without a transition.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Fill {
@@ -161,6 +161,11 @@ pub(super) fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
 /// Whether the phase of a volume is Bound.
 pub fn is_bound(volume: &PersistentVolume) -> bool {
     volume.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"))
+}
+
+/// Whether a volume waits for a claim that has yet to bind it.
+pub fn is_reserved(volume: &PersistentVolume) -> bool {
+    claim_of(volume).is_some_and(|owner| owner.uid.is_none())
 }
 
 /// The value of an annotation that holds JSON.
@@ -264,7 +269,7 @@ mod tests {
     use crate::example::volume;
 
     #[test]
-    fn the_annotations_of_release_0_2_are_read() {
+    fn annotations_without_a_state_are_read() {
         let read = |annotations| record(&volume(annotations)).unwrap();
         let backup = json!({"time": "2026-01-01T00:00:00Z", "id": "ab"});
         let named = read(json!({LAST_BACKUP: text(&backup)})).last_backup.unwrap();
@@ -275,6 +280,15 @@ mod tests {
         fill["unplacedSince"] = backup["time"].clone();
         let unplaced = read(json!({FILL: text(&fill)}));
         assert!(unplaced.is_in_doubt && unplaced.at.host != "w1" && unplaced.backups() == [named.id]);
+    }
+
+    #[test]
+    fn the_volume_of_a_deleted_claim_is_not_reserved() {
+        let check = |owner: Value| {
+            is_reserved(&serde_json::from_value(json!({"spec": {"claimRef": owner}})).unwrap())
+        };
+        assert!(check(json!({"name": "data"})));
+        assert!(!check(json!({"name": "data", "uid": "1"})));
     }
 
     #[test]

@@ -252,7 +252,7 @@ async fn admit(context: &Context, namespace: &str, volume: &PersistentVolume) ->
     };
     let existing = contents.iter().filter(is_own).map(|content| Charge {
         bytes: size(content, RESTORE_SIZE).unwrap_or_default(),
-        // The contents of release 0.2 name no class.
+        // A content may name no class.
         class: annotation(&content.metadata, STORAGE_CLASS).unwrap_or(new.class),
     });
     let mut annotations = json!({RESTORE_SIZE: new.bytes.to_string(), STORAGE_CLASS: new.class});

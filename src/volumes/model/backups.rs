@@ -22,7 +22,7 @@ pub struct Backup {
     pub history: String,
     /// `NAMESPACE/NAME` of the claim.
     pub claim: String,
-    /// The name of the PersistentVolume. Release 0.2 did not record it.
+    /// The name of the PersistentVolume; `None` for a backup without that tag.
     pub volume: Option<String>,
     /// The volume's generation.
     pub generation: u64,

@@ -125,7 +125,7 @@ pub enum Presence {
 pub struct Folder {
     /// Whether its data exist.
     pub presence: Presence,
-    /// Snapshots and the folders of release 0.2 have none.
+    /// A snapshot has none, and any other folder may lack it.
     pub label: Option<Label>,
     /// The UIDs of the pods that use it.
     pub users: Vec<String>,

@@ -15,6 +15,7 @@ mod standby;
 mod transition;
 
 use meta::rules::local_volume::Location;
+use std::ops::ControlFlow::{self, Break, Continue};
 
 use crate::{
     Pod, Record, Step, Volume, World,
@@ -83,27 +84,27 @@ fn adds_standby(volume: &Volume, steps: &[Step]) -> bool {
     matches!(steps, [Step::Write(_, new)] if new.standby().is_some_and(|standby| !volume.record.is_standby(&standby.at)))
 }
 
-/// The result of one requirement of a sequence. The error has the steps that meet it; none if it takes only time.
-type Progress = Result<(), Vec<Step>>;
+/// A sequence goes on after a requirement that is met, or breaks with the steps that meet it: none if it takes only time.
+type Progress<T = ()> = ControlFlow<Vec<Step>, T>;
 
 /// Holds a sequence back while there are steps.
 fn first(steps: impl IntoIterator<Item = Step>) -> Progress {
     let steps = Vec::from_iter(steps);
-    if steps.is_empty() { Ok(()) } else { Err(steps) }
+    if steps.is_empty() { Continue(()) } else { Break(steps) }
 }
 
 /// Holds a sequence back until a condition is true.
 fn until(is_met: bool) -> Progress {
-    if is_met { Ok(()) } else { Err(Vec::new()) }
+    if is_met { Continue(()) } else { Break(Vec::new()) }
 }
 
 /// Works on several requirements at once.
 fn all(each: impl IntoIterator<Item = Progress>) -> Progress {
-    let unmet: Vec<Vec<Step>> = each.into_iter().filter_map(Result::err).collect();
-    if unmet.is_empty() { Ok(()) } else { Err(unmet.concat()) }
+    let unmet: Vec<Vec<Step>> = each.into_iter().filter_map(ControlFlow::break_value).collect();
+    if unmet.is_empty() { Continue(()) } else { Break(unmet.concat()) }
 }
 
-/// The claimed volume that a folder is a copy of. The name of a folder of release 0.2 begins with its volume's.
+/// The claimed volume that a folder is a copy of. The name of a folder without a label begins with its volume's.
 fn owner<'a>(world: &'a World, at: &Location) -> Option<&'a Volume> {
     match world.label(at) {
         Some(label) => world.claimed(&label.volume),
@@ -120,9 +121,9 @@ fn labelled(world: &World, at: &Location, label: Label) -> Progress {
     until(world.folder(at).is_some())?;
     let expected = world.label(at).cloned();
     if expected.as_ref() == Some(&label) {
-        return Ok(());
+        return Continue(());
     }
-    Err(vec![Step::Relabel(at.clone(), Relabel { expected, label }.into())])
+    Break(vec![Step::Relabel(at.clone(), Relabel { expected, label }.into())])
 }
 
 /// Requires that pods have ended.
@@ -130,7 +131,7 @@ fn stopped<'a>(world: &World, pods: impl IntoIterator<Item = &'a Pod>) -> Progre
     all(pods.into_iter().map(|pod| {
         let is_forced = pod.host.as_ref().is_some_and(|host| world.is_down(host));
         until(is_forced || !pod.is_terminating)?;
-        Err(vec![Step::Stop { pod: pod.uid.clone(), is_forced }])
+        Break(vec![Step::Stop { pod: pod.uid.clone(), is_forced }])
     }))
 }
 

@@ -13,7 +13,7 @@ use host_base::{DryRun, Error, Result, Steps, os::address};
 use host_config::paths::ADMIN_CONF;
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Node, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use kube::{Api, Client, ResourceExt};
@@ -22,7 +22,7 @@ use meta::{
     quantity::Quantity,
     rules::{
         local_volume::{self, Disk, Kind, Location, PROVISIONED_FOR, image_bytes},
-        storage::{LOCAL_PROVISIONER, PROVISIONED_BY, claim_of, digest, named_class, requested, volume_name},
+        storage::{LOCAL_PROVISIONER, PROVISIONED_BY, digest, named_class, requested, volume_name},
     },
 };
 use serde_json::{Value, json};
@@ -127,7 +127,7 @@ async fn unbound_claim(client: &Client, name: &ClaimName) -> Result<Option<Persi
         )));
     }
     for volume in list(Api::all(client.clone())).await? {
-        if is_reserved(&volume) && notes::claim_name(&volume) == Some(name.to_string()) {
+        if notes::is_reserved(&volume) && notes::claim_name(&volume) == Some(name.to_string()) {
             let other = volume.name_any();
             return Err(Error::Refused(format!(
                 "the volume {other} waits for the claim {name} already: use it, or delete it"
@@ -135,11 +135,6 @@ async fn unbound_claim(client: &Client, name: &ClaimName) -> Result<Option<Persi
         }
     }
     Ok(claim)
-}
-
-/// Whether a volume waits for a claim that has yet to bind it.
-pub(super) fn is_reserved(volume: &PersistentVolume) -> bool {
-    claim_of(volume).is_some_and(|owner| owner.uid.is_none())
 }
 
 async fn choose(client: &Client, flags: &VolumeAdoptFlags) -> Result<Wanted> {
@@ -196,18 +191,4 @@ fn archive(folder: &Path) -> Result<Archive> {
         child.wait().await?.success().then(bytes::Bytes::new).ok_or_else(|| io::Error::other(why))
     };
     Ok(ReaderStream::with_capacity(output, CHUNK_BYTES).chain(stream::once(exit)).boxed())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_volume_of_a_deleted_claim_is_not_reserved() {
-        let check = |owner: Value| {
-            is_reserved(&serde_json::from_value(json!({"spec": {"claimRef": owner}})).unwrap())
-        };
-        assert!(check(json!({"name": "data"})));
-        assert!(!check(json!({"name": "data", "uid": "1"})));
-    }
 }

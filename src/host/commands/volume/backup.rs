@@ -1,20 +1,18 @@
 //! `trireme volume backup`, and the volumes' part of `trireme backup`: asks the volume manager for a backup, and waits
 //! until that has been read back.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use host_base::{Error, Result, StepProgress, Steps, os::exec::shorten, printable};
 use host_config::backup::BackupOptions;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::{Api, Client, ResourceExt};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::{Api, Client};
 use meta::rules::{local_volume::FILL, storage::annotation};
 use serde_json::json;
 use tokio::runtime::Handle;
 use volume_manager::{
     backups,
     checks::Verdict,
-    context::{get, list},
+    context::get,
     notes::{self, BACKUP_REQUEST, LAST_ERROR},
     restic::series::Repositories,
 };
@@ -44,7 +42,7 @@ pub(crate) fn of_all_claims(
     steps: &Steps,
     handle: &Handle,
 ) -> Result<String> {
-    let wanted = handle.block_on(wanted(client, options)).map_err(|error| {
+    let wanted = handle.block_on(backups::wanted(client, options)).map_err(|error| {
         Error::Refused(format!("the backup lacks the data of any local volumes: {}", error.with_cause()))
     })?;
     if wanted.is_empty() {
@@ -67,25 +65,13 @@ pub(crate) fn of_all_claims(
             Ok(backup) => saved += &format!("saved   the claim {claim}, as {:.8}\n", backup.id),
             // A claim that was deleted meanwhile lacks nothing.
             Err(_)
-                if handle.block_on(self::wanted(client, options)).is_ok_and(|now| !now.contains(entry)) => {}
+                if handle
+                    .block_on(backups::wanted(client, options))
+                    .is_ok_and(|now| !now.contains(entry)) => {}
             Err(error) => failed += &format!("  {claim}: {}\n", printable(&error.with_cause())),
         }
     }
     if failed.is_empty() { Ok(saved) } else { Err(lacking(failed)) }
-}
-
-/// Those claims, each with the name of its volume.
-async fn wanted(client: &Client, options: &BackupOptions) -> Result<BTreeSet<(String, String)>> {
-    let volumes = list(Api::<PersistentVolume>::all(client.clone())).await?;
-    let claims = list(Api::<PersistentVolumeClaim>::all(client.clone())).await?;
-    let claims = BTreeMap::from_iter(claims.iter().map(|claim| (claim.uid(), claim)));
-    let entry = |volume: &PersistentVolume| {
-        let claim = claims.get(&volume.spec.as_ref()?.claim_ref.as_ref()?.uid)?;
-        let has_data = notes::record(volume).is_some() && !notes::is_unused(volume, claim);
-        (has_data && !matches!(backups::interval(options, claim), Ok(None)))
-            .then_some((notes::claim_name(volume)?, volume.name_any()))
-    };
-    Ok(volumes.iter().filter_map(entry).collect())
 }
 
 pub(super) async fn make(client: &Client, volume: &str, progress: &mut StepProgress) -> Result<BackupRef> {

@@ -16,7 +16,7 @@ use volume_model::{
     protection,
 };
 
-use super::{adopt::is_reserved, claim::ClaimName};
+use super::claim::ClaimName;
 
 /// How long the list of volumes waits for its column of backups.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(8);
@@ -88,7 +88,7 @@ async fn catalog_in_time(client: &Client) -> Result<Catalog> {
 
 fn status(world: &World, volume: &Volume, object: &PersistentVolume) -> String {
     let Some(claim) = &volume.claim else {
-        return if is_reserved(object) { "Reserved" } else { "Released" }.into();
+        return if notes::is_reserved(object) { "Reserved" } else { "Released" }.into();
     };
     let mut parts =
         world.transition_of(&volume.name).into_iter().flat_map(|(_, transition)| &transition.parts);

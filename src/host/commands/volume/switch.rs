@@ -276,7 +276,7 @@ pub(super) async fn follow(
 
 /// The work that is left for a part; `None` if it is done.
 fn activity(record: &Record, part: &Part) -> Result<Option<&'static str>> {
-    // A master of release 1.0.0 drops the fields of a part that it does not know.
+    // A stored part may lack its optional fields.
     let is_same = |other: &Part| other.to == part.to && other.source == part.source;
     let own = record.transition.as_ref().filter(|transition| transition.parts.iter().any(is_same));
     match own.map(|transition| transition.stage) {

@@ -93,7 +93,7 @@ fn is_new(pod: &Pod, name: &str, claim: &PersistentVolumeClaim, volume: &Persist
     let claim_uid = claim.metadata.uid.as_deref().unwrap_or_default();
     let is_first_use = match annotation(&volume.metadata, PROVISIONED_FOR) {
         Some(first) => first == claim_uid,
-        // An earlier release has provisioned it and kept no record. Only the pod that it was provisioned for can tell.
+        // Without the annotation, only the pod that it was provisioned for can tell.
         None => {
             volume.metadata.name == Some(meta::rules::local_volume::volume_name(claim))
                 && pod.metadata.creation_timestamp <= volume.metadata.creation_timestamp

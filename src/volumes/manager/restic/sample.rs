@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn sampling_goes_on_from_a_position_that_release_1_0_has_written() {
+    fn sampling_goes_on_from_a_frozen_position() {
         let mut position: Position =
             serde_json::from_str(r#"{"since": "1970-01-02T00:00:00Z", "after": "ab/ab12"}"#).unwrap();
         let objects = [Entry { key: "data/cd/cd34".into(), size: 1, modified: Timestamp::UNIX_EPOCH }];

@@ -195,7 +195,7 @@ fn an_old_restic_is_refused() {
 }
 
 #[test]
-fn tags_have_the_identity_that_release_0_2_did_not_record() {
+fn tags_have_the_identity_and_may_be_missing() {
     let read = |entry: &Value| from_value::<Listed>(entry.clone()).unwrap().backup();
     let mut entry = json!({"id": "1", "tree": "2", "time": "1970-01-01T00:00:00Z", "hostname": "h", "paths": ["/shop_db.a.tar"]});
     let former =

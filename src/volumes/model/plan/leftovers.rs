@@ -2,7 +2,10 @@
 //!
 //! Invariant: a folder is discarded only if no pod has used it, or if its volume's current copy is present and has its data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow::{Break, Continue},
+};
 
 use meta::rules::local_volume::{Kind, Location};
 
@@ -22,7 +25,7 @@ pub(super) fn plan(world: &World) -> Vec<Step> {
     let mut taken: BTreeSet<&Location> = others.iter().map(|volume| &volume.record.at).collect();
     // `trireme undo` or an administrator may have given a kept folder another volume.
     let mut steps: Vec<Step> =
-        kept.intersection(&taken).filter_map(|at| unkept(world, at).err()).flatten().collect();
+        kept.intersection(&taken).filter_map(|at| unkept(world, at).break_value()).flatten().collect();
     let parts = world.transitions().flat_map(|(_, transition)| &transition.parts);
     taken.extend(parts.flat_map(|part| [&part.from, &part.to]));
     let claimed = others.iter().filter(|volume| volume.claim.is_some());
@@ -34,7 +37,7 @@ pub(super) fn plan(world: &World) -> Vec<Step> {
         *counts.entry(at.host.clone()).or_default() += 1;
     }
     for (at, folder) in world.folders() {
-        if let Err(due) = end_sending(world, &at, folder) {
+        if let Break(due) = end_sending(world, &at, folder) {
             steps.extend(due);
             continue;
         }
@@ -45,9 +48,9 @@ pub(super) fn plan(world: &World) -> Vec<Step> {
         let is_kept = kept.contains(&at);
         let count = counts.entry(at.host.clone()).or_default();
         match tidy(world, &at, folder, owner, is_kept) {
-            Err(due) => steps.extend(due),
-            Ok(()) if is_kept || *count >= MAX_KEPT => {}
-            Ok(()) => {
+            Break(due) => steps.extend(due),
+            Continue(()) if is_kept || *count >= MAX_KEPT => {}
+            Continue(()) => {
                 *count += 1;
                 steps.push(Step::Keep { at, of: owner.map(|volume| volume.name.clone()) });
             }
@@ -62,7 +65,7 @@ fn end_sending(world: &World, at: &Location, folder: &Folder) -> Progress {
         Some(label) if folder.presence == Presence::Present && owner(world, at).is_none() => {
             labelled(world, at, Label { standby: None, ..label.clone() })
         }
-        _ => Ok(()),
+        _ => Continue(()),
     }
 }
 
@@ -91,7 +94,7 @@ fn tidy(world: &World, at: &Location, folder: &Folder, owner: Option<&Volume>, i
     let is_staged = role == Some(&Role::Staged);
     until(folder.presence == Presence::Present || is_staged && folder.presence == Presence::Missing)?;
     let discard = || first((!is_kept).then(|| Step::Discard(at.clone())));
-    let Some(volume) = owner else { return if is_staged { discard() } else { Ok(()) } };
+    let Some(volume) = owner else { return if is_staged { discard() } else { Continue(()) } };
     let record = &volume.record;
     until(newer_copy(world, volume).is_none())?;
     if !world.is_present(&record.at) {
@@ -104,7 +107,7 @@ fn tidy(world: &World, at: &Location, folder: &Folder, owner: Option<&Volume>, i
     match role {
         Some(Role::Staged) => discard(),
         Some(Role::Moved(next)) if *next == record.at => discard(),
-        Some(Role::Moved(_) | Role::Replaced(_) | Role::Standby(_)) => Ok(()),
+        Some(Role::Moved(_) | Role::Replaced(_) | Role::Standby(_)) => Continue(()),
         None | Some(Role::Current | Role::Closed) => {
             labelled(world, at, volume.label(Role::Replaced(record.at.clone())))
         }

@@ -4,7 +4,7 @@
 //! - A former copy names its successor before a pod can use that, unless its node is down.
 //! - A label of a later generation than the record's shows that the store was set back, and overrules the record.
 
-use std::time::Duration;
+use std::{ops::ControlFlow::Continue, time::Duration};
 
 use meta::rules::local_volume::Location;
 
@@ -20,7 +20,7 @@ use crate::{
 pub(super) const SEARCH_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) fn plan(world: &World, volume: &Volume) -> Vec<Step> {
-    settle(world, volume).err().unwrap_or_default()
+    settle(world, volume).break_value().unwrap_or_default()
 }
 
 fn settle(world: &World, volume: &Volume) -> Progress {
@@ -36,9 +36,12 @@ fn settle(world: &World, volume: &Volume) -> Progress {
         }
         (_, Some(Presence::Trashed)) => first([Step::TakeBack(record.at.clone())]),
         (Phase::Filling(source), _) => fill(world, volume, source),
-        (_, None | Some(Presence::Missing)) => Ok(()),
+        (_, None | Some(Presence::Missing)) => Continue(()),
         (Phase::Switching(former), _) => switch(world, volume, former.as_ref()),
-        (Phase::Open, _) => open(world, volume).and_then(|()| standby::maintain(world, volume)),
+        (Phase::Open, _) => {
+            open(world, volume)?;
+            standby::maintain(world, volume)
+        }
     }
 }
 
@@ -52,7 +55,7 @@ pub fn newer_copy(world: &World, volume: &Volume) -> Option<(u64, Location)> {
         Role::Current | Role::Closed => Some((label.generation, at.clone())),
         Role::Replaced(next) | Role::Moved(next) => Some((label.generation, next.clone())),
     };
-    // All copies that release 0.2 has left are of generation 0.
+    // Copies that were labelled only after their switch are all of generation 0.
     let own = world.label(&record.at).and_then(|label| testimony(&record.at, label));
     let own = own.filter(|(generation, at)| {
         *generation > record.generation || *generation == record.generation && *at != record.at
@@ -141,7 +144,7 @@ fn retire(world: &World, volume: &Volume, former: &Former) -> Progress {
         Some(Site::Silent(_)) if world.volumes.values().all(|other| other.record.at != former.at) => {
             first([Step::Keep { at: former.at.clone(), of: Some(volume.name.clone()) }])
         }
-        _ => Ok(()),
+        _ => Continue(()),
     }
 }
 

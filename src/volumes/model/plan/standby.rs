@@ -5,7 +5,7 @@
 //! - A former standby with data stays until its successor has data, unless the pods exclude its node. It becomes a
 //!   Released volume if its own is lost.
 
-use std::time::Duration;
+use std::{ops::ControlFlow::Continue, time::Duration};
 
 use jiff::Timestamp;
 use meta::rules::local_volume::{Kind, Location};
@@ -32,7 +32,7 @@ pub(super) fn maintain(world: &World, volume: &Volume) -> Progress {
     }
     match record.standby() {
         Some(standby) => labelled(world, &standby.at, volume.label(Role::Standby(record.at.clone()))),
-        None => Ok(()),
+        None => Continue(()),
     }
 }
 

@@ -4,6 +4,8 @@
 //! - No pod is stopped before all new copies are made, but for the last changes of a move.
 //! - No pod can use a new copy while the transition exists, so it can be given up until its end.
 
+use std::ops::ControlFlow::{Break, Continue};
+
 use super::{Progress, all, first, labelled, newer_copy, stopped, unkept, until, write};
 use crate::{
     BackupRef, Former, Job, Part, Phase, Record, Source, Stage, Step, Transition, Volume, World,
@@ -23,12 +25,12 @@ pub(super) fn plan(world: &World, lead: &Volume, transition: &Transition) -> Vec
         return vec![write(lead, lead.record.failed(world.now, why))];
     }
     match planner.advance() {
-        Ok(Some(stage)) => vec![write(lead, lead.record.at_stage(stage))],
-        Ok(None) => {
+        Continue(Some(stage)) => vec![write(lead, lead.record.at_stage(stage))],
+        Continue(None) => {
             let failure = lead.record.failure.clone().filter(|_| transition.stage == Stage::Returning);
             vec![write(lead, Record { transition: None, failure, ..lead.record.clone() })]
         }
-        Err(steps) => steps,
+        Break(steps) => steps,
     }
 }
 
@@ -53,16 +55,25 @@ impl Planner<'_> {
     }
 
     /// Completes the present stage, and returns the next.
-    fn advance(&self) -> Result<Option<Stage>, Vec<Step>> {
+    fn advance(&self) -> Progress<Option<Stage>> {
         match self.transition.stage {
-            Stage::Copying if self.moves().next().is_some() => self.copy().map(|()| Some(Stage::Stopping)),
-            Stage::Copying if Mutant::SwitchesFirst.is_on() => Ok(Some(Stage::Committed)),
-            Stage::Copying => self.copy().and_then(|()| self.confirm()).map(|()| Some(Stage::Committed)),
-            Stage::Stopping => {
-                self.send_rest().and_then(|()| self.confirm()).map(|()| Some(Stage::Committed))
+            Stage::Copying if self.moves().next().is_some() => {
+                self.copy().map_continue(|()| Some(Stage::Stopping))
             }
-            Stage::Committed => self.point().and_then(|()| self.await_pod()).map(|()| None),
-            Stage::Returning => self.point_back().map(|()| None),
+            Stage::Copying if Mutant::SwitchesFirst.is_on() => Continue(Some(Stage::Committed)),
+            Stage::Copying => {
+                self.copy()?;
+                self.confirm().map_continue(|()| Some(Stage::Committed))
+            }
+            Stage::Stopping => {
+                self.send_rest()?;
+                self.confirm().map_continue(|()| Some(Stage::Committed))
+            }
+            Stage::Committed => {
+                self.point()?;
+                self.await_pod().map_continue(|()| None)
+            }
+            Stage::Returning => self.point_back().map_continue(|()| None),
         }
     }
 
@@ -152,7 +163,7 @@ impl Planner<'_> {
         if self.transition.is_automatic && is_back && !Mutant::IgnoresReturn.is_on() {
             return Some(format!("node {} is back with newer data", part.from.host));
         }
-        // The setting was withdrawn, or a master of release 1.0 has begun the failover without one.
+        // The setting was withdrawn, or the stored failover was begun without one.
         if let Some(volume) = world.claimed(&part.volume)
             && self.transition.is_automatic
             && !volume.accepts_loss()
@@ -161,7 +172,7 @@ impl Planner<'_> {
         }
         let is_due = match self.transition.stage {
             // The node may have changed during the copy.
-            Stage::Copying => self.copy().is_ok(),
+            Stage::Copying => self.copy().is_continue(),
             _ => self.transition.is_automatic,
         };
         self.obstacle_to_pods(part).filter(|_| is_due && *host != part.from.host)
@@ -256,7 +267,7 @@ impl Planner<'_> {
     /// Keeps a failover open until a pod is scheduled to its node. Until then, the old node's return cancels it.
     fn await_pod(&self) -> Progress {
         if !self.transition.is_automatic || self.may_have_ended() {
-            return Ok(());
+            return Continue(());
         }
         all(self.parts().filter(|(part, _)| part.from.host != part.to.host).map(|(part, _)| {
             let scheduled = self.world.pods_of(&part.volume).filter(|pod| pod.host.is_some());

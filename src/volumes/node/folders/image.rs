@@ -148,7 +148,7 @@ impl Image<'_> {
         Ok(())
     }
 
-    /// Turns copy-on-write off for new files, also if release 0.2 has mounted the image, or mounts it later.
+    /// Turns copy-on-write off for new files, also if the image is or will be mounted without `nodatacow`.
     pub(super) fn write_in_place(&self) -> Result<()> {
         if !self.mount_column("--output=OPTIONS")?.contains("nodatacow") {
             program::output(

@@ -24,14 +24,14 @@ const RECORD: &str = "size.json";
 pub(crate) const BALLAST_PREFIX: &str = "ballast-";
 
 impl Image<'_> {
-    /// The image's record. Release 0.2 wrote none, and gave no headroom.
+    /// The image's record. An image without one has no headroom, and was made without `nodatacow`.
     pub(crate) fn record(&self) -> Result<Record> {
         // The size is read first, because the record is written before the file grows.
         let bytes = self.bytes();
-        let former = Record { claimed: bytes, limit: bytes, always_copies: true, ..Record::default() };
+        let assumed = Record { claimed: bytes, limit: bytes, always_copies: true, ..Record::default() };
         let path = self.0.join(RECORD);
         match fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(former),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(assumed),
             read => read.map_err(Error::file("read", &path)),
         }
     }

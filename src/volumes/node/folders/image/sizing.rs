@@ -33,7 +33,7 @@ pub(crate) struct Record {
     pub(crate) limit: u64,
     /// The bytes in use at the last snapshot. Their next overwrite needs new blocks.
     pub(crate) shared: u64,
-    /// Whether release 0.2 made it. Every overwrite of that release's files needs new blocks.
+    /// Whether it has files that were made without `nodatacow`. Each overwrite of those needs new blocks.
     pub(crate) always_copies: bool,
     /// Whether no pod has used it since it was filled.
     pub(crate) is_new: bool,
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_of_release_0_2_has_headroom_without_a_snapshot() {
+    fn an_image_that_always_copies_has_headroom_without_a_snapshot() {
         let mut image = facts([512, 300, 9, 0]);
         image.record.always_copies = true;
         assert_eq!(image.next_step(ALL), Some(GrowTo(848 * MIB)));

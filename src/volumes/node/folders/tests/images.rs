@@ -48,8 +48,8 @@ impl Volume {
         volume
     }
 
-    /// An image as release 0.2.0 has made and mounted it.
-    fn former(space: Space) -> Self {
+    /// An image without a record, mounted without `nodatacow`.
+    fn unrecorded(space: Space) -> Self {
         let folder = folders::folder(&space.root, NAME);
         fs::create_dir_all(folder.join("mount")).unwrap();
         shell(
@@ -128,9 +128,9 @@ fn a_claim_at_90_percent_is_overwritten_during_and_after_snapshots() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_full_image_of_release_0_2_gets_its_claim_back() {
+fn a_full_image_without_a_record_gets_its_claim_back() {
     on_disk(1000, |space| {
-        let volume = Volume::former(space);
+        let volume = Volume::unrecorded(space);
         assert_eq!(volume.append(87), 87);
         assert_eq!(volume.overwrite(0).unwrap_err().kind(), io::ErrorKind::StorageFull);
         volume.space.prepare(NAME, BYTES);
