@@ -70,6 +70,8 @@ pub(crate) struct Facts {
     /// The command that has begun to set the host up, or `leave`.
     pub(crate) unfinished: Option<String>,
     pub(crate) file: Keys,
+    /// The text of [`paths::FLAGS`].
+    pub(crate) flags: String,
     /// The keys with which each unit has started.
     pub(crate) running: Vec<Keys>,
     /// The output of sha256sum(1) for the bucket's files.
@@ -235,7 +237,7 @@ impl Facts {
     fn read(ssh: &Ssh, host: &Entry) -> Result<Self> {
         let stale = "for pid in $(systemctl show --value -p MainPID trireme kubelet); do readlink /proc/$pid/exe || :; done";
         let cat = |file: &std::path::Path| format!("cat {}", file.display());
-        let queries: [(&str, Take); 18] = [
+        let queries: [(&str, Take); 19] = [
             ("uname -n", |facts, text| facts.hostname = printable(text)),
             ("hostname -I", |facts, text| facts.addresses = text.split(' ').flat_map(str::parse).collect()),
             ("dpkg --print-architecture", |facts, text| facts.architecture = printable(text)),
@@ -253,11 +255,9 @@ impl Facts {
             }),
             (&cat(journal::Entry::Leave.file()), |facts, _| facts.unfinished = Some("leave".into())),
             (&cat(CONFIG.as_ref()), |facts, text| {
-                facts.file = keys(&Sources {
-                    config: text.trim_start_matches('\u{feff}').into(),
-                    ..Sources::default()
-                });
+                facts.file = keys(&Sources { config: text.trim_start_matches('\u{feff}').into() });
             }),
+            (&cat(paths::FLAGS.as_ref()), |facts, text| facts.flags = text.into()),
             (&format!("sha256sum {}", PLACES.join(" ")), |facts, text| facts.sums = text.into()),
             (&cat(PASSWORD_FILE.as_ref()), |facts, text| {
                 facts.password = Some(text.trim_start_matches('\u{feff}').trim().into())

@@ -15,8 +15,7 @@ pub use self::apply::ApplyFlags;
 /// `trireme config …`
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum ConfigCommand {
-    /// Validate /etc/trireme/config.yaml, and print each error with its line number. Also validates
-    /// /etc/trireme/flags, if it exists. Changes nothing.
+    /// Validate /etc/trireme/config.yaml, and print each error with its line number. Changes nothing.
     Check {
         /// File to validate instead of /etc/trireme/config.yaml.
         file: Option<PathBuf>,

@@ -96,8 +96,7 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     }
     let components =
         COMPONENTS.iter().filter(|component| unit.runs(component) && component.runs_on(&setup.host));
-    let lines =
-        components.map(|one| command_line::build(one, &setup.cluster, &setup.host, &sources, &options));
+    let lines = components.map(|one| command_line::build(one, &setup.cluster, &setup.host, &options));
     let agent =
         std::iter::once("agent").chain(flags.kubelet.then_some("--kubelet")).map(str::to_owned).collect();
     let mut words = lines.chain([agent]).collect::<Vec<_>>().join(&"--".to_owned());
@@ -226,9 +225,7 @@ fn configuration(unit: Unit, setup: &Setup) -> Sources {
         Err(error) => trial.reject(error.with_cause()).unwrap_or_default(),
         Ok(files) => match check::validate(&files, setup, &check::parse_with_component).as_slice() {
             [] => trial.start(files),
-            config_errors => trial
-                .reject(check::format_errors(config_errors))
-                .unwrap_or_else(|| check::valid_part(files, setup, &check::parse_with_component)),
+            config_errors => trial.reject(check::format_errors(config_errors)).unwrap_or_default(),
         },
     };
     if let Some(why) = &trial.rejected {

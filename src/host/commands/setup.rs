@@ -122,7 +122,7 @@ fn update(setup: &Setup, wish: &Wish, plan: DryRun, steps: &Steps, handle: &Hand
     }
     let of_components = |files: Sources| {
         let options = Options { setup: SetupOptions::default(), ..files.options().unwrap_or_default() };
-        (set_keys(&options), published_keys(&files), files.flags)
+        (set_keys(&options), published_keys(&files))
     };
     if LastKnownGood::read(setup.unit()).in_use().map(of_components) == Some(of_components(sources::read()?))
     {

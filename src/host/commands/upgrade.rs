@@ -3,6 +3,8 @@
 //! A host is upgraded only when all hosts that were ready at the start are ready again. A failure stops the
 //! upgrade, and the same command continues it. To roll back, the operator runs the same command with the previous package.
 
+mod flags_file;
+
 use std::{
     fs::File,
     io::{self, IsTerminal, Write},
@@ -115,8 +117,15 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
         if setup.host.is_master() {
             shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle)?;
         }
+        let converted = flags_file::converted(setup)?;
         if flags.plan.dry_run {
-            return converge::preview(setup, Goal::Running(Unit::of(&setup.host))).map(DryRun::report);
+            let restart = converge::preview(setup, Goal::Running(Unit::of(&setup.host)))?;
+            return Ok(DryRun::report(
+                converted.map(|_| flags_file::TITLE.to_owned()).into_iter().chain(restart),
+            ));
+        }
+        if let Some(sources) = converted {
+            steps.step(flags_file::TITLE, |_| flags_file::save(&sources))?;
         }
         return upgrade_local(setup, steps, handle);
     };

@@ -7,6 +7,10 @@ pub mod balancer;
 pub mod bucket;
 pub mod change;
 pub mod components;
+pub mod flags;
+pub mod flags_file;
+#[cfg(test)]
+mod formats;
 pub mod hardening;
 pub mod kubelet;
 pub mod list;

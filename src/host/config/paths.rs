@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The operator's configuration, and the files that follow from it.
 pub const CONFIG_DIR: &str = "/etc/trireme";
 pub const CONFIG: &str = "/etc/trireme/config.yaml";
-/// Extra flags of components, one component per line: `kube-proxy --enforce-network-policy=false`.
+/// Flags of components, which an upgrade moves into [`CONFIG`].
 pub const FLAGS: &str = "/etc/trireme/flags";
 pub const HOST_JSON: &str = "/etc/trireme/host.json";
 /// A master's manifests of add-ons.

@@ -1,24 +1,37 @@
-//! The two files that configure a host: `config.yaml` and `flags`.
+//! The file that configures a host: `config.yaml`.
 
+use host_base::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{options::Options, parse_error};
+use crate::{flags_file, options::Options, parse_error};
 
-/// The texts of both files. A missing file is empty.
+/// The text of the file. A missing file is empty.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(into = "Recorded", try_from = "Recorded")]
 pub struct Sources {
     pub config: String,
-    pub flags: String,
 }
 
-/// A line of the file `flags`.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Line {
-    /// Its number, from 1.
-    pub number: usize,
-    /// The component and its flags; `None` if a quote is not closed.
-    pub words: Option<Vec<String>>,
+/// The form of [`Sources`] in a record, which may have the text of the file of flags too.
+#[derive(Deserialize, Serialize)]
+struct Recorded {
+    config: String,
+    flags: String,
+}
+
+impl From<Sources> for Recorded {
+    fn from(Sources { config }: Sources) -> Self {
+        Self { config, flags: String::new() }
+    }
+}
+
+impl TryFrom<Recorded> for Sources {
+    type Error = Error;
+
+    fn try_from(Recorded { config, flags }: Recorded) -> Result<Self> {
+        flags_file::convert(Self { config }, &flags)
+    }
 }
 
 impl Sources {
@@ -30,13 +43,6 @@ impl Sources {
         empty.retain(|key, value| value.is_null() && known.get(key).is_some());
         let parsed = serde_saphyr::from_str::<Option<Options>>(&self.without(&empty).config);
         Ok(parsed.map_err(|error| parse_error::describe(&error, &self.config))?.unwrap_or_default())
-    }
-
-    /// The lines of `flags` that are neither empty nor comments, split as a shell does.
-    pub fn lines(&self) -> impl Iterator<Item = Line> {
-        let lines =
-            self.flags.lines().zip(1..).map(|(text, number)| Line { number, words: shlex::split(text) });
-        lines.filter(|line| line.words.as_ref().is_none_or(|words| !words.is_empty()))
     }
 
     /// Returns the number of the line in `config.yaml` that has `item` in the list under `key`, or else of
@@ -54,7 +60,7 @@ impl Sources {
         for (first, block) in keys.keys().filter_map(|key| find_key_block(&self.config, key)) {
             lines[first..first + block.len()].iter_mut().for_each(|line| line.insert_str(0, "# "));
         }
-        Self { config: lines.concat(), flags: self.flags.clone() }
+        Self { config: lines.concat() }
     }
 
     /// These sources with some keys of `config.yaml` replaced, or removed by `null`. Comments and the other keys stay.
@@ -72,7 +78,7 @@ impl Sources {
             edited
         } else {
             // The file cannot be edited line by line, for example because it is JSON, so it is rewritten.
-            Self { config: yaml(&all), ..edited }
+            Self { config: yaml(&all) }
         }
     }
 }

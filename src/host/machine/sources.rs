@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use host_base::{Error, Result, os::files::read_text};
 use host_config::{
     backup::BackupOptions,
-    bucket,
+    bucket, flags_file,
     options::Options,
     paths::{CONFIG, FLAGS},
     sources::Sources,
@@ -28,17 +28,21 @@ pub fn read() -> Result<Sources> {
 /// Reads the host's files for a command. Unlike a start, a command refuses a misnamed `config.yaml`.
 pub fn for_command() -> Result<Sources> {
     check_file_name(Path::new(CONFIG))?;
+    if Path::new(FLAGS).exists() {
+        eprintln!("note: {FLAGS} counts as the end of config.yaml. The next trireme upgrade moves it there");
+    }
     read()
 }
 
-/// Reads the host's `flags`, and another file in place of `config.yaml`.
+/// Reads another file in place of `config.yaml`.
 pub fn with_config(file: &Path) -> Result<Sources> {
     fs::metadata(file).map_err(Error::file("read", file))?;
     read_with(file)
 }
 
+/// The file of flags counts, because a unit may start between the package's installation and the upgrade that moves it.
 fn read_with(config: &Path) -> Result<Sources> {
-    Ok(Sources { config: read_text(config)?, flags: read_text(Path::new(FLAGS))? })
+    flags_file::convert(Sources { config: read_text(config)? }, &read_text(Path::new(FLAGS))?)
 }
 
 /// The options in effect: this host's own, with the cluster's bucket.

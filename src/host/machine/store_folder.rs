@@ -14,7 +14,7 @@ use std::{
 use host_base::{Error, Result, os::files};
 use pki::Mode;
 
-use host_config::{components::Host, options::Options, sources::Sources};
+use host_config::{components::Host, options::Options};
 
 use crate::sources;
 
@@ -28,18 +28,14 @@ pub fn of(host: &Host) -> PathBuf {
 
 /// [`of`], with options that are not saved yet.
 pub fn with_options(host: &Host, options: &Options) -> PathBuf {
-    overridden(&sources::read().unwrap_or_default(), options).unwrap_or_else(|| host.paths.store.clone())
+    overridden(options).unwrap_or_else(|| host.paths.store.clone())
 }
 
-fn overridden(sources: &Sources, options: &Options) -> Option<PathBuf> {
-    let lines = sources.lines().filter_map(|line| line.words).filter(|words| words[0] == "store");
-    let words: Vec<String> = lines.flatten().chain(options.arguments("store")).collect();
-    let value = |(at, word): (usize, &String)| match word.strip_prefix("--data-dir")? {
-        "" => words.get(at + 1).map(PathBuf::from),
-        rest => rest.strip_prefix('=').map(PathBuf::from),
-    };
+fn overridden(options: &Options) -> Option<PathBuf> {
+    let flags = options.arguments("store");
+    let folder = flags.iter().rev().find_map(|flag| flag.strip_prefix("--data-dir="))?;
     // A unit's working directory is the root.
-    words.iter().enumerate().rev().find_map(value).map(|folder| Path::new("/").join(folder))
+    Some(Path::new("/").join(folder))
 }
 
 fn has_entries(folder: &Path) -> bool {
@@ -79,17 +75,18 @@ pub fn fill(store: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use host_config::sources::Sources;
+
     use super::*;
 
     #[test]
     fn an_extra_flag_may_move_the_store() {
-        let check = |config: &str, flags: &str, expect: Option<&str>| {
-            let sources = Sources { config: config.into(), flags: flags.into() };
-            assert_eq!(overridden(&sources, &sources.options().unwrap()).as_deref(), expect.map(Path::new));
+        let check = |config: &str, expect: Option<&str>| {
+            let options = Sources { config: config.into() }.options().unwrap();
+            assert_eq!(overridden(&options).as_deref(), expect.map(Path::new));
         };
-        check("store-arg: [--snapshot-count=5]", "kubelet --data-dir=/other", None);
-        check("", "store --data-dir /ssd/store", Some("/ssd/store"));
-        check("store-arg: [data-dir=/new]", "store --data-dir=/old", Some("/new"));
+        check("store-arg: [--snapshot-count=5]\nkubelet-arg: --data-dir=/other", None);
+        check("store-arg: [--data-dir=/old, data-dir=ssd/store]", Some("/ssd/store"));
     }
 
     #[test]

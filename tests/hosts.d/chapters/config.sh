@@ -49,6 +49,12 @@ node_port() { # node_port NUMBER: h1's API server accepts it
     k --server "https://${address[h1]}:6443" create service nodeport "port-$1" --tcp 80 --node-port "$1"
 }
 
+moves_flags() {
+    on h1 tee -a $flags <<<"kubelet --no-such-flag" && refused "no-such-flag" on h1 trireme upgrade --here &&
+        on h1 sed -i /no-such-flag/d $flags && on h1 trireme upgrade --here && on h1 test ! -e $flags &&
+        on h1 grep -e '^ *- .*--service-node-port-range=20000-32767' $config && until_true 60 node_port 20001
+}
+
 # survives FILE TEXT: with this line added, h1's units restart with the configuration that worked, and doctor names the file.
 survives() {
     local before
@@ -90,9 +96,8 @@ step "it is added: trireme config apply" eval 'on h1 tee -a $config <<<"tls-san:
 for host in h1 h2 h4; do step "$host serves that name" until_true 90 certified $host api.ship.test; done
 step "a quoted flag in /etc/trireme/flags overrides Trireme's" eval \
     'write h1 $flags "kube-apiserver --service-node-port-range=\"20000-32767\"" && on h1 trireme config apply && node_port 20000'
-step "a flag in config.yaml overrides both" eval \
-    'on h1 tee -a $config <<<"kube-apiserver-arg: [service-node-port-range=10000-32767]" && on h1 trireme config apply &&
-        node_port 10000'
+step "an upgrade moves it into config.yaml, unless it is wrong" moves_flags
+step "it is changed there" eval 'on h1 sed -i s/20000-/10000-/ $config && on h1 trireme config apply && node_port 10000'
 
 step "config check: a tab" mistake "tab" $'\tdedicated: true'
 step "config check: an unknown key" mistake "pod-netwrok" "pod-netwrok: 10.50.0.0/16"
@@ -103,7 +108,7 @@ step "config check: a missing file" mistake "does not exist" "kube-apiserver-arg
 step "config check: a network that cannot change" mistake "10.50.0.0/16" "pod-network: 10.51.0.0/16"
 port=10000
 step "a master survives an unknown key" survives $config "no-such-key: 1"
-step "and an unknown flag in /etc/trireme/flags" survives $flags "kube-apiserver --no-such-flag"
-step "and a quote that is not closed" survives $flags "kubelet --node-labels='a=b"
-step "and a flag that fails only at the start" eval 'on h1 tee -a $flags <<<"kube-apiserver --tls-cert-file=/missing" &&
+step "and an unknown flag" survives $config "kube-scheduler-arg: [no-such-flag]"
+step "and a quote that is not closed" survives $config "kubelet-arg: ['node-labels=a=b]"
+step "and a flag that fails only at the start" eval 'on h1 sed -i "s|--service-node-port-range=10000-32767|--tls-cert-file=/missing|" $config &&
     on h1 systemctl restart trireme && until_true 60 node_port $((++port)) && refused "h1: " on h1 trireme doctor'

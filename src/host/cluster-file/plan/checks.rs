@@ -1,12 +1,16 @@
 //! Finds the reasons why a file cannot be applied. Pure.
 
 use host_base::printable;
-use host_config::table::{Change, Home, KEYS, Key, NONE, Scope};
+use host_config::{
+    flags_file,
+    paths::FLAGS,
+    table::{Change, Home, KEYS, Key, NONE, Scope},
+};
 use serde_json::{Value, json};
 
 use super::{can_leave, differences};
 use crate::{
-    file::{ClusterFile, Role, rows},
+    file::{ClusterFile, Role, options, rows},
     survey::{Site, Survey, Volume},
 };
 
@@ -17,7 +21,7 @@ pub(super) fn problems(file: &ClusterFile, survey: &Survey) -> Vec<String> {
     let of_host = |site: &Site| {
         let checks: &[Check] = match site.entry.role {
             Role::Removed => &[address, cluster, removal],
-            _ => &[address, cluster, program, name, membership],
+            _ => &[address, cluster, program, name, membership, flags],
         };
         let why = checks.iter().find_map(|check| check(survey, site).err()).or(creation(file, site).err())?;
         Some(format!("{}: {}", site.entry.address, printable(&why)))
@@ -83,6 +87,14 @@ fn program(survey: &Survey, Site { facts, .. }: &Site) -> Result<(), String> {
         facts.architecture, package.architecture
     );
     require(facts.architecture == package.architecture, format!("{why}: name another one, or {remedy}"))
+}
+
+/// An upgrade moves a host's file of flags into keys that the cluster's file owns, so the next run would remove them.
+fn flags(_: &Survey, Site { entry, facts }: &Site) -> Result<(), String> {
+    let lacking =
+        flags_file::changed_keys(&options(&entry.keys), &facts.flags).map_err(|why| why.to_string())?;
+    let keys = Vec::from_iter(lacking.keys().cloned()).join(" and ");
+    require(lacking.is_empty(), format!("it has flags in {FLAGS}: add them to its {keys} in the file"))
 }
 
 fn name(survey: &Survey, site: &Site) -> Result<(), String> {

@@ -104,6 +104,19 @@ fn each_option_changes_by_its_own_command() {
 }
 
 #[test]
+fn the_file_must_have_a_hosts_own_flags() {
+    let has_flags = |survey: &mut Survey| survey.hosts[0].facts.flags = "kubelet --max-pods 200".into();
+    assert_eq!(
+        outcome("master", "master", "", has_flags),
+        "10.0.0.1: it has flags in /etc/trireme/flags: add them to its kubelet-arg in the file"
+    );
+    assert_eq!(
+        outcome("master", "master", "kubelet-arg: [max-pods=200]", has_flags),
+        "restart h1 to set kubelet-arg"
+    );
+}
+
+#[test]
 fn an_upgrade_keeps_the_files_choices_against_safe_defaults() {
     let options = "pod-tunnel: auto, hardening: none";
     assert_eq!(

@@ -113,7 +113,7 @@ fn is_published(state: &State, servers: &[IpAddr], info: &ClusterInfo) -> bool {
 
 fn declined(setup: &Setup) -> Result<BTreeSet<SafeDefault>> {
     let options = sources::current_options();
-    let flags = command_line::own_flags("kube-apiserver", &sources::read()?, &options).concat();
+    let flags = options.arguments("kube-apiserver");
     let has_own_encryption = DerivedKey::read(&setup.host.paths.pki())?.has_other_file()
         || flags.iter().any(|flag| command_line::name(flag) == Some("--encryption-provider-config"));
     let mut declined = options.new_cluster_settings().declined;

@@ -9,7 +9,7 @@ use cluster::{
 use host_base::{DryRun, Error, Result, StepProgress, Steps, error::warn};
 use host_config::{
     components::Role,
-    paths::{CONFIG, FLAGS},
+    paths::CONFIG,
     settings::{NetworkPlugin, Settings},
     setup::{Setup, spares_master},
     sources::Sources,
@@ -87,7 +87,7 @@ pub(super) fn apply(flags: &ApplyFlags, steps: &Steps, handle: &Handle) -> Resul
         changes = exchange(&mut setup)?;
     }
     end_turn(&setup, handle);
-    check_accepted(&setup, &edits.sources)?;
+    check_accepted(&setup)?;
     if changes.is_none() && !edits.keys.is_empty() {
         let why = "the cluster's settings are unchanged: remove the cause of the warning above, and run this command again";
         return Err(Error::Refused(why.into()));
@@ -221,12 +221,11 @@ impl Edits {
 }
 
 /// Fails if a unit has gone back to its last working configuration.
-fn check_accepted(setup: &Setup, sources: &Sources) -> Result<()> {
+fn check_accepted(setup: &Setup) -> Result<()> {
     let rejected = Unit::of(&setup.host).iter().find_map(|unit| LastKnownGood::read(unit.name()).rejected);
     let Some(why) = rejected else { return Ok(()) };
-    let or_flags = sources.lines().next().map(|_| format!(" or {FLAGS}")).unwrap_or_default();
     Err(Error::Refused(format!(
         "{why}, so this host runs with its last working configuration. journalctl -u trireme -u kubelet has the \
-         cause: correct {CONFIG}{or_flags}, and run this command again"
+         cause: correct {CONFIG}, and run this command again"
     )))
 }

@@ -103,7 +103,7 @@ mod tests {
     fn each_value_has_its_source_and_no_password() {
         let config =
             "node-label: [a=b, c=d]\ningress: traefik\nhttp-proxy: http://me:hunter22@proxy.test\n".into();
-        let rows = rows(&Setup::example(Role::Worker), None, &Sources { config, ..Sources::default() });
+        let rows = rows(&Setup::example(Role::Worker), None, &Sources { config });
         let text: String =
             rows.iter().map(|row| format!("{} {} {}\n", row.key, row.source, row.value)).collect();
         for line in [

@@ -12,9 +12,9 @@ use host_base::{Error, Result, os::exec};
 use host_config::{
     components::{COMPONENTS, Component},
     options::Options,
-    paths::{CONFIG, FLAGS},
+    paths::CONFIG,
     setup::Setup,
-    sources::{Line, Sources},
+    sources::Sources,
 };
 use machine::sources;
 
@@ -29,17 +29,8 @@ pub(crate) use rules::{
 pub(crate) enum Location {
     /// In `config.yaml`, with the line if it is known.
     Config(Option<usize>),
-    /// On a line of `flags`.
-    Flags(usize),
     /// In a flag of the command, or in the default of an option.
     Option,
-}
-
-impl Location {
-    /// The name under which a component's flags are listed here.
-    fn subject(&self, program: &str) -> String {
-        if matches!(self, Self::Flags(_)) { program.to_owned() } else { format!("{program}-arg") }
-    }
 }
 
 /// An error, with what to do about it.
@@ -54,7 +45,6 @@ impl fmt::Display for ConfigError {
         match self.location {
             Location::Config(Some(line)) => write!(f, "{CONFIG}, line {line}: {}", self.text),
             Location::Config(None) => write!(f, "{CONFIG}: {}", self.text),
-            Location::Flags(line) => write!(f, "{FLAGS}, line {line}: {}", self.text),
             Location::Option => write!(f, "--{}", self.text),
         }
     }
@@ -88,10 +78,11 @@ pub(crate) fn parse_strictly(words: &[String]) -> std::result::Result<(), String
 pub(crate) fn kubelet_files(setup: &Setup) -> Result<()> {
     let kubelet = COMPONENTS.iter().find(|one| one.program == "kubelet" && one.runs_on(&setup.host));
     let Some(kubelet) = kubelet else { return Ok(()) };
-    let sources = valid_part(sources::read().unwrap_or_default(), setup, &parse_with_component);
-    let options = sources.options().unwrap_or_default();
+    let sources =
+        sources::read().ok().filter(|sources| validate(sources, setup, &parse_with_component).is_empty());
+    let options = sources.and_then(|sources| sources.options().ok()).unwrap_or_default();
     let file = setup.host.paths.kubelet_yaml();
-    parse_strictly(&command_line::build(kubelet, &setup.cluster, &setup.host, &sources, &options))
+    parse_strictly(&command_line::build(kubelet, &setup.cluster, &setup.host, &options))
         .map_err(|why| Error::Refused(format!("the kubelet would not start with {}: {why}", file.display())))
 }
 
@@ -128,7 +119,7 @@ pub(crate) fn parse(sources: &Sources) -> std::result::Result<Options, ConfigErr
 pub(crate) fn validate(sources: &Sources, setup: &Setup, parser: Parser<'_>) -> Vec<ConfigError> {
     match parse(sources) {
         Ok(options) => validate_options(&options, sources, setup, parser),
-        Err(config_error) => std::iter::once(config_error).chain(validate_flag_lines(sources)).collect(),
+        Err(config_error) => vec![config_error],
     }
 }
 
@@ -152,7 +143,6 @@ pub(crate) fn validate_options(
     let invalid_options =
         rules::validate_values(options).into_iter().chain(rules::validate_against_setup(options, setup));
     let mut found: Vec<ConfigError> = invalid_options.map(|invalid| invalid.locate(sources)).collect();
-    found.extend(validate_flag_lines(sources));
     if found.is_empty() {
         found.extend(
             COMPONENTS.iter().filter_map(|one| validate_component(one, options, sources, setup, parser)),
@@ -178,42 +168,7 @@ pub(crate) fn format_errors(config_errors: &[ConfigError]) -> String {
     config_errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// The valid parts of the files: the valid lines of `flags`, and `config.yaml` only if it has no errors.
-pub(crate) fn valid_part(mut sources: Sources, setup: &Setup, parser: Parser<'_>) -> Sources {
-    while let Some(config_error) = validate(&sources, setup, parser).into_iter().next() {
-        let before = sources.clone();
-        match config_error.location {
-            Location::Flags(number) => {
-                let kept = |(line, at): (&str, usize)| format!("{}\n", if at == number { "" } else { line });
-                sources.flags = sources.flags.lines().zip(1..).map(kept).collect();
-            }
-            Location::Config(_) | Location::Option => sources.config.clear(),
-        }
-        if sources == before {
-            break;
-        }
-    }
-    sources
-}
-
-/// The lines of `flags` that name no component or cannot be split.
-fn validate_flag_lines(sources: &Sources) -> impl Iterator<Item = ConfigError> {
-    let programs = COMPONENTS.map(|component| component.program);
-    sources.lines().filter_map(move |Line { number, words }| {
-        let text = match words {
-            None => "a quote is not closed".to_owned(),
-            Some(words) if programs.contains(&words[0].as_str()) => return None,
-            Some(words) => format!(
-                "{:?} is not a component: begin the line with one of {}",
-                words[0],
-                programs.join(", ")
-            ),
-        };
-        Some(ConfigError { location: Location::Flags(number), text })
-    })
-}
-
-/// Validates the flags that the files add to a component. The error is located at the flag that the error
+/// Validates the flags that the file adds to a component. The error is located at the flag that the error
 /// names.
 fn validate_component(
     component: &Component,
@@ -228,23 +183,18 @@ fn validate_component(
     let why = if given.iter().any(|(_, word)| word == "--") {
         "'--' is not a flag".to_owned()
     } else {
-        parser(&command_line::build(component, &setup.cluster, &setup.host, sources, options)).err()?
+        parser(&command_line::build(component, &setup.cluster, &setup.host, options)).err()?
     };
     let named = |word: &str| message_words(&why).any(|part| part == command_line::name(word).unwrap_or(word));
     let (location, _) = given.iter().find(|(_, word)| named(word)).unwrap_or(first);
-    Some(ConfigError { location: location.clone(), text: format!("{}: {why}", location.subject(program)) })
+    Some(ConfigError { location: location.clone(), text: format!("{program}-arg: {why}") })
 }
 
-/// The words that the files add to a component's command line, each with its location.
+/// The words that the file adds to a component's command line, each with its location.
 fn operator_flags(program: &str, options: &Options, sources: &Sources) -> Vec<(Location, String)> {
     let key = format!("{program}-arg");
-    let lines = sources.lines().filter_map(|line| Some((line.number, line.words?)));
-    let of_lines = lines.filter(|(_, words)| words[0] == program).flat_map(|(number, words)| {
-        words.into_iter().skip(1).map(move |word| (Location::Flags(number), word))
-    });
     let location = |word: &str| {
         sources.line_of(&key, word).map_or(Location::Option, |line| Location::Config(Some(line)))
     };
-    let of_options = options.arguments(program).into_iter().map(|word| (location(&word), word));
-    of_lines.chain(of_options).collect()
+    options.arguments(program).into_iter().map(|word| (location(&word), word)).collect()
 }

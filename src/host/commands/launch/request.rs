@@ -179,8 +179,7 @@ impl Request {
             AddedFlags::current().map_or_else(|| self.files.config.clone(), |earlier| earlier.before);
         // A host that is set up keeps the flags that were added earlier.
         let base = if setup::exists() { self.files.config.clone() } else { before.clone() };
-        let addition =
-            AddedFlags { after: Sources { config: base, ..Sources::default() }.with(&keys).config, before };
+        let addition = AddedFlags { after: Sources { config: base }.with(&keys).config, before };
         Record::secret(ADDED_FLAGS_FILE).write(&addition)?;
         Ok(pki::write(Path::new(CONFIG), &addition.after, Mode::Secret)?)
     }

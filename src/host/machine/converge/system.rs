@@ -172,8 +172,8 @@ fn write_in_place(path: PathBuf, text: &str) -> Result<()> {
 
 /// The text of the kubelet's file, unless it is a link or has drop-ins, whose settings a default could contradict.
 fn extensible_kubelet_config(host: &Host) -> Option<String> {
-    let Sources { config, flags } = sources::read().ok()?;
-    if !host.is_node() || host.paths.kubelet_yaml().is_symlink() || (config + &flags).contains("config-dir") {
+    let Sources { config } = sources::read().ok()?;
+    if !host.is_node() || host.paths.kubelet_yaml().is_symlink() || config.contains("config-dir") {
         return None;
     }
     fs::read_to_string(host.paths.kubelet_yaml()).ok()

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     fn file(config: &str) -> Sources {
-        Sources { config: config.into(), ..Sources::default() }
+        Sources { config: config.into() }
     }
 
     #[test]

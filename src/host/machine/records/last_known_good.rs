@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     fn files(config: &str) -> Sources {
-        Sources { config: config.into(), flags: String::new() }
+        Sources { config: config.into() }
     }
 
     #[test]
@@ -115,5 +115,15 @@ mod tests {
         assert_eq!(trial.reject("line 2".into()), Some(files("old")));
         assert!(!trial.promote());
         assert_eq!(trial.rejected.as_deref(), Some("line 2"));
+    }
+
+    #[test]
+    fn the_last_working_configuration_keeps_its_flags_and_its_form() {
+        let stored = r#"{"good": {"config": "name: m1\n", "flags": "store --data-dir /ssd\n"}, "tried": null, "rejected": null}"#;
+        let record: LastKnownGood = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::json!(record)["good"]["flags"], "", "release 1.0.0 requires the field");
+        let options = record.in_use().unwrap().options().unwrap();
+        assert_eq!(options.name.as_deref(), Some("m1"));
+        assert_eq!(options.arguments("store"), ["--data-dir=/ssd"]);
     }
 }

@@ -29,14 +29,13 @@ pub(crate) fn missing_files(options: &Options, sources: &Sources, setup: &Setup)
     };
     let mut found = Vec::new();
     for component in COMPONENTS.iter().filter(|component| component.runs_on(&setup.host)) {
-        let flags = operator_flags(component.program, options, sources);
-        for (index, (location, word)) in flags.iter().enumerate() {
-            let next = flags.get(index + 1).map_or("", |(_, next)| next.as_str());
-            let (flag, value) = word.split_once('=').unwrap_or((word, next));
-            let subject = format!("{} {flag}", location.subject(component.program));
-            found.extend(
-                is_input(flag).then(|| missing(location.clone(), &subject, Path::new(value))).flatten(),
-            );
+        let program = component.program;
+        for (location, word) in operator_flags(program, options, sources) {
+            if let Some((flag, value)) = word.split_once('=')
+                && is_input(flag)
+            {
+                found.extend(missing(location, &format!("{program}-arg {flag}"), Path::new(value)));
+            }
         }
     }
     for (key, path) in [

@@ -15,13 +15,13 @@ fn parser(words: &[String]) -> std::result::Result<(), String> {
     }
 }
 
-fn files(config: &str, flags: &str) -> Sources {
-    Sources { config: config.into(), flags: flags.into() }
+fn files(config: &str) -> Sources {
+    Sources { config: config.into() }
 }
 
 #[track_caller]
-fn check(config: &str, flags: &str, expect: &[&str]) {
-    let found = validate(&files(config, flags), &Setup::example(Role::Master), &parser);
+fn check(config: &str, expect: &[&str]) {
+    let found = validate(&files(config), &Setup::example(Role::Master), &parser);
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert_eq!(found.len(), expect.len(), "{found:?}");
     assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
@@ -37,25 +37,25 @@ fn valid_files_pass() {
         "tls-san:\n",
         "tls-san: [k8s.example.com, 192.0.2.1, '*.example.com']",
     ] {
-        check(config, "", &[]);
+        check(config, &[]);
     }
     let config = "name: M1\npod-network: 10.244.0.0/16\npod-failover: 1m\nnode-label: [topology.kubernetes.io/zone=a]\n\
                   node-taint: ['gpu:NoSchedule', 'a=b:NoExecute']\ndedicated: true\nkubelet-arg: [--v=4]\n";
-    check(config, "# comment\n\nkube-controller-manager --controllers=\"*,-job\"\n", &[]);
+    check(config, &[]);
 }
 
 #[test]
 fn a_mistake_is_named_with_its_line() {
     let second = |line: &str, expect: &str| {
-        check(&format!("dedicated: false\n{line}\n"), "", &["config.yaml, line 2: "]);
-        check(&format!("dedicated: false\n{line}\n"), "", &[expect]);
+        check(&format!("dedicated: false\n{line}\n"), &["config.yaml, line 2: "]);
+        check(&format!("dedicated: false\n{line}\n"), &[expect]);
     };
     second("pod-netwrk: 10.0.0.0/16", "pod-netwrk");
     second("dedicated: true", "duplicate");
     second("\tname: m1", "tab");
-    check("name:\u{a0}m1\n", "", &["line 1: the line has a no-break space"]);
-    check("name: m1\n\n# A comment.\n\tdedicated: true\n", "", &["line 4: the line is indented with a tab"]);
-    check("tls-san: [a]\n\tname: m1\n", "", &["line 2: the line is indented with a tab"]);
+    check("name:\u{a0}m1\n", &["line 1: the line has a no-break space"]);
+    check("name: m1\n\n# A comment.\n\tdedicated: true\n", &["line 4: the line is indented with a tab"]);
+    check("tls-san: [a]\n\tname: m1\n", &["line 2: the line is indented with a tab"]);
     second("pod-network: 10.0.0/16", "is not a CIDR");
     second("pod-network: 10.1.0.0/16", "the cluster has 10.244.0.0/16");
     second("cluster-domain: example.org", "the cluster has cluster.local");
@@ -69,26 +69,16 @@ fn a_mistake_is_named_with_its_line() {
     second("node-taint: ['gpu:Never']", "NoSchedule");
     check(
         "kubelet-arg:\n  - --v=4\n  - --nonsense=1\n",
-        "",
         &["config.yaml, line 3: kubelet-arg: unexpected argument"],
     );
-    check("", "kubelet --v=4\nkubelet --nonsense", &["flags, line 2: kubelet: unexpected argument"]);
-    check(
-        "",
-        "\nkubelt --v=4\nstore --name='m1",
-        &["flags, line 2: \"kubelt\" is not a component", "line 3: a quote"],
-    );
-    check("", "store -- kubelet", &["'--' is not a flag"]);
+    check("store-arg: ['--', kubelet]", &["'--' is not a flag"]);
 }
 
 #[test]
 fn an_endpoint_or_address_that_would_be_ignored_is_an_error() {
     let why = |config: &str, endpoint| -> String {
-        let found = validate_addresses(
-            &files(config, "").options().unwrap(),
-            &Setup::example(Role::Master),
-            endpoint,
-        );
+        let found =
+            validate_addresses(&files(config).options().unwrap(), &Setup::example(Role::Master), endpoint);
         found.into_iter().map(|one| one.why).collect()
     };
     let present = Some("https://a.test:6443");
@@ -102,7 +92,7 @@ fn an_endpoint_or_address_that_would_be_ignored_is_an_error() {
 #[test]
 fn networks_are_checked() {
     let check = |config: &str, expect: &str| {
-        let (sources, mut setup) = (files(config, ""), Setup::example(Role::Master));
+        let (sources, mut setup) = (files(config), Setup::example(Role::Master));
         setup.cluster.settings = sources.options().unwrap().new_cluster_settings();
         let found = format_errors(&validate(&sources, &setup, &parser));
         assert!(found.contains(expect) && found.is_empty() == expect.is_empty(), "{config}: {found}");
@@ -136,14 +126,6 @@ fn networks_must_not_collide_with_routes() {
 }
 
 #[test]
-fn without_a_working_configuration_the_valid_lines_are_used() {
-    let sources =
-        files("nonsense: 1", "kubelet --nonsense\nkube-apiserver --audit-log-path=/a\nunknown --x\n");
-    let valid = valid_part(sources, &Setup::example(Role::Master), &parser);
-    assert_eq!(valid, files("", "\nkube-apiserver --audit-log-path=/a\n\n"));
-}
-
-#[test]
 fn files_as_editors_save_them() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let read = |bytes: &[u8]| {
@@ -162,7 +144,7 @@ fn files_as_editors_save_them() {
 fn flags_are_added_to_the_file_and_its_comments_stay() {
     let check = |config: &str, expect: &str| {
         let keys = json!({"node-label": ["b=2"]});
-        assert_eq!(files(config, "").with(keys.as_object().unwrap()).config.replace("  - ", "- "), expect);
+        assert_eq!(files(config).with(keys.as_object().unwrap()).config.replace("  - ", "- "), expect);
     };
     check("", "node-label:\n- b=2\n");
     check(
@@ -174,7 +156,7 @@ fn flags_are_added_to_the_file_and_its_comments_stay() {
 
 #[test]
 fn one_value_is_a_list_of_one() {
-    let read = |config: &str| json!(set_keys(&files(config, "").options().unwrap()));
+    let read = |config: &str| json!(set_keys(&files(config).options().unwrap()));
     for (short, long) in [
         ("tls-san: k8s.example.com", "tls-san: [k8s.example.com]"),
         ("no-proxy: a, 10.0.0.0/8,", "no-proxy: [a, 10.0.0.0/8]"),
@@ -222,7 +204,7 @@ fn a_value_of_the_wrong_form_is_explained() {
         ("registries:\n- username: a", "the key name is missing"),
         ("name: 'm1", "this is not valid YAML"),
     ] {
-        let found = parse(&files(config, "")).unwrap_err().to_string();
+        let found = parse(&files(config)).unwrap_err().to_string();
         wrong.extend((!found.contains(expect)).then(|| format!("{config:?}: {found}")));
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -232,31 +214,24 @@ fn a_value_of_the_wrong_form_is_explained() {
 fn a_command_finds_missing_files_and_a_start_does_not() {
     let (folder, mut setup) = (tempfile::tempdir().unwrap(), Setup::example(Role::Master));
     setup.host.paths.config = folder.path().into();
-    let missing = |config: &str, flags: &str| {
-        let sources = files(config, flags);
+    let missing = |config: &str| {
+        let sources = files(config);
         assert_eq!(validate(&sources, &setup, &parser), []);
         format_errors(&validate_for_command(&sources, &setup, &parser))
     };
-    let found =
-        missing("kube-apiserver-arg:\n- --audit-log-path=/none/log\n- --audit-policy-file=/none/a", "");
+    let found = missing("kube-apiserver-arg:\n- --audit-log-path=/none/log\n- --audit-policy-file=/none/a");
     assert_eq!(
         found,
         "/etc/trireme/config.yaml, line 3: kube-apiserver-arg --audit-policy-file: /none/a does not exist: \
          create it, or correct the path"
     );
-    assert!(
-        missing("", "kube-scheduler --config /none/b").contains("flags, line 1: kube-scheduler --config")
-    );
-    assert!(missing("backup:\n  s3-ca-file: /none/c", "").contains("line 2: s3-ca-file: /none/c"));
-    assert_eq!(
-        missing("kube-apiserver-arg: [audit-policy-file=/dev/null, runtime-config=api/all=true]", ""),
-        ""
-    );
+    assert!(missing("backup:\n  s3-ca-file: /none/c").contains("line 2: s3-ca-file: /none/c"));
+    assert_eq!(missing("kube-apiserver-arg: [audit-policy-file=/dev/null, runtime-config=api/all=true]"), "");
 
     let generated = format!("kube-apiserver-arg: --oidc-ca-file={}/pki/ca.crt", folder.path().display());
-    assert_eq!(missing(&generated, ""), "");
+    assert_eq!(missing(&generated), "");
     std::fs::create_dir(folder.path().join("pki")).unwrap();
-    assert!(missing(&generated, "").contains("pki/ca.crt does not exist"));
+    assert!(missing(&generated).contains("pki/ca.crt does not exist"));
 }
 
 #[test]
@@ -277,7 +252,7 @@ fn a_misnamed_file_is_refused_unless_the_right_one_exists() {
 #[test]
 fn a_key_can_be_removed() {
     let keys = json!({"endpoint": null});
-    let edit = |config| files(config, "").with(keys.as_object().unwrap()).config;
+    let edit = |config| files(config).with(keys.as_object().unwrap()).config;
     assert_eq!(edit("endpoint: a.test\nname: m1 # first\n"), "# endpoint: a.test\nname: m1 # first\n");
     assert_eq!(edit(r#"{"endpoint": "a.test", "name": "m1"}"#), "name: m1\n");
 }
