@@ -87,7 +87,7 @@ impl Run {
             System { name: "Kubernetes", upstream: upstream.clone(), upstream_timers: true },
             System { name: "Kubernetes, our timers", upstream, upstream_timers: false },
         ];
-        let separation = self.separation()?;
+        let separation = self.plan.separation.as_deref();
         let count = if self.upstream.is_some() { systems.len() } else { 1 };
         for (system, file) in systems.into_iter().zip(HISTORIES).take(count) {
             // Remove any sandbox that a killed run has left behind.
@@ -103,18 +103,6 @@ impl Run {
         let missing =
             || Error::Invalid(format!("{} does not exist: see chaos/README.md", self.trireme.display()));
         self.trireme.is_file().then_some(()).ok_or_else(missing)
-    }
-
-    /// The reason why each component has a process of its own, if there is one.
-    fn separation(&self) -> Result<Option<&str>> {
-        let is_old = !self.accepts(&["kube-scheduler"])?;
-        Ok(self.plan.separation.as_deref().or(is_old.then_some("an old binary")))
-    }
-
-    /// Whether the binary could run this component in a shared process. This only parses the flags.
-    fn accepts(&self, component: &[&str]) -> Result<bool> {
-        Ok(sandbox::output(&self.trireme.to_string_lossy(), &[&["all", "--check"], component].concat())?
-            .success)
     }
 
     fn run_on(&self, system: System, separation: Option<&str>, file: &Path) -> Result<()> {
@@ -157,7 +145,7 @@ impl Run {
         };
         let testbed = Arc::new(Testbed::new(sandbox, recorder.clone(), settings)?);
         let _wires = self.spread_masters(&testbed)?;
-        let has_pool = !is_upstream && self.accepts(&["kube-proxy", "--probe-nodes"])?;
+        let has_pool = !is_upstream;
         let deployed = steps.step("applications", |_| testbed.deploy(has_pool));
         let done = deployed.and_then(|()| {
             recorder.restart_clock();

@@ -198,7 +198,7 @@ fn etag(bytes: &[u8]) -> String {
 }
 
 impl Service {
-    /// Stores an object without a checksum, as earlier releases did.
+    /// Stores an object without a checksum.
     pub fn insert(&mut self, key: &str, bytes: Vec<u8>) {
         self.store(key, bytes, None);
     }

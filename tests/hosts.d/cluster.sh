@@ -255,8 +255,6 @@ lower_package() { # /shared/lower.deb is this build with a lower version
     dpkg-deb --raw-extract "$package" "$work/files" && relabelled lower 's/^Version: .*/&~lower/'
 }
 
-previous_is_0_x() { dpkg --compare-versions "$(dpkg-deb --field "$TRIREME_PREVIOUS" Version)" lt 1.0.0; }
-
 upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
     local version host
     version=$(on h1 dpkg-deb --field "/shared/$1.deb" Version) && on h1 trireme upgrade --ssh "$ssh" "/shared/$1.deb" || return 1
@@ -292,25 +290,15 @@ unchanged() {
     shape | diff "$work/shape" - && by_name && well
 }
 
-# Three masters and a worker of the package /shared/NAME.deb get the demo app.
-cluster_of() { # cluster_of NAME [join_node]: with join_node, that release's masters are Nodes
-    local host on_master=${2:-on}
+# Three masters and a worker of the last release get the demo app.
+previous_cluster() {
+    local host
     observer=h1
-    deb=/shared/$1.deb hosts h1 h2 h3 h4
-    step "h1: trireme init --endpoint $endpoint" "$on_master" h1 trireme init --endpoint $endpoint
+    deb=/shared/previous.deb hosts h1 h2 h3 h4
+    step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
     join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
-    for host in h2 h3; do step "$host: trireme join --master" eval '$on_master $host $master'; done
+    for host in h2 h3; do step "$host: trireme join --master" eval 'join_node $host $master'; done
     step "h4: trireme join" eval 'join_node h4 $join'
     step "the demo app" eval 'demo && until_true 30 by_name && shape >"$work/shape"'
     step "h1 reaches root on the others" keys
-}
-
-# That cluster is upgraded, goes back, and is upgraded again. CHECK runs between the changes.
-back_and_forth() { # back_and_forth NAME CHECK…
-    step "trireme upgrade, no request fails" polled app_polled h4 upgraded trireme
-    step "the cluster is as it was" "${@:2}"
-    [[ $(dpkg-deb --field "$shared/$1.deb" Host-Format) -gt 2 ]] || step "that release has no tunnel" on h1 trireme change --pod-tunnel none
-    step "back to the $1 release, no request fails" polled app_polled h4 upgraded "$1"
-    step "the cluster is as it was" "${@:2}"
-    step "trireme upgrade again, no request fails" polled app_polled h4 upgraded trireme
 }

@@ -37,8 +37,6 @@ init() {
 
 join_host() { # join_host HOST
     local join
-    # The masters of 0.2.0 publish their names some seconds after a join.
-    [ "$release $1" != "previous ${cluster[witness]}" ] || until_true 30 prints , cluster_info masterNames || return 1
     if [ "$1" = "${cluster[worker]}" ]; then
         read -ra join < <(trireme token create) && { [ "${cluster[nat]}" = no ] || join+=(--behind-nat); }
     else
@@ -57,7 +55,7 @@ join_by_secret() { # join_by_secret HOST
         set_key "$1" setup "{$hosts, secret: '${secrets[own]}'}" && on "$1" trireme setup --timeout 1m
 }
 
-leave_host() { on "$1" trireme leave --force && k delete node "$1" --ignore-not-found; } # leave_host HOST
+leave_host() { on "$1" trireme leave --yes && k delete node "$1" --ignore-not-found; } # leave_host HOST
 
 remove_host() { # remove_host HOST: it is lost, and comes back after its removal
     lose_power "$1" && until_true 90 trireme remove "$1" && boot "$1" && on "$1" trireme reset --force
@@ -117,7 +115,7 @@ alone() { # alone HOST ARGUMENT…: the other masters stop for this command of t
 
 restore_moment() { alone "$1" restore --force --yes --to-time latest; } # restore_moment HOST
 restore_witness() { restore_moment "$1"; }                      # restore_witness HOST
-recover() { alone "$1" recover --force; }                       # recover HOST
+recover() { alone "$1" recover --yes; }                       # recover HOST
 
 restore_backup() { # restore_backup HOST: the backup may have Nodes that have left since
     local node

@@ -1,4 +1,4 @@
-"""The series that a release runs has all pairs. The sequences in which 0.2.0 has faults are files beside it."""
+"""The series that a release runs has all pairs. The sequences that have found faults are files beside it."""
 
 import unittest
 from pathlib import Path

@@ -18,6 +18,11 @@ fn versions_increase_and_have_upgrade_steps() {
         versions.is_sorted_by(|older, newer| numbers(older) < numbers(newer)),
         "the versions in deploy/releases, and then that in Cargo.toml, must increase: {versions:?}"
     );
+    let oldest = format!("pub const OLDEST: &str = \"{}\";", versions[0]);
+    assert!(
+        read(&root().join("src/host/base/release.rs")).contains(&oldest),
+        "deploy/releases must begin with the oldest accepted release"
+    );
     for version in versions {
         let has_section = manual.lines().any(|line| line.starts_with("## ") && line.ends_with(version));
         assert!(has_section, "docs/releases.md needs a section for {version}");

@@ -1,7 +1,7 @@
 //! A cluster's files on this host and in the bucket, grouped by history, and the choice of a history for a restore.
 //!
 //! Invariant: no history is chosen without the operator if it overlaps another, or may be a copy or an empty store.
-//! Files of releases without histories are grouped by the store that wrote them.
+//! Files without a history are grouped by the store that wrote them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -39,13 +39,13 @@ pub struct Contents {
     /// The masters' addresses, if the cluster has no endpoint.
     #[serde(default)]
     pub masters: Vec<IpAddr>,
-    /// The cluster-wide settings. Backups of earlier releases lack them and get the defaults.
+    /// The cluster-wide settings. A backup without them gets the defaults.
     #[serde(default)]
     pub settings: Settings,
     /// The paths of the CA files, each with the SHA-256 of its contents.
     pub pki: BTreeMap<String, String>,
-    /// The ID of the history, in a scheduled backup. It is empty if the store could not record one, and absent in
-    /// backups of earlier releases.
+    /// The ID of the history, in a scheduled backup. It is empty if the store could not record one. A backup that
+    /// lacks the field has no history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
 }
@@ -227,7 +227,7 @@ fn forget(file: &Path) {
 pub(super) mod tests {
     use super::*;
 
-    /// Builds a backup file in the format that Trireme's first release wrote.
+    /// Builds a backup file with only the required fields.
     pub(crate) fn first_release_backup(folder: &Path, store: &[u8]) -> Vec<u8> {
         let authorities = BTreeMap::from([("ca.crt".to_owned(), sha256_hex(b"authority"))]);
         let contents = serde_json::json!({

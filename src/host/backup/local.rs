@@ -37,7 +37,7 @@ pub(super) struct Record {
     pub(super) archive: Option<String>,
     /// The archive folders and the backups that it claims.
     pub(super) claims: BTreeSet<String>,
-    /// Whether it has continued backups of a release without histories.
+    /// Whether it has continued backups without a history.
     pub(super) is_upgraded: bool,
     /// The periods that its backups and its archive cover. They still apply after it has left.
     pub(super) backup_seconds: u64,
@@ -72,7 +72,7 @@ pub(super) struct Local {
     /// The backups and the archive's files.
     pub(super) files: Vec<Entry>,
     pub(super) records: Vec<Record>,
-    /// The history that each backup names: empty if it is unknown, and missing if an earlier release made it.
+    /// The history that each backup names: empty if it is unknown, and missing if it has none.
     pub(super) labels: BTreeMap<String, String>,
 }
 

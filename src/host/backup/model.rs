@@ -31,7 +31,7 @@ use super::{
 
 const STEP: Duration = Duration::from_secs(12 * 3600);
 const STEPS: i64 = 130;
-/// The step at which the masters are upgraded from a release without histories.
+/// The step at which the masters begin to record histories.
 const UPGRADE: i64 = 6;
 /// The step at which the masters' disks are copied.
 const SNAPSHOT: i64 = 40;
@@ -348,7 +348,7 @@ impl World {
         Ok(())
     }
 
-    /// Runs the release without histories, whose bucket also has the files of a host that has left.
+    /// Runs the time without histories, in which the bucket also gets the files of a host that has left.
     fn begin(&mut self) -> Verdict {
         let mut masters = self.clusters[0].masters.clone();
         masters.push(self.master("gone", "aa"));

@@ -36,7 +36,7 @@ pub(super) struct Plan {
     pub(super) needed: Vec<(Entry, String)>,
     /// Objects that other objects replace once all uploads have succeeded, and the needed ones were read back.
     pub(super) superseded: Vec<String>,
-    /// Plain objects of release 1.0.0. Each is deleted once its encrypted successor was read back.
+    /// Plain objects. Each is deleted once its encrypted successor was read back.
     pub(super) plain: Vec<Plain>,
 }
 
@@ -117,7 +117,7 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
         old.retain(|key| held.iter().any(|object| object.key == *key && is_own(&object.file)));
     }
     let stored = remote.record(id, &record.member).map(|stored| Record { token: None, ..stored.clone() });
-    // An earlier release's archive stays for a rollback, unless it would defeat the encryption.
+    // An archive without a history stays, unless it would defeat the encryption.
     let replaceable = held.iter().chain(earlier_archive.iter().filter(|_| !cipher.is_plain()));
     let (replaced, mut kept): (Vec<&Object>, Vec<&Object>) = replaceable.partition(|one| is_replaced(one));
     kept.retain(|object| !old.contains(&object.key));

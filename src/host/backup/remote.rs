@@ -3,7 +3,7 @@
 //! ```text
 //! CLUSTER/HISTORY/backups/…, CLUSTER/HISTORY/archive/…    as on a master; encrypted ones end with .RECIPIENTS.age
 //! CLUSTER/HISTORY/masters/MEMBER.json                     each master's record
-//! CLUSTER/backups/…, CLUSTER/archive/…                    written by releases without histories
+//! CLUSTER/backups/…, CLUSTER/archive/…                    files without a history
 //! ```
 //!
 //! Objects cannot be appended to, so the archive's growing file is stored as numbered blocks.
@@ -143,8 +143,8 @@ impl Remote {
         }
     }
 
-    /// The objects of earlier releases that a history continues; `records` are its records. Those releases let a copy
-    /// write beside the original, so backups that no master claims count only if there is no sign of a copy.
+    /// The objects without a history that one continues; `records` are its records. A copy may have written such
+    /// objects beside the original, so backups that no master claims count only if there is no sign of a copy.
     pub(super) fn inherited(&self, records: &[&Record]) -> Vec<&Object> {
         let Some(history) = records.iter().find(|record| record.is_upgraded).map(|record| &record.history)
         else {

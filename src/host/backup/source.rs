@@ -33,7 +33,7 @@ pub struct RestoreSource {
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     pub history: Option<String>,
     /// File with a private key of s3-age-recipients, as age-keygen writes it, in place of the password (repeatable).
-    #[arg(long, alias = "identity-file", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     pub identity: Vec<PathBuf>,
 }
 

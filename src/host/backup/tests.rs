@@ -371,7 +371,7 @@ fn nothing_expires_without_a_checked_backup_or_in_another_history() {
         entry(13, "m1"),
         entry(14, "m1"),
     ];
-    // The first is of another history, and the second of a store that an earlier release had before this one.
+    // The first is of another history, and the second has no history, and is of the store before this one.
     let labels = [(0, "0e"), (3, "1a"), (4, "1a"), (5, "1a")]
         .map(|(index, id)| (files[index].key.clone(), id.to_owned()));
     let mut local = Local { files: files.clone(), labels: labels.into(), records: Vec::new() };

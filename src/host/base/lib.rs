@@ -7,6 +7,7 @@ pub mod error;
 pub mod interrupt;
 pub mod manual;
 pub mod os;
+pub mod release;
 pub mod steps;
 
 use sha2::{Digest, Sha256};

@@ -2,14 +2,12 @@
 
 use std::{fs, path::Path};
 
-use host_base::{Error, Result, printable, sha256_hex};
+use host_base::{Error, Result, printable, release, sha256_hex};
 
 use crate::{file::Entry, remote::Ssh};
 
 /// The beginning of a package, which has its fields.
 const HEAD_BYTES: usize = 1 << 20;
-/// The first `Host-Format` with all commands that a run needs.
-const MIN_FORMAT: u8 = 4;
 
 #[derive(Default)]
 pub(crate) struct Package {
@@ -22,20 +20,15 @@ impl Package {
     pub(crate) fn open(file: &Path, ssh: &Ssh, host: &Entry) -> Result<Self> {
         let bytes = fs::read(file).map_err(Error::file("read", file))?;
         let refused = |why: &str| Error::Refused(format!("{} {why}", file.display()));
-        let script =
-            "dpkg-deb --show --showformat '${Package} ${Version} ${Architecture} ${Host-Format}' /dev/stdin";
+        let script = "dpkg-deb --show --showformat '${Package} ${Version} ${Architecture}' /dev/stdin";
         let fields = ssh.run(host, script, &bytes[..bytes.len().min(HEAD_BYTES)]);
         let fields = printable(
             &fields.map_err(|error| refused(&format!("cannot be read as a Debian package on {error}")))?,
         );
         match fields.split(' ').collect::<Vec<_>>()[..] {
-            ["trireme", version, architecture, format]
-                if format.parse().is_ok_and(|format: u8| format >= MIN_FORMAT) =>
-            {
+            ["trireme", version, architecture] => {
+                release::check_package(file, version)?;
                 Ok(Self { version: version.into(), architecture: architecture.into(), bytes })
-            }
-            ["trireme", ..] => {
-                Err(refused("is of a release before 1.0.0: to go back to it, use trireme upgrade"))
             }
             _ => Err(refused("is not a package of Trireme")),
         }

@@ -1,8 +1,8 @@
-//! Locks the hosts, and reads what they have. It needs only a shell there, so any release will do, or none.
+//! Locks the hosts, and reads what they have. It needs only a shell there, so they may lack Trireme.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use host_base::{Error, Result, printable};
+use host_base::{Error, Result, printable, release};
 use host_config::{
     bucket, components,
     paths::{self, CONFIG, HOST_JSON, HostPaths, PASSWORD_FILE},
@@ -124,7 +124,11 @@ impl Survey {
         let mut locks = vec![ssh.lock(first).map_err(|error| refusal(&[error.with_cause()]))?];
         let visit = |host: &Entry| {
             let lock = (host.address != first.address).then(|| ssh.lock(host)).transpose()?;
-            Ok::<_, Error>((lock, Facts::read(ssh, host)?))
+            let facts = Facts::read(ssh, host)?;
+            if facts.setup.is_some() && host.role != Role::Removed {
+                ssh.run(host, &release::host_check(), b"")?;
+            }
+            Ok::<_, Error>((lock, facts))
         };
         let mut problems = Vec::new();
         for (entry, visited) in file.hosts.iter().cloned().zip(in_parallel(&file.hosts, visit)) {
@@ -142,9 +146,8 @@ impl Survey {
         survey.package = file.package.as_ref().map(|file| Package::open(file, ssh, first)).transpose()?;
         if let Some(lead) = survey.lead().map(|site| site.entry.clone()) {
             survey.status = query(ssh, &lead, "status")?;
-            // Release 0.2 lacks the command.
-            survey.has_change = query(ssh, &lead, "config show")
-                .is_ok_and(|shown: serde_json::Value| shown["unfinishedChange"] == true);
+            let shown: serde_json::Value = query(ssh, &lead, "config show")?;
+            survey.has_change = shown["unfinishedChange"] == true;
             if survey
                 .hosts
                 .iter()

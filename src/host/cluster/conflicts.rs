@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A host's own stale Node or master entry does not block it from rejoining.
-//! - Names and addresses that an earlier release does not publish count as free.
+//! - Names and addresses that cluster-info lacks count as free.
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
@@ -202,7 +202,7 @@ mod tests {
         expect(taken(&info, Role::Master, "m2", 100), Some("is the cluster's endpoint"));
         // A master may resume a join that failed halfway.
         expect(taken(&info, Role::Master, "m1", 1), None);
-        // An earlier release publishes addresses only in a cluster without an endpoint.
+        // Without `members`, only a cluster without an endpoint has addresses.
         let earlier = ClusterInfo { members: Vec::new(), ..info };
         expect(taken(&earlier, Role::Worker, "w1", 1), None);
         let unbalanced = ClusterInfo { masters: vec![[10, 0, 0, 1].into()], ..earlier };

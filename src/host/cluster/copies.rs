@@ -316,7 +316,7 @@ mod tests {
         assert!(is_copy("other", None, true));
         assert!(!is_copy("other", None, false), "an ID that was generated again");
         assert!(!is_copy("own", None, true), "a machine that has moved");
-        assert!(!is_copy("", None, true), "a host of an earlier release");
+        assert!(!is_copy("", None, true), "a host without a record");
         assert!(is_copy("own", Some(address), true), "the original has stopped since");
         assert!(!is_copy("own", Some(moved), false), "the host was set up again");
     }

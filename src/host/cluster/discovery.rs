@@ -21,7 +21,7 @@ use crate::{
 /// Timeout for discovery at one address.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many times cluster-info is read before an invalid signature counts as an error. After the kubeconfig
+/// How many times cluster-info is read before a wrong or missing signature counts as an error. After the kubeconfig
 /// in cluster-info changes, the signing controller takes a moment to catch up.
 const SIGNATURE_ATTEMPTS: u32 = 4;
 const SIGNATURE_RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -131,9 +131,6 @@ fn pinned_ca(url: &str, bundle: &str, hash: &str) -> Result<Vec<u8>> {
 }
 
 /// Reads cluster-info over a connection that the pinned CA has authenticated, and verifies the token's signature.
-///
-/// A missing signature is accepted, because earlier releases sign nothing. That allows no downgrade: only the
-/// authenticated cluster can leave the signature out.
 async fn verified_info(url: &str, anonymous: &Client, token: &Token) -> Result<ClusterInfo> {
     for _ in 0..SIGNATURE_ATTEMPTS {
         let found = info::read(anonymous).await.map_err(|error| {
@@ -143,14 +140,14 @@ async fn verified_info(url: &str, anonymous: &Client, token: &Token) -> Result<C
                 error.with_cause()
             ))
         })?;
-        if info::is_signed(&found, token) != Some(false) {
+        if info::is_signed(&found, token) {
             return ClusterInfo::of(&found);
         }
         tokio::time::sleep(SIGNATURE_RETRY_INTERVAL).await;
     }
     Err(Error::Refused(format!(
-        "the cluster at {url} does not take the token: its signature of cluster-info is not that of this token. Check \
-         --token, or run trireme token create on a master"
+        "the cluster at {url} does not take the token, which has not signed cluster-info: it is wrong or has expired. \
+         trireme token create on a master creates a new one, and trireme token activate renews the secrets of trireme setup"
     )))
 }
 

@@ -69,10 +69,10 @@ pub struct ClusterInfo {
     /// The names of all masters, which workers must not use. They are already public in the masters'
     /// certificates.
     pub names: Vec<String>,
-    /// The names and addresses of all masters, which are also public in their certificates. Empty in earlier
-    /// releases.
+    /// The names and addresses of all masters, which are also public in their certificates. Empty until a
+    /// master has published them.
     pub members: Vec<Master>,
-    /// The cluster-wide settings. Clusters of earlier releases have none.
+    /// The cluster-wide settings. Without them, the defaults apply.
     pub settings: Option<Settings>,
     /// The number of changes of the settings and the endpoint.
     pub generation: u64,
@@ -127,8 +127,7 @@ impl ClusterInfo {
         let data = info.data.as_ref()?;
         let (endpoint, authority) = Kubeconfig::parse_cluster(data.get("kubeconfig")?)?;
         let list = |key: &str| data.get(key).into_iter().flat_map(|text| text.split_terminator(','));
-        // A master of an earlier release updates only the names, so addresses whose name is no longer listed
-        // are stale.
+        // An address whose name is not listed is stale.
         let member = |text: &str| {
             let (name, address) =
                 text.split_once('=').filter(|(name, _)| list(NAMES).any(|one| one == *name))?;
@@ -334,11 +333,11 @@ pub async fn read(client: &Client) -> Result<ConfigMap> {
     api(client).get(NAME).await.map_err(Error::api("read kube-public/cluster-info"))
 }
 
-/// Whether the signature that `info` holds for `token` is valid; `None` if it holds none for that token.
-pub fn is_signed(info: &ConfigMap, token: &pki::Token) -> Option<bool> {
-    let data = info.data.as_ref()?;
-    let signature = data.get(&format!("jws-kubeconfig-{}", token.id()))?;
-    Some(*signature == token.signature(data.get("kubeconfig")?))
+/// Whether `info` holds a valid signature of `token`.
+pub fn is_signed(info: &ConfigMap, token: &pki::Token) -> bool {
+    let value = |key: &str| info.data.as_ref()?.get(key);
+    let signature = value(&format!("jws-kubeconfig-{}", token.id()));
+    signature.zip(value("kubeconfig")).is_some_and(|(signature, text)| *signature == token.signature(text))
 }
 
 fn api(client: &Client) -> Api<ConfigMap> {

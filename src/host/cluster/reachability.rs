@@ -35,7 +35,7 @@ pub async fn check(client: &Client, role: Role, address: IpAddr, progress: &mut 
     let to = SocketAddr::new(address, port);
     match probe(client, &listener, to).await? {
         Some(true) => {}
-        None => progress.note(&format!("the cluster's release cannot check that masters reach {address}")),
+        None => progress.note(&format!("this token may not check that masters reach {address}")),
         Some(false) => {
             return Err(Error::Refused(format!(
                 "a master cannot connect to this host at {to}, and nothing was changed. Give the address at which \
@@ -47,7 +47,7 @@ pub async fn check(client: &Client, role: Role, address: IpAddr, progress: &mut 
     Ok(())
 }
 
-/// Whether a connection to `to` arrives at the listener; `None` if the API server does not support the
+/// Whether a connection to `to` arrives at the listener; `None` if the API server forbids the
 /// callback.
 async fn probe(client: &Client, listener: &TcpListener, to: SocketAddr) -> Result<Option<bool>> {
     let failed = || format!("ask a master to connect to {to}");
@@ -56,7 +56,7 @@ async fn probe(client: &Client, listener: &TcpListener, to: SocketAddr) -> Resul
     let answer = timeout(REQUEST_TIMEOUT, client.request_text(request.map_err(Error::api(failed()))?)).await;
     match answer.map_err(Error::api(failed()))? {
         Ok(_) => Ok(Some(matches!(timeout(ACCEPT_TIMEOUT, listener.accept()).await, Ok(Ok(_))))),
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
+        Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
         Err(error) => Err(Error::api(failed())(error)),
     }
 }
@@ -95,8 +95,6 @@ mod tests {
         let client = api_server(StatusCode::OK).await;
         assert_eq!(probe(&client, &here, other).await.unwrap(), Some(false));
         assert_eq!(probe(&client, &here, own).await.unwrap(), Some(true));
-        for earlier_release in [StatusCode::FORBIDDEN, StatusCode::NOT_FOUND] {
-            assert_eq!(probe(&api_server(earlier_release).await, &here, other).await.unwrap(), None);
-        }
+        assert_eq!(probe(&api_server(StatusCode::FORBIDDEN).await, &here, other).await.unwrap(), None);
     }
 }

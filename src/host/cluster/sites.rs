@@ -128,7 +128,7 @@ async fn ingresses(client: &Client) -> Result<Vec<Ingress>> {
     Ok(listed.map_err(Error::api("list the Ingresses"))?.items)
 }
 
-/// An earlier release lacks the path.
+/// An API server of 1.0.0 lacks the path.
 async fn overlaps(client: &Client) -> Result<Vec<Overlap>> {
     let request = http::Request::get(OVERLAPS).body(Vec::new()).map_err(Error::api("build a request"))?;
     match client.request::<Report>(request).await {

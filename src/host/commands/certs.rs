@@ -28,7 +28,7 @@ pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     // A lost `admin.conf` is issued again, for the endpoint that the scheduler uses.
     let of_scheduler = || Kubeconfig::parse_cluster(&fs::read_to_string(paths.scheduler_conf()).ok()?);
     let endpoint = endpoint(paths).or_else(|error| of_scheduler().map(|(url, _)| url).ok_or(error))?;
-    // In earlier releases, all masters used the first master's API server.
+    // Without an endpoint, a kubeconfig may name another master's API server.
     let endpoint =
         if is_master_address(&endpoint, &setup.cluster.masters) { setup.nearest_server() } else { endpoint };
     renew_for(setup, &endpoint, all)

@@ -1,6 +1,6 @@
 //! Gives a cluster that was upgraded or taken over the safe defaults of new ones, unless a master's files say otherwise.
 //!
-//! The earlier release's program runs the upgrade, so a master's agent starts this once all hosts have the new one.
+//! The program that is replaced runs the upgrade, so a master's agent starts this once all hosts have the new one.
 //! `trireme upgrade --finish` does the same in the foreground.
 //!
 //! Invariants:

@@ -15,7 +15,7 @@ use cluster::{
     info::ClusterInfo,
     reachability, skew,
 };
-use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, os::address};
+use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, os::address, release};
 use host_config::{
     balancer,
     components::{Cluster, HostKind, Role, unnamed_masters},
@@ -164,13 +164,14 @@ fn check(
         handle.block_on(async {
             let found = find(&urls, &flags.token, &flags.discovery_token_ca_cert_hash, progress).await?;
             try_token(&found).await?;
+            let masters =
+                found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
+            release::check_cluster(&masters.git_version)?;
+            skew::check(role, serve::version::KUBERNETES, &masters.git_version)?;
             host.address = address::choose(request.options.address, Some(&found.url))?;
             let address = if request.options.is_behind_nat() { None } else { Some(host.address) };
             let new = JoiningHost { role, name: &host.name, address };
             conflicts::check(&new, &found.client, &found.anonymous, progress).await?;
-            let masters =
-                found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
-            skew::check(role, serve::version::KUBERNETES, &masters.git_version)?;
             Ok::<_, Error>(found)
         })
     })?;
@@ -219,7 +220,7 @@ fn check_cluster(info: &ClusterInfo, Setup { cluster, host }: &Setup) -> Result<
         others.partition(|name| cluster.settings.witnesses.contains(*name));
     let why = if cluster.settings.transition.is_some() {
         "a trireme change is unfinished: wait for it, or run trireme change --resume on a master"
-    } else if host.is_witness() && (servers.len() < witnesses.len() + 2 || info.settings.is_none()) {
+    } else if host.is_witness() && servers.len() < witnesses.len() + 2 {
         "a witness needs two more masters than the cluster has witnesses: join another master first"
     } else {
         return Ok(());

@@ -77,7 +77,7 @@ enum KubeconfigCommand {
         /// An ID or a user name from the list. kubernetes-admin revokes all copies of the masters' admin.conf.
         #[arg(value_name = "ID|USER")]
         target: String,
-        /// Accept a user who is not in the list, such as one whose kubeconfig an earlier release has issued.
+        /// Accept a user who is not in the list, such as one whose kubeconfig is older than the list.
         #[arg(long)]
         unlisted: bool,
         #[command(flatten)]

@@ -35,7 +35,7 @@ use crate::{
 #[derive(clap::Args, Clone, Debug)]
 pub struct LeaveFlags {
     /// Do not ask for confirmation.
-    #[arg(short, long, alias = "force", short_alias = 'f')]
+    #[arg(short, long)]
     pub yes: bool,
     /// Whether to print the plan only.
     #[command(flatten)]

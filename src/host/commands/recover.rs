@@ -54,7 +54,7 @@ const SPARE_BYTES: u64 = 64 << 20;
 #[derive(clap::Args, Clone, Debug)]
 pub struct RecoverFlags {
     /// Do not ask for confirmation.
-    #[arg(short, long, alias = "force", short_alias = 'f')]
+    #[arg(short, long)]
     pub yes: bool,
     /// Make hosts obey this cluster again after they have seen a restore or a recovery that was given up. The
     /// store needs its majority, and keeps its members and its data.

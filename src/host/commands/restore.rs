@@ -185,7 +185,7 @@ fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
 async fn update_objects(client: &Client, journal: &Journal, progress: &mut StepProgress) -> Vec<String> {
     let mut warn =
         |error: Error, remedy: &str| progress.note(&format!("warning: {}. {remedy}", error.with_cause()));
-    // The backup may be of an earlier release.
+    // The backup may lack some of the rules.
     if let Err(error) = apply(client, built_in::RBAC).await {
         warn(error, "trireme upgrade --here applies these roles later");
     }

@@ -58,8 +58,6 @@ pub(crate) struct Target {
     lags: bool,
     /// Whether it runs a kubelet.
     is_node: bool,
-    /// Whether it runs the same release as this program.
-    is_current: bool,
     /// `None` for this host. Nodes report their own addresses, so the value is parsed before it is passed to
     /// SSH.
     address: Option<IpAddr>,
@@ -74,7 +72,6 @@ impl Target {
             is_ready: true,
             lags: false,
             is_node: setup.host.is_node(),
-            is_current: true,
             address: None,
         }
     }
@@ -88,7 +85,7 @@ pub(crate) struct Rollout {
     ready: BTreeSet<String>,
     /// The state of all hosts at the beginning.
     pub(crate) reports: Vec<HostReport>,
-    /// Whether the work on each host ends with a restart of its kubelet by the program that it runs now.
+    /// Whether the work on each host ends with a restart of its kubelet, and waits for the heartbeat itself.
     pub(crate) restarts_kubelets: bool,
 }
 
@@ -182,10 +179,6 @@ impl Rollout {
         self.targets.retain(is_kept);
     }
 
-    pub(crate) fn has_master_node(&self) -> bool {
-        self.targets.iter().any(|target| target.role == Role::Master && target.is_node)
-    }
-
     /// Whether a master serves the API, and is not a Node.
     pub(crate) fn has_plain_master(&self) -> bool {
         let servers = self.setup.cluster.servers();
@@ -230,12 +223,10 @@ impl Rollout {
                     ))?;
                 }
                 work(target)?;
-                // This release has waited for the heartbeat itself. Earlier ones report success while the kubelet is dead.
-                let has_waited = self.restarts_kubelets && target.is_current;
                 let admin = host.paths.admin_conf();
                 let mut heartbeat = Heartbeat::default();
                 let ready = async || {
-                    if target.is_node && !has_waited {
+                    if target.is_node && !self.restarts_kubelets {
                         heartbeat.check(&admin, &target.name).await?;
                     }
                     self.check_ready().await
@@ -316,7 +307,6 @@ fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
             is_ready: host.ready,
             lags: host.lags(),
             is_node: host.node.is_some(),
-            is_current: host.is_current(),
             address,
         })
     };

@@ -26,9 +26,8 @@ use pki::{Credential, Kubeconfig, Token};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-/// How long to wait for a new token's signature to appear in cluster-info. It may never appear, because the
-/// controllers of earlier releases do not sign cluster-info.
-const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a new token's signature to appear in cluster-info. A controller manager that is down adds it later.
+const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `trireme token …`
@@ -150,6 +149,7 @@ pub(crate) async fn activate(client: &Client, secret: &MasterSecret, ttl: Durati
     delete_if_revoked(client, workers.token.id()).await?;
     let owner = store(client, &workers.token, ttl, None).await?.owner_ref(&());
     ca_transfer::publish(client, &paths.pki(), &secret.certificate_key()?, owner).await?;
+    signed_info(client, &workers.token).await?;
     info::update(client, |info| info.ca_signature.clone_from(&signature)).await.map(drop)
 }
 
@@ -216,13 +216,13 @@ pub(crate) fn erase(host: &Host) -> Result<()> {
     }
 }
 
-/// Waits for cluster-info to be signed with `token`, so that kubeadm can use the token immediately, and
+/// Waits for cluster-info to be signed with `token`, so that a host can use the token immediately, and
 /// returns its contents.
 async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
     let begun = Instant::now();
     loop {
         let found = info::read(client).await?;
-        if info::is_signed(&found, token) == Some(true) || begun.elapsed() > SIGNATURE_TIMEOUT {
+        if info::is_signed(&found, token) || begun.elapsed() > SIGNATURE_TIMEOUT {
             return ClusterInfo::of(&found);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

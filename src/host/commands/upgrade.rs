@@ -18,10 +18,9 @@ use cluster::{
     api::{apply, connect, connect_locally, create_missing},
     privileged, sites, skew,
 };
-use host_base::{DryRun, Error, Result, Steps, error::warn};
+use host_base::{DryRun, Error, Result, Steps, error::warn, os::exec, release};
 use host_config::{
     components::HostKind,
-    runtime::Runtime,
     settings::{Hardening, Settings, Tunnel},
     setup::Setup,
     units::Unit,
@@ -38,11 +37,9 @@ use machine::{
     runtime::NodeRuntime,
     sources,
 };
-use meta::network::Family;
 use serde_json::json;
 use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
-use volume_manager::{context::list, notes};
 
 use crate::{
     defaults, hold, restart,
@@ -50,8 +47,6 @@ use crate::{
     token,
 };
 
-/// The first `Host-Format` with standbys of volumes.
-const STANDBY_FORMAT: u8 = 4;
 /// The wait for an API server, which the upgrade may be meant to repair.
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -113,6 +108,8 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
     let masters = handle.block_on(cluster_version(setup));
     let fits = |version: &str| skew::check(setup.host.role(), version, &masters);
     let Some(file) = &flags.package else {
+        release::check_cluster(&masters)?;
+        check_release()?;
         fits(KUBERNETES)?;
         if setup.host.is_master() {
             shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle)?;
@@ -131,17 +128,7 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
     };
     let package = Package::open(file)?;
     fits(&package.kubernetes)?;
-    check_features(
-        &package,
-        setup,
-        Masters { has_node: setup.host.is_master_node(), has_plain: setup.host.kind == HostKind::Master },
-    )?;
-    if package.format < STANDBY_FORMAT && handle.block_on(has_standbys(setup)) {
-        return Err(unsupported(
-            &package,
-            "standbys of volumes. Give their claims the annotation trireme.io/standby=false",
-        ));
-    }
+    check_features(&package, &setup.cluster.settings, setup.host.kind == HostKind::Master)?;
     if !flags.here {
         return upgrade_all(&package, setup, flags, steps, handle);
     }
@@ -168,11 +155,7 @@ fn upgrade_all(
     let otherwise = ", or run trireme upgrade --here on each host, masters first";
     let (mut hosts, mut done) = steps.step("checks", |_| {
         let hosts = Rollout::begin(setup, ssh, otherwise, handle)?;
-        check_features(
-            package,
-            setup,
-            Masters { has_node: hosts.has_master_node(), has_plain: hosts.has_plain_master() },
-        )?;
+        check_features(package, &setup.cluster.settings, hosts.has_plain_master())?;
         check_dependencies(package, hosts.targets(), ssh).map(|with_version| (hosts, with_version))
     })?;
     // The version alone is not enough: the package may be installed, and the restart still to come.
@@ -227,49 +210,32 @@ async fn set_rollback(client: kube::Client, version: Option<&str>) -> Result<()>
     patched.map(drop).map_err(Error::api("annotate the namespace kube-system"))
 }
 
-/// The kinds of masters that serve the API.
-#[derive(Clone, Copy)]
-struct Masters {
-    has_node: bool,
-    /// Whether one is not a Node.
-    has_plain: bool,
+/// Fails if the package is too old for a feature that the cluster uses. A plain master serves the API, and is not a Node.
+fn check_features(package: &Package, settings: &Settings, has_plain_master: bool) -> Result<()> {
+    let Some(what) = unknown_to_format(package.format, settings, has_plain_master) else { return Ok(()) };
+    Err(Error::Refused(format!(
+        "{} cannot run this cluster, and nothing was changed: that release does not support {what}",
+        package.file.display()
+    )))
 }
 
-/// Fails if the package is too old for a feature that the cluster uses.
-fn check_features(package: &Package, setup: &Setup, masters: Masters) -> Result<()> {
-    match unknown_to_format(package.format, setup, masters) {
-        Some(what) => Err(unsupported(package, what)),
-        None => Ok(()),
-    }
+/// Fails if this host is too old for the installed program, which may have come from neither package nor archive.
+fn check_release() -> Result<()> {
+    let done = exec::output("sh", &["-c", &release::host_check()])?;
+    if done.success { Ok(()) } else { Err(Error::Refused(done.errors.trim().into())) }
 }
 
-fn unsupported(package: &Package, what: &str) -> Error {
-    let file = package.file.display();
-    Error::Refused(format!(
-        "{file} cannot run this cluster, and nothing was changed: that release does not support {what}"
-    ))
-}
-
-/// Whether a claim has a standby. Without the API, the answer is no, because the rollback may be what repairs it.
-async fn has_standbys(setup: &Setup) -> bool {
-    let listed = async { list(kube::Api::all(connect(&setup.host.paths.admin_conf()).await?)).await };
-    let Ok(Ok(volumes)) = tokio::time::timeout(API_TIMEOUT, listed).await else { return false };
-    volumes
-        .iter()
-        .filter(|volume| notes::is_bound(volume))
-        .filter_map(notes::record)
-        .any(|record| record.standby.is_some())
-}
-
-/// Fails if a host's kubelet would not start again. A release without this check exits with 2, for the unknown flag.
-fn check_files(target: &Target, ssh: &Ssh) -> Result<()> {
-    let checked = rolling::execute(ssh, target, "trireme upgrade --check-files || [ $? != 1 ]", io::empty());
-    checked
+/// Fails if a host is too old for the package, or if its kubelet would not start again.
+fn check_host(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
+    let of_release = if release::is_oldest(&package.version) { String::new() } else { release::host_check() };
+    // Release 1.0.0 exits with 2, for the unknown flag.
+    let script = of_release + "trireme upgrade --check-files || [ $? != 1 ]";
+    rolling::execute(ssh, target, &script, io::empty())
         .map(drop)
         .map_err(|error| Error::Refused(format!("nothing was changed, because of {}: {error}", target.name)))
 }
 
-/// Fails if a host has invalid files, or lacks packages that `package` depends on. Returns the hosts that
+/// Fails if [`check_host`] does, or if a host lacks packages that `package` depends on. Returns the hosts that
 /// have its version already.
 fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Result<Vec<String>> {
     let (mut problems, mut with_version) = (String::new(), Vec::new());
@@ -277,7 +243,7 @@ fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Resul
         let installed = rolling::execute(ssh, target, LIST_INSTALLED, io::empty()).map_err(|error| {
             Error::Refused(format!("cannot list the packages of {}: {error}", target.name))
         })?;
-        check_files(target, ssh)?;
+        check_host(package, target, ssh)?;
         with_version.extend(package.is_installed(&installed).then(|| target.name.clone()));
         let missing = package.missing_dependencies(&installed);
         if !missing.is_empty() {
@@ -311,36 +277,17 @@ async fn version(client: &kube::Client) -> Result<String> {
 
 /// Names a feature that this cluster uses and that a downgrade would silently drop, if the package has this
 /// `Host-Format`.
-fn unknown_to_format(format: u8, setup: &Setup, masters: Masters) -> Option<&'static str> {
-    let (settings, usual) = (&setup.cluster.settings, Settings::default());
-    let networks = |of: &Settings| (of.pod_network, of.service_network, of.cluster_domain.clone());
-    let used = [
-        (masters.has_node, "masters that are Nodes"),
-        (networks(settings) != networks(&usual), "other networks or another cluster domain"),
+fn unknown_to_format(format: u8, settings: &Settings, has_plain_master: bool) -> Option<&'static str> {
+    let features = [
+        // Format 4 would not finish the change that a master has begun by itself.
+        (5, settings.transition.is_some(), "this release's trireme change, which is unfinished"),
         (
-            settings.network_plugin != usual.network_plugin || !settings.service_proxy,
-            "other network plug-ins",
-        ),
-        (!settings.tls_san.is_empty(), "additional names in the API's certificate"),
-        (setup.host.runtime != Runtime::Containerd, "other container runtimes"),
-    ];
-    let since_3 = [
-        (settings.pod_network.of(Family::V6).is_some(), "IPv6"),
-        (!settings.pod_tunnel.is_none(), "tunnels for pods. First run trireme change --pod-tunnel none"),
-        (setup.cluster.servers() != setup.cluster.masters, "witnesses"),
-    ];
-    let since_5 = [
-        // The earlier release would not finish the change that a master has begun by itself.
-        (settings.transition.is_some(), "this release's trireme change, which is unfinished"),
-        (
-            masters.has_plain && settings.pod_tunnel == Tunnel::Wireguard,
+            5,
+            has_plain_master && settings.pod_tunnel == Tunnel::Wireguard,
             "WireGuard with masters that are not Nodes. First run trireme change --pod-tunnel none",
         ),
     ];
-    let used = used.into_iter().filter(|_| format < 2).chain(since_3.into_iter().filter(|_| format < 3));
-    let used = used.chain([(!settings.disable.is_empty() && format < 4, "disable")]);
-    let used = used.chain(since_5.into_iter().filter(|_| format < 5));
-    used.filter(|(is_used, _)| *is_used).map(|(_, what)| what).next()
+    features.into_iter().find(|(since, is_used, _)| format < *since && *is_used).map(|(.., what)| what)
 }
 
 /// Restarts cluster DNS so that it uses the nodes' new image, unless the cluster has another DNS.
@@ -418,18 +365,13 @@ mod tests {
 
     #[test]
     fn downgrade_is_possible_unless_new_features_are_used() {
-        let mut setup = Setup::example(Role::Master);
-        setup.cluster.settings = Settings::of_new_cluster();
-        let nodes = Masters { has_node: true, has_plain: false };
-        let plain = Masters { has_node: false, has_plain: true };
-        assert_eq!([unknown_to_format(4, &setup, nodes), unknown_to_format(5, &setup, plain)], [None; 2]);
-        assert!(unknown_to_format(4, &setup, plain).is_some_and(|what| what.contains("--pod-tunnel none")));
-        setup.cluster.settings.pod_tunnel = Tunnel::None;
-        assert_eq!(unknown_to_format(1, &setup, plain), None);
-        assert_eq!(unknown_to_format(1, &setup, nodes), Some("masters that are Nodes"));
-        setup.cluster.settings.cluster_domain = "example.test".into();
-        assert!(unknown_to_format(1, &setup, plain).is_some_and(|what| what.contains("domain")));
-        setup.cluster.settings.pod_network = "10.244.0.0/16,fd00::/56".parse().unwrap();
-        assert_eq!([2, 3].map(|format| unknown_to_format(format, &setup, nodes)), [Some("IPv6"), None]);
+        let mut settings = Settings::of_new_cluster();
+        assert_eq!(
+            [unknown_to_format(4, &settings, false), unknown_to_format(5, &settings, true)],
+            [None; 2]
+        );
+        assert!(unknown_to_format(4, &settings, true).is_some_and(|what| what.contains("--pod-tunnel none")));
+        settings.pod_tunnel = Tunnel::None;
+        assert_eq!(unknown_to_format(4, &settings, true), None);
     }
 }

@@ -180,7 +180,7 @@ impl Balancer {
 }
 
 /// The URL of a worker's local load balancer, in a cluster without an endpoint. Every API server's
-/// certificate includes this address, also in clusters of earlier releases.
+/// certificate includes this address.
 pub const LOCAL_URL: &str = "https://127.0.0.1:6443";
 /// The port of the API on every host's loopback address. k3s has the same, so a plug-in's settings carry over.
 pub const LOOPBACK_PORT: u16 = 6444;
@@ -251,7 +251,7 @@ pub const HAPROXY_UNIT: &str = "trireme-haproxy.service";
 pub const KEEPALIVED_UNIT: &str = "trireme-keepalived.service";
 /// The file that keepalived watches: 0 while HAProxy runs, and 1 otherwise.
 const HAPROXY_STATE: &str = "/run/trireme-haproxy.state";
-/// The commands that write that file. 0.2.0 leaves a drop-in alone, so keepalived still follows HAProxy after a rollback.
+/// The commands that write that file.
 pub const HAPROXY_DROP_IN: &str = "/etc/systemd/system/trireme-haproxy.service.d/keepalived.conf";
 /// HAProxy's master CLI, in the unit's runtime directory.
 pub const HAPROXY_SOCKET: &str = "/run/trireme-haproxy/master.sock";
@@ -289,7 +289,7 @@ pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
          KillMode=mixed\nSuccessExitStatus=143\n"
     );
     let run = "/run/trireme-keepalived";
-    // HAProxy may have started with the unit of an earlier release.
+    // HAProxy may have started without its drop-in.
     let record =
         format!("-/bin/sh -c 'systemctl is-active --quiet {HAPROXY_UNIT} && echo 0 >{HAPROXY_STATE}'");
     let keepalived = format!(

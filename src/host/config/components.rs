@@ -382,7 +382,7 @@ pub fn kubelet_authority(host: &Host) -> String {
     host.pki(if has_kubelet_ca(host) { KUBELET_CA_BUNDLE } else { "ca.crt" })
 }
 
-/// Whether the host has the separate kubelet CA, which earlier releases did not generate.
+/// Whether the host has the separate kubelet CA, which a cluster may lack.
 fn has_kubelet_ca(host: &Host) -> bool {
     Path::new(&host.pki(KUBELET_CA_BUNDLE)).exists()
 }

@@ -179,7 +179,7 @@ mod tests {
     use crate::components::COMPONENTS;
 
     #[test]
-    fn a_cluster_of_an_earlier_release_gets_nothing() {
+    fn a_cluster_without_hardening_gets_nothing() {
         let level = crate::settings::Settings::default().hardening;
         assert!(COMPONENTS.iter().all(|one| flags(level, one.program, &[]).is_empty()));
         assert_eq!(unit_limits(level, Service::ControlPlane), "");

@@ -13,7 +13,7 @@ use crate::{
 /// The CPU and memory reserved for a master's control plane.
 const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
 
-/// The beginnings of the keys that an earlier release, or an earlier `pod-failover`, has left out. The keys with one
+/// The beginnings of the keys that an existing file may lack, for example after a change of `pod-failover`. The keys with one
 /// beginning must fit each other, so the operator's choice of one replaces all.
 const LATER_DEFAULTS: [&str; 2] = ["shutdownGracePeriod", "nodeLeaseDurationSeconds"];
 

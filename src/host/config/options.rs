@@ -75,7 +75,7 @@ pub struct Options {
     pub no_proxy: Vec<String>,
     /// Settings for an image registry (repeatable; `registries` in config.yaml): its name, then any of
     /// mirror=URL, ca-file=FILE, username=NAME, password-file=FILE and plain-http, separated by commas.
-    #[arg(long = "registry", alias = "registries", help_heading = HOST_HEADING, value_name = "HOST[:PORT],…")]
+    #[arg(long = "registry", help_heading = HOST_HEADING, value_name = "HOST[:PORT],…")]
     #[serde(deserialize_with = "one_or_many")]
     pub registries: Vec<Registry>,
     /// Program that routes a load balancer address to this node, for networks that ignore ARP. Its arguments are the

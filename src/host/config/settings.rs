@@ -94,7 +94,7 @@ impl Part {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Hardening {
-    /// None, as in clusters that were created before 1.0.0.
+    /// No hardening.
     None,
     /// An audit log, limits for pods and units, no externalIPs for tenants, and Traefik only on trusted nodes.
     Default,
@@ -136,7 +136,7 @@ pub enum EncryptionStage {
     Done,
 }
 
-/// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
+/// The cluster-wide settings. The defaults are the values of fields that stored settings lack, not those of a new cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_settings_of_earlier_releases_lack_the_defaults_that_they_do_not_name() {
+    fn stored_settings_lack_the_defaults_that_they_do_not_name() {
         for (stored, expect) in [
             ("{}", &[Wireguard, ScheduledBackups, Hardening][..]),
             (r#"{"hardening": "default", "scheduledBackups": true}"#, &[Wireguard]),

@@ -54,7 +54,7 @@ impl Setup {
         Unit::of(&self.host)[0].name()
     }
 
-    /// A host `m1` with default options, in a cluster of an earlier release. For tests.
+    /// A host `m1` with default options, in a cluster with [`Cluster::default`]. For tests.
     pub fn example(role: Role) -> Self {
         Self {
             cluster: Cluster::default(),

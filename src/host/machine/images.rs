@@ -69,7 +69,7 @@ fn cached_archive(path: &Path, input: &Path, make: impl FnOnce() -> Result<Image
     let changed = |p: &Path| fs::metadata(p).and_then(|m| m.modified());
     let input = changed(input).map_err(Error::file("read", input))?;
     let program = std::env::current_exe().and_then(|p| changed(&p)).unwrap_or(SystemTime::UNIX_EPOCH);
-    // A power cut could leave the archive of an earlier release empty.
+    // A power cut may have left the archive empty.
     let is_whole = fs::metadata(path).is_ok_and(|found| found.len() > 0);
     if is_whole && changed(path).is_ok_and(|made| made > input && made > program) {
         return Ok(path.to_path_buf());

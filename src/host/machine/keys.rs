@@ -19,7 +19,7 @@ pub const AS_KUBELET_CA: [(&str, &str); 2] = [("ca.crt", "kubelet-ca.crt"), ("ca
 
 /// Fails if a master lacks a shared file that it had. `encrypts` means that it had an encryption configuration.
 pub fn check_present(pki: &Path, encrypts: bool) -> Result<()> {
-    // The first releases had no CA for kubelets.
+    // A cluster may have no CA for kubelets.
     let has_kubelet_ca = pki.join("kubelet-ca-bundle.crt").exists();
     let of_kubelets = AS_KUBELET_CA.into_iter().filter(|_| has_kubelet_ca).map(|(_, file)| file);
     let all = REQUIRED.into_iter().chain(of_kubelets).chain(encrypts.then_some(pki::ENCRYPTION_CONFIG_FILE));
@@ -95,7 +95,7 @@ pub fn write(pki: &Path, file: &str, text: &str) -> Result<()> {
     Ok(pki::write(&pki.join(file), text, mode)?)
 }
 
-/// Sets the folders with keys to mode 0700, including those created by earlier releases.
+/// Sets the folders with keys to mode 0700, including existing ones.
 pub fn restrict_permissions(pki: &Path) -> Result<()> {
     for folder in [pki.to_owned(), pki.join("etcd")].into_iter().filter(|folder| folder.exists()) {
         let set = fs::set_permissions(&folder, fs::Permissions::from_mode(0o700));

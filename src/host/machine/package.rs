@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, os::exec};
+use host_base::{Error, Result, os::exec, release};
 
 /// The shell command that lists a host's packages for [`Package::missing_dependencies`].
 pub const LIST_INSTALLED: &str =
@@ -20,7 +20,7 @@ pub struct Package {
     pub version: String,
     /// The version of Kubernetes that it serves.
     pub kubernetes: String,
-    /// The control field `Host-Format`, which rises when hosts' settings gain features. It is 1 if the field is missing.
+    /// The control field `Host-Format`, which rises when hosts' settings gain features.
     pub format: u8,
     depends: String,
     pub sha256: String,
@@ -46,14 +46,13 @@ impl Package {
                 file.display()
             ))
         })?;
-        // Packages of release 0.1.0 have only the second field, and the earliest of them have neither.
-        let versions = [field("Kubernetes-API")?, field("Kubernetes-Version")?];
-        let kubernetes = versions.into_iter().find(|version| !version.is_empty());
+        let version = field("Version")?;
+        release::check_package(file, &version)?;
         Ok(Self {
             file: file.into(),
-            version: field("Version")?,
-            kubernetes: kubernetes.unwrap_or_else(|| "v1.35.0".into()),
-            format: field("Host-Format")?.parse().unwrap_or(1),
+            version,
+            kubernetes: field("Kubernetes-API")?,
+            format: field("Host-Format")?.parse().unwrap_or_default(),
             depends: field("Depends")?,
             sha256: File::open(file)
                 .and_then(|opened| pki::file_sha256(&opened))
@@ -63,13 +62,13 @@ impl Package {
 
     /// The shell script that installs this package from its standard input, and restarts the host's components.
     /// It installs nothing if the input ends early. dpkg's output is held back, because a write to a closed SSH
-    /// connection would kill it. The last sync is for a package of an earlier release, whose commands do not sync.
+    /// connection would kill it.
     pub fn install_script(&self) -> String {
         format!(
             "set -e; file=/var/cache/trireme-upgrade.deb; trap 'rm -f $file' EXIT; cat >$file; \
              echo \"{}  $file\" | sha256sum --check --quiet >&2; \
              said=$(dpkg --install $file 2>&1) || {{ echo \"$said\" >&2; exit 1; }}; \
-             sync --file-system /usr/bin /var/lib/dpkg; trireme upgrade --here; sync --file-system /etc /var/lib",
+             sync --file-system /usr/bin /var/lib/dpkg; trireme upgrade --here",
             self.sha256
         )
     }

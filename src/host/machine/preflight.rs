@@ -148,7 +148,7 @@ pub fn check_restore(setup: &Setup, before: Before, progress: &mut StepProgress)
 
 /// Leaves out the findings that are no obstacle to a restore.
 fn for_restore(mut machine: Machine, before: Before, has_service_proxy: bool) -> Machine {
-    // A host that was set up by release 1.0.0 may run without it, and `trireme doctor` reports that.
+    // A host that is set up already may run without it, and `trireme doctor` reports that.
     machine.packages.retain(|package| *package != BACKSTOP_PACKAGE);
     machine
         .taken

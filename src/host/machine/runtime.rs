@@ -72,7 +72,7 @@ impl<'a> NodeRuntime<'a> {
     /// expects, so that pods start without a registry.
     pub fn update_images(self, steps: &Steps) -> Result<()> {
         steps.step("images", |progress| {
-            // A packaged binary has its build time as mtime, so an archive of the previous release may look
+            // A packaged binary has its build time as mtime, so an archive of the replaced program may look
             // newer.
             for (_, archive) in BUILT_IN {
                 let _ = fs::remove_file(Path::new(BUILT_IN_IMAGES_DIR).join(archive));

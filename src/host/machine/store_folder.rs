@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Only `init` and `join` permit an empty store. The permission is a file in the store's own folder, so it is
-//!   lost with the store, and hosts of earlier releases never have it.
+//!   lost with the store.
 //! - The permission is withdrawn as soon as the store has data.
 
 use std::{

@@ -144,7 +144,7 @@ pub struct Config {
     pub oom_score_adj: i32,
     /// The limit of open files of the kubelet's process.
     pub max_open_files: u64,
-    /// The settings without effect that the node has kept from an earlier release.
+    /// The settings without effect that are tolerated, because the node had them already.
     pub ignored: Vec<&'static str>,
     /// The implemented fields that the files and flags set, for `/configz`.
     pub fields: serde_json::Value,

@@ -75,7 +75,7 @@ impl Devices {
         container: &Container,
     ) -> Result<Vec<Edits>> {
         let mut all = self.assignments.assign(&self.plugins, pod, container).await?;
-        // An earlier release may have made the sandbox.
+        // An existing sandbox may have unprepared claims.
         if !self.claims.are_prepared(pod) {
             self.prepare(cluster, pod).await?;
         }

@@ -35,7 +35,7 @@ impl ClusterInfo {
         let store: Store<ConfigMap> = Store::default();
         let api = Api::namespaced(client.kube(), "kube-public");
         let named = watcher::Config::default().fields("metadata.name=cluster-info");
-        // The roles of Kubernetes and of earlier releases do not allow this watch.
+        // Kubernetes' own roles do not allow this watch.
         let state = client::inform(store.clone(), api, named, tasks, move |_| on_change()).optional();
         Self { store, state, own_url: client.config().cluster_url.to_string(), endpoints: Arc::default() }
     }

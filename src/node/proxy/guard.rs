@@ -1,6 +1,6 @@
 //! The rules that protect this host's ports and the ways into the pod network. Pure.
 //!
-//! They are part of the proxy's own table, so that an earlier release removes them when it replaces that table.
+//! They are part of the proxy's own table, so that they go when that is replaced.
 //!
 //! Invariants:
 //! - No pod's hostPort gets a port of this host, and only this host reaches its loopback addresses.

@@ -1,7 +1,6 @@
 //! The symlinks that record which paths of the node a pod uses, one for each of its local and hostPath claims.
 //!
-//! They are outside `volumes`, where a backup agent would take them for volumes. Release 0.1 kept them inside, so both
-//! directories are read.
+//! They are outside `volumes`, where a backup agent would take them for volumes.
 
 use std::{
     collections::BTreeMap,
@@ -14,35 +13,15 @@ use crate::os::tree;
 
 /// The directory of the links, below the pod's directory.
 pub const DIR: &str = "claims";
-/// The directory in which release 0.1 has links and NFS mounts, by the names of the pod's volumes.
-const FORMER_DIR: &str = "volumes/kubernetes.io~persistent-claim";
 
 /// The link of a pod's volume.
 pub fn path(pod: &Path, volume: &str) -> PathBuf {
     pod.join(DIR).join(volume)
 }
 
-/// The link or NFS mount that release 0.1 makes for a pod's volume.
-pub fn former_path(pod: &Path, volume: &str) -> PathBuf {
-    pod.join(FORMER_DIR).join(volume)
-}
-
 /// The file beside a link that exists until the pod has joined the volume's users. A volume's name has no dot.
 pub fn pending_marker(link: &Path) -> PathBuf {
     link.with_extension("joining")
-}
-
-/// Takes over a link of release 0.1. A pod that had not joined yet starts anew.
-pub fn adopt(pod: &Path, volume: &str) -> io::Result<()> {
-    let former = former_path(pod, volume);
-    if !read(&pod.join(FORMER_DIR))?.iter().any(|(link, _)| *link == former) {
-        return Ok(());
-    }
-    if pending_marker(&former).exists() {
-        return fs::remove_file(&former).and_then(|()| fs::remove_file(pending_marker(&former)));
-    }
-    fs::create_dir_all(pod.join(DIR))?;
-    fs::rename(former, path(pod, volume))
 }
 
 /// Makes `link` point to `target`.
@@ -94,16 +73,10 @@ pub fn target(link: &Path) -> io::Result<Option<PathBuf>> {
     }
 }
 
-/// The former directory is read first, so that a link that is being adopted is not missed.
+/// A pod's links, with their targets.
 fn all(pod: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
-    Ok([read(&pod.join(FORMER_DIR))?, read(&pod.join(DIR))?].concat())
-}
-
-/// The links in a directory, with their targets. The entry type comes from `readdir`, because other entries may be
-/// mounts, and a `stat` of one could hang.
-fn read(directory: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
     let mut links = Vec::new();
-    for entry in list(directory)? {
+    for entry in list(&pod.join(DIR))? {
         if entry.file_type().is_ok_and(|kind| kind.is_symlink())
             && let Some(target) = target(&entry.path())?
         {
@@ -119,30 +92,5 @@ pub fn list(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
         Ok(entries) => entries.collect(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn links_of_the_former_layout_count_and_are_adopted() {
-        let place = tempfile::tempdir().unwrap();
-        let (pods, pod, data) = (place.path(), place.path().join("uid"), Path::new("/srv/data"));
-        for volume in ["joined", "pending"] {
-            set(&former_path(&pod, volume), data).unwrap();
-        }
-        fs::write(pending_marker(&former_path(&pod, "pending")), "").unwrap();
-        assert_eq!(users(pods, data).unwrap().len(), 2);
-        for volume in ["joined", "pending", "joined", "new"] {
-            adopt(&pod, volume).unwrap();
-        }
-        assert_eq!(users(pods, data).unwrap(), [("uid".to_owned(), path(&pod, "joined"))]);
-        assert!(list(&pod.join(FORMER_DIR)).unwrap().is_empty());
-        // Release 0.1 makes its link again when a host goes back to it.
-        set(&former_path(&pod, "joined"), data).unwrap();
-        release(&pod);
-        assert!(targets(&pod).is_empty());
     }
 }

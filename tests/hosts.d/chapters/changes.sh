@@ -37,7 +37,7 @@ both_families() { # new pods and a Service get IPv6
 routed_again() { has_tunnel h4 eth0 && prints_no trireme-wg on h4 ip link && undisturbed; }
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
-cluster_of previous join_node
+previous_cluster
 step "trireme upgrade" eval 'set_key h2 pod-tunnel auto && upgraded trireme && containers >"$work/containers" && on h4 tee /etc/trireme/config.yaml <<<"pod-tunnel: auto"'
 step "doctor finds a network that drops the addresses of pods" eval 'drops h2 "ip saddr 10.244.0.0/16" &&
     diagnoses "^h2: the network to .* drops packets whose source address" && passes && until_true 30 well'

@@ -43,13 +43,13 @@ step "a pod on h3" eval 'k run only --image=trireme.local/pause:1 --command -- s
 step "h4 is a copy of the worker, with the same machine ID" copy h3 h4
 step "h5 is a copy of a master, with another" copy h2 h5 55555555555555555555555555555555
 step "the master's copy says so, and stops" eval 'says h5 && until_true 10 stopped h5'
-for command in "leave --force" "remove h1" "recover --force" move; do
+for command in "leave --yes" "remove h1" "recover --yes" move; do
     step "trireme $command is refused there" refused "is a copy of the host h2" on h5 trireme $command
 done
 step "its reset cleans only itself" eval 'on h5 trireme reset --force | grep "was a copy of h2" && on h5 test ! -e /etc/kubernetes/pki'
 step "the worker's copy says so, and runs no pod" eval 'says h4 && idle h4'
 step "doctor on a master names it" until_true 20 refused "${address[h4]} is a copy of" on h1 trireme doctor
-for command in "leave --force" move; do
+for command in "leave --yes" move; do
     step "trireme $command is refused there" refused "is a copy of the host h3" on h4 trireme $command
 done
 step "the cluster is whole" whole

@@ -35,7 +35,7 @@ keeps_its_choice() {
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
 deb=/shared/previous.deb hosts h1 h2 h3 h4
-step "h1: trireme init, without hardening as early clusters are" eval 'on h1 trireme init --endpoint $endpoint --hardening none &&
+step "h1: trireme init, without hardening" eval 'on h1 trireme init --endpoint $endpoint --hardening none &&
     on h1 sed -i /^hardening:/d /etc/trireme/config.yaml'
 master=$(on h1 trireme token create --master)
 step "h2, h3: trireme join --master, h2 without a kubelet" eval 'on h2 $master --no-kubelet && on h3 $master'

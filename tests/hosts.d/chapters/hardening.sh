@@ -9,7 +9,7 @@ hardened() { # hardened LEVEL
     echo "hardening: $1" | on h1 tee /etc/trireme/config.yaml && on h1 trireme config apply && on h2 trireme config apply
 }
 
-advised() { # A cluster of an earlier release has no such line in its file.
+advised() { # An upgraded cluster may have no such line in its file.
     on h1 sed -i /hardening/d /etc/trireme/config.yaml && until_true 60 prints '"hardening: default"' well && on h1 test ! -e $audit
 }
 

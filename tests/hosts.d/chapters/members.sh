@@ -38,7 +38,7 @@ purged() { on h3 dpkg --purge trireme && absent h3 /usr/bin/trireme /etc/trireme
 
 five_hosts
 step "a host of a cluster keeps its program" refused "trireme leave" on h3 dpkg --purge trireme
-step "h3: trireme leave" on h3 trireme leave --force
+step "h3: trireme leave" on h3 trireme leave --yes
 step "its pods have moved" until_true 60 gives "h2 h2" placed
 step "h3: the package is purged" purged
 step "h3: apt-get install finds all that it depends on" on h3 apt-get install --yes /shared/trireme.deb
@@ -58,7 +58,7 @@ step "a master's address is refused" taken "is taken by the master h5" h5 $join
 step "and nothing was changed" on h3 test ! -e /etc/trireme -a ! -e /etc/kubernetes/pki
 step "a host that answers is not removed" refused "still answers" on h1 trireme remove h2
 step "h3 becomes a fourth master" eval 'on h1 kubectl delete node h3 && join_node h3 $master'
-step "h1, the first one, leaves" eval 'on h1 trireme leave --force && until_true 30 well && writes h4'
+step "h1, the first one, leaves" eval 'on h1 trireme leave --yes && until_true 30 well && writes h4'
 step "h1 joins again" join_node h1 $master
 step "h3 is lost, and removed" eval 'crash h3 && until_true 30 on h1 trireme remove h3 && until_true 30 well'
 step "h3 is repaired" eval 'boot h3 && on h3 trireme reset --force'

@@ -33,7 +33,7 @@ lost_none() {
 moved() {
     local to first
     to=$(elsewhere) first=$(commits)
-    volume move db --node "$to" --force && goes_on && [ "$(node_of db)" = "$to" ] && lost_none &&
+    volume move db --node "$to" --yes && goes_on && [ "$(node_of db)" = "$to" ] && lost_none &&
         note "$(tail -n "+$first" "$work/commits" |
             awk 'NR > 1 && $2 - last > gap { gap = $2 - last } { last = $2 } END { printf "no commit for %.1f s (target 10 s)", gap }')"
 }
@@ -50,7 +50,7 @@ cancel() { volume cancel db; }
 interrupted() { # interrupted STAGE FAULT: the move may succeed or be given up
     local from to command pv
     from=$(node_of db) to=$(elsewhere) pv=$(volume_of db)
-    volume move db --node "$to" --force &
+    volume move db --node "$to" --yes &
     command=$!
     until_true 60 in_stage "$1" && "$2" "$from" "$to" || return 1
     if wait $command; then note "it was completed"; else note "it was given up" && to=$from; fi
@@ -68,7 +68,7 @@ tight() { # h1 gets a disk that holds a claim, but not its headroom
         run_in tight 'dd if=/dev/zero of=/tight/table bs=1M count=170 conv=fsync' && k cordon h1
 }
 
-drained() { k delete pod tight-0 && volume move tight --force && holds tight kept && drop tight; }
+drained() { k delete pod tight-0 && volume move tight --yes && holds tight kept && drop tight; }
 
 pair() {
     plain_class && claim data 100Mi && claim log 100Mi "storageClassName: plain" && workload h2 data log &&
@@ -76,7 +76,7 @@ pair() {
 }
 
 together() { # together HOST
-    prints "default/log moves" volume move data --force && holds data one && holds data two log && [ "$(node_of data)" = "$1" ]
+    prints "default/log moves" volume move data --yes && holds data one && holds data two log && [ "$(node_of data)" = "$1" ]
 }
 
 rejoined() {
@@ -97,7 +97,7 @@ for host in h2 h3; do step "$host: trireme join" join_node $host $join; done
 step "PostgreSQL, and $ballast MiB of other files" postgres
 step "a client commits numbers" client
 step "trireme volume list" prints '^default/db +h[23] +Bound +[0-9]+[MG]i +[0-9]+Mi +none' volume list
-step "a node that the pod cannot run on is refused" refused "pod db-0 cannot run there" volume move db --node h1 --force
+step "a node that the pod cannot run on is refused" refused "pod db-0 cannot run there" volume move db --node h1 --yes
 faults=([4]="copying kill_master" [6]="stopping kill_master" [8]="copying kill_target" [10]="stopping kill_source"
     [12]="stopping unplug_target" [14]="stopping unplug_source" [16]="copying cancel" [18]="copying unplug_source")
 for number in $(seq "${TRIREME_MOVES:-20}"); do
@@ -110,12 +110,12 @@ done
 step "one whole copy is left" until_true 60 one_copy
 
 step "a claim on a full node" tight
-step "it cannot move while its pod runs" refused "needs headroom" volume move tight --force
+step "it cannot move while its pod runs" refused "needs headroom" volume move tight --yes
 step "but after a drain" drained
 step "a pod with an image and a directory" pair
 step "both move" together h3
 step "h3: trireme leave offers their move" refused "trireme volume move log --namespace default" on h3 trireme leave </dev/null
-step "and keeps them" prints "local volumes stay" on h3 trireme leave --force
+step "and keeps them" prints "local volumes stay" on h3 trireme leave --yes
 step "h3 joins again, and the pod has its data" rejoined
 step "both move back" together h2
 step "trireme remove names the claims of a lost host" removed

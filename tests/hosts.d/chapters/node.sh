@@ -116,7 +116,7 @@ step "the data are there, and the deleted volume goes" eval 'lines db 2 && k wai
 
 step "a container does not restart without its directory" eval 'on h2 mv $volumes/$db /var/disk/away &&
     k exec db -- touch /tmp/exit; says Pod db "local volume $db is missing"'
-step "nor does a new pod, with a volume of an earlier release" eval 'k delete pod db && k annotate pv $db trireme.io/provisioned-for- &&
+step "nor does a new pod, with a volume that names no claim" eval 'k delete pod db && k annotate pv $db trireme.io/provisioned-for- &&
     k patch pvc db --subresource status --type merge --patch "{\"status\": {\"conditions\": null}}" && writer db &&
     says Pod db "\"$db\" : local volume $db is missing" && refused NotFound k get --raw /api/v1/nodes/h2/proxy/local-volumes/$db'
 step "the event's command starts it empty" eval 'on h2 sh -c "$(events Pod db | grep -o "mkdir .*" | tail -1)" && runs 15 db &&
@@ -135,7 +135,7 @@ step "containerd wants another pause image, and has lost its own" eval 'on h2 ct
     on h2 systemctl restart containerd && writer new && runs 40 new &&
     on h2 ctr --namespace k8s.io images list --quiet | grep -x trireme.local/dns:1'
 
-step "graceful shutdown is off, as on hosts of release 0.1.0" each not_graceful h1 h2
+step "graceful shutdown is off" each not_graceful h1 h2
 target=10 step "h2 shuts down, with the cgroupfs driver" shuts_down h2
 target=10 step "h1 shuts down, with the systemd driver" shuts_down h1
 step "after a boot, the pods run again" eval 'each boot h1 h2 && until_true 60 reaches_h2'

@@ -17,7 +17,7 @@ lists_them() {
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
 deb=/shared/previous.deb hosts h1 h2
-step "h1: trireme init, without hardening as early clusters are" eval 'on h1 trireme init --ingress traefik --hardening none &&
+step "h1: trireme init, without hardening" eval 'on h1 trireme init --ingress traefik --hardening none &&
     on h1 sed -i /^hardening:/d /etc/trireme/config.yaml'
 step "h2: trireme join" on h2 $(on h1 trireme token create)
 step "two namespaces share a host name, and Traefik is on both nodes" eval 'sites && keys && until_true 60 gives "h1 h2" traefik_nodes'

@@ -1,5 +1,5 @@
 # The volumes, backups and snapshots of the last release (TRIREME_PREVIOUS) work after an upgrade, and after going back.
-# It also runs from 0.2.0, whose images have no headroom and no standbys. Needs SeaweedFS's weed in the PATH.
+# Needs SeaweedFS's weed in the PATH.
 
 . tests/hosts.d/claims.sh
 
@@ -12,12 +12,12 @@ first_data() {
         k wait --for 'jsonpath={.status.readyToUse}=true' volumesnapshot/noon --timeout 60s
 }
 
-restored() { volume restore db --force && holds db first && former=$(k get pv --output name | grep -o 'pvc-.*-former-.*'); }
-worn() { pod=$(uid_of db) && pages fill 135 && { pages work 20 || { previous_is_0_x && note "its overwrites have filled it"; }; }; }
+restored() { volume restore db --yes && holds db first && former=$(k get pv --output name | grep -o 'pvc-.*-former-.*'); }
+worn() { pod=$(uid_of db) && pages fill 135 && pages work 20; }
 overwrites() { until_true 30 prints ' Bound ' volume list && pages work 20 && [ "$(uid_of db)" = "$pod" ]; }
-moved() { volume move db --force && holds db first && pages work 10; }
-old_backup() { store db third && until_true 60 prints verified volume backups db && volume restore db --force && holds db first; }
-old_former() { volume restore db --from-volume "$former" --force && holds db second; }
+moved() { volume move db --yes && holds db first && pages work 10; }
+old_backup() { store db third && until_true 60 prints verified volume backups db && volume restore db --yes && holds db first; }
+old_former() { volume restore db --from-volume "$former" --yes && holds db second; }
 
 old_snapshot() {
     claim copy 150Mi 'dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: noon}' && workload h1 copy &&
@@ -28,9 +28,9 @@ wants_standby() { k annotate --overwrite pvc db "trireme.io/standby=$1"; }
 mixed() { on h1 dpkg --install /shared/trireme.deb && on h1 trireme upgrade --here && wants_standby true; }
 protected() { until_true 90 prints ^True protection db; }
 given_up() { wants_standby false && until_true 60 prints_no . protection db; }
-new_data() { volume move db --force && holds db second && volume backup db && store db fourth; }
-works_before() { k delete pod db-0 && holds db fourth && volume restore db --force && holds db second && store db fifth; }
-works_again() { until_true 30 prints ' Bound ' volume list && k delete pod db-0 && holds db fifth && volume move db --force && holds db fifth; }
+new_data() { volume move db --yes && holds db second && volume backup db && store db fourth; }
+works_before() { k delete pod db-0 && holds db fourth && volume restore db --yes && holds db second && store db fifth; }
+works_again() { until_true 30 prints ' Bound ' volume list && k delete pod db-0 && holds db fifth && volume move db --yes && holds db fifth; }
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
 step "a program that overwrites" cp tests/volumes/workload "$shared"
@@ -45,14 +45,9 @@ step "a claim with a backup and a snapshot" first_data
 step "it is restored" restored
 step "a file takes 90 % of it" worn
 step "only the master is upgraded, and the claim asks for a standby" mixed
-if previous_is_0_x; then
-    step "it says that its node keeps it from one" is_unprotected db "must be upgraded"
-else
-    step "it gets one from a node of the other release" protected
-fi
+step "it gets one from a node of the other release" protected
 step "trireme upgrade" upgraded trireme
 step "the old image has its standby" protected
-if previous_is_0_x; then step "that holds a rollback up" refused "trireme.io/standby=false" upgraded previous; fi
 step "it gives that up" given_up
 step "the running pod's file can be overwritten" overwrites
 step "the volume moves" moved

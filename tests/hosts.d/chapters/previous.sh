@@ -49,12 +49,21 @@ EOT
         until_true 60 k wait --for=condition=Ready pod/agent-h4 --timeout=1s
 }
 
-gang_scheduling() { # in the file of flags, which every release reads
+gang_scheduling() { # in the file of flags, which the upgrade moves
     local host
     for host in h1 h2 h3; do
         printf '%s\n' 'kube-scheduler --feature-gates=GangScheduling=true' 'kube-apiserver --runtime-config=scheduling.k8s.io/v1alpha1=true' |
             on $host tee /etc/trireme/flags && on $host trireme upgrade --here || return 1
     done
+}
+
+has_moved_flags() { on "$1" test ! -e /etc/trireme/flags && on "$1" grep -x kube-scheduler-arg: /etc/trireme/config.yaml; }
+
+old_pod_is_refused() { # Such a pod has the downward API's files on the disk.
+    local volume
+    volume=$(pod_folder)/volumes/kubernetes.io~downward-api/old
+    on h4 mkdir -p "$volume" && on h4 ln -s ..now "$volume/..data" &&
+        refused "that release 0.1.0 has started" on h4 trireme upgrade --here /shared/trireme.deb && on h4 rm -r "${volume%/*}"
 }
 
 gang() { # gang NAME REPLICAS: a Deployment whose pods start only if there are two
@@ -123,19 +132,24 @@ namespaces() { # one with a pod that reaches its node, and one with an ordinary 
     done
 }
 
-labelled() { # Releases before 1.0.0 have no hardening, which their upgrade keeps.
+labelled() {
     local names
-    on h1 grep -F '"hardening": "default"' /etc/trireme/host.json || return 0
     names=$(k get namespaces --selector pod-security.kubernetes.io/enforce=privileged --output name) &&
         grep -x namespace/privileged-true <<<"$names" && [[ $names != *privileged-false* ]]
 }
 
 step "the previous package" cp "${TRIREME_PREVIOUS:?names the package of the last release}" "$shared/previous.deb"
-cluster_of previous join_node
+previous_cluster
 step "a gang" eval 'gang_scheduling && gang_runs train'
 step "a pod with volumes, and a static pod" eval 'database && fill && static_pod && containers >"$work/containers"'
 step "two namespaces with pods" namespaces
-back_and_forth previous as_before
+step "a host with a pod of 0.1.0 refuses the package" old_pod_is_refused
+step "trireme upgrade, no request fails" polled app_polled h4 upgraded trireme
+step "the masters' flags are in config.yaml" each has_moved_flags h1 h2 h3
+step "the cluster is as it was" as_before
+step "back to the previous release, no request fails" polled app_polled h4 upgraded previous
+step "the cluster is as it was" as_before
+step "trireme upgrade again, no request fails" polled app_polled h4 upgraded trireme
 step "only the one with a privileged pod has got a label" labelled
 step "the cluster is as it was" as_before
 step "the running pod's claim lies where backup agents look" found_by_agents

@@ -32,7 +32,7 @@ refuses_former() { # h4 says why, and has not started the pod of the former mast
 }
 
 needed_master_stays() {
-    on h2 systemctl stop trireme && refused "h2 does not answer" on h3 trireme leave --force &&
+    on h2 systemctl stop trireme && refused "h2 does not answer" on h3 trireme leave --yes &&
         prints_no SchedulingDisabled k get node h3 && on h2 systemctl start trireme
 }
 
@@ -48,14 +48,14 @@ step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 
 step "h4: trireme join" eval 'join_node h4 $(on h1 trireme token create)'
 
 step "a master that the majority needs cannot leave" needed_master_stays
-step "h3: trireme leave, killed at each step" eval 'until_true 30 well && killed_at_each_step h3 trireme leave --force'
+step "h3: trireme leave, killed at each step" eval 'until_true 30 well && killed_at_each_step h3 trireme leave --yes'
 step "it has left" eval 'refused "not found" k get node h3 && on h3 test ! -e /etc/kubernetes/pki -a ! -e /var/lib/trireme/store'
 step "h3 joins again" eval 'join_node h3 $master && k create configmap before && until_true 30 on h1 grep -w h3 /etc/trireme/host.json'
 
 step "h1 is cut off, and the others go on" eval 'cable h1 nomaster && until_true 30 writes h2 --request-timeout=2s'
-step "a half-recovered master does not start" eval 'killed_after "set aside a copy" h1 trireme recover --force &&
+step "a half-recovered master does not start" eval 'killed_after "set aside a copy" h1 trireme recover --yes &&
     on h1 systemctl start trireme && until_true 10 eval "on h1 journalctl -u trireme | grep \"recover was interrupted\""'
-step "h1: trireme recover, killed at each step" eval 'record=/var/lib/trireme/recovering killed_at_each_step h1 trireme recover --force |
+step "h1: trireme recover, killed at each step" eval 'record=/var/lib/trireme/recovering killed_at_each_step h1 trireme recover --yes |
     tee "$work/output"'
 step "it has its data, and a copy of the former store" eval 'k get configmap before && grep "set aside in" "$work/output" &&
     on h1 sh -c "ls /var/lib/trireme-set-aside/*-recover/store/member/identity"'
@@ -67,7 +67,7 @@ step "the cluster is the recovered one" eval 'until_true 30 writes h1 --request-
 step "they stay stopped while they cannot reach it" eval 'cable h1 nomaster && each crash h2 h3 && each boot h2 h3 &&
     until_true 20 stopped h2 && until_true 20 stopped h3 && cable h1 master br0 && until_true 10 on h2 busybox ping -c 1 -W 1 ${address[h1]}'
 step "doctor there says so, and recover is refused" eval 'refused "trireme reset" on h2 trireme doctor &&
-    refused "runs without this master" on h2 trireme recover --force'
+    refused "runs without this master" on h2 trireme recover --yes'
 step "a reset there sets the later writes aside" eval 'on h2 trireme reset --force | grep "set aside in" &&
     on h2 sh -c "ls /var/lib/trireme-set-aside/*-reset/store/member/identity"'
 step "the other one is removed, and its pod at once" eval 'bound h3 && until_true 60 on h1 trireme remove h3 && master_nodes h1 &&

@@ -76,7 +76,7 @@ step "h1 reaches root on the others" keys
 step "the CAs are rotated, no request fails" polled app_polled h2 rotated
 step "logs and DNS work afterwards" until_true 30 eval 'logs && by_name'
 
-step "h3: trireme leave, no request fails" polled app_polled h1 on h3 trireme leave --force
+step "h3: trireme leave, no request fails" polled app_polled h1 on h3 trireme leave --yes
 step "its pod has moved" until_true 20 moved_from h3
 step "nothing of it is left" clean h3
 master=$(on h1 trireme token create --master)

@@ -68,7 +68,7 @@ put_back() { # as in docs/operations.md
     on h1 sh -ec 'cd /var/lib/trireme-set-aside/*-reset
         tar -c etc var | tar -x -C / --keep-directory-symlink --no-overwrite-dir
         mkdir -p /var/lib/trireme/store && mv /var/lib/trireme/store/trireme-set-aside/*/store/member /var/lib/trireme/store/
-        trireme recover --force'
+        trireme recover --yes'
 }
 
 hosts h1 h2
@@ -77,7 +77,7 @@ step "h1: trireme init" join_node h1 trireme init
 step "a join that was killed before its start is taken back" eval 'early_join && on h2 trireme reset --force && cleaned h2'
 step "h2: trireme join" join_node h2 $(on h1 trireme token create)
 step "a pod uses the disks" pod
-record=/etc/trireme/leaving.json step "h2: trireme leave, killed at each step" killed_at_each_step h2 trireme leave --force
+record=/etc/trireme/leaving.json step "h2: trireme leave, killed at each step" killed_at_each_step h2 trireme leave --yes
 step "nothing of it is left" eval 'cleaned h2 && on h2 test ! -e /var/lib/trireme -a ! -e /var/lib/trireme-set-aside'
 step "a mount that is in the way is named, and nothing changes" in_the_way
 record=/etc/trireme/leaving.json step "h1: trireme reset, killed at each step" eval 'killed_at_each_step h1 trireme reset --force | tee "$work/output"'

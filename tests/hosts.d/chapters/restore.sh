@@ -28,7 +28,7 @@ step "the three masters have the later change" eval 'until_true 60 k get configm
     on h2 systemctl restart kubelet && on h3 systemctl restart kubelet'
 step "the workers obey them again" until_true 30 eval 'observer=h1 renews h2 && observer=h1 renews h3'
 
-step "h5 leaves, and the other masters stop" eval 'on h5 trireme leave --force &&
+step "h5 leaves, and the other masters stop" eval 'on h5 trireme leave --yes &&
     for host in h1 h4; do on $host systemctl disable --now $units; done'
 ahead=$((ahead + 86400000))
 step "h5: a trial restore, whose history is further ahead" eval 'on h5 sh -c "cat >/root/saved && mkdir -p ${seen%/*} && echo $ahead >$seen &&
@@ -36,7 +36,7 @@ step "h5: a trial restore, whose history is further ahead" eval 'on h5 sh -c "ca
 step "it is given up" eval 'refused "trireme recover --keep-history" on h5 trireme restore --roll-back --force && on h5 trireme reset --force &&
     for host in h1 h4; do on $host systemctl enable --now $units; done && until_true 60 writes h1 --request-timeout=2s'
 step "doctor, recover and the workers' logs name the command" eval 'until_true 60 refused "trireme recover --keep-history" on h1 trireme doctor &&
-    refused "add --keep-history" on h4 trireme recover --force && until_true 60 prints "recover --keep-history" on h3 journalctl -u kubelet'
+    refused "add --keep-history" on h4 trireme recover --yes && until_true 60 prints "recover --keep-history" on h3 journalctl -u kubelet'
 step "it needs a master, and consent" eval 'refused "on a master" on h2 trireme recover --keep-history --yes &&
     refused "has seen a newer history" on h4 trireme recover --keep-history'
 step "h4: trireme recover --keep-history" on h4 trireme recover --keep-history --yes
@@ -47,7 +47,7 @@ step "doctor no longer reports it" prints_no "newer history" on h1 sh -c 'trirem
 step "h1: trireme reset" on h1 trireme reset --force
 step "restoring a live cluster is refused" refused "a cluster serves at" eval \
     'on h1 sh -c "cat >/root/saved && trireme restore /root/saved" <"$work/saved"'
-step "the last master stays" refused "the last master" on h4 trireme leave --force
+step "the last master stays" refused "the last master" on h4 trireme leave --yes
 step "h4: trireme reset" on h4 trireme reset --force
 step "half a backup is refused" refused "is no whole backup" on h1 sh -c \
     'head -c 100000 /root/saved >/root/half; trireme restore /root/half'
@@ -61,9 +61,9 @@ step "its workers are back, and the app" until_true 90 eval 'ready 2 && answers 
 
 master=$(dedicated)
 step "h4: trireme join --master" on h4 $master
-step "recovery is refused where nothing is lost" refused "has its majority" on h4 trireme recover --force
+step "recovery is refused where nothing is lost" refused "has its majority" on h4 trireme recover --yes
 step "h1 is lost for good" eval 'crash h1 && sleep 3'
-step "h4: trireme recover, without a stop that hangs" on h4 timeout 75 trireme recover --force
+step "h4: trireme recover, without a stop that hangs" on h4 timeout 75 trireme recover --yes
 step "the cluster goes on with one master" until_true 30 writes h4
 step "h5: trireme join --master" eval 'on h5 $(dedicated h4)'
 

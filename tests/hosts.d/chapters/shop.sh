@@ -115,12 +115,12 @@ step "a master is killed during a backup, and no part of it counts" eval 'interr
     all_whole && until_true 60 well'
 step "the password is changed, and changed back" eval 'new_password other && refused "wrong password" restic list snapshots --no-lock &&
     new_password "correct horse"'
-step "a time before the first backup is refused" refused "first backup is of" on h1 trireme volume restore db --to-time 1h --force
+step "a time before the first backup is refused" refused "first backup is of" on h1 trireme volume restore db --to-time 1h --yes
 step "pgbench rests" eval 'rest && latest=$(transactions db)'
-step "trireme volume restore --to-time, on $other" eval 'on h1 trireme volume restore db --to-time $noon --node $other --force &&
+step "trireme volume restore --to-time, on $other" eval 'on h1 trireme volume restore db --to-time $noon --node $other --yes &&
     until_true 60 eval "[ \$(node_of db) = $other ]" && balanced db $first $most'
 former=$(k get pv --output name | grep -o 'pvc-.*-former-.*')
-step "the former data are the way back" eval 'k get pv $former | grep Released && on h1 trireme volume restore db --from-volume $former --force &&
+step "the former data are the way back" eval 'k get pv $former | grep Released && on h1 trireme volume restore db --from-volume $former --yes &&
     until_true 60 eval "[ \$(transactions db) = $latest ]" && balanced db $latest $latest'
 step "a namespace's volume comes back with undo" eval 'before=$(date -u +%FT%T.%NZ) && gone=$(volume_of db) && drop db &&
     k wait --for delete pv/$gone && on h1 trireme undo --namespace default --since $before --yes && balanced db $latest $latest'

@@ -153,7 +153,7 @@ expanded_without_room() {
 }
 
 restored() { # h2 has the most space. The comparison fails for as long as it has two standbys
-    volume restore data --force && holds data after && store data restored && catches_up data h2 && is_protected data h2
+    volume restore data --yes && holds data after && store data restored && catches_up data h2 && is_protected data h2
 }
 
 web_runs_on() { until_true 120 gives "$1 $1" placed && matches in_volume web "$listing"; }

@@ -3,9 +3,6 @@
 #
 #     TRIREME_SEED     the story, as tests/stories/plan.py prints it (1)
 #     TRIREME_STORY    a file with some of those lines, to run instead
-#     TRIREME_RELEASE  with the value previous, the hosts begin with the last release also in a story without an upgrade
-#
-# With TRIREME_RELEASE and the package of 0.2.0, the files tests/stories/*.txt must fail at their restores.
 
 . tests/hosts.d/operations.sh
 . tests/hosts.d/s3.sh
@@ -112,10 +109,7 @@ keeps_writing() {
 
 has_one_node() { [[ $(nodes) != *' '* ]]; }
 
-stays_on_0_x() { [ -n "${TRIREME_RELEASE:-}" ] && previous_is_0_x; } # without standbys, and without the API on loopback
-
 keeps_standby() {
-    if stays_on_0_x; then return 0; fi
     follow_removal && until_true 120 line_after keeper-0 "$kept" && kept=$(line_after keeper-0 "$kept") &&
         { has_one_node || until_true 120 standby_reaches "$EPOCHREALTIME"; }
 }
@@ -171,7 +165,7 @@ promises() { # promises FORMER-TUNNEL
     observer=${cluster[servers]%% *}
     until_true 90 each api_answers ${cluster[servers]} && until_true 180 each has_settings $(members) && until_true 90 has_nodes &&
         until_true 90 pods_connect && until_true 120 keeps_writing && keeps_standby && until_true 120 doctor_is_true &&
-        keeps_records && is_encrypted "$1" && { stays_on_0_x || each has_loopback_api $(nodes); }
+        keeps_records && is_encrypted "$1" && each has_loopback_api $(nodes)
 }
 
 # The drill
@@ -211,8 +205,6 @@ read_step() { # read_step LINE: sets $words, $cluster and $pairs
     eval "cluster=($fields)"
 }
 
-first_record() { keeps_records && until_true 90 pods_connect && clear_packets; }
-
 install_release() { install_package "$1" /shared/"$([[ $(members) = *$1* ]] && echo "$release" || echo trireme)".deb; } # install_release HOST
 
 mapfile -t lines < <(if [ -n "${TRIREME_STORY:-}" ]; then cat "$TRIREME_STORY"; else python3 tests/stories/plan.py "${TRIREME_SEED:-1}"; fi)
@@ -220,7 +212,7 @@ step "the story ${TRIREME_STORY:-${TRIREME_SEED:-1}}" test ${#lines[@]} -gt 1
 read_step "${lines[0]}"
 choose_addresses
 release=trireme
-if [[ ${lines[1]} = upgrade* || ${TRIREME_RELEASE:-} = previous ]]; then
+if [[ ${lines[1]} = upgrade* ]]; then
     release=previous
     step "the previous package" cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
 fi
@@ -230,18 +222,16 @@ step "init: ${cluster[family]}, endpoint ${cluster[endpoint]}, tunnel ${cluster[
 for host in $(members | except h1); do step "join_host $host" join_host "$host"; done
 step "an application" application
 step "it writes to its volume" until_true 90 keeps_writing
-# Release 0.2.0 has faults that the upgrade corrects.
-if [ $release = previous ] && previous_is_0_x; then step "a first record" first_record; else step "    the promises" promises none; fi
+step "    the promises" promises none
 for line in "${lines[@]:1}"; do
     tunnel=${cluster[tunnel]}
     read_step "$line"
     [[ ${cluster[servers]} = *$observer* ]] || observer=${cluster[servers]%% *}
     step "${words[*]}" "${words[@]}"
     step "    the promises: $(members), ${cluster[family]}, ${cluster[endpoint]}, ${cluster[tunnel]}" promises "$tunnel"
-    [ -n "${TRIREME_RELEASE:-}" ] || echo "$pairs" >>"$ledger"
+    echo "$pairs" >>"$ledger"
 done
 python3 tests/stories/plan.py --report "$ledger"
-[ -z "${TRIREME_RELEASE:-}" ] || exit 0
 step "one master names a bucket" name_bucket
 step "the last backup" last_backup
 step "all hosts are destroyed" each destroy $(members)

@@ -185,7 +185,7 @@ step "the cluster's CA signs the new kubelet's certificate" until_true 30 \
     on h3 openssl verify -CAfile /etc/kubernetes/pki/ca.crt /var/lib/kubelet/pki/kubelet-server-current.pem
 step "trireme status and backup" eval 'on h1 trireme status && on h1 trireme backup'
 step "doctor names what depends on h1, and h1 cannot leave" eval 'refused "kube-proxy reaches the API only through" on h2 trireme doctor &&
-    refused "kube-proxy reaches the API only through" on h1 trireme leave --force'
+    refused "kube-proxy reaches the API only through" on h1 trireme leave --yes'
 
 step "the safe defaults wait while there is a way back" eval 'privileged_pod && waits_for_way_back'
 master=$(on h1 trireme token create --master)

@@ -3,7 +3,6 @@
 . tests/hosts.d/network.sh
 
 pool=10.92.0.200
-former=trireme:network-policy-before-0.3
 trusted=node-restriction.kubernetes.io/ingress
 
 worker() { on h2 kubectl --kubeconfig /etc/kubernetes/kubelet.conf "$@"; }
@@ -79,22 +78,14 @@ policy() {
         k label pod "$(pod_on h1)" may=enter && until_true 30 pod_gets h1 "http://$(pod_addresses h2):8080/" && k delete networkpolicy web
 }
 
-reports() { k patch node "$1" --subresource status --patch "{\"status\": {\"nodeInfo\": {\"kubeletVersion\": \"v1.37.0+trireme.$2.a\"}}}"; }
-
-earlier_grants() { # the roles as 0.2.0 leaves them, and Nodes without hosts, two of which report that release
-    local name
-    for name in a b c; do apply <<<"{apiVersion: v1, kind: Node, metadata: {name: $name}}" || return 1; done
-    reports a 0.2.0 && reports b 0.2.0 || return 1
+wide_grants() { # as an old backup has them
+    local name single=trireme:network-policy-before-0.3
     for name in trireme:dns trireme:network-policy; do
         k patch clusterrole $name --type json --patch '[{"op": "add", "path": "/rules/-",
             "value": {"apiGroups": [""], "resources": ["namespaces", "pods"], "verbs": ["list", "watch"]}}]' || return 1
     done
-    until_true 40 k get clusterrolebinding $former && until_true 20 no_pods && node_lists_pods yes a
-}
-
-grants_shrink() {
-    reports c 0.2.0 && reports a 1.0.0 && until_true 40 node_lists_pods no a && node_lists_pods yes b && node_lists_pods no c &&
-        k delete node b c a && until_true 40 refused NotFound k get clusterrolebinding $former
+    k create clusterrole $single --verb list --resource pods && k create clusterrolebinding $single --clusterrole $single --user system:node:h2 &&
+        until_true 40 no_pods && until_true 20 refused NotFound k get clusterrolebinding $single
 }
 
 traefik_on() { [ "$(k --namespace kube-system get daemonset traefik --output 'jsonpath={.status.desiredNumberScheduled}')" = "$1" ]; }
@@ -133,8 +124,7 @@ step "port 22 is free at an address of the pool" ssh_in_pool
 step "a neighbor reaches only published ports" neighbor
 step "neither the worker nor cluster DNS reads all pods" no_pods
 step "the worker enforces a NetworkPolicy" policy
-step "after an upgrade, only earlier nodes read all pods" earlier_grants
-step "they lose that one by one, and no node gets it back" grants_shrink
+step "restored grants for all pods are withdrawn" wide_grants
 step "the pod learns why its hostPort is silent" until_true 40 says pod/git PortReserved
 step "with hardening: none, Traefik is on both nodes" configure none 2
 step "with hardening: default, it leaves the worker" configure default 1

@@ -98,7 +98,7 @@ unpacked() { # unpacked NAME ACTION…: runs find's action for the files of this
     on h2 find /var/lib/containerd/io.containerd.snapshotter.v1.overlayfs -type f -name "$@"
 }
 
-import_repairs() { # the files are as a power cut has left them under an earlier release, and a pod has failed with them
+import_repairs() { # the files are as a power cut leaves them without the journal, and a pod has failed with them
     unpacked sleep -exec truncate --size 0 {} + && unpacked page -exec truncate --size 0 {} + &&
         k run ruined --image app:1 --overrides '{"spec": {"nodeName": "h2"}}' &&
         until_true 60 prints "exec format error" k logs ruined &&
@@ -108,7 +108,7 @@ import_repairs() { # the files are as a power cut has left them under an earlier
 limit_file=/etc/systemd/system/containerd.service.d/00-trireme.conf
 drop_ins=("$limit_file" /etc/systemd/network/00-trireme.network)
 
-upgrade_repairs() { # h2 is as an earlier release has left it, and its operator wants more open files
+upgrade_repairs() { # h2 lacks the newer settings, and its operator wants more open files
     on h2 rm "${drop_ins[@]}" && unpacked passwd -exec truncate --size 0 {} + && on h2 sync &&
         then_cut h2 trireme upgrade --here && on h2 ls "${drop_ins[@]}" && prints_only '^[1-9]' unpacked passwd -printf '%s\n' &&
         on h2 tee "${limit_file%/*}/override.conf" <<<$'[Service]\nLimitNOFILE=2000000' && on h2 systemctl daemon-reload &&

@@ -41,12 +41,12 @@ headroom() { # the claim fits on a node once, but not twice
         until_true 30 placed large && drop large
 }
 
-repair() { store db damaged && before_repair=$(now) && volume restore db --force && holds db good && store db present; }
+repair() { store db damaged && before_repair=$(now) && volume restore db --yes && holds db good && store db present; }
 
 goes_back() { # without a copy: the claim gets the very folder again
     local folder
-    folder=$(folder_of db) && until_true 20 former db && volume restore db --from-volume "$(former db)" --force && holds db damaged &&
-        until_true 20 former db && volume restore db --from-volume "$(former db)" --force && holds db present &&
+    folder=$(folder_of db) && until_true 20 former db && volume restore db --from-volume "$(former db)" --yes && holds db damaged &&
+        until_true 20 former db && volume restore db --from-volume "$(former db)" --yes && holds db present &&
         [ "$(folder_of db)" = "$folder" ]
 }
 
@@ -68,15 +68,15 @@ found() {
     local name
     until_true 60 prints '^default/late +h1 +Released' volume list && doctor_says "(default/late)" &&
         name=$(k get pv --output name | grep -o 'pvc-.*-found-.*') && claim late 100Mi && workload h1 late &&
-        volume restore late --from-volume "$name" --force && holds late kept && drop late
+        volume restore late --from-volume "$name" --yes && holds late kept && drop late
 }
 
 drill() { # a copy of the cluster has made a later backup, as release 0.2 does
     local id
     mkdir "$work/drill" && echo drill >"$work/drill/file" &&
         tar --create --directory "$work/drill" . | restic backup --stdin --stdin-filename default_db.tar --host drill &&
-        volume restore db --force && holds db present && id=$(volume backups db | awk '/another/ { print $2 }') &&
-        prints "ANOTHER HISTORY" volume restore db --id "$id" --force && holds db drill
+        volume restore db --yes && holds db present && id=$(volume backups db | awk '/another/ { print $2 }') &&
+        prints "ANOTHER HISTORY" volume restore db --id "$id" --yes && holds db drill
 }
 
 overfull() { # a directory in use with more than its claim, and an image whose files share their blocks
@@ -85,7 +85,7 @@ overfull() { # a directory in use with more than its claim, and an image whose f
         run_in big 'yes | head -c 160m >/big/1; yes | head -c 60m >/twins/1' &&
         on h1 sh -ec 'for n in 2 3 4; do cp --reflink $0/1 $0/$n; done' "$(folder_of twins)" && run_in big 'md5sum /big/? /twins/? >/big/sum' &&
         volume backup big && volume backup twins && prints "not of one moment" volume backups big || return 1
-    for name in big twins; do volume restore $name --force && until_true 60 run_in big 'md5sum -c /big/sum' || return 1; done
+    for name in big twins; do volume restore $name --yes && until_true 60 run_in big 'md5sum -c /big/sum' || return 1; done
     prints_no '\.image/' folder_of big && drop big && k delete pvc twins
 }
 
@@ -102,7 +102,7 @@ lose_object() { new_object && filer "$object" --request DELETE && refused "has l
 
 harmless() { # a restore that fails leaves the pod alone
     local pod
-    pod=$(uid_of db) && refused "The claim keeps its data" volume restore db --force && [ "$(uid_of db)" = "$pod" ] &&
+    pod=$(uid_of db) && refused "The claim keeps its data" volume restore db --yes && [ "$(uid_of db)" = "$pod" ] &&
         until_true 120 doctor_says "are damaged, and cannot be restored: default/db"
 }
 
@@ -120,15 +120,15 @@ wrong_password() {
 created_again() {
     local id
     store db first && volume backup db && drop db && claim db 100Mi && workload h2 db && volume backup db &&
-        refused "deleted and created again" volume restore db --force && id=$(grep -oP 'Give --id \K\w+' "$work/refused") &&
-        volume restore db --id "$id" --force && holds db first
+        refused "deleted and created again" volume restore db --yes && id=$(grep -oP 'Give --id \K\w+' "$work/refused") &&
+        volume restore db --id "$id" --yes && holds db first
 }
 
 lost_folder() {
     local folder
     folder=$(folder_of db) && volume backup db && k scale statefulset db --replicas 0 && until_true 60 on h2 test ! -e "$folder" &&
         on h2 rm -r "${folder%/mount/data}" && k scale statefulset db --replicas 1 && prints ' Missing ' volume list &&
-        volume restore db --node h2 --force && holds db first
+        volume restore db --node h2 --yes && holds db first
 }
 
 snapshot_outlives() { # a directory in use cannot be copied, so the snapshot is taken only during the claim's deletion

@@ -25,6 +25,6 @@ for pair in h1:h2 h2:h1; do
     step "$lost loses power, and $observer leads" eval 'lose_power $lost && until_true 30 writes $observer --request-timeout 3s && until_true 20 leads $observer'
     step "$lost comes back" eval 'boot $lost && until_true 90 well'
 done
-step "both masters are lost" eval 'k create configmap last && sleep 2 && lose_power h1 && lose_power h2 && refused "trireme restore" on h3 trireme recover --force'
+step "both masters are lost" eval 'k create configmap last && sleep 2 && lose_power h1 && lose_power h2 && refused "trireme restore" on h3 trireme recover --yes'
 observer=h3
 step "trireme restore makes the witness a master" eval 'on h3 trireme restore --to-time latest --force && k get configmap last'

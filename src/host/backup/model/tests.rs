@@ -1,10 +1,10 @@
-//! Runs of the model, with the product's rule and with that of earlier releases.
+//! Runs of the model, with the product's rule and with one that knows no histories.
 
 use super::*;
 use crate::plan;
 
-/// The rule of releases without histories: a master also deletes all backups that are older than those it keeps.
-fn earlier_rule(local: &Local, remote: &Remote, owner: &Owner, cipher: &Cipher) -> Plan {
+/// A rule without histories: a master also deletes all backups that are older than those it keeps.
+fn rule_without_histories(local: &Local, remote: &Remote, owner: &Owner, cipher: &Cipher) -> Plan {
     let mut plan = plan::plan(local, remote, owner, cipher);
     let files = local.files_of(&owner.record.history.id);
     let oldest = owner.backups(&files).get(owner.policy.keep - 1).map(|backup| backup.created_at);
@@ -52,10 +52,10 @@ fn copies_never_touch_or_pass_for_the_original() {
 }
 
 #[test]
-fn the_rule_of_earlier_releases_fails() {
-    let why = World::new(1, earlier_rule).run(false).err().unwrap();
+fn the_rule_without_histories_fails() {
+    let why = World::new(1, rule_without_histories).run(false).err().unwrap();
     assert!(why.contains("no fixed point"), "{why}");
-    let mut world = World::new(1, earlier_rule);
+    let mut world = World::new(1, rule_without_histories);
     world.clusters[0].masters.truncate(1);
     world.rounds(false).unwrap();
     world.clusters[0].is_off = true;

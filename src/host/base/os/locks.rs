@@ -26,7 +26,7 @@ pub fn open(path: &Path) -> Result<File> {
                 _ => Error::file("create", path)(error),
             }
         })?;
-    // The files of 0.2.0 are readable for all. Some network file systems have no modes.
+    // An existing file may be readable for all. Some network file systems have no modes.
     let _ = file.set_permissions(Permissions::from_mode(MODE));
     Ok(file)
 }

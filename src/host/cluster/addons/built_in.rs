@@ -24,7 +24,7 @@ use crate::{
     info::{self, ClusterInfo},
 };
 
-/// The RBAC rules. Upgrades apply them again, because a release may add rules.
+/// The RBAC rules. Upgrades apply them again, because they may have grown.
 pub const RBAC: &str = include_str!("../../../../deploy/addons/bootstrap.yaml");
 /// The StorageClass with standbys. Upgrades add it too.
 pub const REPLICATED: &str = include_str!("../../../../deploy/addons/replicated.yaml");

@@ -202,7 +202,8 @@ async fn only_the_pinned_certificate_of_a_bundle_is_trusted() {
 #[tokio::test]
 async fn the_bundle_comes_from_the_verified_response() {
     let (ours, other) = (Pki::new(), Pki::new());
-    let answers = [ours.bundle() + &other.bundle(), ours.bundle()].map(|bundle| cluster_info(&bundle, None));
+    let answers =
+        [ours.bundle() + &other.bundle(), ours.bundle()].map(|bundle| cluster_info(&bundle, Some(&token())));
     assert_eq!(join(&ours.path(), answers.into(), &ours.hash()).await, (Ok(ours.bundle()), true));
 }
 
@@ -211,13 +212,14 @@ async fn a_signature_must_be_that_of_the_token() {
     let pki = Pki::new();
     let right = cluster_info(&pki.bundle(), Some(&token()));
     let wrong = cluster_info(&pki.bundle(), Token::parse("abcdef.zzzzzzzzzzzzzzzz").as_ref());
-    let earlier_release = cluster_info(&pki.bundle(), None);
-    for answers in
-        [vec![right.clone()], vec![earlier_release], vec![wrong.clone(), wrong.clone(), right.clone()]]
+    let unsigned = cluster_info(&pki.bundle(), None);
+    for answers in [vec![right.clone()], vec![wrong.clone(), wrong.clone(), unsigned.clone(), right.clone()]]
     {
         assert_eq!(join(&pki.path(), answers, &pki.hash()).await, (Ok(pki.bundle()), true));
     }
-    assert_refused(join(&pki.path(), vec![right, wrong], &pki.hash()).await, "is not that of this token");
+    for verified in [wrong, unsigned] {
+        assert_refused(join(&pki.path(), vec![right.clone(), verified], &pki.hash()).await, "has not signed");
+    }
 }
 
 #[tokio::test]

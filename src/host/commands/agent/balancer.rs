@@ -54,7 +54,7 @@ pub(super) async fn close_stale_sessions(closed: &mut Closed) -> Result<()> {
     }
 }
 
-/// Whether HAProxy does not run, is reloading, or has started with the unit of an earlier release.
+/// Whether HAProxy does not run, is reloading, or has started without its socket.
 fn is_away(error: &io::Error) -> bool {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound};
     matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | BrokenPipe)

@@ -120,7 +120,7 @@ async fn offer_defaults(
 
 /// Publishes the list of masters, follows the cluster's settings, labels this master's Node, merges the
 /// revocations, switches built-in parts, spreads the DNS pods, creates the RuntimeClass of NVIDIA's runtime, and
-/// withdraws the grants of earlier releases.
+/// withdraws the nodes' permission to read all pods.
 async fn reconcile_cluster(
     setup: &mut Setup,
     knows_masters: bool,
@@ -142,8 +142,7 @@ async fn reconcile_cluster(
             .and(built_in::follow(&client, &info).await)
             .and(dns::spread(&client).await)
             .and(nodes::offer_nvidia_runtime(&client).await);
-        let done =
-            done.and(grants::withdraw(&client, setup).await).and(roll_out(&client, setup, &info).await);
+        let done = done.and(grants::withdraw(&client).await).and(roll_out(&client, setup, &info).await);
         done.and(offer_defaults(&client, setup, &info, watch).await)
     };
     within_timeout(Box::pin(work)).await

@@ -63,8 +63,8 @@ async fn reach_any(paths: &HostPaths, masters: &[Master]) -> Result<()> {
     reached.map(drop).map_err(Error::api("reach a master that cluster-info names"))
 }
 
-/// Points this worker's kubeconfigs at its local load balancer. Workers that joined with an earlier release
-/// use a single master.
+/// Points this worker's kubeconfigs at its local load balancer. They name a single master if a restore has made the
+/// endpoint a master's own address, or if cluster-info listed no masters at the join.
 fn use_local_balancer(paths: &HostPaths, unit: &str) -> Result<()> {
     let mut is_new = false;
     for file in [paths.bootstrap_conf(), paths.kubelet_conf()] {

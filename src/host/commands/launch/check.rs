@@ -69,7 +69,7 @@ pub(crate) fn parse_with_component(words: &[String]) -> std::result::Result<(), 
 }
 
 /// As [`parse_with_component`], and also refuses settings without effect. It is for an operator's new settings: a host
-/// must start with those that an earlier release has accepted.
+/// must start with those that it already has.
 pub(crate) fn parse_strictly(words: &[String]) -> std::result::Result<(), String> {
     run_parser(&["all", "--check", "--strict"], words)
 }

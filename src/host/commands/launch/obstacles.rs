@@ -121,7 +121,7 @@ mod tests {
     use super::*;
     use crate::certs;
 
-    /// A master with its files below `root`, as `init` of any release leaves them.
+    /// A master with its files below `root`, as `init` leaves them.
     fn master(root: &Path) -> Setup {
         let mut setup = Setup::example(Role::Master);
         let paths = &mut setup.host.paths;

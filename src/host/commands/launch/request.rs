@@ -66,7 +66,7 @@ impl Request {
         let keys = table::given(&request.options).filter(|key| !key.is_published());
         let written = table::overlay(settings, &request.options, keys);
         for one in table::differences(&written, settings) {
-            // Every release reads the stored name of a tunnel.
+            // Release 1.0.0 reads only the stored name of a tunnel.
             let value =
                 if one.key.name == "pod-tunnel" { json!(settings.pod_tunnel) } else { one.new.into() };
             request.flags.insert(one.key.name.into(), value);

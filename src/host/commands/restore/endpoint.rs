@@ -23,7 +23,7 @@ pub(super) enum Endpoint {
     Virtual(String, IpAddr),
     /// The URL of the operator's DNS name or load balancer.
     External(String),
-    /// A URL in a backup of an early release, which did not record whether it is a virtual IP.
+    /// A URL in a backup that does not record whether it is a virtual IP.
     Unrecorded(String),
 }
 

@@ -1,13 +1,12 @@
-//! `trireme doctor`'s check of add-ons: the masters' manifests, Traefik's nodes and sites, and the grant for nodes of
-//! earlier releases.
+//! `trireme doctor`'s check of add-ons: the masters' manifests, and Traefik's nodes and sites.
 
 use cluster::{
-    addons::{Records, grants, ingress::TRUSTED_WORKERS},
+    addons::{Records, ingress::TRUSTED_WORKERS},
     sites,
 };
-use host_base::{Error, Result, printable};
+use host_base::{Error, Result};
 use host_config::settings::{Hardening, Ingress};
-use k8s_openapi::api::{core::v1::Node, rbac::v1::ClusterRoleBinding};
+use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, api::ListParams};
 use meta::rules::{hosts::MASTER_LABEL, load_balancer::EXCLUDED};
 
@@ -32,8 +31,7 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
         );
         problems.push(problem("cluster", what, None, remedy));
     }
-    let mut summary = context.block_on(grant_note(&cluster.client))?;
-    summary += &context.block_on(sites::notes(&cluster.client, settings))?;
+    let summary = context.block_on(sites::notes(&cluster.client, settings))?;
     Ok(Outcome { problems, summary, ..Outcome::default() })
 }
 
@@ -46,20 +44,4 @@ async fn has_ingress_node(client: &Client) -> Result<bool> {
         }
     }
     Ok(false)
-}
-
-/// The grant is usual during an upgrade, so this is only a note.
-async fn grant_note(client: &Client) -> Result<String> {
-    let binding = Api::<ClusterRoleBinding>::all(client.clone()).get_opt(grants::FORMER).await;
-    let binding = binding.map_err(Error::api(format!("read the ClusterRoleBinding {}", grants::FORMER)))?;
-    let subjects = binding.and_then(|binding| binding.subjects).unwrap_or_default();
-    let nodes: Vec<&str> =
-        subjects.iter().filter_map(|subject| subject.name.strip_prefix("system:node:")).collect();
-    if nodes.is_empty() {
-        return Ok(String::new());
-    }
-    Ok(format!(
-        "\nThese nodes report a release before 1.0.0, and so can still read all pods: {}. Upgrade or remove them.\n",
-        printable(&nodes.join(", "))
-    ))
 }

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_published_as_earlier_releases_read_it() {
+    fn a_full_disk_is_published_as_release_1_0_reads_it() {
         let text = r#"{"fullDisk":"/var"}"#;
         let fault = Fault::Unmet(Unmet::FullDisk("/var".into()));
         assert_eq!(serde_json::to_string(&fault).unwrap(), text);

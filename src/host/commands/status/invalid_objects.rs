@@ -1,5 +1,5 @@
-//! The part of `trireme doctor` about stored objects: those that an earlier release accepted and today's rules
-//! refuse, and those that cannot be read. The API server finds them.
+//! The part of `trireme doctor` about stored objects: those that today's rules refuse,
+//! and those that cannot be read. The API server finds them.
 
 use host_base::{Error, Result, manual, printable};
 use kube::Client;
@@ -24,13 +24,11 @@ struct Invalid {
 }
 
 impl InvalidObjects {
-    /// Asks the API server, which validates every object for its answer. An earlier release lacks the path.
+    /// Asks the API server, which validates every object for its answer.
     pub(super) async fn read(client: &Client) -> Result<Self> {
         let request = http::Request::get("/trireme/invalid").body(Vec::new());
-        match client.request(request.map_err(Error::api("build a request"))?).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(Self::default()),
-            answer => answer.map_err(Error::api("get /trireme/invalid")),
-        }
+        let answer = client.request(request.map_err(Error::api("build a request"))?).await;
+        answer.map_err(Error::api("get /trireme/invalid"))
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {

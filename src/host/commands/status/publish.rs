@@ -302,9 +302,9 @@ pub(super) fn evaluate(
     }
     if !silent.is_empty() {
         let names = some_of(&silent);
-        outcome.untested.push(format!(
-            "the units, firewalls and disks of {names}, whose release does not report them, or has not yet"
-        ));
+        outcome
+            .untested
+            .push(format!("the units, firewalls and disks of {names}, which have not reported them yet"));
     }
     outcome
 }

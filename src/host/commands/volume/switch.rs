@@ -33,7 +33,7 @@ pub struct VolumeRestoreFlags {
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Do not ask for confirmation.
-    #[arg(short, long, alias = "force")]
+    #[arg(short, long)]
     pub yes: bool,
     /// Whether to print the plan only.
     #[command(flatten)]
@@ -50,7 +50,7 @@ pub struct VolumeMoveFlags {
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Do not ask for confirmation.
-    #[arg(short, long, alias = "force")]
+    #[arg(short, long)]
     pub yes: bool,
     /// Whether to print the plan only.
     #[command(flatten)]
@@ -64,7 +64,7 @@ pub struct VolumeFailoverFlags {
     #[command(flatten)]
     pub claim: ClaimName,
     /// Do not ask for confirmation.
-    #[arg(short, long, alias = "force")]
+    #[arg(short, long)]
     pub yes: bool,
     /// Whether to print the plan only.
     #[command(flatten)]

@@ -16,7 +16,7 @@ use crate::{
 pub struct Job {
     /// The options are hashed, because they may hold passwords.
     hash: String,
-    /// The command's name; empty in the record of an earlier release.
+    /// The command's name; empty if the record lacks it.
     pub command: String,
 }
 

@@ -1,6 +1,6 @@
 //! The settings of upstream's KubeletConfiguration that this kubelet does not implement. The manual has the same table.
 //!
-//! A value that asks for another behavior is refused, unless the node had it under a release that ignored it. The
+//! A value that asks for another behavior is refused, unless the node has run with it already. The
 //! kubelet then starts, and `trireme doctor` names the setting.
 
 use std::{fs, io, path::Path};
@@ -90,7 +90,7 @@ pub(super) fn tolerated(
     let listed = fs::read_to_string(root.join(TOLERATED_FILE));
     let is_tolerated = |path: &str| match &listed {
         Ok(listed) => listed.lines().any(|line| line == path),
-        // Only a kubelet of an earlier release has run without writing that file.
+        // A node that has run and lacks that file may have had any setting.
         Err(_) => has_run,
     };
     let new = found.iter().filter(|(path, _)| !is_tolerated(path));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_keeps_only_the_settings_that_it_had_under_an_earlier_release() {
+    fn a_node_keeps_only_the_settings_that_it_has_run_with() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         let start = |has_run, names: &[&'static str]| {

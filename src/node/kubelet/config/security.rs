@@ -1,6 +1,6 @@
 //! The settings that restrict the kubelet's API: TLS, and how long reviews are cached.
 //!
-//! Release 1.0.0 has started with any value of them. So an invalid one counts as a setting without effect, which a node
+//! An existing node may have any value of them. So an invalid one counts as a setting without effect, which a node
 //! that already had it tolerates.
 
 use std::time::Duration;

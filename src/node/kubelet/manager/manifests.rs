@@ -1,8 +1,8 @@
 //! The directory of static pod manifests, and the pods that it describes.
 //!
 //! Invariants:
-//! - A pod's UID is a hash of its node, its file and the text in which the pod first appeared there. Earlier releases
-//!   hash the present text, so neither an upgrade nor a change of form restarts a pod.
+//! - A pod's UID is a hash of its node, its file and the text in which the pod first appeared there. A running pod may also
+//!   have the hash of the present text, so neither an upgrade nor a change of form restarts a pod.
 //! - A change counts once two scans have seen it, and an invalid manifest leaves its last valid version in force.
 
 use std::{
@@ -150,7 +150,7 @@ impl Manifests {
             return Ok(());
         }
         match &new.manifest.violation {
-            // An earlier release has started the pod.
+            // The pod runs already.
             Some(why) if has_run(&self.root, &new.pod) => {
                 tracing::warn!(path, why, "correct this static pod with its next change")
             }

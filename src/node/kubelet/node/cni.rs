@@ -178,7 +178,7 @@ mod tests {
         let of = |interfaces: &[Value]| mtu(interfaces, &[[10, 0, 0, 1].into()]);
         assert_eq!(of(&[link("10.8.0.1", 1280), link("10.0.0.1", 1460)]), 1460);
         assert_eq!(of(&[link("10.0.0.1", 9000)]), 1500);
-        assert_eq!(of(&[link("10.0.0.1", 1460), pod]), 1500, "pods of an earlier release still run");
+        assert_eq!(of(&[link("10.0.0.1", 1460), pod]), 1500, "pods with the larger MTU still run");
         assert_eq!(of(&[]), 1500);
     }
 

@@ -113,7 +113,7 @@ impl Cgroups {
     pub async fn create(&self, uid: &str, spec: &PodSpec) -> io::Result<()> {
         let path = self.names.pod(resources::qos(spec), uid);
         metrics::cgroup("create", self.write(&path, self.limits(spec))).await?;
-        // A running pod would be killed for the pages that it has mapped under an earlier release.
+        // A running pod would be killed for the pages that it has mapped without a limit.
         if self.processes(&path).unwrap_or(0) > 0 {
             return Ok(());
         }

@@ -47,11 +47,6 @@ impl Files {
 
 const DATA_LINK: &str = "..data";
 
-/// Whether a version has been written to the directory.
-pub(super) fn is_written(directory: &Path) -> bool {
-    fs::read_link(directory.join(DATA_LINK)).is_ok()
-}
-
 /// Makes `directory` contain exactly these files, with the fsGroup `group`; returns true if anything changed.
 pub(super) fn write(directory: &Path, files: &Files, group: Option<u32>) -> Result<bool> {
     // Refreshes can overlap, and each would remove the version that the other is writing.

@@ -135,10 +135,7 @@ pub(super) async fn secret(setup: Setup<'_>) -> Result<Mounted> {
 pub(super) async fn downward_api(setup: Setup<'_>) -> Result<Mounted> {
     let (source, mut files) = (setup.volume.downward_api.clone().unwrap_or_default(), Files::default());
     fields(&setup, source.items.as_deref().unwrap_or_default(), source.default_mode, &mut files)?;
-    // Release 0.1 wrote these files to the disk. Its containers would not see a tmpfs on top of them.
-    if !atomic::is_written(&setup.directory) {
-        in_memory(&setup)?;
-    }
+    in_memory(&setup)?;
     finish(&setup, &files, true)
 }
 
@@ -264,7 +261,7 @@ async fn token(
     let audience = projection.audience.as_deref().filter(|audience| !audience.is_empty());
     let content = setup.context.cluster.token(setup.pod, audience, life).await?.into_bytes();
     let owner = users::common_user(setup.pod);
-    // A running container of release 0.1 may depend on a token that everybody can read.
+    // A token that everybody can read stays so, because a running container may depend on that.
     let is_public =
         fs::metadata(setup.directory.join(&projection.path)).is_ok_and(|old| old.mode() & 0o4 != 0);
     let is_private = (owner.is_some() || group(setup.pod).is_some()) && !is_public;

@@ -55,10 +55,10 @@ pub(super) async fn set_up(setup: Setup<'_>) -> Result<Mounted> {
 
 impl<'a> Bound<'a> {
     async fn get(setup: &'a Setup<'a>) -> Result<Self> {
-        let (pod, cluster, own) = (setup.pod, &setup.context.cluster, &setup.volume.name);
+        let pod = setup.pod;
+        let cluster = &setup.context.cluster;
         let reference =
             Reference::new(pod, setup.volume).ok_or_else(|| Error::Volume("it has no claim".into()))?;
-        links::adopt(&setup.pod_dir(), own).map_err(Error::file("move a link in", &setup.pod_dir()))?;
         let (space, name) = (namespace(pod), &reference.name);
         let claim = cluster.claim(space, name).await?.ok_or_else(|| {
             let why =
@@ -67,7 +67,7 @@ impl<'a> Bound<'a> {
         })?;
         let named = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
         let started = fs::read_link(setup.link()).is_ok()
-            || is_mounted(&links::former_path(&setup.pod_dir(), own))
+            || is_mounted(&setup.directory)
             || named.is_some_and(|name| is_mounted(&directory(setup, nfs::PLUGIN, name)))
             || setup.context.csi.is_known(uid(pod), named);
         let name = claim::volume_of(pod, &reference, &claim, started).map_err(Error::Volume)?.to_owned();
@@ -117,29 +117,14 @@ impl<'a> Bound<'a> {
 
     async fn nfs(&self, export: NFSVolumeSource) -> Result<PathBuf> {
         let setup = self.setup;
-        let former = links::former_path(&setup.pod_dir(), &setup.volume.name);
         // An inline volume of the same name has the directory.
         let is_taken = users::volumes(setup.pod).any(|other| other.nfs.is_some() && other.name == self.name);
-        let target = if is_taken { former.clone() } else { directory(setup, nfs::PLUGIN, &self.name) };
+        let target =
+            if is_taken { setup.directory.clone() } else { directory(setup, nfs::PLUGIN, &self.name) };
         let _turn = sharing::volume_lock(&target).lock_owned().await;
-        if !is_mounted(&former) {
-            let read_only = Some(export.read_only == Some(true) || self.is_read_only());
-            let options = claim::mount_options(&self.volume);
-            return nfs::mount(&NFSVolumeSource { read_only, ..export }, &options, &target)
-                .await
-                .map(|()| target);
-        }
-        // Containers keep the mount of release 0.1. The second one is only for backup agents.
-        if !is_mounted(&target) {
-            let again = move |former: &Path, abandoned: &AtomicBool| bind::path(former, &target, abandoned);
-            if let Err(error) = setup.run_blocking(&former, blocking::TIMEOUT, again).await {
-                tracing::warn!(
-                    error = error.chain(),
-                    "cannot mount an NFS volume where backup agents look for it"
-                );
-            }
-        }
-        Ok(former)
+        let read_only = Some(export.read_only == Some(true) || self.is_read_only());
+        let options = claim::mount_options(&self.volume);
+        nfs::mount(&NFSVolumeSource { read_only, ..export }, &options, &target).await.map(|()| target)
     }
 
     async fn local(&self, source: &LocalVolumeSource) -> Result<PathBuf> {

@@ -134,9 +134,7 @@ fn pod_cleanup_keeps_the_data_of_mounted_volumes() {
         for file in ["file", "part/file", "part/disk/file"] {
             fs::write(data.join(file), "x").unwrap();
         }
-        for link in [links::path(&pod, "linked"), links::former_path(&pod, "linked")] {
-            links::set(&link, &data).unwrap();
-        }
+        links::set(&links::path(&pod, "linked"), &data).unwrap();
         bind(&data, &pod.join("volumes/kubernetes.io~nfs/mounted"));
         let local = pod.join("volumes/kubernetes.io~local-volume/pv");
         bind::path(&data, &local, &AtomicBool::new(false)).unwrap();
@@ -180,7 +178,7 @@ fn linked_directories_get_one_mount_and_are_cleared() {
             tmpfs(&token, None).unwrap();
         }
         assert!(mounts() == 1 && mountpoints::is_tmpfs(&token));
-        // Earlier releases have piled up mounts.
+        // Mounts may have piled up.
         mount(Some("tmpfs"), &token, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         clear(&pod).unwrap();
         remove(&pod).unwrap();

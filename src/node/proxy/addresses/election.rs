@@ -8,7 +8,7 @@
 //! - The address is never taken from a machine that is no node.
 //! - Only a node with a current view takes the address from one that answers. Otherwise each could find the other worse.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -65,22 +65,13 @@ pub(super) struct Election {
     mac: Mac,
     role: Role,
     other: Option<Claimant>,
-    /// The worse nodes that have taken the address from this one, as release 0.2.0 does with a stale view.
-    rivals: BTreeSet<IpAddr>,
     /// The time of the next [`Self::tick`].
     pub(super) due: Instant,
 }
 
 impl Election {
     pub(super) fn new(address: IpAddr, mac: Mac) -> Self {
-        Self {
-            address,
-            mac,
-            role: Role::Standby { misses: 0 },
-            other: None,
-            rivals: BTreeSet::new(),
-            due: Instant::now(),
-        }
+        Self { address, mac, role: Role::Standby { misses: 0 }, other: None, due: Instant::now() }
     }
 
     /// The node from which this one has taken the address.
@@ -124,23 +115,21 @@ impl Election {
         neighbours: &Neighbours,
         now: Instant,
     ) -> Vec<Output> {
-        self.rivals.retain(|rival| view.is_worse(self.address, *rival));
         if frame.sender != self.address {
             let is_asked = frame.operation == Operation::Request && frame.target == self.address;
-            return if is_asked && self.is_holder() { self.answer(frame, is_current) } else { Vec::new() };
+            return if is_asked && self.is_holder() { vec![self.reply(frame)] } else { Vec::new() };
         }
         let node = neighbours.iter().find(|(_, mac)| **mac == frame.sender_mac).map(|(node, _)| *node);
         let foreign = self.record(frame.sender_mac, node, now);
-        let worse = node.filter(|node| view.is_worse(self.address, *node));
+        let is_worse = node.is_some_and(|node| view.is_worse(self.address, node));
         match (self.role, frame.operation) {
             (Role::Holder { .. }, Operation::Reply) if node.is_some() => vec![self.announce()],
             (Role::Holder { .. }, _) => {
                 // Two nodes that announce at the same moment both yield. One unanswered probe shows that.
                 (self.role, self.due) = (Role::Standby { misses: MAX_MISSES - 1 }, now);
-                self.rivals.extend(worse);
                 vec![Output::Released]
             }
-            (Role::Standby { .. }, Operation::Reply) if worse.is_some() => {
+            (Role::Standby { .. }, Operation::Reply) if is_worse => {
                 if !is_current {
                     self.role = Role::Standby { misses: 0 };
                 }
@@ -151,16 +140,6 @@ impl Election {
                 Vec::from_iter(foreign)
             }
         }
-    }
-
-    /// Answers a request. A rival ignores the reply, but keeps waiting after an announcement.
-    fn answer(&self, request: &Frame, is_current: bool) -> Vec<Output> {
-        let mut outputs = vec![self.reply(request)];
-        if self.rivals.contains(&request.sender) {
-            outputs.extend(is_current.then(|| self.request(self.address, request.sender_mac)));
-            outputs.push(Output::ConfirmView);
-        }
-        outputs
     }
 
     /// Records who has answered, and reports a foreign machine once.

@@ -115,14 +115,10 @@ pub(super) async fn add_rule(
 ) -> Result<(), Error> {
     let (family, from) = (Family::of(from).option(), from.trunc().to_string());
     let rule = ["from", &from, "priority", priority, "table", table];
-    let present = ip(&[&[family, "-details", "rule", "show"], &rule[..]].concat()).await?;
+    let present = ip(&[&[family, "rule", "show"], &rule[..]].concat()).await?;
     // systemd-networkd deletes the rules of other programs, unless they have this protocol.
-    if !present.contains("proto kernel") {
+    if present.trim().is_empty() {
         ip(&[&[family, "rule", "add"], &rule[..], selector, &["protocol", "kernel"]].concat()).await?;
-        // The rule of an earlier release comes first, so it is the one that is deleted.
-        if !present.trim().is_empty() {
-            ip(&[&[family, "rule", "delete"], &rule[..]].concat()).await?;
-        }
     }
     Ok(())
 }

@@ -44,14 +44,14 @@ impl Node {
         self.settle()
     }
 
-    /// The UID that release 0.1.0 gives to the pod of a manifest.
+    /// The UID that is the hash of a manifest's text.
     fn uid(&self, file: &str, text: &str) -> Vec<String> {
         let input = format!("w1\0{}\0{text}", self.path(file).display());
         vec![hex::encode(Sha256::digest(input))[..32].to_owned()]
     }
 
-    /// Writes a manifest, and leaves the directory of its pod, as a kubelet of 0.1.0 does.
-    fn run_with_earlier_release(&self, file: &str, text: &str) -> Vec<String> {
+    /// Writes a manifest, and leaves the directory of its pod, without a record of its first text.
+    fn run_without_record(&self, file: &str, text: &str) -> Vec<String> {
         let (pods, uid) = (self.folder.path().join("root/pods"), self.uid(file, text));
         let _ = fs::remove_dir_all(&pods);
         fs::create_dir_all(pods.join(&uid[0])).unwrap();
@@ -80,7 +80,7 @@ fn an_upgrade_restarts_no_pod() {
     let with_secret = format!("{WEB}  imagePullSecrets: [{{name: s}}]\n");
     // Each after going back from this release.
     for text in [WEB, &format!("# A comment\n{WEB}"), &with_secret] {
-        let running = node.run_with_earlier_release("a.yaml", text);
+        let running = node.run_without_record("a.yaml", text);
         assert_eq!(node.restart(), running, "{text}");
     }
     let running = node.scan();
@@ -127,7 +127,7 @@ fn one_file_of_a_name_is_used() {
     assert_eq!(running, node.uid("web.yaml", WEB));
     assert_eq!(node.write("copy.yaml", WEB), running);
     assert_eq!(node.write("web.yaml", &edited), node.uid("web.yaml", &edited));
-    let running = node.run_with_earlier_release("web.yaml", &edited);
+    let running = node.run_without_record("web.yaml", &edited);
     assert_eq!(node.restart(), running);
     fs::remove_file(node.path("web.yaml")).unwrap();
     assert_eq!(node.settle(), node.uid("copy.yaml", WEB));

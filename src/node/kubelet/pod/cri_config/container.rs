@@ -137,7 +137,7 @@ pub(crate) fn linux_resources(
         limit: resources::container_limit(&spec, container, &size.resource()).unsigned_abs(),
     });
     cri::LinuxContainerResources {
-        // The pod's cgroup has the limits of zero, except in a pod of release 0.1.0, which could not request pages.
+        // The pod's cgroup has the limits of zero, unless the pod was started without limits for pages.
         hugepage_limits: huge.filter(|one| one.limit > 0).collect(),
         cpu_period: CPU_PERIOD,
         cpu_quota: if context.config.cpu_quota { resources::cpu_quota(limit) } else { 0 },

@@ -22,7 +22,6 @@ use serde_json::{Value, json};
 use crate::fake_runtime::Fake;
 use crate::support::{Kubelet, TIMEOUT, api::Api, context_at, pod, until};
 
-const FORMER: &str = "volumes/kubernetes.io~persistent-claim";
 const LOCAL: &str = "volumes/kubernetes.io~local-volume/pv1";
 
 struct Node {
@@ -284,59 +283,39 @@ async fn only_a_blank_device_is_formatted() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_running_pod_of_release_0_1_keeps_its_volumes() {
+async fn a_running_pod_keeps_its_mounts_and_a_public_token() {
     let node = Node::new();
-    let field = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
-    let volumes = json!([claim("pv1", "data", false), claim("share", "nfs", false),
-        {"name": "downward", "downwardAPI": {"items": [field]}},
+    let volumes = json!([claim("share", "nfs", false),
         {"name": "token", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}]);
     let mut pod = mounting(&volumes, &json!({"runAsUser": 0}));
     let status = json!({"containerStatuses": [{"name": "c", "containerID": "containerd://1"}]});
     pod.status = serde_json::from_value(status).unwrap();
-    let (own, export) = (node.directory(&pod), node.folder.path().join("export"));
-    let (data, share) = (node.context.config.root.join("local-volumes/pv1"), own.join(FORMER).join("share"));
-    let downward = own.join("volumes/kubernetes.io~downward-api/downward");
-    let token = own.join("volumes/kubernetes.io~projected/token");
-    for directory in [&data, &export, &share, &downward, &token] {
+    let volumes = node.directory(&pod).join("volumes");
+    let export = node.folder.path().join("export");
+    let nfs = volumes.join("kubernetes.io~nfs/pv-nfs");
+    let second = volumes.join("kubernetes.io~persistent-claim/share");
+    let token = volumes.join("kubernetes.io~projected/token");
+    for directory in [&export, &nfs, &second, &token] {
         fs::create_dir_all(directory).unwrap();
     }
-    symlink(&data, own.join(FORMER).join("pv1")).unwrap();
-    mount(Some(&export), &share, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+    for target in [&nfs, &second] {
+        mount(Some(&export), target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+    }
+    fs::write(export.join("file"), "kept").unwrap();
     mount(Some("tmpfs"), &token, Some("tmpfs"), MsFlags::empty(), Some("mode=777")).unwrap();
-    for (volume, name) in [(&downward, "name"), (&token, "t")] {
-        fs::create_dir(volume.join("..old")).unwrap();
-        fs::write(volume.join("..old").join(name), "old").unwrap();
-        symlink("..old", volume.join("..data")).unwrap();
-        symlink(Path::new("..data").join(name), volume.join(name)).unwrap();
-    }
-    for volume in [&data, &export] {
-        fs::write(volume.join("file"), "kept").unwrap();
-    }
+    fs::create_dir(token.join("..old")).unwrap();
+    fs::write(token.join("..old/t"), "old").unwrap();
+    symlink("..old", token.join("..data")).unwrap();
+    symlink("..data/t", token.join("t")).unwrap();
 
-    let (local, nfs) = (own.join(LOCAL), own.join("volumes/kubernetes.io~nfs/pv-nfs"));
-    for _restart in 0..2 {
-        assert_eq!(node.set_up(&pod).await.unwrap(), [&local, &share, &downward, &token].map(PathBuf::clone));
-        let mut mounts = node.mounts();
-        mounts.sort();
-        assert_eq!(
-            mounts,
-            [&local, &nfs, &share, &token].map(PathBuf::clone),
-            "nothing hides a container's files"
-        );
-    }
-    assert!(!own.join(FORMER).join("pv1").is_symlink(), "a backup agent would find two volumes of this name");
-    assert_eq!(fs::read_to_string(downward.join("name")).unwrap(), "p");
+    assert_eq!(node.set_up(&pod).await.unwrap(), [&nfs, &token].map(PathBuf::clone));
+    assert_eq!(node.mounts().len(), 3, "nothing hides a container's files");
     assert_eq!(fs::read_to_string(token.join("t")).unwrap(), "a-token");
     assert_eq!(rights(&token.join("t")), "644 0:0", "a process that has left root can still read it");
-    for volume in [&local, &nfs] {
-        fs::copy(volume.join("file"), volume.join("copy")).unwrap();
-    }
 
     node.clean_up().await;
     assert_eq!(node.mounts(), Vec::<PathBuf>::new());
-    for file in [&data, &export].into_iter().flat_map(|volume| [volume.join("file"), volume.join("copy")]) {
-        assert_eq!(fs::read_to_string(file).unwrap(), "kept");
-    }
+    assert_eq!(fs::read_to_string(export.join("file")).unwrap(), "kept");
 }
 
 #[tokio::test]

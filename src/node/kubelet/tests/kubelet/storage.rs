@@ -49,7 +49,7 @@ async fn data_outlives_its_pod() {
 
     // The files of a pod that was deleted while no kubelet ran are removed, but its volume's data is not.
     kubelet.stop().await;
-    let left = context.config.pod_dir("gone").join("volumes/kubernetes.io~persistent-claim");
+    let left = context.config.pod_dir("gone").join("claims");
     fs::create_dir_all(&left).unwrap();
     std::os::unix::fs::symlink(&volume, left.join("data")).unwrap();
     let kubelet = Kubelet::start(&context, vec![api.put(pod("writer", writer()))]);

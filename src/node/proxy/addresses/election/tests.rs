@@ -20,8 +20,6 @@ fn mac(node: usize) -> Mac {
 enum Api {
     Answers,
     Lost,
-    /// Release 0.2.0 trusts any view, and knows no rivals.
-    NeverAsked,
 }
 
 struct Node {
@@ -114,10 +112,7 @@ impl Segment {
         if frame.sender != ADDRESS {
             node.neighbours.insert(frame.sender, frame.sender_mac);
         }
-        if node.api == Api::NeverAsked {
-            node.election.rivals.clear();
-        }
-        let is_current = node.api == Api::NeverAsked || node.current_until > Some(self.now);
+        let is_current = node.current_until > Some(self.now);
         let outputs = node.election.receive(frame, &node.view, is_current, &node.neighbours, self.now);
         self.perform(to, outputs);
     }
@@ -193,27 +188,17 @@ fn a_stranger_keeps_its_address_and_is_reported_once() {
 
 #[test]
 fn nodes_without_the_api_leave_the_address_to_the_new_pod_until_its_node_is_lost() {
-    for apis in [(Api::Lost, Api::Answers), (Api::Lost, Api::NeverAsked), (Api::NeverAsked, Api::Answers)] {
-        for stale in [&[(0, false)][..], &[(0, false), (1, false)], &[(0, false), (2, true)]] {
-            let mut segment = Segment::new();
-            (0..3).for_each(|viewer| segment.show(viewer, stale));
-            assert_eq!(segment.after(5000), [0]);
-            segment.nodes.iter_mut().zip([apis.0, apis.0, apis.1]).for_each(|(node, api)| node.api = api);
-            segment.show(2, &[(2, false)]);
-            assert_eq!(
-                segment.after(if apis.0 == Api::Lost { 3000 } else { 8000 }),
-                [2],
-                "{apis:?} {stale:?}"
-            );
-            segment.events.clear();
-            assert_eq!(
-                (segment.after(30_000), &segment.events[..]),
-                (vec![2], &[][..]),
-                "{apis:?} {stale:?}"
-            );
-            segment.nodes[2].side = 1;
-            assert_eq!(segment.after(1550).len(), 2, "{apis:?} {stale:?}");
-        }
+    for stale in [&[(0, false)][..], &[(0, false), (1, false)], &[(0, false), (2, true)]] {
+        let mut segment = Segment::new();
+        (0..3).for_each(|viewer| segment.show(viewer, stale));
+        assert_eq!(segment.after(5000), [0]);
+        segment.nodes[..2].iter_mut().for_each(|node| node.api = Api::Lost);
+        segment.show(2, &[(2, false)]);
+        assert_eq!(segment.after(3000), [2], "{stale:?}");
+        segment.events.clear();
+        assert_eq!((segment.after(30_000), &segment.events[..]), (vec![2], &[][..]), "{stale:?}");
+        segment.nodes[2].side = 1;
+        assert_eq!(segment.after(1550).len(), 2, "{stale:?}");
     }
 }
 

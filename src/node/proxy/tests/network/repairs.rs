@@ -1,4 +1,4 @@
-//! Routes, rules and tunnels after a network manager or an earlier release has changed them.
+//! Routes, rules and tunnels after a network manager has changed them.
 
 use std::sync::Arc;
 
@@ -51,7 +51,6 @@ fn one_sync_repairs_the_overlay() {
 #[ignore = "needs root"]
 fn rules_get_the_protocol_that_networkd_spares() {
     let world = two_nodes();
-    world.ip(&format!("-n {} rule add from 10.244.1.0 ipproto 1 priority 214 table 214", world.name("w1")));
     for host in ["w1", "w2"] {
         sync(&world, "10.90.0.1", Some(Tunnel::None));
         let rules = world.output(host, "ip -details rule show table 214");
