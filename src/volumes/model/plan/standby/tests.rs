@@ -360,3 +360,11 @@ fn a_standby_is_replaced_after_a_delay_and_counts_until_its_successor_has_data()
     protect(&mut world).unwrap();
     assert!(settle(&mut world).contains(&Step::Discard(first)));
 }
+
+#[test]
+fn a_restored_folder_without_a_label_is_kept_for_its_volume() {
+    let mut world = cluster();
+    let at = Location::parse("n2/v-restored-20260101000000.image").unwrap();
+    folder(&mut world, &at);
+    assert_eq!(settle(&mut world), [Step::Keep { at, of: Some("v".into()) }]);
+}
