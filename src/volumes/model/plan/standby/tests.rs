@@ -364,7 +364,7 @@ fn a_standby_is_replaced_after_a_delay_and_counts_until_its_successor_has_data()
 #[test]
 fn a_restored_folder_without_a_label_is_kept_for_its_volume() {
     let mut world = cluster();
-    let at = Location::parse("n2/v-restored-20260101000000.image").unwrap();
+    let at = Location::parse("n2/v-restored-6b86b273.image").unwrap();
     folder(&mut world, &at);
     assert_eq!(settle(&mut world), [Step::Keep { at, of: Some("v".into()) }]);
 }
