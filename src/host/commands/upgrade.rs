@@ -359,7 +359,6 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
 
 #[cfg(test)]
 mod tests {
-    use host_config::components::Role;
 
     use super::*;
 
