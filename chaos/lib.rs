@@ -17,7 +17,7 @@ pub mod store;
 mod usage;
 mod workloads;
 
-use host_base::os::exec;
+use sandbox::exec;
 pub use sandbox::{Error, Result};
 
 pub use usage::{cpu_seconds, megabytes};

@@ -9,26 +9,30 @@ mod responders;
 mod supervisor;
 pub(crate) mod testbed;
 
-use std::fs::{self, File};
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    fs::{self, File},
+    net::TcpListener,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use sandbox::{
     CONTROL_PLANE, ChaosConfig, Options, PodNetwork, Sandbox, Spec, Steps, Upstream, interrupt, power,
 };
 use simulation::conditions::Conditions;
+use testbed::Testbed;
 use tokio_util::sync::CancellationToken;
 
-use crate::faults::Wire;
-use crate::history::{Goal, LeaderRole, Panic, Recorder, Setup};
-use crate::plan::Plan;
-use crate::report::HISTORIES;
-use crate::script::{SUPERVISOR_INTERVAL, Settings};
-use crate::workloads::address;
-use crate::{Error, Result};
-use testbed::Testbed;
+use crate::{
+    Error, Result,
+    faults::Wire,
+    history::{Goal, LeaderRole, Panic, Recorder, Setup},
+    plan::Plan,
+    report::HISTORIES,
+    script::{SUPERVISOR_INTERVAL, Settings},
+    workloads::address,
+};
 
 /// The name of the run's sandbox, unless another is given.
 pub const SANDBOX: &str = "chaos";

@@ -14,7 +14,7 @@ pub(super) fn sample(sandbox: &Sandbox, recorder: &Recorder) {
     let net = format!("--net={}", namespace::file(&sandbox.layout.namespace(BALANCER)).display());
     let words = [&net, "busybox", "arping", "-b", "-w", "1", "-I", "eth0", &ADDRESS.to_string()];
     if let Ok(output) = exec::output("nsenter", &words) {
-        recorder.record(Responders { at: recorder.now(), macs: macs(&output.text) });
+        recorder.record(Responders { at: recorder.now(), macs: macs(&output.text()) });
     }
 }
 

@@ -57,7 +57,8 @@ pub(crate) const RUN_STATE: [&str; 4] =
 /// Whether containerd responds on its socket.
 pub(crate) fn ready(host: &Host) -> bool {
     Path::new(&host.path("containerd.sock")).exists()
-        && exec::output("ctr", &["-a", &host.path("containerd.sock"), "version"]).is_ok_and(|o| o.success)
+        && exec::output("ctr", &["-a", &host.path("containerd.sock"), "version"])
+            .is_ok_and(|o| o.status.success())
 }
 
 /// Imports an archive into containerd's namespace `k8s.io`, which the kubelet uses.

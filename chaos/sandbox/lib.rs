@@ -12,6 +12,7 @@ mod containerd;
 pub mod disk;
 mod error;
 mod etcdctl;
+pub mod exec;
 pub mod gateway;
 mod haproxy;
 pub mod interrupt;
@@ -33,8 +34,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use host_base::os::exec;
-pub use host_base::{Steps, os::exec::output};
+pub use exec::output;
+pub use host_base::Steps;
 use machine::images;
 use nix::sys::signal::Signal;
 

@@ -40,7 +40,7 @@ pub fn connect_clients(layout: &Layout) -> Result<()> {
 pub(crate) fn ensure_host(layout: &Layout, host: &Host) -> Result<()> {
     ensure_namespace(&host.namespace)?;
     let (switch, port) = (layout.namespace(SWITCH), host.port());
-    let plugged = exec::output("ip", &["-n", &switch, "link", "show", &port])?.success;
+    let plugged = exec::output("ip", &["-n", &switch, "link", "show", &port])?.status.success();
     if !plugged {
         let (net, ns) = (&switch, &host.namespace);
         exec::run(
@@ -76,7 +76,7 @@ pub(crate) fn link_up(layout: &Layout, host: &Host) -> bool {
     let (switch, port) = (layout.namespace(SWITCH), host.port());
     let shown = exec::output("ip", &["-n", &switch, "-o", "link", "show", &port]);
     shown.is_ok_and(|o| {
-        o.text.split(['<', '>']).nth(1).is_some_and(|flags| flags.split(',').any(|f| f == "UP"))
+        o.text().split(['<', '>']).nth(1).is_some_and(|flags| flags.split(',').any(|f| f == "UP"))
     })
 }
 
@@ -124,7 +124,7 @@ fn rules(layout: &Layout, text: &str) -> Result<()> {
 pub(crate) fn is_partitioned(layout: &Layout) -> bool {
     let switch = format!("--net=/run/netns/{}", layout.namespace(SWITCH));
     exec::output("nsenter", &[switch.as_str(), "nft", "list", "table", "bridge", "faults"])
-        .is_ok_and(|o| o.success)
+        .is_ok_and(|o| o.status.success())
 }
 
 /// Creates a namespace unless it exists. Returns whether it was created.

@@ -116,7 +116,7 @@ fn certificates(demo: &Demo, folder: &Path) {
     all.extend(["--dir".into(), text(folder), "--shared".into(), text(&shared)]);
     all.extend(["--endpoint", "https://10.90.0.2:6443", "--san", "10.90.0.2"].map(String::from));
     let done = sandbox::output(&text(&demo.sandbox.spec().binary), &all).expect("the binary runs");
-    assert!(done.success, "{}", done.errors);
+    assert!(done.status.success(), "{}", done.errors);
 }
 
 /// Starts an API server with m1's command line, but its own certificates and address.

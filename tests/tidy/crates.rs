@@ -1,9 +1,11 @@
 //! Checks the crates of the workspace: which may depend on which, their place in the code map, and that all use the
 //! same features of their dependencies.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::process::Command;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    process::Command,
+};
 
 use crate::{assert_none, code_files, keys, manifest, read, root};
 
@@ -29,11 +31,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/model/strategy", &["api"]),
     ("src/control/encryption", &["api", "serve", "strategy"]),
     ("src/volumes/model", &["meta"]),
-    ("src/volumes/node", &["meta", "platform", "serve", "volume-model"]),
+    ("src/volumes/node", &["meta", "platform", "serve", "volume-model", "process"]),
     ("src/shared/etcd", &[]),
     ("src/shared/cri", &["serve"]),
     ("src/shared/platform", &[]),
     ("src/shared/ping", &[]),
+    ("src/shared/process", &[]),
     ("src/shared/serve", &["platform"]),
     ("src/shared/client", &["meta", "platform", "serve"]),
     // Components. Only the API server and the operator's commands reach the store.
@@ -54,16 +57,20 @@ const ARROWS: &[(&str, &[&str])] = &[
             "strategy",
             "volume-model",
             "volume-node",
+            "process",
         ],
     ),
-    ("src/node/proxy", &["client", "meta", "ping", "serve"]),
+    ("src/node/proxy", &["client", "meta", "ping", "serve", "process"]),
     ("src/node/dns", &["client", "platform", "serve"]),
     ("src/shared/pki", &["meta", "serve"]),
     // Hosts. The scheduler is only a library here, which says on which nodes a pod could run.
-    ("src/host/base", &["pki", "client", "meta"]),
+    ("src/host/base", &["pki", "client", "meta", "process"]),
     ("src/host/config", &["pki", "host-base", "meta", "serve"]),
-    ("src/host/machine", &["pki", "cri", "host-base", "host-config", "meta", "serve"]),
-    ("src/host/cluster", &["pki", "client", "etcd", "host-base", "host-config", "machine", "meta", "serve"]),
+    ("src/host/machine", &["pki", "cri", "host-base", "host-config", "meta", "serve", "process"]),
+    (
+        "src/host/cluster",
+        &["pki", "client", "etcd", "host-base", "host-config", "machine", "meta", "serve", "process"],
+    ),
     (
         "src/host/backup",
         &[
@@ -78,6 +85,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft",
             "serve",
             "volume-model",
+            "process",
         ],
     ),
     ("src/host/cluster-file", &["pki", "host-base", "host-config", "machine"]),
@@ -94,6 +102,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta",
             "scheduler",
             "volume-model",
+            "process",
         ],
     ),
     (
@@ -118,13 +127,14 @@ const ARROWS: &[(&str, &[&str])] = &[
             "undo",
             "volume-manager",
             "volume-model",
+            "process",
         ],
     ),
     // The start of components.
     ("src/control/launch", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),
     ("src/host/dev", &["pki", "client", "host-config", "meta", "platform", "serve"]),
     // Harnesses.
-    ("chaos/sandbox", &["host-base", "host-config", "machine"]),
+    ("chaos/sandbox", &["host-base", "host-config", "machine", "process"]),
     ("chaos/guarantees", &[]),
     ("chaos/simulation", &["platform"]),
     (

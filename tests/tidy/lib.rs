@@ -5,6 +5,7 @@
 mod crates;
 mod files;
 mod modules;
+mod programs;
 mod releases;
 mod security;
 mod unused;

@@ -256,7 +256,7 @@ fn an_interrupted_run_leaves_nothing_behind() {
     assert_eq!(run("interrupted", &mut chaos_run("slow-disk"), interrupt), Some(130));
     let sandbox = root().join(".sandbox/chaos");
     assert!(!sandbox.exists() && !Path::new("/run/netns/trireme-chaos-m1").exists());
-    let processes = sandbox::output("ps", &["-eo", "args"]).unwrap().text;
+    let processes = sandbox::output("ps", &["-eo", "args"]).unwrap().text();
     assert!(!processes.contains(&format!("{}/", sandbox.display())), "{processes}");
 }
 

@@ -2,17 +2,13 @@
 
 use std::{
     fs::File,
-    io::{self, Read, Write},
+    io::{self, PipeReader, Read, Write},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    thread::{self, JoinHandle},
 };
 
-use host_base::{
-    Error, Result,
-    os::{exec::shorten, packages},
-};
+use host_base::{Error, Result, os::packages, shorten};
 use host_config::backup::{BackupOptions, invalid_recipient};
+use process::{Limit, Program, Running};
 use sha2::{Digest, Sha256};
 
 use super::password;
@@ -42,8 +38,8 @@ pub(super) struct Identities {
 
 /// The output of `age`. It ends with an error unless all input was encrypted, so no truncated object is stored.
 struct Ciphertext {
-    child: Child,
-    feeder: Option<JoinHandle<io::Result<u64>>>,
+    age: Option<Running>,
+    output: PipeReader,
 }
 
 /// Splits an object's key into the file's key and the [`Cipher::suffix`].
@@ -59,16 +55,16 @@ pub(super) fn is_encrypted(file: &Path) -> bool {
         && &head == b"age-encryption.org/"
 }
 
-fn not_started(error: &io::Error) -> Error {
+fn not_run(error: process::Error) -> Error {
+    let process::Error::Start { source, .. } = error else { return error.into() };
     Error::Refused(format!(
-        "cannot run age, which encrypted backups need: {error}. To get it: {}",
+        "cannot run age, which encrypted backups need: {source}. To get it: {}",
         packages::install(&["age"])
     ))
 }
 
 /// The message of `age`, without its request to report errors.
-fn message(errors: &[u8]) -> String {
-    let text = String::from_utf8_lossy(errors);
+fn message(text: &str) -> String {
     shorten(
         text.lines().next().unwrap_or("no message").trim_start_matches("age: ").trim_start_matches("error: "),
     )
@@ -86,15 +82,15 @@ impl Cipher {
         }
         cipher.recipients.sort();
         cipher.recipients.dedup();
-        let tried = cipher.command().stdin(Stdio::null()).output().map_err(|error| not_started(&error))?;
+        let tried = cipher.program().output().map_err(not_run)?;
         if !tried.status.success() {
             return Err(Error::Refused(format!(
                 "age rejects s3-age-recipients: {}. Give the public key that age-keygen -y prints",
-                message(&tried.stderr)
+                message(&tried.errors)
             )));
         }
         let tag = hex::encode(&Sha256::digest(cipher.recipients.join("\n"))[..4]);
-        Ok(Self { suffix: format!(".{tag}.age"), empty_bytes: tried.stdout.len() as u64, ..cipher })
+        Ok(Self { suffix: format!(".{tag}.age"), empty_bytes: tried.bytes.len() as u64, ..cipher })
     }
 
     pub(super) fn is_plain(&self) -> bool {
@@ -111,21 +107,17 @@ impl Cipher {
     }
 
     /// The contents of the object that holds `plain`.
-    pub(super) fn apply(&self, mut plain: impl Read + Send + 'static) -> Result<Box<dyn Read>> {
+    pub(super) fn apply(&self, plain: impl Read + Send + 'static) -> Result<Box<dyn Read>> {
         if self.is_plain() {
             return Ok(Box::new(plain));
         }
-        let child = self.command().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let mut child = child.map_err(|error| not_started(&error))?;
-        let feeder =
-            child.stdin.take().map(|mut input| thread::spawn(move || io::copy(&mut plain, &mut input)));
-        Ok(Box::new(Ciphertext { child, feeder }))
+        let (output, age) = self.program().input_from(plain).start_piped().map_err(not_run)?;
+        Ok(Box::new(Ciphertext { age: Some(age), output }))
     }
 
-    fn command(&self) -> Command {
-        let mut command = Command::new(PROGRAM);
-        command.arg("--encrypt").args(self.recipients.iter().map(|key| format!("--recipient={key}")));
-        command
+    fn program(&self) -> Program {
+        let recipients = self.recipients.iter().map(|key| format!("--recipient={key}"));
+        Program::new(PROGRAM, Limit::BULK).named(PROGRAM).args(["--encrypt"]).args(recipients)
     }
 
     /// A cipher for planning, which cannot encrypt.
@@ -137,23 +129,12 @@ impl Cipher {
 
 impl Read for Ciphertext {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.child.stdout.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.read(buffer)?;
-        if let Some(feeder) = self.feeder.take_if(|_| count == 0 && !buffer.is_empty()) {
-            let status = self.child.wait()?;
-            if !status.success() {
-                return Err(io::Error::other(format!("age failed ({status})")));
-            }
-            feeder.join().map_err(|_| io::Error::other("the input of age ended early"))??;
+        let count = self.output.read(buffer)?;
+        if let Some(age) = self.age.take_if(|_| count == 0 && !buffer.is_empty()) {
+            let done = age.wait().and_then(process::Output::checked);
+            done.map_err(|error| io::Error::other(Error::from(error).with_cause()))?;
         }
         Ok(count)
-    }
-}
-
-impl Drop for Ciphertext {
-    fn drop(&mut self) {
-        // The program has already exited, unless the upload failed.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -203,15 +184,13 @@ impl Identities {
         self.require(name)?;
         let input = File::open(encrypted).map_err(Error::file("read", encrypted))?;
         let output = to.flush().and_then(|()| to.try_clone()).map_err(Error::file("decrypt", name))?;
-        let mut command = Command::new(PROGRAM);
-        command
-            .arg("--decrypt")
-            .args(self.files.iter().flat_map(|file| [Path::new("--identity"), file.as_path()]));
-        let done = command.stdin(input).stdout(output).output().map_err(|error| not_started(&error))?;
+        let identities = self.files.iter().flat_map(|file| [Path::new("--identity"), file.as_path()]);
+        let age = Program::new(PROGRAM, Limit::BULK).args(["--decrypt"]).args(identities);
+        let done = age.with(|command| command.stdin(input).stdout(output)).output().map_err(not_run)?;
         if done.status.success() {
             return Ok(());
         }
-        let why = match message(&done.stderr) {
+        let why = match message(&done.errors) {
             said if said.contains("no identity matched") => {
                 format!("it is encrypted with another password or key: give {KEY_FLAGS}")
             }

@@ -4,12 +4,11 @@ use std::{
     fs::{self, File},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    thread,
     time::Duration,
 };
 
 use bytes::Bytes;
-use host_base::{Error, Result, os::files};
+use host_base::{Error, Result, os::files, waiting::retry_blocking};
 use host_config::setup::Setup;
 use jiff::Timestamp;
 use machine::{records::setup, sources};
@@ -61,12 +60,9 @@ impl Archive {
         }
         let encryption = encryption.map_or_else(|| pki.join(pki::ENCRYPTION_CONFIG_FILE), Path::to_owned);
         let scratch = scratch_in(setup.host.paths.store.parent().unwrap_or(Path::new("/")))?;
-        let (opened, deadline) = (Timestamp::now(), std::time::Instant::now() + MAX_LAG);
-        while history::locate(&[&folder.archive()], Some(opened)).is_err()
-            && std::time::Instant::now() < deadline
-        {
-            thread::sleep(POLL_INTERVAL);
-        }
+        let opened = Timestamp::now();
+        let _ =
+            retry_blocking(MAX_LAG, POLL_INTERVAL, || history::locate(&[&folder.archive()], Some(opened)));
         Ok(Self { folder, encryption, scratch, opened })
     }
 

@@ -4,11 +4,10 @@ use std::{
     fs, io,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use host_base::{Error, Result, os::files};
+use host_base::{Error, Result, os::files, waiting::retry_blocking};
 use jiff::Timestamp;
 use raft::backup::{
     ArchiveFlags, BackupError, NewMember, RestoreFlags, Snapshot, Tool,
@@ -109,18 +108,14 @@ pub(super) fn replay(folder: &Path, time: Option<Timestamp>, scratch: &Path) -> 
 
 /// Waits until a member's archive folder has reached `time`, and replays it.
 pub(super) fn archive(folder: &Path, time: Timestamp, scratch: &Path) -> Outcome {
-    let (view, begun) = (view(folder, scratch).map_err(Fault::Hindered)?, Instant::now());
-    loop {
-        let why = match history::locate(&[&view], None) {
-            Ok(Moment { time: end, .. }) if end >= time => return replay(folder, Some(end), scratch),
-            Ok(Moment { time: end, .. }) => format!("it ends at {end:.0}"),
-            Err(error) => error.to_string(),
-        };
-        if begun.elapsed() > ARCHIVE_TIMEOUT {
-            return Err(Fault::Hindered(Error::Refused(why)));
-        }
-        thread::sleep(Duration::from_millis(200));
-    }
+    let view = view(folder, scratch).map_err(Fault::Hindered)?;
+    let look = || match history::locate(&[&view], None) {
+        Ok(Moment { time: end, .. }) if end >= time => Ok(end),
+        Ok(Moment { time: end, .. }) => Err(format!("it ends at {end:.0}")),
+        Err(error) => Err(error.to_string()),
+    };
+    let end = retry_blocking(ARCHIVE_TIMEOUT, Duration::from_millis(200), look);
+    replay(folder, Some(end.map_err(|why| Fault::Hindered(Error::Refused(why)))?), scratch)
 }
 
 /// Creates an archive directory in `scratch` whose only member folder is a link to `folder`.

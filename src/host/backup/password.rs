@@ -70,8 +70,6 @@ fn encode(prefix: &str, key: &[u8]) -> Result<String> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use host_base::os::exec;
-
     use super::*;
 
     #[test]
@@ -79,7 +77,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("new/backup.password");
         let message = missing(&file).to_string();
-        exec::run("sh", &["-c", message.rsplit(": ").next().unwrap()]).unwrap();
+        process::run("sh", &["-c", message.rsplit(": ").next().unwrap()], process::Limit::BRIEF).unwrap();
         assert_eq!(read(&file).unwrap().len(), 32);
     }
 
@@ -91,7 +89,9 @@ mod tests {
         assert_eq!(hex::encode(key.0), "3910990ed4f6872f3382fe2da8c1cb957122f70a2d51a18f83043316daa77a9a");
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, key.identity().unwrap()).unwrap();
-        let public = exec::run("age-keygen", &["-y", file.path().to_str().unwrap()]).unwrap();
+        let public =
+            process::run("age-keygen", &["-y", file.path().to_str().unwrap()], process::Limit::BRIEF)
+                .unwrap();
         assert_eq!(public.trim(), key.recipient().unwrap());
     }
 

@@ -2,10 +2,11 @@
 //! deleting expired files, uploading) runs in a separate process, `trireme backup --scheduled`, so a slow
 //! disk or bucket neither delays the control plane's shutdown nor adds to its memory.
 
-use std::{process::Stdio, time::Duration};
+use std::{os::unix::process::CommandExt, time::Duration};
 
 use machine::records::setup;
-use tokio::{process::Command, task::spawn_blocking};
+use process::{Limit, Program};
+use tokio::task::spawn_blocking;
 
 use super::round::Round;
 
@@ -44,16 +45,12 @@ pub async fn run() {
 
 async fn run_round() -> std::result::Result<(), String> {
     // `/proc/self/exe` is the running binary even after a package upgrade.
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("trireme").args(["backup", "--scheduled"]).stdin(Stdio::null()).kill_on_drop(true);
-    let ended = tokio::time::timeout(ROUND_TIMEOUT, command.output())
-        .await
-        .map_err(|_| "no result within six hours")?;
-    let output = ended.map_err(|error| format!("cannot start trireme backup: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let round = Program::new("/proc/self/exe", Limit::Total(ROUND_TIMEOUT)).named("trireme backup");
+    let round = round.with(|command| command.arg0("trireme").args(["backup", "--scheduled"]));
+    let output = round.output_async().await.map_err(|error| host_base::Error::from(error).with_cause())?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!("{} ({})", said.trim().trim_start_matches("error: "), output.status))
+        Err(format!("{} ({})", output.errors.trim().trim_start_matches("error: "), output.status))
     }
 }

@@ -6,10 +6,11 @@ use std::{fs, net::TcpListener, path::PathBuf, time::Duration};
 
 use clap::Parser;
 use etcd::pb::{self, kv_client::KvClient, maintenance_client::MaintenanceClient};
-use host_base::{Result, os::exec};
+use host_base::Result;
 use host_config::backup::Policy;
 use jiff::Timestamp;
 use mock_bucket::Mock;
+use process::Limit;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -166,8 +167,8 @@ impl Site {
     /// Returns a new identity file and its recipient.
     fn key(&self, name: &str) -> (String, [String; 1]) {
         let file = self.mock.dir.path().join(name).display().to_string();
-        exec::run("age-keygen", &["-o", &file]).unwrap();
-        (file.clone(), [exec::run("age-keygen", &["-y", &file]).unwrap().trim().to_owned()])
+        process::run("age-keygen", &["-o", &file], Limit::BRIEF).unwrap();
+        (file.clone(), [process::run("age-keygen", &["-y", &file], Limit::BRIEF).unwrap().trim().to_owned()])
     }
 
     fn has_plain_secret(&self) -> bool {
@@ -258,7 +259,7 @@ fn the_password_opens_all_and_the_objects_of_a_former_master_are_encrypted_too()
 fn the_size_of_an_encrypted_object_is_known_and_a_failed_read_is_no_end() {
     use std::io::{self, Read};
     let file = tempfile::tempdir().unwrap();
-    let recipient = exec::run("age-keygen", &[""; 0])
+    let recipient = process::run("age-keygen", &[""; 0], Limit::BRIEF)
         .unwrap()
         .split_whitespace()
         .find(|word| word.starts_with("age1"))

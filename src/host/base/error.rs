@@ -19,22 +19,9 @@ pub enum Error {
         /// The I/O error.
         source: std::io::Error,
     },
-    /// A program could not be started at all.
-    #[error("cannot run {program}: is its package installed, and its folder in PATH?")]
-    Program {
-        /// The program.
-        program: String,
-        /// The I/O error.
-        source: std::io::Error,
-    },
-    /// A program ran and failed.
-    #[error("{command} failed: {message}")]
-    Failed {
-        /// The command line.
-        command: String,
-        /// Its error output, shortened.
-        message: String,
-    },
+    /// Another program could not be started, has failed, or was too late.
+    #[error(transparent)]
+    Program(#[from] process::Error),
     /// Preflight checks failed. Nothing was changed.
     #[error("this host is not ready, and nothing was changed:\n{}", problems.join("\n"))]
     NotReady {

@@ -8,12 +8,14 @@ pub mod interrupt;
 pub mod manual;
 pub mod os;
 pub mod release;
+pub mod ssh;
 pub mod steps;
-
-use sha2::{Digest, Sha256};
+pub mod waiting;
 
 pub use consent::{Consent, DryRun};
 pub use error::{Error, Result};
+pub use process::shorten;
+use sha2::{Digest, Sha256};
 pub use steps::{Output, OutputFlags, StepProgress, Steps, conclude, print, printable};
 
 /// SHA-256 in hex.

@@ -51,7 +51,6 @@ mod tests {
     use std::{fs, os::unix::fs::symlink};
 
     use super::*;
-    use crate::os::exec;
 
     #[test]
     fn older_clusters_and_packages_are_refused() {
@@ -75,8 +74,8 @@ mod tests {
             findmnt() {{ echo {}/pods/a/volumes/token; }}; mountpoint() {{ [ -e \"$2/mounted\" ]; }}\n",
             root.display()
         );
-        let done = exec::output("sh", &["-ec", &(fakes + &host_check())]).unwrap();
-        (!done.success).then_some(done.errors)
+        let done = process::output("sh", &["-ec", &(fakes + &host_check())], process::Limit::BRIEF).unwrap();
+        (!done.status.success()).then_some(done.errors)
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Performs a plan with the hosts' own commands, which check themselves and resume after an interruption.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use host_base::{Error, Result, Steps, printable, sha256_hex};
+use host_base::{Error, Result, Steps, printable, sha256_hex, ssh::quote, waiting::retry_blocking};
 use host_config::paths::{CONFIG, PASSWORD_FILE};
 use pki::Mode;
 
@@ -10,7 +10,7 @@ use crate::{
     file::{ClusterFile, Entry, Keys, Role},
     kubeconfig::USER,
     plan::{Action, check_volumes},
-    remote::{Ssh, in_parallel, quote},
+    remote::{Ssh, in_parallel},
     survey::{DNS_MARK, Site, Status, Survey, UPGRADE_MARK, Volume, query},
 };
 
@@ -161,16 +161,15 @@ impl Executor<'_> {
     }
 
     fn wait_until_spared(&self, site: &Site, lead: &Entry) -> Result<()> {
-        let begun = Instant::now();
-        while site.entry.role != Role::Worker
-            && let Err(why) = query::<Status>(self.ssh, lead, "status")?.check_spared(&site.name())
-        {
-            if begun.elapsed() > QUORUM_TIMEOUT {
-                return Err(Error::Refused(format!("{} is not restarted, because {why}", site.name())));
-            }
-            std::thread::sleep(Duration::from_secs(1));
+        if site.entry.role == Role::Worker {
+            return Ok(());
         }
-        Ok(())
+        let look = || match query::<Status>(self.ssh, lead, "status") {
+            Ok(status) => status.check_spared(&site.name()).map(Ok),
+            Err(error) => Ok(Err(error)),
+        };
+        retry_blocking(QUORUM_TIMEOUT, Duration::from_secs(1), look)
+            .map_err(|why| Error::Refused(format!("{} is not restarted, because {why}", site.name())))?
     }
 
     /// A claim may have got a volume there since the survey.

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use host_base::{Error, Result, printable, release, sha256_hex};
+use host_base::{Error, Result, printable, release, sha256_hex, ssh::with_package};
 
 use crate::{file::Entry, remote::Ssh};
 
@@ -34,13 +34,9 @@ impl Package {
         }
     }
 
-    /// Runs a script with the package as `$file`. Its output is held back, because a closed connection would kill dpkg.
+    /// Runs a script with the package as `$file`.
     pub(crate) fn send(&self, ssh: &Ssh, host: &Entry, script: &str) -> Result<String> {
-        let script = format!(
-            "file=/var/cache/trireme-apply.deb; trap 'rm -f $file' EXIT; cat >$file; \
-             echo \"{}  $file\" | sha256sum --check --quiet >&2; said=$(exec 2>&1; {script}) || {{ echo \"$said\" >&2; exit 1; }}",
-            sha256_hex(&self.bytes)
-        );
+        let script = with_package("/var/cache/trireme-apply.deb", &sha256_hex(&self.bytes), script);
         ssh.run(host, &script, &self.bytes)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use host_base::{Error, Result, printable, release};
+use host_base::{Error, Result, printable, release, ssh::Session};
 use host_config::{
     bucket, components,
     paths::{self, CONFIG, HOST_JSON, HostPaths, PASSWORD_FILE},
@@ -23,7 +23,7 @@ use crate::{
     kubeconfig,
     package::Package,
     refusal,
-    remote::{Lock, Ssh, in_parallel},
+    remote::{Ssh, in_parallel},
 };
 
 /// The file that a host has from the beginning of its upgrade until that has succeeded.
@@ -117,7 +117,7 @@ pub(crate) struct Volume {
 }
 
 impl Survey {
-    pub(crate) fn take(file: &ClusterFile, ssh: &Ssh) -> Result<(Self, Vec<Lock>)> {
+    pub(crate) fn take(file: &ClusterFile, ssh: &Ssh) -> Result<(Self, Vec<Session>)> {
         let mut survey = Self { kubeconfig: kubeconfig::read(&file.kubeconfig)?, ..Self::default() };
         // The first lock decides between two runs that begin together.
         let first = file.a_master();

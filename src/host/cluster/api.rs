@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use host_base::{Error, Result, StepProgress};
+use host_base::{Error, Result, StepProgress, waiting::wait};
 use host_config::{
     components::{API_PORT, Host, Role, is_master_address, url},
     paths::HostPaths,
@@ -25,9 +25,6 @@ pub const JOURNAL_HINT: &str = "journalctl -u trireme has details";
 pub(crate) const MAX_CLOCK_SKEW_SECONDS: i64 = 60;
 /// The timeout of [`within_timeout`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of [`wait`].
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates a client from a kubeconfig.
 pub async fn connect(kubeconfig: &Path) -> Result<Client> {
@@ -144,53 +141,6 @@ pub async fn within_timeout<T>(requests: impl Future<Output = Result<T>>) -> Res
     tokio::time::timeout(REQUEST_TIMEOUT, requests).await.map_err(Error::api("reach the API"))?
 }
 
-/// Polls `check` until it succeeds or times out. Its errors are shown as progress notes.
-pub async fn wait<T>(
-    what: &str,
-    hint: &str,
-    progress: &mut StepProgress,
-    check: impl AsyncFnMut() -> std::result::Result<T, String>,
-) -> Result<T> {
-    let mut done = poll(what, WAIT_TIMEOUT, POLL_INTERVAL, progress, check).await;
-    if let Err(Error::Late { hint: why, .. }) = &mut done {
-        *why = format!("{why}; {hint}");
-    }
-    done
-}
-
-/// As [`wait`], with the caller's time limit and interval.
-pub async fn poll<T>(
-    what: &str,
-    limit: Duration,
-    interval: Duration,
-    progress: &mut StepProgress,
-    mut check: impl AsyncFnMut() -> std::result::Result<T, String>,
-) -> Result<T> {
-    let begun = tokio::time::Instant::now();
-    loop {
-        match check().await {
-            Ok(found) => return Ok(found),
-            Err(why) if begun.elapsed() < limit => progress.waiting(&why),
-            Err(hint) => return Err(Error::Late { what: what.into(), seconds: limit.as_secs(), hint }),
-        }
-        tokio::time::sleep(interval).await;
-    }
-}
-
-/// Repeats `attempt` until it succeeds, or returns its first error after `limit`.
-pub async fn retry<T, E>(
-    limit: Duration,
-    mut attempt: impl AsyncFnMut() -> std::result::Result<T, E>,
-) -> std::result::Result<T, E> {
-    let begun = tokio::time::Instant::now();
-    loop {
-        match attempt().await {
-            Err(_) if begun.elapsed() < limit => tokio::time::sleep(POLL_INTERVAL).await,
-            done => return done,
-        }
-    }
-}
-
 /// Waits until an API server is ready. `hint` is the advice on a timeout.
 pub async fn wait_until_ready(
     kubeconfig: &Path,
@@ -250,23 +200,5 @@ async fn apply_one(client: &Client, object: &DynamicObject, may_update: bool) ->
             Ok(())
         }
         made => made.map(drop).map_err(Error::api(action)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_poll_ends_with_its_result_or_its_last_reason() {
-        for (limit, expect) in
-            [(Duration::MAX, "done"), (Duration::ZERO, "timed out after 0 s waiting for it: busy")]
-        {
-            let mut answers = vec![Ok("done".to_owned()), Err("busy".to_owned())];
-            let mut progress = host_base::Steps::quiet().progress();
-            let done =
-                poll("it", limit, Duration::ZERO, &mut progress, async || answers.pop().unwrap()).await;
-            assert_eq!(done.unwrap_or_else(|error| error.to_string()), expect);
-        }
     }
 }

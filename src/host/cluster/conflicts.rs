@@ -6,16 +6,17 @@
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
-use host_base::{Error, Result, StepProgress};
+use host_base::{Error, Result, StepProgress, waiting::retry};
 use host_config::{
     components::{Role, unnamed_masters},
     paths::FORMER_CLUSTER_FILE,
 };
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo};
 use kube::{Api, Client, ResourceExt, api::ListParams};
-use meta::network::is_behind_nat;
-use meta::rules::hosts::{MASTER_LABEL, RESTRICTED_LABEL_DOMAIN};
-use tokio::time::Instant;
+use meta::{
+    network::is_behind_nat,
+    rules::hosts::{MASTER_LABEL, RESTRICTED_LABEL_DOMAIN},
+};
 
 use crate::info::ClusterInfo;
 
@@ -48,23 +49,28 @@ pub async fn check(
     anonymous: &Client,
     progress: &mut StepProgress,
 ) -> Result<()> {
-    let (begun, machine, was_master) =
-        (Instant::now(), machine_ids(), Path::new(FORMER_CLUSTER_FILE).exists());
-    loop {
-        let taken = match master_conflict(new, &ClusterInfo::get(anonymous).await?) {
-            Some(why) => Some(Conflict { why, may_be_own: was_master }),
-            None => nodes(client, new.name).await?.iter().find_map(|node| {
-                node_conflict(new, &machine, node).or_else(|| trusted_node_conflict(new, &machine, node))
-            }),
-        };
-        let Some(Conflict { why, may_be_own }) = taken else { return Ok(()) };
-        if !may_be_own || begun.elapsed() > RESET_DETECTION_TIMEOUT {
-            return Err(Error::Refused(why));
+    let machine = machine_ids();
+    let was_master = Path::new(FORMER_CLUSTER_FILE).exists();
+    let find = async || {
+        if let Some(why) = master_conflict(new, &ClusterInfo::get(anonymous).await?) {
+            return Ok(Some(Conflict { why, may_be_own: was_master }));
         }
-        progress.waiting(
-            "the name or address is in use; an entry from before this host's reset expires within a minute",
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        Result::Ok(nodes(client, new.name).await?.iter().find_map(|node| {
+            node_conflict(new, &machine, node).or_else(|| trusted_node_conflict(new, &machine, node))
+        }))
+    };
+    let look = async || match find().await {
+        Ok(Some(Conflict { why, may_be_own: true })) => {
+            progress.waiting(
+                "the name or address is in use; an entry from before this host's reset expires within a minute",
+            );
+            Err(Error::Refused(why))
+        }
+        found => Ok(found),
+    };
+    match retry(RESET_DETECTION_TIMEOUT, POLL_INTERVAL, look).await?? {
+        Some(conflict) => Err(Error::Refused(conflict.why)),
+        None => Ok(()),
     }
 }
 

@@ -208,7 +208,7 @@ fn is_silent(node: &Node) -> bool {
 
 /// Whether this machine's kubelet runs. Its unit is also active while `trireme run` prepares it.
 pub fn kubelet_runs() -> bool {
-    let id = exec::run("systemctl", &["show", "--property=MainPID", "--value", "kubelet.service"]);
+    let id = exec::systemctl(&["show", "--property=MainPID", "--value", "kubelet.service"]);
     let words = id.ok().and_then(|id| fs::read(format!("/proc/{}/cmdline", id.trim()).as_str()).ok());
     words.is_some_and(|words| words.starts_with(b"kubelet\0"))
 }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use host_base::{Error, Result, StepProgress};
+use host_base::{Error, Result, StepProgress, waiting::wait};
 use host_config::{
     runtime::Runtime,
     settings::{NetworkPlugin, Part},
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use machine::firewall;
 
-use crate::api::{connect, wait};
+use crate::api::connect;
 
 /// The taint that a Node loses shortly after it has become Ready.
 const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";

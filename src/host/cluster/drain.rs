@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use host_base::{Error, Result, StepProgress};
+use host_base::{Error, Result, StepProgress, waiting::poll};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
     Api, Client, ResourceExt,
@@ -10,7 +10,7 @@ use kube::{
 };
 use tokio::time::Instant;
 
-use crate::{api::poll, nodes};
+use crate::nodes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The field selector of the pods that have not ended.

@@ -9,12 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use host_base::{Error, Result, StepProgress, os::exec};
+use host_base::{Error, Result, StepProgress, os::exec, waiting::wait};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Api;
 
-use crate::api::{connect, wait};
+use crate::api::connect;
 
 /// How long a process must stay up. Components that fail at startup exit sooner.
 const MIN_UPTIME: Duration = Duration::from_secs(3);
@@ -64,7 +64,7 @@ struct UnitState {
 
 impl UnitState {
     fn of(unit: &str) -> Result<Self> {
-        Ok(Self::parse(&exec::run("systemctl", &["show", "--property=MainPID,NRestarts", unit])?))
+        Ok(Self::parse(&exec::systemctl(&["show", "--property=MainPID,NRestarts", unit])?))
     }
 
     fn parse(shown: &str) -> Self {

@@ -8,10 +8,11 @@ mod handover;
 
 use std::path::Path;
 
-use host_base::{Error, Result, error::warn, os::exec};
+use host_base::{Error, Result, error::warn};
 use host_config::{components::Host, setup::Setup};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt, api::ListParams};
+use process::Limit;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -43,7 +44,8 @@ pub fn schedule(setup: &Setup, boot: &str, handle: &Handle) -> Result<()> {
     }
     warn(handle.block_on(handover::hand_over(setup)));
     let words = ["--quiet", "--on-active=2s", "--timer-property=AccuracySec=100ms", "systemctl", "reboot"];
-    exec::run("systemd-run", &words).map(drop).inspect_err(|_| warn(handover::cancel(setup)))
+    process::run("systemd-run", &words, Limit::BRIEF).inspect_err(|_| warn(handover::cancel(setup)))?;
+    Ok(())
 }
 
 /// Cordons a Node until its next boot. An operator's own cordon stays after that.

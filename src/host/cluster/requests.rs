@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use host_base::{Error, Result, os::exec::shorten, printable};
+use host_base::{Error, Result, printable, shorten, waiting};
 use host_config::components::{Host, Role};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -88,7 +88,7 @@ pub async fn send(own: &Host, name: &str, role: Role, body: Value, timeout: Dura
 
 async fn retry<T>(host: &Host, timeout: Duration, work: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {
     let client = connect_as_agent(host).await?;
-    crate::api::retry(timeout, async || within_timeout(Box::pin(work(&client))).await).await
+    waiting::retry(timeout, waiting::INTERVAL, async || within_timeout(Box::pin(work(&client))).await).await
 }
 
 async fn write_key(client: &Client, key: &str, text: Option<&str>) -> Result<()> {

@@ -12,14 +12,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use host_base::{Error, Result, StepProgress};
+use host_base::{
+    Error, Result, StepProgress,
+    waiting::{self, retry},
+};
 use host_config::{components::Host, setup::spares_master};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use machine::converge::state_lock;
 
 use crate::{
-    api::{connect_locally, retry, within_timeout},
+    api::{connect_locally, within_timeout},
     info::{self, ClusterInfo},
     nodes,
 };
@@ -146,7 +149,7 @@ pub async fn take_if_free(client: &Client, name: &str) -> Result<()> {
 pub async fn reserve_alone() -> Result<File> {
     let busy =
         || Error::Refused("another command on this master is restarting hosts: try again later".into());
-    retry(Duration::from_secs(10), async || reserve()?.ok_or_else(busy)).await
+    retry(Duration::from_secs(10), waiting::INTERVAL, async || reserve()?.ok_or_else(busy)).await
 }
 
 /// Ends this master's turn. If that fails, its agent does it.

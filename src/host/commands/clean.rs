@@ -16,7 +16,7 @@ use cluster::{
 };
 use host_base::{
     DryRun, Error, Result, Steps, conclude, error,
-    os::{disks, exec, files, mounts::Mounts},
+    os::{disks, files, mounts::Mounts},
 };
 use host_config::{
     components::{API_PORT, Host, url},
@@ -41,6 +41,7 @@ use machine::{
     set_aside::SetAside,
 };
 use meta::rules::logind;
+use process::Limit;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -131,7 +132,8 @@ pub(crate) fn preview(setup: &Setup, first: &[&str]) -> Result<String> {
 /// every kernel can do that.
 fn close_encrypted_connections(settings: &Settings) {
     for range in settings.pod_network.iter().filter(|_| settings.pod_tunnel == Tunnel::Wireguard) {
-        let _ = exec::output("ss", &["--kill", "--tcp", "--numeric", "dst", &range.to_string()]);
+        let _ =
+            process::output("ss", &["--kill", "--tcp", "--numeric", "dst", &range.to_string()], Limit::BRIEF);
     }
 }
 
@@ -152,12 +154,15 @@ pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &
     steps.step("rules and routes", |_| {
         close_encrypted_connections(&setup.cluster.settings);
         let program = std::env::current_exe().map_err(Error::file("find", "this program"));
-        failures.pass(
-            program.and_then(|program| exec::run(&program.to_string_lossy(), &["kube-proxy", "--cleanup"])),
-        )?;
+        failures
+            .pass(program.and_then(|program| {
+                Ok(process::run(program, &["kube-proxy", "--cleanup"], Limit::BRIEF)?)
+            }))?;
         // The bridge does not exist until the first pod has run.
         if setup.host.is_node() {
-            failures.pass(exec::output("ip", &["link", "delete", "cni0"]))?;
+            failures.pass(
+                process::output("ip", &["link", "delete", "cni0"], Limit::BRIEF).map_err(Error::from),
+            )?;
         }
         failures.pass(firewall::close(setup.cluster.settings.pod_network))
     })?;

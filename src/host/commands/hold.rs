@@ -3,10 +3,14 @@
 use std::time::Duration;
 
 use cluster::{
-    api::{connect_locally, poll, retry},
+    api::connect_locally,
     defaults::{self, HOLD_DURATION, Record},
 };
-use host_base::{DryRun, Result, Steps, error::warn};
+use host_base::{
+    DryRun, Result, Steps,
+    error::warn,
+    waiting::{self, poll, retry},
+};
 use host_config::{components::Host, setup::Setup};
 use jiff::Timestamp;
 use machine::{converge::state_lock, records::setup};
@@ -56,7 +60,7 @@ async fn may_overlap(setup: &Setup) -> Result<bool> {
 /// believed only after a hold would have ended.
 async fn other_holder(host: &Host) -> Option<String> {
     let take = async || change_record(host, |record| record.take(&host.name, Timestamp::now())).await;
-    let record = retry(HOLD_DURATION, take).await.ok()?;
+    let record = retry(HOLD_DURATION, waiting::INTERVAL, take).await.ok()?;
     record.holder(Timestamp::now()).filter(|holder| *holder != host.name).map(str::to_owned)
 }
 

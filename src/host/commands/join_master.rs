@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use backup::round::Round;
 use cluster::{
-    api::{self, JOURNAL_HINT, connect, connect_to, wait, wait_until_ready},
+    api::{self, JOURNAL_HINT, connect, connect_to, wait_until_ready},
     at_rest::DerivedKey,
     ca_transfer,
     discovery::Discovered,
@@ -17,7 +17,7 @@ use cluster::{
     revocations,
     store_members::{self, StoreClient},
 };
-use host_base::{Error, Result, Steps};
+use host_base::{Error, Result, Steps, waiting::wait};
 use host_config::{
     components::{API_PORT, Host, Master, is_master_address, url},
     setup::Setup,
@@ -35,8 +35,9 @@ use machine::{
 use tokio::runtime::Handle;
 
 use crate::{
+    certs, init,
     launch::{leftovers, request::Request},
-    {certs, init, node},
+    node,
 };
 
 /// Writes the files that the master needs to start.

@@ -1,13 +1,10 @@
 //! Makes a host a Node: for `init`, `join` and `restore`, and as `trireme node enable` on a master that has no kubelet.
 
-use cluster::{
-    api::{connect, wait},
-    conflicts::is_ready,
-    nodes,
-};
+use cluster::{api::connect, conflicts::is_ready, nodes};
 use host_base::{
     Consent, DryRun, Error, Result, Steps,
     os::{address, disks},
+    waiting::wait,
 };
 use host_config::{
     components::{HostKind, Role},

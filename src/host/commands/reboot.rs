@@ -10,13 +10,13 @@ use std::{
 };
 
 use cluster::{
-    api::{connect_locally, poll, within_timeout},
+    api::{connect_locally, within_timeout},
     drain::{self, Pace},
     nodes,
     reboot::{self, Boot},
     turns,
 };
-use host_base::{DryRun, Error, Result, Steps, consent::confirm, error::warn};
+use host_base::{DryRun, Error, Result, Steps, consent::confirm, error::warn, waiting::poll};
 use host_config::{components::Role, setup::Setup};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::{Api, Client, ResourceExt};

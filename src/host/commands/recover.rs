@@ -13,15 +13,12 @@ use std::{
 };
 
 use backup::newest;
-use cluster::{
-    api::{endpoint, wait},
-    membership,
-    store_members::StoreClient,
-};
+use cluster::{api::endpoint, membership, store_members::StoreClient};
 use futures::future::join_all;
 use host_base::{
     DryRun, Error, Result, StepProgress, Steps, conclude, consent,
     os::{exec, files},
+    waiting::wait,
 };
 use host_config::{
     components::{COMPONENTS, Master, host_of},
@@ -40,6 +37,7 @@ use nix::{
     },
     unistd::Pid,
 };
+use process::Limit;
 use tokio::{net::TcpStream, runtime::Handle, time::timeout};
 
 use crate::{
@@ -245,8 +243,8 @@ fn stop_and_copy(
 ) -> Result<()> {
     steps.step("stop", |_| {
         // A master whose files were put back after a reset has no unit yet.
-        let has_unit = exec::output("systemctl", &["cat", setup.unit()])?.success;
-        if has_unit { exec::run("systemctl", &["stop", setup.unit()]).map(drop) } else { Ok(()) }
+        let has_unit = process::output("systemctl", &["cat", setup.unit()], Limit::BRIEF)?.status.success();
+        if has_unit { exec::systemctl(&["stop", setup.unit()]).map(drop) } else { Ok(()) }
     })?;
     steps.step("set aside a copy of the store", |_| {
         aside.copy_store(&setup.host.paths.store)?;
@@ -285,8 +283,7 @@ impl RecoveryProcess {
             command.args(["--pdeathsig", "KILL"]).arg(&program);
         }
         command.args(["store", "-v=0"]).args(words).arg("--force-new-cluster").stdin(Stdio::null());
-        let failed = |source| Error::Program { program: program.display().to_string(), source };
-        command.spawn().map(Self).map_err(failed)
+        Ok(Self(command.spawn().map_err(process::Error::start(program.as_os_str()))?))
     }
 
     fn stop(&mut self) -> Result<()> {

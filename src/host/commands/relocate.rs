@@ -8,13 +8,14 @@ pub(crate) mod worker;
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
 use cluster::{
-    api::{JOURNAL_HINT, connect_to, endpoint, is_serving, wait, wait_until_ready},
+    api::{JOURNAL_HINT, connect_to, endpoint, is_serving, wait_until_ready},
     info, nodes, reachability,
     store_members::StoreClient,
 };
 use host_base::{
     DryRun, Error, Result, StepProgress, Steps,
     os::{address, exec},
+    waiting::wait,
 };
 use host_config::{
     balancer,
@@ -204,7 +205,7 @@ fn configure(address: IpAddr) -> Result<()> {
 fn stop(setup: &Setup) -> Result<()> {
     let balancer = balancer::units(setup).into_iter().map(|(name, _)| name);
     let units: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
-    exec::run("systemctl", &[&["stop"], &units[..]].concat()).map(drop)
+    exec::systemctl(&[&["stop"], &units[..]].concat()).map(drop)
 }
 
 /// Points a kubeconfig, if it exists, to a server.

@@ -64,7 +64,7 @@ pub(crate) fn one(unit: Unit, setup: &Setup, steps: &Steps, handle: &Handle) -> 
         nodes::ready_node(setup).await.map(drop)
     };
     steps.step(&format!("restart {}", unit.name()), |progress| {
-        exec::run("systemctl", &["restart", unit.name()])?;
+        exec::systemctl(&["restart", unit.name()])?;
         handle.block_on(health::wait_until_stable(unit.name(), progress, works))?;
         LastKnownGood::confirm(unit.name())
     })

@@ -33,7 +33,7 @@ use cluster::{
     probe::{Server, server_at},
     rewrite::Migration,
 };
-use host_base::{Consent, Error, Result, StepProgress, Steps, conclude, consent, steps};
+use host_base::{Consent, Error, Result, StepProgress, Steps, conclude, consent, steps, waiting::poll};
 use host_config::components::{API_PORT, url};
 use kube::Client;
 use machine::{
@@ -44,7 +44,7 @@ use machine::{
     },
     sources,
 };
-use tokio::{runtime::Handle, time::Instant};
+use tokio::runtime::Handle;
 
 pub use self::flags::RestoreFlags;
 use self::{
@@ -213,13 +213,9 @@ async fn update_objects(client: &Client, journal: &Journal, progress: &mut StepP
 /// Whether the endpoint leads to the restored cluster. Only the operator can make an external one do so.
 async fn leads_here(endpoint: &Endpoint, authority: &str, progress: &mut StepProgress) -> bool {
     let Endpoint::External(url) = endpoint else { return true };
-    let deadline = Instant::now() + ENDPOINT_TIMEOUT;
-    while server_at(url, authority).await != Server::Ours {
-        if Instant::now() > deadline {
-            return false;
-        }
-        progress.waiting(&format!("{url} does not lead to this host yet"));
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    true
+    let look = async || match server_at(url, authority).await {
+        Server::Ours => Ok(()),
+        _ => Err(format!("{url} does not lead to this host yet")),
+    };
+    poll("the endpoint", ENDPOINT_TIMEOUT, POLL_INTERVAL, progress, look).await.is_ok()
 }

@@ -12,16 +12,16 @@ use std::{
     collections::BTreeSet,
     io::{self, Read},
     net::IpAddr,
-    process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use cluster::{
-    api::{connect_locally, wait},
-    health::Heartbeat,
-    turns,
+use cluster::{api::connect_locally, health::Heartbeat, turns};
+use host_base::{
+    Error, Result, Steps,
+    error::warn,
+    ssh,
+    waiting::{retry, wait},
 };
-use host_base::{Error, Result, Steps, error::warn, os::exec};
 use host_config::{components::Role, setup::Setup};
 use machine::converge::Lock;
 use tokio::runtime::Handle;
@@ -34,7 +34,7 @@ use crate::{
 /// Every command on a host locks this file, because it outlives the run that has started it.
 pub(crate) const LOCK_FILE: &str = "/run/trireme-rollout.lock";
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
-const BUSY: &str = "an earlier upgrade, rotation or change still runs there, or this user is not root";
+const BUSY: &str = "an earlier upgrade, rotation or change still runs there";
 /// How long the API may take to come back from a restart that an interrupted run has begun.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,9 +42,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// SSH access to the other hosts.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Ssh {
-    /// SSH command used to reach the other hosts as root. The host's address and the command to run there are
-    /// appended to it. It must not prompt for input, so the SSH host keys of all hosts must already be known.
-    #[arg(long = "ssh", default_value = "ssh -o BatchMode=yes -l root")]
+    /// SSH command used to reach the other hosts as root, quoted as in a shell. The host's address and the command to
+    /// run there are appended to it. It must not prompt for input, so the SSH host keys of all hosts must already be known.
+    #[arg(long = "ssh", default_value = "ssh -o BatchMode=yes -o ServerAliveInterval=30 -l root")]
     pub command: String,
 }
 
@@ -255,13 +255,7 @@ fn rollout_order(target: &Target) -> (bool, bool, bool, bool) {
 }
 
 async fn wait_for_hosts(setup: &Setup) -> Result<Vec<HostReport>> {
-    let begun = Instant::now();
-    loop {
-        match hosts(setup).await {
-            Err(_) if begun.elapsed() < API_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
-            found => return found,
-        }
-    }
+    retry(API_TIMEOUT, POLL_INTERVAL, async || hosts(setup).await).await
 }
 
 async fn hosts(setup: &Setup) -> Result<Vec<HostReport>> {
@@ -327,31 +321,19 @@ pub(crate) fn ping(ssh: &Ssh, target: &Target, otherwise: &str) -> Result<()> {
 }
 
 /// Runs a command on a host with `input` as its standard input, and returns its standard output.
-pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Read) -> Result<String> {
+pub(crate) fn execute(
+    ssh: &Ssh,
+    target: &Target,
+    text: &str,
+    input: impl Read + Send + 'static,
+) -> Result<String> {
     let seconds = LOCK_TIMEOUT.as_secs();
+    // The commands inherit the lock, so it lasts if only their shell is killed.
     let lock = format!("exec 9>{LOCK_FILE} && chmod 600 {LOCK_FILE} && flock --wait {seconds} 9");
-    let text = format!("{lock} || {{ echo '{BUSY}' >&2; exit 1; }}; {text}");
-    let address = target.address.map(|address| address.to_string());
-    let words: Vec<&str> = match &address {
-        Some(address) => ssh.command.split_whitespace().chain([address.as_str(), text.as_str()]).collect(),
-        None => vec!["sh", "-c", text.as_str()],
-    };
-    let failed =
-        |source| Error::Program { program: words.first().copied().unwrap_or("--ssh").into(), source };
-    let (program, arguments) = words.split_first().ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
-    let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(failed)?;
-    // If the command fails before reading all input, its own error is reported instead of the broken pipe.
-    let sent = child.stdin.take().map_or(Ok(0), |mut pipe| io::copy(&mut input, &mut pipe));
-    let done = child.wait_with_output().map_err(failed)?;
-    match (done.status.success(), sent) {
-        (true, Ok(_)) => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
-        (true, Err(source)) => Err(failed(source)),
-        (false, _) => Err(Error::Failed {
-            command: "the command on that host".into(),
-            message: exec::shorten(&String::from_utf8_lossy(&done.stderr)),
-        }),
+    let script = format!("{lock} || {{ echo '{BUSY}' >&2; exit 1; }}; {text}");
+    match target.address {
+        Some(address) => ssh::Ssh::new(&ssh.command)?.run(&address.to_string(), &script, input),
+        None => ssh::run_here(&script, input),
     }
 }
 

@@ -192,7 +192,7 @@ fn run_stage(
         let install = |token: Option<&Token>| {
             let text =
                 serde_json::to_vec(&host_payload(stage, token)).map_err(Error::api("write the files"))?;
-            rolling::execute(ssh, target, "trireme certs take", &text[..]).map(drop)
+            rolling::execute(ssh, target, "trireme certs take", std::io::Cursor::new(text)).map(drop)
         };
         if target.role == Role::Master {
             return install(None);

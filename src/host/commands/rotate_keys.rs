@@ -8,11 +8,11 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use cluster::{
-    api::{connect_locally, poll},
+    api::connect_locally,
     ca_transfer,
     rewrite::{self, Migration},
 };
-use host_base::{DryRun, Error, Result, StepProgress, Steps};
+use host_base::{DryRun, Error, Result, StepProgress, Steps, waiting::poll};
 use host_config::{setup::Setup, units::Unit};
 use machine::{
     converge::Lock,
@@ -187,7 +187,13 @@ impl Stage {
             Self::Install { effect, files } => {
                 let text = serde_json::to_vec(files).map_err(Error::api("write the keys"))?;
                 masters.for_each_host(effect, steps, handle, |target| {
-                    rolling::execute(ssh, target, "trireme certs take-keys", &text[..]).map(drop)
+                    rolling::execute(
+                        ssh,
+                        target,
+                        "trireme certs take-keys",
+                        std::io::Cursor::new(text.clone()),
+                    )
+                    .map(drop)
                 })?;
             }
             Self::Rewrite(resource) => rewrite(&client, resource, steps, handle)?,

@@ -11,7 +11,7 @@ use std::{
     os::unix::{fs::symlink, process::CommandExt},
     path::Path,
     process::Command,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use cluster::{
@@ -22,6 +22,7 @@ use host_base::{
     Error, Result,
     error::warn,
     os::{disks, files},
+    waiting::retry_blocking,
 };
 use host_config::{
     components::COMPONENTS,
@@ -113,7 +114,7 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         // Storage drivers such as Longhorn look for a process that is called kubelet.
         Unit::MasterKubelet | Unit::Worker => command.arg0(&words[0]).args(&words[1..]),
     };
-    Err(Error::Program { program: program.display().to_string(), source: command.exec() })
+    Err(process::Error::start(program.as_os_str())(command.exec()).into())
 }
 
 /// A change of the tunnel needs all masters, but goes on without a worker that is off.
@@ -148,14 +149,7 @@ async fn info_with_wireguard(setup: &Setup) -> Option<ClusterInfo> {
 fn wait_for(check: impl Fn() -> Result<()>) -> Result<()> {
     let Err(obstacle) = check() else { return Ok(()) };
     tracing::error!("not starting: {obstacle}");
-    let begun = Instant::now();
-    loop {
-        std::thread::sleep(POLL_INTERVAL);
-        match check() {
-            Err(_) if begun.elapsed() < OBSTACLE_TIMEOUT => {}
-            done => return done,
-        }
-    }
+    retry_blocking(OBSTACLE_TIMEOUT, POLL_INTERVAL, check)
 }
 
 /// Records what this master has, and lets it start without its store only as a member of a running cluster.

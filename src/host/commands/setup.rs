@@ -9,14 +9,19 @@ use std::{
 };
 
 use cluster::{
-    api::{connect_locally, poll, retry},
+    api::connect_locally,
     ca_transfer,
     join_secret::{self, WorkerSecret},
     rendezvous::{self, Founders, PORT},
     store_members::StoreClient,
 };
 use futures::future::{OptionFuture, try_join_all};
-use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, manual};
+use host_base::{
+    Consent, DryRun, Error, Result, StepProgress, Steps,
+    error::warn,
+    manual,
+    waiting::{self, poll, retry},
+};
 use host_config::{
     components::{API_PORT, url},
     options::{Options, SetupOptions, endpoint_url},
@@ -32,13 +37,11 @@ use machine::{
 use tokio::runtime::Handle;
 
 use crate::{
+    config::{self, ApplyFlags, ConfigCommand},
+    init::{self, InitFlags},
+    join::{self, JoinFlags},
     launch::{repetition, request::Request},
     status,
-    {
-        config::{self, ApplyFlags, ConfigCommand},
-        init::{self, InitFlags},
-        join::{self, JoinFlags},
-    },
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -129,7 +132,9 @@ fn update(setup: &Setup, wish: &Wish, plan: DryRun, steps: &Steps, handle: &Hand
         return repetition::confirm(setup, &Options::default());
     }
     if setup.host.is_master() {
-        handle.block_on(retry(TURN_TIMEOUT, async || status::check_spared(setup, &setup.host.name).await))?;
+        handle.block_on(retry(TURN_TIMEOUT, waiting::INTERVAL, async || {
+            status::check_spared(setup, &setup.host.name).await
+        }))?;
     }
     config::config(&ConfigCommand::Apply(ApplyFlags { force: false, plan }), steps, handle)
 }

@@ -1,10 +1,6 @@
 //! `trireme token`: bootstrap tokens, which let a host join the cluster until they expire.
 
-use std::{
-    fs,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{fs, path::Path, time::Duration};
 
 use cluster::{
     api::{authority, connect},
@@ -13,7 +9,7 @@ use cluster::{
     join_secret::{self, MasterSecret},
     revocations,
 };
-use host_base::{DryRun, Error, Output, OutputFlags, Result};
+use host_base::{DryRun, Error, Output, OutputFlags, Result, waiting::retry};
 use host_config::{components::Host, paths::HostPaths};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
@@ -219,14 +215,11 @@ pub(crate) fn erase(host: &Host) -> Result<()> {
 /// Waits for cluster-info to be signed with `token`, so that a host can use the token immediately, and
 /// returns its contents.
 async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
-    let begun = Instant::now();
-    loop {
-        let found = info::read(client).await?;
-        if info::is_signed(&found, token) || begun.elapsed() > SIGNATURE_TIMEOUT {
-            return ClusterInfo::of(&found);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let look = async || match info::read(client).await {
+        Ok(found) if !info::is_signed(&found, token) => Err(found),
+        read => Ok(read),
+    };
+    ClusterInfo::of(&retry(SIGNATURE_TIMEOUT, POLL_INTERVAL, look).await.unwrap_or_else(Ok)?)
 }
 
 /// Lists the tokens, without their secrets.

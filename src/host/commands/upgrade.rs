@@ -18,7 +18,7 @@ use cluster::{
     api::{apply, connect, connect_locally, create_missing},
     privileged, sites, skew,
 };
-use host_base::{DryRun, Error, Result, Steps, error::warn, os::exec, release};
+use host_base::{DryRun, Error, Result, Steps, error::warn, release};
 use host_config::{
     components::HostKind,
     settings::{Hardening, Settings, Tunnel},
@@ -37,6 +37,7 @@ use machine::{
     runtime::NodeRuntime,
     sources,
 };
+use process::Limit;
 use serde_json::json;
 use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
@@ -221,8 +222,8 @@ fn check_features(package: &Package, settings: &Settings, has_plain_master: bool
 
 /// Fails if this host is too old for the installed program, which may have come from neither package nor archive.
 fn check_release() -> Result<()> {
-    let done = exec::output("sh", &["-c", &release::host_check()])?;
-    if done.success { Ok(()) } else { Err(Error::Refused(done.errors.trim().into())) }
+    let done = process::output("sh", &["-c", &release::host_check()], Limit::BRIEF)?;
+    if done.status.success() { Ok(()) } else { Err(Error::Refused(done.errors.trim().into())) }
 }
 
 /// Fails if a host is too old for the package, or if its kubelet would not start again.

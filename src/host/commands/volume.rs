@@ -7,8 +7,8 @@ mod list;
 mod switch;
 
 use ::backup::archive;
-use cluster::api::{JOURNAL_HINT, apply, create_missing, wait};
-use host_base::{DryRun, Error, OutputFlags, Result, StepProgress, Steps};
+use cluster::api::{JOURNAL_HINT, apply, create_missing};
+use host_base::{DryRun, Error, OutputFlags, Result, StepProgress, Steps, waiting::wait};
 use kube::Client;
 use tokio::runtime::Handle;
 use volume_manager::restic::series::Repositories;

@@ -20,15 +20,12 @@ mod tests;
 
 use std::time::Duration;
 
-use host_base::{
-    Result,
-    error::warn,
-    os::{exec, files},
-};
+use host_base::{Result, error::warn, os::files};
 use host_config::{
     setup::Setup,
     units::{self, DEFAULTS_UNIT, FOLLOW_UNIT, Unit},
 };
+use process::Limit;
 
 pub use plan::Goal;
 use plan::{Action, Observed};
@@ -146,7 +143,8 @@ pub fn clean(setup: &Setup) -> Result<()> {
 
 fn remove(setup: &Setup, goal: Goal<'_>) -> Result<()> {
     // The unit may have the lock, or the agent may have it and be about to start the unit.
-    let stop_following = || drop(exec::output("systemctl", &["stop", FOLLOW_UNIT, DEFAULTS_UNIT]));
+    let stop_following =
+        || drop(process::output("systemctl", &["stop", FOLLOW_UNIT, DEFAULTS_UNIT], Limit::BRIEF));
     stop_following();
     let _lock = Lock::wait_for(REMOVAL_TIMEOUT).map_err(|error| warn(Err(error)));
     stop_following();

@@ -84,11 +84,7 @@ fn needs_restart(configured: Option<u64>, running: Option<u64>, of_systemd: Opti
 
 /// A property of containerd's unit; `None` for `infinity`.
 fn containerd_number(property: &str) -> Option<u64> {
-    exec::run("systemctl", &["show", "--value", "--property", property, "containerd"])
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+    exec::systemctl(&["show", "--value", "--property", property, "containerd"]).ok()?.trim().parse().ok()
 }
 
 fn hard_limit(process: u64) -> Option<u64> {

@@ -6,13 +6,11 @@
 //! - Rules are appended to the chain, so the operator's own rules take precedence.
 //! - Nothing else is changed: the operator gets the commands.
 
-use host_base::{
-    Error, Result,
-    os::{address, exec},
-};
+use host_base::{Error, Result, os::address};
 use host_config::setup::Setup;
 use ipnet::IpNet;
 use meta::network::{Family, Ranges};
+use process::{Limit, Program};
 use serde_json::Value;
 
 mod flows;
@@ -175,17 +173,15 @@ fn nftables_table(family: &str, name: &str, listing: &Value) -> (Manager, Table)
 }
 
 fn nft(what: &[&str]) -> Result<Value> {
-    let listing = exec::run("nft", &[&["--json", "list"], what].concat())?;
+    let listing = process::run("nft", &[&["--json", "list"], what].concat(), Limit::BRIEF)?;
     serde_json::from_str(&listing)
         .map_err(Error::api(format!("parse the output of nft list {}", what.join(" "))))
 }
 
 /// Runs the program for the family of `pods`.
 fn iptables(pods: IpNet, words: &str) -> Result<String> {
-    exec::run(
-        &format!("{}tables", Family::of(pods).keyword()),
-        &["--wait", "5"].into_iter().chain(words.split(' ')).collect::<Vec<_>>(),
-    )
+    let program = Program::new(format!("{}tables", Family::of(pods).keyword()), Limit::BRIEF);
+    Ok(program.args(["--wait", "5"]).args(words.split(' ')).run()?)
 }
 
 /// The chain FORWARD; empty on a host without iptables.

@@ -28,7 +28,7 @@ pub(crate) fn configure(unit: &str, setup: &Setup, options: &Options) -> Result<
     let is_new = files::update(Path::new(RUNTIME_PROXY_FILE), &text, Mode::Secret)?;
     let service = format!("[Service]\nEnvironmentFile=-{RUNTIME_PROXY_FILE}\n");
     if files::update(&drop_in(unit), &service, Mode::Public)? {
-        return exec::run("systemctl", &["daemon-reload"]).map(|_| true);
+        return exec::systemctl(&["daemon-reload"]).map(|_| true);
     }
     Ok(is_new)
 }
@@ -40,7 +40,7 @@ fn unconfigure(unit: &str) -> Result<bool> {
     }
     files::remove_with_empty_folder(&drop_in(unit))?;
     files::remove(Path::new(RUNTIME_PROXY_FILE))?;
-    exec::run("systemctl", &["daemon-reload"]).map(|_| true)
+    exec::systemctl(&["daemon-reload"]).map(|_| true)
 }
 
 /// The subnet of the interface that has this address.

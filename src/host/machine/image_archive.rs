@@ -5,13 +5,10 @@ use std::{
     fs::File,
     io::{self, Read, Seek},
     path::Path,
-    process::Command,
 };
 
-use host_base::{
-    Error, Result,
-    os::{exec, files},
-};
+use host_base::{Error, Result, os::files};
+use process::{Limit, Program};
 use serde_json::Value;
 
 /// The magic bytes of each compression format, and the program that decompresses it outside this process's
@@ -52,12 +49,10 @@ fn decompress<'a>(archive: &'a Path, scratch: &'a Path) -> Result<&'a Path> {
     let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| start.starts_with(magic)) else {
         return Ok(archive);
     };
-    let done = Command::new(program).arg("-dc").stdin(input).stdout(files::create_private(scratch)?).output();
-    let done = done.map_err(|source| Error::Program { program: (*program).into(), source })?;
-    done.status.success().then_some(scratch).ok_or_else(|| Error::Failed {
-        command: format!("{program} -dc <{}", archive.display()),
-        message: exec::shorten(&String::from_utf8_lossy(&done.stderr)),
-    })
+    let output = files::create_private(scratch)?;
+    let filter = Program::new(program, Limit::BULK).named(format!("{program} -dc <{}", archive.display()));
+    filter.with(|command| command.arg("-dc").stdin(input).stdout(output)).run()?;
+    Ok(scratch)
 }
 
 /// The names under which the runtime will know the archive's images, or what is wrong with it.

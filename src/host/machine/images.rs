@@ -14,6 +14,7 @@ use host_base::{
     Error, Result,
     os::{exec, packages},
 };
+use process::Limit;
 
 mod archive;
 mod tar;
@@ -88,7 +89,7 @@ fn shell(busybox: &Path, name: &str, script: &str, environment: &[&str]) -> Resu
     let mut tar = base();
     tar.file("bin/busybox", 0o755, &program);
     add_libraries(&mut tar, busybox)?;
-    let list = exec::run(&busybox.to_string_lossy(), &["--list"])?;
+    let list = process::run(busybox, &["--list"], Limit::BRIEF)?;
     for applet in list.lines().filter(|a| *a != "busybox") {
         tar.link(&format!("bin/{applet}"), "busybox");
     }
@@ -100,7 +101,7 @@ fn dns(folder: &Path, binary: &Path) -> Result<Image> {
     let mut tar = base();
     let stripped = folder.join(format!("dns.{}", std::process::id()));
     let words = [Path::new("-o"), &stripped, binary];
-    let program = match exec::run("strip", &words) {
+    let program = match process::run("strip", &words, Limit::BRIEF) {
         Ok(_) => fs::read(&stripped).map_err(Error::file("read", &stripped)),
         Err(_) => fs::read(binary).map_err(Error::file("read", binary)),
     };
@@ -111,7 +112,7 @@ fn dns(folder: &Path, binary: &Path) -> Result<Image> {
 }
 
 fn add_libraries(tar: &mut Tar, program: &Path) -> Result<()> {
-    for (library, place) in places(&exec::output("ldd", &[program])?.text) {
+    for (library, place) in places(&process::output("ldd", &[program], Limit::BRIEF)?.text()) {
         let bytes = fs::read(library).map_err(Error::file("read", library))?;
         tar.file(place.trim_start_matches('/'), 0o755, &bytes);
     }

@@ -1,14 +1,14 @@
 //! Checks for a kubectl within the supported version skew. The cluster works without one, so the result is
 //! only a note.
 
-use host_base::os::exec;
+use process::Limit;
 use serde_json::Value;
 use serve::version::KUBERNETES;
 
 /// A note with a download command, if kubectl is missing or more than one minor version away.
 pub fn note() -> Option<String> {
-    let printed = exec::output("kubectl", &["version", "--client", "--output=json"]).ok();
-    let problem = problem(printed.map(|printed| printed.text).as_deref(), KUBERNETES)?;
+    let printed = process::output("kubectl", &["version", "--client", "--output=json"], Limit::BRIEF).ok();
+    let problem = problem(printed.map(|printed| printed.text()).as_deref(), KUBERNETES)?;
     let (version, architecture) = (KUBERNETES.trim_start_matches('v'), serve::version::architecture());
     Some(format!(
         "Note: {problem}. Install a matching version:\n\n  curl -fLo /usr/local/bin/kubectl \

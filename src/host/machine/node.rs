@@ -12,9 +12,7 @@ pub fn configure(setup: &Setup, options: &Options) -> Result<()> {
     let registries = registries::configure(&setup.host, &options.registries);
     let (unit, restart): (_, fn() -> Result<()>) = match setup.host.runtime {
         Runtime::Containerd => ("containerd.service", containerd_config::restart),
-        Runtime::Docker => {
-            ("docker.service", || exec::run("systemctl", &["try-restart", "docker"]).map(drop))
-        }
+        Runtime::Docker => ("docker.service", || exec::systemctl(&["try-restart", "docker"]).map(drop)),
         Runtime::Other => return registries.map(drop),
     };
     // Errors are returned only after the restart. If one change fails and the other succeeds, the runtime

@@ -8,7 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, os::exec, release};
+use host_base::{Error, Result, release, ssh::with_package};
+use process::Limit;
 
 /// The shell command that lists a host's packages for [`Package::missing_dependencies`].
 pub const LIST_INSTALLED: &str =
@@ -32,15 +33,16 @@ impl Package {
         // A relative name may begin with a dash.
         let path = OsString::from(Path::new(".").join(file));
         let field = |name: &str| {
-            exec::run("dpkg-deb", &["--field".into(), path.clone(), name.into()])
+            process::run("dpkg-deb", &["--field".into(), path.clone(), name.into()], Limit::BRIEF)
                 .map(|text| text.trim().to_owned())
         };
         let found = format!("{} for {}", field("Package")?, field("Architecture")?);
-        let wanted = format!("trireme for {}", exec::run("dpkg", &["--print-architecture"])?.trim());
+        let wanted =
+            format!("trireme for {}", process::run("dpkg", &["--print-architecture"], Limit::BRIEF)?.trim());
         if found != wanted {
             return Err(Error::Refused(format!("{} is {found}: give a package of {wanted}", file.display())));
         }
-        exec::run("dpkg-deb", &["--contents".into(), path.clone()]).map_err(|error| {
+        process::run("dpkg-deb", &["--contents".into(), path.clone()], Limit::BRIEF).map_err(|error| {
             Error::Refused(format!(
                 "{} is damaged, and nothing was changed: copy it again. {error}",
                 file.display()
@@ -61,16 +63,9 @@ impl Package {
     }
 
     /// The shell script that installs this package from its standard input, and restarts the host's components.
-    /// It installs nothing if the input ends early. dpkg's output is held back, because a write to a closed SSH
-    /// connection would kill it.
     pub fn install_script(&self) -> String {
-        format!(
-            "set -e; file=/var/cache/trireme-upgrade.deb; trap 'rm -f $file' EXIT; cat >$file; \
-             echo \"{}  $file\" | sha256sum --check --quiet >&2; \
-             said=$(dpkg --install $file 2>&1) || {{ echo \"$said\" >&2; exit 1; }}; \
-             sync --file-system /usr/bin /var/lib/dpkg; trireme upgrade --here",
-            self.sha256
-        )
+        with_package("/var/cache/trireme-upgrade.deb", &self.sha256, "dpkg --install $file")
+            + "; sync --file-system /usr/bin /var/lib/dpkg; trireme upgrade --here"
     }
 
     /// Whether a host has this version. `installed` is that host's output of [`LIST_INSTALLED`].
@@ -95,7 +90,8 @@ fn is_met(dependency: &str, installed: &str) -> bool {
             return false;
         };
         let fits = |(relation, wanted): (&str, &str)| {
-            exec::run("dpkg", &["--compare-versions", "--", version, relation, wanted]).is_ok()
+            process::run("dpkg", &["--compare-versions", "--", version, relation, wanted], Limit::BRIEF)
+                .is_ok()
         };
         (status == "installed" || status.starts_with("triggers-"))
             && (Some(package) == name && constraint.is_none_or(fits)

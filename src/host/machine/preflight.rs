@@ -22,6 +22,7 @@ use host_config::{
 };
 use meta::network::{Family, WIREGUARD_PORT};
 use nix::{net::if_::if_nametoindex, sys::statvfs::statvfs, unistd::geteuid};
+use process::Limit;
 
 use crate::{
     drop_ins, firewall, kernel,
@@ -258,7 +259,7 @@ pub fn check_network(Setup { cluster: Cluster { settings, .. }, host }: &Setup) 
     if settings.has_tunnel(Tunnel::Wireguard) && !host.is_witness() {
         let is_in_kernel = || {
             Path::new("/sys/module/wireguard").exists()
-                || exec::run("modprobe", &["--dry-run", "wireguard"]).is_ok()
+                || process::run("modprobe", &["--dry-run", "wireguard"], Limit::BRIEF).is_ok()
         };
         let has_driver = ["wireguard-go", "wireguard"].into_iter().any(exec::is_installed) || is_in_kernel();
         let needs = [("wireguard-tools", exec::is_installed("wg")), ("wireguard-go", has_driver)];
@@ -317,8 +318,9 @@ fn inspect(host: &Host, wanted: &[Role]) -> Machine {
         (applies(roles) && !exec::is_installed(file)).then_some(*package)
     };
     let ports = PORTS.iter().filter(|(roles, _)| applies(roles)).flat_map(|(_, ports)| *ports);
-    let printed =
-        |program, words: &[&str]| exec::output(program, words).map(|done| done.text).unwrap_or_default();
+    let printed = |program, words: &[&str]| {
+        process::output(program, words, Limit::BRIEF).map(|done| done.text()).unwrap_or_default()
+    };
     Machine {
         root: geteuid().is_root(),
         systemd: Path::new("/run/systemd/system").exists(),

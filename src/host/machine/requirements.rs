@@ -10,10 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{
-    Error, Result,
-    os::{exec, packages},
-};
+use host_base::os::{exec, packages};
 use host_config::{
     components::Host,
     paths::RECORDS_DIR,
@@ -24,6 +21,7 @@ use host_config::{
 use meta::network::Family;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::Mutex;
+use process::{Limit, Program};
 use serde::{Deserialize, Serialize};
 
 use crate::kernel;
@@ -86,17 +84,18 @@ impl Feature {
             Self::Controller(name) => has_controller(&root.join("sys/fs/cgroup"), name),
             Self::Module(name) => {
                 kernel::unloaded(root).all(|module| module != name)
-                    || refusal(exec::run("modprobe", &["--dry-run", name])).is_none()
+                    || refusal(process::run("modprobe", &["--dry-run", name], Limit::BRIEF)).is_none()
             }
             Self::Link(kind) => {
                 // The interface ends with its namespace.
                 let words = ["--net", "ip", "link", "add", "probe", "type", kind, "id", "1"];
-                let added = exec::run("unshare", if kind == "vxlan" { &words } else { &words[..7] });
+                let added =
+                    process::run("unshare", if kind == "vxlan" { &words } else { &words[..7] }, Limit::BRIEF);
                 !refusal(added).is_some_and(|why| why.contains("Unknown device type"))
             }
             Self::Nftables(family) => {
                 let rules = sample_rules(family, setup.cluster.settings.service_proxy);
-                refusal(exec::run_with_input("nft", &["--check", "--file", "-"], &rules))
+                refusal(Program::new("nft", Limit::BRIEF).args(["--check", "--file", "-"]).input(rules).run())
                     .is_none_or(|why| why.contains("not permitted"))
             }
             Self::AppArmorParser => !has_apparmor(root) || exec::is_installed("apparmor_parser"),
@@ -127,8 +126,8 @@ impl Feature {
 }
 
 /// The message of a program that ran and failed.
-fn refusal(done: Result<String>) -> Option<String> {
-    if let Err(Error::Failed { message, .. }) = done { Some(message) } else { None }
+fn refusal(done: process::Result<String>) -> Option<String> {
+    if let Err(process::Error::Failed { message, .. }) = done { Some(message) } else { None }
 }
 
 fn has_controller(mount: &Path, name: &str) -> bool {

@@ -179,7 +179,7 @@ impl<'a> NodeRuntime<'a> {
     pub fn remove_pods(self) -> Result<()> {
         // The containers of a stopped containerd keep running, and write to their volumes.
         if self.kind == Runtime::Containerd && !self.answers() {
-            let _ = exec::run("systemctl", &["start", "containerd"]);
+            let _ = exec::systemctl(&["start", "containerd"]);
         }
         if !self.socket.exists() {
             return Ok(());

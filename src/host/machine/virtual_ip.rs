@@ -6,11 +6,9 @@ use std::{
     time::Duration,
 };
 
-use host_base::{
-    Error, Result,
-    os::{address, exec},
-};
+use host_base::{Error, Result, os::address};
 use host_config::components::{API_PORT, host_of};
+use process::Limit;
 
 /// Timeout for probing whether an address is unused. The kernel sends three ARP requests, one per second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +37,7 @@ pub fn unused_address(endpoint: &str) -> Result<Option<IpAddr>> {
 
 fn is_unused(address: IpAddr) -> bool {
     // A stale neighbour cache entry would hide for a while that the address is unused.
-    let _ = exec::output("ip", &["neighbour", "flush", "to", &address.to_string()]);
+    let _ = process::output("ip", &["neighbour", "flush", "to", &address.to_string()], Limit::BRIEF);
     let reached = TcpStream::connect_timeout(&SocketAddr::new(address, API_PORT), PROBE_TIMEOUT);
     reached.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
 }

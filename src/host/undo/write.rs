@@ -6,13 +6,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use host_base::StepProgress;
+use host_base::{
+    StepProgress,
+    waiting::{INTERVAL, retry},
+};
 use kube::{
     api::{Patch, PatchParams, PostParams},
     core::Request,
 };
-use meta::phrase::Phrase;
-use meta::restore::KEEP_STATUS;
+use meta::{phrase::Phrase, restore::KEEP_STATUS};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 use volume_manager::kubelet::take_back;
@@ -30,7 +32,6 @@ use super::{
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The total time that the restored claims may take to be bound.
 const BINDING_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of attempts for a write that conflicts with a controller.
 const CONFLICT_ATTEMPTS: usize = 5;
 /// The time for a ResourceQuota to notice that an object was deleted.
@@ -234,16 +235,16 @@ impl Writer<'_> {
 
     /// The live object, after waiting for a deletion in progress to finish.
     async fn live_after_deletion(&mut self, object: &Value) -> Outcome<Option<Value>> {
-        loop {
-            match self.live(object).await? {
-                Some(live) if is_terminating(&live) && Instant::now() < self.deadline => {
-                    self.progress.waiting(&format!("{} is still being deleted", Id::of(object)));
-                    sleep(POLL_INTERVAL).await;
-                }
-                Some(live) if is_terminating(&live) => return Err(still_deleted(&live)),
-                live => return Ok(live),
+        let limit = self.deadline.duration_since(Instant::now());
+        let Self { cluster, progress, .. } = self;
+        let look = async || match cluster.get(object, text(object, "/metadata/name")).await {
+            Ok(Some(live)) if is_terminating(&live) => {
+                progress.waiting(&format!("{} is still being deleted", Id::of(object)));
+                Err(still_deleted(&live))
             }
-        }
+            live => Ok(live),
+        };
+        retry(limit, INTERVAL, look).await?
     }
 
     /// The part of a step that waits for all other objects.
@@ -257,25 +258,26 @@ impl Writer<'_> {
 
     async fn await_binding(&mut self, claim: &Value) -> Outcome<()> {
         let wanted = text(claim, VOLUME_NAME);
-        loop {
-            let live = self.live(claim).await?.unwrap_or_default();
-            match (text(&live, VOLUME_NAME), text(&live, "/status/phase")) {
-                (name, "Bound") if name == wanted => return Ok(()),
-                (name, "Bound") => {
-                    return Err(format!(
-                        "a controller has created it with the volume {name}. {wanted} is retained"
-                    ));
-                }
-                _ if Instant::now() >= self.deadline => {
-                    return Err(format!(
-                        "it is not bound to its retained volume {wanted} yet: kubectl --namespace {} describe {} says why",
-                        self.cluster.namespace,
-                        Id::of(claim)
-                    ));
-                }
-                _ => self.progress.waiting(&format!("{} is not bound yet", Id::of(claim))),
+        let limit = self.deadline.duration_since(Instant::now());
+        let Self { cluster, progress, .. } = self;
+        let look = async || match cluster
+            .get(claim, text(claim, "/metadata/name"))
+            .await
+            .map(Option::unwrap_or_default)
+        {
+            Ok(live) if text(&live, "/status/phase") != "Bound" => {
+                progress.waiting(&format!("{} is not bound yet", Id::of(claim)));
+                Err(format!(
+                    "it is not bound to its retained volume {wanted} yet: kubectl --namespace {} describe {} says why",
+                    cluster.namespace,
+                    Id::of(claim)
+                ))
             }
-            sleep(POLL_INTERVAL).await;
+            live => Ok(live),
+        };
+        match text(&retry(limit, INTERVAL, look).await??, VOLUME_NAME) {
+            name if name == wanted => Ok(()),
+            name => Err(format!("a controller has created it with the volume {name}. {wanted} is retained")),
         }
     }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta::network::Family;
-use tokio::process::Command;
+use process::{Limit, Program};
 use tokio::sync::{Notify, watch};
 
 use crate::policy::{self, LocalNode};
@@ -155,12 +155,12 @@ fn turn_on(family: Family) -> bool {
 
 async fn replace_rules(family: Family, new: &[String]) -> Result<(), Error> {
     let list = legacy(family, "", &["--table", rules::LEGACY_TABLE, "--list-rules"]);
-    let script = rules::script(&exec::run(list, "iptables", "").await?, new);
-    exec::run(legacy(family, "-restore", &["--noflush"]), "iptables", &script).await.map(drop)
+    let script = rules::script(&exec::run(list, "iptables").await?, new);
+    exec::run(legacy(family, "-restore", &["--noflush"]).input(script), "iptables").await.map(drop)
 }
 
-fn legacy(family: Family, suffix: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(format!("{}tables-legacy{suffix}", family.keyword()));
-    command.args(["--wait", "5"]).args(arguments);
-    command
+fn legacy(family: Family, suffix: &str, arguments: &[&str]) -> Program {
+    Program::new(format!("{}tables-legacy{suffix}", family.keyword()), Limit::BRIEF)
+        .args(["--wait", "5"])
+        .args(arguments)
 }

@@ -12,9 +12,9 @@ use base64::Engine;
 use client::Recorder;
 use k8s_openapi::api::core::v1::ObjectReference;
 use meta::network::{CNI_PLUGINS, CNI_RESULTS, PACKAGED_CNI_PLUGINS};
+use process::{Limit, Program};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::process::Command;
 use tokio::sync::{Notify, watch};
 
 use crate::frontends::{Frontend, Protocol};
@@ -111,11 +111,12 @@ impl PortmapCall {
         let plugin =
             [CNI_PLUGINS].into_iter().chain(PACKAGED_CNI_PLUGINS).map(portmap).find(|path| path.exists());
         let plugin = &plugin.unwrap_or_else(|| portmap(CNI_PLUGINS));
-        let mut command = Command::new(plugin);
-        command.env("CNI_COMMAND", verb).env("CNI_PATH", plugin.with_file_name(""));
-        command.env("CNI_CONTAINERID", &self.container).env("CNI_IFNAME", &self.interface);
-        command.env("CNI_NETNS", &self.namespace);
-        exec::run(command, "containernetworking-plugins", &self.input.to_string()).await.map(drop)
+        let portmap = Program::new(plugin, Limit::BRIEF).input(self.input.to_string()).with(|command| {
+            command.env("CNI_COMMAND", verb).env("CNI_PATH", plugin.with_file_name(""));
+            command.env("CNI_CONTAINERID", &self.container).env("CNI_IFNAME", &self.interface);
+            command.env("CNI_NETNS", &self.namespace)
+        });
+        exec::run(portmap, "containernetworking-plugins").await.map(drop)
     }
 }
 

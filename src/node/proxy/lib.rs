@@ -121,6 +121,9 @@ pub enum Error {
         /// The operating system's reason.
         source: std::io::Error,
     },
+    /// A program has not come to its end.
+    #[error(transparent)]
+    Program(process::Error),
     /// The kernel or a tool rejected a request.
     #[error("refused: {message}")]
     Refused {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meta::network::Family;
 use nix::libc::{EINVAL, EOPNOTSUPP, EPROTONOSUPPORT};
-use tokio::process::Command;
+use process::{Limit, Program};
 
 use crate::netlink::{Socket, attribute, string_attribute};
 use crate::table::{Table, delete_script};
@@ -160,7 +160,5 @@ pub(crate) async fn remove(families: impl IntoIterator<Item = Family>, table: &s
 }
 
 pub(crate) async fn run(arguments: &[&str], input: &str) -> Result<String, Error> {
-    let mut command = Command::new("nft");
-    command.args(arguments);
-    exec::run(command, "nftables", input).await
+    exec::run(Program::new("nft", Limit::BRIEF).args(arguments).input(input), "nftables").await
 }

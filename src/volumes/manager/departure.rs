@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use cluster::api::connect;
-use host_base::{Error, Result, StepProgress, os::files};
+use host_base::{Error, Result, StepProgress, os::files, waiting::poll};
 use host_config::setup::Setup;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, Client};
@@ -81,13 +81,11 @@ pub fn before_leaving(setup: &Setup, handle: &Handle) -> String {
 /// Waits until the claims with standbys have followed their evicted pods. One without a pod stays.
 pub async fn wait_for_standbys(setup: &Setup, progress: &mut StepProgress) {
     let volumes = setup.host.paths.kubelet.join(LOCAL_VOLUMES);
-    let moved = async {
-        while let Some(claim) = claims_in(&volumes).iter().find(|claim| claim.has_standby) {
-            progress.waiting(&format!("the claim {}/{} moves to its standby", claim.namespace, claim.name));
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    let look = async || match claims_in(&volumes).iter().find(|claim| claim.has_standby) {
+        Some(claim) => Err(format!("the claim {}/{} moves to its standby", claim.namespace, claim.name)),
+        None => Ok(()),
     };
-    let _ = timeout(MOVE_TIMEOUT, moved).await;
+    let _ = poll("the standbys", MOVE_TIMEOUT, POLL_INTERVAL, progress, look).await;
 }
 
 /// The notice for a host that still works; empty without claims.

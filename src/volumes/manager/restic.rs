@@ -11,24 +11,16 @@ pub mod series;
 mod tests;
 mod verify;
 
-use std::{
-    io,
-    path::PathBuf,
-    process::{Output, Stdio},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use backup::{bucket::Bucket, detached::detached, password};
 use futures::{StreamExt, stream};
 use host_base::{Error, Result, os::exec};
 use host_config::{options::Options, paths::PASSWORD_FILE};
 use jiff::Timestamp;
+use process::{Limit, Output, Program};
 use serde::Deserialize;
-use tokio::{
-    io::AsyncWriteExt,
-    process::{Child, Command},
-};
+use tokio::{io::AsyncWriteExt, net::unix::pipe};
 use tokio_util::io::ReaderStream;
 use volume_model::backups::{Backup, Health};
 
@@ -40,6 +32,7 @@ use super::kubelet::Archive;
 const MIN_VERSION: [u32; 2] = [0, 14];
 /// The timeout of a command that moves no volume's data.
 const TIMEOUT: Duration = Duration::from_secs(300);
+const BRIEF: Limit = Limit::Total(TIMEOUT);
 /// Parts of restic's errors. Version 0.14 has one exit status for all.
 const WRONG_PASSWORD: &str = "wrong password";
 const LOCKED: &str = "already locked";
@@ -168,7 +161,7 @@ impl Repository {
         if !self.exists {
             return Ok(Vec::new());
         }
-        let printed = self.run(&["snapshots", "--no-lock", "--json"], TIMEOUT).await?;
+        let printed = self.run(&["snapshots", "--no-lock", "--json"], BRIEF).await?;
         let mut listed: Vec<Listed> =
             serde_json::from_slice(&printed).map_err(Error::api("read restic's list of backups"))?;
         listed.sort_by_key(|snapshot| snapshot.time);
@@ -177,14 +170,14 @@ impl Repository {
 
     /// Creates the repository unless it exists, and checks the password.
     pub async fn prepare(&self) -> Result<()> {
-        check_version(&String::from_utf8_lossy(&self.run(&["version"], TIMEOUT).await?))?;
+        check_version(&String::from_utf8_lossy(&self.run(&["version"], BRIEF).await?))?;
         // `unlock` removes only the locks of processes that have ended.
-        self.run(&[if self.exists { "unlock" } else { "init" }], TIMEOUT).await.map(drop)
+        self.run(&[if self.exists { "unlock" } else { "init" }], BRIEF).await.map(drop)
     }
 
     /// Removes all locks, also those of processes that may still run.
     async fn unlock(&self) -> Result<()> {
-        self.run(&["unlock", "--remove-all"], TIMEOUT).await.map(drop)
+        self.run(&["unlock", "--remove-all"], BRIEF).await.map(drop)
     }
 
     /// Stores an archive with the properties of `backup`, and returns its ID.
@@ -200,13 +193,14 @@ impl Repository {
             &format!("--tag={}", tags(backup).join(",")),
         ];
         // The pipe must outlive restic, which would take its end for the end of the archive.
-        let mut input;
-        let mut restic = self.spawn(&arguments, Stdio::piped())?;
-        input = restic.stdin.take();
-        let mut ended = Box::pin(restic.wait_with_output());
+        let (mut input, reader) = pipe::pipe()
+            .and_then(|(input, reader)| Ok((input, reader.into_blocking_fd()?)))
+            .map_err(Error::api("open a pipe"))?;
+        let restic = self.program(&arguments, Limit::BULK).with(|command| command.stdin(reader)).start()?;
+        let mut ended = Box::pin(restic.ended());
         let send = async {
-            while let Some((chunk, pipe)) = archive.next().await.zip(input.as_mut()) {
-                if pipe.write_all(&chunk?).await.is_err() {
+            while let Some(chunk) = archive.next().await {
+                if input.write_all(&chunk?).await.is_err() {
                     break;
                 }
             }
@@ -216,29 +210,28 @@ impl Repository {
             sent = send => sent.map(|()| None).map_err(Error::api("read the volume"))?,
             output = &mut ended => Some(output),
         };
-        drop(input.take());
-        let printed = self.result("backup", if let Some(output) = early { output } else { ended.await })?;
+        drop(input);
+        let printed = checked(if let Some(output) = early { output } else { ended.await }?)?;
         saved_id(&printed).ok_or_else(|| Error::Refused("restic has not named the new backup".into()))
     }
 
     /// The archive of a backup of the claim `NAMESPACE/NAME`.
     fn load(&self, id: &str, claim: &str) -> Result<Archive> {
         let file = &format!("/{}", file_name(claim));
-        let mut restic = self.spawn(&["dump", "--no-lock", "--", id, file], Stdio::null())?;
-        let chunks = restic.stdout.take().map(|output| ReaderStream::with_capacity(output, BUFFER_BYTES));
-        let (ended, own) =
-            (tokio_util::task::AbortOnDropHandle::new(tokio::spawn(restic.wait_with_output())), self.clone());
+        let (output, restic) =
+            self.program(&["dump", "--no-lock", "--", id, file], Limit::BULK).start_piped_async()?;
         let failure = async move {
-            let error = own.result("dump", ended.await.unwrap_or_else(|error| Err(error.into()))).err()?;
+            let error = restic.ended().await.map_err(Error::from).and_then(checked).err()?;
             Some(Err(io::Error::other(error.with_cause())))
         };
-        Ok(stream::iter(chunks).flatten().chain(stream::once(failure).filter_map(std::future::ready)).boxed())
+        let chunks = ReaderStream::with_capacity(output, BUFFER_BYTES);
+        Ok(chunks.chain(stream::once(failure).filter_map(std::future::ready)).boxed())
     }
 
     /// Deletes backups, and the data that only they have.
     async fn delete(&self, ids: &[&str]) -> Result<()> {
         self.prepare().await?;
-        self.run(&[&["forget", "--prune", "--quiet", "--"], ids].concat(), Duration::MAX).await.map(drop)
+        self.run(&[&["forget", "--prune", "--quiet", "--"], ids].concat(), Limit::BULK).await.map(drop)
     }
 
     async fn on_bucket<T: Send + 'static>(
@@ -249,52 +242,44 @@ impl Repository {
         detached(move || call(&bucket)).await
     }
 
-    async fn run(&self, arguments: &[&str], limit: Duration) -> Result<Vec<u8>> {
-        self.result(arguments[0], self.output(arguments, limit).await?)
+    async fn run(&self, arguments: &[&str], limit: Limit) -> Result<Vec<u8>> {
+        checked(self.program(arguments, limit).output_async().await?)
     }
 
-    async fn output(&self, arguments: &[&str], limit: Duration) -> Result<io::Result<Output>> {
-        let output =
-            tokio::time::timeout(limit, self.spawn(arguments, Stdio::null())?.wait_with_output()).await;
-        Ok(output.unwrap_or_else(|late| Err(late.into())))
-    }
-
-    fn spawn(&self, arguments: &[&str], input: Stdio) -> Result<Child> {
+    fn program(&self, arguments: &[&str], limit: Limit) -> Program {
         // restic shares the master's CPUs with the store.
-        let mut command = Command::new("nice");
-        command.arg("restic").args(&self.arguments).arg("--cache-dir").arg(&self.paths.cache);
-        command.arg("--password-file").arg(&self.password_file).args(arguments);
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("TZ", "UTC");
-        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        let child =
-            command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn();
-        child.map_err(|source| Error::Program { program: "restic".into(), source })
+        Program::new("nice", limit).named(format!("restic {}", arguments[0])).with(|command| {
+            command.arg("restic").args(&self.arguments).arg("--cache-dir").arg(&self.paths.cache);
+            command.arg("--password-file").arg(&self.password_file).args(arguments);
+            command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("TZ", "UTC");
+            command.envs(self.environment.iter().map(|(name, value)| (name, value)))
+        })
     }
+}
 
-    fn result(&self, verb: &str, output: io::Result<Output>) -> Result<Vec<u8>> {
-        let output = output.map_err(Error::api(format!("run restic {verb}")))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        let message = if output.status.success() {
-            return Ok(output.stdout);
-        } else if said.contains(WRONG_PASSWORD) {
-            format!(
-                "the password is not that of the volumes' backups in the bucket: put the original one into {PASSWORD_FILE}, \
-                 or into the file that backup.password-file names. On a master, then run trireme backup --change-password"
-            )
-        } else if said.contains(LOCKED) {
-            "another restic has locked the repository. The lock of one that has died is removed after 30 minutes. If you \
-             are sure that none runs, remove it now: trireme volume unlock"
-                .into()
-        } else {
-            let fatal = said
-                .lines()
-                .rfind(|line| line.contains("Fatal"))
-                .or(said.lines().rfind(|line| line.starts_with("cannot ")))
-                .or(said.lines().next());
-            fatal.map_or_else(|| output.status.to_string(), exec::shorten)
-        };
-        Err(Error::Failed { command: format!("restic {verb}"), message })
-    }
+/// The output of a restic that has succeeded.
+fn checked(output: Output) -> Result<Vec<u8>> {
+    let said = &output.errors;
+    let message = if output.status.success() {
+        return Ok(output.bytes);
+    } else if said.contains(WRONG_PASSWORD) {
+        format!(
+            "the password is not that of the volumes' backups in the bucket: put the original one into {PASSWORD_FILE}, \
+             or into the file that backup.password-file names. On a master, then run trireme backup --change-password"
+        )
+    } else if said.contains(LOCKED) {
+        "another restic has locked the repository. The lock of one that has died is removed after 30 minutes. If you \
+         are sure that none runs, remove it now: trireme volume unlock"
+            .into()
+    } else {
+        let fatal = said
+            .lines()
+            .rfind(|line| line.contains("Fatal"))
+            .or(said.lines().rfind(|line| line.starts_with("cannot ")))
+            .or(said.lines().next());
+        fatal.map_or_else(|| output.status.to_string(), process::shorten)
+    };
+    Err(process::Error::Failed { command: output.command, message }.into())
 }
 
 /// Checks what `restic version` prints: `restic 0.14.0 compiled with …`.

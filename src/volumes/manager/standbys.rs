@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use client::EventType;
 use futures::future::join_all;
-use host_base::{Error, Result, os::exec::shorten};
+use host_base::{Error, Result, shorten};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use kube::{
     Api, ResourceExt,

@@ -37,7 +37,7 @@ impl ControlPlane {
             "admin pki --dir={at} --shared={at}/authorities --role=master --name=bench --address=127.0.0.1 \
              --endpoint=https://127.0.0.1:{port}"
         );
-        host_base::os::exec::run(&trireme.to_string_lossy(), &Vec::from_iter(pki.split(' ')))?;
+        sandbox::exec::run(&trireme.to_string_lossy(), &Vec::from_iter(pki.split(' ')))?;
         let kind = Kind::Ours(trireme.into());
         let store = Members::start(kind, folder, 3, &["--quota-backend-bytes=8589934592"]).await?;
         let client = connect(&folder.join("admin.conf")).await?;

@@ -80,9 +80,9 @@ fn lifecycle() {
 
 /// No address and no device of the sandbox is on the machine itself.
 fn assert_isolated() {
-    let routes = output("ip", &["route"]).unwrap().text;
+    let routes = output("ip", &["route"]).unwrap().text();
     assert!(!routes.contains("10.90.0."), "{routes}");
-    let links = output("ip", &["-o", "link"]).unwrap().text;
+    let links = output("ip", &["-o", "link"]).unwrap().text();
     assert!(!links.contains(" p-m1"), "{links}");
 }
 
@@ -134,7 +134,7 @@ fn panics(sandbox: &Sandbox) {
 
 fn assert_removed(root: &Path) {
     assert!(!root.join(".sandbox").join(NAME).exists());
-    let namespaces = output("ip", &["netns", "list"]).unwrap().text;
+    let namespaces = output("ip", &["netns", "list"]).unwrap().text();
     assert!(!namespaces.contains(NAME), "{namespaces}");
     let marker = root.join(".sandbox").display().to_string();
     let left = Command::new("pgrep").args(["-f", &marker]).output();

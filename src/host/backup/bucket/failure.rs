@@ -2,7 +2,7 @@
 
 use std::io;
 
-use host_base::os::exec::shorten;
+use host_base::shorten;
 use http::StatusCode;
 
 use super::xml::Refusal;

@@ -9,9 +9,10 @@ use std::{
 use ipnet::IpNet;
 use meta::network::Family;
 use nix::{ifaddrs::getifaddrs, sys::socket::SockaddrStorage};
+use process::Limit;
 use serde_json::Value;
 
-use crate::{Error, Result, os::exec};
+use crate::{Error, Result};
 
 /// Name prefixes of container network interfaces.
 const CONTAINER_INTERFACE_PREFIXES: [&str; 4] = ["cni", "docker", "flannel", "trireme"];
@@ -207,7 +208,7 @@ pub fn is_neighbour(address: IpAddr) -> Result<bool> {
 
 /// Runs `ip` and parses its JSON output.
 fn query(words: &[&str]) -> Result<Value> {
-    let text = exec::run("ip", &[&["-j"], words].concat())?;
+    let text = process::run("ip", &[&["-j"], words].concat(), Limit::BRIEF)?;
     Ok(serde_json::from_str(&text).unwrap_or_default())
 }
 

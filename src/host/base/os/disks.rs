@@ -8,10 +8,9 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use crate::{
-    Error, Result,
-    os::{exec, mounts::Mounts},
-};
+use process::Limit;
+
+use crate::{Error, Result, os::mounts::Mounts};
 
 const FSTAB: &str = "/etc/fstab";
 const UNIT_DIR: &str = "/etc/systemd/system";
@@ -56,7 +55,11 @@ pub fn message(path: &Path, point: &Path) -> String {
 pub fn request_mount(path: &Path) {
     if let Some(point) = unmounted(path) {
         // A failure is reported as the missing disk.
-        let _ = exec::output("systemctl", &["start".as_ref(), "--no-block".as_ref(), point.as_os_str()]);
+        let _ = process::output(
+            "systemctl",
+            &["start".as_ref(), "--no-block".as_ref(), point.as_os_str()],
+            Limit::BRIEF,
+        );
     }
 }
 

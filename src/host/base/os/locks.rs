@@ -7,13 +7,15 @@ use std::{
     io::ErrorKind,
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::Path,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use crate::{Error, Result};
+use crate::{
+    Error, Result,
+    waiting::{INTERVAL, retry_blocking},
+};
 
 const MODE: u32 = 0o600;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Opens or creates a lock file, and does not lock it.
 pub fn open(path: &Path) -> Result<File> {
@@ -49,18 +51,12 @@ pub fn try_take(path: &Path) -> Result<Option<File>> {
 
 /// Takes a lock, or fails after `limit`.
 pub fn take_within(path: &Path, limit: Duration) -> Result<File> {
-    let begun = Instant::now();
-    while begun.elapsed() < limit {
-        if let Some(file) = try_take(path)? {
-            return Ok(file);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Err(Error::Late {
+    let attempt = || try_take(path).transpose().ok_or(());
+    retry_blocking(limit, INTERVAL, attempt).map_err(|()| Error::Late {
         what: "another trireme command on this host".into(),
         seconds: limit.as_secs(),
         hint: format!("lslocks shows the process that has {}", path.display()),
-    })
+    })?
 }
 
 #[cfg(test)]
@@ -74,7 +70,7 @@ mod tests {
         File::create(&path).unwrap().set_permissions(Permissions::from_mode(0o644)).unwrap();
         let held = take(&path).unwrap();
         assert_eq!(held.metadata().unwrap().permissions().mode() & 0o777, MODE);
-        assert!(matches!(take_within(&path, POLL_INTERVAL), Err(Error::Late { .. })));
+        assert!(matches!(take_within(&path, INTERVAL), Err(Error::Late { .. })));
         held.unlock().unwrap();
         assert!(try_take(&path).unwrap().is_some());
     }

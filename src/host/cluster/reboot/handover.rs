@@ -15,6 +15,7 @@ use host_config::{
     setup::Setup,
 };
 use meta::network::Family;
+use process::{Limit, Program};
 use tokio::{
     task::block_in_place,
     time::{sleep, timeout},
@@ -31,18 +32,20 @@ pub(super) async fn hand_over(setup: &Setup) -> Result<()> {
     let own = setup.cluster.virtual_address.filter(|one| address::is_local(*one));
     let can_move = servers.len() > 1 && balancer::unit_names(setup).contains(&KEEPALIVED_UNIT);
     let Some(own) = own.filter(|_| can_move) else { return Ok(()) };
-    block_in_place(|| exec::run_with_input("nft", &["--file", "-"], &holding_rules(own)))?;
+    block_in_place(|| {
+        Program::new("nft", Limit::BRIEF).args(["--file", "-"]).input(holding_rules(own)).run()
+    })?;
     let asked = join_all(servers.iter().map(|server| ask_clients_to_reconnect(setup, server.address))).await;
     asked.into_iter().for_each(warn);
     sleep(GRACE_PERIOD).await;
     // This ends the watches, and then keepalived gives the address up.
-    block_in_place(|| exec::run("systemctl", &["stop", HAPROXY_UNIT])).map(drop)
+    block_in_place(|| exec::systemctl(&["stop", HAPROXY_UNIT])).map(drop)
 }
 
 /// Starts the load balancer of a host that does not reboot after all.
 pub(super) fn cancel(setup: &Setup) -> Result<()> {
     if balancer::unit_names(setup).contains(&KEEPALIVED_UNIT) {
-        exec::run("systemctl", &["start", HAPROXY_UNIT, KEEPALIVED_UNIT])?;
+        exec::systemctl(&["start", HAPROXY_UNIT, KEEPALIVED_UNIT])?;
     }
     Ok(())
 }

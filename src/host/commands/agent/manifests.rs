@@ -231,7 +231,7 @@ fn redacted_message(error: kube::Error, object: &Object) -> String {
         Some(code @ (400 | 422 | 500)) if object.kind.kind == "Secret" => {
             format!("rejected ({code}); kubectl apply --server-side --dry-run=server shows why")
         }
-        _ => host_base::os::exec::shorten(&error.to_string()),
+        _ => host_base::shorten(&error.to_string()),
     }
 }
 

@@ -75,7 +75,7 @@ fn use_local_balancer(paths: &HostPaths, unit: &str) -> Result<()> {
         }
     }
     // `--no-block`, because this process is part of the unit. Pods keep running.
-    let restart = || exec::run("systemctl", &["restart", "--no-block", unit]).map(drop);
+    let restart = || exec::systemctl(&["restart", "--no-block", unit]).map(drop);
     if is_new { restart() } else { Ok(()) }
 }
 

@@ -3,13 +3,17 @@
 use std::{collections::BTreeSet, net::IpAddr, path::Path, time::Duration};
 
 use cluster::{
-    api::{connect_locally, retry, within_timeout},
+    api::{connect_locally, within_timeout},
     at_rest::DerivedKey,
     info::{self, ClusterInfo},
     probe::{Server, server_at},
     reboot::{self, Boot},
 };
-use host_base::{Error, Result, Steps, os::address};
+use host_base::{
+    Error, Result, Steps,
+    os::address,
+    waiting::{self, retry},
+};
 use host_config::{
     balancer,
     change::{State, advance},
@@ -187,7 +191,9 @@ fn check(mut setup: Setup, from: &State, to: &State) -> Result<String> {
 
 /// Repeats a test until it succeeds, or fails with its last reason.
 async fn eventually(mut test: impl AsyncFnMut() -> Option<String>) -> Result<()> {
-    retry(TEST_TIMEOUT, async || test().await.map_or(Ok(()), Err)).await.map_err(Error::Refused)
+    retry(TEST_TIMEOUT, waiting::INTERVAL, async || test().await.map_or(Ok(()), Err))
+        .await
+        .map_err(Error::Refused)
 }
 
 async fn test_endpoint(setup: &Setup, url: &str) -> Result<()> {

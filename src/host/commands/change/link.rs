@@ -37,7 +37,12 @@ impl Link<'_> {
         let body = json!(request);
         if self.ssh.is_some() || target.name == self.own.name {
             let ssh = self.ssh.clone().unwrap_or_default();
-            return rolling::execute(&ssh, target, "trireme change --take", body.to_string().as_bytes());
+            return rolling::execute(
+                &ssh,
+                target,
+                "trireme change --take",
+                std::io::Cursor::new(body.to_string()),
+            );
         }
         let timeout = match request {
             HostRequest::Ping if !target.is_ready => OFF_TIMEOUT,

@@ -5,9 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{api::wait, store_members::client_tls};
+use cluster::store_members::client_tls;
 use etcd::pb::{self, kv_client::KvClient, maintenance_client::MaintenanceClient};
-use host_base::{Error, Result, StepProgress};
+use host_base::{Error, Result, StepProgress, waiting::wait};
 use raft::backup::EtcdSnapshot;
 use tonic::transport::{Channel, Endpoint};
 

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use cluster::api::wait;
-use host_base::{Result, StepProgress, os::files};
+use host_base::{Result, StepProgress, os::files, waiting::wait};
 use host_config::{components::API_PORT, paths::HostPaths};
 use machine::preflight::is_port_in_use;
 

@@ -10,10 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{
-    Error, Result,
-    os::{exec, files},
-};
+use host_base::{Error, Result, os::files};
 use host_config::{
     paths::{ADDED_FLAGS_FILE, HostPaths, KERNEL_FILES, KUBEADM_COPY_DIR, PKI},
     setup::Setup,
@@ -23,6 +20,7 @@ use machine::{
     records::{journal::Entry, unfinished},
     set_aside::SetAside,
 };
+use process::Limit;
 use serde::{Deserialize, Serialize};
 
 use crate::launch::request;
@@ -87,11 +85,16 @@ fn partial(saved: &Path) -> PathBuf {
 }
 
 fn copy(from: PathBuf, to: &Path) -> Result<()> {
-    exec::run("cp", &["--archive".into(), "--no-target-directory".into(), from, to.into()]).map(drop)
+    Ok(process::run(
+        "cp",
+        &["--archive".into(), "--no-target-directory".into(), from, to.into()],
+        Limit::BULK,
+    )
+    .map(drop)?)
 }
 
 fn sync(path: &Path) -> Result<()> {
-    exec::run("sync", &[PathBuf::from("--file-system"), path.into()]).map(drop)
+    Ok(process::run("sync", &[Path::new("--file-system"), path], Limit::BULK).map(drop)?)
 }
 
 fn save(config: &Path, saved: &Path) -> Result<()> {

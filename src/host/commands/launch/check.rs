@@ -8,7 +8,8 @@ mod tests;
 
 use std::fmt;
 
-use host_base::{Error, Result, os::exec};
+pub(crate) use files::missing_files;
+use host_base::{Error, Result};
 use host_config::{
     components::{COMPONENTS, Component},
     options::Options,
@@ -17,12 +18,12 @@ use host_config::{
     sources::Sources,
 };
 use machine::sources;
-
-use crate::launch::command_line;
-pub(crate) use files::missing_files;
+use process::Limit;
 pub(crate) use rules::{
     InvalidOption, validate_addresses, validate_against_routes, validate_against_settings,
 };
+
+use crate::launch::command_line;
 
 /// Where an error is.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -89,11 +90,12 @@ pub(crate) fn kubelet_files(setup: &Setup) -> Result<()> {
 fn run_parser(command: &[&str], words: &[String]) -> std::result::Result<(), String> {
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     let words = Vec::from_iter(command.iter().copied().chain(words.iter().map(String::as_str)));
-    let done = exec::output(&program.display().to_string(), &words).map_err(|error| error.with_cause())?;
+    let done = process::output(program, &words, Limit::BRIEF)
+        .map_err(|error| host_base::Error::from(error).with_cause())?;
     let said = done.errors.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
     let said: Vec<&str> = said.filter(|line| !line.is_empty() && !line.starts_with("For more")).collect();
-    match done.success {
-        true if done.text.is_empty() => Ok(()),
+    match done.status.success() {
+        true if done.bytes.is_empty() => Ok(()),
         true => Err("--help and --version would make the component exit".into()),
         false => Err(said.join(" ").trim_start_matches("error: ").to_owned()),
     }

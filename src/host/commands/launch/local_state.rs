@@ -15,6 +15,7 @@ use machine::{
     converge::{Goal, Lock, STATE_DIR},
     records::{applied::Applied, journal::Entry, setup},
 };
+use process::Limit;
 use tokio::task::block_in_place;
 
 /// Takes the lock, unless a command has it, or has changed the setup since it was read.
@@ -93,5 +94,6 @@ pub(crate) fn start_command(_: &Lock, arguments: &[&str]) -> Result<()> {
 pub(crate) fn start_unit(unit: &str, arguments: &[&str]) -> Result<()> {
     let program = exec::installed_program()?.display().to_string();
     let words = ["--quiet", "--collect", "--no-block", "--unit", unit, &program];
-    block_in_place(|| exec::run("systemd-run", &[&words, arguments].concat())).map(drop)
+    Ok(block_in_place(|| process::run("systemd-run", &[&words, arguments].concat(), Limit::BRIEF))
+        .map(drop)?)
 }

@@ -15,6 +15,7 @@ use cluster::{
 use host_base::{
     DryRun, Error, Result,
     os::{address, exec},
+    waiting::retry_blocking,
 };
 use host_config::{
     balancer::{HAPROXY_UNIT, KEEPALIVED_UNIT},
@@ -29,6 +30,7 @@ use machine::{
     sources,
 };
 use pki::Kubeconfig;
+use process::Limit;
 use tokio::runtime::Handle;
 
 /// How long a starting master waits for its address, which DHCP may assign late.
@@ -77,10 +79,8 @@ fn check_master(setup: &Setup, is_kubelet: bool, handle: &Handle) -> Result<()> 
 
 /// Waits for the host's address. Returns whether it is there.
 fn await_address(host: &Host, begun: Instant) -> bool {
-    while is_lost(host) && begun.elapsed() < ADDRESS_TIMEOUT {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    !is_lost(host)
+    let limit = ADDRESS_TIMEOUT.saturating_sub(begun.elapsed());
+    retry_blocking(limit, POLL_INTERVAL, || if is_lost(host) { Err(()) } else { Ok(()) }).is_ok()
 }
 
 async fn check_membership(setup: &Setup, limit: Duration) -> Result<()> {
@@ -100,14 +100,14 @@ fn halt(setup: &Setup, reason: Error) -> Error {
     }
     tracing::error!("{reason}");
     // Units that this host does not have make systemctl fail.
-    let _ = exec::output("systemctl", &["stop", KEEPALIVED_UNIT, HAPROXY_UNIT]);
+    let _ = process::output("systemctl", &["stop", KEEPALIVED_UNIT, HAPROXY_UNIT], Limit::BRIEF);
     let mut own = vec!["stop"];
     own.extend(Unit::of(&setup.host).iter().map(|unit| unit.name()));
     if setup.host.is_master_node() && copies::kubelet_runs() {
-        let _ = exec::output("systemctl", &["stop", Unit::MasterKubelet.name()]);
+        let _ = process::output("systemctl", &["stop", Unit::MasterKubelet.name()], Limit::BRIEF);
         let _ = NodeRuntime::of(&setup.host).remove_pods();
     }
-    let _ = exec::output("systemctl", &own);
+    let _ = process::output("systemctl", &own, Limit::BRIEF);
     reason
 }
 
@@ -175,7 +175,7 @@ fn check_address(setup: &Setup) -> Result<()> {
     }
     match detect_new_address(setup) {
         // Pods keep running. This process is part of the unit.
-        Some(_) => exec::run("systemctl", &["restart", "--no-block", setup.unit()]).map(drop),
+        Some(_) => exec::systemctl(&["restart", "--no-block", setup.unit()]).map(drop),
         None => Err(Error::Refused(format!("{loss}, and no other address reaches a master"))),
     }
 }

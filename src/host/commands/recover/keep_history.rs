@@ -2,11 +2,11 @@
 //!
 //! Invariant: nothing else acts on the history that a refused host names, because a node can name any.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use backup::newest::{self, Newer};
 use cluster::membership;
-use host_base::{DryRun, Error, Result, StepProgress, Steps, consent};
+use host_base::{DryRun, Error, Result, StepProgress, Steps, consent, waiting::retry_blocking};
 use host_config::setup::Setup;
 use tokio::{runtime::Handle, time::timeout};
 
@@ -55,13 +55,9 @@ async fn check_majority(setup: &Setup) -> Result<()> {
 }
 
 fn find_refused(setup: &Setup, progress: &mut StepProgress, handle: &Handle) -> Result<Option<Newer>> {
-    let deadline = Instant::now() + HOSTS_TIMEOUT;
-    loop {
-        let newer = newest::refused(&setup.host, handle)?;
-        if newer.is_some() || Instant::now() > deadline {
-            return Ok(newer);
-        }
-        progress.waiting("no host has been refused yet");
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let look = || {
+        let newer = newest::refused(&setup.host, handle).transpose();
+        newer.ok_or_else(|| progress.waiting("no host has been refused yet"))
+    };
+    retry_blocking(HOSTS_TIMEOUT, POLL_INTERVAL, look).ok().transpose()
 }

@@ -7,7 +7,7 @@ use cluster::{
     info::ClusterInfo,
     probe::{Server, server_at},
 };
-use host_base::{DryRun, Error, Result, StepProgress, Steps, error::warn, os::address};
+use host_base::{DryRun, Error, Result, StepProgress, Steps, error::warn, os::address, waiting::poll};
 use host_config::{
     balancer,
     components::{API_PORT, Host, Role, unnamed_masters, url},
@@ -15,12 +15,13 @@ use host_config::{
     setup::Setup,
 };
 use machine::{preflight, records::setup, sources};
-use tokio::{runtime::Handle, time::Instant};
+use tokio::runtime::Handle;
 
 use super::{MoveFlags, configure, set_kubeconfig_server};
 use crate::{
+    init,
     launch::{own_address, request::Request},
-    {init, restart},
+    restart,
 };
 
 /// How long the cluster gets to answer at its new address.
@@ -107,24 +108,18 @@ async fn find_route(
 }
 
 async fn ensure_answers(url: &str, authority: &str, progress: &mut StepProgress) -> Result<()> {
-    let deadline = Instant::now() + ANSWER_TIMEOUT;
-    loop {
-        let why = match server_at(url, authority).await {
-            Server::Ours => return Ok(()),
-            Server::Foreign => {
-                format!("another cluster serves at {url}, whose CA this worker does not trust")
-            }
-            _ if Instant::now() > deadline => format!("no API server answers at {url}"),
-            _ => {
-                progress.waiting(&format!("no API server answers at {url} yet"));
-                tokio::time::sleep(POLL_INTERVAL).await;
-                continue;
-            }
-        };
-        return Err(Error::Refused(format!(
-            "{why}, and nothing was changed: use the command that trireme restore or trireme move printed on the master"
-        )));
-    }
+    let look = async || match server_at(url, authority).await {
+        server @ (Server::Ours | Server::Foreign) => Ok(server),
+        _ => Err(format!("no API server answers at {url} yet")),
+    };
+    let why = match poll("an API server", ANSWER_TIMEOUT, POLL_INTERVAL, progress, look).await {
+        Ok(Server::Ours) => return Ok(()),
+        Ok(_) => format!("another cluster serves at {url}, whose CA this worker does not trust"),
+        Err(_) => format!("no API server answers at {url}"),
+    };
+    Err(Error::Refused(format!(
+        "{why}, and nothing was changed: use the command that trireme restore or trireme move printed on the master"
+    )))
 }
 
 /// The route to a cluster that has answered at `url` with `info`.

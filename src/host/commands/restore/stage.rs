@@ -12,7 +12,7 @@ use backup::download::{self, DOWNLOADS_DIR};
 use backup::file::PkiFiles;
 use host_base::{
     Error, Result,
-    os::{exec, files, mounts::Mounts},
+    os::{files, mounts::Mounts},
 };
 use host_config::{
     components::url,
@@ -22,6 +22,7 @@ use host_config::{
 use machine::keys;
 use nix::sys::statvfs::statvfs;
 use pki::Mode;
+use process::{Limit, Program};
 
 const PREFIX: &str = ".trireme-restore-";
 /// The directory with a store's data, below its data directory.
@@ -145,7 +146,7 @@ impl Stage {
             // With a fixed number, a second restore would repeat the revisions of the first, and old watches would go on.
             format!("--bump-revision={}", jiff::Timestamp::now().as_millisecond().max(backup::REVISION_BUMP)),
         ];
-        exec::run(&program.display().to_string(), &[&["store".into()], tool, &member].concat()).map(drop)
+        Ok(Program::new(program, Limit::BULK).args(["store"]).args(tool).args(member).run().map(drop)?)
     }
 
     /// Writes the cluster's keys, and issues the master's certificates and kubeconfigs from them.

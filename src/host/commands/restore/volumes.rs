@@ -3,14 +3,13 @@
 
 use std::{path::Path, time::Duration};
 
-use host_base::Result;
+use host_base::{Result, waiting::retry};
 use kube::Client;
 use meta::rules::{
     local_volume::{Kind, Location},
     storage::LOCAL_VOLUMES,
 };
 use serde_json::json;
-use tokio::time::Instant;
 use volume_manager::{
     checks,
     notes::{self, RESTORE_IF_LOST},
@@ -83,18 +82,17 @@ pub(super) async fn report(client: &Client, own: &str, is_fresh: bool) -> Result
 }
 
 async fn survey(client: &Client, own: &str) -> Result<World> {
-    let deadline = Instant::now() + NODE_TIMEOUT;
-    loop {
-        let world = Survey::take(client).await?.world;
+    let awaits_host = |world: &World| {
         let hosts = world.volumes.values().map(|volume| &*volume.record.at.host);
         let mut hosts = hosts.chain(Path::new(LOCAL_VOLUMES).exists().then_some(own));
-        let is_awaited =
-            |host: &str| matches!(world.sites.get(host), Some(Site::Unconfirmed | Site::Unlisted(_)));
-        if Instant::now() > deadline || !hosts.any(is_awaited) {
-            return Ok(World { set_back: Some(world.now), ..world });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        hosts.any(|host| matches!(world.sites.get(host), Some(Site::Unconfirmed | Site::Unlisted(_))))
+    };
+    let look = async || match Survey::take(client).await.map(|survey| survey.world) {
+        Ok(world) if awaits_host(&world) => Err(world),
+        taken => Ok(taken),
+    };
+    let world = retry(NODE_TIMEOUT, POLL_INTERVAL, look).await.unwrap_or_else(Ok)?;
+    Ok(World { set_back: Some(world.now), ..world })
 }
 
 /// The state of a volume whose current copy is `at`. `is_here` means that this host has a folder of that name.

@@ -17,16 +17,14 @@ use flate2::{Compression, write::GzEncoder};
 use futures::future::join_all;
 use host_base::{
     Error, Result, Steps,
-    os::{
-        exec,
-        files::{self, read_text},
-    },
+    os::files::{self, read_text},
 };
 use host_config::{
     components::Host,
     paths::{CONFIG, HOST_JSON, HostPaths},
 };
 use machine::{records::setup, sources};
+use process::Limit;
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -120,16 +118,16 @@ pub(crate) fn bundle(file: &Path, steps: &Steps, handle: &Handle) -> Result<Stri
 
 fn run(line: &str) -> String {
     let own = std::env::current_exe().map_or(SELF.into(), |path| path.display().to_string());
-    let limit = TIMEOUT.as_secs().to_string();
     let mut words: Vec<&str> = line.split(' ').collect();
     if words[0] == SELF {
         words[0] = &own;
     }
-    let output = exec::output("timeout", &[&["--verbose", "--kill-after=2", &limit], &words[..]].concat());
-    format!(
-        "# {line}\n{}",
-        output.map_or_else(|error| error.with_cause(), |output| output.text + &output.errors)
-    )
+    let printed = match process::output(words[0], &words[1..], Limit::Total(TIMEOUT)) {
+        Ok(output) => output.text() + &output.errors,
+        Err(ref error @ process::Error::Late { ref printed, .. }) => format!("{printed}{error}\n"),
+        Err(error) => Error::from(error).with_cause(),
+    };
+    format!("# {line}\n{printed}")
 }
 
 fn configuration(paths: &HostPaths) -> impl Iterator<Item = (String, Content)> {

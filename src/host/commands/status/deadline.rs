@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use host_base::{Result, os::exec::shorten, printable};
+use host_base::{Result, printable, shorten};
 
 /// The time for all tasks. It leaves 2 s of the promised 10 s for starting and printing on a busy host.
 pub(super) const LIMIT: Duration = Duration::from_secs(8);

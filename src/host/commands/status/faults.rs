@@ -31,6 +31,7 @@ use machine::{
     requirements::{self, Unmet},
 };
 use meta::network::{Family, Ranges};
+use process::Limit;
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, problem, some_of};
@@ -179,7 +180,7 @@ impl Fault {
 pub(super) fn of_units(setup: &Setup) -> Result<Vec<Fault>> {
     let balancer = balancer::units(setup).into_iter().map(|(name, _)| name);
     let names: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
-    let shown = exec::run("systemctl", &[&["show", "--property=SubState", "--value"], &names[..]].concat())?;
+    let shown = exec::systemctl(&[&["show", "--property=SubState", "--value"], &names[..]].concat())?;
     Ok(stopped(&names, &shown).collect())
 }
 
@@ -206,7 +207,8 @@ fn refuses_backstop(program: &str) -> bool {
     let rule = "--wait 1 --table security -A OUTPUT -p tcp --syn -m mark --mark 1 -m recent --rcheck -j DROP";
     let words = Vec::from_iter(["--net", program].into_iter().chain(rule.split(' ')));
     let is_inconclusive = |why: &str| ["not permitted", "denied", "lock"].iter().any(|one| why.contains(one));
-    exec::output("unshare", &words).is_ok_and(|done| !done.success && !is_inconclusive(&done.errors))
+    process::output("unshare", &words, Limit::BRIEF)
+        .is_ok_and(|done| !done.status.success() && !is_inconclusive(&done.errors))
 }
 
 /// The units among `names` that neither run nor start or stop now. `shown` has their states, in the same order.

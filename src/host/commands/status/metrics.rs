@@ -12,6 +12,7 @@ use std::{
 
 use host_base::{Error, Result, error::warn_once, os::exec};
 use parking_lot::Mutex;
+use process::Limit;
 use prometheus_client::{
     collector::Collector, encoding::DescriptorEncoder, metrics::MetricType, registry::Registry,
 };
@@ -134,7 +135,7 @@ fn refresh() {
 
 /// The checks run in a process of their own, because one that hangs leaves its thread behind.
 fn run_doctor() -> Result<Vec<Sample>> {
-    let text = exec::run(&exec::installed_program()?.to_string_lossy(), &["doctor", "--samples"])?;
+    let text = process::run(exec::installed_program()?, &["doctor", "--samples"], Limit::BRIEF)?;
     serde_json::from_str(&text).map_err(Error::api("read the findings of trireme doctor"))
 }
 

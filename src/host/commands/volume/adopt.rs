@@ -25,8 +25,9 @@ use meta::{
         storage::{LOCAL_PROVISIONER, PROVISIONED_BY, digest, named_class, requested, volume_name},
     },
 };
+use process::{Limit, Program};
 use serde_json::{Value, json};
-use tokio::{process::Command, runtime::Handle};
+use tokio::runtime::Handle;
 use tokio_util::io::ReaderStream;
 use volume_manager::{
     context::{get, list},
@@ -181,14 +182,14 @@ fn object(Wanted { name, at, size, class, modes }: &Wanted, claim: &ClaimName) -
 
 /// The folder's files. The stream ends with an error if tar(1) could not read one, or if one has changed meanwhile.
 fn archive(folder: &Path) -> Result<Archive> {
-    let failed = |source| Error::Program { program: "tar".into(), source };
-    let mut command = Command::new("tar");
-    command.args(TAR_OPTIONS.split(' ')).current_dir(folder).env_remove("TAR_OPTIONS");
-    let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().map_err(failed)?;
-    let output = child.stdout.take().ok_or_else(|| failed(io::ErrorKind::BrokenPipe.into()))?;
+    let tar = Program::new("tar", Limit::BULK).args(TAR_OPTIONS.split(' ')).named("tar");
+    let tar =
+        tar.with(|command| command.current_dir(folder).env_remove("TAR_OPTIONS").stderr(Stdio::inherit()));
+    let (output, tar) = tar.start_piped_async()?;
     let exit = async move {
         let why = "tar could not read all files as of one moment: stop the programs that use them, and run this as root";
-        child.wait().await?.success().then(bytes::Bytes::new).ok_or_else(|| io::Error::other(why))
+        let status = tar.ended().await.map_err(io::Error::other)?.status;
+        status.success().then(bytes::Bytes::new).ok_or_else(|| io::Error::other(why))
     };
     Ok(ReaderStream::with_capacity(output, CHUNK_BYTES).chain(stream::once(exit)).boxed())
 }

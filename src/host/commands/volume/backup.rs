@@ -1,7 +1,7 @@
 //! `trireme volume backup`, and the volumes' part of `trireme backup`: asks the volume manager for a backup, and waits
 //! until that has been read back.
 
-use host_base::{Error, Result, StepProgress, Steps, os::exec::shorten, printable};
+use host_base::{Error, Result, StepProgress, Steps, printable, shorten};
 use host_config::backup::BackupOptions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;

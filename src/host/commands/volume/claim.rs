@@ -2,8 +2,10 @@
 
 use std::{fmt, time::Duration};
 
-use cluster::api::retry;
-use host_base::{DryRun, Error, Result};
+use host_base::{
+    DryRun, Error, Result,
+    waiting::{self, retry},
+};
 use kube::Client;
 use volume_manager::{notes, survey::Survey};
 use volume_model::Volume;
@@ -57,6 +59,6 @@ impl fmt::Display for ClaimName {
 
 /// Repeats a read until the API answers it.
 pub(super) async fn poll<T>(read: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let found = retry(OUTAGE_TIMEOUT, read).await;
+    let found = retry(OUTAGE_TIMEOUT, waiting::INTERVAL, read).await;
     found.map_err(|error| Error::Refused(format!("{}. A master goes on with the work", error.with_cause())))
 }

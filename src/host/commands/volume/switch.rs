@@ -1,7 +1,7 @@
 //! `trireme volume restore`, `move`, `failover` and `cancel`: write a transition for the volume manager, and follow it.
 
 use backup::source::{TargetTime, parse_target_time};
-use host_base::{DryRun, Error, Result, StepProgress, consent::confirm, os::exec::shorten, print};
+use host_base::{DryRun, Error, Result, StepProgress, consent::confirm, print, shorten};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, ResourceExt};
 use meta::{quantity::Quantity, rules::local_volume::Kind};

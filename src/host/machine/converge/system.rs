@@ -20,6 +20,7 @@ use host_config::{
     units::{self, Unit},
 };
 use pki::Mode;
+use process::Limit;
 
 use super::{
     Machine,
@@ -115,8 +116,8 @@ impl Machine for System<'_> {
             }
         }
         // Without an answer no unit counts as active, and the first action on one reports the cause.
-        let states = exec::output("systemctl", &[&["is-active"], &names[..]].concat());
-        let states = states.map(|output| output.text).unwrap_or_default();
+        let states = process::output("systemctl", &[&["is-active"], &names[..]].concat(), Limit::BRIEF);
+        let states = states.map(|output| output.text()).unwrap_or_default();
         for (name, state) in names.into_iter().zip(states.lines()) {
             found.active.extend(matches!(state, "active" | "reloading").then_some(name));
             found.enabled.extend(units::file("multi-user.target.wants").join(name).exists().then_some(name));
@@ -133,7 +134,7 @@ impl Machine for System<'_> {
             Action::Update(File { path, text: None, .. }) => files::remove(path),
             Action::Restrict(path) => fs::set_permissions(path, Permissions::from_mode(0o600))
                 .map_err(Error::file("restrict", path)),
-            Action::LoadModule(name) => exec::run_within(TIMEOUT, "modprobe", &[name]),
+            Action::LoadModule(name) => run("modprobe", &[name]),
             Action::SetSysctl(name, value) => write_in_place(Path::new("/proc/sys").join(name), value),
             Action::Reload(reader) => {
                 match reader {
@@ -153,7 +154,11 @@ impl Machine for System<'_> {
 }
 
 fn systemctl(arguments: &[&str]) -> Result<()> {
-    exec::run_within(TIMEOUT, "systemctl", arguments)
+    run("systemctl", arguments)
+}
+
+fn run(program: &str, arguments: &[&str]) -> Result<()> {
+    Ok(process::run(program, arguments, Limit::Total(TIMEOUT)).map(drop)?)
 }
 
 /// A program's file in the journal.

@@ -3,6 +3,7 @@
 use std::{ffi::OsStr, path::Path};
 
 use host_base::{Error, Result, StepProgress, os::exec};
+use process::{Limit, Program};
 use toml_edit::DocumentMut;
 
 use super::{
@@ -121,7 +122,7 @@ pub(super) fn cni_directories(dump: &str) -> Vec<String> {
 /// Links the CNI plugins that containerd does not find, and starts it, with the systemd cgroup driver unless
 /// the operator has configured its runtimes.
 pub(super) fn start(socket: &Path, progress: &mut StepProgress) -> Result<()> {
-    exec::run("systemctl", &["enable", "--quiet", "--now", "containerd"])?;
+    exec::systemctl(&["enable", "--quiet", "--now", "containerd"])?;
     let found = Installation::read(socket);
     if let Some(packaged) = found.packaged_plugins {
         cni_plugins::link(&found.unlinked_plugins, Path::new(packaged), Path::new(cni_plugins::DEFAULT))?;
@@ -159,14 +160,19 @@ fn with_systemd_driver(file: &str) -> Option<String> {
 
 /// Imports an archive into the namespace of Kubernetes, without syncing its files.
 pub fn import(socket: &Path, archive: &Path) -> Result<()> {
-    let words = ["images", "import", "--all-platforms"].map(OsStr::new);
-    let import = || ctr(socket, &[&words[..], &[archive.as_os_str()]].concat()).map(drop);
+    let import = || {
+        ctr_within(Limit::BULK, socket)
+            .args(["images", "import", "--all-platforms"])
+            .args([archive])
+            .run()
+            .map(drop)
+    };
     match import() {
         // containerd keeps the partial file of a killed import, and continues it with the next file of the same name and
         // size, even from another archive. The result has another digest, but the second import starts afresh.
         // Aborting partial files beforehand would break an import that is still running.
-        Err(Error::Failed { message, .. }) if message.contains("content digest") => import(),
-        result => result,
+        Err(process::Error::Failed { message, .. }) if message.contains("content digest") => Ok(import()?),
+        result => Ok(result?),
     }
 }
 
@@ -213,10 +219,11 @@ fn list(socket: &Path, kind: &str) -> Vec<String> {
 
 /// Runs ctr in the namespace of Kubernetes. Docker's containers and images are in another one.
 pub(super) fn ctr<S: AsRef<OsStr>>(socket: &Path, words: &[S]) -> Result<String> {
-    exec::run(
-        "ctr",
-        &ctr_options(socket).into_iter().chain(words.iter().map(AsRef::as_ref)).collect::<Vec<_>>(),
-    )
+    Ok(ctr_within(Limit::BRIEF, socket).args(words).run()?)
+}
+
+fn ctr_within(limit: Limit, socket: &Path) -> Program {
+    Program::new("ctr", limit).args(ctr_options(socket))
 }
 
 pub(super) fn ctr_options(socket: &Path) -> [&OsStr; 4] {

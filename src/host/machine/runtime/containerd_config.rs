@@ -3,6 +3,7 @@
 use std::{fs, io::ErrorKind};
 
 use host_base::{Error, Result, os::exec};
+use process::Limit;
 use toml_edit::{Item, Table};
 
 pub(crate) const FILE: &str = "/etc/containerd/config.toml";
@@ -29,7 +30,7 @@ pub(crate) fn read() -> Result<String> {
 
 /// The effective configuration, with defaults and imported files.
 pub(crate) fn dump() -> Result<String> {
-    exec::run("containerd", &["config", "dump"])
+    Ok(process::run("containerd", &["config", "dump"], Limit::BRIEF)?)
 }
 
 /// The table at a path below another, which is created as needed; `None` if a key has another kind of value.
@@ -53,7 +54,7 @@ pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Resu
     let written = fs::write(&new, text).and_then(|()| fs::File::open(&new)?.sync_all());
     written.map_err(Error::file("write", &new))?;
     let words = ["--config".as_ref(), new.as_os_str(), "config".as_ref(), "dump".as_ref()];
-    let is_accepted = exec::run("containerd", &words).is_ok_and(|dump| has_effect(&dump));
+    let is_accepted = process::run("containerd", &words, Limit::BRIEF).is_ok_and(|dump| has_effect(&dump));
     let done = if is_accepted { fs::rename(&new, &file) } else { fs::remove_file(&new) };
     done.and_then(|()| fs::File::open(folder)?.sync_all())
         .map(|()| is_accepted)
@@ -63,5 +64,5 @@ pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Resu
 /// Restarts containerd, whose containers keep running.
 pub(crate) fn restart() -> Result<()> {
     // Some of Docker's units require containerd, and a restart of Docker would stop its containers.
-    exec::run("systemctl", &["restart", "--job-mode=ignore-requirements", "containerd"]).map(drop)
+    exec::systemctl(&["restart", "--job-mode=ignore-requirements", "containerd"]).map(drop)
 }

@@ -1,11 +1,12 @@
 //! Docker Engine with cri-dockerd. Docker may also run containers that are not those of pods.
 
-use std::{ffi::OsStr, path::Path};
+use std::path::Path;
 
 use host_base::{
     Result,
     os::{exec, packages},
 };
+use process::{Limit, Program};
 
 use super::{
     cni_plugins::{self, DEFAULT as CNI_DEFAULT},
@@ -102,7 +103,7 @@ impl Installation {
 
 /// The command line of cri-dockerd's unit; empty if there is no such unit.
 fn command_line() -> String {
-    let shown = exec::run("systemctl", &["show", "--property=ExecStart", "--value", UNIT]);
+    let shown = exec::systemctl(&["show", "--property=ExecStart", "--value", UNIT]);
     shown.unwrap_or_default().trim().to_owned()
 }
 
@@ -133,12 +134,11 @@ pub(super) fn start() -> Result<()> {
     }
     // Without the unit, the operator starts cri-dockerd in another way.
     let units = ["docker.service"].into_iter().chain((!command.is_empty()).then_some(UNIT));
-    exec::run("systemctl", &["enable", "--quiet", "--now"].into_iter().chain(units).collect::<Vec<_>>())
-        .map(drop)
+    exec::systemctl(&["enable", "--quiet", "--now"].into_iter().chain(units).collect::<Vec<_>>()).map(drop)
 }
 
 pub(super) fn import(archive: &Path) -> Result<()> {
-    docker(&["load".as_ref(), "--quiet".as_ref(), "--input".as_ref(), archive.as_os_str()]).map(drop)
+    Ok(docker_within(Limit::BULK).args(["load", "--quiet", "--input"]).args([archive]).run().map(drop)?)
 }
 
 pub(super) fn has_image(name: &str) -> bool {
@@ -156,13 +156,17 @@ pub(super) fn tag_pause(reported: Option<String>) -> Result<()> {
 /// Kills and deletes the containers that cri-dockerd has created, bypassing the CRI.
 pub(super) fn remove_containers() -> Result<()> {
     let ids = docker(&["ps", "--all", "--quiet", "--filter", "label=io.kubernetes.docker.type"]);
-    ids.unwrap_or_default().lines().try_for_each(|id| docker(&["rm", "--force", "--volumes", id]).map(drop))
+    let remove = |id| docker_within(Limit::BULK).args(["rm", "--force", "--volumes", id]).run().map(drop);
+    Ok(ids.unwrap_or_default().lines().try_for_each(remove)?)
 }
 
-/// Runs the client against this host's Docker, whatever context or `DOCKER_HOST` the user has.
-pub(super) fn docker<S: AsRef<OsStr>>(words: &[S]) -> Result<String> {
-    let host = [OsStr::new("--host=unix:///var/run/docker.sock")];
-    exec::run("docker", &host.into_iter().chain(words.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
+pub(super) fn docker(words: &[&str]) -> Result<String> {
+    Ok(docker_within(Limit::BRIEF).args(words).run()?)
+}
+
+/// The client of this host's Docker, whatever context or `DOCKER_HOST` the user has.
+fn docker_within(limit: Limit) -> Program {
+    Program::new("docker", limit).args(["--host=unix:///var/run/docker.sock"])
 }
 
 #[cfg(test)]

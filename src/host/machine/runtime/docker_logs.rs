@@ -38,7 +38,7 @@ pub fn configure(host: &Host) -> Result<()> {
     if !survives_restart(&state) {
         return Ok(());
     }
-    exec::run("systemctl", &["try-restart", "docker"]).map(drop)
+    exec::systemctl(&["try-restart", "docker"]).map(drop)
 }
 
 /// The change that [`configure`] may make, for the operator's consent.
@@ -56,8 +56,7 @@ fn read(path: &Path) -> Result<String> {
 
 /// Whether Docker runs, and its flags leave the logs to [`FILE`].
 fn takes_options_from_file() -> bool {
-    let pid =
-        exec::run("systemctl", &["show", "--value", "--property=MainPID", "docker"]).unwrap_or_default();
+    let pid = exec::systemctl(&["show", "--value", "--property=MainPID", "docker"]).unwrap_or_default();
     fs::read_to_string(format!("/proc/{}/cmdline", pid.trim())).is_ok_and(|line| leaves_logs_to_file(&line))
 }
 

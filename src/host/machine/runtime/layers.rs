@@ -9,10 +9,10 @@ use std::{
     fs::File,
     io::{self, BufReader, Read},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
 };
 
 use host_base::{Error, Result};
+use process::{Limit, Program};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -97,17 +97,17 @@ fn read_blob<T>(
     let text = |key: &str| layer[key].as_str().unwrap_or_default();
     let compression = ["gzip", "zstd"].into_iter().find(|name| text("mediaType").ends_with(name));
     let filter = compression.map(|program| format!("| {program} -dc")).unwrap_or_default();
-    let mut child = Command::new("sh")
+    let (output, running) = Program::new("sh", Limit::BULK)
         .args(["-c", &format!("ctr \"$@\" {filter}"), "sh"])
         .args(ctr_options(socket))
         .args(["content", "get", text("digest")])
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let mut tar = BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
+        .named(format!("ctr content get {filter}"))
+        .start_piped()
+        .map_err(io::Error::other)?;
+    let mut tar = BufReader::new(output);
     let done = read(&mut tar);
     io::copy(&mut tar, &mut io::sink())?;
-    let status = child.wait()?;
-    if status.success() { done } else { Err(io::Error::other(format!("ctr content get {filter}: {status}"))) }
+    running.wait().and_then(process::Output::checked).map_err(io::Error::other).and(done)
 }
 
 /// The files in `folder` that are shorter than in the archive. Of several entries for one path, the last counts.

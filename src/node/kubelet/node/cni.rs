@@ -5,8 +5,8 @@
 
 use std::{fs, io::ErrorKind, net::IpAddr, path::Path, time::Duration};
 
+use process::{Limit, Program};
 use serde_json::{Value, json};
-use tokio::process::Command;
 
 use crate::{Config, Error, error::Result};
 
@@ -68,8 +68,8 @@ fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
 
 /// The interfaces of this network namespace; /sys may show those of another.
 pub(super) fn interfaces() -> Option<Vec<Value>> {
-    let shown = std::process::Command::new("ip").args(["-j", "address", "show"]).output();
-    serde_json::from_slice(&shown.ok()?.stdout).ok()
+    let shown = process::run("ip", &["-j", "address", "show"], Limit::BRIEF);
+    serde_json::from_str(&shown.ok()?).ok()
 }
 
 /// Whether no pod is connected to the bridge, as after a boot.
@@ -124,8 +124,10 @@ fn with_chained(mut list: Value, known: &Value) -> Value {
 /// Loads `br_netfilter` if the bridge needs it. A failure is reported by [`enable_forwarding`].
 pub(crate) async fn load_module(config: &Config) {
     if config.cni_conf.is_some() && !Path::new(SYSCTLS).join(BRIDGE_NF_CALL).exists() {
-        let loaded = Command::new("modprobe").arg("br_netfilter").kill_on_drop(true).status();
-        let _ = tokio::time::timeout(MODPROBE_TIMEOUT, loaded).await;
+        let _ = Program::new("modprobe", Limit::Total(MODPROBE_TIMEOUT))
+            .args(["br_netfilter"])
+            .output_async()
+            .await;
     }
 }
 

@@ -7,7 +7,8 @@ use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Node;
 use meta::network::{Family, pod_cidr};
-use tokio::{process::Command, sync::Notify};
+use process::{Limit, Program};
+use tokio::sync::Notify;
 
 use super::{
     cni::{BRIDGE, NETWORK, interfaces},
@@ -57,7 +58,10 @@ async fn renumber_bridge(node: &Node) {
         {
             let address = format!("{address}/{}", info["prefixlen"]);
             // This fails if the CNI plugin was faster.
-            let _ = Command::new("ip").args(["address", "delete", &address, "dev", BRIDGE]).output().await;
+            let _ = Program::new("ip", Limit::BRIEF)
+                .args(["address", "delete", &address, "dev", BRIDGE])
+                .output_async()
+                .await;
         }
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! A provider runs at most once at a time. Its standard output has passwords, so no message quotes it.
 
-use std::{collections::HashMap, fmt, path::PathBuf, process::Stdio, time::Duration};
+use std::{collections::HashMap, fmt, path::PathBuf, time::Duration};
 
+use process::{Limit, Program};
 use serde_json::{Value, json};
-use tokio::{io::AsyncWriteExt, process::Command, sync::Mutex, time::Instant};
+use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     credentials::{Credential, Keyring, matches, with_registry},
@@ -72,8 +73,7 @@ impl Provider {
         if let Some((keyring, _)) = keys.iter().find_map(|(_, key)| cache.get(*key)) {
             return Ok(keyring.credentials(name));
         }
-        let late = |_| format!("it has not ended within {} s", TIMEOUT.as_secs());
-        let answer = tokio::time::timeout(TIMEOUT, self.ask(name)).await.map_err(late)??;
+        let answer = self.ask(name).await?;
         let key = keys.iter().find(|(kind, _)| answer["cacheKeyType"] == *kind);
         let (_, key) = key.ok_or("its cacheKeyType must be Image, Registry or Global")?;
         let time = answer["cacheDuration"].as_str().map_or(Ok(self.cache_time), serve::flags::duration);
@@ -87,20 +87,16 @@ impl Provider {
     async fn ask(&self, name: &str) -> Result<Value, String> {
         let request =
             json!({"apiVersion": self.api_version, "kind": "CredentialProviderRequest", "image": name});
-        let mut command = Command::new(&self.program);
-        command.args(&self.arguments).envs(self.variables.iter().cloned()).kill_on_drop(true);
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut child = child.map_err(|error| error.to_string())?;
-        if let Some(mut input) = child.stdin.take() {
-            // A provider need not read its request.
-            let _ = input.write_all(format!("{request}\n").as_bytes()).await;
-        }
-        let output = child.wait_with_output().await.map_err(|error| error.to_string())?;
+        let provider = Program::new(&self.program, Limit::Total(TIMEOUT)).named("it").in_own_group();
+        let provider =
+            provider.args(&self.arguments).with(|command| command.envs(self.variables.iter().cloned()));
+        let output = provider.input(format!("{request}\n")).output_async().await;
+        let output = output.map_err(|error| serve::error::chain(&error))?;
         if !output.status.success() {
-            let said: String = String::from_utf8_lossy(&output.stderr).trim().chars().take(500).collect();
+            let said: String = output.errors.trim().chars().take(500).collect();
             return Err(format!("{}: {said}", output.status));
         }
-        let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let answer: Value = serde_json::from_slice(&output.bytes).unwrap_or_default();
         if answer["kind"] != "CredentialProviderResponse" || answer["apiVersion"] != self.api_version {
             return Err(format!(
                 "its output is not a CredentialProviderResponse of {} in JSON",

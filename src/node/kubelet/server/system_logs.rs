@@ -6,7 +6,6 @@ use std::{
     fs, io,
     os::fd::AsRawFd,
     path::{Path, PathBuf},
-    process::Stdio,
     time::Duration,
 };
 
@@ -16,9 +15,10 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
+use futures::{StreamExt, stream};
 use jiff::Timestamp;
+use process::{Limit, Program};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
-use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
 use super::app::{Pairs, Shared, text, value};
@@ -43,7 +43,7 @@ pub(super) async fn serve(
         Some(query) if query.contains('/') && pairs.len() == 1 => file(query.into()).await,
         Some(_) => match journal_arguments(&pairs) {
             Ok(arguments) => journal(&arguments).unwrap_or_else(|error| {
-                text(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot run journalctl: {error}\n"))
+                text(StatusCode::INTERNAL_SERVER_ERROR, serve::error::chain(&error) + "\n")
             }),
             Err(why) => text(StatusCode::BAD_REQUEST, why + "\n"),
         },
@@ -129,19 +129,14 @@ fn journal_arguments(pairs: &[(String, String)]) -> Result<Vec<String>, String> 
 }
 
 /// Streams the output of `journalctl`, and then its errors.
-fn journal(arguments: &[String]) -> io::Result<Response> {
-    let mut command = tokio::process::Command::new("journalctl");
-    command.args(["--utc", "--no-pager", "--quiet", "--output=short-precise"]).args(arguments);
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()?;
-    let (output, errors) = child.stdout.take().zip(child.stderr.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-    // The body is polled only while the client reads, so a task enforces the timeout.
-    tokio::spawn(async move { tokio::time::timeout(QUERY_TIMEOUT, child.wait()).await });
-    Ok(plain(Body::from_stream(ReaderStream::new(output.chain(errors)))))
+fn journal(arguments: &[String]) -> process::Result<Response> {
+    let query = Program::new("journalctl", Limit::Total(QUERY_TIMEOUT)).named("journalctl");
+    let query = query.args(["--utc", "--no-pager", "--quiet", "--output=short-precise"]).args(arguments);
+    let (output, running) = query.start_piped_async()?;
+    let errors = async {
+        Ok(running.ended().await.map_or_else(|error| format!("{error}\n"), |done| done.errors).into())
+    };
+    Ok(plain(Body::from_stream(ReaderStream::new(output).chain(stream::once(errors)))))
 }
 
 #[cfg(test)]

@@ -5,10 +5,8 @@
 use std::{path::Path, time::Duration};
 
 use futures::future::join_all;
-use tokio::{
-    process::Command,
-    time::{sleep, timeout},
-};
+use process::{Limit, Program};
+use tokio::time::{sleep, timeout};
 
 use crate::runtime::{Result, Runtime, cri, label};
 
@@ -25,11 +23,13 @@ pub(crate) async fn is_machine_stopping() -> bool {
     }
     let query = async {
         loop {
-            let state =
-                Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output().await?;
+            let state = Program::new("systemctl", Limit::Total(TIMEOUT))
+                .args(["is-system-running"])
+                .output_async()
+                .await?;
             // systemd may still be sending SIGTERM to the processes of the kubelet's unit, and so to this one.
             if state.status.code().is_some() {
-                return std::io::Result::Ok(state.stdout);
+                return Ok::<_, process::Error>(state.bytes);
             }
             sleep(RETRY_INTERVAL).await;
         }

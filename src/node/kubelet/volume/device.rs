@@ -8,7 +8,8 @@ use super::{files::make_private_dir, mount, mountpoints::is_mounted, program, se
 use crate::{Error, error::Result, os::blocking};
 
 const DEFAULT_TYPE: &str = "ext4";
-const FORMAT_TIMEOUT: Duration = Duration::from_secs(1800);
+/// mkfs(8) first discards the whole device, and would begin anew after a kill.
+const FORMAT_TIMEOUT: Duration = Duration::from_hours(3);
 /// The exit code of blkid(8) for a device without a signature, and also for one that it cannot read.
 const NOTHING_FOUND: i32 = 2;
 
@@ -42,7 +43,7 @@ impl Filesystem<'_> {
         let arguments = arguments.map_err(Error::Volume)?;
         if self.may_format && self.is_blank(setup).await? {
             let program = format!("mkfs.{}", kind.unwrap_or(DEFAULT_TYPE));
-            program::run_on(&program, &[device], self.device, FORMAT_TIMEOUT).await?.into_result()?;
+            program::checked(program::run_on(&program, &[device], self.device, FORMAT_TIMEOUT).await?)?;
         }
         make_private_dir(target)?;
         mount::run(&arguments, target).await
@@ -57,6 +58,6 @@ impl Filesystem<'_> {
         readable.await?;
         let arguments = ["--probe".to_owned(), "--".to_owned(), self.device.display().to_string()];
         let exit = program::run_on("blkid", &arguments, self.device, blocking::TIMEOUT).await?;
-        Ok(exit.status.code() == Some(NOTHING_FOUND) && exit.message.is_none())
+        Ok(exit.status.code() == Some(NOTHING_FOUND) && exit.errors.is_empty())
     }
 }

@@ -35,5 +35,5 @@ pub(super) fn arguments(
 
 /// Runs mount(8) for `target`, which exists.
 pub(super) async fn run(arguments: &[String], target: &Path) -> crate::error::Result<()> {
-    Ok(program::run_on("mount", arguments, target, MOUNT_TIMEOUT).await?.into_result()?)
+    Ok(program::checked(program::run_on("mount", arguments, target, MOUNT_TIMEOUT).await?).map(drop)?)
 }

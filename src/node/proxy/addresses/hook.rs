@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use client::{EventType, Recorder};
 use futures::future::join_all;
-use tokio::process::Command;
+use process::{Limit, Program};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::candidates::{Silent, View};
 use super::{Freshness, report, report_acquired};
@@ -115,13 +115,11 @@ fn own_addresses(view: &View) -> Vec<IpAddr> {
 }
 
 async fn call(program: &Path, address: IpAddr, node: &str) -> Result<(), String> {
-    let mut command = Command::new(program);
-    command.arg(address.to_string()).arg(node);
-    match timeout(TIMEOUT, exec::run(command, "", "")).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(Error::Run { program, source, .. })) => Err(format!("cannot run {program}: {source}")),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("it has not ended within {} s", TIMEOUT.as_secs())),
+    let hook = Program::new(program, Limit::Total(TIMEOUT)).args([&address.to_string(), node]).in_own_group();
+    match exec::run(hook, "").await {
+        Ok(_) => Ok(()),
+        Err(Error::Run { program, source, .. }) => Err(format!("cannot run {program}: {source}")),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -174,9 +172,8 @@ mod tests {
         // A script that this process writes could be open in a fork of another test, and so could not be executed.
         let folder = tempfile::tempdir().unwrap();
         let (hook, log) = (folder.path().join("hook"), folder.path().join("hook.log"));
-        let mut install = Command::new("install");
-        install.arg("/dev/stdin").arg(&hook);
-        exec::run(install, "", "#!/bin/sh\necho $@ >>$0.log\n[ $(wc -l <$0.log) != 1 ]\n").await.unwrap();
+        let install = Program::new("install", Limit::BRIEF).args([Path::new("/dev/stdin"), &hook]);
+        install.input("#!/bin/sh\necho $@ >>$0.log\n[ $(wc -l <$0.log) != 1 ]\n").run().unwrap();
         let calls = async |count: usize| {
             while fs::read_to_string(&log).unwrap_or_default() != "10.0.0.100 w2\n".repeat(count) {
                 sleep(Duration::from_millis(10)).await;
@@ -189,6 +186,6 @@ mod tests {
             calls(3).await;
         };
         let both = async { tokio::join!(run(&hook, views, &freshness, &recorder), story) };
-        timeout(Duration::from_secs(60), both).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
     }
 }

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use meta::network::{Family, range_or_address};
+use process::{Limit, Program};
 use serde::Deserialize;
-use tokio::process::Command;
 
 use crate::{
     Error, exec,
@@ -156,12 +156,12 @@ pub(super) async fn ip(arguments: &[&str]) -> Result<String, Error> {
 
 /// Runs one of iproute2's programs.
 pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Error> {
-    let mut command = Command::new(program);
-    command.args(arguments);
-    exec::run(command, "iproute2", "").await.map_err(|error| match error {
-        Error::Refused { message } => {
-            Error::Refused { message: format!("{program} {}: {message}", arguments.join(" ")) }
+    exec::run(Program::new(program, Limit::BRIEF).args(arguments), "iproute2").await.map_err(|error| {
+        match error {
+            Error::Refused { message } => {
+                Error::Refused { message: format!("{program} {}: {message}", arguments.join(" ")) }
+            }
+            other => other,
         }
-        other => other,
     })
 }

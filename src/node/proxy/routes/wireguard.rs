@@ -16,9 +16,9 @@ use std::time::Duration;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use meta::network::{is_behind_nat, node_addresses};
+use process::{Limit, Program};
 use serde_json::Value;
 use serve::file::{Durability, folder, write};
-use tokio::process::Command;
 
 use super::ip::{add_rule, bring_up, exists, ip, remove, remove_rules};
 use super::peers::Peer;
@@ -190,7 +190,6 @@ async fn link_mtu(own: &Node) -> Result<u64, Error> {
 }
 
 async fn wg(arguments: &[&str], input: &str) -> Result<String, Error> {
-    let mut command = Command::new("wg");
-    command.args(arguments);
-    Ok(exec::run(command, "wireguard-tools", input).await?.trim().to_owned())
+    let wg = Program::new("wg", Limit::BRIEF).args(arguments).input(input);
+    Ok(exec::run(wg, "wireguard-tools").await?.trim().to_owned())
 }

@@ -1,17 +1,13 @@
 //! The passwords that open the repository. restic has a key for each.
 
-use std::{
-    io::{self, Write},
-    process::Output,
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
-use host_base::{Error, Result};
+use host_base::{Error, Result, waiting::retry};
+use process::Output;
 use serde::Deserialize;
 use tempfile::NamedTempFile;
-use tokio::time::{Instant, sleep};
 
-use super::{LOCKED, Repository, TIMEOUT, WRONG_PASSWORD};
+use super::{BRIEF, LOCKED, Repository, TIMEOUT, WRONG_PASSWORD, checked};
 
 const LOCK_RETRY: Duration = Duration::from_millis(500);
 
@@ -52,33 +48,26 @@ impl Repository {
         let file = file_with(password)?;
         let opened = Self { password_file: file.path().into(), ..self.clone() };
         let output = opened.when_unlocked(&["key", "list", "--json"]).await?;
-        if says(&output, WRONG_PASSWORD) {
+        if output.errors.contains(WRONG_PASSWORD) {
             return Ok(None);
         }
         let keys: Vec<Key> =
-            serde_json::from_slice(&self.result("key", output)?).map_err(Error::api("read restic's keys"))?;
+            serde_json::from_slice(&checked(output)?).map_err(Error::api("read restic's keys"))?;
         Ok(keys.into_iter().find(|key| key.current).map(|key| key.id))
     }
 
     async fn edit_keys(&self, arguments: &[&str]) -> Result<()> {
-        self.result("key", self.when_unlocked(arguments).await?).map(drop)
+        checked(self.when_unlocked(arguments).await?).map(drop)
     }
 
     /// Runs a command as soon as no backup or check holds the repository's lock.
-    async fn when_unlocked(&self, arguments: &[&str]) -> Result<io::Result<Output>> {
-        let end = Instant::now() + TIMEOUT;
-        loop {
-            let output = self.output(arguments, TIMEOUT).await?;
-            if !says(&output, LOCKED) || Instant::now() > end {
-                return Ok(output);
-            }
-            sleep(LOCK_RETRY).await;
-        }
+    async fn when_unlocked(&self, arguments: &[&str]) -> Result<Output> {
+        let attempt = async || match self.program(arguments, BRIEF).output_async().await {
+            Ok(output) if output.errors.contains(LOCKED) => Err(output),
+            done => Ok(done),
+        };
+        Ok(retry(TIMEOUT, LOCK_RETRY, attempt).await.unwrap_or_else(Ok)?)
     }
-}
-
-fn says(output: &io::Result<Output>, text: &str) -> bool {
-    output.as_ref().is_ok_and(|output| String::from_utf8_lossy(&output.stderr).contains(text))
 }
 
 /// restic would take a byte-order mark in the operator's own file for a part of a new password.

@@ -8,7 +8,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    process::Stdio,
     time::Duration,
 };
 
@@ -16,11 +15,12 @@ use backup::{bucket::Bucket, folder::Entry};
 use host_base::{Error, Result, sha256_hex};
 use host_config::time::before;
 use jiff::Timestamp;
+use process::Limit;
 use serde::{Deserialize, Serialize};
 use volume_model::backups::{Backup, Health};
 
 use super::{
-    Listed, Repository,
+    Listed, Repository, checked,
     object::{self, Fault, hash_in},
     sample::Position,
 };
@@ -126,7 +126,7 @@ impl Repository {
         progress.has_read_lists = progress.faults.len() < MAX_FAULTS;
         progress.require_readable()?;
         self.prepare().await?;
-        self.run(&["rebuild-index", "--quiet"], Duration::MAX).await.map(drop)
+        self.run(&["rebuild-index", "--quiet"], Limit::BULK).await.map(drop)
     }
 
     async fn mend(&self, entry: &Entry, known: Fault, progress: &mut Progress, now: Timestamp) -> Result<()> {
@@ -187,17 +187,14 @@ impl Repository {
 
     /// The errors that `restic check` finds in the repository; empty if there are none.
     async fn faults(&self) -> Result<String> {
-        let output = self.spawn(&["check", "--no-lock", "--quiet"], Stdio::null())?.wait_with_output().await;
-        match output.as_ref().map(|output| String::from_utf8_lossy(&output.stderr).into_owned()) {
-            Ok(said)
-                if ["repository contains errors", "LoadIndex returned errors"]
-                    .iter()
-                    .any(|end| said.contains(end)) =>
-            {
-                Ok(said)
-            }
-            _ => self.result("check", output).map(|_| String::new()),
+        let output = self.program(&["check", "--no-lock", "--quiet"], Limit::BULK).output_async().await?;
+        if ["repository contains errors", "LoadIndex returned errors"]
+            .iter()
+            .any(|end| output.errors.contains(end))
+        {
+            return Ok(output.errors);
         }
+        checked(output).map(|_| String::new())
     }
 }
 

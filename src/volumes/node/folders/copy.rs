@@ -8,11 +8,12 @@ use std::{
     fs::File,
     io::{self, PipeWriter, Read, Write},
     path::Path,
-    process::Command,
 };
 
 use meta::rules::local_volume::Kind;
+use process::Program;
 
+pub(crate) use super::target::Size;
 use super::{
     Hold, data,
     image::{Image, Snapshot},
@@ -24,13 +25,8 @@ use crate::{
     Error,
     error::Result,
     links,
-    os::{
-        mountpoints,
-        program::{self, Exit},
-    },
+    os::{mountpoints, program},
 };
-
-pub(crate) use super::target::Size;
 
 /// The file in the folder of a snapshot.
 pub(super) const ARCHIVE: &str = "volume.tar";
@@ -123,28 +119,29 @@ impl<'a> Source<'a> {
     }
 
     fn archive(&self, files: &Path, has_mounts: bool, output: PipeWriter) -> Result<()> {
-        let mut command = tar(files, &CREATE_OPTIONS);
-        command.args(has_mounts.then_some("--one-file-system")).arg(".").stdout(output);
+        let tar = tar(files, &CREATE_OPTIONS)
+            .with(|command| command.args(has_mounts.then_some("--one-file-system")).arg(".").stdout(output));
         if !self.is_in_use {
-            return program::run(command, || self.check())?.into_result();
+            return program::checked(tar.output_while(|| self.check())?).map(drop);
         }
-        let is_harmless = |line: &str| REPLACED_FILE_MESSAGES.iter().any(|end| line.ends_with(end));
-        let exit = program::run_ignoring(command, is_harmless, || Ok(()))?;
-        if matches!(exit.status.code(), Some(1 | 2)) && exit.message.is_none() {
+        let exit =
+            tar.ignoring(|line| REPLACED_FILE_MESSAGES.iter().any(|end| line.ends_with(end))).output()?;
+        if matches!(exit.status.code(), Some(1 | 2)) && exit.errors.is_empty() {
             return Ok(());
         }
-        exit.into_result()
+        program::checked(exit).map(drop)
     }
 }
 
 /// Fails if a path is too long for the kernel. tar(1) archives such a file, but cannot extract it.
 fn check_paths(files: &Path, has_mounts: bool) -> Result<()> {
     const PATH_MAX: usize = 4096;
-    let mut find = program::command("find");
-    find.arg(".").args(has_mounts.then_some("-xdev"));
-    find.args(["-path", &("?".repeat(PATH_MAX) + "*"), "-print", "-quit"]).current_dir(files);
+    let find = program::command("find").with(|find| {
+        find.arg(".").args(has_mounts.then_some("-xdev"));
+        find.args(["-path", &("?".repeat(PATH_MAX) + "*"), "-print", "-quit"]).current_dir(files)
+    });
     // find(1) fails if a file vanishes from a directory in use.
-    let (_, found) = program::capture(find)?;
+    let found = find.output()?.text();
     if found.is_empty() {
         return Ok(());
     }
@@ -190,12 +187,11 @@ fn fill(target: &mut Target<'_>, mut archive: impl Read + Send) -> Result<()> {
         return pass_on(&mut archive, file, target);
     }
     let (input, output) = program::pipe()?;
-    let mut command = tar(&data(&target.partial), &["--extract", "--preserve-permissions"]);
-    command.stdin(input);
-    let (exit, passed) =
-        program::together(|| program::run(command, || Ok(())), || pass_on(&mut archive, output, target));
+    let tar = tar(&data(&target.partial), &["--extract", "--preserve-permissions"])
+        .with(|command| command.stdin(input));
+    let (exit, passed) = program::together(|| tar.output(), || pass_on(&mut archive, output, target));
     passed?;
-    exit.and_then(Exit::into_result).map_err(|error| target.explain(error))?;
+    exit.map_err(Error::from).and_then(program::checked).map_err(|error| target.explain(error))?;
     // tar stops at the end mark, and the sender can still report a failure after that.
     io::copy(&mut archive, &mut io::sink()).map(drop).map_err(incomplete)
 }
@@ -220,8 +216,7 @@ fn incomplete(error: io::Error) -> Error {
     Error::Volume(format!("the archive has not arrived completely: {error}"))
 }
 
-fn tar(directory: &Path, options: &[&str]) -> Command {
-    let mut command = program::command("tar");
-    command.args(TAR_OPTIONS).args(options).current_dir(directory).env_remove("TAR_OPTIONS");
-    command
+fn tar(directory: &Path, options: &[&str]) -> Program {
+    let tar = program::command("tar").args(TAR_OPTIONS).args(options);
+    tar.with(|command| command.current_dir(directory).env_remove("TAR_OPTIONS"))
 }

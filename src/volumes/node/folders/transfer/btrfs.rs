@@ -68,16 +68,17 @@ pub(super) fn check_not_nested(folder: &Path) -> Result<()> {
 /// Sends a snapshot, or its difference from `base`. Returns its fingerprint.
 pub(super) fn send(snapshot: &Snapshot, base: Option<&Snapshot>, writer: &mut Writer<'_>) -> Result<Vec<u8>> {
     let (input, output) = program::pipe()?;
-    let mut command = program::command("btrfs");
-    command.args(["--quiet", "send"]).stdout(output);
-    if let Some(base) = base {
-        command.arg("-p").arg(base.path());
-    }
-    command.arg(snapshot.path());
+    let send = program::command("btrfs").with(|command| {
+        command.args(["--quiet", "send"]).stdout(output);
+        if let Some(base) = base {
+            command.arg("-p").arg(base.path());
+        }
+        command.arg(snapshot.path())
+    });
     let check = || base.into_iter().chain([snapshot]).try_for_each(Snapshot::check);
-    let (exit, framed) = program::together(|| program::run(command, check), || frame(input, writer));
+    let (exit, framed) = program::together(|| send.output_while(check), || frame(input, writer));
     framed?;
-    exit?.into_result()?;
+    program::checked(exit?)?;
     let fingerprint = fingerprint(snapshot.path());
     snapshot.check()?;
     fingerprint.map_err(Error::file("read", snapshot.path()))
@@ -104,15 +105,16 @@ pub(super) fn receive(target: &mut Target<'_>, name: &str, reader: &mut Reader<'
     let (input, output) = program::pipe()?;
     // The stream could otherwise create a file for the node's disk, and write to that.
     Image(&target.partial).allow_devices(false)?;
-    let mut command = program::command("setpriv");
-    command.args(CONFINEMENT).args(["btrfs", "--quiet", "receive", "--chroot"]).arg(&top).stdin(input);
+    let command = program::command("setpriv").named("btrfs receive").args(CONFINEMENT);
+    let command = command
+        .with(|command| command.args(["btrfs", "--quiet", "receive", "--chroot"]).arg(&top).stdin(input));
     let check = reader.check;
-    let receive = || program::run_ignoring(command, |line| line.starts_with("Chroot to "), check);
+    let receive = || command.ignoring(|line| line.starts_with("Chroot to ")).output_while(check);
     let mut flags = flags::List::default();
     let (exit, expected) = program::together(receive, || unframe(reader, output, target, &mut flags));
     check().inspect_err(|_| reader.is_cut = true)?;
     let expected = expected?;
-    exit.and_then(|exit| exit.named("btrfs receive").into_result()).map_err(|error| target.explain(error))?;
+    exit.and_then(program::checked).map_err(|error| target.explain(error))?;
     let received = top.join(name);
     if !is_subvolume(&received)
         || expected != Some(fingerprint(&received).map_err(Error::file("read", &received))?)
