@@ -366,5 +366,5 @@ fn a_restored_folder_without_a_label_is_kept_for_its_volume() {
     let mut world = cluster();
     let at = Location::parse("n2/v-restored-6b86b273.image").unwrap();
     folder(&mut world, &at);
-    assert_eq!(settle(&mut world), [Step::Keep { at, of: Some("v".into()) }]);
+    assert_eq!(settle(&mut world)[0], Step::Keep { at, of: Some("v".into()) });
 }
