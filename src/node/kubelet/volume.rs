@@ -57,7 +57,7 @@ use setup::Setup;
 use tree::GroupAccess;
 use volume_node::{
     links,
-    os::{mountpoints, program, tree},
+    os::{mountpoints, tree},
 };
 
 type SetUp = for<'a> fn(Setup<'a>) -> BoxFuture<'a, Result<Mounted>>;

@@ -12,7 +12,9 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use super::{files::make_dir, ownership, tree::GroupAccess};
+use volume_node::os::tree::{self, GroupAccess};
+
+use super::{files::make_dir, ownership};
 use crate::{Error, error::Result};
 
 /// A file of a volume.
@@ -93,7 +95,7 @@ fn remove_old_versions(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         if name.as_encoded_bytes().starts_with(b"..") && name != DATA_LINK && name != current.as_os_str() {
-            let _ = super::tree::remove(&entry.path());
+            let _ = tree::remove(&entry.path());
         }
     }
 }

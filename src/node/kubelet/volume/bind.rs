@@ -18,11 +18,9 @@ use nix::{
         statvfs::{FsFlags, statvfs},
     },
 };
+use volume_node::os::mountpoints::{is_mounted, resolve, resolve_parent, unmount};
 
-use super::{
-    files::make_private_dir,
-    mountpoints::{is_mounted, resolve, resolve_parent, unmount},
-};
+use super::files::make_private_dir;
 use crate::{Error, error::Result};
 
 /// The options that a bind mount can have. The others belong to the file system, and have no effect.

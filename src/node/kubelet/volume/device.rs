@@ -4,7 +4,9 @@
 
 use std::{fs, io::Read, os::unix::fs::FileTypeExt, path::Path, time::Duration};
 
-use super::{files::make_private_dir, mount, mountpoints::is_mounted, program, setup::Setup};
+use volume_node::os::{mountpoints::is_mounted, program};
+
+use super::{files::make_private_dir, mount, setup::Setup};
 use crate::{Error, error::Result, os::blocking};
 
 const DEFAULT_TYPE: &str = "ext4";

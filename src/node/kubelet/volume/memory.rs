@@ -9,8 +9,8 @@ use nix::{
     mount::{MsFlags, mount},
     sys::statvfs::statvfs,
 };
+use volume_node::os::mountpoints::{is_mounted, is_tmpfs};
 
-use super::mountpoints::{is_mounted, is_tmpfs};
 use crate::{
     Error,
     error::Result,

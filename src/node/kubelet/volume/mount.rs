@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use super::program;
+use volume_node::os::program;
 
 /// Timeout of a mount command, after which it is retried.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::NFSVolumeSource;
+use volume_node::os::mountpoints::is_mounted;
 
-use super::{files::make_private_dir, mount, mountpoints::is_mounted};
+use super::{files::make_private_dir, mount};
 use crate::{Error, error::Result};
 
 /// The directory of NFS volumes, below a pod's `volumes`.

@@ -10,11 +10,9 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use volume_node::os::tree::{self, GroupAccess};
 
-use super::{
-    setup::Setup,
-    tree::{self, GroupAccess},
-};
+use super::setup::Setup;
 use crate::{Error, error::Result, os::blocking, podspec::spec};
 
 /// The pod's fsGroup.

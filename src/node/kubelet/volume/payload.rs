@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
     DownwardAPIVolumeFile, EmptyDirVolumeSource, KeyToPath, PodCertificateProjection,
     ServiceAccountTokenProjection, VolumeProjection,
 };
+use volume_node::os::tree::GroupAccess;
 
 use super::{
     atomic::{self, File, Files},
@@ -15,7 +16,6 @@ use super::{
     memory,
     ownership::{self, group},
     setup::{Mounted, Setup},
-    tree::GroupAccess,
     trust, users,
 };
 use crate::{

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
     LocalVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod,
 };
 use nix::mount::MsFlags;
+use volume_node::{links, os::mountpoints::is_mounted};
 
 use super::{
     bind,
@@ -21,8 +22,6 @@ use super::{
     device::{self, Filesystem},
     failure,
     files::make_private_dir,
-    links,
-    mountpoints::is_mounted,
     nfs, ownership, provisioned,
     setup::{Mounted, Setup},
     sharing, users,

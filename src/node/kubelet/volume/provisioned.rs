@@ -15,9 +15,9 @@ use meta::rules::{
 };
 use serde_json::{Value, json};
 use volume_model::disk::{Label, Role};
-use volume_node::Request;
+use volume_node::{Request, links, os::mountpoints::is_mounted};
 
-use super::{claim_name, links, mountpoints::is_mounted, setup::Setup, sharing, users};
+use super::{claim_name, setup::Setup, sharing, users};
 use crate::{Error, error::Result, os::blocking};
 
 /// The directory of the volume in the folder `name`, which is created on its first use. `target` is the pod's mount of it.

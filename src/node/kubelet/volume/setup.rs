@@ -7,8 +7,9 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use volume_node::links;
 
-use super::{host_path, links, users};
+use super::{host_path, users};
 use crate::{Error, context::Context, error::Result, os::blocking, podspec::uid};
 
 /// A volume that can be mounted into containers.

@@ -15,13 +15,12 @@ use std::{
 use client::EventType;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
-
-use super::{
+use volume_node::{
     links::{self, pending_marker},
-    ownership,
-    setup::Setup,
-    tree,
+    os::tree,
 };
+
+use super::{ownership, setup::Setup};
 use crate::{Error, error::Result, os::blocking, podspec::uid};
 
 /// The lock of each path that is being mounted or joined.
