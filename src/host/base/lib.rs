@@ -2,6 +2,7 @@
 
 #![expect(missing_docs, reason = "a part of `host`, in which a name that is clear has no comment")]
 
+mod changes;
 pub mod consent;
 pub mod error;
 pub mod interrupt;
@@ -12,6 +13,7 @@ pub mod ssh;
 pub mod steps;
 pub mod waiting;
 
+pub use changes::Changes;
 pub use consent::{Consent, DryRun};
 pub use error::{Error, Result};
 pub use process::shorten;

@@ -15,12 +15,13 @@ use cluster::{
     nodes,
 };
 use host_base::{
-    DryRun, Error, Result, Steps, conclude, error,
+    Changes, Error, Result, conclude, error,
     os::{disks, files, mounts::Mounts},
 };
 use host_config::{
     components::{API_PORT, Host, url},
     kubelet,
+    options::Options,
     paths::{
         BUILT_IN_IMAGES_DIR, CONFIG, FLAGS, FORMER_CLUSTER_FILE, HOST_JSON, HostPaths, KUBEADM_COPY_DIR,
     },
@@ -30,8 +31,9 @@ use host_config::{
 };
 use machine::{
     cleanup::{self, Cleanup, LOCAL_VOLUMES},
-    converge::{self, Goal},
-    durable, firewall, node,
+    cni,
+    converge::{self, Goal, Stage},
+    durable, firewall,
     records::{
         journal::Entry,
         leaving::{Departure, Leaving},
@@ -113,19 +115,23 @@ impl Cleaned {
 
 /// Fails if the host's files could not be deleted after its pods have stopped. Changes nothing.
 pub(crate) fn check(setup: &Setup) -> Result<()> {
-    let mounts = Mounts::read()?.without_those_below(&cleanup::volume_folders(&setup.host.paths.kubelet)?);
-    plan(&setup.host, mounts, &mut Failures::default()).map(drop)
+    plan(&setup.host, mounts_without_pods(&setup.host)?, &mut Failures::default()).map(drop)
 }
 
-/// The plan of [`clean`] for `--dry-run`, after the command's own actions.
-pub(crate) fn preview(setup: &Setup, first: &[&str]) -> Result<String> {
-    let mut actions: Vec<String> = first.iter().map(ToString::to_string).collect();
-    actions.extend(converge::preview(setup, Goal::Clean)?);
-    actions
-        .extend(setup.host.is_node().then(|| "remove the pods, their logs and the kubelet's files".into()));
-    actions.extend(setup.host.is_master().then(|| "delete the store, or set it aside".into()));
-    actions.push("remove the rules, routes, certificates and kubeconfigs".into());
-    Ok(DryRun::report(actions))
+fn mounts_without_pods(host: &Host) -> Result<Mounts> {
+    Ok(Mounts::read()?.without_those_below(&cleanup::volume_folders(&host.paths.kubelet)?))
+}
+
+/// The actions of [`remove_files`].
+fn preview_files(leaving: &Leaving, failures: &mut Failures) -> Result<Vec<String>> {
+    let host = &leaving.setup.host;
+    let kept = keeps_store(leaving).then_some(&host.paths.store);
+    let aside = kept.into_iter().flat_map(|store| files_of_store(host).chain([store.clone()]));
+    let (mut cleanup, _) = plan(host, mounts_without_pods(host)?, failures)?;
+    cleanup.doomed.retain(|path| kept.is_none_or(|store| !path.starts_with(store)));
+    let aside = aside.filter(|path| path.exists()).map(|path| format!("set aside {}", path.display()));
+    let deleted = cleanup.doomed.iter().map(|path| format!("remove {}", path.display()));
+    Ok(aside.chain(deleted).chain(converge::preview(&leaving.setup, Goal::Clean)?).collect())
 }
 
 /// Closes this host's connections through WireGuard, whose last data the kernel would send again without the tunnel. Not
@@ -138,20 +144,27 @@ fn close_encrypted_connections(settings: &Settings) {
 }
 
 /// Stops the components and pods on this host and deletes their data. A forced run never fails.
-pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &Handle) -> Result<Cleaned> {
+pub(crate) fn clean(
+    leaving: &Leaving,
+    is_forced: bool,
+    changes: &Changes<'_>,
+    handle: &Handle,
+) -> Result<Cleaned> {
     let setup = &leaving.setup;
     // A full disk must not prevent a reset, which frees space.
-    let _ = leaving.write();
+    let _ = changes.unlisted(|| leaving.write());
     let mut failures = Failures { is_forced, ..Failures::default() };
-    failures.pass(steps.step("stop", |_| converge::stop(setup)))?;
+    failures.pass(changes.step("stop", |_| converge::stop(setup)))?;
+    changes.details(|| converge::preview(setup, Goal::Stopped))?;
     let mut notes = departure_note(leaving) + &missing_disks_note(&setup.host);
     if setup.host.is_node() {
-        notes += &steps.step("pods", |_| remove_pods(setup, &mut failures))?;
-        if !handle.block_on(delete_node(leaving)) {
+        notes.extend(changes.step("remove the pods", |_| remove_pods(setup, &mut failures))?);
+        changes.details(|| converge::preview(setup, Goal::Runtime(Stage::Removal, &Options::default())))?;
+        if changes.make("withdraw the Node", || Ok(handle.block_on(delete_node(leaving))))? == Some(false) {
             notes += &format!(" Remove its node object with: kubectl delete node {}", setup.host.name);
         }
     }
-    steps.step("rules and routes", |_| {
+    changes.step("remove rules and routes", |_| {
         close_encrypted_connections(&setup.cluster.settings);
         let program = std::env::current_exe().map_err(Error::file("find", "this program"));
         failures
@@ -166,9 +179,11 @@ pub(crate) fn clean(leaving: &Leaving, is_forced: bool, steps: &Steps, handle: &
         }
         failures.pass(firewall::close(setup.cluster.settings.pod_network))
     })?;
-    let removed =
-        steps.step("files", |_| remove_files(leaving, &mut failures).inspect_err(|_| drop(durable::sync())));
-    let (staying, aside) = failures.pass(removed)?.unzip();
+    let removed = changes.step("remove files", |_| {
+        remove_files(leaving, &mut failures).inspect_err(|_| drop(durable::sync()))
+    });
+    changes.details(|| preview_files(leaving, &mut failures))?;
+    let (staying, aside) = failures.pass(removed)?.flatten().unzip();
     notes.extend(staying);
     if Path::new(KUBEADM_COPY_DIR).exists() {
         notes += &format!(
@@ -213,7 +228,7 @@ fn remove_pods(setup: &Setup, failures: &mut Failures) -> Result<String> {
     }
     failures.pass(NodeRuntime::of(&setup.host).remove_pods())?;
     failures.pass(cleanup::unmount_volumes(&paths.kubelet))?;
-    if let Err(error) = node::unconfigure(setup) {
+    if let Err(error) = converge::release_runtime(setup) {
         notes += &format!(" The runtime may keep its registries and proxy: {}.", error.with_cause());
     }
     Ok(notes)
@@ -259,8 +274,7 @@ fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup
         failures.pass(cleanup.add_logs(&pod_logs(host)))?;
         has_volumes = failures.pass(cleanup.add_kubelet(&paths.kubelet))? == Some(true);
     }
-    let network =
-        [paths.cni_data.join("trireme"), paths.cni.join("10-trireme.conflist"), paths.policy_gate()];
+    let network = [paths.cni_data.join("trireme"), cni::own_file(host), paths.policy_gate()];
     let of_logind = [logind::DROP_IN, logind::FORMER_DROP_IN]
         .into_iter()
         .map(|name| Path::new(logind::DROP_IN_DIR).join(name))
@@ -302,7 +316,7 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<(String, S
     // On a full disk, this makes room for what is set aside.
     failures.pass(files::remove(Path::new(BUILT_IN_IMAGES_DIR)))?;
     let mut aside = SetAside::begin("reset")?;
-    if host.is_master() && leaving.departure.keeps_store() {
+    if keeps_store(leaving) {
         set_aside(host, &mut aside).map_err(|error| {
             Error::Refused(format!(
                 "the store, the keys and the other files stay, because they cannot be set aside: {}. If the disk is \
@@ -339,15 +353,21 @@ fn remove_files(leaving: &Leaving, failures: &mut Failures) -> Result<(String, S
     Ok((notes, aside))
 }
 
-/// Sets aside the store, and all files with which it can run again.
-fn set_aside(host: &Host, aside: &mut SetAside) -> Result<()> {
-    let paths = &host.paths;
-    let kubelet = [paths.kubelet_yaml(), paths.kubelet_pki()];
-    paths
+fn keeps_store(leaving: &Leaving) -> bool {
+    leaving.setup.host.is_master() && leaving.departure.keeps_store()
+}
+
+/// The files with which a master's store can run again.
+fn files_of_store(host: &Host) -> impl Iterator<Item = PathBuf> {
+    let kubelet = [host.paths.kubelet_yaml(), host.paths.kubelet_pki()];
+    host.paths
         .credentials(host.is_node())
         .into_iter()
         .chain([HOST_JSON, CONFIG, FLAGS].map(PathBuf::from))
         .chain(kubelet.into_iter().filter(|_| host.is_node()))
-        .try_for_each(|path| aside.copy(&path))?;
-    aside.take_store(&paths.store)
+}
+
+fn set_aside(host: &Host, aside: &mut SetAside) -> Result<()> {
+    files_of_store(host).try_for_each(|path| aside.copy(&path))?;
+    aside.take_store(&host.paths.store)
 }

@@ -13,7 +13,7 @@ use cluster::{
     info::ClusterInfo,
     join_secret::MasterSecret,
 };
-use host_base::{Consent, DryRun, Error, Result, Steps, os::address};
+use host_base::{Changes, Consent, DryRun, Error, Result, Steps, os::address};
 use host_config::{
     components::{API_PORT, Cluster, Master, Role, url},
     options::{Options, endpoint_url},
@@ -23,7 +23,7 @@ use host_config::{
 use machine::{
     converge, keys, kubectl, preflight,
     records::unfinished::{self, Job},
-    store_folder,
+    sources, store_folder,
     virtual_ip::unused_address,
 };
 use meta::network::Family;
@@ -70,23 +70,22 @@ pub(crate) fn create(
 ) -> Result<String> {
     let job = Job::new(&["init"], &flags.options);
     job.refuse_other()?;
-    let setup = match job.resume()? {
-        Some(setup) if flags.plan.dry_run => return node::preview(&setup, &[]),
-        Some(setup) => setup,
+    let changes = Changes::new(flags.plan, steps);
+    let (setup, options) = match job.resume()? {
+        Some(setup) => (setup, sources::current_options()),
         None => {
             let request = Request::new(&flags.options)?;
             let (setup, endpoint) = check_host(flags, &request, &job, steps, runtime)?;
-            if flags.plan.dry_run {
-                return node::preview(
-                    &setup,
-                    &[&format!("create the CAs and the store of a cluster at {endpoint}")],
-                );
-            }
-            prepare(&setup, &endpoint, &request, &job, steps)?;
-            setup
+            prepare(&setup, &endpoint, &request, &job, &changes)?;
+            (setup, request.options)
         }
     };
-    steps.step("start", |_| obstacles::check_all(&setup).and_then(|()| converge::start(&setup)))?;
+    changes.unlisted(|| obstacles::check_all(&setup))?;
+    node::start(&setup, &options, &changes)?;
+    changes.end_with("apply the add-ons, and create join tokens", || finish(setup, secret, steps, runtime))
+}
+
+fn finish(setup: Setup, secret: Option<&MasterSecret>, steps: &Steps, runtime: &Handle) -> Result<String> {
     let paths = &setup.host.paths;
     let addons = built_in::manifests(&setup.cluster.settings, address::has_resolver());
     let joining = bootstrap_cluster(&setup, &api::endpoint(paths)?, &addons, steps, runtime)?;
@@ -160,16 +159,15 @@ fn check_host(
 }
 
 /// Writes the files that the components need to start.
-fn prepare(setup: &Setup, endpoint: &str, request: &Request, job: &Job, steps: &Steps) -> Result<()> {
-    steps.step("kernel modules and settings", |_| converge::prepare_kernel(setup))?;
-    job.begin()?;
-    request.save()?;
-    steps.step("certificates and kubeconfigs", |_| {
-        keys::remove_incomplete(&setup.host.paths.pki())?;
-        Ok::<_, Error>(pki::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
-    })?;
-    node::prepare(setup, &request.options, steps)?;
-    store_folder::create(&store_folder::of(&setup.host))
+fn prepare(setup: &Setup, endpoint: &str, request: &Request, job: &Job, changes: &Changes<'_>) -> Result<()> {
+    node::prepare_kernel(setup, changes)?;
+    changes.unlisted(|| job.begin())?;
+    request.save_as(changes)?;
+    let wanted = converge::certificates(setup, endpoint, &request.options);
+    certs::issue_first(setup, &wanted, changes, || keys::remove_incomplete(&wanted.shared))?;
+    node::prepare(setup, &request.options, changes)?;
+    let create = || store_folder::create(&store_folder::of(&setup.host));
+    changes.make(&format!("create the store of a cluster at {endpoint}"), create).map(drop)
 }
 
 /// Returns the address of `endpoint` if the masters are to serve it as a virtual IP. In that case, fails if
@@ -263,7 +261,7 @@ mod tests {
         assert_eq!(virtual_ip(&url).unwrap(), None, "the address is in use");
         let mut setup = Setup::example(Role::Master);
         setup.host.paths.config = config.path().into();
-        let master = certs::pki_host(&setup, &url, &Options::default());
+        let master = converge::certificates(&setup, &url, &Options::default());
         assert_eq!(master.sans, ["127.0.0.2"]);
         pki::ensure_host(&master).unwrap();
         assert_eq!(cluster::api::endpoint(&setup.host.paths).unwrap(), url);

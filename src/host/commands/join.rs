@@ -15,7 +15,9 @@ use cluster::{
     info::ClusterInfo,
     reachability, skew,
 };
-use host_base::{Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, os::address, release};
+use host_base::{
+    Changes, Consent, DryRun, Error, Result, StepProgress, Steps, error::warn, os::address, release,
+};
 use host_config::{
     balancer,
     components::{Cluster, HostKind, Role, unnamed_masters},
@@ -23,7 +25,7 @@ use host_config::{
     setup::Setup,
 };
 use machine::{
-    converge, preflight,
+    preflight,
     records::unfinished::{self, Job},
     sources,
 };
@@ -84,34 +86,39 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     let words = ["join", if flags.master { "master" } else { "worker" }, &flags.discovery_token_ca_cert_hash];
     let job = Job::new(&words, &flags.options);
     job.refuse_other()?;
-    let mut setup = match job.resume()? {
-        Some(setup) if flags.plan.dry_run => return node::preview(&setup, &[]),
-        Some(setup) if role == Role::Worker => replace_token(&setup, &flags.token).map(|()| setup)?,
-        Some(setup) => setup,
+    let changes = Changes::new(flags.plan, steps);
+    let (mut setup, options) = match job.resume()? {
+        Some(setup) => {
+            if role == Role::Worker {
+                changes.make("give the kubelet this token", || replace_token(&setup, &flags.token))?;
+            }
+            (setup, sources::current_options())
+        }
         None => {
             let request = Request::new(&flags.options)?;
             let (setup, found) = check(flags, role, &request, steps, handle)?;
             let certificate_key = if flags.master { flags.certificate_key.as_deref() } else { None };
-            match certificate_key {
+            let setup = match certificate_key {
                 Some(key) => {
                     let authorities = steps.step("the cluster's CAs", |_| {
                         handle.block_on(ca_transfer::fetch(&found.client, &Key::parse(key)?))
                     })?;
-                    if flags.plan.dry_run {
-                        return node::preview(&setup, &["add a member to the store"]);
-                    }
-                    join_master::prepare(setup, &request, found, &authorities, &job, steps, handle)?
+                    join_master::prepare(setup, &request, found, &authorities, &job, &changes, handle)?
                 }
-                None if flags.plan.dry_run => return node::preview(&setup, &[]),
-                None => prepare_worker(setup, &request, &found, &job, steps)?,
-            }
+                None => prepare_worker(setup, &request, &found, &job, &changes)?,
+            };
+            (setup, request.options)
         }
     };
-    obstacles::check_all(&setup)?;
+    changes.unlisted(|| obstacles::check_all(&setup))?;
     if role == Role::Master {
-        steps.step("add the store member", |_| handle.block_on(join_master::add_member(&mut setup)))?;
+        changes.step("add the store member", |_| handle.block_on(join_master::add_member(&mut setup)))?;
     }
-    steps.step("start", |_| converge::start(&setup))?;
+    node::start(&setup, &options, &changes)?;
+    changes.end_with("wait until this host works", || finish(setup, role, steps, handle))
+}
+
+fn finish(setup: Setup, role: Role, steps: &Steps, handle: &Handle) -> Result<String> {
     let text = match role {
         Role::Master => join_master::await_master(&setup, steps, handle)?,
         Role::Worker => {
@@ -249,17 +256,19 @@ fn prepare_worker(
     request: &Request,
     found: &Discovered,
     job: &Job,
-    steps: &Steps,
+    changes: &Changes<'_>,
 ) -> Result<Setup> {
     let Discovered { info, token, .. } = found;
     let endpoint = if info.masters.is_empty() { &info.endpoint } else { balancer::LOCAL_URL };
-    steps.step("kernel modules and settings", |_| converge::prepare_kernel(&setup))?;
-    job.begin()?;
-    request.save()?;
-    let paths = &setup.host.paths;
-    pki::write(&paths.ca_cert(), &info.authority, Mode::Public)?;
-    bootstrap(endpoint, &info.authority, token).write(&paths.bootstrap_conf())?;
-    node::prepare(&setup, &request.options, steps)?;
+    node::prepare_kernel(&setup, changes)?;
+    changes.unlisted(|| job.begin())?;
+    request.save_as(changes)?;
+    changes.make("give the kubelet the cluster's CA and the token", || {
+        let paths = &setup.host.paths;
+        pki::write(&paths.ca_cert(), &info.authority, Mode::Public)?;
+        Ok(bootstrap(endpoint, &info.authority, token).write(&paths.bootstrap_conf())?)
+    })?;
+    node::prepare(&setup, &request.options, changes)?;
     Ok(setup)
 }
 

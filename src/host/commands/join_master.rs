@@ -17,7 +17,7 @@ use cluster::{
     revocations,
     store_members::{self, StoreClient},
 };
-use host_base::{Error, Result, Steps, waiting::wait};
+use host_base::{Changes, Error, Result, Steps, waiting::wait};
 use host_config::{
     components::{API_PORT, Host, Master, is_master_address, url},
     setup::Setup,
@@ -47,7 +47,7 @@ pub(crate) fn prepare(
     Discovered { info, url: server, .. }: Discovered,
     authorities: &[(&str, String)],
     job: &Job,
-    steps: &Steps,
+    changes: &Changes<'_>,
     handle: &Handle,
 ) -> Result<Setup> {
     let name = setup.host.name.clone();
@@ -62,36 +62,41 @@ pub(crate) fn prepare(
     };
     ca_transfer::check_same_cluster("the token", authorities, &pki)?;
     leftovers::check_keys_for_join(&pki, authorities)?;
-    steps.step("kernel modules and settings", |_| converge::prepare_kernel(&setup))?;
-    job.begin()?;
-    steps.step("certificates and kubeconfigs", |_| {
-        for (file, text) in authorities {
-            keys::write(&pki, file, text)?;
-        }
-        // The upload may be older than the cluster's encryption at rest.
-        if let Some(stage) = setup.cluster.settings.encryption {
-            DerivedKey::read(&pki)?
-                .files(stage)
-                .iter()
-                .try_for_each(|(file, text)| keys::write(&pki, file, text))?;
-        }
-        Ok::<_, Error>(pki::ensure_host(&certs::pki_host(&setup, &endpoint, &request.options))?)
-    })?;
-    let others = steps.step("the other masters", |_| handle.block_on(other_masters(&setup, known)));
+    node::prepare_kernel(&setup, changes)?;
+    changes.unlisted(|| job.begin())?;
+    certs::issue_first(
+        &setup,
+        &converge::certificates(&setup, &endpoint, &request.options),
+        changes,
+        || {
+            for (file, text) in authorities {
+                keys::write(&pki, file, text)?;
+            }
+            // The upload may be older than the cluster's encryption at rest.
+            if let Some(stage) = setup.cluster.settings.encryption {
+                DerivedKey::read(&pki)?
+                    .files(stage)
+                    .iter()
+                    .try_for_each(|(file, text)| keys::write(&pki, file, text))?;
+            }
+            Ok(())
+        },
+    )?;
+    let others = changes.step("the other masters", |_| handle.block_on(other_masters(&setup, known)));
     if matches!(others, Err(Error::Refused(_))) {
         // A rejected host must not keep the cluster's keys.
         cleanup::remove_configuration(&setup.host.paths, setup.host.is_master_node())?;
         unfinished::finish()?;
     }
-    setup.cluster.masters = others?.into_iter().chain([Master { name, address }]).collect();
+    setup.cluster.masters = others?.into_iter().flatten().chain([Master { name, address }]).collect();
     setup.cluster.token = pki::Token::random().id().to_owned();
-    steps
+    changes
         .step("revoke earlier certificates of this name", |_| handle.block_on(claim_name(&setup, &server)))?;
     // This slow step runs before the member is added, so that the store does not wait for it.
-    node::prepare(&setup, &request.options, steps)?;
-    request.save()?;
-    store_folder::create(&store_folder::of(&setup.host))?;
-    setup::write(&setup).map(|()| setup)
+    node::prepare(&setup, &request.options, changes)?;
+    request.save_as(changes)?;
+    changes.make("create an empty store", || store_folder::create(&store_folder::of(&setup.host)))?;
+    changes.unlisted(|| setup::write(&setup)).map(|()| setup)
 }
 
 /// Revokes the node certificates that a join token may have obtained while this master's name was free.

@@ -13,7 +13,7 @@ use cluster::{
     drain::{Pace, drain},
     membership,
 };
-use host_base::{DryRun, Error, Result, Steps, consent, printable, steps};
+use host_base::{Changes, DryRun, Error, Result, Steps, printable, steps};
 use host_config::{
     components::{host_of, is_master_address},
     setup::Setup,
@@ -47,21 +47,17 @@ pub struct LeaveFlags {
 
 /// Removes the host from the cluster. Returns the message for the operator.
 pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    let changes = Changes::new(flags.plan, steps);
     let leaving = match Leaving::read() {
-        Some(begun) if flags.plan.dry_run => return clean::preview(&begun.setup, &[]),
         Some(begun) => begun,
         None => {
             let (setup, drains) = check(steps, handle)?;
-            if flags.plan.dry_run {
-                let plan = clean::preview(&setup, drains.then_some("drain the node").as_slice())?;
-                return Ok(format!("\n{}\n{plan}", reset::loss(&setup)));
-            }
-            consent::confirm(&reset::loss(&setup), flags.yes)?;
-            depart(setup, drains.then_some(flags.timeout), steps, handle)?
+            changes.confirm(&reset::loss(&setup), flags.yes)?;
+            depart(setup, drains.then_some(flags.timeout), &changes, handle)?
         }
     };
-    let cleaned = clean::clean(&leaving, false, steps, handle)?;
-    cleaned.conclude(&format!("{} has left the cluster.", leaving.setup.host.name))
+    let cleaned = clean::clean(&leaving, false, &changes, handle)?;
+    changes.conclude(|| cleaned.conclude(&format!("{} has left the cluster.", leaving.setup.host.name)))
 }
 
 /// Checks the host, and returns whether it has a Node to drain.
@@ -82,11 +78,16 @@ fn check(steps: &Steps, handle: &Handle) -> Result<(Setup, bool)> {
 }
 
 /// Drains the host, and removes a master's member from the store.
-fn depart(setup: Setup, drain_timeout: Option<Duration>, steps: &Steps, handle: &Handle) -> Result<Leaving> {
+fn depart(
+    setup: Setup,
+    drain_timeout: Option<Duration>,
+    changes: &Changes<'_>,
+    handle: &Handle,
+) -> Result<Leaving> {
     let is_master = setup.host.is_master();
     if let Some(timeout) = drain_timeout {
         let kubeconfig = setup.host.kubeconfig();
-        steps.step("drain the node", |progress| {
+        changes.step("drain the node", |progress| {
             handle.block_on(async {
                 let name = &setup.host.name;
                 drain(&connect(&kubeconfig).await?, name, Pace::AtOnce, timeout, progress).await.map_err(
@@ -105,9 +106,9 @@ fn depart(setup: Setup, drain_timeout: Option<Duration>, steps: &Steps, handle: 
     if !is_master {
         return Ok(Leaving { setup, departure: Departure::Worker });
     }
-    match steps.step("remove the store member", |_| handle.block_on(membership::leave(&setup)))? {
-        Departure::Last => Err(last_master_error()),
-        departure => Ok(Leaving { setup, departure }),
+    match changes.step("remove the store member", |_| handle.block_on(membership::leave(&setup)))? {
+        Some(Departure::Last) => Err(last_master_error()),
+        departure => Ok(Leaving { setup, departure: departure.unwrap_or(Departure::Removed) }),
     }
 }
 

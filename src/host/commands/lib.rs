@@ -299,7 +299,7 @@ fn perform(
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
         Command::Move(flags) => relocate::relocate(&flags, &steps, handle),
-        Command::Remove { host, force, plan } => remove::remove(&host, force, plan, handle),
+        Command::Remove { host, force, plan } => remove::remove(&host, force, plan, &steps, handle),
         Command::Status(flags) => status::status(&flags),
         Command::Doctor { bundle: Some(file), .. } => status::bundle(&file, &steps, handle),
         Command::Doctor { samples: true, .. } => status::samples(),
@@ -312,7 +312,7 @@ fn perform(
         Command::History(flags) => history::history(&flags, handle),
         Command::Volume(command) => volume::volume(&command, &steps, handle),
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
-        Command::Certs { what: Some(CertsCommand::Renew(plan)), .. } => certs::renew_all(plan),
+        Command::Certs { what: Some(CertsCommand::Renew(plan)), .. } => certs::renew_all(plan, &steps),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {
             exclusively(flags.plan, &steps, handle, || rotate_ca::rotate(&flags, &steps, handle))
         }

@@ -1,31 +1,23 @@
 //! Makes a host a Node: for `init`, `join` and `restore`, and as `trireme node enable` on a master that has no kubelet.
 
 use cluster::{api::connect, conflicts::is_ready, nodes};
-use host_base::{
-    Consent, DryRun, Error, Result, Steps,
-    os::{address, disks},
-    waiting::wait,
-};
+use host_base::{Changes, Consent, DryRun, Error, Result, Steps, os::disks, waiting::wait};
 use host_config::{
     components::{HostKind, Role},
-    kubelet::kubelet_config,
     options::Options,
+    runtime::Runtime,
     setup::Setup,
 };
 use machine::{
-    converge::{self, Goal},
-    node, preflight,
+    converge::{self, Goal, Stage},
+    preflight,
     records::setup,
     runtime::NodeRuntime,
     sources,
 };
-use pki::Mode;
 use tokio::runtime::Handle;
 
-use crate::{
-    certs,
-    launch::{own_address, request::Request},
-};
+use crate::launch::{own_address, request::Request};
 
 /// `trireme node …`
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -57,6 +49,7 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
         ));
     }
     own_address::refuse_copy(&setup, handle)?;
+    let changes = Changes::new(plan, steps);
     if !setup.host.is_master_node() {
         let request = Request::new(&Options { dedicated: dedicated.then_some(true), ..Options::default() })?;
         if request.options.no_kubelet == Some(true) {
@@ -75,55 +68,61 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
             preflight::check_requirements(&setup)?;
             preflight::changes(&setup, plan.consent(consent), progress)
         })?;
-        if plan.dry_run {
-            return preview(&setup, &[]);
-        }
-        request.save()?;
-        steps.step("kernel modules and settings", |_| converge::prepare_kernel(&setup))?;
-        prepare(&setup, &request.options, steps)?;
-    } else if plan.dry_run {
-        return converge::preview(&setup, Goal::Running(&[])).map(DryRun::report);
+        request.save_as(&changes)?;
+        prepare_kernel(&setup, &changes)?;
+        prepare(&setup, &request.options, &changes)?;
     } else if !setup.host.paths.kubelet_yaml().exists() {
         disks::check(&setup.host.paths.kubelet)?;
-        prepare(&setup, &sources::current_options(), steps)?;
+        prepare(&setup, &sources::current_options(), &changes)?;
     }
-    steps.step("start", |_| converge::start(&setup))?;
-    let notes = await_node(&setup, steps, handle)?;
-    Ok(format!("\n{} is a Node: kubectl get nodes shows it.\n{notes}", setup.host.name))
+    start(&setup, &sources::current_options(), &changes)?;
+    changes.conclude(|| {
+        let notes = await_node(&setup, steps, handle)?;
+        Ok(format!("\n{} is a Node: kubectl get nodes shows it.\n{notes}", setup.host.name))
+    })
 }
 
-/// The plan of a command that sets up this host, for `--dry-run`, after the command's own actions.
-pub(crate) fn preview(setup: &Setup, first: &[&str]) -> Result<String> {
-    let of_node =
-        setup.host.is_node().then_some("configure the container runtime and the kubelet, and import images");
-    let own = first.iter().copied().chain(of_node).map(str::to_owned);
-    Ok(DryRun::report(own.chain(converge::preview(setup, Goal::Running(&[]))?)))
+fn reach(name: &str, setup: &Setup, goal: Goal<'_>, changes: &Changes<'_>) -> Result<()> {
+    changes.step(name, |_| converge::reach(setup, goal))?;
+    changes.details(|| converge::preview(setup, goal))
+}
+
+pub(crate) fn prepare_kernel(setup: &Setup, changes: &Changes<'_>) -> Result<()> {
+    reach("kernel modules and settings", setup, Goal::Kernel, changes)
+}
+
+/// Brings the host to its description. `options` are those of `config.yaml` by then.
+pub(crate) fn start(setup: &Setup, options: &Options, changes: &Changes<'_>) -> Result<()> {
+    changes.step("start", |_| converge::start(setup))?;
+    changes.details(|| converge::preview_start(setup, &[], options))
 }
 
 /// Prepares the container runtime and the kubelet's files, unless the host has no kubelet. A master needs its CAs first.
-pub(crate) fn prepare(setup: &Setup, options: &Options, steps: &Steps) -> Result<()> {
-    prepare_files(setup, options, false, steps)
+pub(crate) fn prepare(setup: &Setup, options: &Options, changes: &Changes<'_>) -> Result<()> {
+    prepare_with(Goal::Kubelet { keeps_config: false }, setup, options, changes)
 }
 
-/// Like [`prepare`], but keeps the kubelet's configuration, which the operator may have edited.
-pub(crate) fn prepare_again(setup: &Setup, options: &Options, steps: &Steps) -> Result<()> {
-    prepare_files(setup, options, true, steps)
+/// Like [`prepare`], with this goal for the kubelet's files.
+pub(crate) fn prepare_with(
+    files: Goal<'_>,
+    setup: &Setup,
+    options: &Options,
+    changes: &Changes<'_>,
+) -> Result<()> {
+    let name = match setup.host.runtime {
+        _ if !setup.host.is_node() => return Ok(()),
+        Runtime::Containerd => "containerd",
+        Runtime::Docker => "Docker and cri-dockerd",
+        Runtime::Other => "the container runtime",
+    };
+    reach(name, setup, Goal::Runtime(Stage::Setup, options), changes)?;
+    import_images(setup, changes)?;
+    reach("the kubelet's files", setup, files, changes)
 }
 
-fn prepare_files(setup: &Setup, options: &Options, keeps_config: bool, steps: &Steps) -> Result<()> {
-    if !setup.host.is_node() {
-        return Ok(());
-    }
-    node::configure(setup, options)?;
-    NodeRuntime::of(&setup.host).prepare(steps)?;
-    if setup.host.is_master() {
-        certs::issue_bootstrap(setup)?;
-    }
-    let file = setup.host.paths.kubelet_yaml();
-    if keeps_config && file.exists() {
-        return Ok(());
-    }
-    Ok(pki::write(&file, &kubelet_config(&setup.cluster, &setup.host, address::resolvers()), Mode::Public)?)
+pub(crate) fn import_images(setup: &Setup, changes: &Changes<'_>) -> Result<()> {
+    let import = || NodeRuntime::of(&setup.host).update_images(changes.steps);
+    changes.make("import the pause and DNS images", import).map(drop)
 }
 
 /// Waits for this host's Node, if the host has a kubelet. Returns a note if the Node cannot run pods yet.

@@ -16,7 +16,7 @@ use backup::newest;
 use cluster::{api::endpoint, membership, store_members::StoreClient};
 use futures::future::join_all;
 use host_base::{
-    DryRun, Error, Result, StepProgress, Steps, conclude, consent,
+    Changes, DryRun, Error, Result, StepProgress, Steps, conclude,
     os::{exec, files},
     waiting::wait,
 };
@@ -28,7 +28,7 @@ use machine::{
     converge, durable,
     records::{recovering::Recovering, setup},
     set_aside::SetAside,
-    store_folder,
+    sources, store_folder,
 };
 use nix::{
     sys::{
@@ -43,6 +43,7 @@ use tokio::{net::TcpStream, runtime::Handle, time::timeout};
 use crate::{
     init,
     launch::{obstacles, own_address},
+    node,
 };
 
 /// The free space that the store needs beside its copy.
@@ -82,40 +83,38 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     if !is_forced {
         check_space(&setup.host.paths.store)?;
     }
-    if flags.plan.dry_run {
-        let own = ["stop the control plane, and set aside a copy of its store".to_owned()];
-        let removed = others(&setup).map(|master| format!("remove {} from the store's members", master.name));
-        return Ok(DryRun::report(own.into_iter().chain(removed).chain(["start the control plane".into()])));
-    }
+    let changes = Changes::new(flags.plan, steps);
     let mut aside = SetAside::begin("recover")?;
     if !is_forced {
         let what =
             "The cluster continues with this master's data only: writes that have not reached it are lost.";
-        consent::confirm(what, flags.yes)?;
+        changes.confirm(what, flags.yes)?;
         // Until the store is rewritten, a failure lets the master run as before.
-        stop_and_copy(&setup, virtual_ip, &mut aside, steps)
+        stop_and_copy(&setup, virtual_ip, &mut aside, &changes)
             .inspect_err(|_| drop(converge::start(&setup)))?;
         let force = |progress: &mut StepProgress| force_new_cluster(&setup, progress, handle);
-        steps.step("create a one-member store", force).map_err(|error| {
+        changes.step("create a one-member store", force).map_err(|error| {
             let (why, aside) = (error.with_cause(), aside.sentence().unwrap_or_default());
             Error::Refused(format!(
                 "{why}. This master stays stopped: run trireme recover again, or restore. {aside}"
             ))
         })?;
+        changes.details(|| Ok(others(&setup).map(|master| format!("without {}", master.name)).collect()))?;
     }
     setup.cluster.masters = vec![Master { name: setup.host.name.clone(), address: setup.host.address }];
     setup.cluster.virtual_address = virtual_ip;
-    membership::forget_removal()?;
-    newest::resume(0)?;
-    steps.step("start", |_| converge::start(&setup))?;
-    let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
-    durable::sync()?;
-    let place = aside.sentence().unwrap_or_default();
-    let text = format!(
-        "{joining}\n{place}\nA former master that comes back stops when it reaches this one: run trireme reset there, and \
-         join it again. For one that does not come back, run trireme remove HOST here.\n"
-    );
-    conclude(&text, || aside.finish().and_then(|_| Recovering::finish()))
+    changes.unlisted(|| membership::forget_removal().and_then(|()| newest::resume(0)))?;
+    node::start(&setup, &sources::current_options(), &changes)?;
+    changes.end_with("publish this master, and create join tokens", || {
+        let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
+        durable::sync()?;
+        let place = aside.sentence().unwrap_or_default();
+        let text = format!(
+            "{joining}\n{place}\nA former master that comes back stops when it reaches this one: run trireme reset there, \
+             and join it again. For one that does not come back, run trireme remove HOST here.\n"
+        );
+        conclude(&text, || aside.finish().and_then(|_| Recovering::finish()))
+    })
 }
 
 /// Fails unless this machine is a master that can run its store.
@@ -239,17 +238,18 @@ fn stop_and_copy(
     setup: &Setup,
     virtual_ip: Option<IpAddr>,
     aside: &mut SetAside,
-    steps: &Steps,
+    changes: &Changes<'_>,
 ) -> Result<()> {
-    steps.step("stop", |_| {
+    changes.step("stop", |_| {
         // A master whose files were put back after a reset has no unit yet.
         let has_unit = process::output("systemctl", &["cat", setup.unit()], Limit::BRIEF)?.status.success();
         if has_unit { exec::systemctl(&["stop", setup.unit()]).map(drop) } else { Ok(()) }
     })?;
-    steps.step("set aside a copy of the store", |_| {
+    changes.step("set aside a copy of the store", |_| {
         aside.copy_store(&setup.host.paths.store)?;
         Recovering::begin(setup, virtual_ip)
-    })
+    })?;
+    Ok(())
 }
 
 fn force_new_cluster(setup: &Setup, progress: &mut StepProgress, handle: &Handle) -> Result<()> {

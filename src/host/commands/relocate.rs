@@ -13,7 +13,7 @@ use cluster::{
     store_members::StoreClient,
 };
 use host_base::{
-    DryRun, Error, Result, StepProgress, Steps,
+    Changes, DryRun, Error, Result, StepProgress, Steps,
     os::{address, exec},
     waiting::wait,
 };
@@ -24,17 +24,14 @@ use host_config::{
     setup::Setup,
     units::Unit,
 };
-use machine::{
-    converge::{self, Goal},
-    records::setup,
-    sources,
-};
+use machine::{records::setup, sources};
 use pki::{Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
 use crate::{
     certs,
     launch::{obstacles, own_address, request::Request},
+    node,
 };
 
 /// Timeout for another master's readiness check.
@@ -90,30 +87,33 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
         own_address::take_place(&old, flags.plan, handle).map(|()| address)
     })?;
     let new = with_address(&old, address);
-    if flags.plan.dry_run {
-        let mut actions = vec![format!("issue this master's certificates for {address}")];
-        actions.extend(converge::preview(&new, Goal::Running(Unit::of(&new.host)))?);
-        actions.push("publish the address in the store's member list and in cluster-info".into());
-        return Ok(DryRun::report(actions));
-    }
-    let Host { name, paths, .. } = &new.host;
+    let changes = Changes::new(flags.plan, steps);
+    let paths = &new.host.paths;
     if address != old.host.address && address::is_local(old.host.address) {
         // With two masters, the request to update the store member must be sent while the old address is
         // still reachable. The update may not commit until after the move, so an error is ignored.
-        let _ = handle.block_on(update_member(&old, address));
+        let _ = changes.unlisted(|| handle.block_on(update_member(&old, address)).map(drop));
     }
-    steps.step("stop", |_| stop(&old))?;
-    steps.step("certificates and kubeconfigs", |_| {
-        // The master list keeps the old address here, so that `renew` can tell whether the endpoint is this
-        // master.
-        certs::renew(&Setup { host: new.host.clone(), ..with_address(&old, old.host.address) }, false)?;
+    changes.step("stop", |_| stop(&old))?;
+    // The master list keeps the old address here, so that `renew` can tell whether the endpoint is this master.
+    let renewed = Setup { host: new.host.clone(), ..with_address(&old, old.host.address) };
+    changes.step("certificates and kubeconfigs", |_| {
+        certs::renew(&renewed, false)?;
         set_kubeconfig_server(&paths.kubelet_conf(), &endpoint(paths)?)?;
         if sources::current_options().address.is_some() {
             configure(address)?;
         }
         setup::write(&new)
     })?;
-    steps.step("start", |_| converge::start(&new))?;
+    changes.details(|| certs::preview(&renewed, false))?;
+    node::start(&new, &sources::current_options(), &changes)?;
+    changes.end_with(&format!("publish the address {address}"), || announce(new, steps, handle))
+}
+
+/// Gives the store's members and cluster-info this master's address.
+fn announce(new: Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    let Host { name, paths, .. } = &new.host;
+    let address = new.host.address;
     let masters = steps.step("the store's member", |progress| {
         let hint = "the store needs a majority: start the other masters and run trireme move again, or, if their \
             addresses have changed too, run trireme recover here";

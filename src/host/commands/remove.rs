@@ -1,7 +1,7 @@
 //! `trireme remove`: removes a lost or stolen host from the cluster. Runs on a master.
 
 use cluster::{api, membership, nodes, revocations};
-use host_base::{DryRun, Error, Result};
+use host_base::{Changes, DryRun, Error, Result, Steps};
 use host_config::{components::Role, setup::Setup};
 use machine::records::setup;
 use tokio::runtime::Handle;
@@ -13,7 +13,13 @@ const MASTER_KEYS: &str = "Its disk has the cluster's keys. If someone else can 
     trireme certs rotate-ca: the manual's page on stolen credentials has all steps.\n";
 
 /// Revokes a host's credentials, and removes its Node and a master's member. A host that still works needs `force`.
-pub(crate) fn remove(name: &str, force: bool, plan: DryRun, handle: &Handle) -> Result<String> {
+pub(crate) fn remove(
+    name: &str,
+    force: bool,
+    plan: DryRun,
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<String> {
     if !setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster: run this on a master".into()));
     }
@@ -25,26 +31,33 @@ pub(crate) fn remove(name: &str, force: bool, plan: DryRun, handle: &Handle) -> 
     if name == setup.host.name {
         return Err(Error::Refused(format!("{name} is this host, which still answers: run trireme leave")));
     }
-    handle.block_on(remove_host(&setup, name, force, plan))
+    remove_host(&setup, name, force, Changes::new(plan, steps), handle)
 }
 
-async fn remove_host(setup: &Setup, name: &str, force: bool, plan: DryRun) -> Result<String> {
-    let report = status::full_report(setup).await;
-    let config = api::config(&setup.host.paths.admin_conf()).await?;
-    let client = api::client_from_config(config.clone())?;
-    let revoke = async || revocations::revoke_node(&config, &setup.cluster.servers(), name).await;
-    let mut actions = vec![format!("revoke the credentials of {name}")];
+fn remove_host(
+    setup: &Setup,
+    name: &str,
+    force: bool,
+    changes: Changes<'_>,
+    handle: &Handle,
+) -> Result<String> {
+    let report = handle.block_on(status::full_report(setup));
+    let config = handle.block_on(api::config(&setup.host.paths.admin_conf()))?;
+    let client = handle.block_on(async { api::client_from_config(config.clone()) })?;
+    let revoke = || {
+        let work = || handle.block_on(revocations::revoke_node(&config, &setup.cluster.servers(), name));
+        changes.make(&format!("revoke the credentials of {name}"), work)
+    };
     let Some(host) = report.hosts.iter().find(|host| host.name == name) else {
         check_unknown(name, force, report.api_failure.as_deref())?;
-        if plan.dry_run {
-            return Ok(DryRun::report(actions));
-        }
-        revoke().await?;
-        return Ok(format!(
-            "The cluster has no host {name}. All credentials of a node with this name are revoked.\n"
-        ));
+        revoke()?;
+        return changes.conclude(|| {
+            Ok(format!(
+                "The cluster has no host {name}. All credentials of a node with this name are revoked.\n"
+            ))
+        });
     };
-    let claims = departure::claims_on(&client, name).await;
+    let claims = handle.block_on(departure::claims_on(&client, name));
     if (host.ready || host.store.is_some()) && !force {
         let moves = departure::moves(name, &claims.unwrap_or_default());
         let text =
@@ -52,21 +65,18 @@ async fn remove_host(setup: &Setup, name: &str, force: bool, plan: DryRun) -> Re
         return Err(Error::Refused(text.trim_end().into()));
     }
     let is_master = host.role == Role::Master;
-    if plan.dry_run {
-        actions.extend(is_master.then(|| "remove its member from the store".into()));
-        actions.extend(host.node.is_some().then(|| "delete its Node".into()));
-        return Ok(DryRun::report(actions));
-    }
     if is_master {
         let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
-        membership::remove(setup, address).await?;
+        changes.make("remove its member from the store", || {
+            handle.block_on(membership::remove(setup, address))
+        })?;
     }
     // This comes before the Node's deletion, so that the host cannot register again.
-    revoke().await?;
-    nodes::delete(&client, name, nodes::Containers::MayRun).await?;
-    if force {
-        nodes::remove_finalizers(&client, name).await?;
-    }
+    revoke()?;
+    changes.make("delete its Node, if it has one", || {
+        handle.block_on(nodes::delete(&client, name, nodes::Containers::MayRun))?;
+        if force { handle.block_on(nodes::remove_finalizers(&client, name)) } else { Ok(()) }
+    })?;
     let claims = match claims {
         Ok(claims) => departure::restores(name, &claims),
         Err(error) => format!(
@@ -75,9 +85,8 @@ async fn remove_host(setup: &Setup, name: &str, force: bool, plan: DryRun) -> Re
         ),
     };
     let keys = if is_master { MASTER_KEYS } else { "" };
-    Ok(format!(
-        "{name} is removed. If it comes back, run trireme reset --force there before it joins again.\n{keys}{claims}"
-    ))
+    let advice = "If it comes back, run trireme reset --force there before it joins again.";
+    changes.conclude(|| Ok(format!("{name} is removed. {advice}\n{keys}{claims}")))
 }
 
 /// Fails unless the credentials of a host that the cluster does not list may be revoked.

@@ -7,7 +7,7 @@
 use std::net::Ipv4Addr;
 
 use cluster::{copies::Verdict, membership};
-use host_base::{DryRun, Error, Result, Steps, consent::confirm, os::address};
+use host_base::{Changes, DryRun, Error, Result, Steps, os::address};
 use host_config::{components::HostKind, options::Options, setup::Setup};
 use machine::records::{
     journal::Entry,
@@ -35,32 +35,30 @@ pub struct ResetFlags {
 
 /// Resets the host. Returns the message for the operator.
 pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    let changes = Changes::new(flags.plan, steps);
     let leaving = match Leaving::read() {
-        Some(begun) if flags.plan.dry_run => return clean::preview(&begun.setup, &[]),
         Some(begun) => begun,
         None => {
             let (setup, verdict) = check(flags.force, steps, handle)?;
-            let effect = effect(&setup, &verdict);
-            if flags.plan.dry_run {
-                return Ok(format!("\n{effect}\n{}", clean::preview(&setup, &[])?));
-            }
-            confirm(&effect, flags.yes || flags.force)?;
+            changes.confirm(&effect(&setup, &verdict), flags.yes || flags.force)?;
             let departure = match verdict {
                 Verdict::Copy(_) => Departure::Copy,
                 Verdict::CopyOfRunning(_) => Departure::CopyOfRunning,
-                Verdict::Original | Verdict::Unknown => remove_member(&setup, flags.force, steps, handle)?,
+                Verdict::Original | Verdict::Unknown => remove_member(&setup, flags.force, &changes, handle)?,
             };
             Leaving { setup, departure }
         }
     };
-    let cleaned = clean::clean(&leaving, flags.force, steps, handle)?;
-    if setup::exists() {
-        return Err(Error::Refused(format!(
-            "this host is not reset, and units that could not be removed start again at its next boot.{}",
-            cleaned.notes
-        )));
-    }
-    cleaned.conclude("This host no longer belongs to a cluster.")
+    let cleaned = clean::clean(&leaving, flags.force, &changes, handle)?;
+    changes.conclude(|| {
+        if setup::exists() {
+            return Err(Error::Refused(format!(
+                "this host is not reset, and units that could not be removed start again at its next boot.{}",
+                cleaned.notes
+            )));
+        }
+        cleaned.conclude("This host no longer belongs to a cluster.")
+    })
 }
 
 /// Checks the host, and finds out whether it is a copy of another.
@@ -114,15 +112,16 @@ fn infer() -> Setup {
     setup
 }
 
-fn remove_member(setup: &Setup, force: bool, steps: &Steps, handle: &Handle) -> Result<Departure> {
+fn remove_member(setup: &Setup, force: bool, changes: &Changes<'_>, handle: &Handle) -> Result<Departure> {
     if setup.host.is_worker() {
         return Ok(Departure::Worker);
     }
     if !setup::exists() {
         return Ok(Departure::Last);
     }
-    steps.step("remove the store member", |progress| match handle.block_on(membership::leave(setup)) {
-        Err(_) if setup.cluster.masters.len() == 1 => Ok(Departure::Last),
+    let is_last = setup.cluster.masters.len() == 1;
+    let departure = changes.step("remove the store member", |progress| match handle.block_on(membership::leave(setup)) {
+        Err(_) if is_last => Ok(Departure::Last),
         Err(_) if membership::is_known_removed(setup) => Ok(Departure::RemovedEarlier),
         Err(error) if force => {
             progress.note(&format!("warning: the member stays: {}", error.with_cause()));
@@ -134,7 +133,8 @@ fn remove_member(setup: &Setup, force: bool, steps: &Steps, handle: &Handle) -> 
             error.with_cause()
         ))),
         removed => removed,
-    })
+    })?;
+    Ok(departure.unwrap_or(if is_last { Departure::Last } else { Departure::Removed }))
 }
 
 /// The sentence that says what a host loses when it is removed.

@@ -9,16 +9,30 @@ use cluster::{
 use host_base::{Error, Result, Steps, error::warn, os::exec};
 use host_config::{components::Host, setup::Setup, units::Unit};
 use machine::{
-    converge::Lock,
+    converge::{self, Lock},
     records::{applied::Applied, last_known_good::LastKnownGood, proxy_failure},
+    sources,
 };
 use tokio::runtime::Handle;
 
-use crate::launch::{check::kubelet_files, obstacles};
+use crate::{
+    certs,
+    launch::{check::kubelet_files, obstacles},
+};
 
 /// Restarts all units with the installed program, one after the other.
 pub(crate) fn all(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
     units(&Lock::wait()?, Unit::of(&setup.host), setup, steps, handle)
+}
+
+/// The actions of [`all`], with those that the units perform at their start.
+pub(crate) fn preview(setup: &Setup) -> Result<Vec<String>> {
+    let mut actions = converge::preview_start(setup, Unit::of(&setup.host), &sources::current_options())?;
+    if setup.host.is_master() {
+        actions
+            .extend(certs::preview(setup, false).unwrap_or_else(|error| vec![format!("warning: {error}")]));
+    }
+    Ok(actions)
 }
 
 /// Brings the host to its description with a restart of these units, and records that it works with its settings.

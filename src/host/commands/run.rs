@@ -33,9 +33,9 @@ use host_config::{
     units::{PROXY_FAILURE_FILE, Unit},
 };
 use machine::{
-    drop_ins, node,
+    converge::{self, Goal, Stage},
     records::{applied::Applied, last_known_good::LastKnownGood, setup},
-    sources, store_folder, tunables,
+    sources, store_folder,
 };
 use tokio::runtime::Handle;
 
@@ -83,18 +83,10 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     let sources = configuration(unit, &setup);
     warn(Applied::begin(&setup, &sources));
     let options = sources.options().unwrap_or_default();
-    let prepared = match unit {
+    warn(match unit {
         Unit::ControlPlane => certs::renew(&setup, false),
-        Unit::MasterKubelet | Unit::Worker => {
-            node::configure(&setup, &options).and(machine::runtime::devices::configure(setup.host.runtime))
-        }
-    };
-    warn(prepared);
-    if unit != Unit::ControlPlane {
-        warn(tunables::apply(Path::new("/")));
-        warn(drop_ins::enforce_file_limit(&setup.host));
-        warn(machine::runtime::docker_logs::configure(&setup.host));
-    }
+        Unit::MasterKubelet | Unit::Worker => converge::reach(&setup, Goal::Runtime(Stage::Start, &options)),
+    });
     let components =
         COMPONENTS.iter().filter(|component| unit.runs(component) && component.runs_on(&setup.host));
     let lines = components.map(|one| command_line::build(one, &setup.cluster, &setup.host, &options));

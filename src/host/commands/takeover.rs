@@ -18,7 +18,7 @@ use cluster::{
     ca_transfer,
 };
 use host_base::{
-    Consent, Error, Result, Steps, conclude,
+    Changes, Consent, DryRun, Error, Result, Steps, conclude,
     os::{address, files},
     steps,
 };
@@ -384,17 +384,18 @@ impl Takeover<'_> {
         };
         steps.step("the store", |_| import(snapshot, setup))?;
         steps.step("stop etcd", |progress| handle.block_on(static_pods::stop(ETCD, progress)))?;
-        steps.step("kernel modules and settings", |_| converge::prepare_kernel(setup))?;
-        steps.step("certificates and kubeconfigs", |_| {
+        let changes = &Changes::new(DryRun::default(), steps);
+        node::prepare_kernel(setup, changes)?;
+        let wanted = converge::certificates(setup, endpoint, &request.options);
+        certs::issue_first(setup, &wanted, changes, || {
             let pki = setup.host.paths.pki();
             // A file with this name would turn on encryption, even if the old API server did not use it.
             ["etcd", pki::ENCRYPTION_CONFIG_FILE].iter().try_for_each(|old| files::remove(&pki.join(old)))?;
             keys.iter().try_for_each(|(file, text)| keys::write(&pki, file, text))?;
-            sign_kubelets_with_cluster_ca(&pki)?;
-            Ok::<_, Error>(pki::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
+            sign_kubelets_with_cluster_ca(&pki)
         })?;
         request.save()?;
-        node::prepare(setup, &request.options, steps)
+        node::prepare(setup, &request.options, changes)
     }
 }
 

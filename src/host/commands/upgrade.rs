@@ -18,12 +18,11 @@ use cluster::{
     api::{apply, connect, connect_locally, create_missing},
     privileged, sites, skew,
 };
-use host_base::{DryRun, Error, Result, Steps, error::warn, release};
+use host_base::{Changes, DryRun, Error, Result, Steps, error::warn, release};
 use host_config::{
     components::HostKind,
     settings::{Hardening, Settings, Tunnel},
     setup::Setup,
-    units::Unit,
 };
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Namespace};
 use kube::{
@@ -31,10 +30,8 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use machine::{
-    converge::{self, Goal},
     package::{LIST_INSTALLED, Package},
     records::{journal::Entry, setup},
-    runtime::NodeRuntime,
     sources,
 };
 use process::Limit;
@@ -43,7 +40,7 @@ use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, minor_of};
 use tokio::runtime::Handle;
 
 use crate::{
-    defaults, hold, restart,
+    defaults, hold, node, restart,
     rolling::{self, Rollout, Ssh, Target},
     token,
 };
@@ -108,6 +105,7 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
     restart::check(setup)?;
     let masters = handle.block_on(cluster_version(setup));
     let fits = |version: &str| skew::check(setup.host.role(), version, &masters);
+    let changes = Changes::new(flags.plan, steps);
     let Some(file) = &flags.package else {
         release::check_cluster(&masters)?;
         check_release()?;
@@ -115,17 +113,10 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
         if setup.host.is_master() {
             shared::check(&setup.host, &sources::own_options().backup, Take::Edited, handle)?;
         }
-        let converted = flags_file::converted(setup)?;
-        if flags.plan.dry_run {
-            let restart = converge::preview(setup, Goal::Running(Unit::of(&setup.host)))?;
-            return Ok(DryRun::report(
-                converted.map(|_| flags_file::TITLE.to_owned()).into_iter().chain(restart),
-            ));
+        if let Some(sources) = flags_file::converted(setup)? {
+            changes.step(flags_file::TITLE, |_| flags_file::save(&sources))?;
         }
-        if let Some(sources) = converted {
-            steps.step(flags_file::TITLE, |_| flags_file::save(&sources))?;
-        }
-        return upgrade_local(setup, steps, handle);
+        return upgrade_local(setup, changes, handle);
     };
     let package = Package::open(file)?;
     fits(&package.kubernetes)?;
@@ -135,15 +126,11 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
     }
     let target = Target::local(setup);
     steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
-    if flags.plan.dry_run {
-        return Ok(DryRun::report([format!(
-            "install {}, and restart this host's components",
-            package.version
-        )]));
-    }
-    announce_rollback(&package, setup, steps, handle);
-    steps.step("install and restart", |_| install(&package, &target, &flags.ssh))?;
-    Ok(format!("\n{} runs {}.\n", setup.host.name, package.version))
+    changes.end_with(&format!("install {}, and restart this host's components", package.version), || {
+        announce_rollback(&package, setup, steps, handle);
+        steps.step("install and restart", |_| install(&package, &target, &flags.ssh))?;
+        Ok(format!("\n{} runs {}.\n", setup.host.name, package.version))
+    })
 }
 
 fn upgrade_all(
@@ -324,22 +311,29 @@ fn show_on_terminal(text: &str) {
 }
 
 /// Restarts this host's components with the installed binary, and installs its images and RBAC rules.
-fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+fn upgrade_local(setup: &Setup, changes: Changes<'_>, handle: &Handle) -> Result<String> {
+    let steps = changes.steps;
     let is_earlier = handle.block_on(runs_earlier(setup));
     let was_earlier = matches!(is_earlier, Ok(true));
-    let labelled = if was_earlier { handle.block_on(label_namespaces(setup)) } else { is_earlier.map(drop) };
-    warn(handle.block_on(sites::keep_http(setup)));
-    restart::all(setup, steps, handle)?;
-    token::erase(&setup.host)?;
+    let label =
+        || changes.make("label the namespaces", || handle.block_on(label_namespaces(setup))).map(drop);
+    let labelled = if was_earlier { label() } else { is_earlier.map(drop) };
+    warn(changes.unlisted(|| handle.block_on(sites::keep_http(setup))));
+    changes.make("restart this host", || {
+        restart::all(setup, steps, handle).and_then(|()| token::erase(&setup.host))
+    })?;
+    changes.details(|| restart::preview(setup))?;
     if setup.host.is_master() {
         // The next master's upgrade looks for the password in the store.
-        warn(shared::sync(&setup.host, Take::Edited, handle));
+        warn(changes.unlisted(|| shared::sync(&setup.host, Take::Edited, handle)));
     }
     if setup.host.is_server() {
-        let client = handle.block_on(connect_locally(&setup.host))?;
-        steps.step("RBAC rules for hosts", |_| handle.block_on(apply(&client, built_in::RBAC)))?;
-        handle.block_on(create_missing(&client, built_in::REPLICATED))?;
-        handle.block_on(set_rollback(client, None))?;
+        changes.step("RBAC rules for hosts", |_| {
+            let client = handle.block_on(connect_locally(&setup.host))?;
+            handle.block_on(apply(&client, built_in::RBAC))?;
+            handle.block_on(create_missing(&client, built_in::REPLICATED))?;
+            handle.block_on(set_rollback(client, None))
+        })?;
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
     if let Err(error) = labelled {
@@ -348,14 +342,16 @@ fn upgrade_local(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String
         );
     }
     if setup.host.is_node() {
-        NodeRuntime::of(&setup.host).update_images(steps)?;
+        node::import_images(setup, &changes)?;
         done += "After the last node, run trireme upgrade --finish on a master.\n";
     }
-    let exceptions = handle.block_on(defaults::exceptions(setup));
-    if was_earlier {
-        show_on_terminal(&exceptions);
-    }
-    Ok(done + &exceptions)
+    changes.conclude(|| {
+        let exceptions = handle.block_on(defaults::exceptions(setup));
+        if was_earlier {
+            show_on_terminal(&exceptions);
+        }
+        Ok(done + &exceptions)
+    })
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ pub struct Cleanup {
     mounts: Mounts,
     /// The text of `config.yaml`.
     config: String,
-    doomed: Vec<PathBuf>,
+    pub doomed: Vec<PathBuf>,
     /// The errors for the paths that stay, because something is mounted inside them.
     pub blocked: Vec<Error>,
     pub kept: Vec<PathBuf>,

@@ -5,10 +5,13 @@
 //! containerd searches. A symlink makes both the same directory, so containerd's configuration needs no
 //! change.
 
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
-use host_base::{Error, Result, os::files};
-use host_config::{components::Host, settings::NetworkPlugin, setup::Setup};
+use host_base::os::files;
+use host_config::components::Host;
 use serde_json::Value;
 
 use crate::runtime::{
@@ -16,23 +19,19 @@ use crate::runtime::{
     cni_plugins::{DEFAULT, PACKAGED},
 };
 
-/// Makes sure that containerd finds the programs of network plugins. Removes Trireme's CNI configuration if one replaces it.
-pub fn configure(setup: &Setup) -> Result<()> {
-    let searched = NodeRuntime::of(&setup.host).cni_directories();
-    let searched: Vec<&Path> = searched.iter().map(Path::new).collect();
-    let linked = link(Path::new(DEFAULT), &searched);
-    // Trireme's network needs no link, and `missing_programs` finds a plugin that does.
-    if setup.cluster.settings.network_plugin == NetworkPlugin::Trireme {
-        return Ok(());
-    }
-    files::remove(&setup.host.paths.cni.join("10-trireme.conflist"))?;
-    if !linked? {
-        tracing::warn!(
-            "containerd does not search {DEFAULT}, where network plugins install their programs. Move its files \
-             into containerd's bin_dir, then run 'trireme config apply'"
-        );
-    }
-    Ok(())
+/// The state of the directory into which network plugins install their programs.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) enum Directory {
+    Searched,
+    /// It can become a link to this directory, which containerd searches.
+    Free(PathBuf),
+    /// It has files that containerd does not find.
+    Occupied,
+}
+
+/// The configuration of Trireme's network, which the kubelet writes.
+pub fn own_file(host: &Host) -> PathBuf {
+    host.paths.cni.join("10-trireme.conflist")
 }
 
 /// The programs that the node's CNI configuration names, and that containerd does not find.
@@ -64,19 +63,17 @@ fn programs(directory: &Path) -> Vec<String> {
     names.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// Makes `usual` a symlink to the first of the `searched` directories, unless it is already one of them.
-/// Returns `false` if the link cannot be made because `usual` is not empty.
-fn link(usual: &Path, searched: &[&Path]) -> Result<bool> {
+/// Compares `usual` with the `searched` directories. A runtime that names none searches it.
+pub(crate) fn examine(usual: &Path, searched: &[impl AsRef<Path>]) -> Directory {
     let real = usual.canonicalize().ok();
-    let is_usual =
-        |directory: &&Path| *directory == usual || real.is_some() && directory.canonicalize().ok() == real;
-    let Some(target) = searched.first().filter(|_| !searched.iter().any(is_usual)) else { return Ok(true) };
-    if usual.symlink_metadata().is_ok() && fs::remove_dir(usual).is_err() {
-        return Ok(false);
+    let is_usual = |one: &Path| one == usual || real.is_some() && one.canonicalize().ok() == real;
+    let is_empty = || fs::read_dir(usual).is_ok_and(|mut entries| entries.next().is_none());
+    match searched.first() {
+        None => Directory::Searched,
+        Some(_) if searched.iter().any(|one| is_usual(one.as_ref())) => Directory::Searched,
+        Some(_) if usual.is_symlink() || usual.exists() && !is_empty() => Directory::Occupied,
+        Some(target) => Directory::Free(target.as_ref().into()),
     }
-    let parent = usual.parent().map_or(Ok(()), fs::create_dir_all);
-    parent.and_then(|()| symlink(target, usual)).map_err(Error::file("create the link", usual))?;
-    Ok(true)
 }
 
 #[cfg(test)]
@@ -91,13 +88,13 @@ mod tests {
         for directory in [&debian, &empty, &used.join("calico")] {
             fs::create_dir_all(directory).unwrap();
         }
-        for usual in [&absent, &absent, &empty] {
-            assert!(link(usual, &[&debian]).unwrap());
-            assert_eq!(usual.read_link().unwrap(), debian);
+        for usual in [&absent, &empty] {
+            assert_eq!(examine(usual, &[&debian]), Directory::Free(debian.clone()));
+            crate::runtime::cni_plugins::link(usual, &debian).unwrap();
+            assert_eq!(examine(usual, &[&debian]), Directory::Searched);
         }
-        assert!(!link(&used, &[&debian]).unwrap());
-        assert!(link(&used, &[&debian, &used]).unwrap());
-        assert!(used.join("calico").exists());
+        assert_eq!(examine(&used, &[&debian]), Directory::Occupied);
+        assert_eq!(examine(&used, &[&debian, &used]), Directory::Searched);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Brings a host to its description: its kernel's settings, its generated files and its units.
+//! Brings a host to its description: its kernel's settings, generated files and units, its container runtime, and a
+//! master's certificates.
 //!
 //! ```text
 //! Setup, Facts ─► render ─► Description ─┐
@@ -6,22 +7,28 @@
 //! ```
 //!
 //! Invariants:
-//! - One process at a time converges a host.
-//! - After a kill at any action, the next plan has the actions that remain.
-//! - No store, key or certificate is created or deleted here.
+//! - Each file is in one description. A command converges the host's, and the kubelet's unit that of the runtime, each
+//!   under a lock of its own, because the command waits for that unit.
+//! - After a kill at any action, the next plan has the actions that remain, with the restarts that they need.
+//! - No program restarts unless one of its files has changed.
+//! - No store is created or deleted here, and no CA but for [`Goal::FirstCertificates`].
 
+mod containerd;
 #[cfg(test)]
 mod model;
 mod plan;
 mod render;
+mod runtime;
 mod system;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use host_base::{Result, error::warn, os::files};
+use host_base::{Error, Result, error::warn, os::files};
 use host_config::{
+    components::Host,
+    options::Options,
     setup::Setup,
     units::{self, DEFAULTS_UNIT, FOLLOW_UNIT, Unit},
 };
@@ -29,11 +36,13 @@ use process::Limit;
 
 pub use plan::Goal;
 use plan::{Action, Observed};
+pub use render::certificates;
 use render::{Description, Facts};
+pub use runtime::Stage;
 use system::System;
+pub use system::{Lock, STATE_DIR, state_lock};
 
 use crate::{keys, records::setup};
-pub use system::{Lock, STATE_DIR, state_lock};
 
 /// The time within which the agent usually releases the lock.
 const AGENT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,37 +52,56 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// A machine that can be a host: this one, or the model of the tests.
 trait Machine {
     fn facts(&self, setup: &Setup) -> Result<Facts>;
+    fn runtime_facts(&self, setup: &Setup, options: &Options, stage: Stage) -> runtime::Facts;
     fn observe(&self, description: &Description) -> Observed;
-    fn perform(&mut self, action: &Action) -> Result<()>;
+    fn perform(&mut self, host: &Host, action: &Action) -> Result<()>;
 }
 
 fn plan_on(machine: &impl Machine, setup: &Setup, goal: Goal<'_>) -> Result<Vec<Action>> {
-    let description = if goal.removes() {
-        render::nothing(&setup.host)
-    } else {
-        render::render(setup, &machine.facts(setup)?)
+    let description = match goal {
+        Goal::Stopped | Goal::Clean => render::nothing(&setup.host),
+        Goal::Kernel | Goal::Masters | Goal::Running(_) => render::render(setup, &machine.facts(setup)?),
+        Goal::Kubelet { .. } => render::new_kubelet(setup, &machine.facts(setup)?),
+        Goal::Runtime(stage, options) => {
+            runtime::render(setup, options, stage, machine.runtime_facts(setup, options, stage))
+        }
+        Goal::FirstCertificates(wanted) => {
+            Description { certificates: Some(wanted.clone()), ..Description::default() }
+        }
+        Goal::Certificates(wanted) => render::renewal(&setup.host, wanted),
     };
     Ok(plan::plan(&description, &machine.observe(&description), goal))
 }
 
-/// Performs the plan for a goal. A removal continues after a failure, and returns the first.
+/// Performs the plan for a goal. Some goals continue after a failure, and return the first.
 fn execute(machine: &mut impl Machine, setup: &Setup, goal: Goal<'_>) -> Result<()> {
     let mut outcome = Ok(());
     // A unit that could not be stopped keeps its file, by which the next run finds it.
     let mut kept = Vec::new();
+    // The programs that this run has put into the journal, and for which it has changed nothing yet.
+    let mut unchanged = Vec::new();
     for action in plan_on(machine, setup, goal)? {
-        if matches!(&action, Action::Update(file) if kept.contains(&file.path)) {
-            continue;
+        let action = match action {
+            Action::Update(file) if kept.contains(&file.path) => continue,
+            Action::Reload(reader) if unchanged.contains(&reader) => Action::Unmark(reader),
+            other => other,
+        };
+        if let Action::MarkStale(reader) = action {
+            unchanged.push(reader);
         }
-        match machine.perform(&action) {
-            done if action.is_optional() => warn(done),
-            Err(error) if goal.removes() => {
-                if let Action::Stop(unit) = action {
-                    kept.push(units::file(unit));
-                }
-                outcome = outcome.and(Err(error));
-            }
-            done => done?,
+        let Err(error) = machine.perform(&setup.host, &action) else {
+            unchanged.retain(|reader| !action.concerns(*reader));
+            continue;
+        };
+        if let Action::Stop(unit) = action {
+            kept.push(units::file(unit));
+        }
+        if action.is_optional() || outcome.is_err() {
+            warn(Err(error));
+        } else if goal.outlasts_failures() {
+            outcome = Err(error);
+        } else {
+            return Err(error);
         }
     }
     outcome
@@ -84,9 +112,24 @@ fn actions(setup: &Setup, goal: Goal<'_>) -> Result<Vec<Action>> {
     plan_on(&System::default(), setup, goal)
 }
 
-/// The lines of those actions, for `--dry-run`.
+/// The lines of those actions, for `--dry-run`. Fails if the plan does.
 pub fn preview(setup: &Setup, goal: Goal<'_>) -> Result<Vec<String>> {
-    Ok(actions(setup, goal)?.iter().filter_map(Action::describe).collect())
+    let actions = actions(setup, goal)?;
+    match actions.iter().find(|action| matches!(action, Action::Refuse(_))) {
+        Some(Action::Refuse(why)) if matches!(goal, Goal::Runtime(Stage::Setup, _)) => {
+            Err(Error::Refused(why.clone()))
+        }
+        _ => Ok(actions.iter().filter_map(Action::describe).collect()),
+    }
+}
+
+/// The lines of [`Goal::Running`], and of what the kubelet's unit changes if that starts it with `options`.
+pub fn preview_start(setup: &Setup, restarts: &[Unit], options: &Options) -> Result<Vec<String>> {
+    let mut all = actions(setup, Goal::Running(restarts))?;
+    if all.iter().any(Action::starts_kubelet) {
+        all.extend(actions(setup, Goal::Runtime(Stage::Start, options))?);
+    }
+    Ok(all.iter().filter_map(Action::describe).collect())
 }
 
 /// The files, modules and sysctls in which this host differs from its description; none while a command changes it.
@@ -121,9 +164,20 @@ impl Lock {
     }
 }
 
-/// Prepares the kernel for the container runtime. Its files also show `reset` that a command has begun.
-pub fn prepare_kernel(setup: &Setup) -> Result<()> {
-    Lock::wait()?.converge(setup, Goal::Kernel)
+/// Brings this host to a goal, under the lock that the goal needs.
+pub fn reach(setup: &Setup, goal: Goal<'_>) -> Result<()> {
+    let _lock = match goal {
+        // A command that has the host's lock renews certificates, and so does the control plane for which it waits.
+        Goal::FirstCertificates(_) | Goal::Certificates(_) => None,
+        Goal::Runtime(..) => Some(Lock::of_runtime()?),
+        _ => Some(Lock::wait()?),
+    };
+    execute(&mut System::default(), setup, goal)
+}
+
+/// Removes the registries and the proxy from the container runtime.
+pub fn release_runtime(setup: &Setup) -> Result<()> {
+    reach(setup, Goal::Runtime(Stage::Removal, &Options::default()))
 }
 
 /// Brings this host to its whole description. Units that run are not restarted.

@@ -2,27 +2,25 @@
 
 use std::path::Path;
 
-use host_base::{Result, os::exec};
+use host_base::os::exec;
 use host_config::{components::Host, runtime::Runtime};
 use procfs::process::{LimitValue, Process};
-
-use crate::runtime::containerd_config;
 
 /// The limit of open files that containers inherit. On Debian 13, containerd's `infinity` is a billion, and some
 /// programs size a table by it.
 const OPEN_FILES: u64 = 1 << 20;
 
 #[derive(Debug)]
-pub struct DropIn {
-    pub file: &'static str,
-    pub text: &'static str,
+pub(crate) struct DropIn {
+    pub(crate) file: &'static str,
+    pub(crate) text: &'static str,
     effect: &'static str,
     is_needed: fn(&Host) -> bool,
     /// The unit that reads it; `None` for systemd itself.
-    pub reader: Option<&'static str>,
+    pub(crate) reader: Option<&'static str>,
 }
 
-pub static ALL: [DropIn; 3] = [
+pub(crate) static ALL: [DropIn; 3] = [
     DropIn {
         // The name sorts first, so the operator's drop-ins override it.
         file: "/etc/systemd/system/containerd.service.d/00-trireme.conf",
@@ -53,26 +51,24 @@ pub static ALL: [DropIn; 3] = [
     },
 ];
 
-pub fn needed(host: &Host) -> impl Iterator<Item = &'static DropIn> {
+pub(crate) fn needed(host: &Host) -> impl Iterator<Item = &'static DropIn> {
     ALL.iter().filter(|one| (one.is_needed)(host))
 }
 
 /// The effects of the files that the host lacks, for the operator's consent.
-pub fn changes(host: &Host) -> impl Iterator<Item = String> {
+pub(crate) fn changes(host: &Host) -> impl Iterator<Item = String> {
     needed(host)
         .filter(|one| !Path::new(one.file).exists())
         .map(|one| format!("{} will {}", one.file, one.effect))
 }
 
-/// Restarts containerd if it runs with its former limit. The kubelet must not be running.
-pub fn enforce_file_limit(host: &Host) -> Result<()> {
-    let running = || hard_limit(containerd_number("MainPID")?);
-    if host.runtime == Runtime::Containerd
-        && needs_restart(containerd_number("LimitNOFILE"), running(), hard_limit(1))
-    {
-        containerd_config::restart()?;
-    }
-    Ok(())
+/// Whether containerd runs with its former limit, and a restart would give it ours.
+pub(crate) fn has_former_limit() -> bool {
+    needs_restart(
+        containerd_number("LimitNOFILE"),
+        containerd_number("MainPID").and_then(hard_limit),
+        hard_limit(1),
+    )
 }
 
 /// In a container, systemd may be unable to grant more than its own limit.

@@ -3,48 +3,19 @@
 //! The variables are in a private file of their own: a proxy's URL may hold a password, and `systemctl show` prints a
 //! unit's `Environment=` to every user.
 
-use std::{
-    net::IpAddr,
-    path::{Path, PathBuf},
-};
+use std::{net::IpAddr, path::PathBuf};
 
-use host_base::{
-    Result,
-    os::{exec, files},
-};
-use host_config::{components::Cluster, options::Options, paths::RUNTIME_PROXY_FILE, setup::Setup};
+use host_config::{components::Cluster, options::Options, paths::RUNTIME_PROXY_FILE};
 use ipnet::IpNet;
-use pki::Mode;
 
-fn drop_in(unit: &str) -> PathBuf {
-    format!("/etc/systemd/system/{unit}.d/trireme-proxy.conf").into()
-}
-
-/// Sets or removes the proxy of the runtime's `unit`. Returns whether the unit needs a restart.
-pub(crate) fn configure(unit: &str, setup: &Setup, options: &Options) -> Result<bool> {
-    let Some(text) = environment(&setup.cluster, subnet(setup.host.address), options) else {
-        return unconfigure(unit);
-    };
-    let is_new = files::update(Path::new(RUNTIME_PROXY_FILE), &text, Mode::Secret)?;
-    let service = format!("[Service]\nEnvironmentFile=-{RUNTIME_PROXY_FILE}\n");
-    if files::update(&drop_in(unit), &service, Mode::Public)? {
-        return exec::systemctl(&["daemon-reload"]).map(|_| true);
-    }
-    Ok(is_new)
-}
-
-/// Removes the proxy. Returns whether the unit needs a restart.
-fn unconfigure(unit: &str) -> Result<bool> {
-    if !drop_in(unit).exists() {
-        return Ok(false);
-    }
-    files::remove_with_empty_folder(&drop_in(unit))?;
-    files::remove(Path::new(RUNTIME_PROXY_FILE))?;
-    exec::systemctl(&["daemon-reload"]).map(|_| true)
+/// The path and the text of the drop-in that gives a unit the variables.
+pub(crate) fn drop_in(unit: &str) -> (PathBuf, String) {
+    let path = format!("/etc/systemd/system/{unit}.d/trireme-proxy.conf");
+    (path.into(), format!("[Service]\nEnvironmentFile=-{RUNTIME_PROXY_FILE}\n"))
 }
 
 /// The subnet of the interface that has this address.
-fn subnet(address: IpAddr) -> IpNet {
+pub(crate) fn subnet(address: IpAddr) -> IpNet {
     let ip = |of: nix::sys::socket::SockaddrStorage| {
         of.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip())).or(of.as_sockaddr_in6().map(|v6| v6.ip().into()))
     };
@@ -55,7 +26,7 @@ fn subnet(address: IpAddr) -> IpNet {
 }
 
 /// The text of the environment file, if there is a proxy.
-fn environment(cluster: &Cluster, subnet: IpNet, options: &Options) -> Option<String> {
+pub(crate) fn environment(cluster: &Cluster, subnet: IpNet, options: &Options) -> Option<String> {
     options.http_proxy.as_ref().or(options.https_proxy.as_ref())?;
     let settings = &cluster.settings;
     let mut direct: Vec<String> = ["localhost", "127.0.0.0/8", "::1", ".svc"].map(String::from).into();

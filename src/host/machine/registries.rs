@@ -1,4 +1,4 @@
-//! Puts the option `registries` into effect on a node.
+//! The files that put the option `registries` into effect on a node.
 //!
 //! | what | containerd | Docker |
 //! |---|---|---|
@@ -16,26 +16,30 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use host_base::{Error, Result, os::files};
 use host_config::{
     components::Host,
     registries::{Name, Registry},
     runtime::Runtime,
 };
-use pki::Mode;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::json;
 use toml_edit::{DocumentMut, Item, Table, value};
 
-mod config_path;
+use crate::runtime::containerd_config::Config;
+
+pub(crate) mod config_path;
 #[cfg(test)]
 mod tests;
 
 const MANAGED_MARKER: &str = "Written by Trireme from the option registries";
 const DOCKER_CERTIFICATES: &str = "/etc/docker/certs.d";
 
-/// The texts of files by the name of their registry.
-type Texts<'a> = BTreeMap<&'a str, String>;
+/// An entry of the option, with the contents of the files that it names.
+pub(crate) struct Resolved {
+    registry: Registry,
+    login: Option<String>,
+    ca: Option<String>,
+}
 
 /// The invalid entries for a node with this runtime, as (name, reason).
 pub fn invalid_entries(registries: &[Registry], runtime: Runtime) -> Vec<(&str, String)> {
@@ -71,7 +75,7 @@ fn needs_hosts_file(registry: &Registry) -> bool {
 }
 
 /// `USER:PASSWORD` in base64, if the entry has credentials.
-fn basic_auth(registry: &Registry) -> std::result::Result<Option<String>, String> {
+fn basic_auth(registry: &Registry) -> Result<Option<String>, String> {
     let (username, password) = match (&registry.username, &registry.password, &registry.password_file) {
         (None, None, None) => return Ok(None),
         (Some(username), Some(password), None) => (username, password.0.clone()),
@@ -82,7 +86,7 @@ fn basic_auth(registry: &Registry) -> std::result::Result<Option<String>, String
 }
 
 /// The entry's CA certificates as PEM, if it has any.
-fn ca_pem(registry: &Registry) -> std::result::Result<Option<String>, String> {
+fn ca_pem(registry: &Registry) -> Result<Option<String>, String> {
     let Some(file) = &registry.ca_file else { return Ok(None) };
     let text = read(file)?;
     match CertificateDer::from_pem_slice(text.as_bytes()) {
@@ -91,7 +95,7 @@ fn ca_pem(registry: &Registry) -> std::result::Result<Option<String>, String> {
     }
 }
 
-fn read(file: &Path) -> std::result::Result<String, String> {
+fn read(file: &Path) -> Result<String, String> {
     if file.is_relative() {
         return Err(format!("{} must be an absolute path", file.display()));
     }
@@ -100,53 +104,71 @@ fn read(file: &Path) -> std::result::Result<String, String> {
     Ok(text.trim_start_matches('\u{feff}').into())
 }
 
-/// Writes the files of these entries and removes those of former ones. Returns whether the runtime needs a restart.
-pub fn configure(host: &Host, registries: &[Registry]) -> Result<bool> {
-    if let Some((name, why)) = invalid_entries(registries, host.runtime).first() {
-        return Err(Error::Refused(format!("registry {name}: {why}")));
+/// Reads the files that the entries name. Fails for the first invalid entry.
+pub(crate) fn resolve(registries: &[Registry], runtime: Runtime) -> Result<Vec<Resolved>, String> {
+    if let Some((name, why)) = invalid_entries(registries, runtime).first() {
+        return Err(format!("registry {name}: {why}"));
     }
-    let credentials = host.paths.kubelet.join("config.json");
-    match docker_config(registries) {
-        Some(text) => write(&credentials, &text)?,
-        None if is_managed(&credentials) => files::remove(&credentials)?,
-        None => {}
-    }
-    match host.runtime {
-        Runtime::Containerd => containerd(&hosts_files(registries)),
-        Runtime::Docker => {
-            let certificates = registries.iter().filter_map(|registry| {
-                Some((registry.name.as_str(), format!("# {MANAGED_MARKER}\n{}", ca_pem(registry).ok()??)))
-            });
-            sync(Path::new(DOCKER_CERTIFICATES), "trireme.crt", &certificates.collect()).map(|()| false)
-        }
-        Runtime::Other => Ok(false),
+    let one =
+        |one: &Registry| Ok(Resolved { registry: one.clone(), login: basic_auth(one)?, ca: ca_pem(one)? });
+    registries.iter().map(one).collect()
+}
+
+pub(crate) fn credentials_file(host: &Host) -> PathBuf {
+    host.paths.kubelet.join("config.json")
+}
+
+/// The folder in which each registry has a folder, and the name of Trireme's file in that.
+fn place(runtime: Runtime, containerd: &Config) -> Option<(PathBuf, &'static str)> {
+    match runtime {
+        Runtime::Containerd => Some((
+            config_path::folder(&containerd.dump).unwrap_or_else(|| config_path::DEFAULT.into()),
+            "hosts.toml",
+        )),
+        Runtime::Docker => Some((DOCKER_CERTIFICATES.into(), "trireme.crt")),
+        Runtime::Other => None,
     }
 }
 
-fn containerd(texts: &Texts<'_>) -> Result<bool> {
-    let configured = config_path::configured()?;
-    sync(configured.as_deref().unwrap_or(Path::new(config_path::DEFAULT)), "hosts.toml", texts)?;
-    match configured {
-        _ if texts.is_empty() => config_path::unset(),
-        Some(_) => Ok(false),
-        None => config_path::set().map(|()| true),
+/// The files that a host has at the places of [`texts`].
+pub(crate) fn present(host: &Host, containerd: &Config) -> BTreeMap<PathBuf, String> {
+    let mut paths = vec![credentials_file(host)];
+    if let Some((root, name)) = place(host.runtime, containerd) {
+        paths.extend(
+            fs::read_dir(root).into_iter().flatten().flatten().map(|folder| folder.path().join(name)),
+        );
     }
+    paths.retain(|path| path.exists());
+    paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap_or_default())).collect()
+}
+
+pub(crate) fn is_ours(text: &str) -> bool {
+    text.contains(MANAGED_MARKER)
+}
+
+/// The files that these entries need.
+pub(crate) fn texts(host: &Host, containerd: &Config, all: &[Resolved]) -> BTreeMap<PathBuf, String> {
+    let of_registry = |one: &Resolved| {
+        let (root, name) = place(host.runtime, containerd)?;
+        let text = match host.runtime {
+            Runtime::Containerd => needs_hosts_file(&one.registry).then(|| hosts_file(&one.registry, all))?,
+            _ => one.ca.clone()?,
+        };
+        Some((root.join(one.registry.name.as_str()).join(name), format!("# {MANAGED_MARKER}\n{text}")))
+    };
+    let credentials = docker_config(all).map(|text| (credentials_file(host), text));
+    all.iter().filter_map(of_registry).chain(credentials).collect()
 }
 
 /// The credentials in the format of `docker login`, if there are any.
-fn docker_config(registries: &[Registry]) -> Option<String> {
-    let entry = |registry: &Registry| Some(json!({ "auth": basic_auth(registry).ok()?? }));
+fn docker_config(all: &[Resolved]) -> Option<String> {
+    let entry = |one: &Resolved| Some(json!({ "auth": one.login.as_ref()? }));
     let auths: BTreeMap<_, _> =
-        registries.iter().filter_map(|one| Some((one.name.as_str(), entry(one)?))).collect();
+        all.iter().filter_map(|one| Some((one.registry.name.as_str(), entry(one)?))).collect();
     (!auths.is_empty()).then(|| format!("{:#}\n", json!({ "comment": MANAGED_MARKER, "auths": auths })))
 }
 
-fn hosts_files(registries: &[Registry]) -> Texts<'_> {
-    let needed = registries.iter().filter(|registry| needs_hosts_file(registry));
-    needed.map(|registry| (registry.name.as_str(), hosts_file(registry, registries))).collect()
-}
-
-fn hosts_file(registry: &Registry, all: &[Registry]) -> String {
+fn hosts_file(registry: &Registry, all: &[Resolved]) -> String {
     let ca = |of: &Registry| of.ca_file.as_ref().map(|file| ("ca", value(file.display().to_string())));
     let scheme = if registry.plain_http { "http" } else { "https" };
     let mut file = DocumentMut::new();
@@ -156,20 +178,20 @@ fn hosts_file(registry: &Registry, all: &[Registry]) -> String {
     let mut hosts = Table::new();
     hosts.set_implicit(!registry.mirrors.is_empty());
     for mirror in &registry.mirrors {
-        let own = all.iter().find(|other| other.name == mirror.name);
+        let own = all.iter().find(|other| other.registry.name == mirror.name);
         let mut host = Table::new();
         host["capabilities"] = value(toml_edit::Array::from_iter(["pull", "resolve"]));
-        host.extend(own.and_then(ca));
+        host.extend(own.and_then(|own| ca(&own.registry)));
         host.extend(mirror.is_below_root.then(|| ("override_path", value(true))));
         // The kubelet selects credentials by image name and is unaware of mirrors, so a mirror's credentials
         // are set here.
-        if let Some(login) = own.and_then(|own| basic_auth(own).ok()?) {
+        if let Some(login) = own.and_then(|own| own.login.as_ref()) {
             host["header"] = Item::Table(Table::from_iter([("Authorization", format!("Basic {login}"))]));
         }
         hosts.insert(&mirror.url, Item::Table(host));
     }
     file["host"] = Item::Table(hosts);
-    format!("# {MANAGED_MARKER}\n{file}")
+    file.to_string()
 }
 
 fn server(name: &Name) -> &str {
@@ -177,30 +199,4 @@ fn server(name: &Name) -> &str {
         "docker.io" => "registry-1.docker.io",
         name => name,
     }
-}
-
-/// Writes each of `texts` to `root/NAME/file`, where NAME is its registry. Removes such files that Trireme
-/// wrote for registries that are no longer in `texts`.
-fn sync(root: &Path, file: &str, texts: &Texts<'_>) -> Result<()> {
-    let wanted: BTreeMap<PathBuf, _> =
-        texts.iter().map(|(name, text)| (root.join(name).join(file), text)).collect();
-    let present = fs::read_dir(root).into_iter().flatten().flatten().map(|folder| folder.path().join(file));
-    for former in present.filter(|path| !wanted.contains_key(path) && is_managed(path)) {
-        files::remove_with_empty_folder(&former)?;
-    }
-    wanted.iter().try_for_each(|(path, text)| write(path, text))
-}
-
-fn write(path: &Path, text: &str) -> Result<()> {
-    if path.exists() && !is_managed(path) {
-        return Err(Error::Refused(format!(
-            "{} was not written by Trireme: remove it, or remove the same settings from the option registries",
-            path.display()
-        )));
-    }
-    files::update(path, text, Mode::Secret).map(drop)
-}
-
-fn is_managed(path: &Path) -> bool {
-    fs::read_to_string(path).is_ok_and(|text| text.contains(MANAGED_MARKER))
 }

@@ -1,11 +1,11 @@
 //! The container runtime of a node: preflight checks, setup, image import and removal of pods.
 
 pub(crate) mod cni_plugins;
-mod containerd;
+pub(crate) mod containerd;
 pub(crate) mod containerd_config;
 pub mod devices;
 mod docker;
-pub mod docker_logs;
+pub(crate) mod docker_logs;
 mod findings;
 mod layers;
 mod socket;
@@ -19,6 +19,7 @@ use crate::{image_archive, images};
 pub use cni_plugins::installed as cni_plugin_directory;
 pub use containerd::import as import_into_containerd;
 pub use findings::Findings;
+pub(crate) use findings::Preparation;
 
 /// The names of those images, and of their archives.
 const BUILT_IN: [(&str, &str); 2] = [(images::PAUSE, "pause.tar"), (images::DNS, "dns.tar")];
@@ -55,17 +56,13 @@ impl<'a> NodeRuntime<'a> {
         }
     }
 
-    /// Configures and starts the runtime of a host that is becoming a node, and imports the pause and DNS images. The
-    /// kubelet must not be running: it reads the runtime's cgroup driver only at its start.
-    pub fn prepare(self, steps: &Steps) -> Result<()> {
+    /// The changes that the runtime of a host needs when that becomes a node.
+    pub(crate) fn preparation(self) -> Preparation {
         match self.kind {
-            Runtime::Containerd => {
-                steps.step("containerd", |progress| containerd::start(self.socket, progress))?
-            }
-            Runtime::Docker => steps.step("Docker and cri-dockerd", |_| docker::start())?,
-            Runtime::Other => {}
+            Runtime::Containerd => containerd::preparation(self.socket),
+            Runtime::Docker => docker::preparation(),
+            Runtime::Other => Preparation::default(),
         }
-        self.update_images(steps)
     }
 
     /// Imports the pause and DNS images of this program. The pause image is also tagged with the name that the runtime

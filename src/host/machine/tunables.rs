@@ -8,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result};
 use nix::unistd::{AccessFlags, access};
 
 #[derive(Clone, Copy)]
@@ -57,16 +56,14 @@ fn configured(root: &Path) -> Vec<String> {
     assignments.map(|(name, _)| name.trim().trim_start_matches('-').replace('/', ".")).collect()
 }
 
-/// The changes that [`apply`] makes.
-pub fn changes(root: &Path) -> impl Iterator<Item = String> {
+/// The changes, for the operator's consent.
+pub(crate) fn changes(root: &Path) -> impl Iterator<Item = String> {
     plan(root).map(|(name, value)| format!("the sysctl {name} will be set to {value}"))
 }
 
-pub fn apply(root: &Path) -> Result<()> {
-    plan(root).try_for_each(|(name, value)| {
-        let file = file(root, name);
-        fs::write(&file, value.to_string()).map_err(Error::file("write", file))
-    })
+/// The sysctls to set, as paths below `/proc/sys` with their values.
+pub(crate) fn wanted(root: &Path) -> impl Iterator<Item = (String, String)> {
+    plan(root).map(|(name, value)| (name.replace('.', "/"), value.to_string()))
 }
 
 #[cfg(test)]
@@ -82,7 +79,9 @@ mod tests {
             for (file, text) in files.iter().zip(values).chain([(&own, operators)]) {
                 pki::write(file, text, pki::Mode::Public).unwrap();
             }
-            apply(root.path()).unwrap();
+            for (path, value) in wanted(root.path()) {
+                fs::write(root.path().join("proc/sys").join(path), value).unwrap();
+            }
             files.map(|file| fs::read_to_string(file).unwrap())
         };
         let defaults = ["128\n", "8192", "0", "0", "0"];

@@ -44,7 +44,7 @@ pub const TOKEN_KEYS_FILE: &str = "sa.tokens.key";
 pub const TOKEN_PUBLIC_KEY_FILE: &str = "sa.tokens.pub";
 
 /// The host to generate certificates for. The fields are the flags of `trireme admin pki`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Host {
     /// The host's folder.
     pub dir: PathBuf,
@@ -205,6 +205,23 @@ pub fn ensure_host(host: &Host) -> Result<(), Error> {
     }
 }
 
+/// The certificates and kubeconfigs of a master that [`ensure_host`] would issue. Changes nothing.
+#[must_use]
+pub fn outdated(host: &Host) -> Vec<PathBuf> {
+    let shared = Shared::read(&host.shared).filter(|_| !host.renew);
+    let lacks = |is_current: &dyn Fn(&Shared) -> Result<bool, Error>| {
+        !shared.as_ref().is_some_and(|shared| is_current(shared).unwrap_or(false))
+    };
+    let leaves = MASTER_CERTS.iter().filter(|row| lacks(&|shared| has_leaf(shared, host, row)));
+    let kubeconfigs = KUBECONFIGS.into_iter().filter(|(file, _, user, group)| {
+        lacks(&|shared| has_user(shared, &host.dir.join(file), &host.endpoint, user, &[(*group).to_owned()]))
+    });
+    leaves
+        .map(|row| leaf_path(host, row, "crt"))
+        .chain(kubeconfigs.map(|(file, ..)| host.dir.join(file)))
+        .collect()
+}
+
 /// Returns the hash of the first certificate in `bundle`. The first CA of a bundle is the one that signs new
 /// certificates.
 pub fn ca_hash(bundle: &str) -> Result<String, Error> {
@@ -229,17 +246,23 @@ pub fn not_after(certificate: &[u8]) -> Option<i64> {
     Some(parsed.validity().not_after.timestamp())
 }
 
-fn ensure_leaf(shared: &Shared, host: &Host, row: &CertSpec) -> Result<(), Error> {
+fn leaf_path(host: &Host, row: &CertSpec, end: &str) -> PathBuf {
+    host.dir.join("pki").join(format!("{}.{end}", row.file))
+}
+
+fn has_leaf(shared: &Shared, host: &Host, row: &CertSpec) -> Result<bool, Error> {
+    let present = files::read(&leaf_path(host, row, "crt"))?.zip(files::read(&leaf_path(host, row, "key"))?);
     let authority = shared.authority(row.signer);
-    let subject = subject(host, row);
-    let path = |end: &str| host.dir.join("pki").join(format!("{}.{end}", row.file));
-    if let (Some(certificate), Some(key)) = (files::read(&path("crt"))?, files::read(&path("key"))?)
-        && !host.renew
-        && leaf::is_up_to_date(&certificate, &key, authority, &subject)
-    {
+    Ok(present
+        .is_some_and(|(public, key)| leaf::is_up_to_date(&public, &key, authority, &subject(host, row))))
+}
+
+fn ensure_leaf(shared: &Shared, host: &Host, row: &CertSpec) -> Result<(), Error> {
+    if !host.renew && has_leaf(shared, host, row)? {
         return Ok(());
     }
-    let (mut certificate, key) = leaf::issue(authority, &subject)?;
+    let path = |end: &str| leaf_path(host, row, end);
+    let (mut certificate, key) = leaf::issue(shared.authority(row.signer), &subject(host, row))?;
     if matches!(row.names, SanSet::ApiServer) {
         certificate += &shared.cross_signed()?;
     }
@@ -337,19 +360,25 @@ pub(crate) fn ensure_user(
     user: &str,
     groups: &[String],
 ) -> Result<(), Error> {
-    let (authority, subject) = (shared.authority(Signer::Cluster), user_subject(user, groups));
-    let there = files::read(path)?.and_then(|text| Kubeconfig::parse(&text));
-    if there.is_some_and(|kubeconfig| is_current(&kubeconfig, endpoint, authority, &subject)) {
+    if has_user(shared, path, endpoint, user, groups)? {
         return Ok(());
     }
     issue_user(shared, endpoint, user, groups, CERT_VALIDITY)?.write(path)
 }
 
-fn is_current(kubeconfig: &Kubeconfig, endpoint: &str, authority: &Authority, subject: &Subject) -> bool {
-    let Credential::Certificate { certificate, key } = &kubeconfig.credential else { return false };
-    kubeconfig.endpoint == endpoint
-        && kubeconfig.authority == authority.certificate
-        && leaf::is_up_to_date(certificate, key, authority, subject)
+fn has_user(
+    shared: &Shared,
+    path: &Path,
+    endpoint: &str,
+    user: &str,
+    groups: &[String],
+) -> Result<bool, Error> {
+    let authority = shared.authority(Signer::Cluster);
+    let Some(there) = files::read(path)?.and_then(|text| Kubeconfig::parse(&text)) else { return Ok(false) };
+    let Credential::Certificate { certificate, key } = &there.credential else { return Ok(false) };
+    Ok(there.endpoint == endpoint
+        && there.authority == authority.certificate
+        && leaf::is_up_to_date(certificate, key, authority, &user_subject(user, groups)))
 }
 
 fn ensure_bootstrap(shared: &Shared, host: &Host) -> Result<(), Error> {

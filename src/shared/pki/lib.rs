@@ -24,7 +24,7 @@ mod token;
 pub use certificates::{
     CROSS_SIGNED_CA_FILE, ENCRYPTION_CONFIG_FILE, Files, Host, NewKeys, TOKEN_KEYS_FILE,
     TOKEN_PUBLIC_KEY_FILE, alternative_names, ca_certificates, ca_hash, ensure_host, keeps_encrypting_keys,
-    matches_key, new_authorities, new_keys, not_after, user, user_for, without_old_authorities,
+    matches_key, new_authorities, new_keys, not_after, outdated, user, user_for, without_old_authorities,
     without_old_token_keys,
 };
 pub use error::Error;

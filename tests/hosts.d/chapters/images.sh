@@ -18,6 +18,22 @@ containerd_pid() {
     on h2 systemctl show --property MainPID containerd
 }
 
+has_variable() { # has_variable TEXT: h2's containerd runs with it
+    on h2 grep -F "$1" "/proc/$(containerd_pid | cut -d= -f2)/environ"
+}
+
+restart_survives_kill() { # The kubelet's unit is killed once, when it has written the proxy and is about to restart containerd.
+    on h2 install /dev/stdin /usr/local/sbin/systemctl <<'END' || return 1
+#!/bin/sh
+case "$*" in restart*containerd) rm "$0" && /usr/bin/systemctl kill --signal KILL kubelet; exit 1 ;; esac
+exec /usr/bin/systemctl "$@"
+END
+    on h2 tee -a /etc/trireme/config.yaml <<<'no-proxy: [late.test]' &&
+        prints '^ +restart containerd' on h2 trireme config apply --dry-run && on h2 systemctl restart kubelet &&
+        until_true 30 has_variable late.test && on h2 test ! -e /usr/local/sbin/systemctl &&
+        until_true 10 prints_no containerd on h2 trireme config apply --dry-run
+}
+
 clean_bundle() { # clean_bundle HOST FILE…: it has these files, and no planted secret, token or key
     local folder="$work/bundle-$RANDOM" token
     token=$(grep -oP '\b[a-z0-9]{6}\.\K[a-z0-9]{16}\b' <<<"$join")
@@ -60,6 +76,7 @@ step "h2 pulls through the proxy" runs h2 $outside:5000/proxied:1
 step "only root reads the passwords" passwords_are_private
 pid=$(containerd_pid)
 step "the same options do not restart containerd" eval 'on h2 trireme config apply && [ "$(containerd_pid)" = "$pid" ]'
+step "a kill does not lose the restart of containerd" restart_survives_kill
 
 step "h2: trireme image import" eval 'archive web:1 "$shared/web.tar" && on h2 trireme image import /shared/web.tar &&
     runs h2 web:1 && on h2 grep -xF docker.io/library/web:1 /var/lib/kubelet/pinned-images'

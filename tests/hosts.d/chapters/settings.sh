@@ -8,15 +8,16 @@ has() { prints "^$2 +cluster .* $3\$" on "$1" trireme config show; } # has HOST 
 
 plans() { # plans HOST PATTERN COMMAND…: with --dry-run, it prints that action and changes nothing
     local before
-    before=$(state_of "$1") && prints "^  $2" on "$1" "${@:3}" --dry-run && gives "$before" state_of "$1"
+    before=$(state_of "$1") && prints "^ +$2" on "$1" "${@:3}" --dry-run && gives "$before" state_of "$1"
 }
 
 dry_runs() {
     plans h4 'drain the node' trireme leave && plans h2 'disable and stop trireme.service' trireme reset &&
+        plans h2 'remove /etc/kubernetes/admin.conf' trireme reset &&
         plans h1 'remove its member' trireme remove h3 --force && plans h1 'restart h4, so that it runs' trireme upgrade --ssh "$ssh" /shared/trireme.deb &&
         plans h1 'restart h4, so that it has only vxlan' trireme change --pod-tunnel vxlan &&
         plans h1 'restart h2, so that it uses the new CAs' trireme certs rotate-ca --ssh "$ssh" &&
-        plans h2 'restart trireme' trireme move && plans h4 'restart kubelet' trireme move && plans h1 'renew all' trireme certs renew &&
+        plans h2 'publish the address' trireme move && plans h4 'restart kubelet' trireme move && plans h1 'issue .*/admin.conf' trireme certs renew &&
         plans h1 'write /etc/saved' trireme backup /etc/saved && plans h1 'write /etc/user' trireme kubeconfig user --out /etc/user &&
         plans h1 'revoke all' trireme kubeconfig revoke kubernetes-admin && plans h1 'delete the token' trireme token revoke "${join[4]}" &&
         prints "${join[4]%.*}" on h1 trireme token list && json "it[0]['isOwn']" on h1 trireme backup --list --output json && until_true 30 well
@@ -96,7 +97,7 @@ step "h1: trireme init" on h1 "${init[@]}"
 read -ra master < <(on h1 trireme token create --master)
 read -ra join < <(on h1 trireme token create)
 step "h2's file has a cluster option" set_key h2 tls-san a.test
-step "h2: trireme join --dry-run" plans h2 'add a member to the store' "${master[@]}"
+step "h2: trireme join --dry-run" plans h2 'add the store member' "${master[@]}"
 for host in h2 h3; do step "$host: trireme join --master" on $host "${master[@]}"; done
 step "h4: trireme join" on h4 "${join[@]}"
 step "an app" web_everywhere

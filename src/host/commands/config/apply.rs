@@ -18,7 +18,7 @@ use host_config::{
 };
 use kube::ResourceExt;
 use machine::{
-    converge::{self, Goal, Lock},
+    converge::Lock,
     records::{
         applied::{Applied, published_keys},
         last_known_good::LastKnownGood,
@@ -143,7 +143,7 @@ fn preview(edits: &Edits, mut setup: Setup, handle: &Handle) -> Result<String> {
     setup.cluster.settings = edits.apply_to(&former);
     let changes = table::differences(&former, &setup.cluster.settings);
     let mut actions: Vec<String> = changes.iter().map(|one| format!("change the cluster's {one}")).collect();
-    actions.extend(converge::preview(&setup, Goal::Running(Unit::of(&setup.host)))?);
+    actions.extend(restart::preview(&setup)?);
     actions.extend(needs_restarts(&changes).then(|| "restart the other hosts, one at a time".into()));
     Ok(warning + &DryRun::report(actions))
 }

@@ -20,7 +20,6 @@ use super::{
     plan::OldCluster,
     report::Report,
 };
-use crate::certs;
 
 const KUBEADM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/kubeadm/testdata");
 
@@ -265,7 +264,8 @@ fn kubeadms_rsa_keys_issue_a_masters_certificates() {
     let (folder, pki) = (kubeadm(), config.path().join("pki"));
     setup.host.paths.config = config.path().into();
     folder.keys.iter().for_each(|(file, text)| keys::write(&pki, file, text).unwrap());
-    pki::ensure_host(&certs::pki_host(&setup, "https://10.0.0.1:6443", &Options::default())).unwrap();
+    pki::ensure_host(&machine::converge::certificates(&setup, "https://10.0.0.1:6443", &Options::default()))
+        .unwrap();
     assert_eq!(KubeadmDir::read(config.path(), None).unwrap().keys[..4], folder.keys);
     assert!(!pki.join(pki::ENCRYPTION_CONFIG_FILE).exists(), "the old data are not encrypted");
 }

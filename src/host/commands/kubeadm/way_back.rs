@@ -16,7 +16,7 @@ use host_config::{
     setup::Setup,
 };
 use machine::{
-    cleanup, node,
+    cleanup, converge,
     records::{journal::Entry, unfinished},
     set_aside::SetAside,
 };
@@ -63,7 +63,7 @@ pub(crate) fn take_back() -> Result<Option<String>> {
         if is_node {
             // The next run would take this file for that of kubeadm's kubelet.
             files::remove(&setup.host.paths.kubelet_yaml())?;
-            node::unconfigure(setup)?;
+            converge::release_runtime(setup)?;
         }
         files::remove(&setup.host.paths.store)?;
     }

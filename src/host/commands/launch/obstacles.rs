@@ -129,7 +129,12 @@ mod tests {
             (root.join("etc"), root.join("store"), root.join("kubelet"));
         setup.cluster.masters = unnamed_masters(&[setup.host.address]);
         setup.cluster.encrypts_secrets = true;
-        pki::ensure_host(&certs::pki_host(&setup, "https://10.0.0.1:6443", &Options::default())).unwrap();
+        pki::ensure_host(&machine::converge::certificates(
+            &setup,
+            "https://10.0.0.1:6443",
+            &Options::default(),
+        ))
+        .unwrap();
         store_folder::fill(&root.join("store"));
         fs::create_dir_all(root.join("kubelet/pki")).unwrap();
         setup

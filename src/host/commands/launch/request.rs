@@ -7,7 +7,7 @@ use std::{
 };
 
 use host_base::{
-    Error, Result,
+    Changes, Error, Result,
     os::{address, files},
 };
 use host_config::{
@@ -85,6 +85,14 @@ impl Request {
     /// Describes this host with the given role and address.
     pub(crate) fn host(&self, role: Role, address: IpAddr) -> Result<Host> {
         Ok(self.options.host(role, address::name(self.options.name.clone())?, address))
+    }
+
+    /// [`Self::save`] as one of a command's changes.
+    pub(crate) fn save_as(&self, changes: &Changes<'_>) -> Result<()> {
+        if self.saved_flags().is_empty() {
+            return Ok(());
+        }
+        changes.make(&format!("save the flags in {CONFIG}"), || self.save()).map(drop)
     }
 
     /// Refuses options that are invalid.

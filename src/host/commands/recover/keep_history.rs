@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use backup::newest::{self, Newer};
 use cluster::membership;
-use host_base::{DryRun, Error, Result, StepProgress, Steps, consent, waiting::retry_blocking};
+use host_base::{Changes, Error, Result, StepProgress, Steps, waiting::retry_blocking};
 use host_config::setup::Setup;
 use tokio::{runtime::Handle, time::timeout};
 
@@ -29,17 +29,15 @@ pub(super) fn keep_history(
     steps.step("checks", |_| handle.block_on(check_majority(setup)))?;
     let newer = steps.step("the refused hosts", |progress| find_refused(setup, progress, handle))?;
     let finding = newer.as_ref().map_or_else(|| "no host is refused at present".into(), Newer::to_string);
-    if flags.plan.dry_run {
-        return Ok(DryRun::report([format!("make this cluster's history the newest: {finding}")]));
-    }
+    let changes = Changes::new(flags.plan, steps);
     let what = format!(
         "This makes this cluster's history the newest: {finding}. Hosts then start and stop pods by the data of these \
          masters, and refuse those of a later restore or recovery, whose writes are given up."
     );
-    consent::confirm(&what, flags.yes)?;
+    changes.confirm(&what, flags.yes)?;
     let floor = newer.map_or(0, |newer| newer.start);
-    steps.step("make this history the newest", |_| newest::keep(&setup.host, floor, handle))?;
-    Ok(DONE.into())
+    changes.step("make this history the newest", |_| newest::keep(&setup.host, floor, handle))?;
+    changes.conclude(|| Ok(DONE.into()))
 }
 
 async fn check_majority(setup: &Setup) -> Result<()> {

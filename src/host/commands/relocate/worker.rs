@@ -7,7 +7,7 @@ use cluster::{
     info::ClusterInfo,
     probe::{Server, server_at},
 };
-use host_base::{DryRun, Error, Result, StepProgress, Steps, error::warn, os::address, waiting::poll};
+use host_base::{Changes, Error, Result, StepProgress, Steps, error::warn, os::address, waiting::poll};
 use host_config::{
     balancer,
     components::{API_PORT, Host, Role, unnamed_masters, url},
@@ -67,21 +67,20 @@ pub(super) fn relocate(
     let mut asking = setup.clone();
     asking.cluster.masters.extend(route.iter().flat_map(|route| unnamed_masters(&route.masters)));
     own_address::take_place(&asking, flags.plan, handle)?;
-    if flags.plan.dry_run {
-        let server = route.map(|route| format!("point the kubeconfigs to {}", route.server));
-        let address = own.map(|address| format!("set the address {address} in config.yaml"));
-        return Ok(DryRun::report(
-            server.into_iter().chain(address).chain([format!("restart {}", setup.unit())]),
-        ));
-    }
+    let changes = Changes::new(flags.plan, steps);
     if let Some(route) = route {
-        follow(&mut setup, &route)?;
-        // The operator may be bringing the worker back from a drill, whose history is newer.
-        backup::newest::forget()?;
+        changes.make(&format!("point the kubeconfigs to {}", route.server), || {
+            follow(&mut setup, &route)?;
+            // The operator may be bringing the worker back from a drill, whose history is newer.
+            backup::newest::forget()
+        })?;
     }
-    own.map_or(Ok(()), configure)?;
-    restart::all(&setup, steps, handle)?;
-    Ok(format!("\n{} works at {}.\n", setup.host.name, setup::read()?.host.address))
+    if let Some(address) = own {
+        changes.make(&format!("set the address {address} in config.yaml"), || configure(address))?;
+    }
+    changes.make("restart this host", || restart::all(&setup, steps, handle))?;
+    changes.details(|| restart::preview(&setup))?;
+    changes.conclude(|| Ok(format!("\n{} works at {}.\n", setup.host.name, setup::read()?.host.address)))
 }
 
 /// Checks that this worker's cluster answers at `url`, and finds the route in its cluster-info. `master` is the value

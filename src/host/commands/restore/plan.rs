@@ -33,6 +33,7 @@ use host_config::{
 };
 use jiff::Timestamp;
 use machine::{
+    converge,
     keys::check_usable,
     preflight,
     records::{journal::Entry, previous_cluster, setup},
@@ -126,7 +127,7 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         if !is_same && !flags.check {
             later::stage_revocations(&flags.source, &saved, bucket_options, &stage, progress, handle)?;
         }
-        stage.issue(&keys.files, certs::pki_host(&setup, &endpoint.url(), options))?;
+        stage.issue(&keys.files, converge::certificates(&setup, &endpoint.url(), options))?;
         stage.load(Load::First, &setup, &saved.tool)?;
         stage.check_space(0)
     })?;

@@ -9,9 +9,14 @@ use std::path::Path;
 
 use backup::{newest, source::TargetTime};
 use cluster::copies;
-use host_base::{Error, Result, Steps, error::warn, os::disks};
+use host_base::{Changes, DryRun, Error, Result, Steps, error::warn, os::disks};
 use host_config::{options::Options, paths::RECORDS_DIR};
-use machine::{converge, durable, records::setup, set_aside::SetAside};
+use machine::{
+    converge::{self, Goal},
+    durable,
+    records::setup,
+    set_aside::SetAside,
+};
 use tokio::runtime::Handle;
 
 use super::{
@@ -56,10 +61,11 @@ pub(super) fn install(journal: &mut Journal, flags: &RestoreFlags, steps: &Steps
     }
     if journal.phase == Phase::Cleared {
         steps.step("the store, certificates and kubeconfigs", |_| {
-            converge::prepare_kernel(&setup)?;
+            converge::reach(&setup, Goal::Kernel)?;
             stage.install(&paths.store, &paths.config)
         })?;
-        node::prepare_again(&setup, &request.options, steps)?;
+        let changes = Changes::new(DryRun::default(), steps);
+        node::prepare_with(Goal::Kubelet { keeps_config: true }, &setup, &request.options, &changes)?;
         copies::adopt()?;
         warn(durable::sync());
         journal.reach(Phase::Installed)?;

@@ -9,7 +9,9 @@ use host_base::{Error, Result};
 use host_config::{
     balancer::{self, HAPROXY_UNIT, KEEPALIVED_UNIT},
     components::{Cluster, Host, HostKind, Master, Role, unnamed_masters},
-    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG},
+    options::Options,
+    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, ROOT_KUBECONFIG, RUNTIME_PROXY_FILE},
+    runtime::Runtime,
     settings::{Settings, Tunnel},
     setup::Setup,
     units::{self, Unit},
@@ -19,9 +21,24 @@ use super::{
     Machine,
     plan::{Action, Goal, Observed},
     render::{Description, Facts, Reader},
+    runtime::{self, Stage, Tuning},
 };
-use crate::{drop_ins, kernel::Uplinks};
+use crate::{
+    cni::Directory,
+    drop_ins,
+    kernel::Uplinks,
+    registries,
+    runtime::{
+        Preparation,
+        cni_plugins::DEFAULT,
+        containerd_config::{self, Config},
+        docker_logs::DaemonFile,
+    },
+};
 
+pub(super) const DAEMON_FILE: &str = "/etc/docker/daemon.json";
+pub(super) const ADMIN: &str = "/etc/kubernetes/admin.conf";
+pub(super) const BOOTSTRAP: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
 pub(super) const VIRTUAL_IP: [u8; 4] = [10, 0, 0, 100];
 /// The ranges of pods and of Services, for IPv4, both families, and IPv6.
 pub(super) const NETWORKS: [(&str, &str); 3] = [
@@ -91,9 +108,15 @@ pub(super) struct Model {
     pub(super) balancers: BTreeMap<&'static str, String>,
     /// Whether an API server listens on all addresses.
     has_wildcard_listener: bool,
+    links: BTreeMap<PathBuf, PathBuf>,
+    /// The runtime's files as it has last read them, and the number of its restarts.
+    pub(super) runtime_files: BTreeMap<PathBuf, String>,
+    pub(super) restarts: usize,
+    pub(super) has_former_limit: bool,
     /// The number of actions until the command is killed.
     pub(super) actions_left: Option<usize>,
-    pub(super) failing: Option<Action>,
+    /// The line of the action that fails.
+    pub(super) failing: Option<String>,
 }
 
 impl Model {
@@ -109,15 +132,62 @@ impl Model {
         super::execute(self, setup, goal)
     }
 
-    fn text(&self, path: &str) -> &str {
-        &self.state.files[Path::new(path)]
+    /// Empty for a missing file.
+    pub(super) fn text(&self, path: &str) -> &str {
+        self.state.files.get(Path::new(path)).map_or("", String::as_str)
+    }
+
+    pub(super) fn put(&mut self, path: &str, text: &str) {
+        self.state.files.insert(path.into(), text.into());
+    }
+
+    /// The files that a runtime reads only at its start.
+    pub(super) fn files_of_runtime(&self) -> BTreeMap<PathBuf, String> {
+        let mut all = self.state.files.clone();
+        let names = [containerd_config::FILE, DAEMON_FILE, RUNTIME_PROXY_FILE].map(Path::new);
+        all.retain(|path, _| names.contains(&path.as_path()) || path.ends_with("trireme-proxy.conf"));
+        all
+    }
+
+    /// This containerd has no defaults and no imports.
+    fn containerd(&self) -> Config {
+        let file = self.text(containerd_config::FILE).to_owned();
+        Config { dump: file.clone(), file }
+    }
+
+    fn reload(&mut self, reader: Reader) {
+        let admin = self.text(ADMIN).to_owned();
+        self.state.stale.remove(&reader);
+        match reader {
+            Reader::Systemd => {
+                self.loaded = self.state.files.clone();
+                self.loaded.retain(|path, _| path.starts_with(units::file("")));
+            }
+            Reader::Unit(unit) => {
+                assert!(self.state.active.contains(unit));
+                self.run(unit);
+            }
+            Reader::Docker if !self.state.active.contains(reader.name()) => {}
+            Reader::Containerd | Reader::Docker | Reader::IdleDocker => {
+                assert!(reader != Reader::IdleDocker || self.state.is_docker_idle, "containers stop");
+                self.restarts += 1;
+                self.run(if reader == Reader::IdleDocker { Reader::Docker } else { reader }.name());
+            }
+            Reader::RootKubeconfig => self.put(ROOT_KUBECONFIG, &admin),
+            Reader::Bootstrap => self.put(BOOTSTRAP, &admin),
+        }
     }
 
     /// Lets a unit's program read its files.
     fn run(&mut self, unit: &'static str) {
+        self.state.active.insert(unit);
+        if [Reader::Containerd, Reader::Docker].map(Reader::name).contains(&unit) {
+            self.runtime_files = self.files_of_runtime();
+            self.has_former_limit = false;
+            return;
+        }
         let file = units::file(unit);
         assert_eq!(self.loaded[&file], self.state.files[&file], "systemd has an earlier {unit}");
-        self.state.active.insert(unit);
         let setup: Setup = serde_json::from_str(self.text(HOST_JSON)).unwrap();
         if unit == HAPROXY_UNIT {
             self.balancers.insert(unit, self.text(HAPROXY_CONFIG).into());
@@ -144,18 +214,55 @@ impl Machine for Model {
             authority: self.authority.clone(),
             has_encryption_config: false,
             kubelet_config: self.state.files.get(&setup.host.paths.kubelet_yaml()).cloned(),
+            resolvers: "/etc/resolv.conf".into(),
         })
     }
 
-    fn observe(&self, _: &Description) -> Observed {
-        self.state.clone()
+    fn runtime_facts(&self, Setup { host, .. }: &Setup, options: &Options, stage: Stage) -> runtime::Facts {
+        let mut registry_files = self.state.files.clone();
+        registry_files.retain(|path, _| path.ends_with("hosts.toml") || path.ends_with("config.json"));
+        let is_docker = host.runtime == Runtime::Docker;
+        let preparation = Preparation {
+            units: vec![if is_docker { Reader::Docker } else { Reader::Containerd }.name()],
+            plugins: Vec::new(),
+            changes_driver: !is_docker,
+        };
+        let text = self.text(DAEMON_FILE).to_owned();
+        let docker =
+            DaemonFile { path: DAEMON_FILE.into(), text, is_private: false, kubelet: serde_json::Map::new() };
+        let tuning = Tuning {
+            has_nvidia: true,
+            has_former_limit: self.has_former_limit,
+            sysctls: vec![("kernel/panic".into(), "10".into())],
+            docker: is_docker.then_some(docker),
+        };
+        let is_linked = is_docker || self.links.contains_key(Path::new(DEFAULT));
+        runtime::Facts {
+            subnet: host.address.into(),
+            registries: registries::resolve(&options.registries, host.runtime),
+            registry_files,
+            containerd: Ok(self.containerd()),
+            cni: if is_linked { Directory::Searched } else { Directory::Free("/usr/lib/cni".into()) },
+            preparation: if stage == Stage::Setup { preparation } else { Preparation::default() },
+            tuning: if stage == Stage::Start { tuning } else { Tuning::default() },
+        }
     }
 
-    fn perform(&mut self, action: &Action) -> Result<()> {
+    /// A kubeconfig has only its endpoint here.
+    fn observe(&self, wanted: &Description) -> Observed {
+        let is_outdated = wanted.certificates.as_ref().is_some_and(|host| host.endpoint != self.text(ADMIN));
+        Observed {
+            outdated: Vec::from_iter(is_outdated.then(|| ADMIN.into())),
+            has_root_copy: self.text(ROOT_KUBECONFIG) == self.text(ADMIN),
+            ..self.state.clone()
+        }
+    }
+
+    fn perform(&mut self, _: &Host, action: &Action) -> Result<()> {
         if let Some(left) = &mut self.actions_left {
             *left = left.checked_sub(1).ok_or_else(|| Error::Refused("killed".into()))?;
         }
-        if self.failing.as_ref() == Some(action) {
+        if self.failing.is_some() && self.failing == action.describe() {
             return Err(Error::Refused("failed".into()));
         }
         let state = &mut self.state;
@@ -171,17 +278,18 @@ impl Machine for Model {
             Action::LoadModule(name) => assert!(state.modules.insert(name)),
             Action::SetSysctl(name, value) => {
                 assert!(!name.contains("bridge") || state.modules.contains("br_netfilter"));
-                state.sysctls.insert(name, value.into());
+                state.sysctls.insert(name, value);
             }
-            Action::Reload(Reader::Systemd) => {
-                state.stale.remove(&Reader::Systemd);
-                self.loaded = state.files.clone();
-                self.loaded.retain(|path, _| path.starts_with(units::file("")));
+            Action::Edit(setting) => {
+                let before = self.containerd();
+                let text = setting.edit(&before).ok_or_else(|| Error::Refused(setting.refusal()))?;
+                self.put(containerd_config::FILE, &text);
+                assert!(setting.has_effect(&before, text), "{setting:?}");
             }
-            Action::Reload(Reader::Unit(unit)) => {
-                assert!(state.active.contains(unit) && state.stale.remove(&Reader::Unit(unit)));
-                self.run(unit);
-            }
+            Action::Link(link) => assert!(self.links.insert(link.path, link.target).is_none()),
+            Action::Issue(wanted, _) => self.put(ADMIN, &wanted.endpoint),
+            Action::Refuse(why) | Action::Warn(why) => return Err(Error::Refused(why)),
+            Action::Reload(reader) => self.reload(reader),
             Action::Start(mut units) => {
                 state.enabled.extend(&units);
                 units.retain(|unit| !state.active.contains(unit));

@@ -7,17 +7,30 @@ use std::{
 
 use host_config::{
     balancer::{self, HAPROXY_UNIT, KEEPALIVED_UNIT},
+    options::Options,
     units::{self, Unit},
 };
 
-use super::render::{Description, File, Part, Reader};
+use super::{
+    containerd::Setting,
+    render::{Description, File, Link, Part, Reader},
+    runtime::Stage,
+};
 use crate::kernel::dotted;
 
 /// The share of a description that a caller wants.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal<'a> {
-    /// Modules and sysctls.
+    /// Modules and sysctls. Their files also show `reset` that a command has begun.
     Kernel,
+    /// The container runtime, with these options.
+    Runtime(Stage, &'a Options),
+    /// The files with which a kubelet begins. Its configuration may have the operator's edits.
+    Kubelet { keeps_config: bool },
+    /// The certificates of a new master, and the CAs that it lacks.
+    FirstCertificates(&'a pki::Host),
+    /// A master's certificates, and the kubeconfigs that follow `admin.conf`. Its CAs must be usable.
+    Certificates(&'a pki::Host),
     /// The list of masters. The agent has this goal, because it must not start a unit that the operator has stopped.
     Masters,
     /// All of it, with a restart of these units.
@@ -29,8 +42,9 @@ pub enum Goal<'a> {
 }
 
 impl Goal<'_> {
-    pub(super) fn removes(self) -> bool {
-        matches!(self, Self::Stopped | Self::Clean)
+    /// A removal does all that it can, and a runtime gets the changes that work.
+    pub(super) fn outlasts_failures(self) -> bool {
+        matches!(self, Self::Stopped | Self::Clean | Self::Runtime(..))
     }
 }
 
@@ -45,6 +59,12 @@ pub(super) struct Observed {
     pub(super) active: BTreeSet<&'static str>,
     /// The journal: the programs that may not have read their changed files yet.
     pub(super) stale: BTreeSet<Reader>,
+    /// Whether Docker can restart without stopping a container.
+    pub(super) is_docker_idle: bool,
+    /// The certificates and kubeconfigs that are missing, expire soon, or have other names or another CA.
+    pub(super) outdated: Vec<PathBuf>,
+    /// Whether root's kubeconfig is a copy of `admin.conf`.
+    pub(super) has_root_copy: bool,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -53,9 +73,17 @@ pub(super) enum Action {
     MarkStale(Reader),
     /// Writes or removes a file. A private file stays private.
     Update(File),
+    /// Changes one setting in containerd's file as it is then, if containerd accepts the result.
+    Edit(Setting),
+    Link(Link),
+    /// Issues these outdated files, and repairs the public files that follow from the CAs.
+    Issue(Box<pki::Host>, Vec<PathBuf>),
+    /// Fails, in the place of a change that cannot be made.
+    Refuse(String),
+    Warn(String),
     Restrict(PathBuf),
     LoadModule(&'static str),
-    SetSysctl(String, &'static str),
+    SetSysctl(String, String),
     /// Reloads a program if it runs, and takes it out of the journal.
     Reload(Reader),
     /// Takes a program that does not run out of the journal.
@@ -74,7 +102,27 @@ impl Action {
         match self {
             Self::Update(file) => file.part == Part::DropIn && file.text.is_some(),
             Self::Reload(Reader::Unit(unit)) => ![HAPROXY_UNIT, KEEPALIVED_UNIT].contains(unit),
-            Self::MarkStale(_) | Self::Unmark(_) | Self::Sync => true,
+            Self::Link(link) => !link.is_needed,
+            Self::Edit(setting) => *setting == Setting::SystemdDriver,
+            Self::MarkStale(_) | Self::Unmark(_) | Self::Warn(_) | Self::Sync => true,
+            _ => false,
+        }
+    }
+
+    /// Whether it changes a file of this program.
+    pub(super) fn concerns(&self, reader: Reader) -> bool {
+        match self {
+            Self::Update(file) => file.reader == Some(reader),
+            Self::Edit(_) => reader == Reader::Containerd,
+            Self::Issue(..) => matches!(reader, Reader::RootKubeconfig | Reader::Bootstrap),
+            _ => false,
+        }
+    }
+
+    pub(super) fn starts_kubelet(&self) -> bool {
+        match self {
+            Self::Start(units) => units.contains(&Unit::Worker.name()),
+            Self::Restart(unit) => *unit != Unit::ControlPlane,
             _ => false,
         }
     }
@@ -84,11 +132,24 @@ impl Action {
         Some(match self {
             Self::Update(File { path, text: Some(_), .. }) => format!("write {}", path.display()),
             Self::Update(File { path, text: None, .. }) => format!("remove {}", path.display()),
+            Self::Edit(setting) => setting.describe(),
+            Self::Link(link) => format!("link {} to {}", link.path.display(), link.target.display()),
+            Self::Issue(_, files) if files.is_empty() => return None,
+            Self::Issue(_, files) => {
+                format!(
+                    "issue {}",
+                    Vec::from_iter(files.iter().map(|file| file.to_string_lossy())).join(", ")
+                )
+            }
+            Self::Refuse(why) | Self::Warn(why) => format!("warning: {why}"),
             Self::Restrict(path) => format!("set the mode of {} to 0600", path.display()),
             Self::LoadModule(name) => format!("load the kernel module {name}"),
             Self::SetSysctl(name, value) => format!("set the sysctl {} to {value}", dotted(name)),
-            Self::Reload(Reader::Systemd) => "reload systemd".into(),
-            Self::Reload(Reader::Unit(unit)) => format!("reload {unit}"),
+            Self::Reload(reader @ (Reader::Systemd | Reader::Unit(_))) => format!("reload {}", reader.name()),
+            Self::Reload(Reader::Containerd) => "restart containerd".into(),
+            Self::Reload(Reader::Docker | Reader::IdleDocker) => "restart Docker".into(),
+            Self::Reload(Reader::RootKubeconfig) => "copy admin.conf to root's kubeconfig".into(),
+            Self::Reload(Reader::Bootstrap) => "issue bootstrap-kubelet.conf".into(),
             Self::Start(units) => format!("enable and start {}", units.join(", ")),
             Self::Stop(unit) => format!("disable and stop {unit}"),
             Self::Restart(unit) => format!("restart {}", unit.name()),
@@ -108,9 +169,19 @@ impl Action {
 }
 
 pub(super) fn plan(wanted: &Description, observed: &Observed, goal: Goal<'_>) -> Vec<Action> {
-    let mut plan = Planner { wanted, observed, stale: observed.stale.clone(), actions: Vec::new() };
+    let stale = wanted.all_readers().filter(|reader| observed.stale.contains(reader));
+    let stale = stale.chain(wanted.outdated.iter().copied()).collect();
+    let mut plan = Planner { wanted, observed, stale, actions: Vec::new() };
     match goal {
         Goal::Kernel => plan.kernel(),
+        Goal::Runtime(..) => plan.runtime(),
+        Goal::Kubelet { keeps_config } => {
+            plan.reload_all();
+            if !keeps_config || wanted.files.iter().any(|file| !observed.files.contains_key(&file.path)) {
+                plan.files(&[Part::Kubelet]);
+            }
+        }
+        Goal::FirstCertificates(_) | Goal::Certificates(_) => plan.certificates(),
         Goal::Masters => {
             plan.files(&[Part::Haproxy]);
             if plan.stale.contains(&Reader::Unit(HAPROXY_UNIT)) && wanted.running.contains(&HAPROXY_UNIT) {
@@ -151,13 +222,11 @@ impl Planner<'_> {
         self.files(&[Part::DropIn, Part::Haproxy, Part::Keepalived, Part::Kubelet, Part::Slice, Part::Unit]);
         self.restrict();
         self.reload_all();
-        let Observed { enabled, active, .. } = self.observed;
-        let mut starts = self.wanted.running.clone();
-        starts.retain(|unit| !enabled.contains(unit) || !active.contains(unit));
+        let starts = self.starts();
         // An API server that has started without a virtual IP listens on all addresses, so HAProxy could not bind.
         if let [Unit::ControlPlane, others @ ..] = restarts
             && starts.contains(&HAPROXY_UNIT)
-            && active.contains(Unit::ControlPlane.name())
+            && self.observed.active.contains(Unit::ControlPlane.name())
         {
             self.actions.push(Action::Restart(Unit::ControlPlane));
             restarts = others;
@@ -167,6 +236,57 @@ impl Planner<'_> {
         }
         self.actions.push(Action::Sync);
         self.actions.extend(restarts.iter().copied().map(Action::Restart));
+    }
+
+    /// The units that are not both enabled and active.
+    fn starts(&self) -> Vec<&'static str> {
+        let Observed { enabled, active, .. } = self.observed;
+        self.wanted
+            .running
+            .iter()
+            .copied()
+            .filter(|unit| !enabled.contains(unit) || !active.contains(unit))
+            .collect()
+    }
+
+    fn runtime(&mut self) {
+        let wanted = self.wanted;
+        self.actions.extend(wanted.refusals.iter().cloned().map(Action::Refuse));
+        self.actions.extend(wanted.warnings.iter().cloned().map(Action::Warn));
+        self.actions.extend(wanted.links.iter().cloned().map(Action::Link));
+        self.files(&[Part::Runtime, Part::RuntimeFolder]);
+        let starts = self.starts();
+        // A runtime that is about to start needs no restart afterwards.
+        if wanted.running.first().is_some_and(|runtime| !self.observed.active.contains(runtime)) {
+            self.reload_all();
+        }
+        // Only a running containerd shows whether it has pods, which keep their cgroup driver.
+        self.actions.extend((!starts.is_empty()).then_some(Action::Start(starts)));
+        for setting in &wanted.settings {
+            self.mark(Reader::Containerd);
+            self.actions.push(Action::Edit(*setting));
+        }
+        self.reload_all();
+        self.kernel();
+    }
+
+    fn certificates(&mut self) {
+        let Some(wanted) = &self.wanted.certificates else { return };
+        let Observed { outdated, has_root_copy, .. } = self.observed;
+        if outdated.iter().any(|file| file.ends_with("admin.conf")) {
+            let readers = self.wanted.readers.iter();
+            readers
+                .filter(|one| **one != Reader::RootKubeconfig || *has_root_copy)
+                .for_each(|one| self.mark(*one));
+        }
+        self.actions.push(Action::Issue(Box::new(wanted.clone()), outdated.clone()));
+        self.reload_all();
+    }
+
+    fn mark(&mut self, reader: Reader) {
+        if self.stale.insert(reader) {
+            self.actions.push(Action::MarkStale(reader));
+        }
     }
 
     fn remove(&mut self, parts: &[Part]) {
@@ -182,7 +302,7 @@ impl Planner<'_> {
         self.actions.extend(missing.copied().map(Action::LoadModule));
         for (name, value) in &self.wanted.sysctls {
             if self.observed.sysctls.get(name).is_none_or(|present| present != value) {
-                self.actions.push(Action::SetSysctl(name.clone(), value));
+                self.actions.push(Action::SetSysctl(name.clone(), value.clone()));
             }
         }
     }
@@ -201,9 +321,8 @@ impl Planner<'_> {
             }
             if let Some(reader) = file.reader
                 && needs_reload(file, present)
-                && self.stale.insert(reader)
             {
-                self.actions.push(Action::MarkStale(reader));
+                self.mark(reader);
             }
             self.actions.push(Action::Update(file.clone()));
         }
@@ -220,14 +339,16 @@ impl Planner<'_> {
     }
 
     fn reload_all(&mut self) {
-        for reader in std::mem::take(&mut self.stale) {
-            let is_running = match reader {
-                Reader::Systemd => true,
+        let stale = std::mem::take(&mut self.stale);
+        for &reader in &stale {
+            let is_due = match reader {
+                Reader::IdleDocker => self.observed.is_docker_idle && !stale.contains(&Reader::Docker),
                 Reader::Unit(unit) => {
                     self.observed.active.contains(unit) && !self.wanted.stopped.contains(&unit)
                 }
+                _ => true,
             };
-            self.actions.push(if is_running { Action::Reload(reader) } else { Action::Unmark(reader) });
+            self.actions.push(if is_due { Action::Reload(reader) } else { Action::Unmark(reader) });
         }
     }
 }

@@ -4,15 +4,19 @@ use std::path::{Path, PathBuf};
 
 use host_config::{
     balancer::{self, HAPROXY_DROP_IN, HAPROXY_UNIT, KEEPALIVED_UNIT},
-    components::Host,
+    components::{Host, host_of},
     kubelet,
+    options::Options,
     paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, KERNEL_FILES},
     settings::Hardening,
     setup::Setup,
     units::{self, SLICE, Unit},
+    values::is_certificate_name,
 };
 
+use super::containerd::Setting;
 use crate::{
+    cni,
     drop_ins::{self, DropIn},
     kernel::{self, Uplinks},
 };
@@ -32,6 +36,8 @@ pub(super) struct Facts {
     pub(super) has_encryption_config: bool,
     /// The kubelet's file, if defaults may be added to it.
     pub(super) kubelet_config: Option<String>,
+    /// The file with the name servers that pods inherit.
+    pub(super) resolvers: PathBuf,
 }
 
 /// A program that reads its files again only when it is told to, in the order of reloads.
@@ -39,6 +45,29 @@ pub(super) struct Facts {
 pub(crate) enum Reader {
     Systemd,
     Unit(&'static str),
+    Containerd,
+    /// Docker, for a change that is not worth stopping a container.
+    IdleDocker,
+    Docker,
+    /// The copy of `admin.conf` for root's kubectl.
+    RootKubeconfig,
+    /// The kubeconfig with which a master's kubelet requests its certificates. It has the endpoint of `admin.conf`.
+    Bootstrap,
+}
+
+impl Reader {
+    /// The name in the journal.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Systemd => "systemd",
+            Self::Unit(name) => name,
+            Self::Containerd => "containerd.service",
+            Self::Docker => "docker.service",
+            Self::IdleDocker => "idle-docker",
+            Self::RootKubeconfig => "root-kubeconfig",
+            Self::Bootstrap => "bootstrap-kubeconfig",
+        }
+    }
 }
 
 /// The job of a file. A goal covers some of these.
@@ -53,6 +82,9 @@ pub(super) enum Part {
     Unit,
     /// It stays while pods run. Without its I/O weight, systemd removes all their blkio groups in cgroup v1.
     Slice,
+    Runtime,
+    /// A file of the runtime that is removed with its folder, if that is empty then.
+    RuntimeFolder,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -62,6 +94,15 @@ pub(super) struct File {
     pub(super) reader: Option<Reader>,
     /// `None` if the host must not have the file.
     pub(super) text: Option<String>,
+    pub(super) is_secret: bool,
+}
+
+/// A symbolic link that the machine lacks.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Link {
+    pub(super) path: PathBuf,
+    pub(super) target: PathBuf,
+    pub(super) is_needed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -72,13 +113,29 @@ pub(super) struct Description {
     pub(super) private: Vec<PathBuf>,
     pub(super) modules: Vec<&'static str>,
     /// Paths below `/proc/sys`, and their values.
-    pub(super) sysctls: Vec<(String, &'static str)>,
+    pub(super) sysctls: Vec<(String, String)>,
     pub(super) running: Vec<&'static str>,
     /// The units that the host must not have, in the order in which they stop.
     pub(super) stopped: Vec<&'static str>,
+    pub(super) links: Vec<Link>,
+    /// The settings that containerd lacks, in the order in which they are added.
+    pub(super) settings: Vec<Setting>,
+    pub(super) certificates: Option<pki::Host>,
+    /// The readers of this description beside those of `files`.
+    pub(super) readers: Vec<Reader>,
+    /// The readers that need a reload whatever the journal says.
+    pub(super) outdated: Vec<Reader>,
+    /// The reasons why a part of the description is missing.
+    pub(super) refusals: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Description {
+    /// The programs whose entries in the journal belong to this description.
+    pub(super) fn all_readers(&self) -> impl Iterator<Item = Reader> {
+        self.files.iter().filter_map(|file| file.reader).chain(self.readers.iter().copied())
+    }
+
     fn set(&mut self, path: impl AsRef<Path>, text: String) {
         if let Some(file) = self.files.iter_mut().find(|file| file.path == path.as_ref()) {
             file.text = Some(text);
@@ -92,8 +149,8 @@ impl Description {
     }
 }
 
-fn file(path: impl Into<PathBuf>, part: Part, reader: Option<Reader>) -> File {
-    File { path: path.into(), part, reader, text: None }
+pub(super) fn file(path: impl Into<PathBuf>, part: Part, reader: Option<Reader>) -> File {
+    File { path: path.into(), part, reader, text: None, is_secret: false }
 }
 
 /// The description of a host that has left its cluster. It lists all that [`render`] can fill in.
@@ -123,7 +180,10 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
     let mut all = nothing(host);
 
     all.modules = kernel::modules().collect();
-    all.sysctls = kernel::sysctls(&facts.uplinks, settings);
+    all.sysctls = kernel::sysctls(&facts.uplinks, settings)
+        .into_iter()
+        .map(|(name, value)| (name, value.into()))
+        .collect();
     for (path, text) in KERNEL_FILES.into_iter().zip(kernel::texts(&facts.uplinks, settings)) {
         all.set(path, text);
     }
@@ -151,8 +211,42 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
     }
     if settings.hardening == Hardening::Cis && host.is_node() {
         // The CIS benchmark asks for this. The files have no secrets.
-        let network = host.paths.cni.join("10-trireme.conflist");
-        all.private = vec![units::file(Unit::Worker.name()), host.paths.kubelet_yaml(), network];
+        all.private = vec![units::file(Unit::Worker.name()), host.paths.kubelet_yaml(), cni::own_file(host)];
     }
     all
+}
+
+/// The first files of a host's kubelet. A master has the CA, so its kubelet needs no token.
+pub(super) fn new_kubelet(Setup { cluster, host }: &Setup, facts: &Facts) -> Description {
+    let text = Some(kubelet::kubelet_config(cluster, host, &facts.resolvers));
+    Description {
+        files: vec![File { text, ..file(host.paths.kubelet_yaml(), Part::Kubelet, None) }],
+        outdated: Vec::from_iter((host.is_master()).then_some(Reader::Bootstrap)),
+        ..Description::default()
+    }
+}
+
+/// The certificates of a master that runs already.
+pub(super) fn renewal(host: &Host, wanted: &pki::Host) -> Description {
+    let readers = [Reader::RootKubeconfig].into_iter().chain(host.is_node().then_some(Reader::Bootstrap));
+    Description { certificates: Some(wanted.clone()), readers: readers.collect(), ..Description::default() }
+}
+
+/// The description of a master's certificates, with `endpoint` as the server in its kubeconfigs. The API server's
+/// certificate gets the `tls-san` names of both the cluster and this host's options.
+pub fn certificates(Setup { cluster, host }: &Setup, endpoint: &str, options: &Options) -> pki::Host {
+    let settings = &cluster.settings;
+    let names = settings.tls_san.iter().chain(&options.tls_san).filter(|name| is_certificate_name(name));
+    pki::Host {
+        dir: host.paths.config.clone(),
+        shared: host.paths.pki(),
+        role: pki::Role::Master,
+        name: host.name.clone(),
+        addresses: vec![host.address],
+        endpoint: endpoint.to_owned(),
+        sans: host_of(endpoint).into_iter().chain(names.map(|name| name.to_ascii_lowercase())).collect(),
+        service_address: settings.api_address(),
+        domain: settings.cluster_domain.clone(),
+        renew: false,
+    }
 }

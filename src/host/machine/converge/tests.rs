@@ -1,5 +1,7 @@
 //! The planner and the executor on a modelled machine, for every role, endpoint, tunnel and IP family.
 
+mod node;
+
 use std::path::Path;
 
 use host_config::{
@@ -152,7 +154,7 @@ fn the_agent_adds_a_master_and_starts_nothing() {
 fn a_unit_that_could_not_be_stopped_is_stopped_by_the_next_run() {
     let setup = master_with_virtual_ip();
     let mut model = Model::of(&setup);
-    model.failing = Some(Action::Stop("kubelet.service"));
+    model.failing = Some("disable and stop kubelet.service".into());
     assert!(model.converge(&setup, Goal::Stopped).is_err());
     assert_eq!(model.state.active, ["kubelet.service"].into());
     assert_eq!(lines(&model, &setup, Goal::Stopped)[0], "disable and stop kubelet.service");

@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 
-use host_base::{Error, Result};
 use toml_edit::{DocumentMut, Item, Value};
 
 use crate::runtime::containerd_config as config;
@@ -15,41 +14,19 @@ const MANAGED_MARKER: &str = " # Set by Trireme for the option registries.";
 /// The plugin that pulls images, in versions 1 and 2 of the configuration, and from version 3 on.
 const PLUGINS: [&str; 3] = ["cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"];
 
-/// The folder that containerd is configured with.
-pub(super) fn configured() -> Result<Option<PathBuf>> {
-    Ok(folder(&config::dump()?))
-}
-
-pub(super) fn set() -> Result<()> {
-    let refused = |why: &str| {
-        Error::Refused(format!(
-            "cannot set the registries' config_path in {}: {why}. Set it to \"{DEFAULT}\" yourself",
-            config::FILE
-        ))
-    };
-    if has_old_settings(&config::dump()?) {
-        return Err(refused(
-            "containerd accepts it only without registry.mirrors and registry.configs.*.tls",
-        ));
-    }
-    let text = with_path(&config::read()?).ok_or_else(|| refused("the file has an unknown form"))?;
-    if config::replace(&text, |dump| folder(dump).is_some())? {
-        Ok(())
-    } else {
-        Err(refused("it has no effect there, for example because of an imported file"))
-    }
-}
-
-/// Removes the line that [`set`] has added. Returns whether there was one.
-pub(super) fn unset() -> Result<bool> {
-    without_path(&config::read()?).map_or(Ok(false), |text| config::replace(&text, |_| true))
+pub(crate) fn refusal(why: &str) -> String {
+    format!(
+        "cannot set the registries' config_path in {}: {why}. Set it to \"{DEFAULT}\" yourself",
+        config::FILE
+    )
 }
 
 fn registry(dump: &DocumentMut) -> Option<&Item> {
     PLUGINS.iter().rev().find_map(|plugin| dump.get("plugins")?.get(plugin)?.get("registry"))
 }
 
-fn folder(dump: &str) -> Option<PathBuf> {
+/// The folder that containerd is configured with.
+pub(crate) fn folder(dump: &str) -> Option<PathBuf> {
     let dump = dump.parse().ok()?;
     let list = registry(&dump)?.get("config_path")?.as_str().filter(|list| *list != DEFAULT_LIST)?;
     list.split(':').find(|folder| !folder.is_empty()).map(PathBuf::from)
@@ -57,7 +34,7 @@ fn folder(dump: &str) -> Option<PathBuf> {
 
 /// Whether containerd's configuration `dump` has legacy registry settings. If those are combined with
 /// `config_path`, the CRI plugin does not start.
-fn has_old_settings(dump: &str) -> bool {
+pub(crate) fn has_old_settings(dump: &str) -> bool {
     let dump = dump.parse().unwrap_or_default();
     let entries = |key| {
         registry(&dump)
@@ -68,7 +45,7 @@ fn has_old_settings(dump: &str) -> bool {
     entries("mirrors").next().is_some() || entries("configs").any(|(_, host)| host.get("tls").is_some())
 }
 
-fn with_path(text: &str) -> Option<String> {
+pub(crate) fn with_path(text: &str) -> Option<String> {
     let mut file: DocumentMut = text.parse().ok()?;
     if !file.contains_key("version") && !file.contains_key("plugins") {
         file["version"] = toml_edit::value(2);
@@ -83,7 +60,7 @@ fn with_path(text: &str) -> Option<String> {
     Some(file.to_string())
 }
 
-fn without_path(text: &str) -> Option<String> {
+pub(crate) fn without_path(text: &str) -> Option<String> {
     let mut file: DocumentMut = text.parse().ok()?;
     let plugins = file.get_mut("plugins")?.as_table_mut()?.iter_mut();
     let tables = plugins.filter_map(|(_, plugin)| plugin.as_table_mut()?.get_mut("registry")?.as_table_mut());

@@ -1,6 +1,6 @@
 //! The files that follow from the option `registries`.
 
-use std::os::unix::fs::PermissionsExt;
+use host_config::{components::Role, setup::Setup};
 
 use super::*;
 
@@ -15,9 +15,13 @@ fn a_mirror_gets_the_ca_and_credentials_of_its_own_entry() {
           {name: 'm:5000', ca-file: /ca.crt, username: u, password: 123},
           {name: plain, plain-http: true}, {name: ghcr.io, username: u, password: p}]",
     );
-    let texts = hosts_files(&registries);
-    let body = |name: &str| texts[name].split_once('\n').unwrap().1;
-    assert_eq!(texts.len(), 3, "credentials alone need no file");
+    let resolved =
+        |registry: Registry| Resolved { login: basic_auth(&registry).unwrap(), ca: None, registry };
+    let registries = Vec::from_iter(registries.into_iter().map(resolved));
+    let texts = texts(&Setup::example(Role::Worker).host, &Config::default(), &registries);
+    let path = |name: &str| Path::new(config_path::DEFAULT).join(name).join("hosts.toml");
+    let body = |name: &str| texts[&path(name)].split_once('\n').unwrap().1;
+    assert!(!texts.contains_key(&path("ghcr.io")), "credentials alone need no file");
     let hub = r#"server = "https://registry-1.docker.io"
 
 [host."https://m:5000/v2/hub"]
@@ -62,24 +66,4 @@ fn entries_that_cannot_work_are_named() {
         assert!(matches!(&found[..], [("r", why)] if why.contains(expect)), "{rest}: {found:?}");
     }
     assert_eq!(invalid_entries(&entry("username: u, password: p"), Runtime::Other), []);
-}
-
-#[test]
-fn only_our_own_files_are_replaced_or_removed() {
-    let root = tempfile::tempdir().unwrap();
-    let path = |name: &str| root.path().join(name).join("hosts.toml");
-    let sync = |names: &[&'static str]| {
-        sync(
-            root.path(),
-            "hosts.toml",
-            &names.iter().map(|name| (*name, format!("# {MANAGED_MARKER}"))).collect(),
-        )
-    };
-    pki::write(&path("own"), "server = 'x'", Mode::Public).unwrap();
-    sync(&["a", "b"]).unwrap();
-    assert_eq!(fs::metadata(path("a")).unwrap().permissions().mode() & 0o777, 0o600);
-    assert!(sync(&["b", "own"]).unwrap_err().to_string().contains("was not written by Trireme"));
-    sync(&[]).unwrap();
-    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
-    assert_eq!(fs::read_to_string(path("own")).unwrap(), "server = 'x'");
 }

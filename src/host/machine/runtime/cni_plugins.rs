@@ -1,7 +1,11 @@
 //! Links the distribution's CNI plugins into the directory that runtimes search by default, as containerd on Ubuntu
 //! and cri-dockerd do.
 
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+};
 
 use host_base::{Error, Result};
 
@@ -30,22 +34,23 @@ pub fn installed() -> &'static str {
     packaged().unwrap_or(DEFAULT)
 }
 
-/// The announcement of [`link`].
+/// The announcement of [`links`].
 pub(super) fn change(names: &[&str], from: &str) -> String {
     format!("{DEFAULT} will get links to {} in {from}", names.join(", "))
 }
 
-/// Links these plugins from the directory `from` into `to`.
-pub(super) fn link(names: &[&str], from: &Path, to: &Path) -> Result<()> {
-    for name in names {
-        fs::create_dir_all(to).map_err(Error::file("create", to))?;
-        let link = to.join(name);
-        if link.is_symlink() && !link.exists() {
-            fs::remove_file(&link).map_err(Error::file("remove the dangling link", &link))?;
-        }
-        symlink(from.join(name), &link).map_err(Error::file("link", &link))?;
-    }
-    Ok(())
+/// The links in the default directory to these plugins of the package, each with its target.
+pub(super) fn links(names: &[&str]) -> Vec<(PathBuf, PathBuf)> {
+    let link = |name: &&str| Some((Path::new(DEFAULT).join(name), Path::new(packaged()?).join(name)));
+    names.iter().filter_map(link).collect()
+}
+
+/// Creates a link, also in the place of a dangling one or of an empty directory.
+pub(crate) fn link(path: &Path, target: &Path) -> Result<()> {
+    // The creation of the link reports what stays in its way.
+    let _ = if path.is_symlink() && !path.exists() { fs::remove_file(path) } else { fs::remove_dir(path) };
+    let parent = path.parent().map_or(Ok(()), fs::create_dir_all);
+    parent.and_then(|()| symlink(target, path)).map_err(Error::file("create the link", path))
 }
 
 #[cfg(test)]
@@ -61,7 +66,9 @@ mod tests {
             names.iter().for_each(|name| fs::write(directory.join(name), "").unwrap());
         }
         symlink(root.path().join("removed"), default.join("portmap")).unwrap();
-        link(&missing(&[&default]), &debian, &default).unwrap();
+        for name in missing(&[&default]) {
+            link(&default.join(name), &debian.join(name)).unwrap();
+        }
         assert!(missing(&[&default]).is_empty() && !default.join("bridge").is_symlink());
     }
 }

@@ -2,14 +2,14 @@
 
 use std::{ffi::OsStr, path::Path};
 
-use host_base::{Error, Result, StepProgress, os::exec};
+use host_base::{Error, Result, os::exec};
 use process::{Limit, Program};
 use toml_edit::DocumentMut;
 
 use super::{
     cni_plugins,
     containerd_config::{self as config, FILE as CONFIG},
-    findings::{Findings, SYSTEM_BUS},
+    findings::{Findings, Preparation, SYSTEM_BUS},
 };
 use crate::images;
 
@@ -57,14 +57,14 @@ impl Installation {
             unlinked_plugins: if can_link { cni_plugins::missing(&searched) } else { Vec::new() },
             packaged_plugins,
             has_bus: Path::new(SYSTEM_BUS).exists(),
-            has_pods: socket.exists() && !list(socket, "containers").is_empty(),
+            has_pods: has_pods(socket),
         }
     }
 
-    /// The configuration file with the systemd cgroup driver, if the driver should be changed and safely can be.
-    fn config_with_systemd_driver(&self) -> Option<String> {
+    /// Whether the systemd cgroup driver should be set, and safely can be.
+    fn changes_driver(&self) -> bool {
         let is_safe = self.has_bus && !self.has_pods && !has_systemd_driver(&self.dump);
-        with_systemd_driver(self.file.as_ref()?).filter(|_| is_safe)
+        is_safe && self.file.as_deref().and_then(with_systemd_driver).is_some()
     }
 
     fn findings(&self) -> Findings {
@@ -93,7 +93,7 @@ impl Installation {
         }
         if has_systemd_driver(&self.dump) {
             found.packages.extend((!self.has_bus).then_some("dbus"));
-        } else if self.config_with_systemd_driver().is_some() {
+        } else if self.changes_driver() {
             found.changes.push(format!(
                 "SystemdCgroup = true will be added to {CONFIG} and containerd restarted; its containers keep running"
             ));
@@ -104,7 +104,7 @@ impl Installation {
     }
 }
 
-fn cgroupfs_warning() -> String {
+pub(crate) fn cgroupfs_warning() -> String {
     format!(
         "containerd uses the cgroupfs driver, but the systemd driver is recommended on hosts with systemd: while no pods \
          run, install dbus and set SystemdCgroup = true in {CONFIG}"
@@ -115,32 +115,29 @@ pub(super) fn check(socket: &Path) -> Findings {
     Installation::read(socket).findings()
 }
 
-pub(super) fn cni_directories(dump: &str) -> Vec<String> {
+pub(crate) fn cni_directories(dump: &str) -> Vec<String> {
     setting(dump, &["bin_dir", "bin_dirs"]).map(str::to_owned).collect()
 }
 
-/// Links the CNI plugins that containerd does not find, and starts it, with the systemd cgroup driver unless
-/// the operator has configured its runtimes.
-pub(super) fn start(socket: &Path, progress: &mut StepProgress) -> Result<()> {
-    exec::systemctl(&["enable", "--quiet", "--now", "containerd"])?;
+pub(super) fn preparation(socket: &Path) -> Preparation {
     let found = Installation::read(socket);
-    if let Some(packaged) = found.packaged_plugins {
-        cni_plugins::link(&found.unlinked_plugins, Path::new(packaged), Path::new(cni_plugins::DEFAULT))?;
+    Preparation {
+        units: vec!["containerd.service"],
+        plugins: cni_plugins::links(&found.unlinked_plugins),
+        changes_driver: found.changes_driver(),
     }
-    let Some(text) = found.config_with_systemd_driver() else { return Ok(()) };
-    if config::replace(&text, has_systemd_driver)? {
-        return config::restart();
-    }
-    progress.note(&format!("warning: {}", cgroupfs_warning()));
-    Ok(())
 }
 
-fn has_systemd_driver(dump: &str) -> bool {
+pub(crate) fn has_pods(socket: &Path) -> bool {
+    socket.exists() && !list(socket, "containers").is_empty()
+}
+
+pub(crate) fn has_systemd_driver(dump: &str) -> bool {
     setting(dump, &["SystemdCgroup"]).any(|value| value == "true")
 }
 
 /// A configuration file with the systemd driver appended; `None` if it configures runtimes or has an unknown format.
-fn with_systemd_driver(file: &str) -> Option<String> {
+pub(crate) fn with_systemd_driver(file: &str) -> Option<String> {
     let lines = || file.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     if lines().any(|line| line.contains("runtimes") || line.to_lowercase().contains("systemd")) {
         return None;

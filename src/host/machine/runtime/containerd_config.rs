@@ -20,6 +20,19 @@ pub(crate) fn runtime_plugin(version: &Item) -> Option<&'static str> {
     }
 }
 
+/// The file's text, and the configuration that results from it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Config {
+    pub(crate) file: String,
+    pub(crate) dump: String,
+}
+
+impl Config {
+    pub(crate) fn read() -> Result<Self> {
+        Ok(Self { file: read()?, dump: dump()? })
+    }
+}
+
 /// The file's text; empty if there is no file.
 pub(crate) fn read() -> Result<String> {
     match fs::read_to_string(FILE) {
@@ -44,7 +57,7 @@ pub(crate) fn table<'a>(root: &'a mut Table, path: &[&str]) -> Option<&'a mut Ta
 
 /// Replaces the file if containerd can load `text` and `has_effect` accepts the resulting dump. Returns
 /// whether it was replaced.
-pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Result<bool> {
+pub(crate) fn replace(text: &str, has_effect: impl FnOnce(String) -> bool) -> Result<bool> {
     let file = fs::canonicalize(FILE).unwrap_or_else(|_| FILE.into());
     let new = file.with_added_extension("new");
     let folder = file.parent().unwrap_or(&file);
@@ -54,15 +67,9 @@ pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Resu
     let written = fs::write(&new, text).and_then(|()| fs::File::open(&new)?.sync_all());
     written.map_err(Error::file("write", &new))?;
     let words = ["--config".as_ref(), new.as_os_str(), "config".as_ref(), "dump".as_ref()];
-    let is_accepted = process::run("containerd", &words, Limit::BRIEF).is_ok_and(|dump| has_effect(&dump));
+    let is_accepted = process::run("containerd", &words, Limit::BRIEF).is_ok_and(has_effect);
     let done = if is_accepted { fs::rename(&new, &file) } else { fs::remove_file(&new) };
     done.and_then(|()| fs::File::open(folder)?.sync_all())
         .map(|()| is_accepted)
         .map_err(Error::file("write", file))
-}
-
-/// Restarts containerd, whose containers keep running.
-pub(crate) fn restart() -> Result<()> {
-    // Some of Docker's units require containerd, and a restart of Docker would stop its containers.
-    exec::systemctl(&["restart", "--job-mode=ignore-requirements", "containerd"]).map(drop)
 }

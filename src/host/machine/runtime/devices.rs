@@ -1,7 +1,6 @@
 //! containerd's settings for devices: CDI, and NVIDIA's runtime where it is installed. The operator's own settings stay.
 
-use host_base::{Error, Result};
-use host_config::runtime::{NVIDIA_PROGRAM, Runtime, has_nvidia};
+use host_config::runtime::NVIDIA_PROGRAM;
 use toml_edit::{DocumentMut, Item, Table, value};
 
 use super::containerd_config::{self as config, RUNTIME_PLUGINS as PLUGINS};
@@ -10,32 +9,17 @@ use super::containerd_config::{self as config, RUNTIME_PLUGINS as PLUGINS};
 pub const NVIDIA: &str = "nvidia";
 const SHIM: &str = "io.containerd.runc.v2";
 
-/// Adds the settings that containerd lacks, and then restarts it.
-pub fn configure(runtime: Runtime) -> Result<()> {
-    if runtime != Runtime::Containerd {
-        return Ok(());
-    }
-    let (file, has_nvidia) = (config::read()?, has_nvidia(runtime));
-    let missing = |dump: &str| Missing::of(&file, dump, has_nvidia);
-    let wanted = missing(&config::dump()?);
-    if !wanted.any() {
-        return Ok(());
-    }
-    if let Some(text) = wanted.add_to(&file)
-        && config::replace(&text, |dump| !missing(dump).any())?
-    {
-        return config::restart();
-    }
-    Err(Error::Refused(format!(
+pub(crate) fn refusal() -> String {
+    format!(
         "cannot prepare {} for devices, because of its form or an imported file: set enable_cdi there, and add {NVIDIA_PROGRAM} \
          as the runtime {NVIDIA} if the host has it",
         config::FILE
-    )))
+    )
 }
 
 /// The settings that containerd lacks.
 #[derive(Debug, Default, PartialEq)]
-struct Missing {
+pub(crate) struct Missing {
     cdi: bool,
     nvidia: bool,
     /// Whether the default runtime has the systemd cgroup driver. Another must have the same.
@@ -43,7 +27,7 @@ struct Missing {
 }
 
 impl Missing {
-    fn of(file: &str, dump: &str, has_nvidia: bool) -> Self {
+    pub(crate) fn of(file: &str, dump: &str, has_nvidia: bool) -> Self {
         let dump: DocumentMut = dump.parse().unwrap_or_default();
         let find = |path: &[&str]| {
             let below = |plugin: &&str| {
@@ -60,12 +44,12 @@ impl Missing {
         }
     }
 
-    fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.cdi || self.nvidia
     }
 
     /// The file with these settings; `None` if it has an unknown form.
-    fn add_to(&self, file: &str) -> Option<String> {
+    pub(crate) fn add_to(&self, file: &str) -> Option<String> {
         let mut file: DocumentMut = file.parse().ok()?;
         if !file.contains_key("version") && !file.contains_key("plugins") {
             file["version"] = value(2);

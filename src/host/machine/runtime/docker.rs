@@ -10,7 +10,7 @@ use process::{Limit, Program};
 
 use super::{
     cni_plugins::{self, DEFAULT as CNI_DEFAULT},
-    findings::{Findings, SYSTEM_BUS},
+    findings::{Findings, Preparation, SYSTEM_BUS},
 };
 use crate::images;
 
@@ -126,15 +126,11 @@ pub(super) fn check(socket: &Path) -> Findings {
     Installation::read(socket).findings()
 }
 
-/// Links the CNI plugins that cri-dockerd does not find, and starts both services.
-pub(super) fn start() -> Result<()> {
+pub(super) fn preparation() -> Preparation {
     let command = command_line();
-    if let Some(packaged) = cni_plugins::packaged() {
-        cni_plugins::link(&missing_plugins(&command), Path::new(packaged), Path::new(CNI_DEFAULT))?;
-    }
     // Without the unit, the operator starts cri-dockerd in another way.
-    let units = ["docker.service"].into_iter().chain((!command.is_empty()).then_some(UNIT));
-    exec::systemctl(&["enable", "--quiet", "--now"].into_iter().chain(units).collect::<Vec<_>>()).map(drop)
+    let units = ["docker.service"].into_iter().chain((!command.is_empty()).then_some(UNIT)).collect();
+    Preparation { units, plugins: cni_plugins::links(&missing_plugins(&command)), changes_driver: false }
 }
 
 pub(super) fn import(archive: &Path) -> Result<()> {

@@ -5,11 +5,15 @@
 //! - The operator's own limit, log driver or flags for logs stay. Docker would not start with options that conflict.
 //! - Docker is restarted only if no container stops for that.
 
-use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt, path::Path};
+use std::{
+    fs,
+    io::ErrorKind,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
 
-use host_base::{Error, Result, os::exec};
+use host_base::os::exec;
 use host_config::{components::Host, kubelet, runtime::Runtime};
-use pki::Mode;
 use serde_json::{Map, Value, json};
 
 use super::docker::docker;
@@ -20,37 +24,48 @@ const DRIVER: &str = "json-file";
 const MAX_BYTES: i128 = 10 << 20;
 const MAX_FILES: u64 = 5;
 
-/// Adds the limits that Docker lacks. They apply to the containers that it creates after its next start.
-pub fn configure(host: &Host) -> Result<()> {
-    if host.runtime != Runtime::Docker || !takes_options_from_file() {
-        return Ok(());
-    }
-    let path = fs::canonicalize(FILE).unwrap_or_else(|_| FILE.into());
-    let Some(text) = with_limits(&read(&path)?, &kubelet::read(host)) else { return Ok(()) };
-    // The file may have the password of a proxy.
-    let is_private = fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o004 == 0);
-    pki::write(&path, &text, if is_private { Mode::Secret } else { Mode::Public })?;
-    let state = docker(&[
-        "info",
-        "--format",
-        "{{.ContainersRunning}} {{.ContainersPaused}} {{.LiveRestoreEnabled}}",
-    ])?;
-    if !survives_restart(&state) {
-        return Ok(());
-    }
-    exec::systemctl(&["try-restart", "docker"]).map(drop)
+/// Docker's file, and the kubelet's settings, from which its limits follow.
+pub(crate) struct DaemonFile {
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
+    /// The file may have the password of a proxy.
+    pub(crate) is_private: bool,
+    pub(crate) kubelet: Map<String, Value>,
 }
 
-/// The change that [`configure`] may make, for the operator's consent.
+impl DaemonFile {
+    /// `None` unless Docker is the runtime, and takes the options of logs from a file that can be read.
+    pub(crate) fn read(host: &Host) -> Option<Self> {
+        if host.runtime != Runtime::Docker || !takes_options_from_file() {
+            return None;
+        }
+        let path = fs::canonicalize(FILE).unwrap_or_else(|_| FILE.into());
+        let is_private = fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o004 == 0);
+        Some(Self { text: read(&path)?, path, is_private, kubelet: kubelet::read(host) })
+    }
+
+    /// The text with the limits that it lacks. They apply to the containers that Docker creates after its next start.
+    pub(crate) fn with_limits(&self) -> Option<String> {
+        with_limits(&self.text, &self.kubelet)
+    }
+}
+
+/// Whether Docker can restart without stopping a container.
+pub(crate) fn is_idle() -> bool {
+    let format = "{{.ContainersRunning}} {{.ContainersPaused}} {{.LiveRestoreEnabled}}";
+    docker(&["info", "--format", format]).is_ok_and(|state| survives_restart(&state))
+}
+
+/// The change that the kubelet's unit may make, for the operator's consent.
 pub(super) fn change() -> Option<String> {
-    with_limits(&read(Path::new(FILE)).ok()?, &Map::new())?;
+    with_limits(&read(Path::new(FILE))?, &Map::new())?;
     Some(format!("{FILE} will limit the size of containers' logs"))
 }
 
-fn read(path: &Path) -> Result<String> {
+fn read(path: &Path) -> Option<String> {
     match fs::read_to_string(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        other => other.map_err(Error::file("read", path)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Some(String::new()),
+        other => other.ok(),
     }
 }
 

@@ -1,5 +1,7 @@
 //! The result of a container runtime's preflight checks.
 
+use std::path::PathBuf;
+
 /// The socket of the system bus. With the systemd cgroup driver, the kubelet creates cgroups through it.
 pub(crate) const SYSTEM_BUS: &str = "/run/dbus/system_bus_socket";
 
@@ -14,6 +16,17 @@ pub struct Findings {
     pub warnings: Vec<String>,
     /// Changes that the setup will make to the runtime's files.
     pub changes: Vec<String>,
+}
+
+/// The changes that a runtime needs before its host's first kubelet starts.
+#[derive(Default)]
+pub(crate) struct Preparation {
+    /// The units to enable and start, the runtime's own first.
+    pub(crate) units: Vec<&'static str>,
+    /// The missing links to CNI plugins, each with its target.
+    pub(crate) plugins: Vec<(PathBuf, PathBuf)>,
+    /// Whether containerd gets the systemd cgroup driver. The kubelet reads the driver only at its start.
+    pub(crate) changes_driver: bool,
 }
 
 #[cfg(test)]

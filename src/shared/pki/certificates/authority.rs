@@ -49,6 +49,15 @@ impl Shared {
         Ok(Self { folder: folder.into(), authorities })
     }
 
+    /// Loads the CAs; `None` if one is missing or damaged.
+    pub(crate) fn read(folder: &Path) -> Option<Self> {
+        let one = |(signer, file, _): &(Signer, &str, &str)| {
+            let [crt, key] = ["crt", "key"].map(|end| folder.join(format!("{file}.{end}")));
+            load(*signer, files::read(&crt).ok()??, &files::read(&key).ok()??, crt, key).ok()
+        };
+        Some(Self { folder: folder.into(), authorities: AUTHORITIES.iter().map(one).collect::<Option<_>>()? })
+    }
+
     /// The bootstrap token for the sandbox's workers.
     pub(crate) fn token(&self) -> Result<Token, Error> {
         Token::ensure(&self.folder)

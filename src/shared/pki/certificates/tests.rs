@@ -43,8 +43,13 @@ fn a_second_run_changes_no_file() {
     let root = tempfile::tempdir().unwrap();
     let hosts =
         [host(root.path(), Role::Master, "m1", &["10.90.0.2"]), host(root.path(), Role::Worker, "w1", &[])];
+    assert_eq!(outdated(&hosts[0]).len(), MASTER_CERTS.len() + KUBECONFIGS.len());
+    assert_eq!(tree(root.path()), []);
     hosts.iter().for_each(|h| ensure_host(h).unwrap());
     let before = tree(root.path());
+    assert_eq!(outdated(&hosts[0]), [""; 0].map(PathBuf::from));
+    let renamed = Host { sans: vec!["api.test".into()], ..hosts[0].clone() };
+    assert_eq!(outdated(&renamed), [root.path().join("m1/pki/apiserver.crt")]);
     hosts.iter().for_each(|h| ensure_host(h).unwrap());
     assert!(before == tree(root.path()), "a second run changed a file");
 }
