@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 pub(crate) mod command_line;
+pub(crate) mod facts;
 pub(crate) mod leftovers;
 pub(crate) mod local_state;
 pub(crate) mod obstacles;

@@ -6,11 +6,7 @@
 //! - A master that has lost its store never creates a cluster. It can only get a copy from a majority.
 
 use std::{
-    convert::Infallible,
-    io::ErrorKind,
-    os::unix::{fs::symlink, process::CommandExt},
-    path::Path,
-    process::Command,
+    convert::Infallible, io::ErrorKind, os::unix::process::CommandExt, path::Path, process::Command,
     time::Duration,
 };
 
@@ -25,8 +21,6 @@ use host_base::{
     waiting::retry_blocking,
 };
 use host_config::{
-    components::COMPONENTS,
-    hardening,
     settings::Tunnel,
     setup::Setup,
     sources::Sources,
@@ -41,7 +35,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     certs,
-    launch::{check, command_line, local_state::save_settings, obstacles, own_address},
+    launch::{check, command_line, facts::Facts, local_state::save_settings, obstacles, own_address},
 };
 
 /// How long a unit waits for missing files before it fails. This keeps the message from flooding the journal.
@@ -49,8 +43,6 @@ const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for asking a master for the store's members, or for cluster-info.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A link to the store's archive, which leads nowhere while the disk of the backups is missing.
-const ARCHIVE_LINK: &str = "/run/trireme-archive";
 
 /// The flags of `trireme run`.
 #[derive(clap::Args, Clone, Debug)]
@@ -87,18 +79,15 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         Unit::ControlPlane => certs::renew(&setup, false),
         Unit::MasterKubelet | Unit::Worker => converge::reach(&setup, Goal::Runtime(Stage::Start, &options)),
     });
-    let components =
-        COMPONENTS.iter().filter(|component| unit.runs(component) && component.runs_on(&setup.host));
-    let lines = components.map(|one| command_line::build(one, &setup.cluster, &setup.host, &options));
-    let agent =
-        std::iter::once("agent").chain(flags.kubelet.then_some("--kubelet")).map(str::to_owned).collect();
-    let mut words = lines.chain([agent]).collect::<Vec<_>>().join(&"--".to_owned());
+    let mut facts = Facts::read(&setup, &options);
     if unit == Unit::ControlPlane {
-        warn(outlive_proxy(&mut words));
+        // With a configuration on trial, the unit's exit brings back the last one that worked.
+        facts.outlives_proxy = !LastKnownGood::read(unit.name()).is_on_trial();
+        warn(files::remove(Path::new(PROXY_FAILURE_FILE)));
     }
-    warn(defer_archive(&mut words));
-    warn(hardening::write_files(&words));
-    warn(hardening::open_audit_log(&mut words));
+    let words = |facts: &Facts| command_line::of_unit(unit, &setup, &options, facts);
+    facts.prepare_places(&words(&facts));
+    let words = words(&facts);
     let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
     let mut command = Command::new(&program);
     match unit {
@@ -171,37 +160,6 @@ async fn check_majority(setup: &Setup, lost: Error) -> Result<()> {
         return Ok(());
     }
     Err(lost)
-}
-
-/// Lets the store and the API outlive a failure of kube-proxy. A configuration on trial is the exception: the unit's
-/// exit brings back the last one that worked.
-fn outlive_proxy(words: &mut Vec<String>) -> Result<()> {
-    if let Some(at) = words.windows(2).position(|pair| pair == ["--", "kube-proxy"])
-        && !LastKnownGood::read(Unit::ControlPlane.name()).is_on_trial()
-    {
-        words.insert(at + 2, format!("--failure-file={PROXY_FAILURE_FILE}"));
-    }
-    files::remove(Path::new(PROXY_FAILURE_FILE))
-}
-
-/// Keeps the store from creating its archive below the mount point of a missing disk. The store gets a link
-/// instead, and retries until that leads to the archive.
-fn defer_archive(words: &mut Vec<String>) -> Result<()> {
-    let Some(archive) = words.iter().find_map(|word| word.strip_prefix("--archive-dir=")).map(Path::new)
-    else {
-        return Ok(());
-    };
-    let Err(missing) = disks::check(archive) else { return Ok(()) };
-    tracing::warn!("backups and the archive are paused: {missing}");
-    disks::request_mount(archive);
-    let _ = std::fs::remove_file(ARCHIVE_LINK);
-    let linked = symlink(archive, ARCHIVE_LINK).map_err(Error::file("create", ARCHIVE_LINK));
-    // The limit was computed for the wrong disk. The reserve of free space still applies.
-    words.retain(|word| !word.starts_with("--archive-max-bytes="));
-    for word in words.iter_mut().filter(|word| word.starts_with("--archive-dir=")) {
-        *word = format!("--archive-dir={ARCHIVE_LINK}");
-    }
-    linked
 }
 
 /// The configuration to start with: the host's files, unless they are invalid or the unit keeps failing with them.

@@ -22,7 +22,7 @@ const FILES: [(&str, &str); 4] = [
     ("admission.yaml", include_str!("hardening/admission.yaml")),
     ("authentication.yaml", include_str!("hardening/authentication.yaml")),
 ];
-const AUDIT_LOG: &str = "/var/log/trireme/audit.log";
+pub const AUDIT_LOG: &str = "/var/log/trireme/audit.log";
 
 struct Measure {
     levels: &'static [Hardening],
@@ -124,15 +124,10 @@ pub fn write_files(words: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Sends the default audit log to the journal if its file cannot be opened, because the API server would not start.
-pub fn open_audit_log(words: &mut [String]) -> Result<()> {
-    let flag = format!("--audit-log-path={AUDIT_LOG}");
-    let Some(word) = words.iter_mut().find(|word| **word == flag) else { return Ok(()) };
+/// Fails if the default audit log cannot be opened.
+pub fn open_audit_log() -> Result<()> {
     let created = Path::new(AUDIT_LOG).parent().into_iter().try_for_each(fs::create_dir_all);
     let opened = created.and_then(|()| File::options().append(true).create(true).mode(0o600).open(AUDIT_LOG));
-    if opened.is_err() {
-        *word = "--audit-log-path=-".into();
-    }
     opened.map(drop).map_err(Error::file("open", AUDIT_LOG))
 }
 

@@ -23,7 +23,7 @@ pub(crate) use rules::{
     InvalidOption, validate_addresses, validate_against_routes, validate_against_settings,
 };
 
-use crate::launch::command_line;
+use crate::launch::{command_line, facts::Facts};
 
 /// Where an error is.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -83,7 +83,7 @@ pub(crate) fn kubelet_files(setup: &Setup) -> Result<()> {
         sources::read().ok().filter(|sources| validate(sources, setup, &parse_with_component).is_empty());
     let options = sources.and_then(|sources| sources.options().ok()).unwrap_or_default();
     let file = setup.host.paths.kubelet_yaml();
-    parse_strictly(&command_line::build(kubelet, &setup.cluster, &setup.host, &options))
+    parse_strictly(&command_line::build(kubelet, setup, &options, &Facts::read(setup, &options)))
         .map_err(|why| Error::Refused(format!("the kubelet would not start with {}: {why}", file.display())))
 }
 
@@ -185,7 +185,7 @@ fn validate_component(
     let why = if given.iter().any(|(_, word)| word == "--") {
         "'--' is not a flag".to_owned()
     } else {
-        parser(&command_line::build(component, &setup.cluster, &setup.host, options)).err()?
+        parser(&command_line::build(component, setup, options, &Facts::read(setup, options))).err()?
     };
     let named = |word: &str| message_words(&why).any(|part| part == command_line::name(word).unwrap_or(word));
     let (location, _) = given.iter().find(|(_, word)| named(word)).unwrap_or(first);

@@ -1,16 +1,21 @@
-//! The command line of a component. In increasing precedence: the flags from the component table, those of the
-//! hardening, those of a cluster that was taken over, those that the options imply, and the `…-arg` options.
+//! The command lines of a unit's components. Pure.
+//!
+//! In increasing precedence: the flags from the component table, those of the hardening, those of a cluster that was
+//! taken over, those that the options imply, the `…-arg` options, and the substitutes for places that are missing.
 
-use backup::folder::store_flags;
 pub(crate) use host_config::flags::{merge_flags, name};
 use host_config::{
-    components::{Cluster, Component, Host},
-    hardening, kubelet,
+    components::{COMPONENTS, Component},
+    hardening,
     options::Options,
-    paths::{HostPaths, REVOCATIONS_FILE},
+    paths::REVOCATIONS_FILE,
     settings::Settings,
+    setup::Setup,
+    units::{PROXY_FAILURE_FILE, Unit},
 };
 use meta::rules::hosts::MASTER_LABEL;
+
+use super::facts::{ARCHIVE_LINK, Facts};
 
 /// The flags that the cluster's settings may set. The settings are public and come from the API, so a flag that is
 /// secret, names a file or grants access does not belong here.
@@ -30,26 +35,48 @@ pub(crate) fn is_inherited(program: &str, flag: &str) -> bool {
     name(flag).is_some_and(|name| INHERITED_FLAGS.contains(&(program, name)))
 }
 
+/// The arguments of a unit's process: its components and its agent, separated by `--`.
+pub(crate) fn of_unit(unit: Unit, setup: &Setup, options: &Options, facts: &Facts) -> Vec<String> {
+    let components = COMPONENTS.iter().filter(|one| unit.runs(one) && one.runs_on(&setup.host));
+    let lines = components.map(|one| build(one, setup, options, facts));
+    let agent = std::iter::once("agent").chain((unit == Unit::MasterKubelet).then_some("--kubelet"));
+    lines.chain([agent.map(str::to_owned).collect()]).collect::<Vec<_>>().join(&"--".to_owned())
+}
+
 /// A component's name and its flags.
-pub(crate) fn build(component: &Component, cluster: &Cluster, host: &Host, options: &Options) -> Vec<String> {
+pub(crate) fn build(
+    component: &Component,
+    Setup { cluster, host }: &Setup,
+    options: &Options,
+    facts: &Facts,
+) -> Vec<String> {
     let program = component.program;
     let inherited = cluster.settings.inherited_flags.get(program).into_iter().flatten();
     let inherited: Vec<String> = inherited.filter(|flag| is_inherited(program, flag)).cloned().collect();
     // An inherited flag replaces ours even if it is additive: the first issuer is that of new tokens.
     let mut ours = (component.flags)(cluster, host);
     ours.retain(|our| inherited.iter().all(|flag| name(flag) != name(our)));
-    let implied = implied_flags(options, program, &cluster.settings);
+    let implied = implied_flags(options, program, &cluster.settings, facts);
     let mut layers = vec![ours, inherited, implied, options.arguments(program)];
-    let in_file = kubelet::read(host).into_iter().map(|(key, _)| key);
-    let others: Vec<String> = layers.concat().into_iter().chain(in_file).collect();
+    let others = [layers.concat(), facts.kubelet_keys.clone()].concat();
     layers.insert(1, hardening::flags(cluster.settings.hardening, program, &others));
+    layers.push(match program {
+        "store" if facts.lacks_archive_disk => vec![format!("--archive-dir={ARCHIVE_LINK}")],
+        "kube-apiserver" if facts.lacks_audit_log => vec!["--audit-log-path=-".into()],
+        _ => Vec::new(),
+    });
     std::iter::once(program.to_owned()).chain(layers.into_iter().fold(Vec::new(), merge_flags)).collect()
 }
 
 /// The flags that the options imply for a component.
-fn implied_flags(options: &Options, program: &str, settings: &Settings) -> Vec<String> {
+fn implied_flags(options: &Options, program: &str, settings: &Settings, facts: &Facts) -> Vec<String> {
     match program {
-        "store" => store_flags(&options.backup, settings, &HostPaths::standard().pki()),
+        "store" => {
+            // Without its disk, the limit is that of another one. The reserve of free space still applies.
+            let applies =
+                |flag: &&String| !facts.lacks_archive_disk || name(flag) != Some("--archive-max-bytes");
+            facts.archive_flags.iter().filter(applies).cloned().collect()
+        }
         "kube-controller-manager" => {
             let retention = options.backup.policy(settings).archive;
             Vec::from_iter(
@@ -61,7 +88,11 @@ fn implied_flags(options: &Options, program: &str, settings: &Settings) -> Vec<S
         "kube-proxy" => {
             let hook = options.load_balancer_hook.as_ref();
             let hook = hook.map(|hook| format!("--load-balancer-hook={}", hook.display()));
-            hook.into_iter().chain(options.is_behind_nat().then(|| "--behind-nat=true".into())).collect()
+            let failure = facts.outlives_proxy.then(|| format!("--failure-file={PROXY_FAILURE_FILE}"));
+            [hook, options.is_behind_nat().then(|| "--behind-nat=true".into()), failure]
+                .into_iter()
+                .flatten()
+                .collect()
         }
         _ => Vec::new(),
     }
@@ -82,7 +113,7 @@ fn kubelet_flags(options: &Options) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use host_config::{components::Role, setup::Setup, sources::Sources};
+    use host_config::{components::Role, sources::Sources};
 
     use super::*;
 
@@ -94,8 +125,9 @@ mod tests {
             flags: |_, _| vec!["--a=ours".into(), "--node-labels=ours=1".into()],
         };
         let sources = Sources { config: config.into() };
-        let Setup { cluster, host } = Setup::example(Role::Worker);
-        assert_eq!(build(&component, &cluster, &host, &sources.options().unwrap())[1..], *expect);
+        let options = sources.options().unwrap();
+        let words = build(&component, &Setup::example(Role::Worker), &options, &Facts::default());
+        assert_eq!(words[1..], *expect);
     }
 
     #[test]
@@ -109,12 +141,43 @@ mod tests {
 
     #[test]
     fn only_some_flags_are_inherited() {
-        let Setup { mut cluster, host } = Setup::example(Role::Master);
+        let mut setup = Setup::example(Role::Master);
         let flags = ["--service-account-issuer=https://old.test", "--authorization-mode=AlwaysAllow"];
-        cluster.settings.inherited_flags.insert("kube-apiserver".into(), flags.map(String::from).into());
-        let component = &host_config::components::COMPONENTS[1];
-        let mut words = build(component, &cluster, &host, &Options::default());
+        setup
+            .cluster
+            .settings
+            .inherited_flags
+            .insert("kube-apiserver".into(), flags.map(String::from).into());
+        let mut words = build(&COMPONENTS[1], &setup, &Options::default(), &Facts::default());
         words.retain(|word| flags.iter().any(|flag| name(flag) == name(word)));
         assert_eq!(words, flags[..1]);
+    }
+
+    #[test]
+    fn missing_places_get_substitutes() {
+        let mut setup = Setup::example(Role::Master);
+        setup.cluster.settings = Settings::of_new_cluster();
+        let found = |is_set| {
+            let facts = Facts {
+                archive_flags: vec!["--archive-dir=/disk".into(), "--archive-max-bytes=1".into()],
+                outlives_proxy: is_set,
+                lacks_archive_disk: is_set,
+                lacks_audit_log: is_set,
+                ..Facts::default()
+            };
+            let mut words = of_unit(Unit::ControlPlane, &setup, &Options::default(), &facts);
+            words.retain(|word| {
+                ["--archive", "--audit-log-path", "--failure"].iter().any(|start| word.starts_with(start))
+            });
+            words.join(" ")
+        };
+        assert_eq!(
+            found(false),
+            "--archive-dir=/disk --archive-max-bytes=1 --audit-log-path=/var/log/trireme/audit.log"
+        );
+        assert_eq!(
+            found(true),
+            "--archive-dir=/run/trireme-archive --audit-log-path=- --failure-file=/run/trireme-proxy-failure"
+        );
     }
 }

@@ -1,0 +1,54 @@
+//! The properties of a machine on which the command lines of its components depend.
+
+use std::{fs, os::unix::fs::symlink, path::Path};
+
+use backup::folder::store_flags;
+use host_base::{Error, error::warn, os::disks};
+use host_config::{hardening, kubelet, options::Options, setup::Setup};
+
+/// A link to the store's archive, which leads nowhere while the disk of the backups is missing.
+pub(super) const ARCHIVE_LINK: &str = "/run/trireme-archive";
+
+#[derive(Default)]
+pub(crate) struct Facts {
+    /// The keys in the kubelet's file.
+    pub(crate) kubelet_keys: Vec<String>,
+    /// The store's flags that follow from the disk of the backups.
+    pub(crate) archive_flags: Vec<String>,
+    /// Whether the store and the API keep running after a failure of kube-proxy.
+    pub(crate) outlives_proxy: bool,
+    /// The store must not create its archive below the mount point of a missing disk. It gets [`ARCHIVE_LINK`] instead,
+    /// and retries until that leads to the archive.
+    pub(crate) lacks_archive_disk: bool,
+    /// The API server would not start without its audit log, so that goes to the journal instead.
+    pub(crate) lacks_audit_log: bool,
+}
+
+impl Facts {
+    pub(crate) fn read(Setup { cluster, host }: &Setup, options: &Options) -> Self {
+        let archive_flags = || store_flags(&options.backup, &cluster.settings, &host.paths.pki());
+        Self {
+            kubelet_keys: kubelet::read(host).into_iter().map(|(key, _)| key).collect(),
+            archive_flags: if host.is_master() { archive_flags() } else { Vec::new() },
+            ..Self::default()
+        }
+    }
+
+    /// Prepares the places that a unit's `words` name, and notes those that are missing.
+    pub(crate) fn prepare_places(&mut self, words: &[String]) {
+        let value = |flag| words.iter().find_map(|word| word.strip_prefix(flag));
+        warn(hardening::write_files(words));
+        if value("--audit-log-path=") == Some(hardening::AUDIT_LOG) {
+            warn(hardening::open_audit_log().inspect_err(|_| self.lacks_audit_log = true));
+        }
+        if let Some(archive) = value("--archive-dir=").map(Path::new)
+            && let Err(missing) = disks::check(archive)
+        {
+            tracing::warn!("backups and the archive are paused: {missing}");
+            disks::request_mount(archive);
+            let _ = fs::remove_file(ARCHIVE_LINK);
+            warn(symlink(archive, ARCHIVE_LINK).map_err(Error::file("create", ARCHIVE_LINK)));
+            self.lacks_archive_disk = true;
+        }
+    }
+}
