@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Invariants:
-//! - Each file is in one description. A command converges the host's, and the kubelet's unit that of the runtime, each
-//!   under a lock of its own, because the command waits for that unit.
+//! - Each file is in one description: the host's, the runtime's or that of the certificates. Each has a lock of its
+//!   own, because a command that has the host's waits for units that converge the others.
 //! - After a kill at any action, the next plan has the actions that remain, with the restarts that they need.
 //! - No program restarts unless one of its files has changed.
 //! - No store is created or deleted here, and no CA but for [`Goal::FirstCertificates`].
@@ -167,10 +167,9 @@ impl Lock {
 /// Brings this host to a goal, under the lock that the goal needs.
 pub fn reach(setup: &Setup, goal: Goal<'_>) -> Result<()> {
     let _lock = match goal {
-        // A command that has the host's lock renews certificates, and so does the control plane for which it waits.
-        Goal::FirstCertificates(_) | Goal::Certificates(_) => None,
-        Goal::Runtime(..) => Some(Lock::of_runtime()?),
-        _ => Some(Lock::wait()?),
+        Goal::FirstCertificates(_) | Goal::Certificates(_) => Lock::named("certificates.lock")?,
+        Goal::Runtime(..) => Lock::named("runtime.lock")?,
+        _ => Lock::wait()?,
     };
     execute(&mut System::default(), setup, goal)
 }

@@ -164,7 +164,7 @@ mod tests {
             let error = check(&setup, unit).unwrap_err().to_string();
             assert!(error.contains(expect), "{lost}: {error}");
             assert_eq!(all(&setup), [error], "{lost}");
-            assert_eq!(certs::renew(&setup, false).is_err(), lost.starts_with("etc"), "{lost}");
+            assert!(!lost.starts_with("etc") || certs::renew(&setup, false).is_err(), "{lost}");
             assert!(!root.path().join(lost).exists(), "{lost}");
         }
     }

@@ -73,11 +73,11 @@ impl Lock {
     }
 
     pub fn wait() -> Result<Self> {
-        Self::wait_for(TIMEOUT)
+        Self::named(HOST_LOCK)
     }
 
-    pub(super) fn of_runtime() -> Result<Self> {
-        Ok(Self { _file: locks::take_within(&state_file("runtime.lock")?, TIMEOUT)? })
+    pub(super) fn named(name: &str) -> Result<Self> {
+        Ok(Self { _file: locks::take_within(&state_file(name)?, TIMEOUT)? })
     }
 
     pub(super) fn wait_for(limit: Duration) -> Result<Self> {
@@ -229,14 +229,13 @@ fn run(program: &str, arguments: &[&str]) -> Result<()> {
 fn edit(setting: Setting, host: &Host) -> Result<()> {
     let config = Config::read()?;
     let is_safe = setting != Setting::SystemdDriver || !containerd::has_pods(&host.paths.runtime);
-    match setting.edit(&config) {
-        Some(text)
-            if is_safe && containerd_config::replace(&text, |dump| setting.has_effect(&config, dump))? =>
-        {
-            Ok(())
-        }
-        _ => Err(Error::Refused(setting.refusal())),
+    if is_safe
+        && let Some(text) = setting.edit(&config)
+        && containerd_config::replace(&text, |dump| setting.has_effect(&config, dump))?
+    {
+        return Ok(());
     }
+    Err(Error::Refused(setting.refusal()))
 }
 
 fn reload(reader: Reader, host: &Host) -> Result<()> {
