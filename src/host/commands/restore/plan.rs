@@ -51,7 +51,7 @@ use super::{
 };
 use crate::{
     launch::{obstacles, request::Request},
-    {certs, init, recover},
+    {init, recover},
 };
 
 /// The unit that every host of a cluster has.
