@@ -79,7 +79,7 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         Unit::ControlPlane => certs::renew(&setup, false),
         Unit::MasterKubelet | Unit::Worker => converge::reach(&setup, Goal::Runtime(Stage::Start, &options)),
     });
-    let mut facts = Facts::read(&setup, &options);
+    let mut facts = Facts::read(&setup, &options, unit == Unit::ControlPlane);
     if unit == Unit::ControlPlane {
         // With a configuration on trial, the unit's exit brings back the last one that worked.
         facts.outlives_proxy = !LastKnownGood::read(unit.name()).is_on_trial();

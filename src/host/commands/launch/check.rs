@@ -83,7 +83,7 @@ pub(crate) fn kubelet_files(setup: &Setup) -> Result<()> {
         sources::read().ok().filter(|sources| validate(sources, setup, &parse_with_component).is_empty());
     let options = sources.and_then(|sources| sources.options().ok()).unwrap_or_default();
     let file = setup.host.paths.kubelet_yaml();
-    parse_strictly(&command_line::build(kubelet, setup, &options, &Facts::read(setup, &options)))
+    parse_strictly(&command_line::build(kubelet, setup, &options, &Facts::read(setup, &options, false)))
         .map_err(|why| Error::Refused(format!("the kubelet would not start with {}: {why}", file.display())))
 }
 
@@ -185,7 +185,8 @@ fn validate_component(
     let why = if given.iter().any(|(_, word)| word == "--") {
         "'--' is not a flag".to_owned()
     } else {
-        parser(&command_line::build(component, setup, options, &Facts::read(setup, options))).err()?
+        let facts = Facts::read(setup, options, component.program == "store");
+        parser(&command_line::build(component, setup, options, &facts)).err()?
     };
     let named = |word: &str| message_words(&why).any(|part| part == command_line::name(word).unwrap_or(word));
     let (location, _) = given.iter().find(|(_, word)| named(word)).unwrap_or(first);

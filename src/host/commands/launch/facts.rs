@@ -25,11 +25,12 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    pub(crate) fn read(Setup { cluster, host }: &Setup, options: &Options) -> Self {
+    /// Only a command line with the store waits for the disk of the backups.
+    pub(crate) fn read(Setup { cluster, host }: &Setup, options: &Options, has_store: bool) -> Self {
         let archive_flags = || store_flags(&options.backup, &cluster.settings, &host.paths.pki());
         Self {
             kubelet_keys: kubelet::read(host).into_iter().map(|(key, _)| key).collect(),
-            archive_flags: if host.is_master() { archive_flags() } else { Vec::new() },
+            archive_flags: if has_store { archive_flags() } else { Vec::new() },
             ..Self::default()
         }
     }
