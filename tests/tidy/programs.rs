@@ -11,6 +11,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "src/node/kubelet/os/cgroup/freezer.rs",
         "the guard outlives a killed kubelet, and has a limit of its own",
     ),
+    ("src/node/proxy/backstop/owner.rs", "nft owns a table for as long as the proxy runs"),
     ("src/node/proxy/routes/wireguard/daemon.rs", "wireguard-go outlives the proxy"),
     ("src/host/base/ssh.rs", "a session holds a host's lock until trireme apply ends"),
     ("src/host/commands/recover.rs", "the store serves until it gets SIGTERM"),

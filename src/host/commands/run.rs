@@ -50,6 +50,9 @@ pub struct RunFlags {
     /// On a master, run only the kubelet, not the control plane.
     #[arg(long)]
     pub kubelet: bool,
+    /// Only close the pod network, as the unit trireme-boot does before the host has a network.
+    #[arg(long, conflicts_with = "kubelet")]
+    pub boot: bool,
 }
 
 /// Replaces this process with the components of a unit, so that `ps` shows their flags. It returns only if that fails.
@@ -60,6 +63,9 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         ),
         error => error,
     })?;
+    if flags.boot {
+        return close_pod_network(&setup);
+    }
     crate::remember_history();
     let unit = if flags.kubelet { Unit::MasterKubelet } else { Unit::of(&setup.host)[0] };
     obstacles::required_folders(&setup.host, unit).iter().for_each(|folder| disks::request_mount(folder));
@@ -96,6 +102,16 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
         Unit::MasterKubelet | Unit::Worker => command.arg0(&words[0]).args(&words[1..]),
     };
     Err(process::Error::start(program.as_os_str())(command.exec()).into())
+}
+
+/// Replaces this process with a kube-proxy that only does this. It gets the operator's flags, such as the trusted interfaces.
+fn close_pod_network(setup: &Setup) -> Result<Infallible> {
+    let options = check::valid_options(setup);
+    let proxy = COMPONENTS.iter().filter(|one| one.program == "kube-proxy");
+    let words = proxy.flat_map(|one| command_line::build(one, &setup.cluster, &setup.host, &options));
+    let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
+    let source = Command::new(&program).args(words).arg("--close-and-exit").exec();
+    Err(process::Error::start(program.as_os_str())(source).into())
 }
 
 /// A change of the tunnel needs all masters, but goes on without a worker that is off.

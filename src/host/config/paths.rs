@@ -43,6 +43,8 @@ pub const MACHINE_FILE: &str = "/var/lib/trireme/machine.json";
 pub const REMOVED_FILE: &str = "/var/lib/trireme/removed";
 /// The host's address, once an interface has had it. A NAT address never appears there, and must not count as lost.
 pub const LOCAL_ADDRESS_FILE: &str = "/var/lib/trireme/local-address";
+/// The cluster IPs that kube-proxy closes after a boot.
+pub const CLUSTER_IPS_FILE: &str = "/var/lib/trireme/cluster-ips";
 /// The archives of the pause and DNS images.
 pub const BUILT_IN_IMAGES_DIR: &str = "/var/lib/trireme/images";
 /// The operator's image archives. They are outside [`RECORDS_DIR`], so that they survive a reset.

@@ -24,6 +24,21 @@ pub const SLICE: (&str, &str) = (
      MemorySwapMax=0\n",
 );
 
+/// The unit that closes the pod network at a boot, before any interface is up.
+pub const BOOT_UNIT: &str = "trireme-boot.service";
+
+/// The file of [`BOOT_UNIT`]. Neither a failure nor a hang of its program stops the boot. Its rules are in kube-proxy's own
+/// table, which any release replaces, and nftables.service begins with a flush.
+pub fn boot_text(program: &Path) -> String {
+    format!(
+        "[Unit]\nDescription=Trireme: close the pod network until kube-proxy runs\nDefaultDependencies=no\n\
+         Wants=network-pre.target\nAfter=local-fs.target nftables.service\n\
+         Before=network-pre.target trireme.service kubelet.service\n\n[Service]\nType=oneshot\nRemainAfterExit=yes\n\
+         ExecStart=-{} run --boot\nTimeoutSec=30\n\n[Install]\nWantedBy=multi-user.target\n",
+        program.display()
+    )
+}
+
 /// The transient unit in which a host restarts with the cluster's settings.
 pub const FOLLOW_UNIT: &str = "trireme-follow";
 /// The transient unit in which a master gives an upgraded cluster the safe defaults.

@@ -42,6 +42,7 @@ pub const LOCAL_VOLUMES: &str = "local-volumes";
 /// The names in [`RECORDS_DIR`].
 const STATE_NAMES: &[&str] = &[
     "bucket",
+    "cluster-ips",
     "config",
     "former-cluster",
     "image-archive.tar",

@@ -39,10 +39,7 @@ const REQUIRED_PROGRAMS: &[(&[Role], &str, &str)] = &[
     (&[Role::Master, Role::Worker], "modprobe", "kmod"),
     (&[Role::Master, Role::Worker], "conntrack", "conntrack"),
     (&[Role::Worker], "busybox", "busybox-static"),
-    (&[Role::Worker], "iptables-legacy", BACKSTOP_PACKAGE),
 ];
-/// kube-proxy keeps pods closed with it while a reload has removed the rules of nftables.
-const BACKSTOP_PACKAGE: &str = "iptables";
 
 /// The ports that must be free, by role.
 const PORTS: &[(&[Role], &[u16])] = &[
@@ -149,8 +146,6 @@ pub fn check_restore(setup: &Setup, before: Before, progress: &mut StepProgress)
 
 /// Leaves out the findings that are no obstacle to a restore.
 fn for_restore(mut machine: Machine, before: Before, has_service_proxy: bool) -> Machine {
-    // A host that is set up already may run without it, and `trireme doctor` reports that.
-    machine.packages.retain(|package| *package != BACKSTOP_PACKAGE);
     machine
         .taken
         .retain(|port| before != Before::Master && (has_service_proxy || !PROXY_PORTS.contains(port)));

@@ -1,15 +1,17 @@
 //! Drops the traffic of pods while a reload of the firewall has removed our tables.
 //!
 //! A small table marks the packets that have passed the others, and a rule of iptables-legacy, which `flush ruleset` does
-//! not reach, drops unmarked ones. Tables with the flag `owner` would survive too, but nft 1.0.6 corrupts its memory when
-//! it lists them as JSON, and no version reloads a saved ruleset that has one.
+//! not reach, drops unmarked ones. A host without iptables-legacy gets a table with the flag `owner` instead. That is the
+//! second choice, because it ends with the proxy, and nft does not reload a saved ruleset that has it.
 //!
 //! Invariants:
 //! - The marking table is filled only in a transaction that finds the tables that it vouches for.
 //! - It marks after their verdicts, and a flush detaches it before them, so a packet in flight is dropped too.
-//! - The drop outlasts the proxy. Only its switch ends it, which the package turns off on the way back to release 1.0.0,
-//!   because that does not restore the marking table. So a process turns it on only at its start, and with new rules.
+//! - The drop of iptables-legacy outlasts the proxy. Only its switch ends it, which the package turns off on the way back to
+//!   release 1.0.0, because that does not restore the marking table. So a process turns it on only at its start, and with
+//!   new rules.
 
+mod owner;
 mod rules;
 
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use crate::policy::{self, LocalNode};
 use crate::table::{BACKSTOP_TABLE, Table};
 use crate::{Config, Error, NodeView, Options, exec, guard, nft};
+use owner::Owner;
 
 /// The interval of checks that the rules are still in the kernel.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
@@ -44,6 +47,7 @@ struct Part {
     is_written: bool,
     /// Whether this process has tried to turn on the rules of an earlier one.
     has_started: bool,
+    owner: Option<Owner>,
 }
 
 impl Backstop {
@@ -56,8 +60,11 @@ impl Backstop {
             |options: &Options| guard::guarded_rules(config, &[], &[], &NodeView::default(), options).table;
         let part = |family: Family| {
             let options = config.options.iter().find(|options| options.family == family);
-            let traffic = rules::Traffic { family, pods: options.and_then(|options| options.cluster_cidr) };
-            Part { traffic, handle: None, is_written: false, has_started: false }
+            let pods = options.and_then(|options| options.cluster_cidr);
+            let services =
+                config.service_cidr.filter(|_| config.proxy_services).and_then(|all| all.of(family));
+            let traffic = rules::Traffic { family, pods, services };
+            Part { traffic, handle: None, is_written: false, has_started: false, owner: None }
         };
         Self {
             guards: guarded.map(guard).collect(),
@@ -109,6 +116,7 @@ impl Part {
         let family = self.traffic.family;
         let handle = || nft::handle(family, BACKSTOP_TABLE, rules::MAIN_CHAIN);
         if needed.is_empty() {
+            self.end_owner().await;
             remove_rules(family).await?;
             if handle().is_some() {
                 nft::run(&["-f", "-"], &rules::emptying_script(family)).await?;
@@ -126,11 +134,33 @@ impl Part {
             }
             self.handle = handle();
         }
-        if !self.is_written {
-            replace_rules(family, &self.traffic.dropping_rules()).await?;
-            self.is_written = turn_on(family);
+        self.drop_unmarked().await
+    }
+
+    async fn drop_unmarked(&mut self) -> Result<(), Error> {
+        let family = self.traffic.family;
+        if self.is_written {
+            return Ok(());
+        }
+        match replace_rules(family, &self.traffic.dropping_rules()).await {
+            Ok(()) => {
+                self.is_written = turn_on(family);
+                self.end_owner().await;
+            }
+            Err(_) if self.owner.is_some() && owner::has_table(family) => {}
+            Err(_) if Owner::is_possible().await => {
+                self.end_owner().await;
+                self.owner = Some(Owner::start(family, &self.traffic.owned_script()).await?);
+            }
+            Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    async fn end_owner(&mut self) {
+        if let Some(owner) = self.owner.take() {
+            owner.end().await;
+        }
     }
 }
 

@@ -33,10 +33,9 @@ use crate::node_ports::{node_port_addresses, options};
 use crate::partial::{Inputs, Patch};
 use crate::refusals::Reported;
 use crate::routes::{self, Routes};
-use crate::ruleset::Ruleset;
 use crate::service_health::{self, ServiceHealthServer};
 use crate::tables::Tables;
-use crate::{Config, Error, conntrack, host_ports, sysctl};
+use crate::{Config, Error, boot, conntrack, host_ports, sysctl};
 
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -313,15 +312,20 @@ impl Driver {
         mut refusals: BTreeMap<NamespacedName, String>,
     ) -> Result<(Applied, Vec<(Family, Frontends)>), Error> {
         let plan = |family, services: &[_]| {
-            let Ruleset { table, frontends, refusals } =
-                guarded_rules(&self.config, services, slices, node, &options[&family]);
-            (table, (frontends, refusals))
+            let rules = guarded_rules(&self.config, services, slices, node, &options[&family]);
+            let addresses = rules.cluster_ips();
+            (rules.table, (rules.frontends, rules.refusals, addresses))
         };
         let (done, families) = self.tables.apply(services, plan).await?;
         let mut all = Vec::new();
-        for (family, (frontends, refused)) in families {
+        let mut cluster_ips = BTreeSet::new();
+        for (family, (frontends, refused, addresses)) in families {
             all.push((family, frontends));
             refusals.extend(refused);
+            cluster_ips.extend(addresses);
+        }
+        if let Some(file) = &self.config.cluster_ips_file {
+            boot::remember(file, &cluster_ips);
         }
         let about = |(name, message)| Some((client::reference(&*self.services.find(&name)?), message));
         self.reported.update(&self.recorder, refusals.into_iter().filter_map(about));

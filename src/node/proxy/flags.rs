@@ -115,6 +115,13 @@ pub struct Flags {
     /// Trireme only: further interfaces through which any machine can reach pods and cluster IPs. A name may end with `*`.
     #[arg(long, value_delimiter = ',', value_parser = interface)]
     pub trusted_interfaces: Vec<String>,
+    /// Trireme only: file in which the proxy keeps the cluster IPs, so that it can close them after a boot until the API
+    /// answers.
+    #[arg(long)]
+    pub cluster_ips_file: Option<PathBuf>,
+    /// Trireme only: close the pod network and those cluster IPs, unless the rules of an earlier run exist, and exit.
+    #[arg(long)]
+    pub close_and_exit: bool,
     /// Remove all rules and routes of this proxy, and exit.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub cleanup: bool,
@@ -149,7 +156,7 @@ pub struct Config {
     pub(crate) hook: Option<PathBuf>,
     pub(crate) ssh_ports: Vec<u16>,
     pub(crate) trusted_interfaces: Vec<String>,
-    pub(crate) cleanup: bool,
+    pub(crate) cluster_ips_file: Option<PathBuf>,
 }
 
 /// The supported fields of a KubeProxyConfiguration.
@@ -276,7 +283,7 @@ impl Config {
             hook: flags.load_balancer_hook,
             ssh_ports: flags.ssh_ports,
             trusted_interfaces: flags.trusted_interfaces,
-            cleanup: flags.cleanup,
+            cluster_ips_file: flags.cluster_ips_file,
         })
     }
 

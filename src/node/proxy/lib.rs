@@ -171,10 +171,12 @@ async fn cleanup() -> Result<(), Error> {
 }
 
 async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
-    let failure_file = flags.failure_file.clone();
-    let config = Config::new(flags)?;
-    if config.cleanup {
+    let config = Config::new(flags.clone())?;
+    if flags.cleanup {
         return cleanup().await;
+    }
+    if flags.close_and_exit {
+        return guard_after_boot(&config).await;
     }
     let why = "the proxy needs it to connect to the API server";
     let missing = || serve::flags::invalid("--kubeconfig is required", why);
@@ -203,7 +205,7 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
         loop {
             let client =
                 client::connect(&path, "kube-proxy").await.map_err(|source| Error::Client { source })?;
-            let _ = failure_file.as_ref().map(std::fs::remove_file);
+            let _ = flags.failure_file.as_ref().map(std::fs::remove_file);
             let mut tasks = JoinSet::new();
             let health = health.clone();
             let metrics = metrics.clone();

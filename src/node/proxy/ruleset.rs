@@ -1,6 +1,7 @@
 //! The rules for Services as data: a table, and the frontends, by which stale conntrack entries are found.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use client::NamespacedName;
 use meta::network::Family;
@@ -89,6 +90,11 @@ impl Ruleset {
         if let Some(set) = self.table.sets.get_mut(Map::Hairpins.name()) {
             set.elements.clear();
         }
+    }
+
+    pub(crate) fn cluster_ips(&self) -> Vec<IpAddr> {
+        let set = self.table.sets.get(Map::ClusterIps.name());
+        set.iter().flat_map(|set| set.elements.keys()).filter_map(|address| address.parse().ok()).collect()
     }
 
     /// Inserts an element with its verdict into a map; elements of sets have none.

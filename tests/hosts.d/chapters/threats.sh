@@ -46,9 +46,9 @@ keeps_its_log() { # Each refused write has 15 kB, and all together more than the
         on h1 grep -rq '"resource":"namespaces","name":"tenant"' /var/log/trireme && k create namespace later
 }
 
-needs_iptables() { # needs_iptables JOIN…
+joins_without_legacy() { # joins_without_legacy JOIN…: kube-proxy finds the program again by itself
     local program=/usr/sbin/iptables-legacy
-    on h2 mv $program /root && refused "install iptables" on h2 "$@" && on h2 mv /root/iptables-legacy $program
+    on h2 mv $program /root && join_node h2 "$@" && on h2 mv /root/iptables-legacy $program && until_true 30 has_switch
 }
 
 has_switch() { on h2 grep src /proc/net/xt_recent/trireme-ip; }
@@ -56,7 +56,7 @@ has_switch() { on h2 grep src /proc/net/xt_recent/trireme-ip; }
 goes_back_open() { # dpkg runs this script of the installed package when it has unpacked another
     local script=/var/lib/dpkg/info/trireme.postrm
     on h2 $script upgrade 1.1.1 && has_switch && on h2 $script upgrade 1.0.0 && greps_none h2 src /proc/net/xt_recent/trireme-ip &&
-        on h2 systemctl restart trireme && until_true 30 has_switch
+        absent h2 /etc/systemd/system/trireme-boot.service && on h2 systemctl restart trireme && until_true 30 has_switch
 }
 
 is_private() { # A pod asks the pods of cluster DNS on both hosts. A neighbor has a route to them.
@@ -100,8 +100,7 @@ hosts h1 h2
 step "h1: trireme init with all add-ons" join_node h1 trireme init --endpoint $endpoint --ingress traefik \
     --load-balancer-addresses 10.92.0.200
 join=$(on h1 trireme token create)
-step "h2 is refused without iptables-legacy" needs_iptables $join
-step "h2: trireme join" join_node h2 $join
+step "h2: trireme join, without iptables-legacy" joins_without_legacy $join
 step "two tenants, with a pod and a Secret each" tenants
 step "snapshots, Traefik, cluster DNS and WireGuard" add_ons
 step "credentials for each role" credentials

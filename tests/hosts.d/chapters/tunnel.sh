@@ -27,6 +27,19 @@ comes_and_goes() {
         prints_no trireme-wg on h4 ip link && absent h4 /etc/kubernetes/pki/wireguard.key
 }
 
+# The worker boots without kube-proxy. Despite a default route, no packet for a pod or a Service may leave it.
+boots_closed() {
+    local ip all
+    all="$(pod_addresses h2) $(k get service web --output 'jsonpath={.spec.clusterIPs[*]}')" && on h3 systemctl disable kubelet && reboot_host h3 &&
+        prints network-pre.target on h3 systemctl show --property Before trireme-boot &&
+        on h3 ip address replace fd00:92::3/64 dev eth0 nodad && on h3 ip route replace default via "${address[h1]}" &&
+        on h3 ip route replace default via fd00:92::1 && prints_no trireme-wg on h3 ip link || return 1
+    on h3 nft 'add table inet seen; add chain inet seen out { type filter hook postrouting priority 1000; }; add rule inet seen out tcp dport 80 counter' || return 1
+    for ip in $all; do ! host_gets h3 "$(url "$ip" 80)" || return 1; done
+    prints 'packets 0 ' on h3 nft list table inet seen && on h3 nft delete table inet seen && on h3 ip route delete default via "${address[h1]}" &&
+        on h3 ip route delete default via fd00:92::1 && on h3 systemctl enable --now kubelet && until_true 90 connected
+}
+
 hosts h1 h2 h3 h4
 step "both IP families on the hosts" eval 'for n in 1 2 3; do on h$n ip address add fd00:92::$n/64 dev eth0 nodad; done'
 step "h1: trireme init --no-kubelet" on h1 trireme init --no-kubelet "${dual_stack[@]}"
@@ -35,6 +48,7 @@ step "h2, h3: trireme join" eval 'join_node h2 $join && join_node h3 $join'
 step "an app on every node" web_everywhere
 step "the master reaches the pods, and only through the tunnel" encrypted connected
 step "trireme doctor finds nothing" until_true 30 well
+step "between its boot and kube-proxy's start, a worker sends nothing in clear text" encrypted boots_closed
 step "the master gets a new key" encrypted rotate
 step "another such master joins and leaves" comes_and_goes
 step "without a tunnel, it reaches them too" eval 'on h1 trireme change --pod-tunnel none && connected && refused "packets " encrypted connected'

@@ -3,12 +3,11 @@
 use std::fs;
 
 /// Debian's packages that Fedora and its relatives name differently.
-const FEDORA_NAMES: [(&str, &str); 5] = [
+const FEDORA_NAMES: [(&str, &str); 4] = [
     ("busybox-static", "busybox"),
     ("conntrack", "conntrack-tools"),
     ("docker.io", "moby-engine"),
     ("iproute2", "iproute"),
-    ("iptables", "iptables-legacy"),
 ];
 
 /// The advice that gets these packages, such as `apt-get install age`.

@@ -79,12 +79,17 @@ pub(crate) fn parse_strictly(words: &[String]) -> std::result::Result<(), String
 pub(crate) fn kubelet_files(setup: &Setup) -> Result<()> {
     let kubelet = COMPONENTS.iter().find(|one| one.program == "kubelet" && one.runs_on(&setup.host));
     let Some(kubelet) = kubelet else { return Ok(()) };
-    let sources =
-        sources::read().ok().filter(|sources| validate(sources, setup, &parse_with_component).is_empty());
-    let options = sources.and_then(|sources| sources.options().ok()).unwrap_or_default();
+    let options = valid_options(setup);
     let file = setup.host.paths.kubelet_yaml();
     parse_strictly(&command_line::build(kubelet, setup, &options, &Facts::read(setup, &options, false)))
         .map_err(|why| Error::Refused(format!("the kubelet would not start with {}: {why}", file.display())))
+}
+
+/// The host's options, or none if its files have an error.
+pub(crate) fn valid_options(setup: &Setup) -> Options {
+    let sources =
+        sources::read().ok().filter(|sources| validate(sources, setup, &parse_with_component).is_empty());
+    sources.and_then(|sources| sources.options().ok()).unwrap_or_default()
 }
 
 fn run_parser(command: &[&str], words: &[String]) -> std::result::Result<(), String> {

@@ -49,7 +49,7 @@ pub(super) enum Fault {
     Stopped(Service),
     /// kube-proxy has not been able to write its rules for a minute.
     StaleRules,
-    /// kube-proxy cannot use iptables-legacy, which keeps pods closed during a reload of nftables.
+    /// kube-proxy has no way to keep pods closed during a reload of nftables.
     NoBackstop,
     Firewall(firewall::Blocked),
     /// The reason why kube-proxy does not start.
@@ -122,9 +122,9 @@ impl Fault {
                 "see journalctl -u trireme there".into(),
             ),
             Self::NoBackstop => (
-                "cannot use iptables-legacy, so a reload of nftables briefly lifts the filters for its pods".into(),
-                "install the package iptables there, and a kernel with the modules iptable_security, ip6table_security \
-                 and xt_recent"
+                "a reload of nftables would briefly lift the filters for its pods".into(),
+                "install nftables 1.0.9 or later there, or else iptables-legacy and a kernel with the modules \
+                 iptable_security, ip6table_security and xt_recent"
                     .into(),
             ),
             Self::Firewall(blocked) => (blocked.description(), blocked.remedy(pods)),
@@ -197,6 +197,7 @@ fn of_backstop(setup: &Setup) -> Option<Fault> {
         let ip = family.keyword();
         // The kernel has this file as long as kube-proxy's rules.
         !Path::new(&format!("/proc/net/xt_recent/trireme-{ip}")).exists()
+            && process::run("nft", &["list", "table", ip, firewall::OWNED_BACKSTOP], Limit::BRIEF).is_err()
             && refuses_backstop(&format!("{ip}tables-legacy"))
     };
     (is_needed && used.any(is_missing)).then_some(Fault::NoBackstop)

@@ -4,7 +4,7 @@ use host_base::os::address;
 
 use super::{Cluster, Host, flags, text, wildcard};
 use crate::{
-    paths::SharedMachine,
+    paths::{CLUSTER_IPS_FILE, SharedMachine},
     runtime,
     settings::{NetworkPlugin, Tunnel},
 };
@@ -57,6 +57,7 @@ pub(super) fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
     } else if host.paths.shared_machine.is_none() {
         // Pod addresses are not routable outside the cluster.
         words.push("--masquerade-pods=true".into());
+        words.push(format!("--cluster-ips-file={CLUSTER_IPS_FILE}"));
     }
     if !cluster.settings.pod_tunnel.is_none() {
         words.push(format!("--pod-tunnel={}", cluster.settings.pod_tunnel.name()));

@@ -8,7 +8,7 @@ use host_config::{
     kubelet,
     options::Options,
     paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, KERNEL_FILES},
-    settings::Hardening,
+    settings::{Hardening, NetworkPlugin},
     setup::Setup,
     units::{self, SLICE, Unit},
     values::is_certificate_name,
@@ -160,6 +160,7 @@ pub(super) fn nothing(host: &Host) -> Description {
     for unit in Unit::of(host) {
         stopped.insert(if *unit == Unit::ControlPlane { stopped.len() } else { 0 }, unit.name());
     }
+    stopped.push(units::BOOT_UNIT);
     let mut files = Vec::from(KERNEL_FILES.map(|path| file(path, Part::Kernel, None)));
     for one in &drop_ins::ALL {
         files.push(file(one.file, Part::DropIn, Some(one.reader.map_or(Reader::Systemd, Reader::Unit))));
@@ -203,6 +204,9 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
     }
 
     all.set(units::file(SLICE.0), SLICE.1.into());
+    if settings.network_plugin == NetworkPlugin::Trireme && !host.is_witness() {
+        all.run(units::BOOT_UNIT, units::boot_text(&facts.program));
+    }
     for unit in Unit::of(host) {
         all.run(unit.name(), unit.text(&facts.program, settings.hardening));
     }

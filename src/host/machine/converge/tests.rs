@@ -9,7 +9,7 @@ use host_config::{
     change::{ChangeRequest, Plan, State, advance},
     components::{HostKind, Master},
     paths::{HOST_JSON, KEEPALIVED_CONFIG},
-    settings::Hardening,
+    settings::{Hardening, NetworkPlugin},
 };
 
 use super::{
@@ -118,6 +118,17 @@ fn the_kubelet_stops_first_and_the_control_plane_last() {
     let order = ["kubelet", "trireme-keepalived", "trireme-haproxy", "trireme"];
     let expected = order.map(|unit| format!("disable and stop {unit}.service"));
     assert_eq!(lines(&Model::of(&setup), &setup, Goal::Stopped)[..4], expected);
+}
+
+#[test]
+fn only_a_host_with_our_pod_network_closes_it_at_a_boot() {
+    let closes = |setup: &Setup| Model::of(setup).state.enabled.contains(units::BOOT_UNIT);
+    for case in Case::all() {
+        let mut setup = case.setup();
+        assert_eq!(closes(&setup), !setup.host.is_witness(), "{case:?}");
+        setup.cluster.settings.network_plugin = NetworkPlugin::None;
+        assert!(!closes(&setup), "{case:?}");
+    }
 }
 
 #[test]

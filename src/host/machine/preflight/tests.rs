@@ -57,16 +57,6 @@ fn a_master_that_was_taken_over_is_judged_by_the_backup() {
 }
 
 #[test]
-fn a_restore_needs_no_iptables() {
-    let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
-    let machine = Machine { packages: vec!["conntrack", BACKSTOP_PACKAGE], ..good };
-    for before in [Before::Nothing, Before::Master] {
-        let found = problems(&for_restore(machine.clone(), before, true));
-        assert_eq!(found, [missing_packages_message(&["conntrack"])]);
-    }
-}
-
-#[test]
 fn every_problem_says_what_to_do() {
     let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
     let check = |machine: Machine, expect: &[&str]| {

@@ -1,4 +1,4 @@
-//! The rules of the backstop: those of nftables that mark packets, and those of iptables-legacy that drop the others. Pure.
+//! The rules of the backstop: those that mark packets, and those that drop the others. Pure.
 
 use std::path::PathBuf;
 
@@ -12,6 +12,9 @@ use crate::table::{BACKSTOP_TABLE, Table};
 pub(super) const MAIN_CHAIN: &str = "mark-forward";
 /// The table of iptables-legacy that runs after all filters, and that firewalls leave alone.
 pub(super) const LEGACY_TABLE: &str = "security";
+/// The table that drops in the place of [`LEGACY_TABLE`], and one of its chains.
+pub(super) const OWNED_TABLE: &str = "trireme-backstop-owned";
+pub(super) const OWNED_CHAIN: &str = "drop-forward";
 const LEGACY_PRIORITY: i32 = 50;
 /// A bit that Kubernetes reserves and no longer uses. A packet has it only while it passes [`LEGACY_TABLE`].
 const MARK: u32 = 0x8000;
@@ -29,20 +32,24 @@ pub(super) struct Traffic {
     pub(super) family: Family,
     /// The pod network. Without one in this family, pods still have link-local addresses.
     pub(super) pods: Option<IpNet>,
+    /// The Service range. Untranslated, the host's own packets for it would take the default route.
+    pub(super) services: Option<IpNet>,
 }
 
 impl Traffic {
     /// The matches of which one must hold, each for nftables and for iptables.
     fn matches(&self, hook: &str) -> Vec<(String, String)> {
-        if hook.eq_ignore_ascii_case("OUTPUT") {
-            return vec![(STRAY_RESETS.0.into(), STRAY_RESETS.1.into())];
-        }
         let ip = self.family.keyword();
+        let to = |range: IpNet| (format!("{ip} daddr {range}"), format!("-d {range}"));
+        if hook.eq_ignore_ascii_case("OUTPUT") {
+            let resets = (STRAY_RESETS.0.into(), STRAY_RESETS.1.into());
+            return [resets].into_iter().chain(self.services.map(to)).collect();
+        }
         let from = |device: &str| (format!("iifname {device:?}"), format!("-i {device}"));
         let mut all = vec![from("cni0"), from(OVERLAY_DEVICE)];
         if let Some(pods) = self.pods {
             all.push((format!("{ip} saddr {pods}"), format!("-s {pods}")));
-            all.push((format!("{ip} daddr {pods}"), format!("-d {pods}")));
+            all.push(to(pods));
         }
         all
     }
@@ -86,6 +93,25 @@ impl Traffic {
             rules.extend(self.matches(hook).into_iter().map(rule));
         }
         rules
+    }
+
+    /// The line for nft that creates [`OWNED_TABLE`] with the same rules.
+    pub(super) fn owned_script(&self) -> String {
+        let table = format!("{} {OWNED_TABLE}", self.family.keyword());
+        let mut commands = vec![format!("add table {table} {{ flags owner ; }}")];
+        for hook in HOOKS.map(str::to_lowercase) {
+            let chain = format!("{table} drop-{hook}");
+            commands.push(format!(
+                "add chain {chain} {{ type filter hook {hook} priority {LEGACY_PRIORITY} ; }}"
+            ));
+            let mut rules = vec![format!("meta mark & {MARK:#x} != 0 accept")];
+            if hook == "input" {
+                rules.extend(OPEN_INPUTS.map(|device| format!("iifname {device:?} accept")));
+            }
+            rules.extend(self.matches(&hook).into_iter().map(|(packets, _)| format!("{packets} drop")));
+            commands.extend(rules.iter().map(|rule| format!("add rule {chain} {rule}")));
+        }
+        commands.join(" ; ")
     }
 }
 

@@ -21,10 +21,14 @@ struct Cli {
 }
 
 /// The configuration of a dual-stack cluster with these flags.
-pub(crate) fn config(flags: &[&str]) -> Config {
+pub(crate) fn flags(words: &[&str]) -> Flags {
     let ranges =
         ["", "--cluster-cidr=10.244.0.0/16,fd00:244::/56", "--service-cluster-ip-range=10.96.0.0/12"];
-    Config::new(Cli::parse_from(ranges.iter().chain(flags)).flags).unwrap()
+    Cli::parse_from(ranges.iter().chain(words)).flags
+}
+
+pub(crate) fn config(words: &[&str]) -> Config {
+    Config::new(flags(words)).unwrap()
 }
 
 /// Applies the rules of a worker with these flags. The master has 10.90.0.99, and the Service leads to port 8080 of `a`.

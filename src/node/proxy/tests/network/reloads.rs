@@ -2,16 +2,17 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
 use meta::network::Family;
-use proxy::{Backstop, Flags, Hosts, KernelTable, LocalNode, NodeView, Options, guard, plan, plan_policies};
+use nix::sched::{CloneFlags, unshare};
+use proxy::{Backstop, Hosts, KernelTable, LocalNode, NodeView, Options, guard, plan, plan_policies};
 use serde_json::{Value, json};
 
-use crate::guard::config;
+use crate::guard::{config, flags};
 use crate::world::{WAIT, World, wait};
 
 /// The sender, the receiver and its address. A policy isolates pod `a`, and `out` is no host of the cluster.
@@ -174,6 +175,74 @@ fn no_forbidden_packet_passes_during_reloads_and_restarts() {
     assert!(is_open(&world));
 }
 
+/// Runs `test` where iptables-legacy fails, and nft claims a version. Only that thread and its children see these mounts.
+fn without_legacy(version: &str, test: impl FnOnce() + Send) {
+    let folder = tempfile::tempdir().unwrap();
+    let script = format!(
+        r#"mount --make-rprivate /
+        nft=$(command -v nft); cp "$nft" real
+        printf '#!/bin/sh\n[ "$1" = --version ] && echo "nftables v{version} (Name)" || exec %s/real "$@"\n' "$PWD" >nft
+        chmod +x nft; mount --bind nft "$nft"; mount --bind /bin/false "$(command -v iptables-legacy)""#
+    );
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            unshare(CloneFlags::CLONE_NEWNS).expect("this test needs root");
+            let status = Command::new("sh").args(["-ec", &script]).current_dir(&folder).status();
+            assert!(status.unwrap().success());
+            test();
+        });
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn without_iptables_legacy_no_forbidden_packet_passes_while_the_proxy_runs() {
+    without_legacy("1.0.9", || {
+        let world = dual_stack();
+        let mut backstop = start(&world);
+        let reached = reached_during(&world, || {
+            for _ in 0..3 {
+                shell(&world, "node", "nft flush ruleset");
+                sync(&world, &mut backstop, Some(true));
+                assert!(is_closed(&world));
+                apply_guards(&world);
+                apply_policies(&world);
+                sync(&world, &mut backstop, Some(true));
+                assert!(is_open(&world));
+            }
+        });
+        assert_eq!(reached, [""; 0]);
+        shell(&world, "node", "nft flush ruleset");
+        assert!(passes(&world, ("out", "node", "10.90.0.21:7000"), WAIT));
+        drop(backstop);
+        assert!(is_open(&world), "an earlier release, which marks nothing, finds no drop");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn without_iptables_legacy_an_old_nft_gets_no_table_that_it_cannot_list() {
+    without_legacy("1.0.6", || {
+        let world = dual_stack();
+        apply_guards(&world);
+        let mut backstop = Backstop::new(&config(&[]));
+        assert!(world.inside("node", || wait(backstop.sync(Some(false)))).is_err());
+        assert!(!world.output("node", "nft list ruleset").contains("owner"));
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_hosts_packets_for_services_do_not_leave_it_during_a_reload() {
+    let world = dual_stack();
+    let way = ("node", "out", "10.96.0.5:7000");
+    shell(&world, "out", "ip address add 10.96.0.5 dev eth0");
+    start(&world);
+    assert!(passes(&world, way, WAIT), "no Service has this address");
+    shell(&world, "node", "nft flush ruleset");
+    assert!(!passes(&world, way, WAIT / 20));
+}
+
 #[test]
 #[ignore = "needs root"]
 fn a_closed_host_is_reached_and_opens_once_it_knows_that_it_has_no_policies() {
@@ -313,11 +382,6 @@ fn a_stopped_proxys_pods_stay_closed_without_a_time_limit() {
 #[test]
 #[ignore = "needs root"]
 fn the_rules_are_written_once_and_removed_without_those_of_others() {
-    #[derive(Parser)]
-    struct Cli {
-        #[command(flatten)]
-        flags: Flags,
-    }
     let world = dual_stack();
     let foreign = "iptables-legacy -t security -A INPUT -i other -j DROP";
     shell(&world, "node", foreign);
@@ -333,7 +397,6 @@ fn the_rules_are_written_once_and_removed_without_those_of_others() {
     sync(&world, &mut Backstop::new(&config(&["--manage-routes=false"])), Some(false));
     assert_eq!(world.output("node", LISTING), before, "another network plug-in");
     start(&world);
-    let flags = Cli::parse_from(["", "--cleanup"]).flags;
-    world.inside("node", || wait(proxy::run(flags, Default::default()))).unwrap();
+    world.inside("node", || wait(proxy::run(flags(&["--cleanup"]), Default::default()))).unwrap();
     assert_eq!(world.output("node", &format!("{LISTING}; nft list tables")), before, "reset");
 }

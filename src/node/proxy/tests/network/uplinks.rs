@@ -8,7 +8,7 @@
 //! Host N has 10.90.0.N and fd00:90::N, but the kernel prefers its second addresses, which no other host knows.
 
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use meta::network::Family;
@@ -18,7 +18,7 @@ use proxy::{
 };
 use serde_json::{Value, json};
 
-use crate::guard::config;
+use crate::guard::{config, flags};
 use crate::world::{World, wait};
 
 const HOSTS: [(&str, u8); 3] = [("w1", 1), ("w2", 2), ("m", 3)];
@@ -179,4 +179,27 @@ fn after_a_boot_pods_are_closed_and_after_a_restart_the_rules_stay() {
     HOSTS.into_iter().for_each(|host| apply(&world, host, Tunnel::None));
     start("--masquerade-pods");
     check(&world, "p1", &P2, true);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn after_a_boot_nothing_for_pods_or_services_leaves_a_host() {
+    let world = world();
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("cluster-ips");
+    std::fs::write(&file, "10.96.0.5\nfd00:96::5\n").unwrap();
+    let others = ["10.100.0.53:80"];
+    let all = [&P2[..], &CLUSTER_IPS, &others].concat();
+    // The default route leads to the neighbor, which takes these addresses.
+    for to in &all {
+        run(&world, "lan", &format!("ip address add {} dev br0", to.parse::<SocketAddr>().unwrap().ip()));
+    }
+    world.serve_tcp("lan", 80);
+    let reached = |from: &str| Vec::from_iter(all.iter().copied().filter(|to| world.ask(from, to).is_ok()));
+    assert_eq!(reached("w1"), all);
+    let file = format!("--cluster-ips-file={}", file.display());
+    let flags = flags(&["--close-and-exit", "--pod-tunnel=wireguard", "--masquerade-pods", &file]);
+    world.inside("w1", || wait(proxy::run(flags, Default::default()))).unwrap();
+    assert_eq!(reached("w1"), others);
+    assert_eq!(reached("p1"), others);
 }
