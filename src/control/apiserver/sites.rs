@@ -1,6 +1,6 @@
 //! The host names that each namespace uses, in Ingresses, listeners, routes and the certificates that those name.
 //!
-//! `RestrictHostNames` keeps a tenant from another namespace's names, and `/trireme/host-names` lists the overlaps.
+//! `RestrictHostNames` keeps a tenant from another namespace's names, and `/trireme/host-names` lists overlaps and wildcards.
 
 pub(crate) mod certificates;
 pub(crate) mod claims;

@@ -1,4 +1,5 @@
-//! The sites that an upgrade leaves as they are: those that answer over plain HTTP, and host names in several namespaces.
+//! The sites that an upgrade leaves as they are: those that answer over plain HTTP, host names in several namespaces, and
+//! wildcards.
 
 use host_base::{Error, Result, manual, printable};
 use host_config::{
@@ -26,13 +27,14 @@ const OVERLAPS: &str = "/trireme/host-names";
 const MAX_LINES: usize = 20;
 
 /// The answer of [`OVERLAPS`].
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Report {
-    overlaps: Vec<Overlap>,
+    overlaps: Vec<Uses>,
+    wildcards: Vec<Uses>,
 }
 
 #[derive(Deserialize)]
-struct Overlap {
+struct Uses {
     name: String,
     namespaces: Vec<String>,
     certificates: Vec<String>,
@@ -98,16 +100,21 @@ pub async fn after_upgrade(setup: &Setup) -> String {
     })
 }
 
-/// Lists both kinds of sites. They are no faults, because an administrator may want them.
+/// Lists these sites. They are no faults, because an administrator may want them.
 pub async fn notes(client: &Client, settings: &Settings) -> Result<String> {
     let mut text = String::new();
     if settings.hardening != Hardening::None {
-        let title = format!(
-            "These host names overlap, so one namespace can get another's requests, or have its certificate served for \
-             them. See the manual: {}",
-            manual::page("admission.md")
-        );
-        text += &list(&title, &overlaps(client).await?.iter().map(describe).collect::<Vec<_>>());
+        let Report { overlaps, wildcards } = report(client).await?;
+        for (entries, effect) in [
+            (
+                overlaps,
+                "These host names overlap, so one namespace can get another's requests, or a certificate for them",
+            ),
+            (wildcards, "These wildcards can match other namespaces' sites, also later ones"),
+        ] {
+            let title = format!("{effect}. See the manual: {}", manual::page("admission.md"));
+            text += &list(&title, &entries.iter().map(describe).collect::<Vec<_>>());
+        }
     }
     if settings.ingress == settings::Ingress::Traefik {
         let is_undecided =
@@ -129,21 +136,24 @@ async fn ingresses(client: &Client) -> Result<Vec<Ingress>> {
 }
 
 /// An API server of 1.0.0 lacks the path.
-async fn overlaps(client: &Client) -> Result<Vec<Overlap>> {
+async fn report(client: &Client) -> Result<Report> {
     let request = http::Request::get(OVERLAPS).body(Vec::new()).map_err(Error::api("build a request"))?;
     match client.request::<Report>(request).await {
-        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(Vec::new()),
-        answer => Ok(answer.map_err(Error::api(format!("get {OVERLAPS}")))?.overlaps),
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(Report::default()),
+        answer => answer.map_err(Error::api(format!("get {OVERLAPS}"))),
     }
 }
 
-fn describe(Overlap { name, namespaces, certificates }: &Overlap) -> String {
-    let name = if name == "*" { "any host (a rule without a name)" } else { name };
-    let mut line = format!("{name}: in {}", namespaces.join(", "));
-    if !certificates.is_empty() {
-        line += &format!("; also in the certificates {}", certificates.join(", "));
-    }
-    line
+fn describe(Uses { name, namespaces, certificates }: &Uses) -> String {
+    let name = match name.as_str() {
+        "*" => "any host (a rule without a name)",
+        "" => "any other request (a defaultBackend)",
+        name => name,
+    };
+    let places = [("in", namespaces), ("in the certificates", certificates)];
+    let places = places.iter().filter(|(_, all)| !all.is_empty());
+    let places: Vec<String> = places.map(|(words, all)| format!("{words} {}", all.join(", "))).collect();
+    format!("{name}: {}", places.join("; also "))
 }
 
 fn key(ingress: &Ingress) -> String {
@@ -200,13 +210,14 @@ mod tests {
         ];
         let set = json!({"metadata": {}, "spec": {"selector": {}, "template": {"spec": {"containers": [], "volumes": volumes}}}});
         let overlap = json!({"name": "shop.test", "namespaces": ["a", "b"], "certificates": ["c/tls"]});
+        let wildcard = json!({"name": "*.test", "namespaces": [], "certificates": ["c/all"]});
         let list =
             async |State(all): State<Ingresses>| Json(json!({"metadata": {}, "items": all.lock().clone()}));
         let api: Router = Router::new()
             .route("/apis/apps/v1/namespaces/kube-system/daemonsets/traefik", get(Json(set)))
             .route("/apis/networking.k8s.io/v1/ingresses", get(list))
             .route("/apis/networking.k8s.io/v1/namespaces/a/ingresses/{name}", patch(merge))
-            .route(OVERLAPS, get(Json(json!({"overlaps": [overlap]}))))
+            .route(OVERLAPS, get(Json(json!({"overlaps": [overlap], "wildcards": [wildcard]}))))
             .with_state(Arc::new(Mutex::new(all)));
         let client = Client::new(api, "default");
         annotate(&client).await.unwrap();
@@ -221,7 +232,8 @@ mod tests {
     #[tokio::test]
     async fn only_the_upgrade_that_brings_the_redirects_keeps_sites_on_http() {
         let entries = |text: String| text.lines().filter(|line| line.starts_with('-')).collect::<String>();
-        let overlap = "- shop.test: in a, b; also in the certificates c/tls";
+        let overlap =
+            "- shop.test: in a, b; also in the certificates c/tls- *.test: in the certificates c/all";
         assert_eq!(entries(upgraded(json!([])).await), format!("{overlap}- a/shop"));
         assert_eq!(entries(upgraded(json!([{"name": VOLUME}])).await), overlap);
         assert!(

@@ -20,7 +20,7 @@ use crate::{
     server::Server,
     sites::{
         CERT_MANAGER, Names, RESOURCES, Sites,
-        certificates::{self, Certificate, UNREADABLE},
+        certificates::{self, Certificate, UNREADABLE, is_public_wildcard},
         claims::Claims,
         limits,
         objects::{self, ANY, DEFAULT_BACKEND, Kind},
@@ -358,9 +358,4 @@ impl Write<'_> {
         };
         Some(format!("{subject} is for {name:?}, which {why}. Leave that name out, or ask an administrator"))
     }
-}
-
-/// Whether a certificate's name is a wildcard for more than the names of a namespace's own Services.
-fn is_public_wildcard(name: &str, namespace: &str) -> bool {
-    name.starts_with("*.") && !format!("{name}.").contains(&format!(".{namespace}.svc."))
 }

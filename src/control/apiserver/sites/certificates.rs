@@ -46,6 +46,11 @@ impl Certificate {
     }
 }
 
+/// Whether a certificate's name is a wildcard for more than the names of a namespace's own Services.
+pub(crate) fn is_public_wildcard(name: &str, namespace: &str) -> bool {
+    name.starts_with("*.") && !format!("{name}.").contains(&format!(".{namespace}.svc."))
+}
+
 /// The certificates of a Secret, in base64.
 pub(crate) fn chain(secret: &Object) -> &str {
     data(secret, "tls.crt")

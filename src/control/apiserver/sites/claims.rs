@@ -1,16 +1,16 @@
 //! An index of the namespaces that use each name, and the rules for using it too.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod report;
 
-use serde::Serialize;
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::{
     Sites,
     certificates::Certificate,
     limits,
-    objects::{ANY, DEFAULT_BACKEND, items},
-    served::held_names,
+    objects::{ANY, items},
 };
 
 /// A namespace's use of a name.
@@ -37,15 +37,6 @@ impl<'a> Claim<'a> {
     fn is_site(&self) -> bool {
         !matches!(self.by, By::Certificate(_))
     }
-}
-
-/// A name that several namespaces use, or that another namespace has a certificate for.
-#[derive(Serialize)]
-pub(crate) struct Overlap<'a> {
-    name: &'a str,
-    namespaces: BTreeSet<&'a str>,
-    /// The Secrets of further namespaces that may be served in place of the site's, as `NAMESPACE/NAME`.
-    certificates: BTreeSet<String>,
 }
 
 pub(crate) struct Claims<'a> {
@@ -98,52 +89,6 @@ impl<'a> Claims<'a> {
         let below = self.by_wildcard.get(name).into_iter().flatten().copied();
         let below = below.chain(self.sites.served.below(name).map(Claim::of));
         below.chain(self.matching(name).map(|(_, claim)| claim)).any(|one| one.namespace != namespace)
-    }
-
-    pub(crate) fn overlaps(&self) -> Vec<Overlap<'_>> {
-        let names = self.by_name.keys().filter(|name| *name != DEFAULT_BACKEND);
-        names.filter_map(|name| self.overlap(name)).collect()
-    }
-
-    fn overlap<'s>(&'s self, name: &'s str) -> Option<Overlap<'s>> {
-        let sites = || self.sites_of(name).iter();
-        let mut namespaces: BTreeSet<&str> = sites().map(|one| one.namespace).collect();
-        if name == ANY {
-            let certificates = self.sites.served.all().filter(|one| held_names(one).next().is_some());
-            let mut all = self.by_name.values().flatten().copied().chain(certificates.map(Claim::of));
-            let has_rival = namespaces.len() > 1 || all.any(|one| !namespaces.contains(one.namespace));
-            return has_rival.then(|| Overlap { name, namespaces, certificates: BTreeSet::new() });
-        }
-        let leaves = |claimed: &str, claim: &Claim<'_>, other: &Claim<'_>| {
-            matches!(other.by, By::Route) && self.is_offered(claimed, claim, other.namespace)
-        };
-        let rivals = self.matching(name).filter(|(claimed, rival)| {
-            let contests = |site: &Claim<'_>| {
-                site.namespace != rival.namespace
-                    && !leaves(claimed, rival, site)
-                    && !leaves(name, site, rival)
-            };
-            rival.is_site() && sites().any(contests)
-        });
-        let rivals: Vec<&str> = rivals.map(|(_, rival)| rival.namespace).collect();
-        let certificates =
-            if namespaces.is_empty() { BTreeSet::new() } else { self.rival_certificates(name) };
-        namespaces.extend(&rivals);
-        (!rivals.is_empty() || !certificates.is_empty()).then_some(Overlap { name, namespaces, certificates })
-    }
-
-    /// The certificates for a name in namespaces without a site for it, if Traefik has a choice.
-    fn rival_certificates(&self, name: &str) -> BTreeSet<String> {
-        let served = self.sites.served;
-        let all: Vec<&Certificate> = served.of(name).chain(served.of(&wildcard(name))).collect();
-        if all.windows(2).all(|pair| std::ptr::eq(pair[0], pair[1]) || pair[0].is_copy_of(pair[1])) {
-            return BTreeSet::new();
-        }
-        let has_site = |namespace: &str| {
-            self.matching(name).any(|(_, claim)| claim.is_site() && claim.namespace == namespace)
-        };
-        let rivals = all.iter().filter(|one| !has_site(&one.namespace));
-        rivals.map(|one| format!("{}/{}", one.namespace, one.name)).collect()
     }
 
     fn sites_of(&self, name: &str) -> &[Claim<'a>] {

@@ -132,6 +132,13 @@ pub(crate) fn certificates_in(server: &Server, keys: &Names) -> impl Iterator<It
     sources(server, keys).into_values().map(|source| source.parse(server))
 }
 
+/// The certificates of cert-manager whose Secrets no Ingress controller loads.
+pub(crate) fn unserved(server: &Server) -> Vec<Certificate> {
+    let requested: Names =
+        list(server, CERT_MANAGER, "certificates", None).iter().map(|one| secret_of(one)).collect();
+    certificates_in(server, &(&requested - &*named_secrets::named(server))).collect()
+}
+
 /// The key of the Secret that a Certificate of cert-manager is for.
 pub(crate) fn secret_of(request: &Object) -> String {
     format!("{}/{}", request.namespace(), request.str_at("spec.secretName"))

@@ -4,8 +4,15 @@
 //! The first names fields and rules, but no values. Only a user who may list every resource gets either.
 
 use crate::{
-    admission::scope::Scope, attributes::Attributes, authz::Authorizer, blocking, protocol::respond,
-    server::Server, sites::Sites, store::keys, user::UserInfo,
+    admission::scope::Scope,
+    attributes::Attributes,
+    authz::Authorizer,
+    blocking,
+    protocol::respond,
+    server::Server,
+    sites::{Sites, served},
+    store::keys,
+    user::UserInfo,
 };
 use api::{
     Object, Resource,
@@ -38,8 +45,10 @@ async fn authorize(server: &Server, user: &UserInfo) -> api::Result<()> {
 pub(crate) async fn host_names(server: &Server, user: &UserInfo) -> api::Result<Response> {
     authorize(server, user).await?;
     server.cache().wait_until_fresh().await?;
-    let report =
-        blocking::run(true, || Sites::read(server, |sites| json!({"overlaps": sites.claims().overlaps()})));
+    let report = blocking::run(true, || {
+        let unserved = served::unserved(server);
+        Sites::read(server, |sites| json!(sites.claims().report(&unserved)))
+    });
     Ok(respond::raw(StatusCode::OK, respond::JSON, report.to_string().into()))
 }
 

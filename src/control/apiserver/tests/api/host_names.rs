@@ -1,6 +1,7 @@
 //! A namespace's editor gets no other site's requests, and serves no certificate for another site.
 
 mod later;
+mod listed;
 
 use crate::{
     common::{
@@ -71,9 +72,13 @@ impl Cluster {
     }
 
     async fn overlaps(&self) -> Value {
+        self.report().await["overlaps"].take()
+    }
+
+    async fn report(&self) -> Value {
         let (code, text) = self.0.call("GET", "/trireme/host-names", "", "").await;
         assert_eq!(code, 200, "{text}");
-        serde_json::from_str::<Value>(&text).unwrap()["overlaps"].take()
+        serde_json::from_str(&text).unwrap()
     }
 }
 
