@@ -157,7 +157,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "support",
         ],
     ),
-    ("tests/benchmarks", &["chaos", "client", "dev", "host-base", "sandbox", "scheduler", "support"]),
+    ("tests/benchmarks", &["chaos", "client", "dev", "sandbox", "scheduler", "support"]),
     ("tests/bucket", &["host-config"]),
     ("tests/support", &[]),
     ("tests/tidy", &[]),
