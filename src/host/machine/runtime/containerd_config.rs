@@ -2,7 +2,7 @@
 
 use std::{fs, io::ErrorKind};
 
-use host_base::{Error, Result, os::exec};
+use host_base::{Error, Result};
 use process::Limit;
 use toml_edit::{Item, Table};
 
