@@ -29,6 +29,9 @@ pub enum Error {
     /// The volume's state does not permit the work, or a program has failed.
     #[error("{0}")]
     Volume(String),
+    /// A folder cannot be removed while something uses it.
+    #[error("{0}")]
+    InUse(String),
     /// A volume cannot be used until a master has finished its work on it.
     #[error("{0}")]
     Busy(String),
@@ -56,7 +59,7 @@ impl Error {
             Self::Invalid(_) => Refusal::Invalid,
             Self::Forbidden(_) => Refusal::Forbidden,
             Self::Missing(_) => Refusal::Missing,
-            Self::Volume(_) => Refusal::Conflict,
+            Self::Volume(_) | Self::InUse(_) => Refusal::Conflict,
             Self::File { .. } | Self::Busy(_) => Refusal::Unavailable,
             Self::NoHeadroom(_) => Refusal::NoHeadroom,
             Self::DiskMissing(_) => Refusal::NotMounted,

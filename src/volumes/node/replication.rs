@@ -32,10 +32,8 @@ use self::{
     peer::{Peer, Route},
 };
 use crate::{
-    Error,
     error::Result,
     folders::{self, CHANGED, inventory, peers, space::Space, transfer::standby::Standby},
-    os::blocking,
 };
 
 /// The time from the start of one cycle to that of the next.
@@ -43,6 +41,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The time without a cycle after which a volume's machine is probed, and the timeout of that.
 const PROBE_DELAY: Duration = Duration::from_secs(7);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const WORK: (&str, Duration) = ("replication", Duration::MAX);
 
 /// Pauses pods, so that the snapshots of their volumes are of one moment.
 pub trait Freezer: Send + Sync {
@@ -82,7 +81,8 @@ pub async fn run(space: Space, freezer: Arc<dyn Freezer>, config: kube::Config) 
     loop {
         let changed = CHANGED.notified();
         // The inventory reports the error of a disk.
-        let Ok(Scan { folders, peers, standbys }) = on_folder(&space, "", scan).await else {
+        let Ok(Scan { folders, peers, standbys }) = space.clone().on_folder(String::new(), WORK, scan).await
+        else {
             tokio::time::sleep(INTERVAL).await;
             continue;
         };
@@ -153,19 +153,6 @@ async fn probe(standby: &Standby, route: Route) {
         Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
         Err(_) => false,
     });
-}
-
-/// Runs `work` on a thread of its own, after any earlier work of this module on the folder.
-async fn on_folder<T: Send + 'static>(
-    space: &Space,
-    name: &str,
-    work: impl FnOnce(&Space, &str) -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let folder = folders::folder(&space.root, name);
-    let space = space.clone();
-    let name = name.to_owned();
-    let done = blocking::call(&folder, "replication", Duration::MAX, move |_| work(&space, &name)).await;
-    done.map_err(Error::file("reach", &folder))?
 }
 
 #[cfg(test)]

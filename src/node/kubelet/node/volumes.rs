@@ -15,9 +15,9 @@ use meta::{
     },
 };
 use serde_json::{Value, json};
-use volume_node::Space;
+use volume_node::{Result, Space};
 
-use crate::{Error, context::Context, error::Result, os::blocking};
+use crate::{Error, context::Context, os::blocking};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which images are adjusted while their use changes.
@@ -40,7 +40,7 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client) {
 /// A loop of its own, because pods that need space must not wait for a removal or for the API server.
 async fn adjust_images(context: &Context) {
     loop {
-        let adjusted = on_disk(context, "adjust", REMOVAL_TIMEOUT, |space| Ok(space.adjust())).await;
+        let adjusted = on_disk(context, ("adjust", REMOVAL_TIMEOUT), Space::adjust).await;
         let is_busy = adjusted.unwrap_or(true);
         tokio::time::sleep(if is_busy { BUSY_INTERVAL } else { INTERVAL }).await;
     }
@@ -48,16 +48,16 @@ async fn adjust_images(context: &Context) {
 
 /// Empties the trash as far as needed, and unmounts the images that nothing uses.
 pub(crate) async fn tidy(context: &Context) {
-    let work = |space: Space| Ok(space.tidy()?);
-    if let Err(error) = on_disk(context, "tidy", REMOVAL_TIMEOUT, work).await {
+    if let Err(error) = on_disk(context, ("tidy", REMOVAL_TIMEOUT), Space::tidy).await.flatten() {
         tracing::warn!(error = error.chain(), "cannot clean up the local volumes");
     }
 }
 
 /// Updates the Node's annotations if they are out of date.
 pub(crate) async fn publish(context: &Context, kube: &kube::Client) {
-    let measure = |space: Space| Ok(space.offer());
-    let Ok(found) = on_disk(context, "space", blocking::OPTIONAL_TIMEOUT, measure).await else { return };
+    let Ok(found) = on_disk(context, ("space", blocking::OPTIONAL_TIMEOUT), Space::offer).await else {
+        return;
+    };
     let Some(annotations) = context.node().and_then(|node| changes(&node, found)) else { return };
     let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
     match Api::<Node>::all(kube.clone()).patch(&context.config.node, &PatchParams::default(), &patch).await {
@@ -71,13 +71,10 @@ pub(crate) async fn publish(context: &Context, kube: &kube::Client) {
 
 async fn on_disk<T: Send + 'static>(
     context: &Context,
-    caller: &str,
-    limit: Duration,
-    work: fn(Space) -> Result<T>,
+    purpose: (&'static str, Duration),
+    work: fn(&Space) -> T,
 ) -> Result<T> {
-    let space = context.config.volume_space();
-    let all = volume_node::folder(&context.config.root, "");
-    blocking::call(&all, caller, limit, move |_| work(space)).await.map_err(Error::file("reach", &all))?
+    context.config.volume_space().on_folder(String::new(), purpose, move |space, _| Ok(work(space))).await
 }
 
 /// The annotations to set for the space that was `found`, or for the reason why there is none. A little less is

@@ -84,50 +84,31 @@ fn replace_label(root: &Path, name: &str, request: &Relabel) -> Result<()> {
     Ok(())
 }
 
-/// Why a folder was not removed.
-#[derive(Debug)]
-pub(crate) enum RemoveError {
-    /// It is in use; the text says by what.
-    InUse(String),
-    /// The volume's disk is not mounted, so the folder would seem to be removed already, or its image, label or
-    /// incomplete copy stays.
-    Disk(Error),
-    /// It could not be removed.
-    Failed(io::Error),
-}
-
 /// Moves a folder to the trash for the time `keep`. If that is zero, removes it with its content. An incomplete
 /// folder or a standby is never kept.
 ///
 /// # Errors
 /// When a pod uses it, or the removal fails partway; the next call then continues.
-pub(crate) fn remove(
-    root: &Path,
-    pods: &Path,
-    name: &str,
-    keep: Duration,
-) -> std::result::Result<(), RemoveError> {
-    check_disk(root).map_err(RemoveError::Disk)?;
-    let find = || Standby::find(root, name).map_err(RemoveError::Disk);
-    let Some(standby) = find()? else { return remove_folder(root, pods, name, keep) };
+pub(crate) fn remove(root: &Path, pods: &Path, name: &str, keep: Duration) -> Result<()> {
+    check_disk(root)?;
+    let Some(standby) = Standby::find(root, name)? else { return remove_folder(root, pods, name, keep) };
     standby.end(|| {
-        find()?.ok_or_else(|| RemoveError::InUse("a claim that has failed over to it".into()))?;
+        Standby::find(root, name)?.ok_or_else(|| in_use(name, "a claim that has failed over to it"))?;
         remove_folder(root, pods, name, Duration::ZERO)?;
         let _turn = HELD.lock();
-        remove_label(root, name).map_err(RemoveError::Disk)
+        remove_label(root, name)
     })
 }
 
-fn remove_folder(
-    root: &Path,
-    pods: &Path,
-    name: &str,
-    keep: Duration,
-) -> std::result::Result<(), RemoveError> {
+fn in_use(name: &str, user: &str) -> Error {
+    Error::InUse(format!("local volume \"{name}\" is used by {user}"))
+}
+
+fn remove_folder(root: &Path, pods: &Path, name: &str, keep: Duration) -> Result<()> {
     let doomed = folder(root, REMOVING_DIR).join(name);
     let folder = folder(root, name);
     // The remains of an earlier call would block the rename. Removing them may be slow, so the lock is not held.
-    tree::remove(&doomed).map_err(RemoveError::Failed)?;
+    tree::remove(&doomed).map_err(Error::file("remove", &doomed))?;
     let was_sending = transfer::source::release(&folder);
     let mut held = HELD.lock();
     if transfer::target::cancel(&folder) || was_sending {
@@ -135,22 +116,22 @@ fn remove_folder(
         // Another round may have begun during the wait.
         transfer::target::cancel(&folder);
     }
-    if let Some((pod, _)) = links::users(pods, &data(&folder)).map_err(RemoveError::Failed)?.pop() {
-        return Err(RemoveError::InUse(format!("the pod with uid {pod}")));
+    if let Some((pod, _)) = links::users(pods, &data(&folder)).map_err(Error::file("read", pods))?.pop() {
+        return Err(in_use(name, &format!("the pod with uid {pod}")));
     }
     if held.contains(&folder) {
-        return Err(RemoveError::InUse("a copy or a starting pod".into()));
+        return Err(in_use(name, "a copy or a starting pod"));
     }
     if Kind::of(name) == Kind::Image {
-        mountpoints::unmount(&folder).map_err(RemoveError::Disk)?;
+        mountpoints::unmount(&folder)?;
     }
-    move_away(&root.join(FOLDER), name, keep).map_err(RemoveError::Failed)?;
-    discard_staged_label(root, name).map_err(RemoveError::Disk)?;
-    let hold = Hold::exclusive(&mut held, root, name).map_err(RemoveError::Disk)?;
+    move_away(&root.join(FOLDER), name, keep).map_err(Error::file("move", &folder))?;
+    discard_staged_label(root, name)?;
+    let hold = Hold::exclusive(&mut held, root, name)?;
     drop(held);
-    target::discard(root, name).map_err(RemoveError::Disk)?;
+    target::discard(root, name)?;
     drop(hold);
-    tree::remove(&doomed).map_err(RemoveError::Failed)
+    tree::remove(&doomed).map_err(Error::file("remove", &doomed))
 }
 
 /// Moves a folder to the trash, or to the folders that are being removed. The caller has the lock.

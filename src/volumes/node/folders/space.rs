@@ -13,6 +13,7 @@ use std::{
     ffi::OsStr,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use jiff::Timestamp;
@@ -32,7 +33,11 @@ use super::{
     kind, labels,
     trash::{Entry, Trash},
 };
-use crate::{Error, error::Result, os};
+use crate::{
+    Error,
+    error::Result,
+    os::{self, blocking},
+};
 
 /// The distance that is kept from the eviction thresholds, in percent of the disk and at most in bytes.
 const MARGIN_PERCENT: u64 = 5;
@@ -69,6 +74,19 @@ impl Space {
         threshold: impl Fn(Resource, u64) -> u64 + Send + Sync + 'static,
     ) -> Self {
         Self { root: root.into(), pods: pods.into(), threshold: Arc::new(threshold), is_for_snapshot: false }
+    }
+
+    /// Runs `work` on a thread of its own. Work with the same `purpose` on a folder takes turns. The empty name stands
+    /// for all folders.
+    pub async fn on_folder<T: Send + 'static>(
+        self,
+        name: String,
+        (purpose, limit): (&'static str, Duration),
+        work: impl FnOnce(&Self, &str) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let folder = self.all().join(&name);
+        let done = blocking::call(&folder, purpose, limit, move |_| work(&self, &name)).await;
+        done.map_err(Error::file("reach", &folder))?
     }
 
     /// The disk for a VolumeSnapshot. Claims may take any namespace's trash, because no quota counts that: one tenant
@@ -278,8 +296,7 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let space = super::super::tests::space(place.path());
         super::super::tests::create(&space.root, "a").unwrap();
-        super::super::lifecycle::remove(&space.root, &space.pods, "a", std::time::Duration::from_secs(60))
-            .unwrap();
+        super::super::lifecycle::remove(&space.root, &space.pods, "a", Duration::from_secs(60)).unwrap();
         let refusal = space.with(1 << 60, None, || Ok(())).unwrap_err().to_string();
         assert!(refusal.contains("1Ei are needed"), "{refusal}");
         assert!(super::super::is_in_trash(&space.root, "a"));

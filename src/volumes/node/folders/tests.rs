@@ -19,7 +19,7 @@ use volume_model::disk::{Label, Relabel, Role};
 
 use super::{
     admission::Request,
-    lifecycle::{RemoveError, remove, tidy},
+    lifecycle::{remove, tidy},
     space::Space,
     target::{Size, Target},
     *,
@@ -160,7 +160,7 @@ fn a_folder_lives_as_long_as_a_pod_uses_it() {
     fs::write(folder.join("file"), "x").unwrap();
     assert_eq!(acquire(root, "pvc-1", &link).unwrap(), folder);
     assert!(
-        matches!(remove(root, &pods, "pvc-1", Duration::ZERO), Err(RemoveError::InUse(pod)) if pod.ends_with("uid-1"))
+        matches!(remove(root, &pods, "pvc-1", Duration::ZERO), Err(Error::InUse(pod)) if pod.ends_with("uid-1"))
     );
     assert!(remove(root, &pods, "pvc-2", Duration::ZERO).is_ok(), "removing a missing volume succeeds");
 
@@ -222,7 +222,7 @@ fn local_volumes_wait_for_their_disk() {
             let error = refused.unwrap_err().to_string();
             assert!(error.contains(&format!("is not mounted: mount it at {}.", all.display())), "{error}");
         }
-        assert!(matches!(remove(root, &pods, "old", Duration::ZERO), Err(RemoveError::Disk(_))));
+        assert!(matches!(remove(root, &pods, "old", Duration::ZERO), Err(Error::DiskMissing(_))));
         assert_eq!(fs::read_dir(&all).unwrap().count(), 1);
         bind();
         assert_eq!(fs::read_to_string(all.join("old/file")).unwrap(), "x");

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use tokio::time::{Instant, timeout_at};
 use volume_model::replication::{Span, common_moment};
 
-use super::{Freezer, INTERVAL, Member, on_folder, peer::Peer, progress};
+use super::{Freezer, INTERVAL, Member, WORK, peer::Peer, progress};
 use crate::{
     Error,
     error::Result,
@@ -158,7 +158,7 @@ impl Sender {
         member: &Member,
         work: impl FnOnce(&Space, &str) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        on_folder(&self.space, &member.name, work).await
+        self.space.clone().on_folder(member.name.clone(), WORK, work).await
     }
 }
 

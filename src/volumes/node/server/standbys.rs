@@ -15,11 +15,11 @@ use axum::{
 };
 use bytes::Bytes;
 use jiff::Timestamp;
-use meta::rules::local_volume::{Location, is_name};
+use meta::rules::local_volume::Location;
 use serde::Deserialize;
-use volume_model::{protocol::Options, replication::Span};
+use volume_model::replication::Span;
 
-use super::{Shared, Volumes, bodies, on_folder};
+use super::{Call, bodies, check_name};
 use crate::{
     Error,
     error::Result,
@@ -51,86 +51,72 @@ struct Cycle {
 
 /// The routes for other kubelets.
 pub fn router(space: Space) -> Router {
-    Router::new()
-        .route("/standbys/{name}/of/{folder}", post(begin).put(complete))
-        .with_state(Volumes::new(space))
+    Router::new().route("/standbys/{name}/of/{folder}", post(begin).put(complete)).with_state(space)
 }
 
-pub(super) async fn set_peers(State(volumes): Shared, body: Bytes) -> Result<()> {
-    let all = folders::folder(&volumes.space.root, "");
-    let write =
-        blocking::call(&all, "peers", blocking::TIMEOUT, move |_| match serde_json::from_slice(&body) {
-            Ok(new) => peers::write(&volumes.space.root, &new),
-            Err(error) => Err(Error::Invalid(format!("the list of peers is invalid: {error}"))),
-        });
-    write.await.map_err(Error::file("reach", &all))?
-}
-
-pub(super) async fn flush(
-    State(volumes): Shared,
-    Path(name): Path<String>,
-    Query(options): Query<Options>,
-) -> Result<Json<Timestamp>> {
-    let span = progress::flush(&folders::folder(&volumes.space.root, &name)).await?;
-    if options.last {
-        on_folder(volumes, name, ("seal", Duration::MAX), move |space, name| {
-            primary::seal(space, name, span)
+pub(super) async fn set_peers(State(space): State<Space>, body: Bytes) -> Result<()> {
+    let new = serde_json::from_slice(&body);
+    let new = new.map_err(|error| Error::Invalid(format!("the list of peers is invalid: {error}")))?;
+    space
+        .on_folder(String::new(), ("peers", blocking::TIMEOUT), move |space, _| {
+            peers::write(&space.root, &new)
         })
-        .await?;
+        .await
+}
+
+pub(super) async fn flush(Call { space, name, options }: Call) -> Result<Json<Timestamp>> {
+    let span = progress::flush(&folders::folder(&space.root, &name)).await?;
+    if options.last {
+        let seal = move |space: &Space, name: &str| primary::seal(space, name, span);
+        space.on_folder(name, ("seal", Duration::MAX), seal).await?;
     }
     Ok(Json(span.to))
 }
 
-pub(super) async fn promote(
-    State(volumes): Shared,
-    Path(name): Path<String>,
-    Query(options): Query<Options>,
-) -> Result<()> {
+pub(super) async fn promote(Call { space, name, options }: Call) -> Result<()> {
     let moment = options.moment.ok_or_else(|| Error::Invalid("the request names no moment".into()))?;
     let promote = move |space: &Space, name: &str| match Standby::find(&space.root, name)? {
         Some(standby) => standby.promote(moment),
         None => Err(Error::Volume(format!("local volume {name} is not a standby"))),
     };
-    on_folder(volumes, name, ("promote", Duration::MAX), promote).await
+    space.on_folder(name, ("promote", Duration::MAX), promote).await
 }
 
 /// The standby `name`, if it is that of the folder `from`.
-async fn authorize(volumes: &Arc<Volumes>, name: &str, from: &Location) -> Result<Arc<Standby>> {
-    if !is_name(&from.folder) {
-        return Err(super::invalid_name(&from.folder));
-    }
+async fn authorize(space: &Space, name: &str, from: &Location) -> Result<Arc<Standby>> {
+    check_name(&from.folder).and(check_name(name))?;
     let from = from.clone();
     let find = move |space: &Space, name: &str| {
         let standby = Standby::find(&space.root, name)?.ok_or_else(|| refusal(&from))?;
         standby.admit(&from).map(|_| standby)
     };
-    on_folder(volumes.clone(), name.into(), ("authorize", blocking::TIMEOUT), find).await
+    space.clone().on_folder(name.into(), ("authorize", blocking::TIMEOUT), find).await
 }
 
 async fn begin(
-    State(volumes): Shared,
+    State(space): State<Space>,
     Extension(PeerNode(host)): Extension<PeerNode>,
     Path((name, folder)): Path<(String, String)>,
 ) -> Result<Json<standby::State>> {
     let from = Location { host, folder };
-    let standby = authorize(&volumes, &name, &from).await?;
+    let standby = authorize(&space, &name, &from).await?;
     let begin = move |space: &Space, _: &str| standby.begin(space, &from).map(Json);
-    on_folder(volumes, name, ("begin", Duration::MAX), begin).await
+    space.on_folder(name, ("begin", Duration::MAX), begin).await
 }
 
 async fn complete(
-    State(volumes): Shared,
+    State(space): State<Space>,
     Extension(PeerNode(host)): Extension<PeerNode>,
     Path((name, folder)): Path<(String, String)>,
     Query(cycle): Query<Cycle>,
     body: Body,
 ) -> Result<()> {
     let from = Location { host, folder };
-    let standby = authorize(&volumes, &name, &from).await?;
+    let standby = authorize(&space, &name, &from).await?;
     let span = Span { from: cycle.from, to: cycle.to.max(cycle.from) };
     let own = standby.clone();
     let receive = |stream| {
-        on_folder(volumes, name, super::FILLING, move |space, _| {
+        space.on_folder(name, super::FILLING, move |space, _| {
             own.complete(space, &from, span, cycle.keep, stream)
         })
     };

@@ -1,6 +1,6 @@
 //! The routes, with folders that are directories.
 
-use std::{fs, path::PathBuf};
+use std::fs;
 
 use http::Request;
 use http_body_util::BodyExt;

@@ -287,10 +287,7 @@ impl Standby {
     }
 
     /// Runs the work after which the folder is no standby any more.
-    pub(in crate::folders) fn end<E>(
-        &self,
-        work: impl FnOnce() -> std::result::Result<(), E>,
-    ) -> std::result::Result<(), E> {
+    pub(in crate::folders) fn end(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let _turn = self.take_turn();
         work()?;
         STANDBYS.lock().remove(&self.folder());
