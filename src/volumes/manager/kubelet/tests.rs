@@ -57,7 +57,7 @@ impl Cluster {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = kube::Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
         tokio::spawn(axum::serve(listener, routes).into_future());
-        Self { roots, client: client::Client::new(config, "test").unwrap() }
+        Self { roots, client: client::Client::new(config, "test").unwrap().without_retries().unwrap() }
     }
 
     fn file(&self, at: &Location) -> PathBuf {
