@@ -3,7 +3,7 @@
 . tests/hosts.d/cluster.sh
 
 pki=/etc/kubernetes/pki
-rotate() { on h1 trireme certs rotate-keys --ssh "$ssh" "$@"; }
+rotate() { on h1 trireme certs rotate-keys --ssh "$ssh -o 'ConnectionAttempts 2'" "$@"; } # ssh fails unless the quotes count
 new_token() { k create token default --duration 3h >"$work/$1"; } # new_token NAME
 secret_token() { k get secret robot --output 'go-template={{.data.token | base64decode}}' >"$work/$1"; } # secret_token NAME
 status_at() { # status_at HOST TOKEN
