@@ -52,7 +52,7 @@ pub enum Dialect {
     Aws,
     /// Another XML namespace.
     Google,
-    /// No XML namespace, no `IsTruncated`, and no ranges.
+    /// No XML namespace, no `IsTruncated`, no ranges, and no delimiters.
     Plain,
 }
 
@@ -296,21 +296,28 @@ impl Service {
     fn list(&self, query: &Parameters) -> String {
         let [prefix, after] =
             ["prefix", "continuation-token"].map(|name| query.get(name).cloned().unwrap_or_default());
-        let page: Vec<_> = self
-            .objects
-            .iter()
-            .filter(|(key, _)| key.starts_with(&prefix) && **key > after)
-            .take(PAGE)
-            .collect();
-        let entry = |(key, held): &(&String, &Held)| {
+        let delimiter =
+            query.get("delimiter").filter(|mark| !mark.is_empty() && self.dialect != Dialect::Plain);
+        let name = |key: &str| match delimiter.and_then(|mark| key[prefix.len()..].find(mark.as_str())) {
+            Some(end) => key[..=prefix.len() + end].to_owned(),
+            None => key.to_owned(),
+        };
+        let mut page =
+            Vec::from_iter(self.objects.keys().filter(|key| key.starts_with(&prefix)).map(|key| name(key)));
+        page.dedup();
+        page.retain(|key| *key > after);
+        page.truncate(PAGE);
+        let entry = |key: &String| {
+            let Some(held) = self.objects.get(key) else {
+                return format!("<CommonPrefixes><Prefix>{key}</Prefix></CommonPrefixes>");
+            };
             let (time, size) = (held.modified, held.bytes.len());
             format!(
                 "<Contents><Key>{key}</Key><LastModified>{time}</LastModified><Size>{size}</Size></Contents>"
             )
         };
-        let next = page
-            .get(PAGE - 1)
-            .map(|(key, _)| format!("<NextContinuationToken>{key}</NextContinuationToken>"));
+        let next =
+            page.get(PAGE - 1).map(|key| format!("<NextContinuationToken>{key}</NextContinuationToken>"));
         let entries: String = page.iter().map(entry).chain(next).collect();
         let truncated = format!("<IsTruncated>{}</IsTruncated>", page.len() == PAGE);
         let truncated = if self.dialect == Dialect::Plain { "" } else { &truncated };

@@ -115,17 +115,39 @@ impl Bucket {
     /// All objects below this folder, and the time by the service's clock.
     pub fn list(&self) -> Result<(Vec<Entry>, Option<Timestamp>)> {
         let mut entries = Vec::new();
-        let mut token = String::new();
-        let mut seen = BTreeSet::new();
-        loop {
-            let (page, now) = self.retry("list", "", || self.page(&token))?;
+        let now = self.pages(None, |page| {
             entries.extend(page.contents.into_iter().filter_map(|object| {
                 let key = object.key.strip_prefix(&self.prefix)?.to_owned();
                 Some(Entry { key, size: object.size?, modified: object.last_modified?.parse().ok()? })
             }));
-            let next = page.next_continuation_token;
-            if !page.is_truncated.unwrap_or(!next.is_empty()) {
-                return Ok((entries, now));
+        })?;
+        Ok((entries, now))
+    }
+
+    /// The names of the subfolders.
+    pub fn folders(&self) -> Result<BTreeSet<String>> {
+        let mut names = BTreeSet::new();
+        let name = |key: String| Some(key.strip_prefix(&self.prefix)?.split_once('/')?.0.to_owned());
+        self.pages(Some("/"), |page| {
+            // A service that ignores the delimiter lists the objects instead.
+            let objects = page.contents.into_iter().map(|object| object.key);
+            let folders = page.common_prefixes.into_iter().map(|common| common.prefix);
+            names.extend(folders.chain(objects).filter_map(name));
+        })?;
+        Ok(names)
+    }
+
+    /// Visits the pages of a listing, and returns the time by the service's clock.
+    fn pages(&self, delimiter: Option<&str>, mut visit: impl FnMut(Page)) -> Result<Option<Timestamp>> {
+        let mut token = String::new();
+        let mut seen = BTreeSet::new();
+        loop {
+            let (page, now) = self.retry("list", "", || self.page(delimiter, &token))?;
+            let next = page.next_continuation_token.clone();
+            let is_last = !page.is_truncated.unwrap_or(!next.is_empty());
+            visit(page);
+            if is_last {
+                return Ok(now);
             }
             if next.is_empty() || !seen.insert(next.clone()) {
                 let why = "the service does not continue its listing: it must support ListObjectsV2";
@@ -135,11 +157,14 @@ impl Bucket {
         }
     }
 
-    fn page(&self, token: &str) -> Attempt<(Page, Option<Timestamp>)> {
+    fn page(&self, delimiter: Option<&str>, token: &str) -> Attempt<(Page, Option<Timestamp>)> {
         let mut action = self.s3.list_objects_v2(Some(&self.credentials));
         // Services differ in how they encode keys, and XML can carry all of Trireme's.
         action.query_mut().remove("encoding-type");
         action.with_prefix(self.prefix.as_str());
+        if let Some(delimiter) = delimiter {
+            action.query_mut().insert("delimiter", delimiter);
+        }
         if !token.is_empty() {
             action.with_continuation_token(token);
         }

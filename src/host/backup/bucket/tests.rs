@@ -49,6 +49,18 @@ fn every_request_outlasts_failures_that_pass() {
 }
 
 #[test]
+fn subfolders_are_listed_with_or_without_a_delimiter() {
+    let mock = Mock::start();
+    for key in ["u/x/1", "v/a/1", "v/a/b/2", "v/a.2/1", "v/b/1", "v/c/1", "v/d/1", "v/file"] {
+        mock.service.lock().insert(key, Vec::new());
+    }
+    for dialect in [Dialect::Aws, Dialect::Plain] {
+        mock.service.lock().dialect = dialect;
+        assert_eq!(Vec::from_iter(open(&mock).folder("v").folders().unwrap()), ["a", "a.2", "b", "c", "d"]);
+    }
+}
+
+#[test]
 fn retries_end_and_skip_what_cannot_pass() {
     let mock = Mock::start();
     let bucket = open(&mock);

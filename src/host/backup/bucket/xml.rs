@@ -22,6 +22,7 @@ pub(super) enum Document {
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Page {
     pub(super) contents: Vec<Listed>,
+    pub(super) common_prefixes: Vec<Common>,
     pub(super) is_truncated: Option<bool>,
     pub(super) next_continuation_token: String,
 }
@@ -32,6 +33,13 @@ pub(super) struct Listed {
     pub(super) key: String,
     pub(super) size: Option<u64>,
     pub(super) last_modified: Option<String>,
+}
+
+/// A subfolder, in a listing with a delimiter.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Common {
+    pub(super) prefix: String,
 }
 
 /// An error. Its other elements are left out, because they may quote the request.

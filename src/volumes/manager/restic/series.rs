@@ -2,18 +2,17 @@
 //! begins another one.
 //!
 //! ```text
-//! volumes/CLUSTER            the first repository
-//! volumes/CLUSTER.N          a later one, from 2 on
-//! volumes/CLUSTER.later/N    says that it is in use
+//! volumes/CLUSTER      the first repository
+//! volumes/CLUSTER.N    a later one, from 2 on
 //! ```
 //!
 //! Invariants:
 //! - Only the newest repository gets backups. Those in the others are restored, checked and expired where they are.
 //! - A former password stops opening the repositories only when the newest has a key that it never opened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use backup::{bucket::Bucket, detached::detached, folder::Folder};
+use backup::{detached::detached, folder::Folder};
 use host_base::Result;
 use host_config::{options::Options, paths::HostPaths};
 use jiff::Timestamp;
@@ -29,7 +28,7 @@ pub struct Repositories {
     earlier: Vec<Repository>,
     newest: Repository,
     /// The newest one's number.
-    number: u32,
+    number: u64,
     cluster: String,
     options: Options,
 }
@@ -45,8 +44,15 @@ pub struct Progress {
     later: BTreeMap<String, verify::Progress>,
 }
 
-fn marks(root: &Bucket, cluster: &str) -> Bucket {
-    root.folder("volumes").folder(&format!("{cluster}.later"))
+fn open_numbered(cluster: &str, number: u64, options: &Options) -> Result<Repository> {
+    let name = if number == 1 { cluster.to_owned() } else { format!("{cluster}.{number}") };
+    Repository::in_folder(&name, options)
+}
+
+/// The numbers of a cluster's later repositories among the names of folders.
+fn later_numbers(cluster: &str, folders: &BTreeSet<String>) -> BTreeSet<u64> {
+    let number = |name: &String| name.strip_prefix(cluster)?.strip_prefix('.')?.parse::<u32>().ok();
+    folders.iter().filter_map(number).filter(|number| *number > 1).map(u64::from).collect()
 }
 
 impl Repositories {
@@ -62,19 +68,26 @@ impl Repositories {
 
     /// As [`Self::open`], for the cluster with this ID. Blocks.
     pub fn of_cluster(id: &str, options: &Options) -> Result<Self> {
-        let mut newest = Repository::in_folder(id, options)?;
-        let (listed, _) = marks(&super::bucket(options)?, id).list()?;
-        let mut numbers: Vec<u32> = listed.iter().filter_map(|mark| mark.key.parse().ok()).collect();
-        numbers.sort_unstable();
-        let mut earlier = Vec::new();
-        for number in &numbers {
-            earlier.push(std::mem::replace(
-                &mut newest,
-                Repository::in_folder(&format!("{id}.{number}"), options)?,
-            ));
+        let newest = open_numbered(id, 1, options)?;
+        let mut all =
+            Self { earlier: Vec::new(), newest, number: 1, cluster: id.into(), options: options.clone() };
+        for number in later_numbers(id, &super::bucket(options)?.folder("volumes").folders()?) {
+            all.go_on_to(number)?;
         }
-        let number = numbers.pop().unwrap_or(1);
-        Ok(Self { earlier, newest, number, cluster: id.into(), options: options.clone() })
+        // An interrupted creation leaves only a key. With a second one of the same password, restic would take either,
+        // and fail at random.
+        if !all.newest.exists && !all.newest.bucket.folder("keys").list()?.0.is_empty() {
+            all.go_on_to(all.number + 1)?;
+        }
+        Ok(all)
+    }
+
+    fn go_on_to(&mut self, number: u64) -> Result<()> {
+        let former =
+            std::mem::replace(&mut self.newest, open_numbered(&self.cluster, number, &self.options)?);
+        self.earlier.extend(former.exists.then_some(former));
+        self.number = number;
+        Ok(())
     }
 
     #[cfg(test)]
@@ -141,7 +154,7 @@ impl Repositories {
     /// Reads the objects that are due, and examines and repairs the repositories. Fails while an object cannot be read.
     pub async fn check(&self, progress: &mut Progress, now: Timestamp) -> Result<Findings> {
         let mut findings = Findings::default();
-        for repository in self.earlier.iter().chain([&self.newest]) {
+        for repository in self.all() {
             let own = if repository.name == self.cluster {
                 &mut progress.first
             } else {
@@ -163,9 +176,9 @@ impl Repositories {
         Ok(findings)
     }
 
-    /// Whether a password opens the newest repository. Any does before that exists.
+    /// Whether a password opens the last repository that exists. Any does before the first.
     pub(crate) async fn accepts(&self, password: &str) -> Result<bool> {
-        self.newest.accepts(password).await
+        self.existing().pop().unwrap_or(&self.newest).accepts(password).await
     }
 
     /// Lets a further password open all backups.
@@ -191,21 +204,11 @@ impl Repositories {
     }
 
     async fn begin_next(&self) -> Result<()> {
-        let (cluster, options) = (self.cluster.clone(), self.options.clone());
-        let marks = marks(&super::bucket(&options)?, &cluster);
-        let mut number = self.number;
-        let find_free = move || loop {
-            number += 1;
-            // An interrupted change may have left an empty repository, or only its key. With a second key of the same
-            // password, restic would take either, and fail at random.
-            let next = Repository::in_folder(&format!("{cluster}.{number}"), &options)?;
-            if !next.exists && next.bucket.folder("keys").list()?.0.is_empty() {
-                return Ok((number, next));
-            }
-        };
-        let (number, next) = detached(find_free).await?;
-        Repository { paths: self.newest.paths.clone(), ..next }.prepare().await?;
-        detached(move || marks.put(&number.to_string(), b"in use\n").map(drop)).await
+        let cluster = self.cluster.clone();
+        let options = self.options.clone();
+        let number = self.number + 1;
+        let next = detached(move || open_numbered(&cluster, number, &options)).await?;
+        Repository { paths: self.newest.paths.clone(), ..next }.prepare().await
     }
 }
 
@@ -218,6 +221,13 @@ mod tests {
     use mock_bucket::Mock;
 
     #[test]
+    fn only_numbered_folders_of_the_cluster_are_its_later_repositories() {
+        let folders =
+            ["c", "c.1", "c.10", "c.2", "c.2.old", "c.later", "cc.3", "d.4"].map(String::from).into();
+        assert_eq!(later_numbers("c", &folders), [2, 10].into());
+    }
+
+    #[test]
     #[ignore = "needs restic"]
     fn a_repository_whose_creation_was_interrupted_is_passed_over() {
         let mut mock = Mock::start();
@@ -228,9 +238,16 @@ mod tests {
         let paths = Paths { cache: mock.dir.path().join("cache"), damaged: mock.dir.path().join("damaged") };
         let open = || Repositories::of_cluster("c", &mock.options).unwrap().with_paths(&paths);
         // restic writes the key first, and the configuration last.
-        mock.service.lock().insert(&format!("volumes/c.2/keys/{:064}", 0), b"{}".to_vec());
-        mock.runtime.block_on(open().begin_next()).unwrap();
-        let all = open();
-        assert_eq!((&*all.newest.name, all.newest.exists), ("c.3", true));
+        let interrupt = |name: &str| {
+            mock.service.lock().insert(&format!("volumes/{name}/keys/{:064}", 0), b"{}".to_vec())
+        };
+        let names = || Vec::from_iter(open().all().map(|one| (one.name.clone(), one.exists)));
+        interrupt("c");
+        mock.runtime.block_on(open().newest().prepare()).unwrap();
+        interrupt("c.3");
+        assert_eq!(names(), [("c.2".into(), true), ("c.4".into(), false)]);
+        assert!(!mock.runtime.block_on(open().accepts("another one")).unwrap());
+        mock.runtime.block_on(open().newest().prepare()).unwrap();
+        assert_eq!(names(), [("c.2".into(), true), ("c.4".into(), true)]);
     }
 }

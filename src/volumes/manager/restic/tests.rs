@@ -254,4 +254,17 @@ fn a_change_of_the_password_keeps_the_backups_and_gives_later_ones_another_key()
         site.mock.service.lock().insert(&format!("volumes/{folder}/keys/{}", stolen.0), stolen.1.clone());
     }
     assert_eq!([0, 1].map(|index| site.restores(&site.saved[index + 1])), [true, false]);
+
+    fs::write(&file, &new).unwrap();
+    site.mock
+        .service
+        .lock()
+        .objects
+        .retain(|key, _| key.starts_with("volumes/c.2/") && !key.ends_with(&stolen.0));
+    assert_eq!(
+        runtime.block_on(site.open("new").unwrap().list()).unwrap().len(),
+        1,
+        "it needs no other object"
+    );
+    assert!(site.restores(&site.saved[2]));
 }
