@@ -98,6 +98,27 @@ struct Driver {
     last_error: String,
     /// When something last happened.
     active: Instant,
+    set_back: SetBack,
+}
+
+/// The evidence for the time at which the store was last set back.
+#[derive(Default)]
+struct SetBack {
+    /// The time at which the backups' history left its last ancestor; `None` until the store has answered.
+    by_lineage: Option<Option<Timestamp>>,
+    /// The start that API servers name, with its time. Only this shows a roll-back, or `trireme recover --keep-history`.
+    by_start: Option<(u64, Timestamp)>,
+}
+
+impl SetBack {
+    fn time(&mut self, history_start: u64, now: Timestamp) -> Option<Timestamp> {
+        if history_start > self.by_start.map_or(0, |(known, _)| known) {
+            // A start is in the future if any earlier one came from a wrong clock. No failover must wait for that time.
+            let time = i64::try_from(history_start).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+            self.by_start = Some((history_start, time.unwrap_or(now).min(now)));
+        }
+        self.by_lineage.unwrap_or(Some(now)).max(self.by_start.map(|(_, time)| time))
+    }
 }
 
 /// Runs until dropped. A node keeps a discarded folder for `keep`.
@@ -120,14 +141,15 @@ pub(super) async fn run(
         announced: Vec::new(),
         last_error: String::new(),
         active: Instant::now(),
+        set_back: SetBack::default(),
     };
-    let mut set_back = None;
     let mut last_error = String::new();
     loop {
-        if set_back.is_none() {
-            set_back = lineage::read().await.ok().map(|lineage| lineage.ancestors.into_values().max());
+        if driver.set_back.by_lineage.is_none() {
+            driver.set_back.by_lineage =
+                lineage::read().await.ok().map(|lineage| lineage.ancestors.into_values().max());
         }
-        let passed = Box::pin(driver.pass(set_back.unwrap_or_else(|| Some(Timestamp::now())))).await;
+        let passed = Box::pin(driver.pass()).await;
         let pause = *passed.as_ref().unwrap_or(&Duration::from_secs(2));
         warn_once(passed.map(drop), &mut last_error);
         let mut ends = vec![tokio::time::sleep(pause).boxed()];
@@ -144,8 +166,8 @@ pub(super) async fn run(
 
 impl Driver {
     /// Performs the steps that are due. Returns the pause before the next pass.
-    async fn pass(&mut self, set_back: Option<Timestamp>) -> Result<Duration> {
-        let mut survey = Box::pin(self.survey(set_back)).await?;
+    async fn pass(&mut self) -> Result<Duration> {
+        let mut survey = Box::pin(self.survey()).await?;
         // A step may stop a pod, so its rules are noted first.
         let noted = survey.note_placements(self.context.kube()).await;
         let has_peers = standbys::publish_peers(&self.context, &survey).await;
@@ -188,14 +210,14 @@ impl Driver {
         Ok(pause(&survey.world, !requests.is_empty(), self.active.elapsed()))
     }
 
-    async fn survey(&mut self, set_back: Option<Timestamp>) -> Result<Survey> {
+    async fn survey(&mut self) -> Result<Survey> {
         let client = self.context.kube();
         if self.active.elapsed() > HURRY_PERIOD {
             self.skipped.clear();
         }
         let mut survey = Survey::take_again(&client, &self.sites, &self.skipped).await?;
         let world = &mut survey.world;
-        world.set_back = set_back;
+        world.set_back = self.set_back.time(world.history_start, world.now);
         self.sites.clone_from(&world.sites);
         self.copies.retain(|job, task| world.wants(job) && (job.is_final || !task.is_older(ROUND_LIFETIME)));
         self.skipped = bystanders(world);
@@ -315,5 +337,25 @@ fn pause(world: &World, has_failed: bool, quiet: Duration) -> Duration {
         (quiet / 4).clamp(Duration::from_secs(1), idle)
     } else {
         idle
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_new_start_of_the_history_counts_as_a_set_back() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        assert_eq!(SetBack::default().time(0, at(5)), Some(at(5)), "an unknown lineage may be new");
+        let mut set_back = SetBack { by_lineage: Some(None), by_start: None };
+        assert_eq!(set_back.time(0, at(5)), None);
+        assert_eq!(set_back.time(7000, at(9)), Some(at(7)));
+        set_back.by_lineage = Some(Some(at(8)));
+        assert_eq!(set_back.time(7000, at(9)), Some(at(8)));
+        assert_eq!(set_back.time(90_000_000, at(90_001)), Some(at(90_000)), "a roll-back a day later");
+        for future in [1 << 40, u64::MAX] {
+            assert_eq!([100_000, 200_000].map(|now| set_back.time(future, at(now))), [Some(at(100_000)); 2]);
+        }
     }
 }

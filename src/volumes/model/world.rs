@@ -31,7 +31,7 @@ pub struct World {
     pub revision: u64,
     /// Anything with this revision or a lower one was written before the store was last set back.
     pub stale_revision: u64,
-    /// When the store was last set back, if ever.
+    /// When the store was last set back, if ever. A return to an earlier history counts too.
     pub set_back: Option<Timestamp>,
     /// The start of the store's history in milliseconds, as API servers name it.
     pub history_start: u64,

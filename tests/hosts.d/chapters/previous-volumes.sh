@@ -25,6 +25,14 @@ old_snapshot() {
 }
 
 wants_standby() { k annotate --overwrite pvc db "trireme.io/standby=$1"; }
+
+restored_cluster() { # by the previous release, and its worker has reported since
+    on h1 trireme backup /root/cluster.backup && join_node h1 trireme restore /root/cluster.backup --force && until_true 60 renews h2 && holds db first
+}
+
+# Without a history, no kubelet waits for a check that a leader of the previous release would not make.
+has_no_history() { until_true 60 renews h1 && absent h1 /var/lib/trireme/config/history-seen; }
+
 mixed() { on h1 dpkg --install /shared/trireme.deb && on h1 trireme upgrade --here && wants_standby true; }
 protected() { until_true 90 prints ^True protection db; }
 given_up() { wants_standby false && until_true 60 prints_no . protection db; }
@@ -43,8 +51,10 @@ step "h2: trireme join" join_node h2 $join
 step "h1 reaches root on h2" keys
 step "a claim with a backup and a snapshot" first_data
 step "it is restored" restored
+step "so is the cluster" restored_cluster
 step "a file takes 90 % of it" worn
 step "only the master is upgraded, and the claim asks for a standby" mixed
+step "that has begun no history" has_no_history
 step "it gets one from a node of the other release" protected
 step "trireme upgrade" upgraded trireme
 step "the old image has its standby" protected

@@ -16,11 +16,20 @@ credentials_and_backup() {
         gets 200 old "$api" && on h1 trireme backup /root/backup
 }
 
-fails_over() { lose_power h2 && until_true 90 volume failover db --yes && until_true 90 gives h3 node_of db && until_true 60 store db late; }
+fails_over() { # fails_over TEXT
+    lose_power h2 && until_true 90 volume failover db --yes && until_true 90 gives h3 node_of db && until_true 60 store db "$1"
+}
 
 waits() {
     boot h2 && until_true 90 prints 'does not answer: h3' events db VolumeUnavailable &&
         until_true 90 says pod db-0 "a newer copy" && ! run_in db true
+}
+
+# The store that is set aside has the volume on h2, and none of the events of an earlier wait.
+restored_on_h2() {
+    volume move db --node h2 --force && holds db late && until_true 120 prints '^True .* h3' protection db && k delete events --all &&
+        on h1 trireme backup /root/second && on h1 trireme restore /root/second --force &&
+        until_true 120 prints '^True .* h3' protection db && holds db late
 }
 
 replace_credentials() {
@@ -39,10 +48,16 @@ step "h1: trireme init" join_node h1 trireme init
 step "h2, h3: trireme join" eval 'join=$(on h1 trireme token create) && join_node h2 $join && join_node h3 $join'
 step "a volume on h2, with a standby on h3" replicated
 step "a Secret, credentials and a backup" credentials_and_backup
-step "h2 loses power, and the volume goes on on h3" fails_over
+step "h2 loses power, and the volume goes on on h3" fails_over late
 step "h3 loses power, and the backup is restored" eval 'lose_power h3 && on h1 trireme restore /root/backup --force'
 step "h2 returns, and no pod starts on its copy" waits
 step "h3 returns, and the pod has the last write" eval 'boot h3 && holds db late'
+step "the volume returns to h2, and the cluster is restored again" restored_on_h2
+step "the volume fails over in that history" fails_over later
+step "h3 loses power, and the restore is taken back" eval 'lose_power h3 && on h1 trireme restore --roll-back --force &&
+    until_true 60 k get --raw /readyz'
+step "h2 returns, and no pod starts on its copy" waits
+step "h3 returns, and the pod has the last write" eval 'boot h3 && holds db later'
 step "a user is revoked, and the keys are rotated" replace_credentials
 step "a restore on the master keeps both" eval 'on h1 trireme restore /root/backup --force && are_replaced'
 step "so does one after its reset" eval 'on h1 trireme reset --force && join_node h1 trireme restore /root/backup && are_replaced'

@@ -5,13 +5,14 @@
 //!
 //! Invariants:
 //! - A store without such a jump gets no request from here, unless a client names a history.
+//! - A history begins only where writes may have been lost since the last one, because volumes then wait for a check.
 //! - No client changes the start. A node's refused history is only noted, for an operator (`backup/newest.rs`).
 
 use crate::{
     authn::Authenticator,
     protocol::respond,
     server::Server,
-    store::{self, Compare, Kv, KvResult, Op, Txn, reserve},
+    store::{self, Compare, Kv, KvResult, Op, Range, Txn, reserve},
 };
 use api::meta::{
     history::{REFUSED_KEY, START_KEY},
@@ -51,13 +52,14 @@ struct Known {
 }
 
 impl Known {
-    /// Whether a client that has seen the history `claimed` may be served from a cache at this revision.
-    async fn admits(&self, kv: &dyn Kv, revision: u64, claimed: u64) -> bool {
+    /// Whether a client that has seen the history `claimed` may be served from a cache at this revision. `prefix` is
+    /// that of the objects' keys.
+    async fn admits(&self, kv: &dyn Kv, prefix: &str, revision: u64, claimed: u64) -> bool {
         let is_due = || claimed > self.start.load(Relaxed) || self.has_jumped(revision);
         if is_due() {
             let mut last_read = self.last_read.lock().await;
             if is_due() && last_read.is_none_or(|last| last.elapsed() >= READ_INTERVAL) {
-                if let Ok(Err(error)) = timeout(STORE_TIMEOUT, Box::pin(self.settle(kv))).await {
+                if let Ok(Err(error)) = timeout(STORE_TIMEOUT, Box::pin(self.settle(kv, prefix))).await {
                     tracing::warn!(%error, "cannot read or record the start of the cluster's history");
                 }
                 *last_read = Some(Instant::now());
@@ -91,7 +93,7 @@ impl Known {
     }
 
     /// Reads the record, after renewing it if another history has begun.
-    async fn settle(&self, kv: &dyn Kv) -> KvResult<()> {
+    async fn settle(&self, kv: &dyn Kv, prefix: &str) -> KvResult<()> {
         loop {
             let (found, revision) = store::get(kv, START_KEY).await?;
             let found = found.unwrap_or_default();
@@ -102,12 +104,25 @@ impl Known {
             if !self.has_jumped(revision) {
                 return Ok(());
             }
-            let next = jiff::Timestamp::now().as_millisecond().unsigned_abs().max(start.saturating_add(1));
+            let next = if is_in_use(kv, prefix).await? {
+                start
+            } else {
+                jiff::Timestamp::now().as_millisecond().unsigned_abs().max(start.saturating_add(1))
+            };
             let compare = vec![Compare::ModRevision { key: START_KEY.into(), revision: found.mod_revision }];
             let then = vec![Op::Put { key: START_KEY.into(), value: next.to_string().into(), lease: 0 }];
             reserve::txn(kv, Txn { compare, then, otherwise: Vec::new() }).await?;
         }
     }
+}
+
+/// Whether a node has renewed its Lease since the last jump. The distance to the record then is no news: it is the sum
+/// of ordinary writes, or a jump that a release without histories has already served.
+async fn is_in_use(kv: &dyn Kv, prefix: &str) -> KvResult<bool> {
+    let key = format!("{prefix}/leases/kube-node-lease/");
+    let end = Some(store::prefix_end(&key));
+    let leases = kv.range(Range { key, end, keys_only: true, ..Range::default() }).await?;
+    Ok(leases.kvs.iter().any(|lease| leases.revision.saturating_sub(lease.mod_revision) < JUMP))
 }
 
 /// Writes or renews the note, unless it names a newer history.
@@ -133,7 +148,7 @@ pub(super) async fn refusal(
 ) -> Option<Response> {
     let known = server.extension::<Known>();
     let claimed = request.get(HEADER).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
-    if known.admits(server.kv(), server.cache().applied(), claimed).await {
+    if known.admits(server.kv(), &server.config().prefix, server.cache().applied(), claimed).await {
         return None;
     }
     let user = Authenticator::of(server).and_then(|authenticator| authenticator.by_certificate(peer));
@@ -165,10 +180,12 @@ mod tests {
     use super::*;
     use crate::store::memory::Memory;
 
+    const PREFIX: &str = "/registry";
+
     /// The history that a server finds at its start.
     async fn start(kv: &Memory) -> u64 {
         let known = Known::default();
-        assert!(known.admits(kv, kv.revision(), 0).await);
+        assert!(known.admits(kv, PREFIX, kv.revision(), 0).await);
         known.start.into_inner()
     }
 
@@ -182,8 +199,29 @@ mod tests {
         kv.skip(JUMP);
         let second = start(&kv).await;
         assert!(second > first);
-        assert!(Known::default().admits(&kv, kv.revision(), first).await);
-        assert!(!Known::default().admits(&Memory::new(), 1, second).await);
+        assert!(Known::default().admits(&kv, PREFIX, kv.revision(), first).await);
+        assert!(!Known::default().admits(&Memory::new(), PREFIX, 1, second).await);
+    }
+
+    #[tokio::test]
+    async fn a_jump_that_nodes_have_outlived_begins_no_history_and_hides_no_later_one() {
+        let kv = Memory::new();
+        let renew = async |lease: &str| {
+            let then =
+                vec![Op::Put { key: format!("/registry/leases/{lease}"), value: "{}".into(), lease: 0 }];
+            kv.txn(Txn { then, ..Txn::default() }).await.unwrap();
+        };
+        renew("kube-node-lease/silent").await;
+        kv.skip(JUMP);
+        renew("kube-node-lease/w1").await;
+        assert_eq!(start(&kv).await, 0);
+        kv.skip(JUMP);
+        renew("kube-system/apiserver").await;
+        let first = start(&kv).await;
+        assert!(first > 0);
+        kv.skip(JUMP);
+        renew("kube-node-lease/w1").await;
+        assert_eq!(start(&kv).await, first);
     }
 
     #[tokio::test(start_paused = true)]
@@ -202,7 +240,7 @@ mod tests {
         check(10, "w1", 7, json!({"start": 9, "host": "w2"})).await;
         check(10, "w3", u64::MAX, json!({"start": 9, "host": "w2"})).await;
         check(60, "w1", 7, json!({"start": 7, "host": "w1"})).await;
-        assert!(!known.admits(&kv, kv.revision(), 7).await, "a note changes no history");
+        assert!(!known.admits(&kv, PREFIX, kv.revision(), 7).await, "a note changes no history");
         tokio::time::advance(Duration::from_secs(61)).await;
         assert_eq!(note().await, None);
     }
@@ -211,11 +249,11 @@ mod tests {
     async fn a_server_learns_that_its_history_was_resumed() {
         let kv = Memory::new();
         let known = Known::default();
-        assert!(!known.admits(&kv, 1, 7).await);
+        assert!(!known.admits(&kv, PREFIX, 1, 7).await);
         let then = vec![Op::Put { key: START_KEY.into(), value: "8".into(), lease: 0 }];
         kv.txn(Txn { then, ..Txn::default() }).await.unwrap();
-        assert!(!known.admits(&kv, 1, 7).await, "the store is not read for each request");
+        assert!(!known.admits(&kv, PREFIX, 1, 7).await, "the store is not read for each request");
         tokio::time::advance(READ_INTERVAL).await;
-        assert!(known.admits(&kv, 1, 7).await);
+        assert!(known.admits(&kv, PREFIX, 1, 7).await);
     }
 }

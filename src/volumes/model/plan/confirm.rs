@@ -3,8 +3,8 @@
 //! The store may have forgotten a switch, and a node that was down during that still calls its copy current. Only the
 //! label on the other node tells, so the volume waits for the nodes that can have one.
 
-use super::settle::{SEARCH_PERIOD, newer_copy};
-use crate::{Site, Step, Volume, World};
+use super::settle::newer_copy;
+use crate::{Site, Step, Volume, World, disk::Label};
 
 pub(super) fn plan(world: &World, volume: &Volume) -> Option<Step> {
     if !volume.is_unchecked() || newer_copy(world, volume).is_some() {
@@ -23,7 +23,7 @@ pub(super) fn plan(world: &World, volume: &Volume) -> Option<Step> {
     }
     let away = others().filter(|(_, site)| matches!(site, Site::Silent(_) | Site::Unlisted(_)));
     let away = Vec::from_iter(away.map(|(host, _)| host.as_str()));
-    if away.is_empty() || !may_have_left(world, volume) {
+    if away.is_empty() || !may_have_left(world, volume)? {
         return Some(Step::Confirm(name));
     }
     let text = format!(
@@ -34,20 +34,27 @@ pub(super) fn plan(world: &World, volume: &Volume) -> Option<Step> {
     Some(Step::Report(name, text))
 }
 
-/// Whether a volume can have got another copy in the forgotten time, without its own node knowing of that.
-fn may_have_left(world: &World, volume: &Volume) -> bool {
-    let Some(set_back) = world.set_back else { return false };
-    let set_back_millis = set_back.as_millisecond().unsigned_abs();
-    // A history also begins without a loss, as at the upgrade of a cluster that was once restored.
-    let is_recent =
-        u128::from(world.history_start.saturating_sub(set_back_millis)) < SEARCH_PERIOD.as_millis();
+/// Whether a volume can have got another copy in the forgotten time, without its own node knowing of that; `None` until
+/// that node has listed its folders.
+fn may_have_left(world: &World, volume: &Volume) -> Option<bool> {
     let record = &volume.record;
-    let is_of_this_history = volume.created > set_back || record.generation >= set_back_millis;
+    let is_of_this_history = world.set_back.is_none_or(|time| {
+        volume.created > time || record.generation >= time.as_millisecond().unsigned_abs()
+    });
+    if is_of_this_history {
+        return Some(false);
+    }
     let needs_no_source =
         volume.claim.as_ref().is_some_and(|claim| claim.is_unused || claim.failover_after.is_some());
-    is_recent
-        && !is_of_this_history
-        && (needs_no_source || volume.wants_standby() || record.last_backup.is_some())
+    if needs_no_source || volume.wants_standby() || record.last_backup.is_some() {
+        return Some(true);
+    }
+    Some(world.folder(&record.at)?.label.as_ref().is_some_and(|label| has_forgotten_standby(label, volume)))
+}
+
+/// Whether the label of a volume's copy shows a standby that its claim has asked for only in the forgotten time.
+pub(super) fn has_forgotten_standby(label: &Label, volume: &Volume) -> bool {
+    label.standby.is_some() && !volume.wants_standby()
 }
 
 #[cfg(test)]
@@ -60,7 +67,7 @@ mod tests {
     use super::*;
     use crate::{
         Claim, Node, Record,
-        disk::{Folder, Inventory, Label, Presence, Role},
+        disk::{Folder, Inventory, Presence, Role},
     };
 
     fn at(second: i64) -> Timestamp {
@@ -68,8 +75,11 @@ mod tests {
     }
 
     fn up(volume: &Volume, generation: u64) -> Site {
-        let label = Some(Label { generation, ..volume.label(Role::Current) });
-        let folder = Folder { presence: Presence::Present, label, ..Folder::default() };
+        labelled(Label { generation, ..volume.label(Role::Current) })
+    }
+
+    fn labelled(label: Label) -> Site {
+        let folder = Folder { presence: Presence::Present, label: Some(label), ..Folder::default() };
         let inventory = Inventory { folders: [("v".into(), folder)].into(), ..Inventory::default() };
         Site::Up { ready_since: None, is_cordoned: false, inventory }
     }
@@ -89,13 +99,14 @@ mod tests {
         let mut world = World {
             now: at(90_000),
             set_back: Some(at(1000)),
-            history_start: 999_000,
             sites: [("n1".into(), up(&volume, 0)), ("n2".into(), Site::Silent(at(1020)))].into(),
             ..World::default()
         };
         change(&mut world, &mut volume);
+        let is_relabelled = |step: &Step| matches!(step, Step::Relabel(..));
         match plan(&world, &volume) {
             Some(Step::Confirm(_)) => "confirm",
+            _ if super::super::settle::plan(&world, &volume).iter().any(is_relabelled) => "relabel",
             Some(Step::Report(_, text)) if text.contains("does not answer: n2.") => "wait for n2",
             None => "nothing",
             other => panic!("{other:?}"),
@@ -122,6 +133,21 @@ mod tests {
         assert_eq!(step(|_, volume| volume.claim.as_mut().unwrap().failover_after = None), "confirm");
         assert_eq!(step(|_, volume| volume.record.generation = 2_000_000), "confirm");
         assert_eq!(step(|_, volume| volume.created = at(2000)), "confirm");
-        assert_eq!(step(|world, _| world.history_start = 80_000_000), "confirm");
+    }
+
+    #[test]
+    fn the_label_shows_a_standby_that_the_store_has_forgotten() {
+        let at_home = |site: fn(&Volume) -> Site| {
+            step(|world, volume| {
+                volume.claim.as_mut().unwrap().failover_after = None;
+                world.sites.insert("n1".into(), site(volume));
+            })
+        };
+        let with_standby = |volume: &Volume| {
+            labelled(Label { standby: Location::parse("n2/s"), ..volume.label(Role::Current) })
+        };
+        assert_eq!(at_home(with_standby), "wait for n2");
+        assert_eq!(at_home(|_| Site::Silent(at(1020))), "nothing");
+        assert_eq!(at_home(|volume| up(volume, 0)), "confirm");
     }
 }

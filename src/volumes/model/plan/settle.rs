@@ -8,7 +8,7 @@ use std::{ops::ControlFlow::Continue, time::Duration};
 
 use meta::rules::local_volume::Location;
 
-use super::{Progress, first, labelled, owner, standby, stopped, unkept, until, write};
+use super::{Progress, confirm, first, labelled, owner, standby, stopped, unkept, until, write};
 use crate::{
     Former, Job, Phase, Pod, Record, Site, Source, Step, Volume, World,
     disk::{Label, Presence, Role},
@@ -17,7 +17,7 @@ use crate::{
 
 /// For how long after the store was set back any node's label counts. Later, only that of the volume's own copy does:
 /// a copy that appears then is behind the one in use, and a node must not be able to draw other nodes' volumes to itself.
-pub(super) const SEARCH_PERIOD: Duration = Duration::from_secs(3600);
+const SEARCH_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) fn plan(world: &World, volume: &Volume) -> Vec<Step> {
     settle(world, volume).break_value().unwrap_or_default()
@@ -155,6 +155,8 @@ fn open(world: &World, volume: &Volume) -> Progress {
         // An administrator may have given two volumes the same folder.
         let holder = world.claimed(&label.volume).filter(|holder| holder.record.at == record.at);
         until(holder.is_none_or(|holder| holder.name == volume.name))?;
+        // The label is the only reason for which the volume waits for other nodes.
+        until(!(volume.is_unchecked() && confirm::has_forgotten_standby(label, volume)))?;
         // A move was given up, and its target must never count as newer than what pods write from now on.
         if label.role == Role::Closed && label.generation >= record.generation {
             let generation = world.next_generation(label.generation);
