@@ -31,6 +31,15 @@ subvolume() {
         prints "LACKS SUBVOLUMES" volume backups db && unclonable && on h2 btrfs subvolume delete "$(folder_of db)/nested" && volume backup db
 }
 
+has_flag() { prints '^[^ ]*a[^ ]* ' on "$(node_of "$1")" lsattr "$(folder_of "$1")/log"; } # has_flag WORKLOAD
+
+keeps_flags() {
+    claim flagged 100Mi && workload h2 flagged && run_in flagged 'echo x >/flagged/log' && on h2 chattr +a "$(folder_of flagged)/log" &&
+        store flagged first && volume backup flagged && store flagged second && volume restore flagged --force && holds flagged first &&
+        has_flag flagged && claim twin 100Mi 'dataSource: {kind: PersistentVolumeClaim, name: flagged}' && workload h1 twin &&
+        has_flag twin && drop twin && drop flagged
+}
+
 placed() { prints . k get pod "$1-0" --output 'jsonpath={.spec.nodeName}'; } # placed WORKLOAD
 
 headroom() { # the claim fits on a node once, but not twice
@@ -188,6 +197,7 @@ step "a claim that is created again must choose its backup" created_again
 step "a missing folder is restored on its node" lost_folder
 step "a claim's deletion waits for its snapshot" snapshot_outlives
 step "undo brings a snapshot's data back" snapshot_undone
+step "a restore and a clone keep the flags of chattr" keeps_flags
 step "a claim with backups is placed only with their headroom" headroom
 step "a pod with two claims, of which one asks for failover" pair
 step "h2 loses power, and neither fails over" not_alone

@@ -20,6 +20,7 @@ use super::{
     kind, labels,
     space::Space,
     target::Target,
+    transfer::flags::archive::{self as flags, Flags},
 };
 use crate::{
     Error,
@@ -113,6 +114,7 @@ impl<'a> Source<'a> {
         };
         // A Btrfs subvolume has a device number of its own, so tar(1) cannot tell it from a mount.
         let has_mounts = !mountpoints::inside(&files)?.is_empty();
+        flags::write(&files, &mut output, || self.check())?;
         self.archive(&files, has_mounts, output)?;
         // After the archive, the walk finds its metadata in the cache.
         check_paths(&files, has_mounts)
@@ -186,6 +188,7 @@ fn fill(target: &mut Target<'_>, mut archive: impl Read + Send) -> Result<()> {
         let file = File::create(&path).map_err(Error::file("create", &path))?;
         return pass_on(&mut archive, file, target);
     }
+    let (flags, mut archive) = Flags::read(archive).map_err(incomplete)?;
     let (input, output) = program::pipe()?;
     let tar = tar(&data(&target.partial), &["--extract", "--preserve-permissions"])
         .with(|command| command.stdin(input));
@@ -193,7 +196,8 @@ fn fill(target: &mut Target<'_>, mut archive: impl Read + Send) -> Result<()> {
     passed?;
     exit.map_err(Error::from).and_then(program::checked).map_err(|error| target.explain(error))?;
     // tar stops at the end mark, and the sender can still report a failure after that.
-    io::copy(&mut archive, &mut io::sink()).map(drop).map_err(incomplete)
+    io::copy(&mut archive, &mut io::sink()).map_err(incomplete)?;
+    flags.apply(&data(&target.partial))
 }
 
 /// Passes an archive on, as far as the target has space for it and `output` is read.

@@ -15,7 +15,7 @@
 
 mod attributes;
 mod btrfs;
-mod flags;
+pub(super) mod flags;
 mod mirror;
 pub(crate) mod primary;
 pub(crate) mod source;

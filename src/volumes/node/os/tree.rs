@@ -29,6 +29,8 @@ const SETGID: u32 = 0o2000;
 /// The length up to which a path with one more name is within the kernel's limit.
 const MAX_PATH_BYTES: usize = 3800;
 const EMPTY_DIRECTORY_BYTES: u64 = 4096;
+/// The flags of chattr(1) that forbid a file's removal, and changes of its owner and mode.
+const LOCKS: IFlags = IFlags::IMMUTABLE.union(IFlags::APPEND);
 
 /// Opens a path below `parent` without following a symlink or entering a mount.
 pub(crate) fn open(parent: impl AsFd, name: &OsStr, flags: OFlag) -> nix::Result<OwnedFd> {
@@ -57,14 +59,16 @@ pub(crate) fn open_for_flags(found: OwnedFd) -> io::Result<Option<fs::File>> {
 
 /// Clears the flags that forbid a file's removal. If that fails, so does the removal.
 pub(crate) fn unlock(parent: impl AsFd, name: &OsStr) {
-    let locks = IFlags::IMMUTABLE | IFlags::APPEND;
-    if let Ok(found) = open(parent, name, OFlag::O_PATH)
-        && let Ok(Some(file)) = open_for_flags(found)
-        && let Ok(flags) = ioctl_getflags(&file)
-        && flags.intersects(locks)
-    {
-        let _ = ioctl_setflags(&file, flags - locks);
+    if let Some((file, flags)) = open(parent, name, OFlag::O_PATH).ok().and_then(open_locked) {
+        let _ = ioctl_setflags(&file, flags - LOCKS);
     }
+}
+
+/// The file with its flags, if it has one of the [`LOCKS`].
+fn open_locked(found: OwnedFd) -> Option<(fs::File, IFlags)> {
+    let file = open_for_flags(found).ok()??;
+    let flags = ioctl_getflags(&file).ok()?;
+    flags.intersects(LOCKS).then_some((file, flags))
 }
 
 /// Removes a file or symlink, also an immutable one. A directory is only unlocked, and gives `EISDIR`.
@@ -223,7 +227,10 @@ fn set_entry_ownership(file: &OwnedFd, group: u32, rights: GroupAccess) -> io::R
     let path = fd_path(file);
     // The mode is read first, because a change of the group clears the setuid and setgid bits of a program.
     let found = fs::metadata(&path)?;
-    chown(&path, None, Some(group))?;
+    if let Err(error) = chown(&path, None, Some(group)) {
+        // A locked file is meant to stay as it is, and must not keep every pod from its volume.
+        return file.try_clone().ok().and_then(open_locked).map(drop).ok_or(error);
+    }
     if found.is_symlink() {
         return Ok(());
     }

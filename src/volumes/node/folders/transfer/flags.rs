@@ -1,6 +1,9 @@
-//! Carries the flags of chattr(1), which `btrfs send` leaves out, as a list at the end of a stream.
+//! Carries the flags of chattr(1), which `btrfs send` and tar(1) leave out, as a list: at the end of a stream, or at the
+//! start of an [`archive`].
 //!
 //! Invariant: a copy gets its flags only when it is complete, because an immutable file cannot be changed any more.
+
+pub(crate) mod archive;
 
 use std::{
     collections::BTreeMap,
@@ -55,9 +58,17 @@ struct Search {
     pause_ends: Instant,
 }
 
+/// The files of a tree whose flags are read.
+enum Scope {
+    All,
+    /// All but those in mounts and those whose paths are too long, which the caller reports.
+    Reachable,
+    Only(Vec<PathBuf>),
+}
+
 /// Sends the flags of all files in a tree that nothing changes. Returns the paths that have any.
 pub(super) fn send(root: &Path, writer: &mut Writer<'_>) -> Result<Vec<PathBuf>> {
-    send_some(root, vec![PathBuf::new()], true, writer)
+    send_some(root, Scope::All, writer)
 }
 
 /// As [`send`], for a standby's cycle. During the pause after a long search, only the files that it found are read, unless
@@ -71,7 +82,7 @@ pub(super) fn send_in_cycle(
     let begun = Instant::now();
     let recent = SEARCHES.lock().get(folder).filter(|last| !is_closed && begun < last.pause_ends).cloned();
     if let Some(recent) = recent {
-        return send_some(snapshot, recent.found, false, writer).map(drop);
+        return send_some(snapshot, Scope::Only(recent.found), writer).map(drop);
     }
     let found = send(snapshot, writer)?;
     let pause = if begun.elapsed() > SHORT_SEARCH { begun.elapsed() * PAUSE_FACTOR } else { Duration::ZERO };
@@ -97,36 +108,47 @@ pub(super) fn prolong_pause(folder: &Path) {
     SEARCHES.lock().get_mut(folder).unwrap().pause_ends += Duration::from_secs(3600);
 }
 
-fn send_some(
-    root: &Path,
-    mut pending: Vec<PathBuf>,
-    descends: bool,
-    writer: &mut Writer<'_>,
-) -> Result<Vec<PathBuf>> {
-    let top = File::open(root).map_err(Error::file("open", root))?;
+fn send_some(root: &Path, scope: Scope, writer: &mut Writer<'_>) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    let mut frame = Data::default();
-    let mut sent = Instant::now();
+    search(root, scope, |flags| {
+        found.extend(flags.iter().map(|file| PathBuf::from(OsStr::from_bytes(&file.path))));
+        writer.write_now(Frame::Data(Data { flags, ..Data::default() }))
+    })?;
+    Ok(found)
+}
+
+/// Passes the files that have flags to `emit`, in batches. A long search emits empty ones, to keep a stream alive.
+fn search(root: &Path, scope: Scope, mut emit: impl FnMut(Vec<Flagged>) -> Result<()>) -> Result<()> {
+    let top = File::open(root).map_err(Error::file("open", root))?;
+    let descends = !matches!(scope, Scope::Only(_));
+    let skips_unreachable = matches!(scope, Scope::Reachable);
+    let is_unreachable = |error: &io::Error| {
+        matches!(error.kind(), io::ErrorKind::CrossesDevices | io::ErrorKind::InvalidFilename)
+    };
+    let mut pending = if let Scope::Only(paths) = scope { paths } else { vec![PathBuf::new()] };
+    let mut batch = Vec::new();
+    let mut emitted = Instant::now();
     while let Some(path) = pending.pop() {
         let failed = || Error::file("read the flags of", &path);
-        let Some(file) = open(&top, &path).map_err(failed())? else { continue };
+        let file = match open(&top, &path) {
+            Ok(Some(file)) => file,
+            Ok(None) => continue,
+            Err(error) if skips_unreachable && is_unreachable(&error) => continue,
+            Err(error) => return Err(failed()(error)),
+        };
         if descends && file.metadata().map_err(failed())?.is_dir() {
             pending.extend(children(&file, &path).map_err(failed())?);
         }
         let flags = read(&file).map_err(failed())? & KEPT;
         if !flags.is_empty() {
-            frame.flags.push(Flagged { path: path.clone().into_os_string().into_vec(), flags: flags.bits() });
-            found.push(path);
+            batch.push(Flagged { path: path.into_os_string().into_vec(), flags: flags.bits() });
         }
-        if frame.flags.len() >= FILES_PER_FRAME || sent.elapsed() > FRAME_INTERVAL {
-            writer.write_now(Frame::Data(std::mem::take(&mut frame)))?;
-            sent = Instant::now();
+        if batch.len() >= FILES_PER_FRAME || emitted.elapsed() > FRAME_INTERVAL {
+            emit(std::mem::take(&mut batch))?;
+            emitted = Instant::now();
         }
     }
-    if !frame.flags.is_empty() {
-        writer.write(Frame::Data(frame))?;
-    }
-    Ok(found)
+    if batch.is_empty() { Ok(()) } else { emit(batch) }
 }
 
 fn children(directory: &File, path: &Path) -> io::Result<Vec<PathBuf>> {

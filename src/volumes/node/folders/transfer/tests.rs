@@ -132,15 +132,21 @@ impl Drop for Move {
 fn with_move(name: &'static str, test: impl FnOnce(&Move) + Send) {
     on_own_disk(2048 * MIB, |place| {
         let disk = place.join("disk");
-        fs::create_dir(&disk).unwrap();
         if name == DIRECTORY {
-            let file = place.join("ext4");
-            File::create(&file).unwrap().set_len(256 * MIB).unwrap();
-            program::output("mkfs.ext4", &["-q", "-I256"], &[&file]).unwrap();
-            program::output("mount", &["-oloop"], &[&file, &disk]).unwrap();
+            mount_ext4(&disk, 256 * MIB)
+        } else {
+            fs::create_dir(&disk).unwrap()
         }
         test(&Move::new(&disk.join("from"), &disk.join("to"), name));
     });
+}
+
+fn mount_ext4(disk: &Path, bytes: u64) {
+    let file = disk.with_extension("ext4");
+    fs::create_dir(disk).unwrap();
+    File::create(&file).unwrap().set_len(bytes).unwrap();
+    program::output("mkfs.ext4", &["-q", "-I256"], &[&file]).unwrap();
+    program::output("mount", &["-oloop"], &[&file, disk]).unwrap();
 }
 
 fn play(moving: &Move, seed: u64) {

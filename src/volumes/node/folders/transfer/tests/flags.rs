@@ -1,9 +1,12 @@
-//! Flags of chattr(1) and SELinux labels, as `lsattr` and `getfattr` show them after a move.
+//! Flags of chattr(1) and SELinux labels, as `lsattr` and `getfattr` show them after a move or a copy.
 
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 
 use super::*;
-use crate::{folders::transfer::wire::Flagged, os::tree};
+use crate::{
+    folders::{copy, tests::locally, transfer::wire::Flagged},
+    os::tree,
+};
 
 const SELINUX: &str = "security.selinux";
 const FLAGS: [(&str, &str); 4] = [("sealed/file", "i"), ("sealed", "i"), ("log", "a"), ("cache", "SdA")];
@@ -103,6 +106,63 @@ fn a_disk_that_lacks_a_flag_refuses_the_move() {
         assert_fails(moving.receive(&moving.changes(true).unwrap()), "\"cache\" cannot get its flags");
         assert!(!folder(&to, DIRECTORY).exists() && !moving.partial().exists());
         assert_flagged(&moving.files);
+    });
+}
+
+#[test]
+#[ignore = "needs root, Btrfs and chattr"]
+fn snapshots_and_clones_keep_flags() {
+    on_own_disk(1024 * MIB, |place| {
+        let root = &place.join("disk");
+        mount_ext4(root, 2048 * MIB);
+        let space = space(root);
+        for (from, to) in [("a.image", "b"), ("c", "d.image")] {
+            create(root, from).unwrap();
+            let source = folders::Hold::open(root, from).unwrap();
+            create_flagged(&folders::data(&source.0));
+            chattr("+i", &folders::data(&source.0));
+            let snapshot = format!("of-{to}.snapshot");
+            locally(&space, from, &snapshot, 0).unwrap();
+            for (from, to) in [(from, to), (&snapshot, &format!("from-snapshot-{to}"))] {
+                locally(&space, from, to, 128 * MIB).unwrap();
+                let copy = folders::Hold::open(root, to).unwrap();
+                let files = folders::data(&copy.0);
+                assert_flagged(&files);
+                assert_eq!(lsattr(&files), "i");
+                // A pod's fsGroup leaves the locked files alone.
+                tree::set_ownership(&files, 4321, tree::GroupAccess::Write, &false.into()).unwrap();
+                assert_eq!(
+                    ["log", "cache"].map(|name| fs::metadata(files.join(name)).unwrap().gid()),
+                    [0, 4321]
+                );
+            }
+            let archive = folder(root, &snapshot).join("volume.tar");
+            let listed = program::output("sh", &["-c", "tar --list --file $0 2>&1"], &[&archive]).unwrap();
+            assert_eq!(
+                listed, "./\n./cache\n./log\n./sealed/\n./sealed/file\n",
+                "tar alone reads it, as 1.0.0 does"
+            );
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root and chattr"]
+fn a_disk_that_lacks_a_flag_still_gets_a_backup() {
+    with_move(DIRECTORY, |moving| {
+        create_flagged(&moving.files);
+        let to = moving.to.root.with_file_name("memory");
+        fs::create_dir(&to).unwrap();
+        nix::mount::mount(Some("tmpfs"), &to, Some("tmpfs"), nix::mount::MsFlags::empty(), None::<&str>)
+            .unwrap();
+        let backup = copy::Source::open(&moving.from, DIRECTORY, true).unwrap();
+        let (input, output) = program::pipe().unwrap();
+        let size = copy::Size { bytes: 0, may_grow: false };
+        let (written, read) =
+            together(|| backup.write(output), || copy::import(&space(&to), "b", size, input));
+        written.and(read).unwrap();
+        assert_eq!(fs::read_to_string(folder(&to, "b").join("cache")).unwrap(), "x");
+        assert_eq!(["cache", "log"].map(|name| lsattr(&folder(&to, "b").join(name))), ["dA", "a"]);
     });
 }
 
